@@ -63,7 +63,7 @@ func TestUnitsAreValid(t *testing.T) {
 	}
 
 	if errs := verify(t, units); errs != "" {
-		t.Error(errs)
+		t.Errorf("systemd-analyze verify reports:\n%s\nwant no output", errs)
 	}
 
 	// Check that systemd-analyze reports unknown settings.
@@ -277,7 +277,7 @@ func TestPackages(t *testing.T) {
 	for _, path := range candidates {
 		out, err := exec.Command("dpkg-deb", "--field", path, "Installed-Size").Output()
 		if size, _ := strconv.Atoi(strings.TrimSpace(string(out))); err != nil || size <= 0 {
-			t.Errorf("%s: Installed-Size is %q, %v", path, out, err)
+			t.Errorf("%s: Installed-Size is %q (%v), want a positive number", path, out, err)
 		}
 	}
 
@@ -405,7 +405,7 @@ func TestPackagesWithoutSystemd(t *testing.T) {
 	// Each version is newer than the previous one.
 	for _, version := range []string{"8fa86a7", "1.0.0", "1.0.0-3-gabcdef1-dirty"} {
 		if calls := m.dpkg(append([]string{"--refuse-downgrade", "--install"}, m.build(version)...)...); calls != "" {
-			t.Errorf("unexpected calls: %s", calls)
+			t.Errorf("the installation of %s called:\n%s\nwant no calls", version, calls)
 		}
 
 		if got := readFile(t, filepath.Join(m.root, "usr/bin/clusterd")); !strings.Contains(got, "echo "+version+"\n") {

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/acmetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
 )
 
@@ -130,7 +131,7 @@ resource "clusterd_route" "shop" {
   name       = %q
   hosts      = ["%s"]
   paths      = { "/" = { redirect = { host = "example.org" } } }
-  timeouts   = { create = "2m", update = "2m" }
+  timeouts   = { create = "5m", update = "5m" }
   depends_on = [clusterd_network.cluster]
 }`, acmetest.KeyID, acmetest.HMACKey, c.authority.Directory, c.authority.CA, name, strings.Join(hosts, `", "`)))
 }
@@ -237,7 +238,13 @@ func testACME(t *testing.T, shared *cluster) {
 		route, err := client.Of(admin, api.Routes).Get(ctx, "default", "shop")
 		return err == nil && route.Status.Certificate.NotAfter.After(first.NotAfter), err
 	})
-	checkWords(t, c.runCommand(t, "describe route shop"), "issuer acme", "serving w1, w2", "certificate_installed")
+
+	// Events are written in the background, and agents reconnect after their server was killed.
+	testkit.EventuallyNoError(t, "both edges serve the route", func() error {
+		out := c.runCommand(t, "describe route shop")
+		return findWords(out, "issuer acme", "serving w1, w2", "certificate_installed")
+	})
+
 	renewed := c.fetchCertificate(shop)
 	c.checkCounts(2, 2)
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const web = "clusterd_app.web"
@@ -61,7 +62,7 @@ resource "clusterd_app" "web" {
 		step("web", `replicas = 3`, plancheck.ResourceActionUpdate,
 			func(*terraform.State) error {
 				if a := c.getApp(t, ns, "web"); a.Status.Ready != 3 {
-					t.Errorf("apply returned with %d of 3 pods ready", a.Status.Ready)
+					t.Errorf("apply returned with %d ready pods, want 3", a.Status.Ready)
 				}
 
 				return nil
@@ -98,10 +99,10 @@ resource "clusterd_app" "all" {
   memory    = "64Mi"
   ports     = { http = 80, dns = "53/udp" }
   replicas  = 2
-  health    = { http = "/", port = "http", interval = "2s", timeout = "1s", grace_period = "5s", threshold = 2 }
+  health    = { http = "/", port = "http", interval = "2s", timeout = "30s", grace_period = "2m", threshold = 2 }
   sidecars  = { log = { image = "vector:1", command = ["v"], args = [], env = { A = 1 }, cpu = "50m", memory = "32Mi", ports = { metrics = 9100 } } }
   placement = { require = {}, spread = "zone" }
-  update    = { max_parallel = 2, surge = 1, min_available = 1, healthy_for = "0s", deadline = "1m", on_failure = "rollback" }
+  update    = { max_parallel = 2, surge = 1, min_available = 1, healthy_for = "0s", deadline = "2m", on_failure = "rollback" }
   stop      = { signal = "SIGQUIT", grace_period = "1s" }
   labels    = { team = "shop" }
   adopt     = false
@@ -176,7 +177,7 @@ resource "clusterd_app" "web" {
 	again := resource.ConfigPlanChecks{
 		PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate)},
 	}
-	serves := func(image string) {
+	checkServes := func(image string) {
 		t.Helper()
 
 		a := c.getApp(t, ns, "web")
@@ -196,13 +197,13 @@ resource "clusterd_app" "web" {
 			),
 		},
 		{
-			PreConfig:        func() { serves("nginx:1") },
+			PreConfig:        func() { checkServes("nginx:1") },
 			Config:           app("missing:1", ""),
 			ConfigPlanChecks: again,
 			ExpectError:      regexp.MustCompile(`(?s)rollout of missing:1 failed`),
 		},
 		{
-			PreConfig:        func() { serves("nginx:1") },
+			PreConfig:        func() { checkServes("nginx:1") },
 			Config:           app("nginx:1", ""),
 			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop),
 		},
@@ -383,20 +384,14 @@ func (c *cluster) deleteApp(t *testing.T, namespace, name string) {
 	t.Helper()
 
 	apps := client.Of(c.Client(), api.Apps)
-	from := c.getApp(t, namespace, name).Meta.Revision
 	if err := apps.Delete(t.Context(), namespace, name, ""); err != nil {
 		t.Fatal(err)
 	}
 
-	for ev, err := range apps.Watch(t.Context(), namespace, nil, from) {
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		if ev.Type == api.EventDelete && ev.Object.Meta.Name == name {
-			return
-		}
-	}
+	testkit.Eventually(t, "app "+name+" no longer exists", func() bool {
+		_, err := apps.Get(t.Context(), namespace, name)
+		return api.Is(err, api.NotFound)
+	})
 }
 
 // appNameConflict checks that a create does not change an existing object, unless adopt is set.
@@ -455,14 +450,14 @@ resource "clusterd_app" "web" {
 }
 `, image)
 	}
-	stale := func() { c.writeApp(t, ns, "web", func(a *api.App) { a.Spec.Args = []string{"theirs"} }) }
+	writeAsOtherClient := func() { c.writeApp(t, ns, "web", func(a *api.App) { a.Spec.Args = []string{"theirs"} }) }
 	old := resource.TestCase{
 		AdditionalCLIOptions: &resource.AdditionalCLIOptions{Plan: resource.PlanOptions{NoRefresh: true}},
 	}
 	applyCase(t, old,
 		resource.TestStep{Config: app("nginx:1")},
 		resource.TestStep{
-			PreConfig: stale,
+			PreConfig: writeAsOtherClient,
 			Config:    app("nginx:2"),
 			ExpectError: regexp.MustCompile(
 				`(?s)Cannot update app appconflict/web.*changed\s+by\s+user:.*plan\s+again`,

@@ -142,17 +142,23 @@ func testBinary(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
+	c.awaitRollouts(t, ns) // the plan would change an app whose rollout is in progress
+
 	w := newWorkspace(t, c.provider(), c.Env())
 	delete(w.env, plainPlugin)
-	w.write(
-		"import.tf",
-		fmt.Sprintf(
-			"import {\n  to = clusterd_app.web\n  id = %q\n}\nimport {\n  to = clusterd_service.web\n  id = %q\n}\nimport {\n  to = clusterd_namespace.here\n  id = %q\n}\n",
-			ns+"/web",
-			ns+"/web",
-			ns,
-		),
-	)
+	w.write("import.tf", fmt.Sprintf(`
+import {
+  to = clusterd_app.web
+  id = "%[1]s/web"
+}
+import {
+  to = clusterd_service.web
+  id = "%[1]s/web"
+}
+import {
+  to = clusterd_namespace.here
+  id = %[1]q
+}`, ns))
 
 	out := w.run(0, "plan", "-generate-config-out=generated.tf")
 	if !strings.Contains(out, "3 to import, 0 to add, 0 to change, 0 to destroy") {

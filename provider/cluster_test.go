@@ -86,6 +86,18 @@ func (c *cluster) awaitRollouts(t *testing.T, namespace string) {
 	})
 }
 
+// awaitRollback waits until the rollback of an app is complete. Apply does not wait for that.
+func (c *cluster) awaitRollback(t *testing.T, namespace, name string) {
+	t.Helper()
+	testkit.EventuallyNoError(t, "app "+name+" is rolled back", func() error {
+		if phase := c.getApp(t, namespace, name).Status.Rollout.Phase; phase != api.RolloutComplete {
+			return fmt.Errorf("the rollout is %s, want %s", phase, api.RolloutComplete)
+		}
+
+		return nil
+	})
+}
+
 // isRollingOut reports whether the rollout of an app's generation has neither ended nor waits for promotion.
 func isRollingOut(app *api.App) bool {
 	rollout := app.Status.RolloutOf(app.Meta.Generation)

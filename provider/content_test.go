@@ -66,6 +66,7 @@ resource "clusterd_app" "configured" {
 			),
 		},
 		{
+			PreConfig:        func() { c.awaitRollback(t, ns, "configured") },
 			Config:           config("debug"),
 			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop),
 			Check:            rolledOut("debug"),
@@ -176,6 +177,7 @@ resource "clusterd_app" "trusted" {
 			),
 		},
 		{
+			PreConfig:        func() { c.awaitRollback(t, ns, "trusted") },
 			Config:           config("hunter2-two", "length = 40"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionNoop),
 			Check:            hash(true),

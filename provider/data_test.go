@@ -3,14 +3,18 @@
 package provider_test
 
 import (
+	"context"
 	"regexp"
 	"testing"
 
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 // dataLists reads the data sources that are not about a single app.
-func dataLists(*testing.T, *cluster, string) scenario {
+func dataLists(t *testing.T, c *cluster, ns string) scenario {
 	const workload = `
 resource "clusterd_app" "web" {
   name     = "web"
@@ -55,6 +59,12 @@ data "clusterd_placement" "nowhere" { cpu = "900" }
 	return scenario{steps: []resource.TestStep{
 		{Config: workload},
 		{
+			PreConfig: func() {
+				c.Await("the service has two endpoints", func(ctx context.Context) (bool, error) {
+					service, err := client.Of(c.Client(), api.Services).Get(ctx, ns, "web")
+					return err == nil && service.Status.Endpoints == 2, err
+				})
+			},
 			Config: data,
 			Check: resource.ComposeTestCheckFunc(
 				check("data.clusterd_apps.of_shop", "apps.web.ready", "2"),

@@ -43,14 +43,14 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 	for _, step := range []struct {
 		name, from, to, more string
 		code                 int
-		says                 string
+		want                 string
 	}{
 		{"reads", "", "", "", 0, "Apply complete"},
 		{
 			name: "may not write",
 			more: "resource \"clusterd_config\" \"no\" {\n  provider = clusterd.looker\n  name     = \"no\"\n  data     = { a = \"b\" }\n}\n",
 			code: 1,
-			says: "needs a role with the rule",
+			want: "needs a role with the rule",
 		},
 		{"no such role", `roles = ["looker"]`, `roles = ["nobody"]`, "", 1, "role nobody does not exist"},
 		{"invalid ttl", `roles = ["looker"]`, "roles = [\"looker\"]\n  ttl = \"soon\"", "", 1, "Invalid ttl"},
@@ -58,8 +58,8 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 		w.write("main.tf", strings.Replace(example, step.from, step.to, 1)+step.more)
 
 		out := w.run(step.code, "apply", "-auto-approve")
-		if !strings.Contains(flattenOutput(out), step.says) {
-			t.Errorf("%s: the output does not contain %q:\n%s", step.name, step.says, out)
+		if !strings.Contains(flattenOutput(out), step.want) {
+			t.Errorf("%s: the output does not contain %q:\n%s", step.name, step.want, out)
 		}
 
 		all, _, err := tokens.List(t.Context(), "", nil)

@@ -161,15 +161,15 @@ func checkImportable(t *testing.T, c *cluster, kind, id string) {
 		t.Fatalf("import of %s %s: %s (%v)", kind, id, formatDiagnostics(resp.Diagnostics), err)
 	}
 
-	there, err := p.server.ReadResource(t.Context(), &tfprotov6.ReadResourceRequest{
+	read, err := p.server.ReadResource(t.Context(), &tfprotov6.ReadResourceRequest{
 		TypeName:     kind,
 		CurrentState: resp.ImportedResources[0].State,
 	})
-	if err != nil || len(there.Diagnostics) > 0 {
-		t.Fatalf("read of the imported %s %s: %s (%v)", kind, id, formatDiagnostics(there.Diagnostics), err)
+	if err != nil || len(read.Diagnostics) > 0 {
+		t.Fatalf("read of the imported %s %s: %s (%v)", kind, id, formatDiagnostics(read.Diagnostics), err)
 	}
 
-	if state, err := there.NewState.Unmarshal(p.getSchema(kind).ValueType()); err != nil || state.IsNull() {
+	if state, err := read.NewState.Unmarshal(p.getSchema(kind).ValueType()); err != nil || state.IsNull() {
 		t.Errorf("%s %s was imported, but does not exist (%v)", kind, id, err)
 	}
 }

@@ -71,6 +71,14 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	}
 
 	c.awaitRollouts(t, ns) // the plan would change an app whose rollout is in progress
+	c.Await("every job that runs once has succeeded", func(ctx context.Context) (bool, error) {
+		jobs, _, err := client.Of(c.Client(), api.Jobs).List(ctx, ns, nil)
+
+		return !slices.ContainsFunc(jobs, func(j *api.Job) bool {
+			runsOnce := j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
+			return runsOnce && j.Status.LastRun().Phase != api.RunSucceeded
+		}), err
+	})
 	c.Await("no route has a problem that the plan would retry", func(ctx context.Context) (bool, error) {
 		routes, _, err := client.Of(c.Client(), api.Routes).List(ctx, ns, nil)
 		harmless := []api.Reason{"", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"sync"
 	"testing"
 
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
@@ -16,7 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-const mend = "clusterd_job.mend"
+const jobAddress = "clusterd_job.mend"
 
 func (c *cluster) getJob(t *testing.T, namespace, name string) *api.Job {
 	t.Helper()
@@ -49,15 +50,15 @@ func jobLifecycle(t *testing.T, c *cluster, ns string) scenario {
 				"resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = \"exit-0:1\"\n  %s\n}",
 				rest,
 			),
-			ConfigPlanChecks: expectPlan(mend, action),
+			ConfigPlanChecks: expectPlan(jobAddress, action),
 			Check:            resource.ComposeTestCheckFunc(checks...),
 		}
 	}
 
 	return scenario{steps: []resource.TestStep{
 		step("", plancheck.ResourceActionCreate, runs(1, "mend-1"),
-			resource.TestCheckResourceAttr(mend, "id", ns+"/mend")),
-		{ResourceName: mend, ImportState: true, ImportStateVerify: true},
+			resource.TestCheckResourceAttr(jobAddress, "id", ns+"/mend")),
+		{ResourceName: jobAddress, ImportState: true, ImportStateVerify: true},
 		step("keep = 3", plancheck.ResourceActionUpdate, runs(1, "mend-1")),
 		step("keep = 3\n  triggers = { schema = 1 }", plancheck.ResourceActionUpdate, runs(2, "mend-3")),
 		step("keep = 3\n  triggers = { schema = 2 }", plancheck.ResourceActionUpdate, runs(3, "mend-4")),
@@ -161,7 +162,7 @@ resource "clusterd_config" "after" {
 		resource.TestStep{Config: job("exit-3:1", "retries = 0"), ExpectError: failed},
 		resource.TestStep{
 			Config:           job("exit-0:1", ""),
-			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionReplace),
+			ConfigPlanChecks: expectPlan(jobAddress, plancheck.ResourceActionReplace),
 		},
 		resource.TestStep{
 			Config:      job("exit-3:1", "retries = 0"),
@@ -172,7 +173,9 @@ resource "clusterd_config" "after" {
 			Config:      job("exit-3:1", "retries = 0") + dependent,
 			ExpectError: regexp.MustCompile(`(?s)run\s+mend-m\w+\s+failed`),
 			ConfigPlanChecks: resource.ConfigPlanChecks{
-				PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(mend, plancheck.ResourceActionUpdate)},
+				PreApply: []plancheck.PlanCheck{
+					plancheck.ExpectResourceAction(jobAddress, plancheck.ResourceActionUpdate),
+				},
 			},
 		},
 		resource.TestStep{
@@ -183,11 +186,11 @@ resource "clusterd_config" "after" {
 				}
 			},
 			Config:           job("exit-3:1", "retries = 0\n  wait = false"),
-			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate),
+			ConfigPlanChecks: expectPlan(jobAddress, plancheck.ResourceActionUpdate),
 		},
 		resource.TestStep{
 			Config:           job("exit-0:1", ""),
-			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate),
+			ConfigPlanChecks: expectPlan(jobAddress, plancheck.ResourceActionUpdate),
 		},
 		resource.TestStep{
 			Config:      job("never-ready:1", "deadline = \"2s\""),
@@ -234,7 +237,7 @@ resource "clusterd_job" "mend" {
 resource "clusterd_app" "web" {
   name   = "web"
   image  = "nginx:1"
-  update = { healthy_for = "0s", on_failure = "pause", deadline = "5s" }
+  update = { healthy_for = "0s", on_failure = "pause" }
   %s
 }`, job, app)
 	}
@@ -242,7 +245,8 @@ resource "clusterd_app" "web" {
 	apply(t,
 		resource.TestStep{Config: config(`args = ["exit=0"]`, "")},
 		resource.TestStep{
-			Config: failing,
+			PreConfig: func() { c.abortRollout(t, ns, "web", 2) },
+			Config:    failing,
 			ExpectError: regexp.MustCompile(
 				`(?s)(run\s+mend-2\s+failed.*is\s+paused|is\s+paused.*run\s+mend-2\s+failed)`,
 			),
@@ -263,8 +267,36 @@ resource "clusterd_app" "web" {
 				}
 			},
 			Config: failing,
-			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate,
+			ConfigPlanChecks: expectPlan(jobAddress, plancheck.ResourceActionUpdate,
 				plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate)),
 		},
 	)
+}
+
+// abortRollout aborts the rollout of a generation in the background, as soon as it has started. A short
+// update.deadline would end it too, but also the rollouts that must succeed.
+func (c *cluster) abortRollout(t *testing.T, namespace, name string, generation int64) {
+	t.Helper()
+
+	apps := client.Of(c.Client(), api.Apps)
+	app := c.getApp(t, namespace, name)
+	hasStarted := func(now *api.App) bool {
+		app = now
+		return now == nil || now.Status.Rollout.Generation >= generation
+	}
+
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+
+	wg.Go(func() {
+		if err := apps.Follow(t.Context(), app, &client.Backoff{}, hasStarted); err != nil || app == nil {
+			t.Errorf("app %s did not start to roll out generation %d (%v)", name, generation, err)
+			return
+		}
+
+		app.Status.Intent.Abort = app.Status.Rollout.Number
+		if _, err := apps.PutPart(t.Context(), app, "intent"); err != nil {
+			t.Errorf("abort the rollout of app %s: %v", name, err)
+		}
+	})
 }

@@ -45,12 +45,14 @@ func TestFieldsHaveAttributes(t *testing.T) {
 		{newNamespace(), reflect.TypeFor[api.NamespaceSpec]()},
 		{newNode(), reflect.TypeFor[api.NodeSpec]()},
 	} {
-		s := getSchema(t, test.r)
-		for name, want := range hcl.BuildAttributes(test.spec) {
-			if got := s.Attributes[name]; got == nil || !got.Equal(want) || got.GetMarkdownDescription() == "" {
-				t.Errorf("attribute %s of %s is %#v, want %#v with a description", name, test.spec, got, want)
+		t.Run(test.spec.Name(), func(t *testing.T) {
+			s := getSchema(t, test.r)
+			for name, want := range hcl.BuildAttributes(test.spec) {
+				if got := s.Attributes[name]; got == nil || !got.Equal(want) || got.GetMarkdownDescription() == "" {
+					t.Errorf("attribute %s of %s is %#v, want %#v with a description", name, test.spec, got, want)
+				}
 			}
-		}
+		})
 	}
 }
 

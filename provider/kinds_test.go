@@ -72,7 +72,7 @@ resource "clusterd_service" "web" {
 
 // namespaceLifecycle checks that destroy deletes the other objects in a namespace, and waits for that.
 func namespaceLifecycle(t *testing.T, c *cluster, _ string) scenario {
-	const bazaar = "clusterd_namespace.bazaar"
+	const address = "clusterd_namespace.bazaar"
 	config := func(description string) string {
 		return fmt.Sprintf(`
 resource "clusterd_namespace" "bazaar" {
@@ -88,8 +88,8 @@ resource "clusterd_app" "bazaar" {
 	}
 
 	return scenario{[]resource.TestStep{
-		{Config: config("one"), ConfigPlanChecks: expectPlan(bazaar, plancheck.ResourceActionCreate)},
-		{Config: config("two"), ConfigPlanChecks: expectPlan(bazaar, plancheck.ResourceActionUpdate)},
+		{Config: config("one"), ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionCreate)},
+		{Config: config("two"), ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate)},
 		{
 			PreConfig: func() {
 				_, err := client.Of(c.Client(), api.Services).Create(t.Context(), &api.Service{

@@ -195,7 +195,7 @@ resource "clusterd_config" "ours" {
 		t.Fatal(err)
 	}
 
-	warns := func(what string, names string, args ...string) {
+	checkWarning := func(what string, names string, args ...string) {
 		t.Helper()
 
 		out := flattenOutput(w.run(0, args...))
@@ -205,9 +205,9 @@ resource "clusterd_config" "ours" {
 		}
 	}
 
-	warns("1 config", "config/theirs", "plan", "-destroy")
+	checkWarning("1 config", "config/theirs", "plan", "-destroy")
 	w.write("main.tf", config("renamed"))
-	warns("2 configs", "config/ours, config/theirs", "plan")
+	checkWarning("2 configs", "config/ours, config/theirs", "plan")
 	w.run(0, "destroy", "-auto-approve")
 }
 

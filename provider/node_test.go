@@ -42,11 +42,11 @@ func TestNode(t *testing.T) {
 
 		return n
 	}
-	late := resource.TestStep{
+	notJoined := resource.TestStep{
 		Config:      step(`timeouts = { create = "1s" }`, plancheck.ResourceActionCreate).Config,
 		ExpectError: regexp.MustCompile(`(?s)no\s+machine\s+with\s+this\s+name`),
 	}
-	apply(t, late)
+	apply(t, notJoined)
 	c.AddNode("w9") // it becomes ready shortly after
 	example := readFile(t, filepath.Join(testkit.Path("examples/resources/clusterd_node"), "resource.tf"))
 	apply(t,
@@ -113,5 +113,5 @@ func TestNodeAttributes(t *testing.T) {
 		replacements: []string{`{"name": "w10"}`},
 		restore:      func() { c.AddNode("w9") },
 	}
-	t.Run("walk", func(t *testing.T) { s.run(t, c) })
+	t.Run("attributes", func(t *testing.T) { s.run(t, c) })
 }

@@ -2,6 +2,7 @@ package provider_test
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"strings"
 	"testing"
@@ -170,10 +171,15 @@ func testPlanWarnings(t *testing.T, c *cluster) {
 		"cpu":       newString("1000"),
 	}
 
-	got = p.planDiagnostics("clusterd_app", large)
-	if !strings.HasPrefix(got, `warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
-		t.Errorf("got %q, want a warning that the app fits no node", got)
-	}
+	// The message counts nodes, and another test adds one for a moment.
+	testkit.EventuallyNoError(t, "the plan warns that the app fits no node", func() error {
+		const want = `warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`
+		if got := p.planDiagnostics("clusterd_app", large); !strings.HasPrefix(got, want) {
+			return fmt.Errorf("got %q, want %q", got, want)
+		}
+
+		return nil
+	})
 
 	p.plan("clusterd_namespace", attrs{"name": newString("later")})
 
@@ -199,10 +205,10 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 	disk := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"require": tape.Type()}},
 		map[string]tftypes.Value{"require": tape})
 	for name, test := range map[string]struct {
-		app     attrs
-		says    string // warning if only the app is planned
-		kind    string // resource that resolves the warning; "" if none does
-		provide attrs
+		app       attrs
+		want      string // warning if only the app is planned
+		kind      string // resource that resolves the warning; "" if none does
+		resolving attrs
 	}{
 		"config": {
 			attrs{"configs": pairs("LEVEL", "flags/level")},
@@ -239,8 +245,8 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 		maps.Copy(app, test.app)
 
 		p, _ := newPlugin(t, c.buildSettings())
-		if got := p.planDiagnostics("clusterd_app", app); !strings.Contains(got, test.says) {
-			t.Errorf("%s: the warning for the app alone is %q, want %q", name, got, test.says)
+		if got := p.planDiagnostics("clusterd_app", app); !strings.Contains(got, test.want) {
+			t.Errorf("%s: the warning for the app alone is %q, want %q", name, got, test.want)
 		}
 
 		if test.kind == "" {
@@ -248,23 +254,28 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 		}
 
 		if test.kind != "clusterd_node" {
-			test.provide["namespace"] = newString("default")
+			test.resolving["namespace"] = newString("default")
 		}
 
 		for _, appFirst := range []bool{true, false} {
 			p, _ := newPlugin(t, c.buildSettings())
-			said := make(chan string, 1)
+			diagnostics := make(chan string, 1)
 
-			plan := func() { said <- p.planDiagnostics("clusterd_app", app) }
+			plan := func() { diagnostics <- p.planDiagnostics("clusterd_app", app) }
 			if appFirst {
+				// Otherwise a pause between the two requests looks like the end of the plan.
+				end := p.server.(*server).BeginRequest()
+
 				go plan()
-				p.plan(test.kind, test.provide)
+
+				p.plan(test.kind, test.resolving)
+				end()
 			} else {
-				p.plan(test.kind, test.provide)
+				p.plan(test.kind, test.resolving)
 				go plan()
 			}
 
-			if got := <-said; got != "" {
+			if got := testkit.Receive(t, "the app is planned", diagnostics); got != "" {
 				t.Errorf("%s: the plan resolves the warning, but still has %q", name, got)
 			}
 		}
@@ -440,14 +451,15 @@ func testEndedToken(t *testing.T, c *cluster) {
 		settings := c.buildSettings()
 		settings["token"] = newString(user.Reveal())
 		p, _ := newPlugin(t, settings)
+
+		// Neither the run nor the rollout ends before the token.
+		config := attrs{"name": newString("web"), "namespace": newString(ns), "image": newString("nginx:1")}
+		if kind == "clusterd_app" {
+			config["update"] = newStringObject("healthy_for", "1h")
+		}
+
 		done := make(chan *tfprotov6.ApplyResourceChangeResponse, 1)
-		go func() {
-			done <- p.create(kind, attrs{
-				"name":      newString("web"),
-				"namespace": newString(ns),
-				"image":     newString("ready-after-10m:1"),
-			})
-		}()
+		go func() { done <- p.create(kind, config) }()
 		c.Await("the object has a pod", func(ctx context.Context) (bool, error) {
 			pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, ns,
 				client.By(strings.TrimPrefix(kind, "clusterd_"), "web"))
@@ -584,11 +596,15 @@ func TestUnreachable(t *testing.T) {
 func TestServerRestart(t *testing.T) {
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1, Etcd: true})}
 	p, _ := newPlugin(t, c.buildSettings())
+
+	agent := c.Nodes["w1"].Agent
+	agent.Stop() // so that the rollout cannot end before the restart
+
 	done := make(chan *tfprotov6.ApplyResourceChangeResponse, 1)
 	go func() {
 		done <- p.create("clusterd_app", attrs{
 			"name":  newString("web"),
-			"image": newString("ready-after-2s:1"),
+			"image": newString("nginx:1"),
 			"ports": tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
 				map[string]tftypes.Value{"http": newString("80")}),
 			"health": newStringObject("http", "/"),
@@ -601,6 +617,7 @@ func TestServerRestart(t *testing.T) {
 	})
 	c.Server.Stop()
 	c.Server.Start()
+	agent.Start()
 
 	resp := testkit.Receive(t, "apply ends after the restart", done)
 	if got := formatDiagnostics(resp.Diagnostics); got != "" {

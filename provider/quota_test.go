@@ -35,13 +35,13 @@ resource "clusterd_app" "stall" {
   update    = { healthy_for = "0s" }
 }`, quota, replicas)
 	}
-	const stall = "clusterd_namespace.stall"
+	const address = "clusterd_namespace.stall"
 	tooMany := regexp.MustCompile(`(?is)namespace\s+stall\s+has\s+only\s+3\s+of\s+3\s+pods\s+left`)
 
 	return scenario{steps: []resource.TestStep{
 		{
 			Config:           config("3", "2"),
-			ConfigPlanChecks: expectPlan(stall, plancheck.ResourceActionCreate),
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionCreate),
 			Check: func(*terraform.State) error {
 				if a := c.getApp(t, "stall", "web"); a.Effective.CPU != "50m" || a.Effective.Memory != "48Mi" {
 					t.Errorf("the app has cpu %s and memory %s, want the defaults of the namespace",
@@ -57,7 +57,7 @@ resource "clusterd_app" "stall" {
 			},
 		},
 		{Config: config("3", "5"), ExpectError: tooMany},
-		{Config: config("5", "5"), ConfigPlanChecks: expectPlan(stall, plancheck.ResourceActionUpdate)},
+		{Config: config("5", "5"), ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate)},
 	}}
 }
 
@@ -94,7 +94,7 @@ func testQuota(t *testing.T, c *cluster) {
 
 // testQuotaOfPlan checks that a plan compares the sum of its changes with the quota, for an existing
 // namespace and for one that the plan creates.
-func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
+func testQuotaOfPlan(t *testing.T, c *cluster, existing string) {
 	app := func(p *plugin, namespace, name string, replicas tftypes.Value) string {
 		t.Helper()
 
@@ -106,7 +106,7 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 		})
 	}
 
-	for namespace, quota := range map[string]string{"not-yet": "replicas", there: "cpu"} {
+	for namespace, quota := range map[string]string{"not-yet": "replicas", existing: "cpu"} {
 		p, _ := newPlugin(t, c.buildSettings())
 		if namespace == "not-yet" {
 			all := tftypes.Object{AttributeTypes: map[string]tftypes.Type{"replicas": tftypes.Number}}
@@ -142,7 +142,7 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 	apps := client.Of(c.Client(), api.Apps)
 
 	_, err := apps.Create(t.Context(), &api.App{
-		Meta: api.Meta{Namespace: there, Name: "a"},
+		Meta: api.Meta{Namespace: existing, Name: "a"},
 		Spec: api.AppSpec{
 			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1"}},
 			Replicas:    new(5),
@@ -153,25 +153,25 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 	}
 
 	c.Await("the namespace reports its usage", func(ctx context.Context) (bool, error) {
-		n, err := client.Of(c.Client(), api.Namespaces).Get(ctx, "", there)
+		n, err := client.Of(c.Client(), api.Namespaces).Get(ctx, "", existing)
 		return err == nil && n.Status.Used.Replicas == 5, err
 	})
 
 	p, _ := newPlugin(t, c.buildSettings())
-	if got := app(p, there, "a", newNumber(6)) + app(p, there, "b", newNumber(4)); got != "" {
+	if got := app(p, existing, "a", newNumber(6)) + app(p, existing, "b", newNumber(4)); got != "" {
 		t.Errorf("apps within the remaining quota have the warning %q", got)
 	}
 
-	if got := app(p, there, "c", newNumber(1)); !strings.Contains(got, "would use 1.1 of 1 cpu") {
+	if got := app(p, existing, "c", newNumber(1)); !strings.Contains(got, "would use 1.1 of 1 cpu") {
 		t.Errorf("an app that exceeds the remaining quota: got %q, want a warning about 1.1 of 1 cpu", got)
 	}
 
-	if err := apps.Delete(t.Context(), there, "a", ""); err != nil {
+	if err := apps.Delete(t.Context(), existing, "a", ""); err != nil {
 		t.Fatal(err)
 	}
 
 	c.Await("the app no longer exists", func(ctx context.Context) (bool, error) {
-		_, err := apps.Get(ctx, there, "a")
+		_, err := apps.Get(ctx, existing, "a")
 		return api.Is(err, api.NotFound), nil
 	})
 }

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"net/http"
@@ -232,14 +233,16 @@ func TestRolloutProblem(t *testing.T) {
 		"being rolled back":   {app(2, api.RolloutRolledBack), ""},
 		"not observed so far": {app(0, ""), "App shop/web: the rollout is still in progress"},
 	} {
-		got := ""
-		if f := findRolloutProblem(test.app); f != nil {
-			got = f.summary
-		}
+		t.Run(name, func(t *testing.T) {
+			got := ""
+			if f := findRolloutProblem(test.app); f != nil {
+				got = f.summary
+			}
 
-		if got != test.want {
-			t.Errorf("%s: the problem is %q, want %q", name, got, test.want)
-		}
+			if got != test.want {
+				t.Errorf("the problem is %q, want %q", got, test.want)
+			}
+		})
 	}
 }
 
@@ -273,11 +276,12 @@ func TestRunProblem(t *testing.T) {
 		"suspended":           {job("", suspended), false, false},
 		"suspended, failed":   {job(api.RunFailed, suspended), true, false},
 	} {
-		f := findRunProblem(test.job)
-		if (f != nil) != test.warns || (f != nil && f.unfinished != test.unfinished) {
-			t.Errorf("%s: the problem is %+v; expected a problem: %v, unfinished: %v",
-				name, f, test.warns, test.unfinished)
-		}
+		t.Run(name, func(t *testing.T) {
+			f := findRunProblem(test.job)
+			if (f != nil) != test.warns || (f != nil && f.unfinished != test.unfinished) {
+				t.Errorf("the problem is %+v, want a problem: %v, unfinished: %v", f, test.warns, test.unfinished)
+			}
+		})
 	}
 }
 
@@ -302,14 +306,16 @@ func TestVolumeProblem(t *testing.T) {
 		"Volume shop/db has not grown": volume(api.VolumeBound, "the disk is full"),
 		"Volume shop/db: its data is not available": volume(api.VolumeLost, ""),
 	} {
-		got := ""
-		if f := findVolumeProblem(v); f != nil {
-			got = f.summary
-		}
+		t.Run(cmp.Or(want, "no problem"), func(t *testing.T) {
+			got := ""
+			if f := findVolumeProblem(v); f != nil {
+				got = f.summary
+			}
 
-		if got != want {
-			t.Errorf("the problem is %q, want %q", got, want)
-		}
+			if got != want {
+				t.Errorf("the problem is %q, want %q", got, want)
+			}
+		})
 	}
 }
 

@@ -76,11 +76,21 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 func checkWords(t *testing.T, out string, texts ...string) {
 	t.Helper()
 
+	if err := findWords(out, texts...); err != nil {
+		t.Error(err)
+	}
+}
+
+// findWords is like checkWords, but returns an error for the first text that is missing.
+func findWords(out string, texts ...string) error {
+	line := strings.Join(strings.Fields(out), " ")
 	for _, text := range texts {
-		if !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
-			t.Errorf("the output does not contain %q:\n%s", text, out)
+		if !strings.Contains(line, text) {
+			return fmt.Errorf("the output does not contain %q:\n%s", text, out)
 		}
 	}
+
+	return nil
 }
 
 // testRoutes moves a host between routes, renames a route and makes mistakes, with the role deployer.

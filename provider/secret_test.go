@@ -6,6 +6,7 @@ import (
 	"archive/zip"
 	"bytes"
 	"encoding/base64"
+	"errors"
 	"io"
 	"io/fs"
 	"net/http"
@@ -111,11 +112,19 @@ resource "clusterd_app" "api" {
 	files := 0
 	scan := func(root string, skip func(path string) bool) {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil // the cluster is running, and has removed it
+			}
+
 			if err != nil || !d.Type().IsRegular() || skip(path) {
 				return err
 			}
 
 			b, err := os.ReadFile(path)
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
+
 			if err != nil {
 				return err
 			}

@@ -122,7 +122,7 @@ func TestTakeover(t *testing.T) {
 		t.Fatalf("apply created %v, want %d objects", first, len(everyResource))
 	}
 
-	keeps := func(what string) {
+	checkKept := func(what string) {
 		t.Helper()
 
 		if now := c.getUIDs(t); !maps.Equal(now, first) {
@@ -133,11 +133,11 @@ func TestTakeover(t *testing.T) {
 	}
 
 	w.run(0, append([]string{"apply", "-auto-approve"}, replace(all)...)...)
-	keeps("-replace")
+	checkKept("-replace")
 
 	w.run(0, append([]string{"plan", "-out=saved", "-refresh=false"}, replace(all)...)...)
 	w.run(0, "apply", "-parallelism=1", "saved")
-	keeps("-replace with a saved plan that was not refreshed")
+	checkKept("-replace with a saved plan that was not refreshed")
 
 	w.declareResources("b", "")
 
@@ -434,7 +434,7 @@ resource "terraform_data" "release" {
 		return s
 	}
 
-	mended := func(rest string) resource.TestStep {
+	corrected := func(rest string) resource.TestStep {
 		s := config("nginx:1", rest)
 		s.ConfigPlanChecks = expectPlan(web, plancheck.ResourceActionCreateBeforeDestroy)
 		s.Check = func(*terraform.State) error {
@@ -448,7 +448,7 @@ resource "terraform_data" "release" {
 		return s
 	}
 	for _, rest := range []string{"", "adopt = true"} {
-		apply(t, fails(rest), mended(rest))
+		apply(t, fails(rest), corrected(rest))
 		c.checkAppDeleted(t, ns, "web")
 	}
 }

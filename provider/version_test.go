@@ -20,7 +20,7 @@ func TestSupersededVersion(t *testing.T) {
 	for name, c := range map[string]struct {
 		next  string // value of the next version; "" deletes the config
 		known bool   // the cluster has reported the keys of the version
-		says  string
+		want  string
 	}{
 		"another version":          {"trace", true, "ada wrote another version"},
 		"another version, at once": {"trace", false, "ada wrote another version"},
@@ -28,12 +28,12 @@ func TestSupersededVersion(t *testing.T) {
 		"deleted":                  {"", true, "deleted before app default/web"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { testSupersededVersion(t, c.next, c.known, c.says) })
+			synctest.Test(t, func(t *testing.T) { testSupersededVersion(t, c.next, c.known, c.want) })
 		})
 	}
 }
 
-func testSupersededVersion(t *testing.T, next string, known bool, says string) {
+func testSupersededVersion(t *testing.T, next string, known bool, want string) {
 	ctx, cancel := context.WithCancel(t.Context())
 
 	server, err := apiserver.Open(ctx, apiserver.Config{PodsCIDR: "10.128.0.0/9", Log: hclog.NewNullLogger()})
@@ -108,8 +108,8 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 	f := r.follow(limited, r, written)
 	<-wrote
 
-	if f == nil || !f.superseded || !strings.Contains(f.detail, says) {
-		t.Errorf("the failure is %+v, want %q", f, says)
+	if f == nil || !f.superseded || !strings.Contains(f.detail, want) {
+		t.Errorf("the failure is %+v, want %q", f, want)
 	}
 
 	if took := time.Since(began); took > time.Minute+5*time.Second {

@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"context"
 	"fmt"
 	"regexp"
 	"strings"
@@ -35,7 +36,7 @@ resource "clusterd_app" "db" {
   update = { healthy_for = "0s" }
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
-	home := ""
+	boundNode := ""
 	rename := strings.NewReplacer(
 		`"clusterd_volume" "data"`, `"clusterd_volume" "renamed"`,
 		"clusterd_volume.data.", "clusterd_volume.renamed.",
@@ -53,12 +54,16 @@ resource "clusterd_app" "db" {
 		},
 		{
 			PreConfig: func() {
-				v, err := volumes.Get(t.Context(), ns, "data")
-				if err != nil || v.Status.Node == "" || v.Status.Phase != api.VolumeBound {
-					t.Fatalf("the volume is not bound to a node: %+v %v", v, err)
-				}
+				c.Await("the volume is bound to a node", func(ctx context.Context) (bool, error) {
+					v, err := volumes.Get(ctx, ns, "data")
+					if err != nil {
+						return false, err
+					}
 
-				home = v.Status.Node
+					boundNode = v.Status.Node
+
+					return boundNode != "" && v.Status.Phase == api.VolumeBound, nil
+				})
 			},
 			Config:           config(`size = "128Mi"`, app),
 			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
@@ -83,8 +88,8 @@ resource "clusterd_app" "db" {
 		},
 		{
 			PreConfig: func() {
-				if v, err := volumes.Get(t.Context(), ns, "data"); err != nil || v.Status.Node != home {
-					t.Errorf("the volume moved from node %s: %+v %v", home, v, err)
+				if v, err := volumes.Get(t.Context(), ns, "data"); err != nil || v.Status.Node != boundNode {
+					t.Errorf("the volume moved from node %s: %+v %v", boundNode, v, err)
 				}
 
 				if err := volumes.Delete(t.Context(), ns, "data", ""); !api.Is(err, api.Conflict) {

@@ -76,8 +76,8 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 	}
 
 	waits := map[string]struct { // by resource type and the operation that waits
-		there api.Any
-		run   func(context.Context, *cluster) error
+		stored api.Any
+		run    func(context.Context, *cluster) error
 	}{
 		"clusterd_app follow":   {app, newFollow(newApp, app)},
 		"clusterd_job follow":   {&api.Job{Kind: "Job", Meta: meta}, newFollow(newJob, &api.Job{Meta: meta})},
@@ -144,7 +144,7 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 				defer cancel()
 				began := time.Now()
 
-				err := wait.run(ctx, &cluster{client: client.InProcess(newExpiringHandler(wait.there))})
+				err := wait.run(ctx, &cluster{client: client.InProcess(newExpiringHandler(wait.stored))})
 				if err == nil || !strings.Contains(strings.ToLower(err.Error()), "the token expired") ||
 					strings.Contains(err.Error(), "interrupted") {
 					t.Errorf("the wait ended with %v, want the expired token", err)

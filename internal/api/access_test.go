@@ -40,7 +40,7 @@ func TestParsePeer(t *testing.T) {
 	} {
 		t.Run(entry, func(t *testing.T) {
 			if got, err := ParsePeer(entry, "shop"); err == nil {
-				t.Errorf("%q is accepted as %+v", entry, got)
+				t.Errorf("ParsePeer(%q) = %+v, want an error", entry, got)
 			}
 		})
 	}

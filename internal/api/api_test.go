@@ -279,24 +279,26 @@ func TestNULBytesAreRejected(t *testing.T) {
 // range of node ports. Other pods can use them.
 func TestNodePortsAreReserved(t *testing.T) {
 	for _, hostNetwork := range []bool{true, false} {
-		spec := AppSpec{
-			PodTemplate: PodTemplate{
-				Container:   Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}},
-				HostNetwork: &hostNetwork,
-				Sidecars: map[string]Container{
-					"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}},
+		t.Run(fmt.Sprint("host_network=", hostNetwork), func(t *testing.T) {
+			spec := AppSpec{
+				PodTemplate: PodTemplate{
+					Container:   Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}},
+					HostNetwork: &hostNetwork,
+					Sidecars: map[string]Container{
+						"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}},
+					},
 				},
-			},
-		}
+			}
 
-		var want []string
-		if hostNetwork {
-			want = []string{"ports.first", "sidecars.log.ports.last"}
-		}
+			var want []string
+			if hostNetwork {
+				want = []string{"ports.first", "sidecars.log.ports.last"}
+			}
 
-		if got := listErrorPaths(spec.Validate()); !slices.Equal(got, want) {
-			t.Errorf("host_network = %v: errors at %v, want %v", hostNetwork, got, want)
-		}
+			if got := listErrorPaths(spec.Validate()); !slices.Equal(got, want) {
+				t.Errorf("errors at %v, want %v", got, want)
+			}
+		})
 	}
 }
 

@@ -65,8 +65,8 @@ func TestConfigHash(t *testing.T) {
 	text := map[string]string{"level": "info"}
 	encoded := map[string]string{"level": "aaaa"}
 
-	if got := (ConfigSpec{Data: text}).Hash("config/web"); got != "dbac39c52b110a8e" {
-		t.Errorf("the version of a stored config has changed to %s", got)
+	if got, want := (ConfigSpec{Data: text}).Hash("config/web"), "dbac39c52b110a8e"; got != want {
+		t.Errorf("the version of a stored config is %s, want %s", got, want)
 	}
 
 	seen := map[string]bool{}

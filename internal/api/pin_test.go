@@ -120,8 +120,10 @@ func TestShortImage(t *testing.T) {
 		"nginx:1":                  "nginx:1",
 		"nginx:1@" + testDigest(1): "nginx:1@sha256:000000000000",
 	} {
-		if got := ShortImage(ref); got != want {
-			t.Errorf("ShortImage(%q) = %q, want %q", ref, got, want)
-		}
+		t.Run(ref, func(t *testing.T) {
+			if got := ShortImage(ref); got != want {
+				t.Errorf("ShortImage(%q) = %q, want %q", ref, got, want)
+			}
+		})
 	}
 }

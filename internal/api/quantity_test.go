@@ -68,8 +68,10 @@ func TestInvalidQuantitiesAreZero(t *testing.T) {
 		"memory":   Memory("much").Bytes(),
 		"duration": int64(Duration("long").D()),
 	} {
-		if got != 0 {
-			t.Errorf("an invalid %s is %d, want 0", name, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got != 0 {
+				t.Errorf("an invalid %s is %d, want 0", name, got)
+			}
+		})
 	}
 }

@@ -67,25 +67,27 @@ func TestFollowReportsOutage(t *testing.T) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}))
 	for limit, want := range map[time.Duration]time.Duration{0: 10 * time.Minute, time.Minute: time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-			defer cancel()
+		t.Run("limit "+limit.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+				defer cancel()
 
-			began := time.Now()
-			err := Of(c, api.Apps).Follow(
-				ctx,
-				&api.App{Meta: api.Meta{Name: "web"}},
-				&Backoff{GiveUpAfter: limit},
-				func(*api.App) bool { return false },
-			)
-			if took := time.Since(began); took < want || took > want+30*time.Second {
-				t.Errorf("limit %s: returned after %s, want %s", limit, took, want)
-			}
+				began := time.Now()
+				err := Of(c, api.Apps).Follow(
+					ctx,
+					&api.App{Meta: api.Meta{Name: "web"}},
+					&Backoff{GiveUpAfter: limit},
+					func(*api.App) bool { return false },
+				)
+				if took := time.Since(began); took < want || took > want+30*time.Second {
+					t.Errorf("returned after %s, want %s", took, want)
+				}
 
-			if !strings.Contains(err.Error(), "no response from the cluster") ||
-				errors.Is(err, context.DeadlineExceeded) != (limit == 0) {
-				t.Errorf("limit %s: got %v, want the outage, with the deadline only if there is no limit", limit, err)
-			}
+				if !strings.Contains(err.Error(), "no response from the cluster") ||
+					errors.Is(err, context.DeadlineExceeded) != (limit == 0) {
+					t.Errorf("got %v, want the outage, with the deadline only if there is no limit", err)
+				}
+			})
 		})
 	}
 }

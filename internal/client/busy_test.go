@@ -20,34 +20,37 @@ import (
 // second each time, gives up eventually, and does not mark the rejected write as uncertain.
 func TestRetryBusyServer(t *testing.T) {
 	for refusals, want := range map[int]api.Code{0: 0, 3: 0, 100: api.TooMany} {
-		synctest.Test(t, func(t *testing.T) {
-			requests := 0
-			c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				requests++
-				if requests > refusals {
-					fmt.Fprint(w, "{}")
-					return
+		t.Run(fmt.Sprint(refusals, " rejections"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				requests := 0
+				c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					requests++
+					if requests > refusals {
+						fmt.Fprint(w, "{}")
+						return
+					}
+
+					w.WriteHeader(http.StatusTooManyRequests)
+					_ = json.NewEncoder(w).Encode(api.Errorf(api.TooMany, "too many"))
+				}))
+				began := time.Now()
+
+				err := c.Call(t.Context(), http.MethodPut, "/v1/nodes/w1", nil, struct{}{}, nil)
+				if api.CodeOf(err) != want {
+					t.Errorf("got %v, want code %d", err, want)
 				}
 
-				w.WriteHeader(http.StatusTooManyRequests)
-				_ = json.NewEncoder(w).Encode(api.Errorf(api.TooMany, "too many"))
-			}))
-			began := time.Now()
+				if e, ok := errors.AsType[*api.Error](err); ok && e.Uncertain {
+					t.Error("a rejected write is marked as uncertain")
+				}
 
-			err := c.Call(t.Context(), http.MethodPut, "/v1/nodes/w1", nil, struct{}{}, nil)
-			if api.CodeOf(err) != want {
-				t.Errorf("after %d rejections: %v", refusals, err)
-			}
-
-			if e, ok := errors.AsType[*api.Error](err); ok && e.Uncertain {
-				t.Error("a rejected write is marked as uncertain")
-			}
-
-			tries := min(refusals, maxAttempts-1)
-			if requests != min(refusals+1, maxAttempts) || time.Since(began) < time.Duration(tries)*busyDelay ||
-				time.Since(began) > time.Duration(tries)*2*busyDelay {
-				t.Errorf("%d requests within %s", requests, time.Since(began))
-			}
+				tries := min(refusals, maxAttempts-1)
+				if requests != min(refusals+1, maxAttempts) || time.Since(began) < time.Duration(tries)*busyDelay ||
+					time.Since(began) > time.Duration(tries)*2*busyDelay {
+					t.Errorf("got %d requests within %s, want %d with pauses of %s to %s",
+						requests, time.Since(began), tries+1, busyDelay, 2*busyDelay)
+				}
+			})
 		})
 	}
 }

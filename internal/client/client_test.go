@@ -34,7 +34,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	defer c.Close()
 
 	if resp, err := c.Do(t.Context(), Request{Method: "GET", Path: "/v1/apps"}); err == nil || followed {
-		t.Errorf("got %v, %v, followed: %v", resp, err, followed)
+		t.Errorf("got %v (%v), redirect followed: %t; want an error and false", resp, err, followed)
 	}
 }
 

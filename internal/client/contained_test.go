@@ -19,27 +19,29 @@ func TestListContainedOnPreviousVersion(t *testing.T) {
 		http.StatusNotFound:  {Code: api.NotFound},
 		http.StatusForbidden: {Code: api.Denied},
 	} {
-		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if path.Base(r.URL.Path) != "routes" {
-				fmt.Fprint(w, `{"items": [{"meta": {"name": "web"}}]}`)
-				return
+		t.Run(http.StatusText(status), func(t *testing.T) {
+			s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if path.Base(r.URL.Path) != "routes" {
+					fmt.Fprint(w, `{"items": [{"meta": {"name": "web"}}]}`)
+					return
+				}
+
+				w.WriteHeader(status)
+				_ = json.NewEncoder(w).Encode(refusal)
+			}))
+			t.Cleanup(s.Close)
+
+			c, err := New(Config{Addresses: []string{s.URL}, TLS: &tls.Config{InsecureSkipVerify: true}})
+			if err != nil {
+				t.Fatal(err)
 			}
 
-			w.WriteHeader(status)
-			_ = json.NewEncoder(w).Encode(refusal)
-		}))
-		t.Cleanup(s.Close)
+			refs, err := ListContained(t.Context(), c, "shop")
+			if (err == nil && len(refs) > 0) != (refusal.Code == api.NotFound) {
+				t.Errorf("got %v (%v), want objects for a missing kind, and an error for a denied one", refs, err)
+			}
 
-		c, err := New(Config{Addresses: []string{s.URL}, TLS: &tls.Config{InsecureSkipVerify: true}})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		refs, err := ListContained(t.Context(), c, "shop")
-		if (err == nil && len(refs) > 0) != (refusal.Code == api.NotFound) {
-			t.Errorf("status %d: got %v, %v", status, refs, err)
-		}
-
-		c.Close()
+			c.Close()
+		})
 	}
 }

@@ -7,10 +7,11 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// watched returns the events of a watch of apps, and the error that ended it.
-func watched(ctx context.Context, h http.HandlerFunc) (events []api.WatchEvent[*api.App], end error) {
+// collectEvents returns the events of a watch of apps, and the error that ended it.
+func collectEvents(ctx context.Context, h http.HandlerFunc) (events []api.WatchEvent[*api.App], end error) {
 	for ev, err := range Of(InProcess(h), api.Apps).Watch(ctx, "", nil, 1) {
 		if err != nil {
 			return events, err
@@ -26,7 +27,7 @@ func watched(ctx context.Context, h http.HandlerFunc) (events []api.WatchEvent[*
 // the handler writes afterwards, such as an error, is discarded without blocking it.
 func TestWatchInProcess(t *testing.T) {
 	app := &api.App{Kind: "App", Meta: api.Meta{Namespace: "default", Name: "web", Revision: 3}}
-	events, err := watched(t.Context(), func(w http.ResponseWriter, r *http.Request) {
+	events, err := collectEvents(t.Context(), func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Accept") != MediaTypeObjects {
 			t.Error("the watch does not accept Go objects")
 		}
@@ -42,7 +43,7 @@ func TestWatchInProcess(t *testing.T) {
 		t.Errorf("got %+v and %v, want the same object, a bookmark at 3 and the end of the watch", events, err)
 	}
 
-	_, err = watched(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
+	_, err = collectEvents(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
 		_ = w.(EventWriter).WriteEvents([]SharedEvent{
 			{Type: api.EventError, Revision: 3, Error: api.Errorf(api.Gone, "list again")},
 		})
@@ -54,7 +55,7 @@ func TestWatchInProcess(t *testing.T) {
 
 // TestWatchEncodedInProcess checks a handler in the same process that writes JSON.
 func TestWatchEncodedInProcess(t *testing.T) {
-	events, err := watched(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
+	events, err := collectEvents(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"type":"put","revision":3,"object":{"kind":"App","meta":{"name":"web"}}}`+"\n")
 	})
 	if !api.Is(err, api.Unready) || len(events) != 1 || events[0].Object.Meta.Name != "web" {
@@ -66,18 +67,20 @@ func TestWatchEncodedInProcess(t *testing.T) {
 // gone.
 func TestClosedWatchDoesNotBlockHandler(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	left := make(chan error, 1)
-	_, err := watched(ctx, func(w http.ResponseWriter, _ *http.Request) {
+	ended := make(chan error, 1)
+	_, err := collectEvents(ctx, func(w http.ResponseWriter, _ *http.Request) {
 		for {
 			if err := w.(EventWriter).WriteEvents([]SharedEvent{{Type: api.EventBookmark, Revision: 3}}); err != nil {
-				left <- err
+				ended <- err
 				return
 			}
 
 			cancel()
 		}
 	})
-	if <-left == nil || err == nil {
-		t.Errorf("the handler ended with %v", err)
+
+	writeErr := testkit.Receive(t, "the handler ends", ended)
+	if writeErr == nil || err == nil {
+		t.Errorf("the handler ended with %v and the watch with %v, want two errors", writeErr, err)
 	}
 }

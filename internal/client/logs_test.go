@@ -46,7 +46,7 @@ func TestReadLogResumes(t *testing.T) {
 		case "2026-01-02T03:04:05.000000002Z":
 			fmt.Fprint(w, second)
 		default:
-			t.Errorf("resumed after %s", since)
+			t.Errorf("the log is resumed at %s, want the time after the first line", since)
 		}
 	}))
 	defer s.Close()
@@ -79,6 +79,6 @@ func TestReadLogResumes(t *testing.T) {
 	}
 
 	if err := read(); err != nil || !slices.Equal(got, []string{"one", "two"}) {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("got the lines %q (%v), want one and two", got, err)
 	}
 }

@@ -13,11 +13,11 @@ import (
 )
 
 // fill sets v and all its fields to non-zero values.
-func fill(v reflect.Value, deep int) {
+func fill(v reflect.Value, depth int) {
 	switch v.Kind() {
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		fill(v.Elem(), deep)
+		fill(v.Elem(), depth)
 	case reflect.Struct:
 		if v.Type() == reflect.TypeFor[time.Time]() {
 			v.Set(reflect.ValueOf(time.Unix(1, 0).UTC()))
@@ -26,26 +26,26 @@ func fill(v reflect.Value, deep int) {
 
 		for i := range v.NumField() {
 			if v.Field(i).CanSet() {
-				fill(v.Field(i), deep)
+				fill(v.Field(i), depth)
 			}
 		}
 	case reflect.Map:
-		if deep == 0 {
+		if depth == 0 {
 			return
 		}
 
 		k := reflect.New(v.Type().Key()).Elem()
 		e := reflect.New(v.Type().Elem()).Elem()
-		fill(k, deep-1)
-		fill(e, deep-1)
+		fill(k, depth-1)
+		fill(e, depth-1)
 		v.Set(reflect.MakeMap(v.Type()))
 		v.SetMapIndex(k, e)
 	case reflect.Slice:
 		if v.Type() == reflect.TypeFor[json.RawMessage]() {
 			v.SetBytes([]byte("{}"))
-		} else if deep > 0 {
+		} else if depth > 0 {
 			e := reflect.New(v.Type().Elem()).Elem()
-			fill(e, deep-1)
+			fill(e, depth-1)
 			v.Set(reflect.Append(v, e))
 		}
 	case reflect.String:
@@ -136,35 +136,37 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 	}
 
 	for path, empty := range answers {
-		of := reflect.TypeOf(empty)
-		full := reflect.New(of.Elem())
-		fill(full.Elem(), 4)
+		t.Run(path, func(t *testing.T) {
+			of := reflect.TypeOf(empty)
+			full := reflect.New(of.Elem())
+			fill(full.Elem(), 4)
 
-		today, err := json.Marshal(full.Interface())
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		more := 0
-		later := addFields(today, of, &more)
-		was := reflect.New(of.Elem()).Interface()
-		is := reflect.New(of.Elem()).Interface()
-
-		if err := json.Unmarshal(today, was); err != nil {
-			t.Fatal(err)
-		}
-
-		err = answerWith(later).Call(t.Context(), http.MethodGet, "/v1/"+path, nil, nil, is)
-		if err != nil || more == 0 || !reflect.DeepEqual(was, is) {
-			t.Errorf("%s with %d more fields: %v\n%+v, was\n%+v", path, more, err, is, was)
-		}
-
-		if o, ok := is.(api.Any); ok {
-			k, err := api.Lookup(strings.TrimSuffix(path, "/x"))
-			if err != nil || len(k.Row(o, true)) != len(k.Header(true)) {
-				t.Errorf("%s: %v, table row %q", path, err, k.Row(o, true))
+			today, err := json.Marshal(full.Interface())
+			if err != nil {
+				t.Fatal(err)
 			}
-		}
+
+			more := 0
+			later := addFields(today, of, &more)
+			was := reflect.New(of.Elem()).Interface()
+			is := reflect.New(of.Elem()).Interface()
+
+			if err := json.Unmarshal(today, was); err != nil {
+				t.Fatal(err)
+			}
+
+			err = answerWith(later).Call(t.Context(), http.MethodGet, "/v1/"+path, nil, nil, is)
+			if err != nil || more == 0 || !reflect.DeepEqual(was, is) {
+				t.Errorf("with %d more fields: got (%v)\n%+v\nwant\n%+v", more, err, is, was)
+			}
+
+			if o, ok := is.(api.Any); ok {
+				k, err := api.Lookup(strings.TrimSuffix(path, "/x"))
+				if err != nil || len(k.Row(o, true)) != len(k.Header(true)) {
+					t.Errorf("the table row is %q (%v), want one cell per column", k.Row(o, true), err)
+				}
+			}
+		})
 	}
 }
 
@@ -202,30 +204,32 @@ func TestWatchSkipsUnknownEvents(t *testing.T) {
 // older server might not know.
 func TestPutPartSendsOnlyThatPart(t *testing.T) {
 	for part, want := range map[string]string{"health": `{"health":{"verdict":"ready"}}`, "off": `{}`} {
-		var sent struct {
-			Kind   string
-			Meta   api.Meta
-			Status json.RawMessage
-		}
-
-		c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if err := json.NewDecoder(r.Body).Decode(&sent); err != nil || r.URL.Path != "/v1/nodes/w1/"+part {
-				t.Errorf("got a request for %s (%v), want JSON for /v1/nodes/w1/%s", r.URL.Path, err, part)
+		t.Run(part, func(t *testing.T) {
+			var sent struct {
+				Kind   string
+				Meta   api.Meta
+				Status json.RawMessage
 			}
 
-			fmt.Fprint(w, "{}")
-		}))
-		n := &api.Node{
-			Meta:   api.Meta{Name: "w1", UID: "u"},
-			Status: api.NodeStatus{Address: "10.0.0.1", Health: api.NodeHealth{Verdict: api.VerdictReady}},
-		}
+			c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if err := json.NewDecoder(r.Body).Decode(&sent); err != nil || r.URL.Path != "/v1/nodes/w1/"+part {
+					t.Errorf("got a request for %s (%v), want JSON for /v1/nodes/w1/%s", r.URL.Path, err, part)
+				}
 
-		if _, err := Of(c, api.Nodes).PutPart(t.Context(), n, part); err != nil {
-			t.Fatal(err)
-		}
+				fmt.Fprint(w, "{}")
+			}))
+			n := &api.Node{
+				Meta:   api.Meta{Name: "w1", UID: "u"},
+				Status: api.NodeStatus{Address: "10.0.0.1", Health: api.NodeHealth{Verdict: api.VerdictReady}},
+			}
 
-		if string(sent.Status) != want || sent.Kind != "Node" || sent.Meta.UID != "u" {
-			t.Errorf("%s: sent %+v with status %s, want %s", part, sent, sent.Status, want)
-		}
+			if _, err := Of(c, api.Nodes).PutPart(t.Context(), n, part); err != nil {
+				t.Fatal(err)
+			}
+
+			if string(sent.Status) != want || sent.Kind != "Node" || sent.Meta.UID != "u" {
+				t.Errorf("sent %+v with status %s, want node u with %s", sent, sent.Status, want)
+			}
+		})
 	}
 }

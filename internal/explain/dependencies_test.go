@@ -15,9 +15,9 @@ var noDependencies = Dependencies{
 	Volume: func(string, string) *api.Volume { return nil },
 }
 
-// troubledDependencies has the draining node w1, the healthy node w2, the node w3 that has left, and the
+// unhealthyDependencies has the draining node w1, the healthy node w2, the node w3 that has left, and the
 // volumes fine, lost and small.
-var troubledDependencies = Dependencies{
+var unhealthyDependencies = Dependencies{
 	Node: func(name string) *api.Node {
 		n := &api.Node{Meta: api.Meta{Name: name}}
 		switch name {
@@ -75,10 +75,10 @@ func TestDependencies(t *testing.T) {
 	exited := &api.Cause{Reason: api.ReasonExited, Message: "main exited with code 1", Pod: "p"}
 
 	explainApp := func(status api.AppStatus, pods ...*api.Pod) api.Explanation {
-		return App(&api.App{Meta: meta, Status: status}, pods, troubledDependencies)
+		return App(&api.App{Meta: meta, Status: status}, pods, unhealthyDependencies)
 	}
 	explainJob := func(status api.JobStatus, pods ...*api.Pod) api.Explanation {
-		return Job(&api.Job{Meta: meta, Status: status}, pods, troubledDependencies)
+		return Job(&api.Job{Meta: meta, Status: status}, pods, unhealthyDependencies)
 	}
 
 	for name, test := range map[string]struct {
@@ -123,22 +123,22 @@ func TestDependencies(t *testing.T) {
 			causes: []string{draining},
 		},
 		"pod on a draining node": {
-			got:    Pod(newPodOn("w1"), troubledDependencies),
+			got:    Pod(newPodOn("w1"), unhealthyDependencies),
 			state:  api.StateProgressing,
 			causes: []string{draining},
 		},
 		"node has left": {
-			got:    Pod(newPodOn("w3"), troubledDependencies),
+			got:    Pod(newPodOn("w3"), unhealthyDependencies),
 			state:  api.StateHealthy,
 			causes: []string{"node/w3 node_left: node w3: it left the cluster"},
 		},
 		"volume is too small": {
-			got:    Pod(newPodOn("w2", "small"), troubledDependencies),
+			got:    Pod(newPodOn("w2", "small"), unhealthyDependencies),
 			state:  api.StateHealthy,
 			causes: []string{"volume/shop/small volume_size: volume small has size 64Mi instead of 256Mi: disk full"},
 		},
 		"volumes are missing and lost": {
-			got:   Pod(newPodOn("", "gone", "lost", "fine"), troubledDependencies),
+			got:   Pod(newPodOn("", "gone", "lost", "fine"), unhealthyDependencies),
 			state: api.StateWaiting,
 			causes: []string{
 				"volume/shop/gone volume: volume gone does not exist",

@@ -84,14 +84,16 @@ func TestCheckDeclarable(t *testing.T) {
 			Spec: api.TokenSpec{Role: api.RoleNode},
 		},
 	} {
-		got := ""
-		if err := CheckDeclarable(o); err != nil {
-			got = err.Error()
-		}
+		t.Run(o.Ref().String(), func(t *testing.T) {
+			got := ""
+			if err := CheckDeclarable(o); err != nil {
+				got = err.Error()
+			}
 
-		if got != want {
-			t.Errorf("%s: got %q, want %q", o.Ref(), got, want)
-		}
+			if got != want {
+				t.Errorf("the error is %q, want %q", got, want)
+			}
+		})
 	}
 }
 

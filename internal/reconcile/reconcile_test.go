@@ -108,7 +108,7 @@ func TestCacheFollows(t *testing.T) {
 		}
 
 		if got := names(cache.By("app", "default", "web")); !slices.Equal(got, []string{"a", "b"}) {
-			t.Errorf("By returned %v", got)
+			t.Errorf("By returned %v, want [a b]", got)
 		}
 
 		if got := cache.By("app", "other", "web"); len(got) != 0 {
@@ -128,7 +128,7 @@ func TestCacheFollows(t *testing.T) {
 
 		if cache.Get("default", "a") != nil || cache.Get("default", "b").Status.Phase != api.PhaseRunning ||
 			len(cache.List()) != 1 {
-			t.Errorf("List returned %v", names(cache.List()))
+			t.Errorf("List returned %v, want only the running pod b", names(cache.List()))
 		}
 
 		if want := []string{"+a", "+b", "~b", "-a"}; !slices.Equal(calls, want) {
@@ -142,7 +142,7 @@ func TestCacheFollows(t *testing.T) {
 		synctest.Wait()
 
 		if late != 1 {
-			t.Errorf("a removed handler was called %d times", late)
+			t.Errorf("a removed handler was called %d times, want once, for the existing pod", late)
 		}
 
 		stop()
@@ -229,11 +229,11 @@ func TestCacheRejectsOlderList(t *testing.T) {
 	}
 
 	if err := cache.replace([]*api.Pod{a}, 5); !api.Is(err, api.Unready) {
-		t.Errorf("an older list was accepted: %v", err)
+		t.Errorf("an older list: got %v, want api.Unready", err)
 	}
 
 	if got := names(cache.List()); !slices.Equal(got, []string{"a", "b"}) {
-		t.Errorf("the cache contains %v", got)
+		t.Errorf("the cache contains %v, want [a b]", got)
 	}
 }
 
@@ -319,11 +319,11 @@ func TestCacheListsAgain(t *testing.T) {
 		time.Sleep(3 * time.Second)
 
 		if got := names(cache.List()); !slices.Equal(got, []string{"b", "c"}) {
-			t.Errorf("the cache contains %v", got)
+			t.Errorf("the cache contains %v, want [b c]", got)
 		}
 
-		if fmt.Sprint(calls) != "map[-a:1 a:1 b:1 c:1]" {
-			t.Errorf("handler calls: %v", calls)
+		if want := "map[-a:1 a:1 b:1 c:1]"; fmt.Sprint(calls) != want {
+			t.Errorf("handler calls: %v, want %s", calls, want)
 		}
 
 		stop()
@@ -337,7 +337,7 @@ func TestWaitForRevisionStopsWithContext(t *testing.T) {
 	cancel()
 
 	if err := cache.WaitForRevision(ctx, 5); !errors.Is(err, context.Canceled) {
-		t.Error(err)
+		t.Errorf("WaitForRevision returned %v, want %v", err, context.Canceled)
 	}
 }
 
@@ -411,7 +411,7 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 		// Each object runs at least once after it was last enqueued. Earlier requests are
 		// merged.
 		if n := runs[ref(name)]; n < 1 || n > 4 {
-			t.Errorf("%s ran %d times", name, n)
+			t.Errorf("%s ran %d times, want 1 to 4", name, n)
 		}
 	}
 
@@ -469,11 +469,11 @@ func TestQueueKeepsEarliestTime(t *testing.T) {
 		}
 
 		if len(q.items) != 0 {
-			t.Errorf("%d refs remain in the queue", len(q.items))
+			t.Errorf("%d refs remain in the queue, want none", len(q.items))
 		}
 
 		if d := time.Since(now); d != 2*time.Second {
-			t.Errorf("took %s", d)
+			t.Errorf("both refs were due after %s, want 2s", d)
 		}
 	})
 }

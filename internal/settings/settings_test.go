@@ -179,10 +179,12 @@ func TestErrorsHaveLineAndFix(t *testing.T) {
 		"labels = { zone = [\"a\"] }":     "d.hcl:1: labels: must be a string, a number or a bool",
 		"labels = { zone = [1, 2], b=1 }": "d.hcl:1: labels: must be a string",
 	} {
-		_, err := start(t, file)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q:\n got %v\nwant %s", file, err, want)
-		}
+		t.Run(file, func(t *testing.T) {
+			_, err := start(t, file)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%q:\n got %v\nwant %s", file, err, want)
+			}
+		})
 	}
 
 	_, err := start(t, "", "--config", "/nowhere/d.hcl")

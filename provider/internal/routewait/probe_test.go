@@ -9,7 +9,10 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestProbeHost(t *testing.T) {
 	server := httptest.NewTLSServer(nil)
@@ -25,9 +28,11 @@ func TestProbeHost(t *testing.T) {
 		port: "a server without the route's certificate",
 		"1":  "port 1 is closed",
 	} {
-		err := probeHost(t.Context(), host, port, &api.Certificate{})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			err := probeHost(t.Context(), host, port, &api.Certificate{})
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %s", err, want)
+			}
+		})
 	}
 }

@@ -144,7 +144,7 @@ func (w *attributeTest) applyChange(change, action string) {
 	w.Helper()
 
 	config := w.buildConfig(change)
-	foreseen, planned := w.plan(w.state, config)
+	expected, planned := w.plan(w.state, config)
 	if planned != action {
 		w.Fatalf("%s: the planned action is %s, want %s", change, planned, action)
 	}
@@ -154,7 +154,7 @@ func (w *attributeTest) applyChange(change, action string) {
 		w.Fatalf("%s: apply failed: %s", change, diags)
 	}
 
-	w.checkPlanned("apply of "+change, foreseen, state)
+	w.checkPlanned("apply of "+change, expected, state)
 
 	w.state = state
 	w.config = config
@@ -328,10 +328,10 @@ func formatErrors(diags []*tfprotov6.Diagnostic) string {
 func (w *attributeTest) checkPlanned(what string, planned, got tftypes.Value) {
 	w.Helper()
 
-	came := getAttributes(got)
+	applied := getAttributes(got)
 	for name, v := range getAttributes(planned) {
-		if v.IsFullyKnown() && !v.Equal(came[name]) {
-			w.Errorf("%s: %s was planned as %s, but is %s", what, name, v, came[name])
+		if v.IsFullyKnown() && !v.Equal(applied[name]) {
+			w.Errorf("%s: %s was planned as %s, but is %s", what, name, v, applied[name])
 		}
 	}
 }
@@ -382,17 +382,17 @@ func (w *attributeTest) checkUnknown(change string) {
 
 	config := w.buildConfig(change)
 	p := w.startPlugin()
-	certain, _ := w.planWith(p, w.state, config)
+	known, _ := w.planWith(p, w.state, config)
 	for name, v := range config {
 		if v.IsNull() || name == "name" || v.Equal(w.config[name]) {
 			continue
 		}
 
 		w.checkValidWhileUnknown(p, config, name)
-		late := maps.Clone(config)
-		late[name] = tftypes.NewValue(v.Type(), tftypes.UnknownValue)
-		planned, _ := w.planWith(p, w.state, late)
-		w.checkPlanned("unknown "+name, planned, certain)
+		partial := maps.Clone(config)
+		partial[name] = tftypes.NewValue(v.Type(), tftypes.UnknownValue)
+		planned, _ := w.planWith(p, w.state, partial)
+		w.checkPlanned("unknown "+name, planned, known)
 
 		var keys map[string]tftypes.Value
 		if !v.Type().Is(tftypes.Object{}) || v.As(&keys) != nil {
@@ -402,9 +402,9 @@ func (w *attributeTest) checkUnknown(change string) {
 		for k, e := range keys {
 			some := maps.Clone(keys)
 			some[k] = tftypes.NewValue(e.Type(), tftypes.UnknownValue)
-			late[name] = tftypes.NewValue(v.Type(), some)
-			planned, _ := w.planWith(p, w.state, late)
-			w.checkPlanned("unknown "+name+"."+k, planned, certain)
+			partial[name] = tftypes.NewValue(v.Type(), some)
+			planned, _ := w.planWith(p, w.state, partial)
+			w.checkPlanned("unknown "+name+"."+k, planned, known)
 		}
 	}
 }
@@ -425,12 +425,12 @@ func (w *attributeTest) checkValidWhileUnknown(p *plugin, config attrs, name str
 		}
 
 		w.validated[part] = true
-		late := maps.Clone(config)
-		late[name] = v
+		partial := maps.Clone(config)
+		partial[name] = v
 
 		resp, err := p.server.ValidateResourceConfig(w.Context(), &tfprotov6.ValidateResourceConfigRequest{
 			TypeName:           w.getResourceType(),
-			Config:             p.newValue(t, late),
+			Config:             p.newValue(t, partial),
 			ClientCapabilities: &tfprotov6.ValidateResourceConfigClientCapabilities{WriteOnlyAttributesAllowed: true},
 		})
 		if err != nil || formatErrors(resp.Diagnostics) != "" {
@@ -443,10 +443,10 @@ func (w *attributeTest) checkValidWhileUnknown(p *plugin, config attrs, name str
 		return // checkUnknown plans the other attributes
 	}
 
-	late := maps.Clone(config)
-	late[name] = tftypes.NewValue(config[name].Type(), tftypes.UnknownValue)
+	partial := maps.Clone(config)
+	partial[name] = tftypes.NewValue(config[name].Type(), tftypes.UnknownValue)
 
-	_, _, diags := p.planChange(w.getResourceType(), tftypes.NewValue(t, nil), late)
+	_, _, diags := p.planChange(w.getResourceType(), tftypes.NewValue(t, nil), partial)
 	if strings.Contains(diags, "error ") {
 		w.Errorf("a new resource cannot be planned while %s is unknown: %s", name, diags)
 	}
@@ -616,11 +616,11 @@ func (w *attributeTest) checkImports() {
 
 		planned, _ := w.plan(state, w.config)
 		was := getAttributes(state)
-		will := getAttributes(planned)
+		after := getAttributes(planned)
 		for _, a := range p.getSchema(w.getResourceType()).Block.Attributes {
 			_, declared := findJSONField(w.kind.Spec, a.Name)
-			if (declared || a.Computed) && !slices.Contains(w.configOnly, a.Name) && !will[a.Name].Equal(was[a.Name]) {
-				w.Errorf("after an import by %s, %s is %s and planned as %s", how, a.Name, was[a.Name], will[a.Name])
+			if (declared || a.Computed) && !slices.Contains(w.configOnly, a.Name) && !after[a.Name].Equal(was[a.Name]) {
+				w.Errorf("after an import by %s, %s is %s and planned as %s", how, a.Name, was[a.Name], after[a.Name])
 			}
 		}
 	}
