@@ -86,6 +86,20 @@ func (c *cluster) identity(t *testing.T, role pki.Role, name string) *pki.Identi
 	return id
 }
 
+// dial opens a connection without a Dialer, and retries after a timeout as that would.
+func (c *cluster) dial(t *testing.T, id *pki.Identity) (conn net.Conn, err error) {
+	t.Helper()
+
+	testkit.Eventually(t, "the server responds in time", func() bool {
+		r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
+		conn, err = Dial(t.Context(), c.addr, id.ClientTLS(), r, Protocol)
+
+		return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded)
+	})
+
+	return conn, err
+}
+
 // connect runs a Dialer for node until stop is called.
 func (c *cluster) connect(t *testing.T, node string, h http.Handler) (stop func()) {
 	t.Helper()
@@ -179,11 +193,9 @@ func TestRequestsReachTheirNode(t *testing.T) {
 
 func TestNewerConnectionReplacesOlder(t *testing.T) {
 	c := newCluster(t)
-	conf := c.identity(t, pki.Node, "w1").ClientTLS()
+	id := c.identity(t, pki.Node, "w1")
 	dial := func() net.Conn {
-		r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
-
-		conn, err := Dial(t.Context(), c.addr, conf, r, Protocol)
+		conn, err := c.dial(t, id)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -203,7 +215,7 @@ func TestNewerConnectionReplacesOlder(t *testing.T) {
 	}
 
 	if now := c.Connected()["w1"]; !now.After(since) {
-		t.Errorf("still connected since %s", now)
+		t.Errorf("connected since %s, want a time after %s", now, since)
 	}
 
 	newer.Close()
@@ -212,9 +224,8 @@ func TestNewerConnectionReplacesOlder(t *testing.T) {
 
 func TestConnectionEndsWithContext(t *testing.T) {
 	c := newCluster(t)
-	r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
 
-	conn, err := Dial(t.Context(), c.addr, c.identity(t, pki.Node, "w1").ClientTLS(), r, Protocol)
+	conn, err := c.dial(t, c.identity(t, pki.Node, "w1"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -227,9 +238,8 @@ func TestConnectionEndsWithContext(t *testing.T) {
 
 func TestOnlyNodesConnect(t *testing.T) {
 	c := newCluster(t)
-	r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
 
-	_, err := Dial(t.Context(), c.addr, c.identity(t, pki.Server, "s2").ClientTLS(), r, Protocol)
+	_, err := c.dial(t, c.identity(t, pki.Server, "s2"))
 	if s, ok := errors.AsType[*StatusError](err); !ok || s.Status != 401 || err.Error() != "only a node may connect" {
 		t.Errorf("got %v, want status 401 with the server's message", err)
 	}
@@ -394,7 +404,8 @@ func TestLateServerPingsAgain(t *testing.T) {
 		}, nil)
 		want := 3*heartbeatInterval + 2*heartbeatTimeout + time.Minute + 3*time.Second
 		if !failed || pings != len(answers) || time.Since(began) != want {
-			t.Errorf("failed: %v after %d pings and %s, want %s", failed, pings, time.Since(began), want)
+			t.Errorf("got failed = %t after %d pings and %s, want true after %d and %s",
+				failed, pings, time.Since(began), len(answers), want)
 		}
 
 		over := make(chan struct{})
@@ -475,13 +486,14 @@ func TestHangingPeer(t *testing.T) {
 		<-hub.Changes()
 
 		if took := time.Since(cut); took > heartbeatInterval+heartbeatTimeout || len(hub.Connected()) != 0 {
-			t.Errorf("the server detected the failure after %s: %v", took, hub.Connected())
+			t.Errorf("after %s the server has the nodes %v, want none within %s",
+				took, hub.Connected(), heartbeatInterval+heartbeatTimeout)
 		}
 
 		<-ended
 
 		if took := time.Since(cut); took < idleTimeout-heartbeatInterval || took > idleTimeout+time.Second {
-			t.Errorf("the node connected again after %s", took)
+			t.Errorf("the node connected again after %s, want about %s", took, idleTimeout)
 		}
 
 		<-hub.Changes() // connected again, over a new connection

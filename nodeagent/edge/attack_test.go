@@ -284,7 +284,7 @@ func TestPodClosesIdleConnection(t *testing.T) {
 }
 
 func TestSlowSenders(t *testing.T) {
-	p := New(Config{})
+	p := newProxy(Config{})
 	p.headerTimeout = 200 * time.Millisecond
 	p.stallTimeout = 200 * time.Millisecond
 	f := startProxy(t, p)
@@ -327,7 +327,7 @@ func TestClientStopsReading(t *testing.T) {
 }
 
 func TestOpenRequestsAreShared(t *testing.T) {
-	f := startProxy(t, New(Config{MaxSockets: 100})) // 30 requests
+	f := startProxy(t, newProxy(Config{MaxSockets: 100})) // 30 requests
 	f.setEdge(trustLoopback)
 	f.setPaths(`"/api": {"service": "api"}`)
 	f.startService("api", echo)
@@ -362,7 +362,7 @@ func TestOpenRequestsAreShared(t *testing.T) {
 }
 
 func TestConnectionsPerClient(t *testing.T) {
-	f := startProxy(t, New(Config{MaxSockets: 100})) // 60 connections
+	f := startProxy(t, newProxy(Config{MaxSockets: 100})) // 60 connections
 	for range 12 {
 		f.check("within the limit", f.sendRaw(rawGet+"\r\n"), "404")
 	}

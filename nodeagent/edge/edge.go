@@ -77,6 +77,9 @@ type Proxy struct {
 	backendRequests   *limit.Shares[*backend]
 	headerTimeout     time.Duration // for the TLS handshake, and for the headers of a request
 	stallTimeout      time.Duration // for each read or write of a client's body
+	drainTimeout      time.Duration // for a removed pod to begin its responses
+	closeNotice       time.Duration // for clients to close their connections to a stopping edge
+	podTimeouts       upstream.Timeouts
 
 	clients limit.Connections
 	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
@@ -111,6 +114,9 @@ func New(config Config) *Proxy {
 		backendRequests:   limit.NewShares[*backend](3 * tenth),
 		headerTimeout:     10 * time.Second,
 		stallTimeout:      time.Minute,
+		drainTimeout:      time.Second,
+		closeNotice:       closeNotice,
+		podTimeouts:       upstream.DefaultTimeouts,
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.table.Store(&table{})
@@ -147,6 +153,7 @@ func (p *Proxy) Update(state State) {
 	services := indexServices(state)
 	for key, b := range next.backends {
 		if previous.backends[key] == nil {
+			b.pods.Timeouts = p.podTimeouts
 			b.update(services[key.service])
 		}
 	}
@@ -164,5 +171,5 @@ func (p *Proxy) Update(state State) {
 		}
 	}
 
-	upstream.Drain(removed, time.Second)
+	upstream.Drain(removed, p.drainTimeout)
 }

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // large exceeds the buffers of all sockets between client and pod.
@@ -198,7 +200,7 @@ func TestStickySessions(t *testing.T) {
 	f.expect(request + " -> 200 | Set-Cookie:")
 
 	// Another edge takes over, and the rule gets a second service.
-	f.proxy = New(f.proxy.config)
+	f.proxy = newProxy(f.proxy.config)
 	f.listeners = Listeners{HTTPS: listen()}
 	serve(t, f.proxy, f.listeners)
 	f.useProtocol(1)
@@ -241,10 +243,9 @@ func TestWebSocketSurvivesChanges(t *testing.T) {
 	testkit.SkipIfShort(t, "it waits for a timeout")
 
 	f := start(t)
-	f.setPaths(`"/": {"timeout": "2s"}`)
 	f.startService("web", echo)
-	ping := f.openWebSocket()
-	timedOut := time.After(2100 * time.Millisecond)
+	ping, timeout := f.openWebSocketWithTimeout()
+	timedOut := time.After(timeout + 100*time.Millisecond)
 
 	for i := range 100 {
 		f.setRoute(fmt.Sprint("other-", i), `"service": "web"`)
@@ -255,6 +256,27 @@ func TestWebSocketSurvivesChanges(t *testing.T) {
 	f.setService("web")
 	<-timedOut
 	ping()
+}
+
+// openWebSocketWithTimeout opens a websocket on a rule with a timeout. That includes the handshake, so
+// a busy machine gets a longer one.
+func (f *fixture) openWebSocketWithTimeout() (ping func(), timeout time.Duration) {
+	for timeout = time.Second; ; timeout *= 2 {
+		f.setPaths(fmt.Sprintf(`"/": {"timeout": "%.0fs"}`, timeout.Seconds()))
+
+		began := time.Now()
+		ping, err := f.dialWebSocket()
+
+		if time.Since(began) >= timeout && timeout < testkit.Timeout {
+			continue
+		}
+
+		if err != nil {
+			f.t.Fatalf("open a websocket: %v", err)
+		}
+
+		return ping, timeout
+	}
 }
 
 // underLoad calls step n times while four clients send requests, none of which may fail.
@@ -318,10 +340,12 @@ func TestRestarts(t *testing.T) {
 			socket := must(f.listeners.HTTPS.(*net.TCPListener).File())
 			defer socket.Close()
 			replace := func(int) {
-				next := New(Config{})
+				f.proxy.closeNotice = testkit.Timeout // the clients close their connections, however slow they are
 				stop := f.stop
-				next.Update(f.state)
-				f.stop = serve(t, next, Listeners{HTTPS: must(net.FileListener(socket))})
+
+				f.proxy = newProxy(Config{})
+				f.proxy.Update(f.state)
+				f.stop = serve(t, f.proxy, Listeners{HTTPS: must(net.FileListener(socket))})
 				stop()
 			}
 			replace(0)
@@ -380,7 +404,11 @@ func TestDeadNode(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			protocol, when, _ := strings.Cut(name, "/")
-			f := start(t)
+			p := newProxy(Config{})
+			p.podTimeouts = upstream.DefaultTimeouts
+			p.podTimeouts.Ejection = testkit.Timeout
+
+			f := startProxy(t, p)
 			f.setPaths(`"/": {"protocol": "` + protocol + `"}`)
 			config := net.ListenConfig{KeepAlive: -1}
 			config.SetMultipathTCP(false) // it has no socket filters
@@ -410,14 +438,11 @@ func TestDeadNode(t *testing.T) {
 	}
 }
 
-// TestPodPausesUpload requires that a full TCP window counts neither as a dead node nor as a
-// slow client.
+// TestPodPausesUpload requires that a full TCP window does not count as a dead node.
 func TestPodPausesUpload(t *testing.T) {
 	testkit.SkipIfShort(t, "its pod pauses for seconds")
 
-	p := New(Config{})
-	p.stallTimeout = 3 * time.Second
-	f := startProxy(t, p)
+	f := start(t)
 	f.useProtocol(2)
 	f.setPaths("")
 	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
@@ -427,10 +452,59 @@ func TestPodPausesUpload(t *testing.T) {
 	f.expect(fmt.Sprint("POST / | Body: ", large, " -> 200 | Body: ", len(large)))
 }
 
+// slowClient is an upload that records the read deadline of its connection.
+type slowClient struct {
+	http.ResponseWriter
+
+	deadline       time.Time
+	deadlineOfRead time.Time
+}
+
+func (c *slowClient) SetReadDeadline(deadline time.Time) error {
+	c.deadline = deadline
+	return nil
+}
+
+func (c *slowClient) Read(p []byte) (int, error) {
+	c.deadlineOfRead = c.deadline
+	time.Sleep(time.Second)
+
+	return len(p), nil
+}
+
+// TestPauseOfPodIsNotChargedToClient requires that the stall timeout runs only while the edge waits
+// for the client. In HTTP/2, a deadline that passes between two reads would end the upload.
+func TestPauseOfPodIsNotChargedToClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		proxy := New(Config{})
+		client := &slowClient{}
+		body := newRequestBody(&exchange{
+			proxy:   proxy,
+			in:      &http.Request{ProtoMajor: 2, Body: io.NopCloser(client)},
+			control: http.NewResponseController(client),
+		})
+
+		for range 2 {
+			want := time.Now().Add(proxy.stallTimeout)
+			must(body.Read(make([]byte, 1)))
+
+			if !client.deadlineOfRead.Equal(want) {
+				t.Errorf("deadline during a read: got %s, want %s", client.deadlineOfRead, want)
+			}
+
+			if !client.deadline.IsZero() {
+				t.Errorf("deadline after a read: got %s, want none", client.deadline)
+			}
+
+			time.Sleep(2 * proxy.stallTimeout) // the pod pauses
+		}
+	})
+}
+
 func TestAccessLogAndMetrics(t *testing.T) {
 	var log bytes.Buffer
 	registry := prometheus.NewRegistry()
-	f := startProxy(t, New(Config{AccessLog: &log, Metrics: registry}))
+	f := startProxy(t, newProxy(Config{AccessLog: &log, Metrics: registry}))
 	f.setPaths(`"/private": {"deny": ["127.0.0.0/8"]}`)
 	f.startService("web", echo)
 	f.expect("POST /cart?token=secret | Body: text -> 200", "GET /private -> 403")

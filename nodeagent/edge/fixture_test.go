@@ -29,6 +29,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // fixture is a proxy on loopback. Its routes and services are in the namespace team.
@@ -51,7 +52,17 @@ func must[T any](v T, err error) T {
 
 func listen() net.Listener { return must(net.Listen("tcp", "127.0.0.1:0")) }
 
-func start(t *testing.T) *fixture { return startProxy(t, New(Config{})) }
+// newProxy returns a proxy with timeouts that a busy machine does not reach. Tests shorten those that they check.
+func newProxy(config Config) *Proxy {
+	p := New(config)
+	p.headerTimeout = testkit.Timeout
+	p.drainTimeout = testkit.Timeout
+	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, LastResort: testkit.Timeout, Ejection: testkit.Timeout}
+
+	return p
+}
+
+func start(t *testing.T) *fixture { return startProxy(t, newProxy(Config{})) }
 
 func startProxy(t *testing.T, p *Proxy) *fixture {
 	t.Parallel()
@@ -108,6 +119,9 @@ func (f *fixture) useProtocol(major int) {
 		transport := &http3.Transport{
 			TLSClientConfig: config,
 			Dial: func(ctx context.Context, _ string, t *tls.Config, q *quic.Config) (*quic.Conn, error) {
+				q = q.Clone()
+				q.HandshakeIdleTimeout = testkit.Timeout
+
 				return quic.DialAddr(ctx, f.listeners.QUIC.LocalAddr().String(), t, q)
 			},
 		}
@@ -122,7 +136,7 @@ func forEachProtocol(t *testing.T, test func(t *testing.T, f *fixture), options 
 
 	for major := 1; major <= 3; major++ {
 		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
-			p := New(Config{})
+			p := newProxy(Config{})
 			for _, option := range options {
 				option(p)
 			}
@@ -359,11 +373,21 @@ func (f *fixture) count(n int, request, header string) map[string]int {
 
 // openWebSocket returns a function that checks that the websocket echoes a message.
 func (f *fixture) openWebSocket() (ping func()) {
+	ping, err := f.dialWebSocket()
+	if err != nil {
+		f.t.Fatalf("open a websocket: %v", err)
+	}
+
+	return ping
+}
+
+// dialWebSocket is openWebSocket for a handshake that may fail.
+func (f *fixture) dialWebSocket() (ping func(), err error) {
 	dialer := websocket.Dialer{NetDialContext: f.dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 
 	c, _, err := dialer.Dial("wss://shop.test/", nil)
 	if err != nil {
-		f.t.Fatal(err)
+		return nil, err
 	}
 
 	f.t.Cleanup(func() { c.Close() })
@@ -376,7 +400,7 @@ func (f *fixture) openWebSocket() (ping func()) {
 		if _, got, err := c.ReadMessage(); string(got) != "ping" {
 			f.t.Fatalf("the websocket returned %q (%v), want ping", got, err)
 		}
-	}
+	}, nil
 }
 
 // dialFrom connects from the address 127.0.0.n.

@@ -369,7 +369,7 @@ func TestGatewayAPI(t *testing.T) {
 	}
 }
 
-// twoGets reach both pods of a service, because pods take turns.
+// twoGets reach both pods of a service, because the edge uses round robin.
 var twoGets = []string{"GET / -> 200 | Pod: good", "GET / -> 200 | Pod: good"}
 
 func abort(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }

@@ -35,7 +35,7 @@ func TestStalledUploadsAreShed(t *testing.T) {
 		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
 			var stalled atomic.Int64
 			logged := make(logSignal, uploads)
-			f := startProxy(t, New(Config{
+			f := startProxy(t, newProxy(Config{
 				AccessLog:    logged,
 				MaxMemory:    uploads * uploadSize,
 				SocketMemory: func() int64 { return stalled.Load() * uploadSize },
@@ -59,7 +59,7 @@ func TestStalledUploadsAreShed(t *testing.T) {
 }
 
 func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
-	f := startProxy(t, New(Config{MaxSockets: 200})) // 120 connections
+	f := startProxy(t, newProxy(Config{MaxSockets: 200})) // 120 connections
 
 	isServed := func(client int) bool {
 		c := dialFrom(client, f.listeners.HTTP.Addr().String())

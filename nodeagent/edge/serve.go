@@ -134,7 +134,7 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 
 	select {
 	case <-ctx.Done():
-	case <-time.After(closeNotice):
+	case <-time.After(p.closeNotice):
 		_ = server.Shutdown(ctx)
 		<-ctx.Done() // Shutdown does not wait for websockets
 	}
@@ -154,6 +154,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 
 	// There is no 0-RTT, because an attacker could replay its requests.
 	listener, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
+		HandshakeIdleTimeout:       p.headerTimeout / 2, // a whole handshake may take twice as long
 		KeepAlivePeriod:            15 * time.Second,
 		InitialStreamReceiveWindow: streamWindow,
 		MaxStreamReceiveWindow:     streamWindow,

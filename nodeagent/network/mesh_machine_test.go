@@ -296,9 +296,10 @@ func TestEncryption(t *testing.T) {
 	hasArrived := countPackets(t, b.app, "udp dport 9")
 	all[:1].setSpec(t, api.NetworkSpec{})
 	sendUDP(t, a.app, b.ip, 9, nil)
+	testkit.Eventually(t, "the router sees plain text", hasPlainText)
 
-	if !hasPlainText() || hasArrived() {
-		t.Error("the node that still encrypts must get plain text and drop it")
+	if hasArrived() {
+		t.Error("the node that still encrypts has accepted plain text")
 	}
 
 	all.setSpec(t, api.NetworkSpec{})
@@ -335,6 +336,7 @@ func TestTunnelFollowsMTUOfLink(t *testing.T) {
 		m.Hub.Shell(t, "ip link set %s mtu 1350", m.Name)
 		m.Shell(t, "ip link set eth0 mtu 1350")
 		await(t, "mtu 1300", func() string { return m.Shell(t, "ip link show %s", vxlanLink) })
+		must(t, m.Assert()) // routes and probes follow the link
 	}
 
 	hasFragments := countPackets(t, all[0].Hub, "ip frag-off & 0x3fff != 0")
@@ -380,7 +382,7 @@ func TestTunnelFollowsMTUOfPath(t *testing.T) {
 
 			a.Hub.Shell(t, "nft delete table ip vpn")
 			b.restart(t)
-			await(t, "false", func() string { return fmt.Sprint(strings.Contains(routes(), "mtu")) })
+			testkit.Eventually(t, "no route has an MTU", func() bool { return !strings.Contains(routes(), "mtu") })
 		})
 	}
 }
@@ -435,7 +437,7 @@ func TestSourceAddressesCannotBeForged(t *testing.T) {
 	}
 
 	sendUDP(t, a.Machine, b.IP, api.VXLANPort, frame) // the frame itself is valid
-	await(t, "true", func() string { return fmt.Sprint(hasArrived()) })
+	testkit.Eventually(t, "the packet of the node arrives", hasArrived)
 }
 
 func TestDualStack(t *testing.T) {

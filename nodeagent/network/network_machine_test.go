@@ -145,7 +145,7 @@ func TestPodsReachEachOther(t *testing.T) {
 	reach(t, b, bs.IP, cs.IP, "80")
 	n[0].Serve(t, "node", 7000)
 
-	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node, whoever asks
+	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node for every pod
 		if name, _, err := p.Ask("tcp", "169.254.1.1:7000", testkit.Timeout); err != nil || name != "node" {
 			t.Fatalf("the gateway answered as %q (%v), want node", name, err)
 		}
@@ -212,7 +212,7 @@ func TestSandboxIsWhatPodsShare(t *testing.T) {
 
 	again.Fresh = true
 	if again != s {
-		t.Errorf("a second Setup gave %+v instead of %+v", again, s)
+		t.Errorf("second Setup: got %+v, want %+v", again, s)
 	}
 
 	must(t, n.Teardown(t.Context(), "0a1b"))
@@ -258,7 +258,7 @@ func TestRestartAdoptsPods(t *testing.T) {
 	must(t, err)
 
 	if !slices.Contains(routes, route{dst: netip.MustParsePrefix("10.244.2.0/24"), via: two[1].IP}) {
-		t.Errorf("the way to the other node is gone before the nodes are known: %v", routes)
+		t.Errorf("the route to the other node is gone before the nodes are known: %v", routes)
 	}
 
 	n.SetNodes(nil)
@@ -376,7 +376,7 @@ func TestFlushIsRepaired(t *testing.T) {
 	}
 	for what, breakIt := range map[string]func(){
 		"routes": func() {
-			list, err := h.RouteList(nil, netlink.FAMILY_V4)
+			list, err := dump(func() ([]netlink.Route, error) { return h.RouteList(nil, netlink.FAMILY_V4) })
 			must(t, err)
 
 			for _, r := range list {
@@ -434,7 +434,7 @@ func (n *node) findMissing(t *testing.T, pods map[string]netip.Addr) string {
 	h := n.Netlink(t)
 	lo, err := h.LinkByName("lo")
 	must(t, err)
-	addrs, err := h.AddrList(lo, netlink.FAMILY_V4)
+	addrs, err := listAddresses(h, lo, netlink.FAMILY_V4)
 	must(t, err)
 
 	gateway := false
@@ -465,7 +465,7 @@ func (n *node) findMissing(t *testing.T, pods map[string]netip.Addr) string {
 	return ""
 }
 
-func TestStrangeNextHopIsNoError(t *testing.T) {
+func TestUnreachableNextHopIsNoError(t *testing.T) {
 	t.Parallel()
 
 	n := nodes(t, 1)[0]
@@ -505,14 +505,14 @@ func TestHostNetwork(t *testing.T) {
 		must(t, err)
 
 		if !ns.Equal(n.ns) || s.IP.IsValid() {
-			t.Errorf("not the node's network: %+v", s)
+			t.Errorf("got the sandbox %+v, want the node's network namespace and no address", s)
 		}
 
 		ns.Close()
 		must(t, n.Assert())
 
 		if _, err := n.nl.LinkByName(hostLink("h")); !isNotFound(err) {
-			t.Errorf("it has a link: %v", err)
+			t.Errorf("looking up the link of the pod: got %v, want not found", err)
 		}
 
 		must(t, n.Network.Close())
@@ -528,6 +528,6 @@ func TestHostNetwork(t *testing.T) {
 	must(t, n.Teardown(t.Context(), "h"))
 
 	if _, err := os.Stat(s.Net); !os.IsNotExist(err) || len(n.Pods()) > 0 {
-		t.Errorf("something is left: %v", err)
+		t.Errorf("after Teardown: got the pods %v and %v for the namespace, want none and no file", n.Pods(), err)
 	}
 }

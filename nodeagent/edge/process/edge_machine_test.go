@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -102,17 +103,40 @@ func TestObjectsFromDiskAreOnlyForANewEdge(t *testing.T) {
 
 func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
 	n := newNode(t)
-	n.timeout = 2 * time.Second // a new edge that needs longer is started again
+
+	// Only the request that finds the edge hung has a short timeout.
+	var shouldHang atomic.Bool
+	asking := make(chan struct{})
+	hung, markHung := context.WithCancel(t.Context())
+
+	defer markHung()
+
+	n.timeout = func() time.Duration {
+		isNext := shouldHang.Swap(false)
+		if !isNext {
+			return testkit.Timeout
+		}
+
+		close(asking)
+		<-hung.Done()
+
+		return time.Second
+	}
+
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 	pid := n.waitForEdge(0)
+	isStopped := func() bool { return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)") }
+
+	shouldHang.Store(true)
+	testkit.Receive(t, "the agent checks the edge", asking)
 	check(t, syscall.Kill(pid, syscall.SIGSTOP))
-	testkit.Eventually(t, "the edge hangs", func() bool {
-		return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)")
-	})
+	testkit.Eventually(t, "the edge hangs", isStopped)
 	n.feed("b", 2)
+	markHung()
+
 	acknowledge := n.HoldBack(func(context.Context, int64) error {
-		if syscall.Kill(pid, 0) == nil {
+		if isStopped() {
 			t.Error("the endpoints were acknowledged while an edge did not have them")
 		}
 

@@ -23,8 +23,8 @@ const (
 // others finish their requests.
 type group struct {
 	cfg     Config
-	changed func()        // called when a process stops accepting connections
-	timeout time.Duration // for each answer of a process
+	changed func()               // called when a process stops accepting connections
+	timeout func() time.Duration // returns the limit for the next answer of a process
 
 	sockets      sockets // nil: the ports are not bound
 	instances    []*instance
@@ -116,7 +116,7 @@ func (g *group) describeFailure(err error) string {
 
 // update updates a process, or removes it if that fails.
 func (g *group) update(ctx context.Context, p *instance, wanted *objects, isFromDisk bool) error {
-	limited, cancel := context.WithTimeout(ctx, g.timeout)
+	limited, cancel := context.WithTimeout(ctx, g.timeout())
 	defer cancel()
 
 	err := p.update(limited, wanted, isFromDisk)

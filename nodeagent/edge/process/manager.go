@@ -101,7 +101,7 @@ func New(cfg Config) *Manager {
 		wakeKeys: wait.NewSignal(),
 		updated:  make(chan struct{}),
 	}
-	m.group = &group{cfg: cfg, changed: m.wake.Notify, timeout: answerTimeout}
+	m.group = &group{cfg: cfg, changed: m.wake.Notify, timeout: func() time.Duration { return answerTimeout }}
 
 	if err := m.keys.load(); err != nil {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)

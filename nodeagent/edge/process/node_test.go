@@ -45,7 +45,7 @@ type node struct {
 	*Manager
 	t         *testing.T
 	cfg       Config
-	timeout   time.Duration
+	timeout   func() time.Duration
 	stopAgent func()
 	route     *api.Route
 	key       atomic.Value // that the servers return; "": they fail
@@ -58,7 +58,7 @@ func newNode(t *testing.T) *node {
 	check(t, err)
 	n := &node{
 		t:       t,
-		timeout: answerTimeout,
+		timeout: func() time.Duration { return testkit.Timeout },
 		route: &api.Route{
 			Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "r", Revision: 1},
 			Effective: api.RouteSpec{Hosts: []string{"localhost"}, Service: "web", HTTP: api.HTTPAllow},
@@ -87,7 +87,7 @@ func newNode(t *testing.T) *node {
 
 		dirs, _ := filepath.Glob("/sys/fs/cgroup/*" + n.cfg.Settings.Cgroup)
 		for _, dir := range append(dirs, "/sys/fs/cgroup"+n.cfg.Settings.Cgroup, run) {
-			check(t, os.RemoveAll(dir))
+			testkit.EventuallyNoError(t, "no process uses "+dir, func() error { return os.RemoveAll(dir) })
 		}
 	})
 

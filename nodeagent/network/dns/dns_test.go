@@ -111,6 +111,18 @@ func exchange(t *testing.T, s *Server, network, name string, typ uint16) *dns.Ms
 	return r
 }
 
+// retryServerFailure repeats a query after SERVFAIL, which also means that an upstream server was slow.
+func retryServerFailure(t *testing.T, query func() *dns.Msg) (reply *dns.Msg) {
+	t.Helper()
+
+	testkit.Eventually(t, "the answer is not SERVFAIL", func() bool {
+		reply = query()
+		return reply.Rcode != dns.RcodeServerFailure
+	})
+
+	return reply
+}
+
 // text returns the response code and the sorted records of an answer.
 func text(r *dns.Msg) string {
 	var data []string
@@ -162,7 +174,7 @@ func TestNamesOfTheCluster(t *testing.T) {
 		{"example.com.svc.cluster.local.", dns.TypeA, "NXDOMAIN"},
 		{"10.0.96.10.in-addr.arpa.", dns.TypePTR, "NOERROR ; web.shop.svc.cluster.local."},
 		{"10.0.96.10.in-addr.arpa.", dns.TypeA, "NOERROR"},
-		{"99.0.96.10.in-addr.arpa.", dns.TypePTR, "REFUSED"}, // no such virtual IP, nobody to ask
+		{"99.0.96.10.in-addr.arpa.", dns.TypePTR, "REFUSED"}, // no such virtual IP, and no upstream
 		{"96.10.in-addr.arpa.", dns.TypePTR, "REFUSED"},
 		{"example.com.", dns.TypeA, "REFUSED"},
 		{"notcluster.local.", dns.TypeA, "REFUSED"},
@@ -275,7 +287,8 @@ func TestOtherNamesAreForwarded(t *testing.T) {
 	s := start(t, upstreamServer(t, ""), upstreamServer(t, "198.51.100.7"))
 	fill(s)
 
-	if got, want := text(exchange(t, s, "udp", "example.com.", dns.TypeA)), "NOERROR ; 198.51.100.7"; got != want {
+	reply := retryServerFailure(t, func() *dns.Msg { return exchange(t, s, "udp", "example.com.", dns.TypeA) })
+	if got, want := text(reply), "NOERROR ; 198.51.100.7"; got != want {
 		t.Errorf("got %s, want the answer of the second server, %s", got, want)
 	}
 
@@ -401,7 +414,7 @@ func TestQueriesWaitForTheNextServer(t *testing.T) {
 	fill(next)
 
 	for range 2 {
-		if got := <-answers; !strings.Contains(got, "10.96.0.10") {
+		if got := testkit.Receive(t, "an answer arrives", answers); !strings.Contains(got, "10.96.0.10") {
 			t.Errorf("got the answer %q, want 10.96.0.10", got)
 		}
 	}
@@ -419,7 +432,7 @@ func TestFiles(t *testing.T) {
 	const want = "search shop.svc.cluster.local svc.cluster.local cluster.local\n" +
 		"nameserver 169.254.1.1\noptions ndots:5\n"
 	if got := ResolvConf("shop", netip.MustParseAddr("169.254.1.1")); got != want {
-		t.Errorf("resolv.conf: %q: want %q", got, want)
+		t.Errorf("resolv.conf: got %q, want %q", got, want)
 	}
 
 	got := Hosts("web-1", netip.MustParseAddr("10.244.1.2"))

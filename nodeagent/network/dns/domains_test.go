@@ -14,7 +14,14 @@ func TestLongestDomainSelectsUpstream(t *testing.T) {
 	check := func(name, want string) {
 		t.Helper()
 
-		if got := text(s.answer(new(dns.Msg).SetQuestion(name, dns.TypeA), "udp")); got != want {
+		query := func() *dns.Msg { return s.answer(new(dns.Msg).SetQuestion(name, dns.TypeA), "udp") }
+
+		got := text(query())
+		if got == "SERVFAIL" && got != want {
+			got = text(retryServerFailure(t, query))
+		}
+
+		if got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}

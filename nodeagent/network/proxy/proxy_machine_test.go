@@ -51,6 +51,8 @@ type clusterNode struct {
 	dns     *dns.Server
 	cfg     Config
 	applied chan int64
+
+	stopProxy func()
 }
 
 func newCluster(t testing.TB, nodes int) *cluster {
@@ -109,7 +111,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 			n.network.Close()
 		})
 		t.Cleanup(n.proxy.Close)
-		run(t, n.proxy.Run)
+		n.stopProxy = run(t, n.proxy.Run)
 		run(t, n.dns.Run)
 	}
 
@@ -277,7 +279,7 @@ func TestServiceReachesPods(t *testing.T) {
 		}
 
 		if len(clients) != 1 || !clients[client.ip.String()] {
-			t.Errorf("%s: pods see %v instead of the client %s", proto, clients, client.ip)
+			t.Errorf("%s: pods see %v, want the client %s", proto, clients, client.ip)
 		}
 
 		// A pod behind the service reaches it too, itself included.
@@ -388,7 +390,7 @@ func TestStickyClients(t *testing.T) {
 	}
 
 	if len(first) < 2 {
-		t.Errorf("all clients reach the same pod: %v", first)
+		t.Errorf("all clients reach the same pod: got %v, want at least 2 pods", first)
 	}
 
 	// By node port, every node sends a client to the same pod.
@@ -401,7 +403,7 @@ func TestStickyClients(t *testing.T) {
 	}
 
 	if len(who) != 1 {
-		t.Errorf("the nodes send one client to %v", who)
+		t.Errorf("the nodes send one client to %v, want one pod", who)
 	}
 }
 
@@ -613,8 +615,8 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 	testkit.Eventually(t, "a SYN was lost", func() bool { return countRepeatedSYNs(t, client.Machine) > 0 })
 	c.serve(t, webSpec(), b)
 
-	if err := <-opened; err != nil {
-		t.Errorf("the connection did not find the living pod: %v", err)
+	if err := testkit.Receive(t, "the connection opens", opened); err != nil {
+		t.Errorf("the connection did not reach the new pod: %v", err)
 	}
 
 	testkit.EventuallyNoError(t, "UDP reaches the new pod", func() error {
@@ -731,8 +733,9 @@ func TestRestartKeepsServing(t *testing.T) {
 	spec.Affinity = "client_ip"
 	pods := []*clusterPod{n.pod(t, "a"), n.pod(t, "b"), n.pod(t, "d")}
 	c.serve(t, spec, pods[:2]...)
-	c.serve(t, spec, pods...) // by history, not as planned from nothing
+	c.serve(t, spec, pods...) // these slots differ from those of a first plan
 	before, _ := answers(t, client.Machine, "tcp", vip, 5)
+	n.stopProxy()
 
 	var p *Proxy
 	var err error
@@ -794,10 +797,10 @@ func TestPodsLeaveTheCluster(t *testing.T) {
 	c := newCluster(t, 1)
 	client := c.nodes[0].pod(t, "client")
 	c.outside.Serve(t, "world", 443)
-	// The world has no route to pods: it answers the node.
+	// The machine outside has no route to pods, so it must see the node.
 	_, clients := answers(t, client.Machine, "tcp", net.JoinHostPort(c.outside.IP.String(), "443"), 3)
 	if !clients[c.nodes[0].IP.String()] {
-		t.Errorf("the world sees %v, want the node %s", clients, c.nodes[0].IP)
+		t.Errorf("the machine outside sees %v, want the node %s", clients, c.nodes[0].IP)
 	}
 }
 

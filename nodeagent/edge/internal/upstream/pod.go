@@ -16,8 +16,6 @@ import (
 )
 
 const (
-	// ejectionTime is how long an unreachable pod gets requests only if there is no other.
-	ejectionTime = 5 * time.Second
 	// idleTimeout is shorter than the keep-alive timeout of common servers (gunicorn has 2 s).
 	// A POST is lost if the pod closes the connection while the request is on its way.
 	idleTimeout    = time.Second
@@ -34,6 +32,7 @@ type Pod struct {
 	// ID names the pod in cookies. It is the same on all edges, and reveals nothing.
 	ID string
 
+	timeouts  Timeouts
 	pending   atomic.Int64 // requests that wait for response headers
 	ejectedAt atomic.Pointer[time.Time]
 	isRemoved atomic.Bool
@@ -86,7 +85,7 @@ func (p *Pod) eject() {
 
 func (p *Pod) isEjected() bool {
 	at := p.ejectedAt.Load()
-	return at != nil && time.Since(*at) < ejectionTime
+	return at != nil && time.Since(*at) < p.timeouts.Ejection
 }
 
 func (p *Pod) getH2C() *http.Transport {

@@ -21,8 +21,28 @@ type Target struct {
 	Address         netip.AddrPort
 }
 
+// Timeouts decide when a pod counts as unreachable, and for how long.
+type Timeouts struct {
+	// Connect is how long a pod may take to accept a connection.
+	Connect time.Duration
+	// LastResort replaces Connect for an ejected pod.
+	LastResort time.Duration
+	// Ejection is how long an unreachable pod gets requests only if there is no other.
+	Ejection time.Duration
+}
+
+// DefaultTimeouts are the timeouts for pods in the network of a cluster.
+var DefaultTimeouts = Timeouts{
+	Connect:    500 * time.Millisecond,
+	LastResort: 1500 * time.Millisecond, // outlasts one lost SYN
+	Ejection:   5 * time.Second,
+}
+
 // Pool has the ready pods behind one port of a service. The zero value has none.
 type Pool struct {
+	// Timeouts apply to all pods. Assign them before the first call of Set.
+	Timeouts Timeouts
+
 	mu   sync.Mutex
 	pods []*Pod
 	byID map[string]*Pod
@@ -40,7 +60,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		id := hex.EncodeToString(sum[:12])
 		pod := p.byID[id]
 		if pod == nil || pod.Target != target {
-			pod = &Pod{Target: target, ID: id}
+			pod = &Pod{Target: target, ID: id, timeouts: p.Timeouts}
 		}
 
 		byID[id] = pod

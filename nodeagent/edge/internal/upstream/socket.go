@@ -16,12 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
-const (
-	connectTimeout = 500 * time.Millisecond
-	// lastResortTimeout is the connect timeout of an ejected pod. It outlasts one lost SYN.
-	lastResortTimeout = 1500 * time.Millisecond
-	checkInterval     = time.Second
-)
+// checkInterval is the time between two calls of checkPeer.
+const checkInterval = time.Second
 
 // socket is a connection that fails within 3 seconds if the pod's node dies.
 //
@@ -37,11 +33,11 @@ type socket struct {
 
 func (p *Pod) dial(ctx context.Context) (*socket, error) {
 	dialer := net.Dialer{
-		Timeout:         connectTimeout,
+		Timeout:         p.timeouts.Connect,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2},
 	}
 	if p.isEjected() {
-		dialer.Timeout = lastResortTimeout
+		dialer.Timeout = p.timeouts.LastResort
 	}
 
 	c, err := dialer.DialContext(ctx, "tcp", p.Address.String())
