@@ -11,15 +11,17 @@ func TestGroupNodes(t *testing.T) {
 		t.Errorf("got nodes %q, want h-1, h-2 and h-3", got)
 	}
 
-	for _, m := range []Member{
-		{Name: "node:h", Meta: []byte("3")},
-		{Name: "group:h"},
-		{Name: "group:h", Meta: []byte("-1")},
-		{Name: "group:h", Meta: []byte("20001")},
-		{Name: "group:h", Meta: []byte("many")},
+	for name, m := range map[string]Member{
+		"no group":      {Name: "node:h", Meta: []byte("3")},
+		"no size":       {Name: "group:h"},
+		"negative size": {Name: "group:h", Meta: []byte("-1")},
+		"too large":     {Name: "group:h", Meta: []byte("20001")},
+		"not a number":  {Name: "group:h", Meta: []byte("many")},
 	} {
-		if got := m.GroupNodes(); got != nil {
-			t.Errorf("%+v represents %d nodes, want none", m, len(got))
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := m.GroupNodes(); got != nil {
+				t.Errorf("%+v represents %d nodes, want none", m, len(got))
+			}
+		})
 	}
 }

@@ -102,7 +102,7 @@ func TestJoinAndRenew(t *testing.T) {
 
 	got := res.Identity.ID()
 	if got != (ID{Node, "w1"}) || string(res.GossipKeys[0]) != "key" || res.Node.Subnet != "10.244.0.0/24" {
-		t.Fatalf("got identity %s and response %+v", got, res.JoinResponse)
+		t.Fatalf("got identity %s and response %+v, want node:w1 with a key and a subnet", got, res.JoinResponse)
 	}
 
 	dir := t.TempDir()
@@ -414,7 +414,7 @@ func TestKeepRenewedRetries(t *testing.T) {
 		go func() {
 			done <- id.KeepRenewed(ctx, func(context.Context) error {
 				if left := time.Until(id.Leaf().NotAfter); left < LeafLifetime/5 || left > LeafLifetime/3+time.Minute {
-					t.Errorf("renewed %s before expiry", left)
+					t.Errorf("renewed %s before expiry, want a fifth to a third of %s", left, LeafLifetime)
 				}
 
 				fail--
@@ -454,6 +454,6 @@ func TestReplaceRejectsOtherName(t *testing.T) {
 	}
 
 	if err := id.replace(other); err == nil || id.ID().Name != "w1" {
-		t.Errorf("the identity is now %s (%v)", id.ID(), err)
+		t.Errorf("got the identity %s (%v), want w1 and an error", id.ID(), err)
 	}
 }

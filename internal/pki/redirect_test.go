@@ -30,6 +30,6 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 
 	_, err = Join(t.Context(), srv.Listener.Addr().String(), NewJoinToken(ca.Pin()), JoinRequest{Name: "w1"})
 	if r, ok := errors.AsType[*RejectedError](err); !ok || r.Status != 307 || followed {
-		t.Errorf("got %v, followed the redirect: %v", err, followed)
+		t.Errorf("got %v and followed = %t, want status 307 and false", err, followed)
 	}
 }

@@ -27,8 +27,19 @@ func TestParseTokens(t *testing.T) {
 		}
 	}
 
-	if !HashMatches(u.Hash(), u.Secret) || HashMatches(u.Hash(), "other") || HashMatches("", u.Secret) {
-		t.Error("HashMatches returned the wrong result")
+	for name, c := range map[string]struct {
+		hash, secret string
+		want         bool
+	}{
+		"own secret":   {u.Hash(), u.Secret, true},
+		"other secret": {u.Hash(), "other", false},
+		"no hash":      {"", u.Secret, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := HashMatches(c.hash, c.secret); got != c.want {
+				t.Errorf("HashMatches = %t, want %t", got, c.want)
+			}
+		})
 	}
 }
 

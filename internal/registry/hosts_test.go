@@ -58,23 +58,29 @@ func TestMirrors(t *testing.T) {
 	inMirror := push(t, mirror+"/team/web:1", Credentials{})
 	inOwn := push(t, own+"/team/web:1", Credentials{})
 	c := clientWith(t, dir)
-	for _, hosts := range []struct{ text, want string }{
-		{fmt.Sprintf("server = \"http://%s\"\n", own), inOwn},
+	for _, hosts := range []struct{ name, text, want string }{
+		{"no mirror", fmt.Sprintf("server = \"http://%s\"\n", own), inOwn},
 		{
+			"third mirror has it",
 			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n",
 				own, testkit.FreeAddress(t), empty, mirror),
 			inMirror,
 		},
-		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", own, empty), inOwn},
-		// may not resolve tags
-		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\ncapabilities = [\"pull\"]\n", own, mirror), inOwn},
+		{"mirror lacks it", fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", own, empty), inOwn},
+		{
+			"mirror may not resolve tags",
+			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\ncapabilities = [\"pull\"]\n", own, mirror),
+			inOwn,
+		},
 	} {
-		writeHosts(t, dir, "shop.example", hosts.text)
+		t.Run(hosts.name, func(t *testing.T) {
+			writeHosts(t, dir, "shop.example", hosts.text)
 
-		got, err := c.ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
-		if err != nil || got != hosts.want {
-			t.Errorf("with\n%s%s, %v, want %s", hosts.text, got, err, hosts.want)
-		}
+			got, err := c.ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
+			if err != nil || got != hosts.want {
+				t.Errorf("with\n%sgot %s (%v), want %s", hosts.text, got, err, hosts.want)
+			}
+		})
 	}
 
 	writeHosts(t, dir, defaultFor, fmt.Sprintf("[host.\"http://%s\"]\n", mirror))
@@ -164,7 +170,7 @@ func TestErrorAfterMissingMirror(t *testing.T) {
 func TestCredentialsStayWithTheirRegistry(t *testing.T) {
 	var mu sync.Mutex
 	var got []string
-	curious := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	recorder := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 
@@ -175,39 +181,42 @@ func TestCredentialsStayWithTheirRegistry(t *testing.T) {
 		w.Header().Set("WWW-Authenticate", `Basic realm="here"`)
 		w.WriteHeader(http.StatusUnauthorized)
 	}))
-	defer curious.Close()
+	defer recorder.Close()
 
 	own := serve(t, "sesame")
 	ada := Credentials{"ada", "sesame"}
 	digest := push(t, own+"/team/web:1", ada)
-	for _, c := range []struct{ registry, text, want string }{
-		{"shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.%q]\n", own, curious.URL), ""},
+	for _, c := range []struct{ name, registry, text, want string }{
+		{"mirror", "shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.%q]\n", own, recorder.URL), ""},
 		{
+			"mirror with its own credentials",
 			"shop.example",
 			fmt.Sprintf("server = \"http://%s\"\n[host.%q.header]\nAuthorization = \"Basic bWlycm9yOnB3\"\n",
-				own, curious.URL),
+				own, recorder.URL),
 			"mirror",
 		},
-		{defaultFor, fmt.Sprintf("server = %q\n", curious.URL), ""},
+		{"default server", defaultFor, fmt.Sprintf("server = %q\n", recorder.URL), ""},
 	} {
-		got = nil
-		dir := t.TempDir()
-		writeHosts(t, dir, c.registry, c.text)
+		t.Run(c.name, func(t *testing.T) {
+			got = nil
+			dir := t.TempDir()
+			writeHosts(t, dir, c.registry, c.text)
 
-		resolved, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", ada)
-		if c.registry != defaultFor && (err != nil || resolved != digest) {
-			t.Errorf("with\n%sgot %q, %v; want %s", c.text, resolved, err, digest)
-		}
-
-		for _, user := range got {
-			if user != c.want {
-				t.Errorf("with\n%sthe mirror got the credentials of %s", c.text, user)
+			resolved, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", ada)
+			if c.registry != defaultFor && (err != nil || resolved != digest) {
+				t.Errorf("with\n%sgot %q, %v; want %s", c.text, resolved, err, digest)
 			}
-		}
 
-		if c.want != "" && len(got) == 0 {
-			t.Errorf("with\n%sthe mirror got no credentials", c.text)
-		}
+			for _, user := range got {
+				if user != c.want {
+					t.Errorf("with\n%sthe mirror got the credentials of %s", c.text, user)
+				}
+			}
+
+			if c.want != "" && len(got) == 0 {
+				t.Errorf("with\n%sthe mirror got no credentials", c.text)
+			}
+		})
 	}
 }
 
@@ -234,7 +243,7 @@ func TestAnonymousToken(t *testing.T) {
 	image := strings.TrimPrefix(url, "http://") + "/team/web:1"
 	want := push(t, image, Credentials{})
 	if got, err := client(t).ResolveDigest(t.Context(), image, Credentials{}); err != nil || got != want {
-		t.Errorf("%s, %v, want %s", got, err, want)
+		t.Errorf("digest: got %s (%v), want %s", got, err, want)
 	}
 }
 
@@ -273,7 +282,7 @@ override_path = true
 
 	got, err := clientWith(t, dir).ResolveDigest(t.Context(), "hub.example/team/web:1", Credentials{})
 	if err != nil || got != want {
-		t.Errorf("%s, %v, want %s", got, err, want)
+		t.Errorf("digest: got %s (%v), want %s", got, err, want)
 	}
 }
 
@@ -304,7 +313,7 @@ func TestCompanyCA(t *testing.T) {
 
 	_, err = c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
 	if err == nil || !strings.Contains(err.Error(), notFound) {
-		t.Errorf("with the CA: %v, want %q", err, notFound)
+		t.Errorf("with the CA: got %v, want %q", err, notFound)
 	}
 }
 

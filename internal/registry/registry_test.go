@@ -30,9 +30,11 @@ func TestNormalize(t *testing.T) {
 		"r.example:5000/a/b":    "r.example:5000/a/b:latest",
 		"nginx:1@sha256:" + hex: "docker.io/library/nginx@sha256:" + hex,
 	} {
-		if got, err := Normalize(name); err != nil || got.String() != want {
-			t.Errorf("%s: got %v (%v), want %s", name, got, err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got, err := Normalize(name); err != nil || got.String() != want {
+				t.Errorf("%s: got %v (%v), want %s", name, got, err, want)
+			}
+		})
 	}
 
 	if _, err := Normalize("NGINX:"); err == nil {
@@ -87,7 +89,7 @@ func push(t *testing.T, image string, as Credentials) (digest string) {
 	defer resp.Body.Close()
 
 	if resp.StatusCode != http.StatusCreated {
-		t.Fatal(resp.Status)
+		t.Fatalf("push %s: got %s, want 201", image, resp.Status)
 	}
 
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(body)))
@@ -113,7 +115,7 @@ func TestResolveDigest(t *testing.T) {
 		want := push(t, image, Credentials{})
 		for _, ref := range []string{image, image + "@" + want} {
 			if got, err := c.ResolveDigest(t.Context(), ref, Credentials{}); err != nil || got != want {
-				t.Errorf("%s: %s %v, want %s", ref, got, err, want)
+				t.Errorf("%s: got %s (%v), want %s", ref, got, err, want)
 			}
 		}
 	}
@@ -156,14 +158,16 @@ func TestUnreachableRegistry(t *testing.T) {
 	defer silent.Close()
 
 	c := client(t)
-	for _, host := range []string{silent.Addr().String(), testkit.FreeAddress(t)} {
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		_, err := c.ResolveDigest(ctx, host+"/web:1", Credentials{})
-		cancel()
+	for name, host := range map[string]string{"silent": silent.Addr().String(), "closed": testkit.FreeAddress(t)} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+			_, err := c.ResolveDigest(ctx, host+"/web:1", Credentials{})
+			cancel()
 
-		if registryErr, ok := errors.AsType[*Error](err); !ok || !registryErr.Unreachable {
-			t.Errorf("%s: got %#v, want unreachable", host, err)
-		}
+			if registryErr, ok := errors.AsType[*Error](err); !ok || !registryErr.Unreachable {
+				t.Errorf("%s: got %#v, want unreachable", host, err)
+			}
+		})
 	}
 
 	registryErr := ClassifyError(&net.OpError{

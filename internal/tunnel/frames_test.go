@@ -68,7 +68,7 @@ func FuzzFrames(f *testing.F) {
 			}
 
 			if len(b) > MaxFrame {
-				t.Fatalf("got a frame with %d bytes", len(b))
+				t.Fatalf("got a frame with %d bytes, want at most %d", len(b), MaxFrame)
 			}
 
 			checkNoError(t, dst.Write(kind, b))

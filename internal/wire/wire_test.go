@@ -43,7 +43,7 @@ func FuzzAsEncodingJSON(f *testing.F) {
 		wantErr := json.Unmarshal(raw, &want)
 		err := Unmarshal(raw, &got)
 		if (wantErr == nil) != (err == nil) {
-			t.Fatalf("%q: %v, want %v", raw, err, wantErr)
+			t.Fatalf("%q: got the error %v, want %v", raw, err, wantErr)
 		}
 
 		if wantErr == nil && !reflect.DeepEqual(want, got) {

@@ -376,8 +376,10 @@ func TestConnectionsPerClient(t *testing.T) {
 
 func TestStatusLabelsAreBounded(t *testing.T) {
 	for status, want := range map[int]string{200: "200", 499: "499", 598: "5xx", 777: "7xx"} {
-		if got := formatCode(status); got != want {
-			t.Errorf("status %d has the label %q, want %q", status, got, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if got := formatCode(status); got != want {
+				t.Errorf("status %d has the label %q, want %q", status, got, want)
+			}
+		})
 	}
 }

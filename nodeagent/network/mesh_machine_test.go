@@ -402,7 +402,7 @@ func TestSourceAddressesCannotBeForged(t *testing.T) {
 	t.Parallel()
 	machines := networktest.New(t, 3)
 	all := startMembers(t, machines[:2])
-	stranger := machines[2]
+	outside := machines[2]
 	all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96"})
 	a := all[0]
 	b := all[1]
@@ -415,7 +415,7 @@ func TestSourceAddressesCannotBeForged(t *testing.T) {
 	frame := newVXLANFrame(a.cfg.Subnet, b.cfg.Subnet, newUDPPacket(victim, b.ip, 9, nil))
 	hasArrived := countPackets(t, b.app, "udp dport 9")
 	for name, from := range map[string]*networktest.Machine{
-		"a stranger":        stranger,
+		"another machine":   outside,
 		"a masqueraded pod": a.app,
 		"a local pod":       b.app,
 	} {

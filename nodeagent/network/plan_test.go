@@ -65,7 +65,7 @@ func TestAddressesAreKept(t *testing.T) {
 	must(t, err)
 
 	if len(again.Pods) != 1 || again.Pods["a"] != a || again.Last != l.Last {
-		t.Errorf("read back %+v: want %+v", again, l)
+		t.Errorf("saved leases: got %+v, want %+v", again, l)
 	}
 
 	if got, err := again.acquire("a", SandboxSpec{Hostname: "other"}); err != nil || got != a {
@@ -211,7 +211,7 @@ func TestPlanRoutesConverges(t *testing.T) {
 		}
 
 		if remove, add := planRoutes(want, want); len(remove)+len(add) > 0 {
-			t.Fatalf("not idempotent: %v %v", remove, add)
+			t.Fatalf("the second plan removes %v and adds %v, want nothing", remove, add)
 		}
 	})
 }

@@ -147,16 +147,16 @@ func TestNoGapWhilePodsStart(t *testing.T) {
 	c := newCluster(t)
 	c.rules[db] = &api.Access{From: []string{"web"}, To: []string{}}
 	server := c.startPod(1, db)
-	stranger := c.startPod(0, report)
+	denied := c.startPod(0, report)
 	c.publish()
 
 	newServer := c.startPod(1, db)
 	newClient := c.startPod(0, web)
-	newStranger := c.startPod(0, report)
-	c.expect(refused, newStranger, server.ip, 80)
-	c.expect(refused, stranger, newServer.ip, 80)
+	newDenied := c.startPod(0, report)
+	c.expect(refused, newDenied, server.ip, 80)
+	c.expect(refused, denied, newServer.ip, 80)
 	c.expect(refused, newServer, c.outside.ip, 80)
-	c.expect(dropped, newStranger, newServer.ip, 80)
+	c.expect(dropped, newDenied, newServer.ip, 80)
 	c.expect(dropped, newClient, server.ip, 80)
 	c.publish()
 	c.expect(allowed, newClient, newServer.ip, 80)
@@ -167,7 +167,7 @@ func TestNoGapWhilePodsStart(t *testing.T) {
 }
 
 // The next pod with an address gets neither the permissions nor the connections of the previous
-// one, although the other node has not heard of the change.
+// one, although the other node has not received the change.
 func TestReusedAddress(t *testing.T) {
 	c := newCluster(t)
 	client := c.startPod(0, web)
@@ -294,7 +294,7 @@ func TestRulesAreRestored(t *testing.T) {
 	n := c.nodes[0]
 	server := c.startPod(0, db)
 	client := c.startPod(0, web)
-	stranger := c.startPod(0, report)
+	denied := c.startPod(0, report)
 	n.SetIPv6(ipv6Network)
 	c.rules[db] = &api.Access{
 		From: []string{"web:80", "nodes:81", "10.99.0.0/17", "[fd00:99::/48]:80"},
@@ -303,7 +303,7 @@ func TestRulesAreRestored(t *testing.T) {
 	c.publish()
 	check := func() {
 		t.Helper()
-		c.expect(refused, stranger, server.ip, 80)
+		c.expect(refused, denied, server.ip, 80)
 		c.expect(allowed, client, server.ip, 80)
 	}
 	n.mu.Lock()
@@ -320,7 +320,7 @@ func TestRulesAreRestored(t *testing.T) {
 		"flush map ip clusterd_access from_owners",
 	} {
 		n.Shell(t, "nft %s", damage)
-		c.waitFor(refused, stranger, server.ip, 80)
+		c.waitFor(refused, denied, server.ip, 80)
 	}
 
 	n.stop()

@@ -39,7 +39,7 @@ type testNode struct {
 	runDir    string
 	stop      func()
 	hasServer atomic.Bool  // which confirms that the node is the holder
-	conflicts atomic.Int64 // questions to the server
+	conflicts atomic.Int64 // calls of ReadHolder
 }
 
 func newNetwork(t *testing.T) (a, b, client *testNode) {
@@ -203,7 +203,7 @@ func TestAddressesSurviveTheAgent(t *testing.T) {
 	left := a.Shell(t, "ip addr; nft list ruleset")
 	if err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) ||
 		!strings.Contains(left, "192.0.2.1/24") {
-		t.Errorf("after Clean (%v):\n%s", err, left)
+		t.Errorf("after Clean (%v): want only the machine's own addresses and no table, got\n%s", err, left)
 	}
 }
 

@@ -212,9 +212,11 @@ func TestStatefulPodsHaveNames(t *testing.T) {
 		"6.5.244.10.in-addr.arpa.":        {dns.TypePTR, "NOERROR ; db-0.db.bank.app.cluster.local."},
 		"7.5.244.10.in-addr.arpa.":        {dns.TypePTR, "REFUSED"},
 	} {
-		if got := text(exchange(t, s, "udp", name, c.typ)); got != c.want {
-			t.Errorf("%s: got %s, want %s", name, got, c.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := text(exchange(t, s, "udp", name, c.typ)); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+		})
 	}
 }
 

@@ -26,9 +26,11 @@ func TestOnlyServicesWithIPv6HaveAAAARecords(t *testing.T) {
 		"old.shop.svc":        "NOERROR",
 		"old.shop.app":        "NOERROR",
 	} {
-		if got := text(exchange(t, s, "udp", name+"."+Domain, dns.TypeAAAA)); got != want {
-			t.Errorf("%s: got %q, want %q", name, got, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := text(exchange(t, s, "udp", name+"."+Domain, dns.TypeAAAA)); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 
 	for address, isOurs := range map[string]bool{"fd00:c1::a60:a": true, "fd00:c2::a60:a": false} {

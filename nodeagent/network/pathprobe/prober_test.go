@@ -11,7 +11,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestChoice(t *testing.T) {
 	replies := map[rune][]Candidate{'b': {Private, Direct}, 't': {Private}, 'd': {Direct}, '-': nil}

@@ -111,7 +111,7 @@ func BenchmarkIntact(b *testing.B) {
 
 	for b.Loop() {
 		if ok, err := p.kernel.intact(p.rules); !ok || err != nil {
-			b.Fatal(ok, err)
+			b.Fatalf("intact: got %t (%v), want true", ok, err)
 		}
 	}
 }

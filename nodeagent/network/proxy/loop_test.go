@@ -24,7 +24,7 @@ type fakeKernel struct {
 	reading  time.Duration // how long it takes to read the table
 	sets     map[string]map[string]string
 	failing  error
-	touched  chan struct{} // by others, until the next look
+	modified chan struct{} // by another program, until the next check
 
 	replaced, updated int
 	swept             []bool // whether a UDP flow to gone was found stale, per sweep
@@ -64,7 +64,7 @@ func (k *fakeKernel) intact(rules Ruleset) (bool, error) {
 	time.Sleep(k.reading)
 
 	select {
-	case <-k.touched:
+	case <-k.modified:
 		return false, nil
 	default:
 	}
@@ -91,7 +91,7 @@ func loop(t *testing.T, k *fakeKernel, do func(p *Proxy, applied *[]int64)) {
 			},
 		}, k)
 		k.watch = make(chan struct{})
-		k.touched = make(chan struct{}, 1)
+		k.modified = make(chan struct{}, 1)
 
 		p.watch = func(ctx context.Context, do func()) error {
 			for {
@@ -178,11 +178,12 @@ func TestFirstRunRejectsUntilServicesAreKnown(t *testing.T) {
 			t.Fatalf("replaced %d times with the sets %v, want once without elements", k.replaced, k.sets)
 		}
 
-		p.Endpoints(put(dnsEndpoints(pod1), 5)) // no Reset: this may be half of the truth
+		p.Endpoints(put(dnsEndpoints(pod1), 5)) // no Reset: the list may be incomplete
 		synctest.Wait()
 
 		if k.replaced != 1 || k.updated != 0 || len(*applied) > 0 {
-			t.Fatalf("programmed before the services were known: %d, %d, %v", k.replaced, k.updated, *applied)
+			t.Fatalf("before the services are known: replaced %d and updated %d times, applied %v; want 1, 0 and none",
+				k.replaced, k.updated, *applied)
 		}
 	})
 }
@@ -203,7 +204,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 		synctest.Wait()
 
 		if len(*applied) != 1 {
-			t.Fatalf("applied %v although the kernel refused", *applied)
+			t.Fatalf("applied %v although the kernel refused, want [7]", *applied)
 		}
 
 		k.failing = nil
@@ -263,7 +264,7 @@ func TestOnlyTheNewestRevisionIsReportedAgain(t *testing.T) {
 	})
 }
 
-func TestTouchedTableIsReplaced(t *testing.T) {
+func TestModifiedTableIsReplaced(t *testing.T) {
 	k := &fakeKernel{}
 	loop(t, k, func(p *Proxy, _ *[]int64) {
 		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1)}, 7)
@@ -273,22 +274,22 @@ func TestTouchedTableIsReplaced(t *testing.T) {
 		synctest.Wait()
 
 		if k.replaced != was {
-			t.Fatal("replaced a table that is as it should be")
+			t.Fatal("an intact table was replaced")
 		}
 
-		k.touched <- struct{}{}
+		k.modified <- struct{}{}
 		k.watch <- struct{}{}
 		synctest.Wait()
 
 		if k.replaced != was+1 {
-			t.Fatal("a touched table was not replaced")
+			t.Fatal("a modified table was not replaced")
 		}
 
-		k.touched <- struct{}{} // without an event
+		k.modified <- struct{}{} // without an event
 		pass(p, nft.CheckInterval)
 
 		if k.replaced != was+2 {
-			t.Fatal("a touched table was not found")
+			t.Fatal("a modified table was not found")
 		}
 	})
 }
@@ -346,7 +347,7 @@ func TestLostPodIsSwept(t *testing.T) {
 		pass(p, time.Second)
 
 		if !slices.Equal(k.swept, []bool{false, true, true}) {
-			t.Fatalf("swept %v after the service is gone", k.swept)
+			t.Fatalf("after the service is gone: got the sweeps %v, want [false true true]", k.swept)
 		}
 	})
 }
@@ -358,13 +359,13 @@ func TestRestartKeepsSlots(t *testing.T) {
 
 	slots := make([]netip.AddrPort, 12)
 	for i := range slots {
-		slots[i] = []netip.AddrPort{pod1, gone}[i/6] // as history had it
+		slots[i] = []netip.AddrPort{pod1, gone}[i/6] // not the order of a first plan
 	}
 
 	k := &fakeKernel{hasTable: true, left: Ruleset{f: {Slots: slots}}}
 	loop(t, k, func(p *Proxy, _ *[]int64) {
 		if k.replaced != 0 {
-			t.Fatal("replaced the table of the earlier run without knowing better")
+			t.Fatal("the table of the previous agent was replaced before the services were known")
 		}
 
 		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1, pod2)}, 8)
@@ -372,7 +373,7 @@ func TestRestartKeepsSlots(t *testing.T) {
 
 		for i, pod := range p.rules[f].Slots {
 			if want := []netip.AddrPort{pod1, pod2}[i/6]; pod != want {
-				t.Errorf("slot %d moved to %s", i, pod)
+				t.Errorf("slot %d: got %s, want %s", i, pod, want)
 			}
 		}
 
@@ -382,7 +383,7 @@ func TestRestartKeepsSlots(t *testing.T) {
 		synctest.Wait()
 
 		if k.replaced != 1 || k.updated != 0 || !maps.Equal(was, k.sets["random12"]) {
-			t.Errorf("replaced %d, updated %d times though nothing changed", k.replaced, k.updated)
+			t.Errorf("without a change: replaced %d and updated %d times, want 1 and 0", k.replaced, k.updated)
 		}
 	})
 }

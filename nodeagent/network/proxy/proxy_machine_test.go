@@ -480,7 +480,7 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 		t.Errorf("udp: got %v, want ECONNREFUSED", err)
 	}
 
-	a := n.pod(t, "a") // and then there is one
+	a := n.pod(t, "a")
 	c.serve(t, webSpec(), a)
 	answers(t, client.Machine, "tcp", vip, 3)
 	answers(t, client.Machine, "udp", vip, 3)
@@ -585,7 +585,7 @@ func TestDrainLosesNothing(t *testing.T) {
 
 // A UDP client that keeps its port, and a TCP client that repeats its SYN, reach another
 // pod when theirs is gone.
-func TestRemovedEndpointIsForgotten(t *testing.T) {
+func TestFlowsLeaveRemovedEndpoint(t *testing.T) {
 	t.Parallel()
 
 	c := newCluster(t, 2)
@@ -628,10 +628,10 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 	})
 }
 
-// TestDeadNodeIsLeftBehind disconnects a node while clients connect through another one.
+// TestConnectionsAvoidDeadNode disconnects a node while clients connect through another one.
 // After the endpoints are updated, every connection succeeds, including those that were
 // being opened to the dead node.
-func TestDeadNodeIsLeftBehind(t *testing.T) {
+func TestConnectionsAvoidDeadNode(t *testing.T) {
 	t.Parallel()
 
 	c := newCluster(t, 2)
@@ -687,7 +687,7 @@ func TestDeadNodeIsLeftBehind(t *testing.T) {
 }
 
 // The table is restored if another program deletes it or parts of it.
-func TestTouchedTableIsRepaired(t *testing.T) {
+func TestModifiedTableIsRepaired(t *testing.T) {
 	t.Parallel()
 
 	c := newCluster(t, 1)
@@ -749,33 +749,33 @@ func TestRestartKeepsServing(t *testing.T) {
 	stop := run(t, p.Run)
 	defer stop()
 	answers(t, client.Machine, "tcp", vip, 5)
-	var look *netfilter // the proxy's own socket is in use by its Run
-	n.Do(func() { look, err = openNetfilter(p.kernel.(*netfilter).ipv4.ranges) })
+	var reader *netfilter // the proxy's own socket is in use by its Run
+	n.Do(func() { reader, err = openNetfilter(p.kernel.(*netfilter).ipv4.ranges) })
 
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	defer look.close()
+	defer reader.close()
 
-	was, _, err := look.read()
+	was, _, err := reader.read()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	if ok, err := look.intact(was); !ok {
+	if ok, err := reader.intact(was); !ok {
 		t.Errorf("the rules of the previous agent count as damaged (%v), so older ones from disk would replace them",
 			err)
 	}
 
-	if ok, _ := look.intact(Ruleset{}); ok {
+	if ok, _ := reader.intact(Ruleset{}); ok {
 		t.Error("a change of the previous agent's rules is not noticed")
 	}
 
 	p.Reset([]*api.Service{c.services["web"]}, []*api.Endpoints{c.endpoints["web"]}, 77)
 	n.wait(t, 77)
 
-	is, _, err := look.read()
+	is, _, err := reader.read()
 	if err != nil {
 		t.Fatal(err)
 	}

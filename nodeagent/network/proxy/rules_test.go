@@ -186,7 +186,7 @@ func TestShares(t *testing.T) {
 
 		shares := Balance{Slots: slots}.shares()
 		if len(shares) != len(want) {
-			t.Fatalf("%d pods share the connections of %d", len(shares), len(want))
+			t.Fatalf("%d pods have slots, want %d", len(shares), len(want))
 		}
 
 		least := len(slots)
@@ -197,7 +197,7 @@ func TestShares(t *testing.T) {
 		}
 
 		if least == 0 || most > least+1 || len(want) <= 240 && 4*most > 5*least {
-			t.Fatalf("%d pods get %d to %d of %d slots", len(want), least, most, len(slots))
+			t.Fatalf("%d pods get %d to %d of %d slots, want even shares", len(want), least, most, len(slots))
 		}
 	})
 }
@@ -242,7 +242,7 @@ func TestFewestSlotsMove(t *testing.T) {
 		}
 
 		if moved != least {
-			t.Fatalf("%d slots moved, %d had to", moved, least)
+			t.Fatalf("%d slots moved, want %d", moved, least)
 		}
 
 		if again := assignSlots(is, after, size, web); !slices.Equal(again, is) {
@@ -331,7 +331,7 @@ func TestRulesFollow(t *testing.T) {
 				}
 
 				if shares := b.shares(); len(shares) != len(ready) {
-					t.Fatalf("%s: %s: want %v", f, b, ready)
+					t.Fatalf("%s: got %s, want the pods %v", f, b, ready)
 				}
 			}
 		}
@@ -456,7 +456,7 @@ func TestStaleFlows(t *testing.T) {
 		{"opening tcp to a pod that serves", flow{TCP, vip, live, true, false}, false},
 		{"udp by node port to a pod that is gone", flow{UDP, at("192.0.2.1:30080"), old, false, false}, true},
 		{
-			"udp of a pod to a stranger's port of that number",
+			"udp of a pod to that port of another machine",
 			flow{UDP, at("198.51.100.1:30080"), at("198.51.100.1:30080"), false, false},
 			false,
 		},

@@ -23,7 +23,7 @@ func TestSharesLeaveSlotsForOthers(t *testing.T) {
 	s.Release(6)
 
 	if !s.Acquire(7, 50) || len(s.used) != 7 {
-		t.Errorf("slots in use after a release: %v", s.used)
+		t.Errorf("slots after a release: got %v, want one for key 7 and none for key 6", s.used)
 	}
 }
 
