@@ -230,6 +230,15 @@ func (g *Gossip) Members() []Member { return g.view.list() }
 // Changes implements Source.
 func (g *Gossip) Changes() <-chan struct{} { return g.view.changed }
 
+const (
+	// maxStartDelay is the longest time until the first join.
+	maxStartDelay = 200 * time.Millisecond
+	// rejoinPeriod is how long a member keeps joining all seeds after a failed probe.
+	rejoinPeriod = 15 * time.Second
+	// maxSeedsAge is how long the seeds are reused while all of them are alive.
+	maxSeedsAge = 15 * time.Second
+)
+
 // Run joins the other members, and joins again when necessary, until ctx is done. It then
 // stops without an announcement; call Leave first for that.
 func (g *Gossip) Run(ctx context.Context) error {
@@ -237,7 +246,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 
 	// Spread the load when all members start together after a power failure. The second
 	// join follows soon, because announcements get lost under that load.
-	delay := rand.N(200 * time.Millisecond)
+	delay := rand.N(maxStartDelay)
 	var lastFailure time.Time // of a probe
 
 	for try := 0; ; try++ {
@@ -251,7 +260,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 			lastFailure = time.Now()
 		}
 
-		mayBeUnknown := try < 2 || time.Since(lastFailure) < 15*time.Second
+		mayBeUnknown := try < 2 || time.Since(lastFailure) < rejoinPeriod
 		isConnected := g.join(mayBeUnknown)
 
 		delay = time.Second + rand.N(time.Second)
@@ -283,7 +292,7 @@ func (g *Gossip) join(all bool) bool {
 	}
 
 	// Seeds may need a request to an API server, so skip it while all seeds are alive.
-	if all || len(g.lastSeeds) == 0 || len(missing()) > 0 || time.Since(g.seedsAt) > 15*time.Second {
+	if all || len(g.lastSeeds) == 0 || len(missing()) > 0 || time.Since(g.seedsAt) > maxSeedsAge {
 		if known := g.seeds(); len(known) > 0 { // if there is no response, keep the previous seeds
 			g.lastSeeds = known
 		}
@@ -340,6 +349,7 @@ func (v *view) list() []Member {
 func (v *view) setLeaving() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	v.leaving = true
 }
 
@@ -390,6 +400,7 @@ func newMember(n *memberlist.Node, s State) Member {
 	return m
 }
 
+// set records the state of a member, and ends the suspicion of it. Since changes only with the state.
 func (v *view) set(name string, m Member) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

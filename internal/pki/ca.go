@@ -211,6 +211,7 @@ func (ca *CA) Issue(csr []byte, id ID, hosts ...string) ([]byte, error) {
 	return ca.sign(req.PublicKey, id, hosts)
 }
 
+// sign returns a certificate as PEM, followed by the cross-signed ones. Only a server can have hosts.
 func (ca *CA) sign(pub crypto.PublicKey, id ID, hosts []string) ([]byte, error) {
 	if err := id.Validate(); err != nil {
 		return nil, err

@@ -34,6 +34,9 @@ const (
 	idleTimeout       = 15 * time.Second
 )
 
+// stableAfter is how long an attempt must have lasted to reset the backoff.
+const stableAfter = 5 * time.Second
+
 func muxConfig(log hclog.Logger) *yamux.Config {
 	c := yamux.DefaultConfig()
 	c.EnableKeepAlive = false
@@ -84,7 +87,7 @@ func (d *Dialer) Run(ctx context.Context) error {
 			isOutageLogged = true
 		}
 
-		if time.Since(began) > 5*time.Second {
+		if time.Since(began) > stableAfter {
 			retry.Reset()
 		}
 

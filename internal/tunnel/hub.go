@@ -184,7 +184,7 @@ func (h *Hub) findLink(node string) (*link, error) {
 		return l, nil
 	}
 
-	return nil, &NotConnectedError{node}
+	return nil, &NotConnectedError{Node: node}
 }
 
 // Client returns a client that sends all requests to node, whatever the host in the URL is.

@@ -20,8 +20,14 @@ const (
 	ExecProtocol = "clusterd-exec"   // Frames
 )
 
-// handshakeTimeout is how long a peer may take to respond to an upgrade.
-const handshakeTimeout = 10 * time.Second
+const (
+	// dialTimeout is how long a peer may take to accept a connection.
+	dialTimeout = 3 * time.Second
+	// handshakeTimeout is how long a peer may take to respond to an upgrade.
+	handshakeTimeout = 10 * time.Second
+	// maxErrorBody limits the Body of a StatusError.
+	maxErrorBody = 64 << 10
+)
 
 // StatusError is a response with another status than 101 (Switching Protocols).
 type StatusError struct {
@@ -67,7 +73,7 @@ func DialWith(
 	defer cancel()
 
 	if dial == nil {
-		dial = (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}).DialContext
+		dial = (&net.Dialer{Timeout: dialTimeout, KeepAlive: 5 * time.Second}).DialContext
 	}
 
 	raw, err := dial(ctx, "tcp", addr)
@@ -105,6 +111,7 @@ func Upgrade(ctx context.Context, conn net.Conn, r *http.Request, protocol strin
 	return up, nil
 }
 
+// upgrade is Upgrade without a context. It leaves conn open after an error.
 func upgrade(conn net.Conn, r *http.Request, protocol string) (net.Conn, error) {
 	if r.Header == nil {
 		r.Header = http.Header{}
@@ -126,7 +133,8 @@ func upgrade(conn net.Conn, r *http.Request, protocol string) (net.Conn, error) 
 
 	if resp.StatusCode != http.StatusSwitchingProtocols {
 		defer resp.Body.Close()
-		b, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+
+		b, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBody))
 
 		return nil, &StatusError{Status: resp.StatusCode, Body: b}
 	}
@@ -171,7 +179,9 @@ func unreadBuffered(conn net.Conn, br *bufio.Reader) net.Conn {
 		return conn
 	}
 
-	return &bufferedConn{conn, io.MultiReader(io.LimitReader(br, int64(br.Buffered())), conn)}
+	buffered := io.LimitReader(br, int64(br.Buffered()))
+
+	return &bufferedConn{Conn: conn, r: io.MultiReader(buffered, conn)}
 }
 
 type bufferedConn struct {

@@ -145,6 +145,7 @@ func detectMaxSockets() int {
 func (p *Proxy) Update(state State) {
 	p.updateMu.Lock()
 	defer p.updateMu.Unlock()
+
 	previous := p.table.Load()
 	next := buildTable(state, previous, p.config.Log)
 

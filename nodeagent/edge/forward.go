@@ -24,13 +24,15 @@ const (
 	cookiePrefix  = "clusterd-sticky-"
 	maxMirrorBody = 64 << 10
 	mirrorTimeout = 10 * time.Second
+	// maxMirrorResponse is how much of a response is read, so that its connection can be reused.
+	maxMirrorResponse = 1 << 20
 )
 
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
 	client := limit.ClientKey(x.client)
 
-	hasSlot := x.proxy.clientRequests.Acquire(client, x.table.getClientShare(x.client))
+	hasSlot := x.proxy.clientRequests.Acquire(client, x.table.selectClientShare(x.client))
 	if !hasSlot {
 		return errTooManyOpen
 	}
@@ -355,11 +357,12 @@ func (x *exchange) startMirrors(out *http.Request) (err error) {
 
 func (p *Proxy) sendMirror(b *backend, pod *upstream.Pod, req *http.Request, isH2C bool) {
 	defer p.release(b)
+
 	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
 	defer cancel()
 
 	if resp, err := pod.RoundTrip(ctx, req, isH2C); err == nil {
-		_, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
+		_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
 		resp.Body.Close()
 	}
 }

@@ -33,7 +33,7 @@ type exchange struct {
 	client             netip.Addr
 	scheme, host, port string
 	url                url.URL      // path and query
-	query              url.Values   // cache of getQuery
+	query              url.Values   // cache of parseQuery
 	origin             string       // the Origin header before the rule changes it
 	body               *requestBody // nil if the request has none
 	isWebSocket        bool
@@ -49,6 +49,7 @@ type exchange struct {
 	cause   error // details of a failure, for the access log
 }
 
+// serveHTTP answers and records one request, for all versions of HTTP.
 func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer p.logPanic()
 
@@ -184,7 +185,8 @@ func (x *exchange) findRule(path string) *rule {
 	return nil
 }
 
-func (x *exchange) getQuery() url.Values {
+// parseQuery returns the parameters of the URL. It parses them only once.
+func (x *exchange) parseQuery() url.Values {
 	if x.query == nil {
 		x.query = x.url.Query()
 	}

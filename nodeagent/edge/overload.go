@@ -19,6 +19,8 @@ import (
 
 const (
 	overloadInterval = 50 * time.Millisecond
+	// shedPause is the time for the requests of closed connections to end.
+	shedPause = 10 * time.Millisecond
 	// modestLoad is the number of connections and requests that a client never loses to make room
 	// for other clients. Browsers open up to six connections.
 	modestLoad = 12
@@ -71,7 +73,7 @@ func (p *Proxy) freeMemory() (closed int) {
 		}
 
 		closed += shed
-		time.Sleep(10 * time.Millisecond) // their requests end
+		time.Sleep(shedPause)
 		runtime.GC()
 	}
 

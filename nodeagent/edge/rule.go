@@ -56,6 +56,7 @@ func compileRules(route objectName, spec api.RouteSpec) []*rule {
 	return rules
 }
 
+// compileRule converts the entry with the given key in the paths of a route.
 func compileRule(route objectName, key string, path api.RoutePath) *rule {
 	listShares := func(weights map[string]int) (shares []share) {
 		for service, weight := range weights {
@@ -117,6 +118,7 @@ func (r *rule) matchesPath(path string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
+// matchesConditions reports whether a request has the method, headers and query that the rule requires.
 func (r *rule) matchesConditions(x *exchange) bool {
 	if r.When == nil {
 		return true
@@ -143,7 +145,7 @@ func (r *rule) matchesConditions(x *exchange) bool {
 	}
 
 	for name, want := range r.When.Query {
-		if !slices.Contains(x.getQuery()[name], want) {
+		if !slices.Contains(x.parseQuery()[name], want) {
 			return false
 		}
 	}

@@ -26,6 +26,8 @@ import (
 
 const (
 	maxHeaderBytes = 64 << 10
+	maxFrameBytes  = 16 << 10 // of HTTP/2; the smallest limit that RFC 9113 allows
+	maxStreams     = 128      // of one HTTP/2 connection
 	idleTimeout    = 2 * time.Minute
 	// streamWindow is how much of an upload the edge holds while the pod does not read.
 	streamWindow = 256 << 10
@@ -34,6 +36,8 @@ const (
 	closeNotice = 3 * time.Second
 	// quicShutdownTimeout is short because the next process needs the UDP socket for itself.
 	quicShutdownTimeout = time.Second
+	// quicKeepAlive is shorter than the time after which NAT devices forget a UDP flow.
+	quicKeepAlive = 15 * time.Second
 )
 
 // unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
@@ -69,11 +73,13 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	}
 
 	if listeners.HTTP != nil {
-		group.Go(func() error { return serveTCP(ctx, server, listener{listeners.HTTP, p}) })
+		plain := clientListener{Listener: listeners.HTTP, proxy: p}
+		group.Go(func() error { return serveTCP(ctx, server, plain) })
 	}
 
 	if listeners.HTTPS != nil {
-		encrypted := tls.NewListener(listener{listeners.HTTPS, p}, p.newTLSConfig("h2", "http/1.1"))
+		plain := clientListener{Listener: listeners.HTTPS, proxy: p}
+		encrypted := tls.NewListener(plain, p.newTLSConfig("h2", "http/1.1"))
 		group.Go(func() error { return serveTCP(ctx, server, encrypted) })
 	}
 
@@ -98,8 +104,8 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		MaxHeaderBytes:    maxHeaderBytes,
 		Protocols:         new(http.Protocols),
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams:      128,
-			MaxReadFrameSize:          16 << 10,
+			MaxConcurrentStreams:      maxStreams,
+			MaxReadFrameSize:          maxFrameBytes,
 			MaxReceiveBufferPerStream: streamWindow,
 			WriteByteTimeout:          p.stallTimeout,
 		},
@@ -113,6 +119,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 	return server
 }
 
+// serveTCP accepts connections until ctx ends or the listener fails. Open connections continue.
 func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 	context.AfterFunc(ctx, func() { l.Close() })
 
@@ -129,6 +136,7 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
 	go func() {
 		defer cancel()
+
 		p.open.Wait()
 	}()
 
@@ -142,6 +150,7 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	server.Close()
 }
 
+// serveQUIC serves HTTP/3 until ctx ends or the socket fails. It closes the socket.
 func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	defer socket.Close()
 
@@ -155,7 +164,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	// There is no 0-RTT, because an attacker could replay its requests.
 	listener, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
 		HandshakeIdleTimeout:       p.headerTimeout / 2, // a whole handshake may take twice as long
-		KeepAlivePeriod:            15 * time.Second,
+		KeepAlivePeriod:            quicKeepAlive,
 		InitialStreamReceiveWindow: streamWindow,
 		MaxStreamReceiveWindow:     streamWindow,
 		MaxConnectionReceiveWindow: 4 * streamWindow,
@@ -185,11 +194,13 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
 	defer cancel()
+
 	_ = server.Shutdown(ctx)
 
 	return nil
 }
 
+// admitQUIC takes a slot for a connection until ctx ends, or returns why the connection is refused.
 func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
 	t := p.table.Load()
 	peer := parseAddress(client.RemoteAddr.String())
@@ -241,8 +252,8 @@ func (t *table) expectsProxyHeader(peer netip.Addr) bool {
 	return t.hasProxyProtocol && t.trustedProxies.contains(peer)
 }
 
-// getClientShare returns the percentage of connections and requests that an address can take.
-func (t *table) getClientShare(a netip.Addr) int {
+// selectClientShare returns the percentage of connections and requests that an address can take.
+func (t *table) selectClientShare(a netip.Addr) int {
 	if t.trustedProxies.contains(a) {
 		return 100
 	}
@@ -255,7 +266,7 @@ func (t *table) getClientShare(a netip.Addr) int {
 func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
 	key := limit.ClientKey(peer)
 
-	hasSlot := p.connections.Acquire(key, p.table.Load().getClientShare(peer))
+	hasSlot := p.connections.Acquire(key, p.table.Load().selectClientShare(peer))
 	if !hasSlot {
 		p.metrics.refused.Inc()
 		return nil
@@ -269,13 +280,13 @@ func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
 	}
 }
 
-// listener limits the connections of each client, and reads the PROXY protocol.
-type listener struct {
+// clientListener limits the connections of each client, and reads the PROXY protocol.
+type clientListener struct {
 	net.Listener
 	proxy *Proxy
 }
 
-func (l listener) Accept() (net.Conn, error) {
+func (l clientListener) Accept() (net.Conn, error) {
 	for {
 		socket, err := l.Listener.Accept()
 		if err != nil {
@@ -355,6 +366,7 @@ func (c *clientConn) abort() {
 func (c *clientConn) Close() error {
 	defer c.release()
 	defer c.cancel()
+
 	c.proxy.clients.Remove(&c.load)
 
 	return c.Conn.Close()

@@ -13,6 +13,9 @@ import (
 	"time"
 )
 
+// discardTimeout is how long the server reads the rest of an upload that is no longer needed.
+const discardTimeout = time.Second
+
 // requestBody is the body of a client's request. Another goroutine sends it to the pod, and
 // must not touch the client's connection after the handler has returned.
 type requestBody struct {
@@ -111,7 +114,7 @@ func (b *requestBody) Close() error {
 		b.reads.Wait()
 
 		// The server discards some of the rest, so that no TCP reset destroys the response.
-		_ = b.control.SetReadDeadline(time.Now().Add(time.Second))
+		_ = b.control.SetReadDeadline(time.Now().Add(discardTimeout))
 	})
 
 	return nil

@@ -369,6 +369,7 @@ func (n *Network) assertGateway(lo netlink.Link) error {
 	return nil
 }
 
+// assertRoutes adds the wanted routes, and removes the other routes of this package.
 func (n *Network) assertRoutes(want []route) error {
 	have, err := n.listOwnRoutes()
 	if err != nil {

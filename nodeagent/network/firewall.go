@@ -48,6 +48,7 @@ func (f *firewall) isIntact() bool {
 	return ok && err == nil && f.nodes != nil
 }
 
+// assert updates the addresses of the peers. It replaces the table if that is damaged or has other settings.
 func (f *firewall) assert(s settings, peers []peer) (err error) {
 	nodes := map[netip.Addr]bool{}
 	for _, p := range peers {

@@ -206,6 +206,7 @@ func (m *mesh) chooseMTUs(uplinkMTU int) {
 	m.mtus = m.mtuProber.SetPeers(targets, max(uplinkMTU-overhead, minMTU), overhead)
 }
 
+// assertTunnels restores the firewall and the VXLAN link, and with encryption the WireGuard link.
 func (m *mesh) assertTunnels() error {
 	// The firewall comes first, because a VXLAN link accepts packets from everybody.
 	if err := m.firewall.assert(m.settings, m.peers); err != nil {

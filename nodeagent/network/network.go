@@ -291,6 +291,7 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	delete(n.podIPv6, uid)
 
 	lease, isKnown := n.leases.Pods[uid]

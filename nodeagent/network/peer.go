@@ -73,6 +73,7 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 	return peers, problems
 }
 
+// parsePeer validates what a node has reported. It ignores an invalid public address.
 func parsePeer(node *api.Node, subnet string) (p peer, err error) {
 	status := &node.Status
 

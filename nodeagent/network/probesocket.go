@@ -37,6 +37,8 @@ type probeSocket struct {
 	in     *net.UDPConn
 }
 
+// openProbeSocket sends from the network namespace of the calling thread, and receives in the one at the
+// path namespace.
 func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error) {
 	ns, err := netns.GetFromPath(namespace)
 	if err != nil {

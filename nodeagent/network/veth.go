@@ -103,10 +103,13 @@ func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
 	return ns, pod, nil
 }
 
+// linkTimeout is how long a link may take to become operational.
+const linkTimeout = time.Second
+
 // waitForLink waits until a link that was set up is operational. The kernel drops packets
 // that are sent before, and a lost SYN delays a connection by a second.
 func waitForLink(h *netlink.Handle, name string) error {
-	deadline := time.Now().Add(time.Second)
+	deadline := time.Now().Add(linkTimeout)
 
 	for {
 		l, err := h.LinkByName(name) // since Linux 6.8, the request itself completes the change

@@ -37,6 +37,7 @@ func vxlanNextHop(subnet, dst netip.Prefix) netip.Addr {
 	return api.EmbedIPv4(netip.PrefixFrom(ipv6Gateway, 96), api.TunnelAddress(subnet))
 }
 
+// assertVXLAN restores the VXLAN link, with forwarding and neighbour entries for each peer.
 func (m *mesh) assertVXLAN(source netip.Addr, mtu int) error {
 	link, err := m.ensureVXLAN(source)
 	if err != nil {

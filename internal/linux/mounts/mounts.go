@@ -51,6 +51,7 @@ func Isolate(dir string) error {
 	return nil
 }
 
+// isolate is Isolate for a path without symbolic links. It continues an interrupted call.
 func isolate(dir string) error {
 	all, err := Below(dir)
 	if err != nil {

@@ -52,6 +52,7 @@ func (in *inputs) isFromDisk() bool {
 func (m *Manager) change(f func(in *inputs)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	f(&m.in)
 	m.wanted = nil
 	m.wake.Notify()

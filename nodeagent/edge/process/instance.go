@@ -26,7 +26,8 @@ import (
 )
 
 const (
-	removeTimeout = 5 * time.Second // for which a process may take to exit when it is removed
+	removeTimeout = 5 * time.Second       // for which a process may take to exit when it is removed
+	findInterval  = 50 * time.Millisecond // between two attempts to find an edge that is starting
 	maxResponse   = 32 << 20
 )
 
@@ -112,7 +113,7 @@ func findInstances(dir string) (found []*instance) {
 		// While an edge starts, its socket still names the agent that created it.
 		deadline := time.Now().Add(removeTimeout)
 		for errors.Is(err, errStarting) && time.Now().Before(deadline) {
-			time.Sleep(50 * time.Millisecond)
+			time.Sleep(findInterval)
 			p, err = findInstance(socket)
 		}
 

@@ -106,6 +106,7 @@ func fetchKeyPairs(
 func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
+
 	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
 	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
 

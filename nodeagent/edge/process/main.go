@@ -121,7 +121,8 @@ func (s Settings) limitResources() error {
 		return err
 	}
 
-	if err := cgroup.LimitMemory(cgroup.Root, s.Cgroup, strconv.FormatInt(s.Memory, 10), false); err != nil {
+	limit := strconv.FormatInt(s.Memory, 10)
+	if err := cgroup.LimitMemory(cgroup.Root, s.Cgroup, limit, cgroup.IgnoreSwap); err != nil {
 		return err
 	}
 

@@ -239,6 +239,7 @@ func (m *Manager) publish(r result) {
 func (m *Manager) FillStatus(s *api.NodeStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	s.EdgeFailure = m.result.failure
 }
 

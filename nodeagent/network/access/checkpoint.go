@@ -54,6 +54,7 @@ func (s *state) buildCheckpoint() *checkpoint {
 func (f *Firewall) save() error {
 	f.saving.Lock()
 	defer f.saving.Unlock()
+
 	f.mu.Lock()
 	c := f.state.buildCheckpoint()
 	f.mu.Unlock()

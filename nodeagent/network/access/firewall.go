@@ -298,6 +298,7 @@ func (f *Firewall) RemovePod(uid string) error {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	delete(f.state.local, address)
 	f.state.changed[podAddress(address)] = true
 	f.programOrRetry()

@@ -147,6 +147,7 @@ func (p *planner) needsNewTables() bool {
 // podAddress is the source for the pod with an IPv4 address.
 type podAddress netip.Addr
 
+// planElements maps the addresses of a pod to its workload, its namespace and the owners of its lists.
 func (pod podAddress) planElements(p *planner) (all []element) {
 	workload, ok := p.findWorkload(netip.Addr(pod))
 	if !ok || !p.pods.Contains(netip.Addr(pod)) {

@@ -81,6 +81,7 @@ type builder struct {
 	allowed, refuse *nftables.Chain
 }
 
+// declare adds the chains, sets and rules of the table to a layout.
 func (s shape) declare(l *nft.Layout) {
 	b := builder{Layout: l, shape: s}
 	b.allowed = l.AddChain("allowed")
@@ -216,6 +217,7 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	return chain
 }
 
+// addPodChain returns the chain for connections whose peer is a pod.
 func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 	chain := c.addChain("pod")
 	c.addPermits(permitPods)

@@ -110,6 +110,7 @@ func (a *Announcer) Close() { a.machine.close() }
 func (a *Announcer) FillStatus(s *api.NodeStatus) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	s.Networks = a.networks
 	s.ExternalAddresses = a.held
 }

@@ -53,6 +53,7 @@ func refOf(s *api.Service) api.Ref { return api.Services.Ref(s.Meta.Namespace, s
 func (a *Announcer) changeAssignments(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	assigned := maps.Clone(a.assigned)
 	isLive := maps.Clone(a.isLive)
 	change()

@@ -99,6 +99,7 @@ type observed struct {
 	links     []link
 }
 
+// observe reads the addresses and links of the node from the kernel.
 func (m *machine) observe() (observed, error) {
 	state := observed{addresses: map[netip.Addr]netlink.Addr{}}
 

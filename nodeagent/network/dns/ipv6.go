@@ -18,6 +18,7 @@ import (
 func (s *Server) SetIPv6(prefix, pods netip.Prefix) {
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
+
 	s.zone.ipv6 = prefix
 	s.zone.pods = pods
 }

@@ -76,6 +76,7 @@ func (s *Server) Service(event api.WatchEvent[*api.Service]) {
 
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
+
 	s.zone.removeService(key{event.Object.Meta.Namespace, event.Object.Meta.Name})
 
 	if event.Type != api.EventDelete {

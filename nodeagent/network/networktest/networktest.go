@@ -120,11 +120,13 @@ func (m *Machine) Do(f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		runtime.LockOSThread() // never unlocked, as above
 
 		if unix.Gettid() == os.Getpid() {
 			// The first thread never ends, so the test would count as a process of the machine.
 			defer runtime.UnlockOSThread()
+
 			m.Do(f)
 
 			return

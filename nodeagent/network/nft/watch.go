@@ -95,6 +95,7 @@ func openSocket(ns netns.NsHandle) (fd int, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		runtime.LockOSThread() // never unlocked, because the thread stays in the other namespace
 
 		if err = netns.Set(ns); err == nil {

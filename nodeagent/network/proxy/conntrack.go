@@ -63,6 +63,7 @@ func openConntrack() (*conntrack, error) {
 
 func (c *conntrack) close() { c.nl.Close() }
 
+// sweep deletes the tracked connections for which stale returns true, and returns their number.
 func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
 	addresses, err := c.nl.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {

@@ -215,6 +215,7 @@ func (l layout) addMasquerading() {
 	l.AddRule(post, from.In(l.subnet), to.NotIn(l.pods), masquerade)
 }
 
+// addRefusals rejects connections to services without pods, and to unused virtual IPs.
 func (l layout) addRefusals() {
 	refuse := nft.Goto(l.AddRefuseChain())
 	isNew := nft.CtHas(expr.CtKeySTATE, expr.CtStateBitNEW)

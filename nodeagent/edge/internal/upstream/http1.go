@@ -25,6 +25,7 @@ type http1Conn struct {
 	idleSince time.Time
 }
 
+// connect returns an idle connection that is still usable, or else a new one.
 func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
 	for {
 		c := p.takeIdle()
@@ -50,6 +51,7 @@ func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
 	return c, nil
 }
 
+// roundTripHTTP1 sends a request. Closing the body of the response releases the connection.
 func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
 	c, err := p.connect(ctx)
 	if err != nil {
@@ -170,6 +172,9 @@ func (b *responseBody) Close() error {
 	return b.conn.Close()
 }
 
+// uploadGrace is how long a connection waits for the end of its upload, in order to be reused.
+const uploadGrace = 20 * time.Millisecond
+
 // awaitUpload reports whether the whole request was sent. A fast response can arrive before
 // the goroutine that sent the last byte runs again.
 func (b *responseBody) awaitUpload() bool {
@@ -180,7 +185,7 @@ func (b *responseBody) awaitUpload() bool {
 	select {
 	case ok := <-b.uploaded:
 		return ok
-	case <-time.After(20 * time.Millisecond):
+	case <-time.After(uploadGrace):
 		return false
 	}
 }

@@ -57,7 +57,7 @@ func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (res
 			req.Body = newPipedBody(req.Body)
 		}
 
-		resp, err = p.getH2C().RoundTrip(req)
+		resp, err = p.ensureH2C().RoundTrip(req)
 	} else {
 		resp, err = p.roundTripHTTP1(ctx, req)
 	}
@@ -88,7 +88,8 @@ func (p *Pod) isEjected() bool {
 	return at != nil && time.Since(*at) < p.timeouts.Ejection
 }
 
-func (p *Pod) getH2C() *http.Transport {
+// ensureH2C returns the transport for HTTP/2, which is created on its first use.
+func (p *Pod) ensureH2C() *http.Transport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

@@ -151,10 +151,12 @@ func computePenalty(pod *Pod, failed []*Pod) int {
 // Drain waits until the pods have begun to answer all requests that picked them, or until
 // the timeout.
 func Drain(pods []*Pod, timeout time.Duration) {
+	const pollInterval = 2 * time.Millisecond
+
 	deadline := time.Now().Add(timeout)
 	for _, pod := range pods {
 		for pod.pending.Load() > 0 && time.Now().Before(deadline) {
-			time.Sleep(2 * time.Millisecond)
+			time.Sleep(pollInterval)
 		}
 	}
 }
