@@ -4,10 +4,12 @@
 package testkit
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 )
@@ -24,7 +26,29 @@ func Main(m *testing.M, ignored ...string) {
 		options = append(options, goleak.IgnoreAnyFunction(function))
 	}
 
-	goleak.VerifyTestMain(m, options...)
+	if code := m.Run(); code != 0 {
+		os.Exit(code)
+	}
+
+	if err := waitForGoroutines(options); err != nil {
+		fmt.Fprintln(os.Stderr, "the tests have passed, but goroutines are left:", err)
+		os.Exit(1)
+	}
+
+	os.Exit(0)
+}
+
+// waitForGoroutines returns the goroutines that still run after Timeout. goleak itself waits for less than
+// half a second, and net/http may take longer than that to close a connection.
+func waitForGoroutines(options []goleak.Option) error {
+	start := time.Now()
+
+	for {
+		err := goleak.Find(options...)
+		if err == nil || time.Since(start) > Timeout {
+			return err
+		}
+	}
 }
 
 // Path returns the absolute path of a file of the repository, such as "docs/guides/shop.md".
