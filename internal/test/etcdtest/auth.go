@@ -1,10 +1,14 @@
 package etcdtest
 
 import (
+	"errors"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // User is a user of an etcd with authentication.
@@ -29,24 +33,40 @@ func PermitPrefix(prefix string) Permission {
 func AddUser(t testing.TB, client *clientv3.Client, user User, permissions ...Permission) {
 	t.Helper()
 
-	must := func(_ any, err error) {
-		t.Helper()
-
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	ctx := t.Context()
-	must(client.UserAdd(ctx, user.Name, user.Password))
-	must(client.RoleAdd(ctx, user.Name))
+
+	apply(t, "the user exists", rpctypes.ErrUserAlreadyExist, func() (any, error) {
+		return client.UserAdd(ctx, user.Name, user.Password)
+	})
+	apply(t, "the role exists", rpctypes.ErrRoleAlreadyExist, func() (any, error) {
+		return client.RoleAdd(ctx, user.Name)
+	})
 
 	for _, permission := range permissions {
 		end := clientv3.GetPrefixRangeEnd(permission.Prefix)
-		must(client.RoleGrantPermission(ctx, user.Name, permission.Prefix, end, permission.Type))
+
+		apply(t, "the role has its permission", nil, func() (any, error) {
+			return client.RoleGrantPermission(ctx, user.Name, permission.Prefix, end, permission.Type)
+		})
 	}
 
-	must(client.UserGrantRole(ctx, user.Name, user.Name))
+	apply(t, "the user has the role", nil, func() (any, error) {
+		return client.UserGrantRole(ctx, user.Name, user.Name)
+	})
+}
+
+// apply repeats a change until it succeeds, because etcd may elect a leader at any time on a busy machine.
+// applied is the error that shows that an earlier attempt has succeeded, or nil.
+func apply(t testing.TB, what string, applied error, change func() (any, error)) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, what, func() error {
+		if _, err := change(); !errors.Is(err, applied) {
+			return err
+		}
+
+		return nil
+	})
 }
 
 // EnableAuth enables authentication, and returns a client for the root user.
@@ -61,9 +81,9 @@ func EnableAuthWith(t testing.TB, conf clientv3.Config) *clientv3.Client {
 	c := NewClient(t, conf)
 	AddUser(t, c, Root)
 
-	if _, err := c.AuthEnable(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	apply(t, "authentication is enabled", rpctypes.ErrUserEmpty, func() (any, error) {
+		return c.AuthEnable(t.Context())
+	})
 
 	conf.Username = Root.Name
 	conf.Password = Root.Password
