@@ -379,6 +379,9 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	return nil
 }
 
+// leaderRetry is the delay before a step of the start is repeated while the store has no leader.
+const leaderRetry = time.Second
+
 // retryWithoutLeader repeats step while the store has no leader. So a server can start while another
 // server fails.
 func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Context) error) error {
@@ -394,7 +397,7 @@ func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Conte
 		case <-s.store.Stopped(): // this server was removed while it started, so no leader will come
 			return s.members.ExplainStop()
 		case <-ctx.Done(): // the next attempt returns the error
-		case <-time.After(time.Second):
+		case <-time.After(leaderRetry):
 		}
 	}
 }

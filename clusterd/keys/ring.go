@@ -188,7 +188,8 @@ func (r Ring) unwrap(name string, sealed []byte) (e envelope, dataKey []byte, er
 		)
 	}
 
-	if dataKey, err = decrypt(r.Keys[i].Secret, e.DataKey, e.Key+"\x00"+name); err != nil {
+	dataKey, err = decrypt(r.Keys[i].Secret, e.DataKey, e.Key+"\x00"+name)
+	if err != nil {
 		return e, nil, fmt.Errorf("%s: cannot decrypt the values: they are damaged or belong to another secret", name)
 	}
 

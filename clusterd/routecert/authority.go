@@ -52,7 +52,8 @@ func Sign(authority api.KeyPair, hosts []string, now time.Time) (api.KeyPair, er
 
 // create returns a new key with its certificate. Without a parent, it is self-signed.
 func create(template *x509.Certificate, parent *tls.Certificate) (pair api.KeyPair, err error) {
-	if pair.Key, err = NewKey(); err != nil {
+	pair.Key, err = NewKey()
+	if err != nil {
 		return pair, err
 	}
 

@@ -54,7 +54,8 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 	}
 
 	if valid == "" {
-		if valid, err = s.createAdminToken(ctx, path); err != nil {
+		valid, err = s.createAdminToken(ctx, path)
+		if err != nil {
 			return err
 		}
 	}

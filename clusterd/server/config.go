@@ -98,11 +98,14 @@ func (c Config) withDefaults() (Config, error) {
 	}
 
 	var err error
-	if c.Listen, err = hostPort("--listen", c.Listen, DefaultPort); err != nil {
+
+	c.Listen, err = hostPort("--listen", c.Listen, DefaultPort)
+	if err != nil {
 		return c, err
 	}
 
-	if c.Gossip, err = hostPort("--gossip", c.Gossip, DefaultGossipPort); err != nil {
+	c.Gossip, err = hostPort("--gossip", c.Gossip, DefaultGossipPort)
+	if err != nil {
 		return c, err
 	}
 
@@ -177,7 +180,8 @@ func (c Config) getAdvertised(bound string) (addr, host string, err error) {
 	if host == "" {
 		host = listenHost
 		if net.ParseIP(host).IsUnspecified() {
-			if host, err = findAddress(); err != nil {
+			host, err = findAddress()
+			if err != nil {
 				return "", "", err
 			}
 		}

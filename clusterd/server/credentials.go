@@ -72,7 +72,8 @@ func openCredentials(dir, name string, hosts []string, joined *keys.Set) (*crede
 	}
 
 	// Each start creates a new certificate, because the addresses may have changed.
-	if c.identity, err = ca.NewIdentity(pki.ID{Role: pki.Server, Name: name}, hosts...); err != nil {
+	c.identity, err = ca.NewIdentity(pki.ID{Role: pki.Server, Name: name}, hosts...)
+	if err != nil {
 		return nil, err
 	}
 

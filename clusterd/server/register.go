@@ -10,6 +10,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
+const (
+	statusInterval = time.Second     // between two updates of the servers' statuses
+	statusTimeout  = 5 * time.Second // for one update
+	unreadyRetry   = time.Second     // before a request is repeated while the store is not ready
+)
+
 // register creates the admin token if one is due, writes the Server object of this server, and
 // then updates its status.
 func (s *Server) register(ctx context.Context) error {
@@ -34,7 +40,7 @@ func (s *Server) register(ctx context.Context) error {
 
 	close(s.ready)
 
-	ticker := time.NewTicker(time.Second)
+	ticker := time.NewTicker(statusInterval)
 	defer ticker.Stop()
 
 	var seen serverList
@@ -61,7 +67,7 @@ type serverList struct {
 // unreachable servers as dead, and the previous leader as a follower. The servers are
 // listed again only after a change of the cluster.
 func (s *Server) updateServers(ctx context.Context, self *api.Server, seen *serverList) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
 	self.Status.Role = s.api.Role()
@@ -146,7 +152,7 @@ func (s *Server) retryUntilReady(ctx context.Context, f func() error) error {
 
 		s.log.Warn("store not ready, retrying", "error", err)
 
-		if err := wait.Sleep(ctx, time.Second); err != nil {
+		if err := wait.Sleep(ctx, unreadyRetry); err != nil {
 			return err
 		}
 	}

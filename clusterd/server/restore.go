@@ -51,7 +51,8 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 	}
 
 	// Validate everything before creating the directory.
-	if head, err = OpenSnapshot(c.Snapshot, ""); err != nil {
+	head, err = OpenSnapshot(c.Snapshot, "")
+	if err != nil {
 		return head, err
 	}
 

@@ -88,7 +88,8 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	if s.listener, err = net.Listen("tcp", s.cfg.Listen); err != nil {
+	s.listener, err = net.Listen("tcp", s.cfg.Listen)
+	if err != nil {
 		return fmt.Errorf("listen for the API: %w", err)
 	}
 
@@ -149,7 +150,9 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 	images := s.cfg.Registry
 	if images == nil {
 		var err error
-		if images, err = newRegistries(s.cfg.RegistriesDir); err != nil {
+
+		images, err = newRegistries(s.cfg.RegistriesDir)
+		if err != nil {
 			return apiserver.Config{}, err
 		}
 	}
@@ -191,11 +194,13 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 
 // openAPI opens the store and the API server. members are those of the store that this server joins, or nil.
 func (s *Server) openAPI(ctx context.Context, conf apiserver.Config, members map[string]string) (err error) {
-	if conf.Store, err = s.openStore(ctx, members); err != nil {
+	conf.Store, err = s.openStore(ctx, members)
+	if err != nil {
 		return s.explainFailedJoin(err, members)
 	}
 
-	if s.api, err = apiserver.Open(ctx, conf); err != nil {
+	s.api, err = apiserver.Open(ctx, conf)
+	if err != nil {
 		return s.explainFailedJoin(err, members)
 	}
 
@@ -231,7 +236,9 @@ func (s *Server) openStore(ctx context.Context, members map[string]string) (apis
 	}
 
 	var err error
-	if s.lock, err = lockDataDir(s.cfg.DataDir); err != nil {
+
+	s.lock, err = lockDataDir(s.cfg.DataDir)
+	if err != nil {
 		return nil, err
 	}
 
@@ -252,7 +259,8 @@ func (s *Server) explainFailedJoin(err error, members map[string]string) error {
 // setAddresses sets the addresses at which others reach this server, which listens on bound,
 // and returns their host.
 func (s *Server) setAddresses(bound string) (host string, err error) {
-	if s.addr, host, err = s.cfg.getAdvertised(bound); err != nil {
+	s.addr, host, err = s.cfg.getAdvertised(bound)
+	if err != nil {
 		return "", err
 	}
 
@@ -379,10 +387,13 @@ func (s *Server) Run(ctx context.Context) error {
 	return err
 }
 
+// transferTimeout is how long a server that stops waits for the transfer of its leadership.
+const transferTimeout = 2 * time.Second
+
 // transferLeadership transfers leadership before the store stops, so that the other servers do
 // not have to wait for an election timeout.
 func (s *Server) transferLeadership() {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
 	defer cancel()
 
 	if err := s.api.TransferLeadership(ctx); err != nil {
@@ -393,6 +404,9 @@ func (s *Server) transferLeadership() {
 // shutdownTimeout is how long requests in progress may take when the server stops.
 const shutdownTimeout = 500 * time.Millisecond
 
+// headerTimeout is how long a client may take to send the headers of a request.
+const headerTimeout = 10 * time.Second
+
 // serve serves the API with TLS until ctx ends.
 func (s *Server) serve(ctx context.Context) error {
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
@@ -401,7 +415,7 @@ func (s *Server) serve(ctx context.Context) error {
 	server := &http.Server{
 		Handler:           s.api,
 		TLSConfig:         s.creds.identity.ServerTLS(),
-		ReadHeaderTimeout: 10 * time.Second,
+		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       2 * time.Minute,
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		// Failed TLS handshakes of clients are no errors of the server.
@@ -433,9 +447,12 @@ func (s *Server) serve(ctx context.Context) error {
 	return nil
 }
 
+// seedsTimeout is how long gossip waits for the addresses of its seeds.
+const seedsTimeout = time.Second
+
 // listGossipSeeds returns the gossip addresses of the other servers and of the nodes.
 func (s *Server) listGossipSeeds() []string {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), seedsTimeout)
 	defer cancel()
 
 	servers, _, err := client.Of(s.system, api.Servers).List(ctx, "", nil)

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -35,7 +34,7 @@ func (s *Server) serveSocket(ctx context.Context) error {
 
 	server := &http.Server{
 		Handler:           s.api.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "root@" + s.cfg.Name}),
-		ReadHeaderTimeout: 10 * time.Second,
+		ReadHeaderTimeout: headerTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx }, // ends watches
 		ErrorLog:          s.log.Named("socket").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}

@@ -90,7 +90,9 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	in.Spec = compact.Bytes()
 
 	o := &state.Object{Kind: k, Meta: &in.Meta, Spec: in.Spec}
-	if in.Typed, err = o.View(); err != nil {
+
+	in.Typed, err = o.View()
+	if err != nil {
 		return nil, err
 	}
 

@@ -88,7 +88,8 @@ func readOrCreate[T any](ctx context.Context, v *Vault, key string, create func(
 			return v.open(t.Read, key, &value)
 		}
 
-		if value, err = create(); err != nil {
+		value, err = create()
+		if err != nil {
 			return err
 		}
 

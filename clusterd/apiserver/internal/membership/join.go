@@ -100,7 +100,8 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 	r.By = by
 	resp := m.joinResponse(cert, node)
 	if req.Role == pki.Server {
-		if resp.Server, err = m.prepareServer(r.Context(), req); err != nil {
+		resp.Server, err = m.prepareServer(r.Context(), req)
+		if err != nil {
 			return err
 		}
 	}
@@ -195,7 +196,8 @@ func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode,
 			return pki.JoinNode{}, err
 		}
 
-		if node, _, err = admission.PutSpec(t, in, admission.Precondition{}); err != nil {
+		node, _, err = admission.PutSpec(t, in, admission.Precondition{})
+		if err != nil {
 			return pki.JoinNode{}, err
 		}
 	} else if !isRetry {

@@ -177,7 +177,9 @@ func (m *Manager) prepareServer(ctx context.Context, req pki.JoinRequest) (*pki.
 	out := &pki.JoinServer{}
 	if membership := m.storeMembership(); membership != nil {
 		var err error
-		if out.Members, err = m.addStoreMember(ctx, membership, req); err != nil {
+
+		out.Members, err = m.addStoreMember(ctx, membership, req)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -246,9 +248,12 @@ func (m *Manager) addStoreMember(
 	return addresses, nil
 }
 
+// explainTimeout limits the search for the reason of a delayed join.
+const explainTimeout = time.Second
+
 // explainJoinDelay returns why the store accepts no new member now.
 func (m *Manager) explainJoinDelay(ctx context.Context, membership store.Membership) string {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), explainTimeout)
 	defer cancel()
 
 	members, err := membership.Members(ctx)

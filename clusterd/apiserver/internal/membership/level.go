@@ -133,9 +133,12 @@ func readLevels(t *admission.Txn) (from, to int, err error) {
 	return cluster.Level, planLevel(cluster.Level, supported), nil
 }
 
+// raiseTimeout limits one attempt to raise the level.
+const raiseTimeout = 5 * time.Second
+
 // raiseLevel raises the level of the cluster if all servers support a higher one.
 func (m *Manager) raiseLevel(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 
 	by := state.SystemCaller("level")

@@ -97,10 +97,13 @@ func (m *Manager) RunMembers(ctx context.Context) {
 	}
 }
 
+// reconcileTimeout limits one reconciliation of the store's members.
+const reconcileTimeout = 5 * time.Second
+
 // reconcileMembers removes members without a server, and promotes learners. It returns whether
 // the members already matched the servers.
 func (m *Manager) reconcileMembers(ctx context.Context, membership store.Membership) (matches bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 
 	members, err := membership.Members(ctx)

@@ -143,7 +143,8 @@ func (m *Manager) waitUntilDrained(
 		}
 
 		if removedAt == 0 {
-			if removedAt, err = findRemoval(snap, pod); err != nil {
+			removedAt, err = findRemoval(snap, pod)
+			if err != nil {
 				return answer, err
 			}
 		}
@@ -190,7 +191,9 @@ func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err e
 			}
 
 			var spec api.EndpointsSpec
-			if err = json.Unmarshal(slice.Spec, &spec); err != nil {
+
+			err = json.Unmarshal(slice.Spec, &spec)
+			if err != nil {
 				return false
 			}
 

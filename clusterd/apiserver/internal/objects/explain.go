@@ -203,7 +203,9 @@ func listPods(snap *state.Snapshot, index, namespace, name string) (pods []*api.
 		}
 
 		var typed api.Any
-		if typed, err = o.Typed(); err != nil {
+
+		typed, err = o.Typed()
+		if err != nil {
 			return false
 		}
 

@@ -213,7 +213,9 @@ func convertEvents(events []state.Event, revision int64, failed *api.Error) ([]c
 		s := client.SharedEvent{Type: event.Kind, Revision: event.Revision}
 		if event.Object != nil {
 			var err error
-			if s.Object, err = event.Object.Shared(); err != nil {
+
+			s.Object, err = event.Object.Shared()
+			if err != nil {
 				return nil, err
 			}
 		}

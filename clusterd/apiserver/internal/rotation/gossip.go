@@ -84,9 +84,12 @@ func (m *Manager) planNextStep() (next step, err error) {
 	return planGossip(set, members), nil
 }
 
+// stepTimeout limits one attempt to run a step.
+const stepTimeout = 5 * time.Second
+
 // runStep stores the keys of a step. It fails if the step is no longer the next one.
 func (m *Manager) runStep(ctx context.Context, planned step) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 
 	by := state.SystemCaller("keys")

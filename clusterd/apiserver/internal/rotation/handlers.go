@@ -45,7 +45,8 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 		return err
 	}
 
-	if out.KeyIDs, err = KeyIDs(set); err != nil {
+	out.KeyIDs, err = KeyIDs(set)
+	if err != nil {
 		return err
 	}
 

@@ -85,7 +85,9 @@ func (m *Manager) UpdateKeys(
 		}
 
 		next := *current
-		if set, err = update(t.Snapshot(), &next); err != nil {
+
+		set, err = update(t.Snapshot(), &next)
+		if err != nil {
 			return err
 		}
 

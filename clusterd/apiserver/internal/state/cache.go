@@ -61,7 +61,7 @@ func (c *Cache) Run(ctx context.Context) {
 		}
 
 		delay := retry.Next()
-		c.log.Warn("reload cache", "error", err, "retry_in", delay)
+		c.log.Warn("cache cannot follow the store, reloading", "error", err, "retry_in", delay)
 		_ = wait.Sleep(ctx, delay) // the loop checks ctx
 	}
 }
@@ -139,7 +139,7 @@ func (c *Cache) readPages(ctx context.Context, pages chan<- store.Page) (int64, 
 	}
 }
 
-// send sends v, unless ctx ends before somebody receives it.
+// send sends v, unless ctx ends first.
 func send[T any](ctx context.Context, to chan<- T, v T) error {
 	select {
 	case to <- v:
@@ -173,7 +173,7 @@ func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 func (c *Cache) decode(e store.Entry) *Object {
 	o, err := Decode(e)
 	if err != nil {
-		c.log.Error("ignore unreadable object in the store", "error", err)
+		c.log.Error("unreadable object in the store ignored", "error", err)
 		return nil
 	}
 
@@ -208,7 +208,7 @@ func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 		}
 
 		delay := retry.Next()
-		c.log.Log(level, "store watch broke", "error", err, "retry_in", delay)
+		c.log.Log(level, "watch of the store failed, retrying", "error", err, "retry_in", delay)
 
 		if err := wait.Sleep(ctx, delay); err != nil {
 			return err
@@ -247,7 +247,7 @@ func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 	c.notify()
 }
 
-// notify wakes those who wait for the next snapshot.
+// notify wakes the goroutines that wait for the next snapshot.
 func (c *Cache) notify() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -296,8 +296,8 @@ func (c *Cache) WaitForRevision(ctx context.Context, revision int64) (*Snapshot,
 // changeTimeout bounds AwaitChange.
 const changeTimeout = 30 * time.Second
 
-// AwaitChange waits until the cache has a state that is newer than revision, for at most 30
-// seconds. A change of the leader ends the wait too, because the new leader writes its term.
+// AwaitChange waits until the cache has a state that is newer than revision, for at most
+// changeTimeout. A change of the leader ends the wait too, because the new leader writes its term.
 func (c *Cache) AwaitChange(ctx context.Context, revision int64) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()

@@ -26,11 +26,13 @@ type Networks struct{ Pods, Services netip.Prefix }
 
 // ParseNetworks parses and validates the ranges in CIDR notation, such as 10.244.0.0/16.
 func ParseNetworks(pods, services string) (n Networks, err error) {
-	if n.Pods, err = parseNetwork("pod", pods, "10.244.0.0/16"); err != nil {
+	n.Pods, err = parseNetwork("pod", pods, "10.244.0.0/16")
+	if err != nil {
 		return n, err
 	}
 
-	if n.Services, err = parseNetwork("service", services, "10.96.0.0/16"); err != nil {
+	n.Services, err = parseNetwork("service", services, "10.96.0.0/16")
+	if err != nil {
 		return n, err
 	}
 

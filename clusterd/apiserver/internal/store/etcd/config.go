@@ -65,7 +65,8 @@ func (c Config) embed() (cfg *embed.Config, socket string, err error) {
 		return nil, "", err
 	}
 
-	if socket, err = socketPath(c.Dir); err != nil {
+	socket, err = socketPath(c.Dir)
+	if err != nil {
 		return nil, "", err
 	}
 
@@ -158,7 +159,8 @@ func socketPath(dir string) (string, error) {
 
 	private := filepath.Join(abs, "client")
 	if len(private)+len("/sock") > maxSocketPath {
-		if private, err = os.MkdirTemp("", socketDirPrefix); err != nil {
+		private, err = os.MkdirTemp("", socketDirPrefix)
+		if err != nil {
 			return "", err
 		}
 	} else if err := os.MkdirAll(private, 0o700); err != nil {

@@ -77,7 +77,9 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 	}
 
 	info := transport.TLSInfo{CertFile: c.CertFile, KeyFile: c.KeyFile, TrustedCAFile: c.CAFile}
-	if conf.TLS, err = info.ClientConfig(); err != nil {
+
+	conf.TLS, err = info.ClientConfig()
+	if err != nil {
 		return conf, fmt.Errorf("read the TLS files for etcd: %w", err)
 	}
 
