@@ -11,7 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// adminToken makes a user's token.
+// adminToken creates the token of an administrator.
 func (c *tlsCluster) adminToken(ctx context.Context, fatal func(...any)) string {
 	u := pki.NewUserToken()
 

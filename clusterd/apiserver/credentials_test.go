@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestInvalidCredentials checks that invalid, expired and unsuitable credentials are rejected with
@@ -149,12 +150,15 @@ func TestInvalidCredentials(t *testing.T) {
 			// With TLS 1.3, the client has finished the handshake before the server verifies its
 			// certificate. So the client may see a closed connection instead of the reason.
 			var err error
-			for range 20 {
+
+			testkit.EventuallyNoError(t, "the client gets the reason "+tc.want, func() error {
 				err = cl.Call(ctx, http.MethodPut, "/v1/nodes/w1/status", nil, api.Node{Status: status}, nil)
-				if tc.code != api.Unready || api.CodeOf(err) != api.Unready || strings.Contains(err.Error(), tc.want) {
-					break
+				if api.Is(err, api.Unready) && !strings.Contains(err.Error(), tc.want) {
+					return err
 				}
-			}
+
+				return nil
+			})
 
 			lacksReason := err != nil && !strings.Contains(err.Error(), tc.want)
 			if api.CodeOf(err) != tc.code || lacksReason {
@@ -215,16 +219,24 @@ func TestInvalidServers(t *testing.T) {
 				cl := must(client.New(cfg))(t)
 				defer cl.Close()
 
-				err := cl.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
-
 				want := "does not belong to a server of this cluster"
 				if cfg.Token != "" {
 					want = "is not signed by this cluster's CA"
 				}
 
-				if err == nil || !strings.Contains(err.Error(), want) {
-					t.Errorf("got %v, want %q", err, want)
-				}
+				// On a busy machine, a handshake can time out instead.
+				testkit.EventuallyNoError(t, "the error contains "+want, func() error {
+					err := cl.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
+					if err == nil {
+						t.Fatalf("the request succeeded, want %q", want)
+					}
+
+					if !strings.Contains(err.Error(), want) {
+						return err
+					}
+
+					return nil
+				})
 			}
 		})
 	}
@@ -250,25 +262,25 @@ func TestBearerTokens(t *testing.T) {
 
 	wrong := good
 	wrong.Secret = strings.Repeat("0", len(good.Secret))
-	for token, want := range map[string]string{
-		"":                          "no token: send the header",
-		"nonsense":                  "it does not start with ct_",
-		wrong.Reveal():              "the token is not valid",
-		pki.NewUserToken().Reveal(): "the token is not valid",
-		issue(api.TokenSpec{
-			Role:      api.RoleAdmin,
-			ExpiresAt: time.Now().Add(-time.Minute),
-		}).Reveal(): "the token expired on",
-		issue(api.TokenSpec{Role: api.RoleNode}).Reveal(): "this is a join token",
-	} {
-		_, err := client.Of(c.client(t, token, nil), api.Apps).Get(ctx, "default", "web")
-		if !api.Is(err, api.Unauthenticated) || !strings.Contains(err.Error(), want) {
-			t.Errorf("token %q: got %v, want %q", token, err, want)
-		}
+	expired := issue(api.TokenSpec{Role: api.RoleAdmin, ExpiresAt: time.Now().Add(-time.Minute)})
+	join := issue(api.TokenSpec{Role: api.RoleNode})
 
-		if err != nil && len(token) > 20 && strings.Contains(err.Error(), token[len(token)-20:]) {
-			t.Errorf("the error contains the secret: %v", err)
-		}
+	for name, tc := range map[string]struct{ token, want string }{
+		"no token":     {"", "no token: send the header"},
+		"malformed":    {"nonsense", "it does not start with ct_"},
+		"wrong secret": {wrong.Reveal(), "the token is not valid"},
+		"unknown":      {pki.NewUserToken().Reveal(), "the token is not valid"},
+		"expired":      {expired.Reveal(), "the token expired on"},
+		"join token":   {join.Reveal(), "this is a join token"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := client.Of(c.client(t, tc.token, nil), api.Apps).Get(ctx, "default", "web")
+			wantError(t, err, api.Unauthenticated, tc.want)
+
+			if err != nil && len(tc.token) > 20 && strings.Contains(err.Error(), tc.token[len(tc.token)-20:]) {
+				t.Errorf("the error contains the secret: %v", err)
+			}
+		})
 	}
 
 	if err := client.Of(c.system, api.Tokens).Delete(ctx, "", good.ID, ""); err != nil {

@@ -14,9 +14,12 @@ import (
 )
 
 // TestRouteEdges checks which nodes are asked for a route, and that the request waits only for pending ones.
-func TestRouteEdges(t *testing.T) {
+func TestRouteEdges(t *testing.T) { bubble(t, testRouteEdges) }
+
+func testRouteEdges(t *testing.T, s *Server, c *client.Client) {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
-	c := startTLS(t, Config{Tunnels: tunnels}).system
+	s.nodes.Tunnels = tunnels
+
 	ctx := t.Context()
 	edge := map[string]string{"role": "edge"}
 	must(client.Of(c, api.Networks).Create(ctx, &api.Network{
@@ -47,7 +50,7 @@ func TestRouteEdges(t *testing.T) {
 	// The agent gives the reasons in order, and repeats the last one.
 	connect := func(node string, reasons ...api.Reason) {
 		var requests atomic.Int64
-		tunnels.connect(t, node, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		tunnels.connectInProcess(node, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/v1/routes/default/shop" || r.FormValue("revision") != fmt.Sprint(route.Meta.Revision) {
 				t.Errorf("node %s got the request %s, want one for the revision of route shop", node, r.URL)
 			}

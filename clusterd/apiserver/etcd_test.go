@@ -82,6 +82,7 @@ func runEtcdWith(t testing.TB, dir string, change func(*etcdstore.Config)) *runn
 	}
 
 	conf := etcdConfig(t, dir)
+	conf.NoSync = true // on a busy disk, fsync can take longer than etcd allows for a request
 	change(conf)
 
 	s, err := Open(t.Context(), Config{Store: openEtcd(t, conf), Keys: set})

@@ -18,6 +18,8 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		ctx := t.Context()
 		a := must(client.Of(c, api.Apps).Create(ctx, newApp("web")))(t)
+		synctest.Wait() // until the cache has the app
+
 		before := s.cache.Current().Revision
 
 		for i := range 300 { // 30 seconds of a crash loop that reports every 100 ms
@@ -60,7 +62,8 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 
 		ring = must(client.Of(c, api.EventRings).Get(ctx, "default", "app-web"))(t)
 		if n := len(ring.Spec.Entries); n != api.MaxEvents || ring.Spec.Entries[n-1].Message != "49" {
-			t.Errorf("%d events are kept, the last is %+v", n, ring.Spec.Entries[n-1])
+			t.Errorf("%d events are kept, the last is %+v; want %d, and message 49",
+				n, ring.Spec.Entries[n-1], api.MaxEvents)
 		}
 
 		// The events are deleted with their object, and later reports do not create them again.

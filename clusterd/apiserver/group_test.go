@@ -134,7 +134,7 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 			inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 				if p := tc.prepare; p != nil {
 					if code, body := call(s, ann, p[0], p[1], p[2]); code >= 300 {
-						t.Fatal(code, body)
+						t.Fatalf("%s %s: got %d %s, want success", p[0], p[1], code, body)
 					}
 				}
 

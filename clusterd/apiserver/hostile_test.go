@@ -90,7 +90,7 @@ func newHostileTarget(t testing.TB) *hostileTarget {
 		s.Close()
 	})
 
-	testkit.Eventually(t, "the server has written its term", s.leadership.IsLeader)
+	testkit.Eventually(t, "the server is the leader", s.leadership.IsLeader)
 
 	c := client.InProcess(s.InProcess(system))
 	if _, err := client.Of(c, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}); err != nil {
@@ -156,8 +156,8 @@ func (b *hostileTarget) changedKeys(t testing.TB, from int64) (all []string) {
 }
 
 // send sends a request and checks that the server does not fail, that rejected requests change
-// nothing, and that strangers and nodes only change what they may. The number who selects the
-// caller: a stranger, a node or an admin.
+// nothing, and that anonymous callers and nodes only change what they may. The number who selects the
+// caller: anonymous, a node or an admin.
 func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body string) {
 	t.Helper()
 
@@ -188,7 +188,7 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 	w := httptest.NewRecorder()
 	var allowedKeys []string // keys of the store
 	switch who % 3 {
-	case 0: // a stranger
+	case 0: // anonymous
 		b.s.ServeHTTP(w, r)
 	case 1:
 		b.s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}).ServeHTTP(w, r)
@@ -254,7 +254,7 @@ func TestHostileRequests(t *testing.T) {
 func TestHostileSnapshots(t *testing.T) {
 	t.Parallel()
 	s := runEtcd(t, t.TempDir())
-	testkit.Eventually(t, "the server has written its term", s.leadership.IsLeader)
+	testkit.Eventually(t, "the server is the leader", s.leadership.IsLeader)
 	must(client.Of(s.c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 
 	before := must(s.store.Revision(t.Context()))(t)

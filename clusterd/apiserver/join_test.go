@@ -257,8 +257,8 @@ func TestReplayedJoin(t *testing.T) {
 	c := startTLS(t, Config{})
 	ctx := t.Context()
 	tok := c.token(t, api.TokenSpec{MaxUses: 1})
-	stranger := c.id.ClientTLS() // verifies the server, but has no client certificate
-	stranger.GetClientCertificate = nil
+	anonymous := c.id.ClientTLS() // verifies the server, but has no client certificate
+	anonymous.GetClientCertificate = nil
 	post := func(conf *tls.Config, path string, in, out any) error {
 		return c.client(t, "", conf).Call(ctx, "POST", path, nil, in, out)
 	}
@@ -266,13 +266,13 @@ func TestReplayedJoin(t *testing.T) {
 	csr := string(must(signingRequest())(t))
 	sent := pki.JoinRequest{ID: tok.ID, Secret: tok.Secret, Role: pki.Node, Name: "w1", CSR: csr}
 	var joined, replayed pki.JoinResponse
-	if err := post(stranger, "/v1/join", sent, &joined); err != nil {
+	if err := post(anonymous, "/v1/join", sent, &joined); err != nil {
 		t.Fatal(err)
 	}
 
 	before := c.countNodes(t)
 	// The response to the same request is a certificate for the same key, which only the machine has.
-	if err := post(stranger, "/v1/join", sent, &replayed); err != nil {
+	if err := post(anonymous, "/v1/join", sent, &replayed); err != nil {
 		t.Fatal(err)
 	}
 
@@ -290,21 +290,21 @@ func TestReplayedJoin(t *testing.T) {
 		req := sent
 		change(&req)
 
-		if err := post(stranger, "/v1/join", req, nil); !api.Is(err, api.Unauthenticated) {
+		if err := post(anonymous, "/v1/join", req, nil); !api.Is(err, api.Unauthenticated) {
 			t.Errorf("join replayed %s: got %v, want an authentication error", what, err)
 		}
 	}
 
-	if err := post(stranger, "/v1/renew", pki.RenewRequest{CSR: csr}, nil); !api.Is(err, api.Unauthenticated) {
+	if err := post(anonymous, "/v1/renew", pki.RenewRequest{CSR: csr}, nil); !api.Is(err, api.Unauthenticated) {
 		t.Errorf("renewal without a certificate: got %v, want an authentication error", err)
 	}
 
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))(t)
-	thief := stranger.Clone()
+	thief := anonymous.Clone()
 
 	thief.Certificates = []tls.Certificate{{Certificate: [][]byte{first.Raw}, PrivateKey: key}}
 	other := must(must(pki.NewCA("other"))(t).NewIdentity(pki.ID{Role: pki.Node, Name: "w1"}))(t).ClientTLS()
-	other.VerifyConnection = stranger.VerifyConnection
+	other.VerifyConnection = anonymous.VerifyConnection
 	for what, conf := range map[string]*tls.Config{"without its key": thief, "from another CA": other} {
 		_, err := client.Of(c.client(t, "", conf), api.Nodes).Get(ctx, "", "w1")
 		if err == nil || api.Is(err, api.NotFound) {

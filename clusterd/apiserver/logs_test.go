@@ -58,7 +58,7 @@ func TestLogsOfDeletedPods(t *testing.T) {
 		mux.HandleFunc("GET /v1/pods/{uid}/logs", func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprintf(w, "%s on %s, tail %s", r.PathValue("uid"), node, r.URL.Query().Get("tail"))
 		})
-		tunnels.connect(t, node, mux)
+		tunnels.connectInProcess(node, mux)
 	}
 
 	shop := must(createToken(c.Server, "shop", []api.Rule{rule("shop", "pods", "logs")}))(t)

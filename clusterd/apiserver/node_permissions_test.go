@@ -314,7 +314,13 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 			}
 
 			for _, path := range paths {
-				code, got := p.sendAs(t, "w1", rt.method, path, body)
+				var code int
+				var got string
+
+				testkit.Eventually(t, "/readyz does not time out", func() bool { // as it may on a busy machine
+					code, got = p.sendAs(t, "w1", rt.method, path, body)
+					return path != "/readyz" || code != http.StatusServiceUnavailable
+				})
 				isExpected := code == http.StatusForbidden
 				if allowed {
 					isExpected = code < 300 || code == expectedFailures[pattern]

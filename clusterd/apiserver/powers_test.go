@@ -18,7 +18,7 @@ func TestPodSecurity(t *testing.T) {
 
 			code, got := call(s, system, "PUT", "/v1/namespaces/default", `{"spec":{"powers":`+powers+`}}`)
 			if code >= 300 {
-				t.Fatal(got)
+				t.Fatalf("set the powers %s: got %d %s, want success", powers, code, got)
 			}
 		}
 		for _, one := range []struct{ spec, path, powers string }{

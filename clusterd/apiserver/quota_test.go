@@ -63,10 +63,10 @@ func TestQuotaRefusesGrowth(t *testing.T) {
 
 		must(apps.Create(ctx, newSizedApp("shop", "api", 2, "500m")))(t)
 		job := &api.Job{
-			Meta: api.Meta{Name: "mend", Namespace: "shop"},
+			Meta: api.Meta{Name: "migrate", Namespace: "shop"},
 			Spec: api.JobSpec{Completions: new(8), Parallelism: new(2)},
 		}
-		job.Spec.Image = "mend:1"
+		job.Spec.Image = "migrate:1"
 
 		_, err = jobs.Create(ctx, job)
 		if f := fieldMessages(err); !strings.HasPrefix(f["spec.parallelism"], "requests 2 pods") {

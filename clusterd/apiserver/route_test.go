@@ -134,7 +134,7 @@ func TestRouteKeys(t *testing.T) {
 
 		_, authority := call(s, system, "GET", api.RouteCAPath, "")
 		if code, got := call(s, system, "POST", "/v1/keys/secrets?forget=true", ""); code != 200 {
-			t.Fatal(got)
+			t.Fatalf("rotate the keys of secrets: got %d %s, want 200", code, got)
 		}
 
 		code, got := call(s, system, "GET", api.RouteCAPath, "")

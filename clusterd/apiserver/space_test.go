@@ -71,20 +71,21 @@ func TestFullStore(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := st.Defragment(t.Context()); err != nil { // the server itself may only do it minutes later
-		t.Fatal(err)
-	}
+	// The compaction runs in the background, and the server itself may only defragment minutes later.
+	testkit.EventuallyNoError(t, "the store accepts a config again", func() error {
+		if err := st.Defragment(t.Context()); err != nil {
+			return err
+		}
 
-	testkit.Eventually(t, "the store has space again", func() bool {
-		mustSucceed(t, s.space.Measure(t.Context(), st))
-		return !s.space.IsFull()
-	})
+		if err := s.space.Measure(t.Context(), st); err != nil {
+			return err
+		}
 
-	_, err = configs.Create(t.Context(), &api.Config{
-		Meta: api.Meta{Name: "small", Namespace: "default"},
-		Spec: api.ConfigSpec{Data: map[string]string{"k": "v"}},
+		_, err := configs.Put(t.Context(), &api.Config{
+			Meta: api.Meta{Name: "small", Namespace: "default"},
+			Spec: api.ConfigSpec{Data: map[string]string{"k": "v"}},
+		})
+
+		return err
 	})
-	if err != nil {
-		t.Errorf("create after space was freed: %v", err)
-	}
 }

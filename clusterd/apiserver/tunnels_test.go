@@ -72,6 +72,28 @@ func (a *fakeTunnels) connect(t *testing.T, node string, h http.Handler) {
 	}}
 }
 
+// connectInProcess is connect for responses that are not streams. It works in virtual time, and a slow
+// machine cannot make a request time out.
+func (a *fakeTunnels) connectInProcess(node string, h http.Handler) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	a.nodes[node] = &http.Client{Transport: handlerAgent{h}}
+}
+
+// handlerAgent calls a handler for each request, and ignores its deadline.
+type handlerAgent struct{ handler http.Handler }
+
+func (a handlerAgent) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	a.handler.ServeHTTP(w, r.Clone(r.Context()))
+
+	resp := w.Result()
+	resp.Request = r
+
+	return resp, nil
+}
+
 // TestPodStreams checks that logs, exec and port forwarding reach the agent of a pod's node, and the
 // errors without a node or a connection to it.
 func TestPodStreams(t *testing.T) {

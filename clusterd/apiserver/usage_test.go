@@ -20,10 +20,12 @@ func TestUsageAsksOnlySelectedNodes(t *testing.T) {
 	}
 
 	for query, want := range map[string][]string{"": {"w1", "w2"}, "?node=w2": {"w2"}, "?namespace=other": nil} {
-		var got api.UsageAnswer
-		code, body := call(c.Server, system, "GET", "/v1/usage"+query, "")
-		if code != 200 || json.Unmarshal([]byte(body), &got) != nil || !slices.Equal(got.Unreachable, want) {
-			t.Errorf("%q asked %v, want %v: %d %s", query, got.Unreachable, want, code, body)
-		}
+		t.Run("usage"+query, func(t *testing.T) {
+			var got api.UsageAnswer
+			code, body := call(c.Server, system, "GET", "/v1/usage"+query, "")
+			if code != 200 || json.Unmarshal([]byte(body), &got) != nil || !slices.Equal(got.Unreachable, want) {
+				t.Errorf("%q asked %v, want %v: %d %s", query, got.Unreachable, want, code, body)
+			}
+		})
 	}
 }

@@ -104,7 +104,7 @@ func TestVolumeLifecycle(t *testing.T) {
 		}
 
 		if _, err := volumes.Get(ctx, "default", "data"); !api.Is(err, api.NotFound) {
-			t.Error(err)
+			t.Errorf("read of the lost volume after its deletion: got %v, want NotFound", err)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		var writing, watching sync.WaitGroup
+		var writing, listing, watching sync.WaitGroup
 		for w := range writers {
 			writing.Go(func() {
 				for i := range writesEach {
@@ -82,17 +82,18 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 		}
 
 		for range 5 { // clients that list and then watch during the writes
-			watching.Go(func() {
+			listing.Go(func() {
 				_, rev, err := apps.List(ctx, "", nil)
 				if err != nil {
 					t.Error(err)
 				}
 
-				watch(rev)
+				watching.Go(func() { watch(rev) })
 			})
 		}
 
 		writing.Wait()
+		listing.Wait() // a watch that starts after the last write would not end
 		must(apps.Create(ctx, newApp("end")))(t)
 		watching.Wait()
 	})
@@ -209,6 +210,7 @@ func TestSlowWatchEnds(t *testing.T) {
 		}))(t)
 		defer resp.Body.Close()
 
+		synctest.Wait() // until the server is blocked in a write
 		s.cache.LimitWatches(100, 20)
 
 		for i := range 20 + 10 { // the client does not read the response yet
@@ -216,6 +218,8 @@ func TestSlowWatchEnds(t *testing.T) {
 			a.Status.Ready = i + 1
 			must(apps.PutStatus(ctx, a))(t)
 		}
+
+		synctest.Wait() // until the cache has all writes
 
 		last := ""
 		for lines := bufio.NewScanner(resp.Body); lines.Scan(); {

@@ -6,6 +6,7 @@ import (
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"math/big"
 	"strings"
 	"testing"
@@ -74,16 +75,20 @@ func TestSignAndCheck(t *testing.T) {
 func TestHugeRSAKeyIsRefused(t *testing.T) {
 	signer := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	for bits, want := range map[uint]bool{4096: false, 16384: true} {
-		key := &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), bits-1), E: 65537}
+		t.Run(fmt.Sprint(bits, " bits"), func(t *testing.T) {
+			key := &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), bits-1), E: 65537}
 
-		der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key, signer)
-		if err != nil {
-			t.Fatal(err)
-		}
+			der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key, signer)
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		_, err = ParseLeaf(api.KeyPair{Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))})
-		if strings.Contains(err.Error(), "at most 4096 bits") != want {
-			t.Errorf("%d bits: got %v, want an error about the size: %v", bits, err, want)
-		}
+			chain := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+
+			_, err = ParseLeaf(api.KeyPair{Chain: string(chain)})
+			if strings.Contains(err.Error(), "at most 4096 bits") != want {
+				t.Errorf("%d bits: got %v, want an error about the size: %v", bits, err, want)
+			}
+		})
 	}
 }

@@ -102,10 +102,12 @@ func TestAuditLogWriteFailure(t *testing.T) {
 
 func TestAuditLogPath(t *testing.T) {
 	for set, want := range map[string]string{"": "/d/audit.log", AuditOff: "", "/var/log/a": "/var/log/a"} {
-		cfg, err := Config{DataDir: "/d", Name: "s1", AuditLog: set}.withDefaults()
-		if err != nil || cfg.AuditLog != want {
-			t.Errorf("AuditLog %q: got %q, %v; want %q", set, cfg.AuditLog, err, want)
-		}
+		t.Run("--audit-log="+set, func(t *testing.T) {
+			cfg, err := Config{DataDir: "/d", Name: "s1", AuditLog: set}.withDefaults()
+			if err != nil || cfg.AuditLog != want {
+				t.Errorf("AuditLog %q: got %q, %v; want %q", set, cfg.AuditLog, err, want)
+			}
+		})
 	}
 
 	if openAudit("", "s1", hclog.NewNullLogger()) != nil {

@@ -40,7 +40,7 @@ func TestMetrics(t *testing.T) {
 	}
 
 	if _, err := client.Of(c, api.Apps).Get(t.Context(), "default", "none"); !api.Is(err, api.NotFound) {
-		t.Fatal(err)
+		t.Fatalf("read of a missing app: got %v, want NotFound", err)
 	}
 
 	for _, want := range []string{

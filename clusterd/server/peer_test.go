@@ -39,14 +39,16 @@ func TestStoreRejectsNodes(t *testing.T) {
 	defer s.Close()
 
 	for role, hosts := range map[pki.Role][]string{pki.Server: {"127.0.0.1"}, pki.Node: nil} {
-		id, err := creds.current.Load().ca.NewIdentity(pki.ID{Role: role, Name: "x1"}, hosts...)
-		if err != nil {
-			t.Fatal(err)
-		}
+		t.Run(string(role), func(t *testing.T) {
+			id, err := creds.current.Load().ca.NewIdentity(pki.ID{Role: role, Name: "x1"}, hosts...)
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		if err := request(t.Context(), at, id.ClientTLS()); (err == nil) != (role == pki.Server) {
-			t.Errorf("request with the certificate of a %s: got %v, want success only for a server", role, err)
-		}
+			if err := request(t.Context(), at, id.ClientTLS()); (err == nil) != (role == pki.Server) {
+				t.Errorf("request with the certificate of a %s: got %v, want success only for a server", role, err)
+			}
+		})
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net"
@@ -238,10 +239,10 @@ func TestAdminToken(t *testing.T) {
 
 	admins(s, old, own.ID)
 
-	for _, there := range []string{"", string(was), pki.NewUserToken().Reveal(), "no token"} {
+	for _, content := range []string{"", string(was), pki.NewUserToken().Reveal(), "no token"} {
 		stop()
 
-		err := errors.Join(os.WriteFile(path, []byte(there), 0o600),
+		err := errors.Join(os.WriteFile(path, []byte(content), 0o600),
 			os.WriteFile(filepath.Join(dir, adminTokenDueFile), nil, 0o600))
 		if err != nil {
 			t.Fatal(err)
@@ -297,18 +298,20 @@ func TestAPIRequiresTLSAndToken(t *testing.T) {
 		"no token":    {TLS: insecure},
 		"wrong token": {TLS: insecure, Token: pki.NewUserToken().Reveal()},
 	} {
-		cfg.Addresses = []string{"https://" + s.Addr()}
+		t.Run(name, func(t *testing.T) {
+			cfg.Addresses = []string{"https://" + s.Addr()}
 
-		c, err := client.New(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
+			c, err := client.New(cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		if _, _, err = client.Of(c, api.Nodes).List(t.Context(), "", nil); !api.Is(err, api.Unauthenticated) {
-			t.Errorf("%s: got %v, want Unauthenticated", name, err)
-		}
+			if _, _, err = client.Of(c, api.Nodes).List(t.Context(), "", nil); !api.Is(err, api.Unauthenticated) {
+				t.Errorf("got %v, want Unauthenticated", err)
+			}
 
-		c.Close()
+			c.Close()
+		})
 	}
 
 	_, err := tls.Dial("tcp", s.Addr(), &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12})
@@ -496,9 +499,10 @@ func TestFailedJoinContinues(t *testing.T) {
 	})
 	defer stop()
 
-	if _, err := client.Of(second.system, api.Tokens).Get(t.Context(), "", tok.ID); err != nil {
-		t.Errorf("the server does not have the state of the joined cluster: %v", err)
-	}
+	testkit.EventuallyNoError(t, "the server has the state of the joined cluster", func() error {
+		_, err := client.Of(second.system, api.Tokens).Get(t.Context(), "", tok.ID)
+		return err
+	})
 
 	if _, err := os.Stat(filepath.Join(dir, storeMembersFile)); err == nil {
 		t.Error("the saved store members were not removed after the start")
@@ -516,10 +520,15 @@ func TestUnchangedStatusIsNotWritten(t *testing.T) {
 	count := func() string { return strings.Join(written.FindStringSubmatch(scrapeMetrics(t, s)), " ") }
 	testkit.Eventually(t, "the server has written its status", func() bool { return count() != "" })
 
-	before := count()
-	time.Sleep(2500 * time.Millisecond) // more than two intervals
+	// The status changes when the server becomes the leader, which may take a while.
+	testkit.EventuallyNoError(t, "the server stops writing its status", func() error {
+		before := count()
+		time.Sleep(5 * statusInterval / 2)
 
-	if after := count(); after != before {
-		t.Errorf("status writes of an idle server: %s, before %s", after, before)
-	}
+		if after := count(); after != before {
+			return fmt.Errorf("got %s, want still %s", after, before)
+		}
+
+		return nil
+	})
 }

@@ -73,7 +73,16 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 		t.Errorf("before the probe: got %v, want h-1 and w2 silent, and w1 unknown", got)
 	}
 
-	testkit.Receive(t, "the probe has a result", s.Changes())
+	testkit.Eventually(t, "the probe has a result", func() bool {
+		s.Machines(silent) // or else the targets expire
+
+		select {
+		case <-s.Changes():
+			return true
+		default:
+			return false
+		}
+	})
 	testkit.Eventually(t, "the machine of w1 answers", func() bool {
 		return s.Machines(silent)["w1"].State == health.MachineOpen
 	})

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -28,12 +29,12 @@ func TestAdminSocket(t *testing.T) {
 
 	s, stop := start(t, dir, etcd)
 	all := client.Of(admin(t, s, dir), api.Tokens)
-	there, _, err := all.List(t.Context(), "", nil)
-	if err != nil || len(there) != 1 {
-		t.Fatalf("got %d tokens, %v; want 1", len(there), err)
+	tokens, _, err := all.List(t.Context(), "", nil)
+	if err != nil || len(tokens) != 1 {
+		t.Fatalf("got %d tokens, %v; want 1", len(tokens), err)
 	}
 
-	if err := all.Delete(t.Context(), "", there[0].Meta.Name, ""); err != nil {
+	if err := all.Delete(t.Context(), "", tokens[0].Meta.Name, ""); err != nil {
 		t.Fatal(err)
 	}
 
@@ -52,6 +53,18 @@ func TestAdminSocket(t *testing.T) {
 
 		return client.Of(c, api.Tokens)
 	}
+
+	// A server may be ready before it serves the socket.
+	awaitSocket := func(what string) {
+		t.Helper()
+
+		tokens := local()
+		testkit.EventuallyNoError(t, what, func() error {
+			_, _, err := tokens.List(t.Context(), "", nil)
+			return err
+		})
+	}
+	awaitSocket("the socket works")
 
 	fi, err := os.Lstat(path)
 	if err != nil || fi.Mode().Perm() != 0o600 {
@@ -81,17 +94,23 @@ func TestAdminSocket(t *testing.T) {
 		t.Errorf("with the new token: %v", err)
 	}
 
-	log, err := os.ReadFile(filepath.Join(dir, auditFile))
-	if err != nil || !strings.Contains(string(log), `"who":"user:root@s1"`) || !strings.Contains(string(log), tok.ID) {
-		t.Errorf("got the audit log %q, %v; want an entry of user:root@s1 for %s", log, err, tok.ID)
-	}
+	testkit.EventuallyNoError(t, "the audit log has the request", func() error {
+		log, err := os.ReadFile(filepath.Join(dir, auditFile))
+		if err != nil {
+			return err
+		}
+
+		if !strings.Contains(string(log), `"who":"user:root@s1"`) || !strings.Contains(string(log), tok.ID) {
+			return fmt.Errorf("got %q, want an entry of user:root@s1 for %s", log, tok.ID)
+		}
+
+		return nil
+	})
 
 	stop()
 	start(t, dir, etcd)
 
-	if _, _, err := local().List(t.Context(), "", nil); err != nil {
-		t.Errorf("after a restart: %v", err)
-	}
+	awaitSocket("the socket works after a restart")
 }
 
 // TestAdminSocketRejectsUsers checks that connections of other users are closed, even if the

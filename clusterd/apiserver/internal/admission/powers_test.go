@@ -2,7 +2,11 @@ package admission
 
 import (
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestIsWithin(t *testing.T) {
 	for name, tc := range map[string]struct {

@@ -4,7 +4,10 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestCompleteReference(t *testing.T) {
 	for in, want := range map[string]string{
@@ -18,7 +21,7 @@ func TestCompleteReference(t *testing.T) {
 	} {
 		t.Run(in, func(t *testing.T) {
 			if got := completeReference(in); got != want {
-				t.Errorf("%s is %s, want %s", in, got, want)
+				t.Errorf("completeReference(%q) = %q, want %q", in, got, want)
 			}
 
 			if name := api.ImageName(want); want != "" && api.CheckName(name) != nil {

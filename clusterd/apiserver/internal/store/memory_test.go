@@ -9,7 +9,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestMemory(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) store.Store {

@@ -165,14 +165,18 @@ func TestJoinWithOutdatedList(t *testing.T) {
 			PeerCA:      cert,
 			Members:     addresses,
 			Join:        true,
+			NoSync:      true,
 			Log:         log,
 		})
 	}
 
-	s, err := open(ctx, addresses["s3"], nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	// On a busy machine, the other members may not respond within the timeouts of one attempt.
+	var s *Embedded
+
+	testkit.EventuallyNoError(t, "the new member starts", func() (err error) {
+		s, err = open(ctx, addresses["s3"], nil)
+		return err
+	})
 	defer s.Close()
 
 	retry(t, "list the new member", func() error {
@@ -200,7 +204,7 @@ func TestJoinWithOutdatedList(t *testing.T) {
 	attempt, stop := context.WithCancel(ctx)
 	defer stop()
 
-	_, err = open(attempt, testkit.FreeAddress(t), hclog.New(&hclog.LoggerOptions{Output: logTrigger{want, stop}}))
+	_, err := open(attempt, testkit.FreeAddress(t), hclog.New(&hclog.LoggerOptions{Output: logTrigger{want, stop}}))
 	if err == nil || errors.Is(err, store.ErrRemoved) || !strings.Contains(err.Error(), want) {
 		t.Errorf("open of a removed member returned %v, want %q", err, want)
 	}
@@ -258,6 +262,7 @@ func openThree(ctx context.Context, t *testing.T, cert, key string) []*Embedded 
 				PeerKey:     key,
 				PeerCA:      cert,
 				Members:     members,
+				NoSync:      true,
 			})
 			if err != nil {
 				t.Error(err)

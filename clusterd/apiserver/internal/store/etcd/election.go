@@ -19,9 +19,9 @@ import (
 // leaderKey is the name below the root under which each candidate has a key.
 const leaderKey = "leader"
 
-// leaseSeconds is how long the others wait for a leader that does not respond. It is longer
+// defaultLeaseSeconds is how long the others wait for a leader that does not respond. It is longer
 // than an etcd cluster needs to elect its own leader.
-const leaseSeconds = 3
+const defaultLeaseSeconds = 3
 
 // campaignRetry is the delay before a failed campaign is repeated.
 const campaignRetry = 500 * time.Millisecond
@@ -75,12 +75,14 @@ func (s *External) campaign() {
 
 // runTerm waits until this server is elected, and then until it resigns or loses the lease.
 func (s *External) runTerm() error {
-	lease, err := s.client.Grant(s.ctx, leaseSeconds)
+	lease, err := s.client.Grant(s.ctx, int64(s.leaseSeconds))
 	if err != nil {
 		return wrap("create the leader lease", err)
 	}
 
-	session, err := concurrency.NewSession(s.client, concurrency.WithLease(lease.ID), concurrency.WithTTL(leaseSeconds))
+	ttl := concurrency.WithTTL(s.leaseSeconds)
+
+	session, err := concurrency.NewSession(s.client, concurrency.WithLease(lease.ID), ttl)
 	if err != nil {
 		return wrap("keep the leader lease", err)
 	}

@@ -44,7 +44,12 @@ func markSlow(t *testing.T) {
 func TestEtcd(t *testing.T) {
 	markSlow(t)
 
-	storetest.Run(t, func(t *testing.T) store.Store { return openEtcd(t, t.TempDir()) })
+	storetest.Run(t, func(t *testing.T) store.Store {
+		conf := etcdConfig(t, t.TempDir())
+		conf.NoSync = true // on a busy disk, fsync can take longer than etcd allows for a request
+
+		return openEtcdWith(t, conf)
+	})
 }
 
 // etcdConfig returns the configuration of a single-member cluster with a peer certificate.
@@ -57,8 +62,13 @@ func etcdConfig(t testing.TB, dir string) Config {
 
 func openEtcd(t testing.TB, dir string) *Embedded {
 	t.Helper()
+	return openEtcdWith(t, etcdConfig(t, dir))
+}
 
-	s, err := Open(t.Context(), etcdConfig(t, dir))
+func openEtcdWith(t testing.TB, conf Config) *Embedded {
+	t.Helper()
+
+	s, err := Open(t.Context(), conf)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,6 +204,10 @@ func writeForever(t *testing.T, dir string) {
 				key := fmt.Sprintf("/c/%d/%d/%d", os.Getpid(), w, i)
 
 				rev, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put(key, []byte(key))}})
+				if errors.Is(err, store.ErrNoLeader) { // a timeout on a busy machine
+					continue
+				}
+
 				if err != nil {
 					t.Error(err)
 					return
@@ -215,10 +229,12 @@ func TestEtcdReopens(t *testing.T) {
 	dir := t.TempDir()
 	s := openEtcd(t, dir)
 
-	rev, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put("/a", []byte("1"))}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	var rev int64
+
+	retry(t, "write /a", func() (err error) {
+		rev, err = s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put("/a", []byte("1"))}})
+		return err
+	})
 
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

@@ -32,10 +32,11 @@ type External struct {
 	newestRevision atomic.Int64 // newest revision that was returned
 	watches        atomic.Int64 // number of watches that were started
 
-	campaigning sync.Once
-	campaigns   sync.WaitGroup
-	leadership  *store.Leadership
-	resign      chan struct{} // receives a token when the leader should resign
+	campaigning  sync.Once
+	campaigns    sync.WaitGroup
+	leadership   *store.Leadership
+	leaseSeconds int
+	resign       chan struct{} // receives a token when the leader should resign
 
 	ctx      context.Context // cancelled by Close, or when etcd has lost writes
 	stop     context.CancelFunc
@@ -79,6 +80,7 @@ const (
 	openTimeout = 10 * time.Second
 	// verifyTimeout is for an etcd that is reachable, and may only be slow.
 	verifyTimeout = time.Minute
+	verifyRetry   = time.Second
 	dialTimeout   = 2 * time.Second
 	closeWait     = 3 * time.Second
 	tokenRetry    = 50 * time.Millisecond
@@ -117,11 +119,12 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 			objects:     c.Prefix + "/objects",
 			revisionKey: c.Prefix + "/revision",
 		},
-		client:     client,
-		name:       c.Name,
-		log:        c.Log,
-		leadership: store.NewLeadership(),
-		resign:     make(chan struct{}),
+		client:       client,
+		name:         c.Name,
+		log:          c.Log,
+		leadership:   store.NewLeadership(),
+		leaseSeconds: defaultLeaseSeconds,
+		resign:       make(chan struct{}),
 	}
 	if s.log == nil {
 		s.log = hclog.NewNullLogger()
@@ -160,7 +163,7 @@ func (s *External) waitForAccess(ctx context.Context) error {
 
 		s.log.Warn("waiting for etcd", "error", err)
 
-		if wait.Sleep(ctx, time.Second) != nil {
+		if wait.Sleep(ctx, verifyRetry) != nil {
 			return err
 		}
 	}

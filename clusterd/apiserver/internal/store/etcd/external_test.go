@@ -5,14 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"google.golang.org/grpc"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
@@ -23,7 +28,7 @@ import (
 func openExternal(t testing.TB, c ExternalConfig) *External {
 	t.Helper()
 
-	s, err := OpenExternal(t.Context(), c)
+	s, err := tryOpenExternal(t, c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,6 +36,43 @@ func openExternal(t testing.TB, c ExternalConfig) *External {
 	t.Cleanup(func() { _ = s.Close() })
 
 	return s
+}
+
+// tryOpenExternal returns the first result of OpenExternal that is not a timeout. Its timeouts are a few
+// seconds, which a busy machine can exceed.
+func tryOpenExternal(t testing.TB, c ExternalConfig) (s *External, err error) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, "etcd responds in time", func() error {
+		s, err = OpenExternal(t.Context(), c)
+		if isTimeout(err) {
+			return err
+		}
+
+		return nil
+	})
+
+	return s, err
+}
+
+func isTimeout(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+// awaitLeadership makes s a candidate, and waits until it is the leader or until it is not.
+func awaitLeadership(t *testing.T, s *External, want bool) {
+	t.Helper()
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+
+	for isLeader := range s.WatchLeadership(ctx) {
+		if isLeader == want {
+			return
+		}
+	}
+
+	t.Fatalf("%s is the leader: got %v, want %v", s.name, !want, want)
 }
 
 func newExternalConfig(endpoint, name string) ExternalConfig {
@@ -110,6 +152,59 @@ func TestExternalIsShared(t *testing.T) {
 	t.Errorf("the watch does not reach revision %d", rev)
 }
 
+// TestExternalWaitsForSlowEtcd checks that a server starts although etcd is reachable but slow at first. It
+// repeats a request that timed out in etcd, and gives etcd more time than it has for the connection.
+func TestExternalWaitsForSlowEtcd(t *testing.T) {
+	markSlow(t)
+
+	var requests atomic.Int32
+
+	timeOutOnce := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+		if requests.Add(1) > 1 {
+			return serve(ctx, req)
+		}
+
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= openTimeout {
+			t.Errorf("the first request may take %s, want more than %s", time.Until(deadline), openTimeout)
+		}
+
+		return nil, rpctypes.ErrGRPCTimeout
+	}
+
+	endpoint := etcdtest.Start(t, func(cfg *embed.Config) {
+		cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainUnaryInterceptor(timeOutOnce)}
+	})
+
+	s := openExternal(t, newExternalConfig(endpoint, "s1"))
+	if rev, err := s.Revision(t.Context()); err != nil || rev == 0 {
+		t.Errorf("after the start: got revision %d, %v; want that of the revision key", rev, err)
+	}
+}
+
+// openCandidate opens a store whose lease does not expire when a busy machine pauses the test.
+func openCandidate(t *testing.T, endpoint, name string) *External {
+	t.Helper()
+
+	s := openExternal(t, newExternalConfig(endpoint, name))
+	s.leaseSeconds = int(testkit.Timeout.Seconds() / 2)
+
+	return s
+}
+
+// readLeaderKey returns the key of the leader, or an error unless there are two candidates.
+func readLeaderKey(ctx context.Context, c *clientv3.Client) (*mvccpb.KeyValue, error) {
+	r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithFirstCreate()...)
+	if err != nil {
+		return nil, err
+	}
+
+	if r.Count != 2 {
+		return nil, fmt.Errorf("got %d candidates, want 2", r.Count)
+	}
+
+	return r.Kvs[0], nil
+}
+
 // TestExternalElection checks that there is one leader, and that another server becomes the
 // leader if it resigns, closes, or loses its lease.
 func TestExternalElection(t *testing.T) {
@@ -117,36 +212,23 @@ func TestExternalElection(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
+
 	endpoint := etcdtest.Start(t, nil)
-	one := openExternal(t, newExternalConfig(endpoint, "s1"))
-	two := openExternal(t, newExternalConfig(endpoint, "s2"))
-	await := func(s *External, want bool) {
-		t.Helper()
+	one := openCandidate(t, endpoint, "s1")
+	two := openCandidate(t, endpoint, "s2")
 
-		for is := range s.WatchLeadership(ctx) {
-			if is == want {
-				return
-			}
-		}
-
-		t.Fatalf("leadership did not become %v", want)
-	}
-	await(one, true)
-	await(two, false)
+	awaitLeadership(t, one, true)
+	awaitLeadership(t, two, false)
 
 	c := etcdtest.NewClient(t, clientv3.Config{Endpoints: []string{endpoint}})
-	awaitCandidates := func(want int64) { // in the queue of candidates
+	awaitCandidates := func() {
 		t.Helper()
-		testkit.EventuallyNoError(t, "the candidates wait", func() error {
-			r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithPrefix(), clientv3.WithCountOnly())
-			if err == nil && r.Count != want {
-				return fmt.Errorf("got %d candidates, want %d", r.Count, want)
-			}
-
+		testkit.EventuallyNoError(t, "both servers are candidates", func() error {
+			_, err := readLeaderKey(ctx, c)
 			return err
 		})
 	}
-	awaitCandidates(2)
+	awaitCandidates()
 
 	if err := two.TransferLeadership(ctx); err != nil {
 		t.Errorf("TransferLeadership on a follower returned %v", err)
@@ -156,51 +238,42 @@ func TestExternalElection(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	await(two, true)
-	await(one, false)
-	awaitCandidates(2)
+	awaitLeadership(t, two, true)
+	awaitLeadership(t, one, false)
+	awaitCandidates()
 
 	if err := two.Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	await(two, false)
-	await(one, true)
+	awaitLeadership(t, two, false)
+	awaitLeadership(t, one, true)
+
+	// This server has the default lease, so it soon notices the loss of it.
 	three := openExternal(t, newExternalConfig(endpoint, "s3"))
-	await(three, false)
-	awaitCandidates(2)
+	awaitLeadership(t, three, false)
 
-	r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithFirstCreate()...)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	if string(r.Kvs[0].Value) != "s1" {
-		t.Fatalf("the leader is %s, want s1", r.Kvs[0].Value)
-	}
-
-	if _, err := c.Revoke(ctx, clientv3.LeaseID(r.Kvs[0].Lease)); err != nil { // as if the lease had expired
-		t.Fatal(err)
-	}
-
-	await(three, true)
-	await(one, false)
-}
-
-// leading sends every change of the leadership of s, until ctx ends.
-func leading(ctx context.Context, all *sync.WaitGroup, s *External) <-chan bool {
-	leads := make(chan bool)
-	all.Go(func() {
-		for is := range s.WatchLeadership(ctx) {
-			select {
-			case leads <- is:
-			case <-ctx.Done():
-				return
-			}
+	testkit.EventuallyNoError(t, "s3 is the leader, and its lease is revoked", func() error {
+		leader, err := readLeaderKey(ctx, c)
+		if err != nil {
+			return err
 		}
+
+		if string(leader.Value) != "s3" {
+			return errors.Join(fmt.Errorf("the leader is %s, want s3", leader.Value), one.TransferLeadership(ctx))
+		}
+
+		if isLeader, _ := three.leadership.Get(); !isLeader {
+			return errors.New("s3 has not noticed its election yet")
+		}
+
+		_, err = c.Revoke(ctx, clientv3.LeaseID(leader.Lease)) // as if the lease had expired
+
+		return err
 	})
 
-	return leads
+	awaitLeadership(t, one, true)
+	awaitLeadership(t, three, false)
 }
 
 // TestExternalOutage checks that writes wait while etcd is down until their context ends,
@@ -223,17 +296,7 @@ func TestExternalOutage(t *testing.T) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
-	leads := leading(ctx, &all, s)
-	until := func(want bool) {
-		t.Helper()
-
-		for is := range leads {
-			if is == want {
-				return
-			}
-		}
-	}
-	until(true)
+	awaitLeadership(t, s, true)
 	put := func(ctx context.Context, key string) (int64, error) {
 		return s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, nil)}})
 	}
@@ -269,7 +332,7 @@ func TestExternalOutage(t *testing.T) {
 		t.Error("a write succeeded while etcd was down")
 	}
 
-	until(false)
+	awaitLeadership(t, s, false)
 	run()
 
 	testkit.EventuallyNoError(t, "the client has connected again", func() error {
@@ -286,7 +349,7 @@ func TestExternalOutage(t *testing.T) {
 		t.Error("the watch did not continue")
 	}
 
-	until(true)
+	awaitLeadership(t, s, true)
 	cancel() // the end of the watch is not an error
 	all.Wait()
 
@@ -393,7 +456,7 @@ func TestExternalErrors(t *testing.T) {
 				c.conf.Prefix = "/clusterd"
 			}
 
-			s, err := OpenExternal(t.Context(), c.conf)
+			s, err := tryOpenExternal(t, c.conf)
 			if err == nil {
 				_ = s.Close()
 			}

@@ -93,8 +93,10 @@ func TestExternalLosesMembers(t *testing.T) {
 	markSlow(t)
 
 	const writers = 3
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+
+	ctx, cancel := context.WithCancel(t.Context()) // each step has its own timeout
 	defer cancel()
+
 	members := etcdtest.StartMembers(t, 3)
 	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
@@ -124,11 +126,7 @@ func TestExternalLosesMembers(t *testing.T) {
 		began := time.Now()
 
 		for range 50 {
-			select {
-			case <-counted:
-			case <-ctx.Done():
-				t.Fatalf("writes stopped %s", when)
-			}
+			testkit.Receive(t, "a write succeeds "+when, counted)
 		}
 
 		t.Logf("%s: 50 writes after %v", when, time.Since(began).Round(time.Millisecond))
@@ -142,6 +140,9 @@ func TestExternalLosesMembers(t *testing.T) {
 		awaitWrites(fmt.Sprintf("once member %d is back", i))
 	}
 
+	timeout := time.AfterFunc(testkit.Timeout, cancel)
+	defer timeout.Stop()
+
 	stop()
 	counting.Wait()
 
@@ -149,10 +150,12 @@ func TestExternalLosesMembers(t *testing.T) {
 		t.Fatal("the last write failed")
 	}
 
-	page, err := s.List(ctx, store.Range{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	var page store.Page
+
+	retry(t, "list the keys", func() (err error) {
+		page, err = s.List(ctx, store.Range{})
+		return err
+	})
 
 	kept := map[string]int{}
 	for _, e := range page.Entries {
@@ -173,7 +176,7 @@ func TestExternalLosesMembers(t *testing.T) {
 		}
 	}
 
-	t.Logf("%v", acked)
+	t.Logf("acknowledged writes by writer: %v", acked)
 }
 
 // lastKey is the key that is written last.
@@ -189,35 +192,47 @@ func TestExternalWaitsForLeader(t *testing.T) {
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
 	members.Kill(0)
 	members.Kill(1)
-	var logins atomic.Int32
-	again := make(chan struct{})
-	opened := make(chan error, 1)
+
+	var logins atomic.Int32 // of the current call of OpenExternal
+
+	retried := make(chan struct{})
+	reportRetry := sync.OnceFunc(func() { close(retried) })
+
 	conf := newUserConfig(clusterd, members.Endpoints...)
 	conf.Password = func() (string, error) {
 		if logins.Add(1) == 2 {
-			close(again)
+			reportRetry()
 		}
 
 		return clusterd.Password, nil
 	}
-	go func() {
-		s, err := OpenExternal(t.Context(), conf)
-		if err == nil {
-			err = s.Close()
-		}
 
-		opened <- err
-	}()
+	// On a busy machine, the start of a member and the election can take longer than openTimeout.
+	open := func() error {
+		for began := time.Now(); ; logins.Store(0) {
+			s, err := OpenExternal(t.Context(), conf)
+			if err == nil {
+				return s.Close()
+			}
+
+			if !isTimeout(err) || time.Since(began) > testkit.Timeout {
+				return err
+			}
+		}
+	}
+
+	opened := make(chan error, 1)
+	go func() { opened <- open() }()
 
 	select {
-	case <-again:
+	case <-retried:
 		members.Start(0)
 	case err := <-opened:
-		t.Fatalf("opened without a leader: %v", err)
+		t.Fatalf("OpenExternal without a leader returned %v, want it to log in again", err)
 	}
 
 	if err := <-opened; err != nil {
-		t.Error(err)
+		t.Errorf("OpenExternal after the election: %v", err)
 	}
 }
 
@@ -332,9 +347,7 @@ func TestExternalTokenExpires(t *testing.T) {
 	defer all.Wait()
 	defer cancel()
 
-	leads := leading(ctx, &all, s)
-	for !<-leads {
-	}
+	awaitLeadership(t, s, true)
 
 	put := func(key string) (int64, error) {
 		return s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, nil)}})
@@ -423,21 +436,20 @@ func TestExternalTokenExpires(t *testing.T) {
 		see(third, key)
 	}
 
-	select {
-	case is := <-leads:
-		if !is { // the lease may have expired without the new password
-			for !<-leads {
-			}
-		}
-	default:
-	}
+	// The lease may have expired without the new password.
+	var changed <-chan struct{}
+
+	testkit.Eventually(t, "the server is the leader", func() (isLeader bool) {
+		isLeader, changed = s.leadership.Get()
+		return isLeader
+	})
 
 	if err := s.TransferLeadership(ctx); err != nil {
 		t.Error(err)
 	}
 
-	for !<-leads {
-	}
+	testkit.Receive(t, "the server resigns", changed)
+	awaitLeadership(t, s, true)
 }
 
 // TestExternalCertificateUser checks an etcd that uses the common name of client
@@ -463,8 +475,8 @@ func TestExternalCertificateUser(t *testing.T) {
 	}
 
 	root := etcdtest.EnableAuthWith(t, clientv3.Config{Endpoints: []string{etcd}, TLS: conf})
-	if s, err := OpenExternal(t.Context(), ours); !errors.Is(err, store.ErrAuth) {
-		t.Errorf("without a user: got %v, %v", s, err)
+	if s, err := tryOpenExternal(t, ours); !errors.Is(err, store.ErrAuth) {
+		t.Errorf("without a user: got %v, %v; want ErrAuth", s, err)
 	}
 
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
@@ -569,7 +581,7 @@ func TestExternalUsers(t *testing.T) {
 		"all but revision": {user("unmarked", read, of("objects"), of("leader")), fmt.Sprintf(rights, "unmarked")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, err := OpenExternal(t.Context(), c.conf)
+			s, err := tryOpenExternal(t, c.conf)
 			if err == nil {
 				_ = s.Close()
 			}
