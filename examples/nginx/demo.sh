@@ -94,7 +94,7 @@ next() {
   terraform plan                               # no changes
   terraform apply -var image=nginx:2.0         # a rolling update; watch it with: clusterd get pods -w
   terraform apply -var image=nginx:nope        # fails with the cause; the previous version keeps serving
-  terraform apply -var replicas=5
+  terraform apply -var image=nginx:2.0 -var replicas=5
   clusterd describe app web
   clusterd logs -f app/web
   clusterd dev node stop 2                     # like a power failure; then: clusterd get nodes -w

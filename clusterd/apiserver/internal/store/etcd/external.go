@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,14 +78,13 @@ const maxExternalOps = 1024
 
 // Timeouts and retries for requests to etcd.
 const (
-	openTimeout = 10 * time.Second
-	// verifyTimeout is for an etcd that is reachable, and may only be slow.
-	verifyTimeout = time.Minute
-	verifyRetry   = time.Second
-	dialTimeout   = 2 * time.Second
-	closeWait     = 3 * time.Second
-	tokenRetry    = 50 * time.Millisecond
-	tokenTries    = 20
+	// openTimeout is how long a server waits at its start for an etcd that may only be slow.
+	openTimeout = time.Minute
+	openRetry   = time.Second
+	dialTimeout = 2 * time.Second
+	closeWait   = 3 * time.Second
+	tokenRetry  = 50 * time.Millisecond
+	tokenTries  = 20
 )
 
 // OpenExternal connects to etcd, and checks that it accepts the writes of clusterd.
@@ -94,10 +94,15 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		return nil, err
 	}
 
-	connecting, cancel := context.WithTimeout(ctx, openTimeout)
+	log := c.Log
+	if log == nil {
+		log = hclog.NewNullLogger()
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 
-	if err := checkReachable(connecting, conf); err != nil {
+	if err := retryWhileSlow(ctx, log, func() error { return checkReachable(ctx, conf) }); err != nil {
 		return nil, err
 	}
 
@@ -106,7 +111,13 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		target += " as " + c.Username
 	}
 
-	client, err := connect(connecting, conf)
+	var client *clientv3.Client
+
+	// etcd cannot authenticate clients while it elects a leader. The client gives up after dialTimeout.
+	err = retryWhileSlow(ctx, log, func() error {
+		client, err = clientv3.New(conf)
+		return wrap("authenticate", err)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", target, err)
 	}
@@ -121,52 +132,42 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		},
 		client:       client,
 		name:         c.Name,
-		log:          c.Log,
+		log:          log,
 		leadership:   store.NewLeadership(),
 		leaseSeconds: defaultLeaseSeconds,
 		resign:       make(chan struct{}),
 	}
-	if s.log == nil {
-		s.log = hclog.NewNullLogger()
-	}
 
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.lifetime = s.ctx
-	if err := s.waitForAccess(ctx); err != nil {
+
+	if err := retryWhileSlow(ctx, log, func() error { return s.verifyAccess(ctx) }); err != nil {
 		return nil, errors.Join(fmt.Errorf("use %s: %w", target, err), s.Close())
 	}
 
 	return s, nil
 }
 
-// connect retries while etcd elects a leader, because it cannot authenticate clients
-// without one. The client itself gives up after dialTimeout.
-func connect(ctx context.Context, conf clientv3.Config) (*clientv3.Client, error) {
+// retryWhileSlow repeats try while it times out or etcd has no leader, until ctx ends. It returns the last error.
+func retryWhileSlow(ctx context.Context, log hclog.Logger, try func() error) error {
 	for {
-		client, err := clientv3.New(conf)
-		if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
-			return client, wrap("authenticate", err)
+		err := try()
+		if !isSlow(err) {
+			return err
+		}
+
+		log.Warn("waiting for etcd", "error", err)
+
+		if wait.Sleep(ctx, openRetry) != nil {
+			return err
 		}
 	}
 }
 
-// waitForAccess repeats verifyAccess while etcd is too slow or has no leader, for at most verifyTimeout.
-func (s *External) waitForAccess(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
-	defer cancel()
-
-	for {
-		err := s.verifyAccess(ctx)
-		if !errors.Is(err, store.ErrNoLeader) {
-			return err
-		}
-
-		s.log.Warn("waiting for etcd", "error", err)
-
-		if wait.Sleep(ctx, verifyRetry) != nil {
-			return err
-		}
-	}
+func isSlow(err error) bool {
+	return errors.Is(err, store.ErrNoLeader) ||
+		errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // verifyAccess checks with a transaction of the maximum size, and with one that writes

@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -28,7 +29,7 @@ import (
 func openExternal(t testing.TB, c ExternalConfig) *External {
 	t.Helper()
 
-	s, err := tryOpenExternal(t, c)
+	s, err := OpenExternal(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,27 +37,6 @@ func openExternal(t testing.TB, c ExternalConfig) *External {
 	t.Cleanup(func() { _ = s.Close() })
 
 	return s
-}
-
-// tryOpenExternal returns the first result of OpenExternal that is not a timeout. Its timeouts are a few
-// seconds, which a busy machine can exceed.
-func tryOpenExternal(t testing.TB, c ExternalConfig) (s *External, err error) {
-	t.Helper()
-
-	testkit.EventuallyNoError(t, "etcd responds in time", func() error {
-		s, err = OpenExternal(t.Context(), c)
-		if isTimeout(err) {
-			return err
-		}
-
-		return nil
-	})
-
-	return s, err
-}
-
-func isTimeout(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // awaitLeadership makes s a candidate, and waits until it is the leader or until it is not.
@@ -152,8 +132,8 @@ func TestExternalIsShared(t *testing.T) {
 	t.Errorf("the watch does not reach revision %d", rev)
 }
 
-// TestExternalWaitsForSlowEtcd checks that a server starts although etcd is reachable but slow at first. It
-// repeats a request that timed out in etcd, and gives etcd more time than it has for the connection.
+// TestExternalWaitsForSlowEtcd checks that a server starts although etcd is slow at first: it does not respond on
+// the first connection, and the first request times out.
 func TestExternalWaitsForSlowEtcd(t *testing.T) {
 	markSlow(t)
 
@@ -164,10 +144,6 @@ func TestExternalWaitsForSlowEtcd(t *testing.T) {
 			return serve(ctx, req)
 		}
 
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= openTimeout {
-			t.Errorf("the first request may take %s, want more than %s", time.Until(deadline), openTimeout)
-		}
-
 		return nil, rpctypes.ErrGRPCTimeout
 	}
 
@@ -175,10 +151,55 @@ func TestExternalWaitsForSlowEtcd(t *testing.T) {
 		cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainUnaryInterceptor(timeOutOnce)}
 	})
 
-	s := openExternal(t, newExternalConfig(endpoint, "s1"))
+	s := openExternal(t, newExternalConfig(ignoreFirstConnection(t, endpoint), "s1"))
 	if rev, err := s.Revision(t.Context()); err != nil || rev == 0 {
 		t.Errorf("after the start: got revision %d, %v; want that of the revision key", rev, err)
 	}
+}
+
+// ignoreFirstConnection returns the URL of a proxy for endpoint that never responds on its first connection.
+func ignoreFirstConnection(t *testing.T, endpoint string) string {
+	t.Helper()
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = listener.Close() })
+
+	forward := func(client net.Conn) {
+		defer client.Close()
+
+		server, err := net.Dial("tcp", strings.TrimPrefix(endpoint, "http://"))
+		if err != nil {
+			return
+		}
+		defer server.Close()
+
+		go func() { _, _ = io.Copy(client, server) }()
+
+		_, _ = io.Copy(server, client)
+	}
+
+	go func() {
+		first, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer first.Close()
+
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+
+			go forward(client)
+		}
+	}()
+
+	return "http://" + listener.Addr().String()
 }
 
 // openCandidate opens a store whose lease does not expire when a busy machine pauses the test.
@@ -456,7 +477,7 @@ func TestExternalErrors(t *testing.T) {
 				c.conf.Prefix = "/clusterd"
 			}
 
-			s, err := tryOpenExternal(t, c.conf)
+			s, err := OpenExternal(t.Context(), c.conf)
 			if err == nil {
 				_ = s.Close()
 			}

@@ -207,18 +207,13 @@ func TestExternalWaitsForLeader(t *testing.T) {
 		return clusterd.Password, nil
 	}
 
-	// On a busy machine, the start of a member and the election can take longer than openTimeout.
 	open := func() error {
-		for began := time.Now(); ; logins.Store(0) {
-			s, err := OpenExternal(t.Context(), conf)
-			if err == nil {
-				return s.Close()
-			}
-
-			if !isTimeout(err) || time.Since(began) > testkit.Timeout {
-				return err
-			}
+		s, err := OpenExternal(t.Context(), conf)
+		if err != nil {
+			return err
 		}
+
+		return s.Close()
 	}
 
 	opened := make(chan error, 1)
@@ -475,7 +470,7 @@ func TestExternalCertificateUser(t *testing.T) {
 	}
 
 	root := etcdtest.EnableAuthWith(t, clientv3.Config{Endpoints: []string{etcd}, TLS: conf})
-	if s, err := tryOpenExternal(t, ours); !errors.Is(err, store.ErrAuth) {
+	if s, err := OpenExternal(t.Context(), ours); !errors.Is(err, store.ErrAuth) {
 		t.Errorf("without a user: got %v, %v; want ErrAuth", s, err)
 	}
 
@@ -581,7 +576,7 @@ func TestExternalUsers(t *testing.T) {
 		"all but revision": {user("unmarked", read, of("objects"), of("leader")), fmt.Sprintf(rights, "unmarked")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, err := tryOpenExternal(t, c.conf)
+			s, err := OpenExternal(t.Context(), c.conf)
 			if err == nil {
 				_ = s.Close()
 			}
