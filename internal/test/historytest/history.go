@@ -24,6 +24,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // register is the state of one object.
@@ -249,7 +250,9 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 		err = tokens.Delete(ctx, "", in.name, "")
 	case verbGet:
 		var o *api.Token
-		if o, err = tokens.Get(ctx, "", in.name); err == nil {
+
+		o, err = tokens.Get(ctx, "", in.name)
+		if err == nil {
 			return reply{result: register{o.Meta.Generation, o.Spec.Description}}
 		}
 
@@ -327,7 +330,7 @@ func (h *History) Check(t testing.TB) {
 			continue
 		}
 
-		t.Errorf("the history of %s is not linearizable: %s", part[0].Input.(call).name, got)
+		t.Errorf("the check of the history of %s: got %s, want linearizable", part[0].Input.(call).name, got)
 		slices.SortFunc(part, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
 
 		for _, op := range part {
@@ -349,10 +352,13 @@ func (h *History) Check(t testing.TB) {
 func (h *History) CheckKept(t testing.TB, cl *client.Client) {
 	t.Helper()
 
-	all, _, err := client.Of(cl, api.Tokens).List(t.Context(), "", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	var all []*api.Token
+
+	// The servers may still be electing a leader after the last fault.
+	testkit.EventuallyNoError(t, "the objects are listed", func() (err error) {
+		all, _, err = client.Of(cl, api.Tokens).List(t.Context(), "", nil)
+		return err
+	})
 
 	have := map[string]bool{}
 	for _, o := range all {

@@ -45,7 +45,7 @@ resource "clusterd_app" "client" {
   per_node = true
   memory   = "32Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
   access   = { to = each.value }
 }
 
@@ -223,7 +223,8 @@ func resolveAlias(t *testing.T, node, pod *networktest.Machine, name, address st
 			return pod.Dial(network, "169.254.1.1:53", time.Minute)
 		},
 	}
-	if _, err := resolver.LookupIP(t.Context(), "ip4", name); err != nil {
-		t.Fatal(err)
-	}
+	testkit.EventuallyNoError(t, "the pod resolves "+name, func() error { // resolvers give up after seconds
+		_, err := resolver.LookupIP(t.Context(), "ip4", name)
+		return err
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/acmetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const acmeConfig = `
@@ -55,7 +56,7 @@ func (s *shop) testACME(t *testing.T) {
 			transport := s.newTransport(node)
 			transport.TLSClientConfig.RootCAs = authority.Roots
 
-			resp, err := (&http.Client{Transport: transport, Timeout: 30 * time.Second}).Get("https://" + host)
+			resp, err := (&http.Client{Transport: transport, Timeout: testkit.Timeout}).Get("https://" + host)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,7 +64,7 @@ func (s *shop) testACME(t *testing.T) {
 			resp.Body.Close()
 
 			if resp.StatusCode != http.StatusOK {
-				t.Errorf("%s answers %s", node, resp.Status)
+				t.Errorf("%s answers %s, want 200", node, resp.Status)
 			}
 		}
 
@@ -72,7 +73,7 @@ func (s *shop) testACME(t *testing.T) {
 
 	// The authority cannot resolve the host of the route shop, which therefore keeps its certificate.
 	if n := authority.Count(acmetest.Finalize); n != len(times) {
-		t.Errorf("%d certificates for %d hosts", n, len(times))
+		t.Errorf("got %d certificates, want one for each of %d hosts", n, len(times))
 	}
 
 	m.mustBeEmpty(t)
@@ -82,6 +83,6 @@ func (s *shop) testACME(t *testing.T) {
 	t.Logf("from terraform apply to HTTPS on both nodes, median of %d: %s", len(times), median)
 
 	if isSoak() && median > 5*time.Second {
-		t.Error("want at most 5s")
+		t.Errorf("HTTPS answered after a median of %s, want at most 5s", median)
 	}
 }

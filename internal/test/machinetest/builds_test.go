@@ -65,6 +65,7 @@ func TestTwoBuilds(t *testing.T) {
 			}
 		}
 
+		c.waitForSupervisorExit(t, step.node)
 		c.must(t, "dev", "up", "--name", c.name, "--nodes", "3", "--servers", "3")
 		c.waitForServers(t, 3)
 		c.waitForVersion(t, "node "+step.node, step.bin, func() string {

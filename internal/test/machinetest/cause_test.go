@@ -54,11 +54,11 @@ func testCauses(t *testing.T, c *cluster) {
 		},
 		"probe": {
 			hcl: `ports  = { http = 80 }
-  health = { http = "/missing", interval = "300ms", threshold = 1, grace_period = "1s" }`,
+  health = { http = "/missing", interval = "300ms", timeout = "30s", threshold = 1, grace_period = "1s" }`,
 			reason: "unhealthy",
 			words:  []string{"main was restarted", "/missing", "404"},
 		},
-		"homeless": {
+		"unplaced": {
 			hcl:    `placement = { require = { colour = "octarine" } }`,
 			reason: api.Unschedulable,
 			words:  []string{"no node fits", "colour"},
@@ -84,12 +84,12 @@ func testCauses(t *testing.T, c *cluster) {
 				"3 times in a row",
 			},
 		},
-		"keyless": {
+		"no-secret": {
 			hcl:    `secrets = { URL = "nowhere/url" }`,
 			reason: api.MissingSecret,
 			words:  []string{"secret nowhere does not exist", "create it, or correct secrets.URL"},
 		},
-		"textless": {
+		"no-config": {
 			hcl:    `files = { "/etc/site.conf" = { config = "nowhere/site.conf" } }`,
 			reason: api.MissingConfig,
 			words:  []string{"config nowhere does not exist", "create it, or correct files"},
@@ -129,7 +129,7 @@ func testCauses(t *testing.T, c *cluster) {
 		}
 
 		if want.oom && cause.Container != "eater" {
-			t.Errorf("%s: the cause names container %s", name, cause.Container)
+			t.Errorf("%s: the cause names container %s, want eater", name, cause.Container)
 		}
 
 		for _, w := range want.words {
@@ -138,18 +138,20 @@ func testCauses(t *testing.T, c *cluster) {
 			}
 		}
 
+		message := strings.TrimRight(cause.Message, ".")
 		for where, output := range map[string]string{
 			"apply":    joinLines(out),
 			"describe": c.must(t, "describe", "app", name),
 			"why":      c.must(t, "why", "app", name),
-			"events":   c.must(t, "events", "app/"+name),
 		} {
-			if !strings.Contains(output, strings.TrimRight(cause.Message, ".")) {
-				t.Errorf("%s of %s does not contain %q:\n%s", where, name, cause.Message, output)
+			if !strings.Contains(output, message) {
+				t.Errorf("%s of %s does not contain %q:\n%s", where, name, message, output)
 			}
 		}
 
-		if pod := cause.Pod; pod != "" && name != "homeless" {
+		c.waitForOutput(t, message, "events", "app/"+name) // events are written in the background
+
+		if pod := cause.Pod; pod != "" && name != "unplaced" {
 			output := c.try("why", "pod", pod)
 			if !strings.Contains(output, string(want.reason)) && !strings.Contains(output, want.words[0]) {
 				t.Errorf("why pod %s does not contain %q:\n%s", pod, want.words[0], output)

@@ -176,6 +176,19 @@ func (c *cluster) must(t testing.TB, args ...string) string {
 	return stdout.String()
 }
 
+// waitForOutput repeats a command of clusterd until its output contains a text.
+func (c *cluster) waitForOutput(t testing.TB, want string, args ...string) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, fmt.Sprintf("clusterd %s prints %q", strings.Join(args, " "), want), func() error {
+		if out := c.must(t, args...); !strings.Contains(out, want) {
+			return fmt.Errorf("got\n%s", out)
+		}
+
+		return nil
+	})
+}
+
 // newClient returns a client that tries the server with this index first. The caller must close it.
 func (c *cluster) newClient(t testing.TB, server int) *client.Client {
 	t.Helper()

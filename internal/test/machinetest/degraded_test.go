@@ -23,9 +23,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
-// faultLasts is longer than a dead node takes to be detected, and shorter than the minute
+// faultDuration is longer than a dead node takes to be detected, and shorter than the minute
 // after which the pods of a node without an agent are replaced.
-const faultLasts = 20 * time.Second
+const faultDuration = 20 * time.Second
 
 // TestDegradedNodeIsNotDead checks nodes that are slow, disconnected in one direction,
 // without gossip, without an agent, or with a hanging agent. They must not be reported as
@@ -76,7 +76,7 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 		{"agent stopped", api.VerdictAgentDown, func(t *testing.T) {
 			pids := c.findParts(t, victim, "agent")
 			if len(pids) != 1 {
-				t.Fatalf("agents of %s: %v", victim, pids)
+				t.Fatalf("%s has the agents %v, want one", victim, pids)
 			}
 
 			if err := syscall.Kill(pids[0], syscall.SIGSTOP); err != nil {
@@ -102,7 +102,7 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 
 				began := time.Now()
 				last := health()
-				for time.Since(began) < faultLasts {
+				for time.Since(began) < faultDuration {
 					if now := health(); now.Verdict != last.Verdict || now.Message != last.Message {
 						t.Logf("%s after %.1f s: %s: %s", victim, time.Since(began).Seconds(), now.Verdict, now.Message)
 						last = now
@@ -141,7 +141,7 @@ func (c *cluster) limitCPU(t *testing.T, node string, percent int) {
 
 	pids := slices.Concat(c.supervisors(t, node), c.findParts(t, node, "agent"), c.findParts(t, node, "containerd"))
 	if len(pids) != 3 {
-		t.Fatalf("daemons of %s: %v", node, pids)
+		t.Fatalf("%s has the daemons %v, want three", node, pids)
 	}
 
 	const period = 100_000

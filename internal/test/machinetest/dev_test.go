@@ -29,10 +29,7 @@ func TestLocalClusters(t *testing.T) {
 
 	a.must(t, "dev", "link", "2", "down", "--name", a.name)
 	a.waitForVerdict(t, "w2", api.VerdictDead)
-
-	if v := a.getHealth(t, "w1").Verdict; v != api.VerdictReady {
-		t.Errorf("w1 is %s", v)
-	}
+	a.waitForVerdict(t, "w1", api.VerdictReady)
 
 	a.must(t, "dev", "link", "w2", "up", "--name", a.name)
 	a.waitForVerdict(t, "w2", api.VerdictReady)
@@ -43,10 +40,7 @@ func TestLocalClusters(t *testing.T) {
 		}
 	}
 
-	if out := a.must(t, "dev", "status", "--name", a.name); !strings.Contains(out, "ended") {
-		t.Errorf("status does not show that the process of w3 has exited:\n%s", out)
-	}
-
+	a.waitForOutput(t, "ended", "dev", "status", "--name", a.name)
 	a.must(t, "dev", "up", "--name", a.name, "--nodes", "3")
 
 	if out := a.must(t, "dev", "status", "--name", a.name); strings.Contains(out, "ended") {
@@ -61,12 +55,12 @@ func TestLocalClusters(t *testing.T) {
 	gone := "clusterd dev up --name " + b.name
 	out, code := m.run(t, "plan", "-no-color")
 	if code == 0 || !strings.Contains(strings.Join(strings.Fields(out), " "), gone) {
-		t.Errorf("terraform plan after down: %d\n%s", code, out)
+		t.Errorf("terraform plan after down returned %d, want an error with %q:\n%s", code, gone, out)
 	}
 
 	for _, args := range [][]string{{"get", "nodes"}, {"dev", "status", "--name", b.name}} {
 		if out := b.try(args...); !strings.Contains(out, gone) {
-			t.Errorf("clusterd %s after down: %s", args, out)
+			t.Errorf("clusterd %s after down printed %q, want %q", args, out, gone)
 		}
 	}
 
@@ -77,9 +71,7 @@ func TestLocalClusters(t *testing.T) {
 
 	b.must(t, "dev", "down", "--name", b.name) // a second time has no effect
 
-	if v := a.getHealth(t, "w1").Verdict; v != api.VerdictReady {
-		t.Errorf("the other cluster was affected: w1 is %s", v)
-	}
+	a.waitForVerdict(t, "w1", api.VerdictReady) // the other cluster is not affected
 
 	out = a.try("dev", "node", "stop", "9", "--name", a.name)
 	if !strings.Contains(out, "numbers are 1 to 3") || !strings.Contains(out, "exit status") {

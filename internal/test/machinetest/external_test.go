@@ -47,7 +47,7 @@ resource "clusterd_app" "peer" {
   EOT
   } }
   ports  = { http = 80 }
-  health = { http = "/" }
+  health = { http = "/", timeout = "10s" }
 }
 resource "clusterd_service" "peer" {
   name                = "peer"
@@ -187,6 +187,6 @@ func TestExternalAddressFailover(t *testing.T) {
 	t.Logf("the addresses answered after a median of %s: %s", took[2], took)
 
 	if took[2] > 6*time.Second {
-		t.Error("want a median of at most 6s")
+		t.Errorf("the addresses answered after a median of %s, want at most 6s", took[2])
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -94,11 +93,20 @@ resource "clusterd_app" "through" {
   mounts    = { "/node" = { host = `+fmt.Sprintf("%q", allowed+"/out/etc")+`, read_only = true } }
 }
 `)
-	out, code := through.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
-	if code == 0 || !strings.Contains(joinLines(out), "symbolic link") {
-		t.Errorf("apply with a mount through the link returned %d:\n%s", code, out)
-	}
 
+	// The deadline may pass before the node has reported the link. The next apply then replaces the app.
+	testkit.EventuallyNoError(t, "the error of apply names the link", func() error {
+		out, code := through.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
+		if code == 0 {
+			t.Fatalf("apply with a mount through the link succeeded, want an error:\n%s", out)
+		}
+
+		if !strings.Contains(joinLines(out), "symbolic link") {
+			return fmt.Errorf("got\n%s", out)
+		}
+
+		return nil
+	})
 	through.must(t, "destroy", "-auto-approve", "-no-color")
 
 	// Files in the archive must not be written outside of the target directory.
@@ -124,12 +132,7 @@ resource "clusterd_app" "through" {
 		}
 	}
 
-	hasUnreadyNode := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
-		return n.Status.Health.Verdict != api.VerdictReady
-	})
-	if hasUnreadyNode {
-		t.Errorf("a node is not ready:\n%s", c.try("get", "nodes"))
-	}
+	c.waitForReadyNodes(t) // while the pod still runs
 
 	start := time.Now()
 	m.must(t, "destroy", "-auto-approve", "-no-color")

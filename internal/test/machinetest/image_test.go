@@ -3,6 +3,7 @@
 package machinetest
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
@@ -41,7 +42,7 @@ func testLateImage(t *testing.T, c *cluster) {
 	c.loadImages(t, "nginx-2.0")
 
 	if on := loaded(); !slices.Equal(on, []string{"w1", "w2"}) {
-		t.Fatalf("the image is on %v", on)
+		t.Fatalf("the image is on %v, want w1 and w2", on)
 	}
 
 	c.must(t, "dev", "node", "start", "3", "--name", c.name)
@@ -54,7 +55,7 @@ resource "clusterd_app" "late" {
   cpu      = "10m"
   memory   = "32Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
 }
 `)
 	m.apply(t)
@@ -68,9 +69,12 @@ resource "clusterd_app" "late" {
 		t.Errorf("ready pods are on %v, want on all three nodes", on)
 	}
 
-	if on := loaded(); !slices.Equal(on, []string{"w1", "w2", "w3"}) {
-		t.Errorf("the image is on %v, want on all three nodes", on)
-	}
+	testkit.EventuallyNoError(t, "the image is listed on all three nodes", func() error {
+		if on := loaded(); !slices.Equal(on, []string{"w1", "w2", "w3"}) {
+			return fmt.Errorf("got %v", on)
+		}
 
+		return nil
+	})
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }

@@ -27,8 +27,8 @@ func testKeys(t *testing.T, c *cluster) {
 
 	before := now()
 	running := c.pids(t, "web")
-	load := startLoad(c.nodePorts(t)...)
-	steady := func(what string, done func(api.Keys) bool) (k api.Keys) {
+	load := startLoad(c.nodeURLs(t, webPort)...)
+	waitForKeys := func(what string, done func(api.Keys) bool) (k api.Keys) {
 		testkit.Eventually(t, what, func() bool {
 			for _, n := range c.nodes(t) {
 				if n.Status.Health.Verdict != api.VerdictReady {
@@ -47,16 +47,16 @@ func testKeys(t *testing.T, c *cluster) {
 	c.must(t, "keys", "rotate", "gossip")
 
 	if out := c.try("keys", "rotate", "gossip"); !strings.Contains(out, "already in progress") {
-		t.Errorf("a second rotation at the same time: %s", out)
+		t.Errorf("a second rotation at the same time printed %q, want that one is already in progress", out)
 	}
 
-	after := steady("only one gossip key is left", func(k api.Keys) bool { return k.Next == "" })
+	after := waitForKeys("only one gossip key is left", func(k api.Keys) bool { return k.Next == "" })
 	if after.Gossip == before.Gossip || strings.Contains(after.Gossip, ",") {
 		t.Errorf("the gossip key is %s, and was %s", after.Gossip, before.Gossip)
 	}
 
 	c.must(t, "keys", "rotate", "authorities")
-	both := steady("all have a certificate of the new authority", func(k api.Keys) bool {
+	both := waitForKeys("all have a certificate of the new authority", func(k api.Keys) bool {
 		return k.Next != "" && len(k.WaitingFor) == 0
 	})
 	c.must(t, "keys", "rotate", "authorities", "--forget")
@@ -66,7 +66,7 @@ func testKeys(t *testing.T, c *cluster) {
 		t.Errorf("the authorities are %s, and were %s", both.Authorities, before.Authorities)
 	}
 
-	steady("all members trust only the new authority", func(k api.Keys) bool {
+	waitForKeys("all members trust only the new authority", func(k api.Keys) bool {
 		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
 			return n.Status.Keys.Authorities != newest || n.Status.Keys.Gossip != after.Gossip
 		})

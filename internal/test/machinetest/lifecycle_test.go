@@ -3,19 +3,20 @@
 package machinetest
 
 import (
-	"bytes"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// testLife checks the order in which the containers of a pod start and stop, with a log
+// testLifecycle checks the order in which the containers of a pod start and stop, with a log
 // that each of them writes to. It also checks all kinds of health checks, and an app with
 // one pod per node.
-func testLife(t *testing.T, c *cluster) {
+func testLifecycle(t *testing.T, c *cluster) {
 	m := c.terraform(t, `
 locals {
   shared = { "/shared" = { scratch = "16Mi" } }
@@ -27,13 +28,14 @@ resource "clusterd_app" "life" {
   cpu    = "10m"
   memory = "32Mi"
   ports  = { http = 80 }
-  health = { tcp = true, interval = "300ms", live = { http = "/" }, start = { exec = ["test", "-s", "/shared/log"] } }
+  health = { tcp = true, interval = "300ms", timeout = "10s", live = { http = "/" }, start = { exec = ["test", "-s", "/shared/log"] } }
   mounts = local.shared
   update = { healthy_for = "0s" }
-  stop   = { signal = "SIGTERM", pre_stop = ["bash", "-c", "echo pre_stop >> /shared/log; sleep 1"], grace_period = "15s" }
+  stop   = { signal = "SIGTERM", pre_stop = ["bash", "-c", "echo pre_stop >> /shared/log; sleep 1"], grace_period = "40s" }
   command = ["bash", "-c", <<-EOT
     trap 'echo term >> /shared/log; cat /shared/log; exit 0' TERM
     echo main >> /shared/log
+    echo started
     nginx -g 'daemon off;' &
     while :; do wait; done
   EOT
@@ -49,7 +51,7 @@ resource "clusterd_app" "life" {
       memory  = "32Mi"
       mounts  = local.shared
       health  = { exec = ["test", "-f", "/shared/ready"], interval = "1s", timeout = "10s" }
-      command = ["bash", "-c", "echo beside >> /shared/log; sleep 1; touch /shared/ready; trap 'exit 0' TERM; while :; do sleep 1 & wait; done"]
+      command = ["bash", "-c", "echo beside >> /shared/log; sleep 1; echo ready >> /shared/log; touch /shared/ready; trap 'exit 0' TERM QUIT; while :; do sleep 1 & wait; done"]
     }
   }
 }
@@ -61,7 +63,7 @@ resource "clusterd_app" "every" {
   memory   = "32Mi"
   per_node = true
   ports    = { http = 80 }
-  health   = { http = "/", interval = "300ms" }
+  health   = { http = "/", interval = "300ms", timeout = "10s" }
   update   = { healthy_for = "0s" }
 }
 `)
@@ -74,7 +76,7 @@ resource "clusterd_app" "every" {
 	}
 
 	if fmt.Sprint(on) != "map[w1:true w2:true w3:true]" {
-		t.Errorf("pods of a per_node app are ready on %v", on)
+		t.Errorf("pods of a per_node app are ready on %v, want all three nodes", on)
 	}
 
 	p := c.pods(t, "life")[0]
@@ -88,34 +90,47 @@ resource "clusterd_app" "every" {
 		t.Errorf("got status %+v, want a ready pod without restarts", p.Status)
 	}
 
-	if !main.StartedAt.After(beside.StartedAt.Add(time.Second)) {
-		t.Errorf("main started at %s, before its sidecar, which started at %s, was ready",
-			main.StartedAt, beside.StartedAt)
+	if !main.StartedAt.After(beside.StartedAt) {
+		t.Errorf("main started at %s, want after its sidecar, which started at %s", main.StartedAt, beside.StartedAt)
 	}
 
-	var out bytes.Buffer
+	out, err := os.Create(filepath.Join(t.TempDir(), "logs"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+
+	readOutput := func() string {
+		b, err := os.ReadFile(out.Name())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return string(b)
+	}
 
 	logs := c.command(t.Context(), "logs", "-f", "pod/"+p.Meta.Name)
-	logs.Stdout = &out
-	logs.Stderr = &out
+	logs.Stdout = out
+	logs.Stderr = out
 	if err := logs.Start(); err != nil {
 		t.Fatal(err)
 	}
 
-	time.Sleep(time.Second) // time to connect
+	testkit.Eventually(t, "logs -f has connected", func() bool { return strings.Contains(readOutput(), "started") })
+
 	described := c.must(t, "describe", "pod", p.Meta.Name)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 	_ = logs.Wait() // the exit code does not matter here
 
 	var lines []string
-	for line := range strings.Lines(out.String()) {
+	for line := range strings.Lines(readOutput()) {
 		if !strings.Contains(line, "clusterd-health") {
 			lines = append(lines, line)
 		}
 	}
 
 	order := strings.Join(lines, "")
-	if want := "a-first b-second beside main pre_stop term"; !strings.HasSuffix(joinLines(order), want) {
+	if want := "a-first b-second beside ready main pre_stop term"; !strings.HasSuffix(joinLines(order), want) {
 		t.Errorf("got the order\n%s\nwant %s; the pod before its end:\n%s", order, want, described)
 	}
 }

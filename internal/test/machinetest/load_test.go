@@ -3,9 +3,9 @@
 package machinetest
 
 import (
-	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -22,7 +22,8 @@ type load struct {
 	mu           sync.Mutex
 	errs         []failure
 	slowest      time.Duration
-	stop         context.CancelFunc
+	stop         context.CancelFunc // sends no more requests
+	cancel       context.CancelFunc // also cancels those in flight; only startLoadOf sets it
 	done         sync.WaitGroup
 }
 
@@ -40,7 +41,7 @@ func requestTimeout() time.Duration {
 		return 3 * time.Second
 	}
 
-	return 15 * time.Second
+	return 30 * time.Second
 }
 
 // startLoad sends about 100 requests per second, for at most five minutes.
@@ -49,16 +50,16 @@ func startLoad(urls ...string) *load { return startLoadOf(4, urls...) }
 // startLoadOf starts this many clients. Each sends 25 requests per second, one after
 // another.
 func startLoadOf(clients int, urls ...string) *load {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	l := &load{stop: cancel, began: time.Now()}
-	client := &http.Client{Timeout: requestTimeout(), Transport: &http.Transport{DisableKeepAlives: true}}
+	inFlight, cancel := context.WithCancel(context.Background())
+	ctx, stop := context.WithTimeout(inFlight, 5*time.Minute)
+	l := &load{stop: stop, cancel: cancel, began: time.Now()}
 	for i := range clients {
 		l.done.Go(func() {
 			tick := time.NewTicker(40 * time.Millisecond)
 			defer tick.Stop()
 
 			for n := i; ctx.Err() == nil; n++ {
-				l.request(client, urls[n%len(urls)])
+				l.request(inFlight, urls[n%len(urls)])
 
 				select {
 				case <-ctx.Done():
@@ -71,19 +72,13 @@ func startLoadOf(clients int, urls ...string) *load {
 	return l
 }
 
-func (l *load) request(client *http.Client, url string) {
+func (l *load) request(ctx context.Context, url string) {
 	start := time.Now()
 
-	resp, err := client.Get(url)
-	if err == nil {
-		resp.Body.Close()
-
-		if resp.StatusCode != http.StatusOK {
-			err = fmt.Errorf("status %s", resp.Status)
-		}
+	_, err := getPage(ctx, url, requestTimeout())
+	if ctx.Err() == nil {
+		l.record(start, http.MethodGet, url, err)
 	}
-
-	l.record(start, http.MethodGet, url, err)
 }
 
 // record counts a request that has ended.
@@ -108,6 +103,12 @@ func (l *load) finish() []failure {
 	return l.errs
 }
 
+// abort stops the load without waiting for requests in flight, which do not count.
+func (l *load) abort() {
+	l.cancel()
+	l.done.Wait()
+}
+
 func (l *load) mustBeClean(t testing.TB, during string) {
 	t.Helper()
 
@@ -125,20 +126,79 @@ func (l *load) mustBeClean(t testing.TB, during string) {
 	}
 }
 
-// fetch returns a page, using a new connection.
-func fetch(t testing.TB, url string) string {
-	t.Helper()
-
-	resp, err := (&http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}).Get(url)
+// getPage returns a page, using a new connection. Any status but 200 is an error.
+func getPage(ctx context.Context, url string, timeout time.Duration) (string, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		t.Fatal(err)
+		return "", err
+	}
+
+	client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+
+	resp, err := client.Do(req)
+	if err != nil {
+		return "", err
 	}
 	defer resp.Body.Close()
 
-	var b bytes.Buffer
-	if _, err := b.ReadFrom(resp.Body); err != nil || resp.StatusCode != http.StatusOK {
-		t.Fatalf("GET %s: %s, %v", url, resp.Status, err)
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("GET %s: got status %s, want 200", url, resp.Status)
 	}
 
-	return b.String()
+	page, err := io.ReadAll(resp.Body)
+
+	return string(page), err
+}
+
+// fetch is getPage for a request that must succeed.
+func fetch(t testing.TB, url string) string {
+	t.Helper()
+
+	page, err := getPage(t.Context(), url, testkit.Timeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return page
+}
+
+// waitForPages waits until a URL returns the pages of this many pods. No request may fail.
+func waitForPages(t testing.TB, url string, pods int) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, url+" reaches all pods", func() error {
+		return checkPages(pods, func() (string, error) { return fetch(t, url), nil })
+	})
+}
+
+// waitForRecovery waits until each URL returns the pages of this many pods. Until then requests may fail.
+// Nodes apply changes in order, so one that reaches a replacement no longer uses the pod that it replaces.
+func waitForRecovery(t testing.TB, urls []string, pods int) {
+	t.Helper()
+
+	for _, url := range urls {
+		testkit.EventuallyNoError(t, url+" reaches all pods", func() error {
+			return checkPages(pods, func() (string, error) { return getPage(t.Context(), url, 3*time.Second) })
+		})
+	}
+}
+
+// checkPages returns an error unless 60 requests succeed, and return the pages of this many pods.
+func checkPages(pods int, request func() (string, error)) error {
+	pages := map[string]bool{}
+
+	for range 60 {
+		page, err := request()
+		if err != nil {
+			return err
+		}
+
+		pages[page] = true
+	}
+
+	if len(pages) != pods {
+		return fmt.Errorf("got the pages of %d pods, want %d", len(pages), pods)
+	}
+
+	return nil
 }

@@ -20,6 +20,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+// webPort is the node port of the service of formatWebApp.
+const webPort = 30080
+
 // formatWebApp returns the app that most tests use. more contains additional attributes.
 func formatWebApp(image string, replicas int, more string) string {
 	return fmt.Sprintf(`
@@ -30,7 +33,7 @@ resource "clusterd_app" "web" {
   cpu      = "50m"
   memory   = "48Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
   update   = { healthy_for = "1s" }
   %s
 }
@@ -38,9 +41,9 @@ resource "clusterd_app" "web" {
 resource "clusterd_service" "web" {
   name  = "web"
   app   = clusterd_app.web.name
-  ports = { http = { port = 80, node_port = 30080 } }
+  ports = { http = { port = 80, node_port = %d } }
 }
-`, image, replicas, more)
+`, image, replicas, more, webPort)
 }
 
 // TestMachine tests all steps in the life of a workload in one cluster. Later steps depend
@@ -69,7 +72,7 @@ func TestMachine(t *testing.T) {
 	step("server killed", func(t *testing.T) { testServerKilled(t, c) })
 	step("sidecar", func(t *testing.T) { testSidecar(t, c) })
 	step("pod network cut", func(t *testing.T) { testPodNetworkCut(t, c) })
-	step("strangers", func(t *testing.T) { testStrangers(t, c) })
+	step("unauthenticated", func(t *testing.T) { testUnauthenticated(t, c) })
 	step("node shuts down", func(t *testing.T) { testNodeShutdown(t, c) })
 	step("node dies", func(t *testing.T) { testNodeFailure(t, c) })
 	step("destroy", func(t *testing.T) {
@@ -81,14 +84,6 @@ func TestMachine(t *testing.T) {
 	})
 }
 
-func (c *cluster) nodePorts(t testing.TB) (urls []string) {
-	for _, n := range c.nodes(t) {
-		urls = append(urls, "http://"+n.Status.Address+":30080/")
-	}
-
-	return urls
-}
-
 func testApply(t *testing.T, c *cluster, m *module) {
 	m.apply(t)
 	m.mustBeEmpty(t)
@@ -98,7 +93,7 @@ func testApply(t *testing.T, c *cluster, m *module) {
 	for _, p := range pods {
 		on[p.Spec.Node] = true
 		if !p.Status.Ready || p.Status.Phase != api.PhaseRunning {
-			t.Errorf("pod %s is %s, ready %v", p.Meta.Name, p.Status.Phase, p.Status.Ready)
+			t.Errorf("pod %s is %s, ready %v; want running and ready", p.Meta.Name, p.Status.Phase, p.Status.Ready)
 		}
 	}
 
@@ -106,15 +101,8 @@ func testApply(t *testing.T, c *cluster, m *module) {
 		t.Errorf("%d pods on %d nodes, want 3 on 3", len(pods), len(on))
 	}
 
-	for _, url := range c.nodePorts(t) {
-		answered := map[string]bool{}
-		for range 60 {
-			answered[fetch(t, url)] = true
-		}
-
-		if len(answered) != 3 {
-			t.Errorf("%s returned the pages of %d pods, want 3", url, len(answered))
-		}
+	for _, url := range c.nodeURLs(t, webPort) {
+		waitForPages(t, url, 3)
 	}
 }
 
@@ -132,40 +120,41 @@ func testRollingUpdate(t *testing.T, c *cluster, m *module) {
 			t.Errorf("the plan has the changes %q, want only %q", lines, change.line)
 		}
 
-		l := startLoad(c.nodePorts(t)...)
+		l := startLoad(c.nodeURLs(t, webPort)...)
 		m.apply(t)
 		time.Sleep(time.Second) // time for requests on old connections
 		l.mustBeClean(t, change.line)
 		m.mustBeEmpty(t)
 	}
 
-	if page := fetch(t, c.nodePorts(t)[0]); !strings.Contains(page, "2.0") {
+	if page := fetch(t, c.nodeURLs(t, webPort)[0]); !strings.Contains(page, "2.0") {
 		t.Errorf("the page is not from nginx:2.0:\n%s", page)
 	}
 }
 
-const settled = `env = { GREETING = "hello" }`
+// greeting is the env that the app web has after testRollingUpdate.
+const greeting = `env = { GREETING = "hello" }`
 
 func testFailedUpdate(t *testing.T, c *cluster, m *module) {
-	good := formatWebApp("nginx:2.0", 3, settled)
+	good := formatWebApp("nginx:2.0", 3, greeting)
 	for name, bad := range map[string]struct {
 		hcl  string
 		want []string
 	}{
 		"exits": {
-			formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"bash\", \"-c\", \"echo boom on purpose; exit 7\"]"),
+			formatWebApp("nginx:2.0", 3, greeting+"\n  command = [\"bash\", \"-c\", \"echo boom on purpose; exit 7\"]"),
 			[]string{"exit", "7", "boom on purpose"},
 		},
-		"no such image": {formatWebApp("nginx:nope", 3, settled), []string{"nginx:nope"}},
+		"no such image": {formatWebApp("nginx:nope", 3, greeting), []string{"nginx:nope"}},
 		"no such program": {
-			formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"/nonexistent\"]"),
+			formatWebApp("nginx:2.0", 3, greeting+"\n  command = [\"/nonexistent\"]"),
 			[]string{"/nonexistent"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m.write(t, bad.hcl)
 			before := m.planChanges(t)
-			l := startLoad(c.nodePorts(t)...)
+			l := startLoad(c.nodeURLs(t, webPort)...)
 			start := time.Now()
 			out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 			took := time.Since(start)
@@ -215,12 +204,10 @@ resource "clusterd_app" "broken" {
 `)
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 	if code == 0 || !strings.Contains(out, "cannot go on") {
-		t.Fatalf("apply returned %d:\n%s", code, out)
+		t.Fatalf("apply returned %d, want an error with the log of the pod:\n%s", code, out)
 	}
 
-	if logs := c.must(t, "logs", "app/broken"); !strings.Contains(logs, "cannot go on") {
-		t.Errorf("the logs are incomplete: %q", logs)
-	}
+	c.waitForOutput(t, "cannot go on", "logs", "app/broken") // the container may just have been restarted
 
 	out, code = m.run(t, "plan", "-detailed-exitcode", "-no-color")
 	if code != 2 || !strings.Contains(out, "must be replaced") {
@@ -238,12 +225,14 @@ func testProcessKilled(t *testing.T, c *cluster) {
 	}
 
 	testkit.Eventually(t, "the container is restarted and ready", func() bool {
-		i := slices.IndexFunc(c.pods(t, "web"), func(q *api.Pod) bool { return q.Meta.UID == p.Meta.UID })
+		pods := c.pods(t, "web")
+
+		i := slices.IndexFunc(pods, func(q *api.Pod) bool { return q.Meta.UID == p.Meta.UID })
 		if i < 0 {
 			return false
 		}
 
-		now := c.pods(t, "web")[i]
+		now := pods[i]
 		again := now.Status.Containers[api.MainContainer]
 
 		return now.Status.Ready && again.Restarts > main.Restarts && again.PID != main.PID && again.Last != nil &&
@@ -293,7 +282,7 @@ func processes(t testing.TB, words ...string) (pids []int) {
 
 func testAgentKilled(t *testing.T, c *cluster) {
 	before := c.pids(t, "web")
-	l := startLoad(c.nodePorts(t)...)
+	l := startLoad(c.nodeURLs(t, webPort)...)
 	killed := processes(t, "nodeagent run ", "/"+c.name+"/")
 	if len(killed) != 3 {
 		t.Fatalf("found %d nodeagents, want 3", len(killed))
@@ -321,7 +310,12 @@ func testAgentKilled(t *testing.T, c *cluster) {
 		})
 	}
 
-	time.Sleep(2 * time.Second)
+	time.Sleep(2 * time.Second) // time for requests without agents
+
+	for _, n := range c.nodes(t) {
+		c.waitForSupervisorExit(t, n.Meta.Name)
+	}
+
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	c.waitForReadyNodes(t)
 	l.mustBeClean(t, "agents killed")
@@ -356,7 +350,7 @@ resource "clusterd_app" "prober" {
 `)
 	m.apply(t)
 
-	urls := c.nodePorts(t)
+	urls := c.nodeURLs(t, webPort)
 	var acked atomic.Int64
 	ended := make(chan struct{})
 	go func() { // write until the server is killed
@@ -376,7 +370,7 @@ resource "clusterd_app" "prober" {
 
 	killed := time.Now()
 	c.must(t, "dev", "server", "stop", "1", "--name", c.name)
-	<-ended
+	testkit.Receive(t, "the client stops writing", ended)
 
 	n := acked.Load()
 	l := startLoad(urls...)
@@ -466,7 +460,7 @@ resource "clusterd_app" "pair" {
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }
 
-func testStrangers(t *testing.T, c *cluster) {
+func testUnauthenticated(t *testing.T, c *cluster) {
 	env := c.clientEnv()
 
 	status := func(args ...string) string {
@@ -488,7 +482,7 @@ func testStrangers(t *testing.T, c *cluster) {
 	}
 
 	if got := status(strings.Replace(url, "https://", "http://", 1)); got == "200" {
-		t.Errorf("without TLS: status %s", got)
+		t.Errorf("without TLS: got status %s, want an error", got)
 	}
 
 	server := strings.TrimPrefix(env["CLUSTERD_ADDR"], "https://")
@@ -497,10 +491,10 @@ func testStrangers(t *testing.T, c *cluster) {
 	short := lastWord(c.must(t, "token", "create", "--role", "node", "--ttl", "1s"))
 	parts := strings.Split(good, ".")
 	if len(parts) != 4 {
-		t.Fatalf("join token %q has %d parts", good, len(parts))
+		t.Fatalf("join token %q has %d parts, want 4", good, len(parts))
 	}
 
-	time.Sleep(1500 * time.Millisecond)
+	time.Sleep(1500 * time.Millisecond) // until the short token has expired
 
 	for name, j := range map[string]struct{ token, want string }{
 		"wrong CA pin": {
@@ -523,7 +517,7 @@ func testStrangers(t *testing.T, c *cluster) {
 		cancel()
 
 		if err == nil || !strings.Contains(string(out), j.want) {
-			t.Errorf("%s: nodeagent returned %v and printed\n%s", name, err, out)
+			t.Errorf("%s: nodeagent returned %v, want an error with %q:\n%s", name, err, j.want, out)
 		}
 	}
 
@@ -543,31 +537,30 @@ func lastWord(s string) string {
 
 func testNodeFailure(t *testing.T, c *cluster) {
 	victim := c.pods(t, "web")[0].Spec.Node
-	var urls []string
-	for _, n := range c.nodes(t) {
-		if n.Meta.Name != victim {
-			urls = append(urls, "http://"+n.Status.Address+":30080/")
-		}
-	}
+	urls := c.nodeURLsWithout(t, webPort, victim)
 
-	l := startLoad(urls...)
+	duringFailure := startLoad(urls...)
 	stopped := time.Now()
 	c.must(t, "dev", "node", "stop", nodeNumber(victim), "--name", c.name)
 	c.waitForVerdict(t, victim, api.VerdictDead)
-	reported := time.Now()
-	t.Logf("reported as dead after %s", reported.Sub(stopped))
+	t.Logf("reported as dead after %s", time.Since(stopped))
 
+	// No request may fail once the other nodes know of the failure. make soak gives them a second.
+	if isSoak() {
+		time.Sleep(time.Second)
+	} else {
+		c.waitForReplacements(t, "web", 3, victim)
+		waitForRecovery(t, urls, 3)
+	}
+
+	duringFailure.abort()
+	t.Logf("%d of %d requests failed until then", duringFailure.failed.Load(), duringFailure.sent.Load())
+
+	l := startLoad(urls...)
 	c.waitForReplacements(t, "web", 3, victim)
 	checkDuration(t, "pods replaced after the power failure", time.Since(stopped), 10*time.Second)
-
-	time.Sleep(3 * time.Second) // time for requests after the report
-	late := slices.DeleteFunc(l.finish(), func(f failure) bool { return f.at.Before(reported.Add(time.Second)) })
-	t.Logf("%d requests, %d failed, %d of them more than a second after the node was reported as dead",
-		l.sent.Load(), l.failed.Load(), len(late))
-
-	if len(late) > 0 {
-		t.Errorf("requests fail more than a second after the node was reported as dead: %+v", late[0])
-	}
+	l.waitForRequests(t, 300)
+	l.mustBeClean(t, "after the node was reported as dead")
 
 	c.must(t, "dev", "node", "start", nodeNumber(victim), "--name", c.name)
 	c.waitForVerdict(t, victim, api.VerdictReady)

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -61,11 +62,11 @@ resource "clusterd_volume" "data" {
 
 	expressions := readDashboard(t)
 	for _, join := range []string{
-		`sum by (namespace, pod, container) (rate(container_cpu_usage_seconds_total{image!="",container="main"}[10s])) * on (namespace, pod) group_left (node) max by (namespace, pod, node) (kube_pod_info{node!=""})`,
+		`sum by (namespace, pod, container) (rate(container_cpu_usage_seconds_total{image!="",container="main"}[1m])) * on (namespace, pod) group_left (node) max by (namespace, pod, node) (kube_pod_info{node!=""})`,
 		`container_memory_working_set_bytes / on (namespace, pod, container) kube_pod_container_resource_limits{resource="memory"}`,
 		`sum by (namespace) (kube_pod_container_resource_requests{resource="cpu"} * on (namespace, pod) group_left () (kube_pod_status_phase{phase="Running"} == 1))`,
 		`label_replace(kube_pod_owner{owner_kind="ReplicaSet"}, "replicaset", "$1", "owner_name", "(.*)") * on (namespace, replicaset) group_left () kube_replicaset_owner{owner_kind="Deployment"}`,
-		`sum by (pod) (rate(container_network_receive_bytes_total{pod!=""}[10s]))`,
+		`sum by (pod) (rate(container_network_receive_bytes_total{pod!=""}[1m]))`,
 		`sum(container_memory_working_set_bytes{image!=""}) / sum(machine_memory_bytes)`,
 	} {
 		expressions[join] = join
@@ -238,16 +239,19 @@ func (p prometheus) query(t *testing.T, expression string) []any {
 func (p prometheus) checkRules(t *testing.T) {
 	t.Helper()
 
-	var data struct {
-		Groups []struct {
-			Rules []struct{ Name, Health, LastError, State string }
-		}
-	}
-	p.get(t, "/api/v1/rules", &data)
+	type rule struct{ Name, Health, LastError, State string }
 
-	if len(data.Groups) != 1 || len(data.Groups[0].Rules) < 13 {
-		t.Fatalf("Prometheus has the rules %+v", data.Groups)
-	}
+	var data struct{ Groups []struct{ Rules []rule } }
+
+	testkit.Eventually(t, "Prometheus has evaluated all rules", func() bool {
+		p.get(t, "/api/v1/rules", &data)
+
+		if len(data.Groups) != 1 || len(data.Groups[0].Rules) < 13 {
+			t.Fatalf("Prometheus has the rules %+v, want one group of at least 13", data.Groups)
+		}
+
+		return !slices.ContainsFunc(data.Groups[0].Rules, func(r rule) bool { return r.Health == "unknown" })
+	})
 
 	for _, r := range data.Groups[0].Rules {
 		if r.Health != "ok" || r.State == "firing" {
@@ -275,7 +279,7 @@ func readDashboard(t *testing.T) map[string]string {
 		t.Fatalf("the dashboard has no panels: %v", err)
 	}
 
-	variables := strings.NewReplacer("$namespace", ".*", "$__rate_interval", "10s")
+	variables := strings.NewReplacer("$namespace", ".*", "$__rate_interval", "1m")
 
 	expressions := map[string]string{}
 	for _, panel := range dashboard.Panels {

@@ -75,7 +75,16 @@ func testStorageOwner(t *testing.T, c *cluster) {
 		}
 	}
 
-	check("pg", "/var/lib/postgresql/data", "700 102 102")
+	// The app has no health check, so it is ready before its command has changed the mode.
+	checkDatabase := func() {
+		t.Helper()
+
+		const path = "/var/lib/postgresql/data"
+		c.waitForOutput(t, "700\n", "exec", "app/pg", "--", "stat", "-c", "%a", path)
+		check("pg", path, "700 102 102")
+	}
+
+	checkDatabase()
 	check("queue", "/spool", "777 103 103")
 	check("queue", "/queue", "2750 104 105")
 
@@ -87,7 +96,7 @@ func testStorageOwner(t *testing.T, c *cluster) {
 	}
 
 	c.must(t, "restart", "app/pg")
-	check("pg", "/var/lib/postgresql/data", "700 102 102")
+	checkDatabase()
 
 	if p := c.pods(t, "pg"); len(p) == 0 || p[0].Status.Containers[api.MainContainer].Restarts > 0 {
 		t.Errorf("the database does not start at once after a restart: %+v", p)

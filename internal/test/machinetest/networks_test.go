@@ -53,14 +53,14 @@ func TestNetworks(t *testing.T) {
 	m.apply(t)
 	check("encryption", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
 
-	l := startLoad(c.nodePorts(t)...)
+	l := startLoad(c.nodeURLs(t, webPort)...)
 	for _, pid := range c.supervisors(t, "w1") {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	testkit.Eventually(t, "nodeagent has ended", func() bool { return len(c.supervisors(t, "w1")) == 0 })
+	c.waitForSupervisorExit(t, "w1")
 	c.must(t, "dev", "node", "start", "1", "--name", c.name)
 	testkit.Eventually(t, "the new agent answers", func() bool {
 		return !slices.ContainsFunc(c.pods(t, "web"), func(p *api.Pod) bool {
@@ -95,14 +95,7 @@ func checkAllPaths(t *testing.T, c *cluster) {
 		client.Shell(t, "curl -sSf --fail-early --noproxy '*' --max-time 40 %s", strings.Join(urls, " "))
 	}
 
-	for _, url := range c.nodePorts(t) {
-		pages := map[string]bool{}
-		for range 60 {
-			pages[fetch(t, url)] = true
-		}
-
-		if len(pages) != len(pods) {
-			t.Errorf("%s returned the pages of %d pods, want %d", url, len(pages), len(pods))
-		}
+	for _, url := range c.nodeURLs(t, webPort) {
+		waitForPages(t, url, len(pods))
 	}
 }

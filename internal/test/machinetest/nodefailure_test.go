@@ -55,8 +55,8 @@ func TestNodeFailures(t *testing.T) {
 	}
 
 	if reported[9] > 5*time.Second || replaced[9] > 10*time.Second {
-		t.Errorf("got a median of %s until the node is dead, want 5s, and %s until its pods are replaced, want 10s",
-			reported, replaced)
+		t.Errorf("got up to %s until the node is dead, want 5s, and %s until its pods are replaced, want 10s",
+			reported[9], replaced[9])
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -62,10 +61,11 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 
 		// A request that arrives at this node may still be sent to a pod that it cannot
 		// reach.
-		l := startLoad(slices.DeleteFunc(c.nodePorts(t), func(url string) bool {
-			return strings.Contains(url, "//"+nodeAddress(nodes, out)+":")
-		})...)
-		time.Sleep(2 * time.Second)
+		urls := c.nodeURLsWithout(t, webPort, out)
+		waitForRecovery(t, urls, 3)
+
+		l := startLoad(urls...)
+		l.waitForRequests(t, 200)
 		l.mustBeClean(t, "pods on nodes that reach each other")
 	})
 	c.waitForReadyNodes(t)

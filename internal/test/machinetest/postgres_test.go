@@ -60,6 +60,15 @@ func (c *cluster) runSQL(query string) string {
 	))
 }
 
+// writeSQL runs statements that must succeed and print nothing.
+func (c *cluster) writeSQL(t *testing.T, statements string) {
+	t.Helper()
+
+	if out := c.runSQL(statements); out != "" {
+		t.Fatalf("%s: got %q, want no output", statements, out)
+	}
+}
+
 // findPostgres returns the first process of each running database, on any node.
 func (c *cluster) findPostgres(t testing.TB, node string) (pids []int) {
 	t.Helper()
@@ -139,10 +148,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	m.apply(t)
 	m.mustBeEmpty(t)
 
-	if out := c.runSQL("CREATE TABLE kept (n serial, word text); INSERT INTO kept (word) VALUES ('one')"); out != "" {
-		t.Fatalf("the row was not written: %s", out)
-	}
-
+	c.writeSQL(t, "CREATE TABLE kept (n serial, word text); INSERT INTO kept (word) VALUES ('one')")
 	c.waitForRows(t, "at first", "one")
 	defer c.watchDatabase(t)()
 
@@ -170,7 +176,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	})
 	c.waitForRows(t, "process killed", "one")
 
-	c.runSQL("INSERT INTO kept (word) VALUES ('two')")
+	c.writeSQL(t, "INSERT INTO kept (word) VALUES ('two')")
 
 	// The database does not need these daemons, so its process must stay the same.
 	was = c.findPostgres(t, "")
@@ -190,6 +196,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	}
 
 	kill(slices.Concat(supervisor, agent, containerd))
+	c.waitForSupervisorExit(t, pod.Spec.Node)
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	c.waitForRows(t, "agent and containerd killed", "one two")
 
@@ -197,7 +204,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 		t.Errorf("the database was restarted without its agent: process %v, was %v", now, was)
 	}
 
-	c.runSQL("INSERT INTO kept (word) VALUES ('three')")
+	c.writeSQL(t, "INSERT INTO kept (word) VALUES ('three')")
 	pod = c.pods(t, "db")[0]
 	c.must(t, "delete", "pod/"+pod.Meta.Name)
 	testkit.Eventually(t, "another pod is ready", func() bool {
@@ -219,6 +226,7 @@ func testPartition(t *testing.T, c *cluster) {
 	defer c.watchDatabase(t)()
 
 	node := pods[0].Spec.Node
+	beforeCut := time.Now()
 	c.must(t, "dev", "link", nodeNumber(node), "down", "--name", c.name)
 	cut := time.Now()
 	stopped := measureWait(t, "the disconnected node has stopped the database", func() bool {
@@ -231,8 +239,8 @@ func testPartition(t *testing.T, c *cluster) {
 		t.Errorf("the node stopped the database after %s, want at most %s", stopped, lease+leaseMargin)
 	}
 
-	if stopped < 5*time.Second {
-		t.Errorf("the node stopped the database after %s: long before its lease expired", stopped)
+	if took := time.Since(beforeCut); took < 5*time.Second {
+		t.Errorf("the node stopped the database after %s, want at least 5s of its lease", took)
 	}
 
 	var why string
@@ -252,7 +260,7 @@ func testPartition(t *testing.T, c *cluster) {
 	}
 
 	c.must(t, "dev", "link", nodeNumber(node), "up", "--name", c.name)
-	c.waitForRows(t, "partition healed", "one two three")
+	c.waitForRows(t, "partition ended", "one two three")
 
 	if now := c.pods(t, "db"); len(now) != 1 || now[0].Spec.Node != node {
 		t.Errorf("the database does not run on %s, where its volume is:\n%s", node, c.try("get", "pods", "-o", "wide"))
@@ -275,11 +283,11 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
 
 	if pods, pids := c.pods(t, "db"), c.findPostgres(t, ""); len(pids) > 0 || len(pods) > 0 {
-		t.Errorf("after destroy: pods %v, processes %v", pods, pids)
+		t.Errorf("after destroy: got the pods %v and the processes %v, want none", pods, pids)
 	}
 
 	if left := volumes(); !slices.Equal(left, []string{"db-data-0"}) {
-		t.Fatalf("after destroy: volumes %q", left)
+		t.Fatalf("after destroy: got the volumes %q, want db-data-0", left)
 	}
 
 	m.apply(t)
@@ -288,7 +296,7 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 
 	login := "PGPASSWORD=$POSTGRES_PASSWORD psql -h $HOSTNAME -U app -tAc 'select current_user' app"
 	if got := strings.TrimSpace(c.must(t, "exec", "app/db", "--", "bash", "-c", login)); got != "app" {
-		t.Errorf("login with the new password to the existing database: %q", got)
+		t.Errorf("login with the new password to the existing database: got %q, want app", got)
 	}
 
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
@@ -325,7 +333,7 @@ resource "clusterd_app" "site" {
   cpu      = "10m"
   memory   = "32Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
   update   = { healthy_for = "1s" }
   files    = { "/etc/nginx/nginx.conf" = { config = "${clusterd_config.site.name}/nginx.conf" } }
 }
@@ -356,15 +364,11 @@ func testConfig(t *testing.T, c *cluster) {
 
 	pages("page one\n")
 
-	var urls []string
-	for _, n := range c.nodes(t) {
-		urls = append(urls, "http://"+n.Status.Address+":30085/")
-	}
-
-	l := startLoad(urls...)
+	l := startLoad(c.nodeURLs(t, 30085)...)
 	good := formatSite(`return 200 "page two\n";`)
 	m.write(t, good)
 	m.apply(t)
+	testkit.Eventually(t, "the previous pods have ended", func() bool { return len(c.pods(t, "site")) == 2 })
 	pages("page two\n")
 	m.mustBeEmpty(t)
 

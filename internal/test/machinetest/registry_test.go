@@ -31,6 +31,8 @@ type registry struct {
 	kind   string
 	gone   atomic.Bool // the image was deleted
 	closed atomic.Bool // requires credentials
+
+	beforeRequest atomic.Pointer[func()] // is called before each request, if set
 }
 
 // registry serves the image in an OCI layout tar until the test ends.
@@ -95,6 +97,10 @@ func (r *registry) read(t *testing.T, path string) {
 }
 
 func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if call := r.beforeRequest.Load(); call != nil {
+		(*call)()
+	}
+
 	_, digest, _ := strings.Cut(req.URL.Path, "/blobs/")
 	if _, tag, ok := strings.Cut(req.URL.Path, "/manifests/"); ok {
 		digest = tag

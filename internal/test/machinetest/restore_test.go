@@ -31,7 +31,7 @@ func TestServersReplaced(t *testing.T) {
 	before := c.pids(t, "steady")
 	keeping := c.pids(t, "keeper")
 	load := startLoadOf(1, c.nodeURLs(t, 30099)...)
-	unharmed := func(t *testing.T) {
+	checkUnaffected := func(t *testing.T) {
 		t.Helper()
 		c.waitForPods(t, 6)
 		c.mustBeUnaffected(t, before)
@@ -65,7 +65,7 @@ func TestServersReplaced(t *testing.T) {
 		}
 
 		w.end(t)
-		unharmed(t)
+		checkUnaffected(t)
 	})
 
 	step("snapshot, wipe, restore", func(t *testing.T) {
@@ -90,7 +90,7 @@ func TestServersReplaced(t *testing.T) {
 		c.readEnv(t)
 		c.waitForServers(t, 1)
 		mustBeSame(t, "restored", was, c.listObjects(t))
-		unharmed(t)
+		checkUnaffected(t)
 	})
 
 	step("lose the majority, recover", func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestServersReplaced(t *testing.T) {
 		}
 
 		mustBeSame(t, "recovered", was, c.listObjects(t))
-		unharmed(t)
+		checkUnaffected(t)
 	})
 
 	load.mustBeClean(t, "servers that join, leave and fail")

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,20 +20,20 @@ import (
 func testUpdates(t *testing.T, c *cluster) {
 	const port = 30081
 	fast := `update = { healthy_for = "1s", max_parallel = 3, surge = 3, min_available = 3 }
-  env = { TURN = "%d" }`
+  env = { UPDATE = "%d" }`
 	m := c.terraform(t, formatServedApp("often", "nginx:1.0", 3, port, fmt.Sprintf(fast, 0)))
 	m.apply(t)
 	l := startLoadOf(8, c.nodeURLs(t, port)...)
-	f := c.watchFloor(t, "often")
+	f := c.watchAvailability(t, "often")
 	image := "nginx:1.0"
 	start := time.Now()
 
-	for turn := 1; turn <= 20; turn++ {
-		if turn%2 == 0 { // every other time
+	for update := 1; update <= 20; update++ {
+		if update%2 == 0 { // every other time
 			image = map[string]string{"nginx:1.0": "nginx:2.0", "nginx:2.0": "nginx:1.0"}[image]
 		}
 
-		m.write(t, formatServedApp("often", image, 3, port, fmt.Sprintf(fast, turn)))
+		m.write(t, formatServedApp("often", image, 3, port, fmt.Sprintf(fast, update)))
 		m.apply(t)
 	}
 
@@ -45,11 +46,11 @@ func testUpdates(t *testing.T, c *cluster) {
 		t.Errorf("sent %d requests during 20 updates, want at least 100 for each", sent)
 	}
 
-	f.mustHold(t, 3)
+	f.mustBeAtLeast(t, 3)
 	t.Logf("20 updates of 3 pods took %s", took.Round(time.Second))
 
 	if n := len(f.seen); n < 20*3 {
-		t.Errorf("got %d pods in 20 updates of 3 pods", n)
+		t.Errorf("got %d pods in 20 updates, want at least 3 for each", n)
 	}
 
 	m.mustBeEmpty(t)
@@ -64,7 +65,7 @@ func testCanary(t *testing.T, c *cluster) {
 	m := c.terraform(t, formatServedApp("canary", "nginx:1.0", 3, port, more))
 	m.apply(t)
 	l := startLoad(c.nodeURLs(t, port)...)
-	f := c.watchFloor(t, "canary")
+	f := c.watchAvailability(t, "canary")
 
 	try := func(image string) {
 		t.Helper()
@@ -83,15 +84,13 @@ func testCanary(t *testing.T, c *cluster) {
 
 	only := func(image string) {
 		t.Helper()
-		var pods []*api.Pod
-		testkit.Eventually(t, "there are three pods", func() bool { // the last one may still be stopping
-			pods = c.pods(t, "canary")
-			return len(pods) == 3
-		})
 
-		if slices.ContainsFunc(pods, func(p *api.Pod) bool { return declaredImage(p) != image || !p.Status.Ready }) {
-			t.Errorf("want three ready pods of %s:\n%s", image, c.try("get", "pods", "-o", "wide"))
-		}
+		testkit.Eventually(t, "there are only three ready pods of "+image, func() bool {
+			pods := c.pods(t, "canary")
+			isOther := func(p *api.Pod) bool { return declaredImage(p) != image || !p.Status.Ready }
+
+			return len(pods) == 3 && !slices.ContainsFunc(pods, isOther)
+		})
 
 		one, two := c.countVersions(t, port)
 		if (image == "nginx:1.0") != (two == 0) || (image == "nginx:2.0") != (one == 0) {
@@ -106,11 +105,6 @@ func testCanary(t *testing.T, c *cluster) {
 
 	try("nginx:1.0")
 	c.must(t, "rollout", "abort", "app/canary")
-	testkit.Eventually(t, "the previous version is restored", func() bool {
-		return !slices.ContainsFunc(c.pods(t, "canary"), func(p *api.Pod) bool {
-			return declaredImage(p) != "nginx:2.0"
-		})
-	})
 	only("nginx:2.0")
 
 	if lines := m.planChanges(t); len(lines) != 1 || !strings.HasPrefix(lines[0], "~ image") {
@@ -121,7 +115,7 @@ func testCanary(t *testing.T, c *cluster) {
 	m.apply(t)
 	m.mustBeEmpty(t)
 	l.mustBeClean(t, "canary")
-	f.mustHold(t, 2)
+	f.mustBeAtLeast(t, 2)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }
 
@@ -147,37 +141,29 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	before := m.planChanges(t)
 
 	l := startLoad(c.nodeURLs(t, port)...)
-	f := c.watchFloor(t, "ten")
-	middle := make(chan int, 1)
-	ctx, cancel := context.WithCancel(t.Context())
-	go func() {
-		defer close(middle)
+	f := c.watchAvailability(t, "ten")
 
-		for ctx.Err() == nil {
-			ready := 0
-			for _, p := range c.pods(t, "ten") {
-				if declaredImage(p) == r.image && p.Status.Ready {
-					ready++
-				}
-			}
-
-			if ready >= 3 {
-				r.gone.Store(true)
-				middle <- ready
-
-				return
-			}
-
-			time.Sleep(100 * time.Millisecond)
+	// Each request checks the progress, so the rollout cannot pass the middle unnoticed.
+	var updated atomic.Int64
+	deleteInTheMiddle := func() {
+		if r.gone.Load() {
+			return
 		}
-	}()
+
+		ready := slices.DeleteFunc(c.pods(t, "ten"), func(p *api.Pod) bool {
+			return declaredImage(p) != r.image || !p.Status.Ready
+		})
+		if len(ready) >= 3 {
+			updated.Store(int64(len(ready)))
+			r.gone.Store(true)
+		}
+	}
+	r.beforeRequest.Store(&deleteInTheMiddle)
 
 	start := time.Now()
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
-	took := time.Since(start)
-	cancel()
 	t.Logf("%d of 10 pods were updated when the image was deleted; apply returned after %s",
-		<-middle, took.Round(time.Second))
+		updated.Load(), time.Since(start).Round(time.Second))
 
 	if code == 0 {
 		t.Errorf("apply succeeded:\n%s", out)
@@ -198,7 +184,7 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	})
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "bad image in the middle of ten replicas")
-	f.mustHold(t, least)
+	f.mustBeAtLeast(t, least)
 
 	if after := m.planChanges(t); !slices.Equal(after, before) {
 		t.Errorf("the next plan has the changes %q, want the same as before: %q", after, before)
@@ -216,7 +202,7 @@ func testDrain(t *testing.T, c *cluster) {
 	m.apply(t)
 	was := c.pods(t, "single")[0]
 	l := startLoad(c.nodeURLs(t, port)...)
-	f := c.watchFloor(t, "single")
+	f := c.watchAvailability(t, "single")
 
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
@@ -241,11 +227,11 @@ func testDrain(t *testing.T, c *cluster) {
 
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "drain of the only replica's node")
-	f.mustHold(t, 1)
+	f.mustBeAtLeast(t, 1)
 
 	pods := c.pods(t, "single")
 	if len(pods) != 1 || pods[0].Spec.Node == was.Spec.Node || !pods[0].Status.Ready {
-		t.Errorf("after the drain:\n%s", c.try("get", "pods", "-o", "wide"))
+		t.Errorf("after the drain: want one ready pod on another node, got\n%s", c.try("get", "pods", "-o", "wide"))
 	}
 
 	m.mustBeEmpty(t)

@@ -54,7 +54,7 @@ resource "clusterd_app" "shop" {
   cpu      = "10m"
   memory   = "32Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
   update   = { healthy_for = "1s", max_parallel = 4, surge = 4, min_available = 4 }
   files    = { "/etc/nginx/nginx.conf" = { config = "${clusterd_config.shop.name}/nginx.conf" } }
 }
@@ -212,7 +212,7 @@ func (s *shop) testUpgrade(t *testing.T, dir string) {
 	l := s.startLoad(t, s.w1)
 	s.replaceEdge(t, func(int) {
 		signal(t, s.supervisors(t, "w1")[0], syscall.SIGTERM)
-		testkit.Eventually(t, "nodeagent has ended", func() bool { return len(s.supervisors(t, "w1")) == 0 })
+		s.waitForSupervisorExit(t, "w1")
 		next.must(t, "dev", "node", "start", "w1", "--name", s.name)
 	})
 	l.mustBeClean(t, "upgrade of nodeagent")
@@ -276,7 +276,7 @@ func (s *shop) testPowerCuts(t *testing.T, count int) {
 	t.Logf("slowest request, median of %d power cuts: %s", count, median)
 
 	if isSoak() && median > 4*time.Second {
-		t.Error("want at most 4s")
+		t.Errorf("the slowest request took a median of %s, want at most 4s", median)
 	}
 }
 

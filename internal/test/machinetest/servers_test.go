@@ -59,7 +59,7 @@ func TestLeaders(t *testing.T) {
 		at := time.Now()
 		do(leader)
 		w.waitForWrites(t, 200)
-		silence := w.LongestOutage(at)
+		outage := w.LongestOutage(at)
 
 		if now := c.leader(t); now == leader {
 			t.Errorf("%s is still the leader", leader)
@@ -69,7 +69,7 @@ func TestLeaders(t *testing.T) {
 		c.waitForServers(t, 3)
 		w.NextRound()
 
-		return silence
+		return outage
 	}
 
 	start := func(leader string) { c.must(t, "dev", "server", "start", leader, "--name", c.name) }
@@ -171,7 +171,7 @@ func (c *cluster) signal(t testing.TB, server string, sig syscall.Signal) {
 
 	pids := processes(t, "clusterd server ", "/"+c.name+"/"+server+" ")
 	if len(pids) != 1 {
-		t.Fatalf("%s has processes %v", server, pids)
+		t.Fatalf("%s has the processes %v, want one", server, pids)
 	}
 
 	if err := syscall.Kill(pids[0], sig); err != nil {

@@ -8,11 +8,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testNodeShutdown executes the commands that systemd runs before a machine shuts down.
@@ -21,7 +22,7 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 	victim := c.pods(t, "web")[0].Spec.Node
 	supervisors := c.supervisors(t, victim)
 	if len(supervisors) != 1 {
-		t.Fatalf("supervisors of %s: %v", victim, supervisors)
+		t.Fatalf("%s has the supervisors %v, want one", victim, supervisors)
 	}
 
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", supervisors[0]))
@@ -35,7 +36,7 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 	}
 
 	command := func(name string) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		defer cancel()
 
 		args := append([]string{name}, strings.Split(settings, "\x00")...)
@@ -46,20 +47,26 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 			t.Fatalf("nodeagent %s: %v", name, err)
 		}
 	}
-	l := startLoad(c.nodePorts(t)...)
+	isOnVictim := func(p *api.Pod) bool { return p.Spec.Node == victim }
+	before := c.pods(t, "web")
+	l := startLoad(c.nodeURLs(t, webPort)...)
 	command("stop-pods")
 
-	for _, p := range c.pods(t, "web") {
-		if p.Spec.Node == victim && !p.Status.Phase.HasEnded() {
-			t.Errorf("%s is %s on the node that was shut down", p.Meta.Name, p.Status.Phase)
+	running := processes(t, "nginx: master")
+	for _, p := range before {
+		if isOnVictim(p) && slices.Contains(running, p.Status.Containers[api.MainContainer].PID) {
+			t.Errorf("%s still runs on the node that was shut down", p.Meta.Name)
 		}
 	}
 
+	testkit.Eventually(t, "the node has reported that its pods have ended", func() bool {
+		return !slices.ContainsFunc(c.pods(t, "web"), isOnVictim)
+	})
 	c.waitForReplacements(t, "web", 3, victim)
 	l.mustBeClean(t, "shutdown of a node")
 
 	if h := c.getHealth(t, victim); h.Reason != api.ShuttingDown {
-		t.Errorf("unexpected health of the node: %+v", h)
+		t.Errorf("the node has the health %+v, want the reason %s", h, api.ShuttingDown)
 	}
 
 	command("start-pods")

@@ -7,11 +7,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestWorkloads tests successful and failed changes of workloads in parallel in one
@@ -39,7 +41,7 @@ func TestWorkloads(t *testing.T) {
 		})
 		lanes.Go(func() {
 			run("canary", testCanary)
-			run("life", testLife)
+			run("lifecycle", testLifecycle)
 		})
 	})
 	t.Run("bad image in the middle", func(t *testing.T) { testBadInTheMiddle(t, c) })
@@ -57,7 +59,7 @@ resource "clusterd_app" %[1]q {
   cpu      = "10m"
   memory   = "32Mi"
   ports    = { http = 80 }
-  health   = { http = "/", interval = "500ms" }
+  health   = { http = "/", interval = "500ms", timeout = "10s" }
   %[5]s
 }
 
@@ -85,6 +87,17 @@ func (c *cluster) nodeURLs(t testing.TB, port int) (urls []string) {
 	return urls
 }
 
+// nodeURLsWithout is nodeURLs for all nodes but one.
+func (c *cluster) nodeURLsWithout(t testing.TB, port int, node string) []string {
+	t.Helper()
+
+	address := nodeAddress(c.nodes(t), node)
+
+	return slices.DeleteFunc(c.nodeURLs(t, port), func(url string) bool {
+		return strings.Contains(url, "//"+address+":")
+	})
+}
+
 // countVersions requests the page at a port of every node a few times, and counts the pages of
 // nginx:1.0 and nginx:2.0.
 func (c *cluster) countVersions(t testing.TB, port int) (one, two int) {
@@ -106,9 +119,9 @@ func (c *cluster) countVersions(t testing.TB, port int) (one, two int) {
 	return one, two
 }
 
-// floor watches the pods of an app, and records the smallest number of available pods:
+// availability watches the pods of an app, and records the smallest number of available pods:
 // ready and not stopping.
-type floor struct {
+type availability struct {
 	mu      sync.Mutex
 	serving map[string]bool
 	seen    map[string]bool // all pods that ever existed
@@ -117,11 +130,11 @@ type floor struct {
 	stop    func()
 }
 
-// watchFloor starts with the existing pods.
-func (c *cluster) watchFloor(t *testing.T, app string) *floor {
+// watchAvailability starts with the existing pods.
+func (c *cluster) watchAvailability(t *testing.T, app string) *availability {
 	t.Helper()
 
-	f := &floor{serving: map[string]bool{}, seen: map[string]bool{}}
+	f := &availability{serving: map[string]bool{}, seen: map[string]bool{}}
 	for _, p := range c.pods(t, app) {
 		f.record(p, false)
 	}
@@ -164,10 +177,17 @@ func (c *cluster) watchFloor(t *testing.T, app string) *floor {
 		_ = cmd.Wait() // the process was killed
 	}
 
+	testkit.Eventually(t, "the watch has listed the pods of "+app, func() bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+
+		return f.changes > 0
+	})
+
 	return f
 }
 
-func (f *floor) record(p *api.Pod, gone bool) {
+func (f *availability) record(p *api.Pod, gone bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
@@ -182,8 +202,8 @@ func (f *floor) record(p *api.Pod, gone bool) {
 	f.least = min(f.least, len(f.serving))
 }
 
-// mustHold stops the watch, and requires that this many pods were always available.
-func (f *floor) mustHold(t *testing.T, least int) {
+// mustBeAtLeast stops the watch, and requires that this many pods were always available.
+func (f *availability) mustBeAtLeast(t *testing.T, least int) {
 	t.Helper()
 
 	f.stop()

@@ -31,24 +31,22 @@ func TestPlannedDigestIsWritten(t *testing.T) {
 	app.Spec.Image = "team/web:1"
 	var p api.WritePlan
 
-	err := one.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", nil, app, &p)
+	path := client.Path(api.Apps.Info(), "default", "web") + "/plan"
+
+	err := retryUnready(t, func() error { return one.Call(t.Context(), http.MethodPost, path, nil, app, &p) })
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	a, err := client.Of(other, api.Apps).Create(t.Context(), app)
-	if err != nil {
-		t.Fatal(err)
-	}
-
+	a := mustCreate(t, other, api.Apps, app)
 	if p.Images["team/web:1"] == "" || a.Effective.Image != "team/web:1@"+p.Images["team/web:1"] {
-		t.Errorf("planned %v, wrote %s", p.Images, a.Effective.Image)
+		t.Errorf("wrote the image %s, want the planned digest in %v", a.Effective.Image, p.Images)
 	}
 
 	app.Meta.Name = "next"
 
-	a, err = client.Of(one, api.Apps).Create(t.Context(), app)
-	if err != nil || a.Effective.Image == "team/web:1@"+p.Images["team/web:1"] {
-		t.Errorf("without a plan: %s after %d requests (%v)", a.Effective.Image, r.requests.Load(), err)
+	a = mustCreate(t, one, api.Apps, app)
+	if a.Effective.Image == "team/web:1@"+p.Images["team/web:1"] {
+		t.Errorf("without a plan: got %s after %d requests, want a new digest", a.Effective.Image, r.requests.Load())
 	}
 }

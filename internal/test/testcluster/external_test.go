@@ -71,13 +71,10 @@ func TestServersShareEtcd(t *testing.T) {
 	}
 
 	for i := range c.URLs() {
-		o := &api.Namespace{Meta: api.Meta{Name: []string{"one", "two"}[i]}}
-		if _, err := client.Of(c.ClientOf(c.URLs()[i]), api.Namespaces).Create(t.Context(), o); err != nil {
-			t.Fatal(err)
-		}
+		name := []string{"one", "two"}[i]
+		mustCreate(t, c.ClientOf(c.URLs()[i]), api.Namespaces, newNamespace(name))
 
-		other := client.Of(c.ClientOf(c.URLs()[1-i]), api.Namespaces)
-		if _, err := other.Get(t.Context(), "", o.Meta.Name); err != nil {
+		if _, err := getObject(t, c.ClientOf(c.URLs()[1-i]), api.Namespaces, "", name); err != nil {
 			t.Errorf("a server does not return the other server's write: %v", err)
 		}
 	}
@@ -85,17 +82,26 @@ func TestServersShareEtcd(t *testing.T) {
 	scale(1)
 	running(1)
 
-	leader := c.Leader()
-	other := c.Servers[0]
-	if other == leader {
-		other = c.Servers[1]
-	}
+	// One list has both roles, because a slow leader loses its lease.
+	var leader, other *Process
 
-	c.awaitRole(other.name, api.ServerStandby)
+	c.Await("one server is the leader, and the other is on standby", func(ctx context.Context) (bool, error) {
+		all, _, err := servers.List(ctx, "", nil)
 
-	err := servers.Delete(t.Context(), "", other.name, "")
+		byRole := map[api.ServerRole]*Process{}
+		for _, s := range all {
+			byRole[s.Status.Role] = c.findRunningServer(s.Meta.Name)
+		}
+
+		leader = byRole[api.ServerLeader]
+		other = byRole[api.ServerStandby]
+
+		return leader != nil && other != nil, err
+	})
+
+	err := retryUnready(t, func() error { return servers.Delete(t.Context(), "", other.name, "") })
 	if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "stop it first") {
-		t.Errorf("delete of a running server: %v", err)
+		t.Errorf("delete of a running server: got %v, want the advice to stop it first", err)
 	}
 
 	if _, err := c.Client().Do(t.Context(), client.Request{
@@ -103,7 +109,7 @@ func TestServersShareEtcd(t *testing.T) {
 		Path:   "/v1/snapshot",
 		Body:   []byte("{}"),
 	}); err == nil || !strings.Contains(err.Error(), "etcdctl snapshot save") {
-		t.Errorf("snapshot with an external etcd: %v", err)
+		t.Errorf("snapshot with an external etcd: got %v, want the advice to use etcdctl", err)
 	}
 
 	leader.Kill()
@@ -125,10 +131,7 @@ func TestServersShareEtcd(t *testing.T) {
 	t.Logf("leader stopped: new pod running after %v", time.Since(stopped).Round(time.Millisecond))
 
 	c.awaitRole(other.name, api.ServerDead)
-
-	if err := servers.Delete(t.Context(), "", other.name, ""); err != nil {
-		t.Errorf("delete of a stopped server: %v", err)
-	}
+	c.deleteServer(other.name)
 
 	again, err := other.start(t.Context())
 	if err == nil {
@@ -139,7 +142,7 @@ func TestServersShareEtcd(t *testing.T) {
 		t.Error("a deleted server started")
 	}
 
-	if _, err := servers.Get(t.Context(), "", other.name); !api.Is(err, api.NotFound) {
+	if _, err := getObject(t, c.Client(), api.Servers, "", other.name); !api.Is(err, api.NotFound) {
 		t.Errorf("a deleted server exists again: %v", err)
 	}
 }
@@ -279,11 +282,11 @@ func TestOneClusterOneStore(t *testing.T) {
 
 	_, err := server.Restore(server.RestoreConfig{Config: server.Config{DataDir: outsideDir}})
 	if err == nil || !strings.Contains(err.Error(), "etcdutl snapshot restore") {
-		t.Errorf("restore with an external etcd: %v", err)
+		t.Errorf("restore with an external etcd: got %v, want the advice to use etcdutl", err)
 	}
 
 	err = server.Recover(t.Context(), server.Config{DataDir: outsideDir})
 	if err == nil || !strings.Contains(err.Error(), "in an external etcd") {
-		t.Errorf("recover with an external etcd: %v", err)
+		t.Errorf("recover with an external etcd: got %v, want a refusal", err)
 	}
 }

@@ -2,6 +2,7 @@ package testcluster
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -63,12 +64,16 @@ func TestSharedEtcdLosesMembers(t *testing.T) {
 	}
 
 	err := filepath.WalkDir(c.dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() {
-			return err
+		var b []byte
+		if err == nil && d.Type().IsRegular() {
+			b, err = os.ReadFile(path)
 		}
 
-		b, err := os.ReadFile(path)
-		if err == nil && bytes.Contains(b, []byte(password)) {
+		if errors.Is(err, fs.ErrNotExist) { // the cluster still runs, and renames temporary files
+			return nil
+		}
+
+		if bytes.Contains(b, []byte(password)) {
 			t.Errorf("%s contains the password", path)
 		}
 
@@ -203,32 +208,29 @@ func TestEtcdUser(t *testing.T) {
 		})
 	}
 
-	if r, err := root.Get(t.Context(), "", clientv3.WithPrefix()); err != nil || r.Count > 0 {
-		t.Errorf("etcd contains %v (%v)", r.Kvs, err)
+	if r, err := root.Get(t.Context(), "", clientv3.WithPrefix()); err != nil {
+		t.Error(err)
+	} else if r.Count > 0 {
+		t.Errorf("etcd contains %v, want nothing", r.Kvs)
 	}
 
 	file := writeSecret(t, "right\r\n", 0o640)
 	c := Start(t, Config{
 		External: server.Etcd{Endpoints: []string{endpoint}, Username: "clusterd", PasswordFile: file},
 	})
-	put := func(name string) error {
-		_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: name}})
-		return err
-	}
 
 	if _, err := root.UserChangePassword(t.Context(), "clusterd", "changed"); err != nil {
 		t.Fatal(err)
 	}
 
-	if err := put("refused"); !api.Is(err, api.Unready) || !strings.Contains(err.Error(), "etcd rejected this server") {
-		t.Errorf("write with the previous password: %v", err)
+	_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), newNamespace("refused"))
+	if !api.Is(err, api.Unready) || !strings.Contains(err.Error(), "etcd rejected this server") {
+		t.Errorf("write with the previous password: got %v, want that etcd rejects it", err)
 	}
 
 	if err := os.WriteFile(file, []byte("changed\n"), 0o640); err != nil {
 		t.Fatal(err)
 	}
 
-	if err := put("taken"); err != nil {
-		t.Errorf("write with the new password: %v", err)
-	}
+	mustCreate(t, c.Client(), api.Namespaces, newNamespace("accepted"))
 }

@@ -38,6 +38,54 @@ func newApp(image string, replicas int) *api.App {
 	return app
 }
 
+func newNamespace(name string) *api.Namespace { return &api.Namespace{Meta: api.Meta{Name: name}} }
+
+// getObject returns an object as soon as the servers are ready.
+func getObject[O api.Any](t *testing.T, cl *client.Client, kind *api.Kind[O], namespace, name string) (o O, err error) {
+	t.Helper()
+
+	err = retryUnready(t, func() (err error) {
+		o, err = client.Of(cl, kind).Get(t.Context(), namespace, name)
+		return err
+	})
+
+	return o, err
+}
+
+// mustList returns the objects of all namespaces as soon as the servers are ready.
+func mustList[O api.Any](t *testing.T, cl *client.Client, kind *api.Kind[O]) (all []O) {
+	t.Helper()
+
+	err := retryUnready(t, func() (err error) {
+		all, _, err = client.Of(cl, kind).List(t.Context(), "", nil)
+		return err
+	})
+	if err != nil {
+		t.Fatalf("list %s: %v", kind.Plural, err)
+	}
+
+	return all
+}
+
+// deleteServer deletes a server. The cluster refuses that while it takes a slow server for dead.
+func (c *Cluster) deleteServer(name string) {
+	c.t.Helper()
+
+	servers := client.Of(c.Client(), api.Servers)
+	isRetry := false
+
+	c.Await(name+" is deleted", func(ctx context.Context) (bool, error) {
+		err := servers.Delete(ctx, "", name, "")
+		if isRetry && api.Is(err, api.NotFound) { // an earlier attempt has deleted it
+			return true, nil
+		}
+
+		isRetry = isRetry || !api.Is(err, api.NotFound)
+
+		return err == nil, err
+	})
+}
+
 // awaitRole waits until a server has one of the roles. The role "" means that there is no such server.
 func (c *Cluster) awaitRole(name string, want ...api.ServerRole) {
 	c.t.Helper()
@@ -105,9 +153,7 @@ type counter struct {
 func startCounter(t *testing.T, c *Cluster, readers int) *counter {
 	t.Helper()
 
-	if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), newCounterObject(0)); err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Namespaces, newCounterObject(0))
 
 	ctx, stop := context.WithCancel(t.Context())
 	n := &counter{t: t, cluster: c, stop: stop}
@@ -181,7 +227,7 @@ func (n *counter) checkReads(ctx context.Context, cl *client.Client) {
 		}
 
 		if value < last {
-			n.t.Errorf("read %d after %d", value, last)
+			n.t.Errorf("read the counter as %d, want at least the previous %d", value, last)
 			return
 		}
 
@@ -203,7 +249,13 @@ func (n *counter) check() {
 	n.stop()
 	n.clients.Wait()
 
-	value, _, err := readCounter(n.t.Context(), n.cluster.Client())
+	cl := n.cluster.Client()
+	value := 0
+
+	err := retryUnready(n.t, func() (err error) {
+		value, _, err = readCounter(n.t.Context(), cl)
+		return err
+	})
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -56,9 +56,7 @@ func TestServersAreUpgraded(t *testing.T) {
 	c := Start(t, Config{Servers: 3, Nodes: 1})
 
 	app := newApp("fake/run", 1)
-	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Apps, app)
 
 	c.awaitVoters("s1", "s2", "s3")
 	pod := c.awaitOnlyPod()
@@ -70,7 +68,7 @@ func TestServersAreUpgraded(t *testing.T) {
 	writer.Go(func() {
 		for i := 0; writing.Err() == nil; i++ {
 			name := "n" + strconv.Itoa(i)
-			if _, err := namespaces.Put(writing, &api.Namespace{Meta: api.Meta{Name: name}}); err == nil {
+			if _, err := namespaces.Put(writing, newNamespace(name)); err == nil {
 				acknowledged = append(acknowledged, name)
 			}
 
@@ -94,8 +92,15 @@ func TestServersAreUpgraded(t *testing.T) {
 	restart(s1, api.Level+1)
 	restart(s2, api.Level+1)
 
-	if got, err := c.level(t.Context(), c.URL()); err != nil || got != strconv.Itoa(api.Level) {
-		t.Errorf("level during the upgrade: got %q (%v), want %d", got, err, api.Level)
+	var level string
+
+	c.Await("the metrics have the level", func(ctx context.Context) (_ bool, err error) {
+		level, err = c.level(ctx, c.URL())
+		return level != "", err
+	})
+
+	if level != strconv.Itoa(api.Level) {
+		t.Errorf("level during the upgrade: got %s, want %d", level, api.Level)
 	}
 
 	restart(s2, api.Level)
@@ -117,16 +122,11 @@ func TestServersAreUpgraded(t *testing.T) {
 
 	_, err := s3.start(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "the only way back to an older version") {
-		t.Errorf("start of the old version returned %v", err)
-	}
-
-	all, _, err := namespaces.List(t.Context(), "", nil)
-	if err != nil {
-		t.Fatal(err)
+		t.Errorf("start of the old version: got %v, want a refusal", err)
 	}
 
 	have := map[string]bool{}
-	for _, ns := range all {
+	for _, ns := range mustList(t, c.Client(), api.Namespaces) {
 		have[ns.Meta.Name] = true
 	}
 
@@ -136,10 +136,13 @@ func TestServersAreUpgraded(t *testing.T) {
 		}
 	}
 
-	pods, _, err := client.Of(c.Client(), api.Pods).List(t.Context(), "default", nil)
-	if err != nil || len(pods) != 1 || pods[0].Meta.UID != pod.Meta.UID ||
-		!pods[0].Status.ReadyAt.Equal(pod.Status.ReadyAt) || !pods[0].Status.Ready {
-		t.Errorf("the pod status was %+v, got %+v, %v", pod.Status, pods, err)
+	pods := mustList(t, c.Client(), api.Pods)
+	if len(pods) != 1 || pods[0].Meta.UID != pod.Meta.UID {
+		t.Fatalf("got the pods %+v, want only %s", pods, pod.Meta.Name)
+	}
+
+	if got := pods[0].Status; !got.Ready || !got.ReadyAt.Equal(pod.Status.ReadyAt) {
+		t.Errorf("got the pod status %+v, want ready since %s", got, pod.Status.ReadyAt)
 	}
 
 	if len(acknowledged) == 0 {

@@ -62,7 +62,7 @@ func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int
 
 	for round := range rounds {
 		seen := history.Len()
-		testkit.Eventually(t, "calls go on", func() bool { return history.Len() > seen+100 })
+		testkit.Eventually(t, "clients continue", func() bool { return history.Len() > seen+100 })
 		server, restore := lose(round)
 		seen = history.Len()
 		testkit.Eventually(t, "clients continue without "+server, func() bool { return history.Len() > seen+100 })

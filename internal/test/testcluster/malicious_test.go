@@ -20,13 +20,10 @@ func TestMaliciousNode(t *testing.T) {
 	ctx := t.Context()
 	admin := c.Client()
 
-	_, err := client.Of(admin, api.Secrets).Create(ctx, &api.Secret{
+	mustCreate(t, admin, api.Secrets, &api.Secret{
 		Meta: api.Meta{Name: "db", Namespace: "default"},
 		Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2"}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
@@ -36,9 +33,7 @@ func TestMaliciousNode(t *testing.T) {
 			},
 		},
 	}
-	if _, err := client.Of(admin, api.Apps).Create(ctx, app); err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, admin, api.Apps, app)
 
 	pod := c.awaitOnlyPod()
 
@@ -62,21 +57,34 @@ func TestMaliciousNode(t *testing.T) {
 	at := client.Path(api.Pods.Info(), pod.Meta.Namespace, pod.Meta.Name)
 	version := client.Path(api.Secrets.Info(), "default", "db") + "/versions/" + pod.Spec.Contents["secret/db"]
 	for _, tc := range []struct {
-		method, path string
-		in           any
-		want         api.Code
+		name, method, path string
+		in                 any
+		want               api.Code
 	}{
-		{http.MethodGet, version, nil, api.Denied},
-		{http.MethodGet, at, nil, api.Denied},
-		{http.MethodGet, "/v1/pods", nil, api.Denied},
-		{http.MethodGet, at + "/logs", nil, api.Denied},
-		{http.MethodPost, at + "/exec?command=id", nil, api.Denied},
-		{http.MethodPost, at + "/connect?port=80", nil, api.Denied},
-		{http.MethodPut, at + "/status", api.Pod{Status: api.PodStatus{Phase: api.PhaseFailed}}, api.Denied},
-		{http.MethodPut, "/v1/nodes/w1/status", api.Node{Status: api.NodeStatus{Address: "10.9.9.9"}}, api.Denied},
-		{http.MethodPut, "/v1/nodes/w2/health", api.Node{}, api.Denied},
-		{http.MethodPost, "/v1/nodes/w1/lease", nil, api.Denied},
+		{"secret of another node", http.MethodGet, version, nil, api.Denied},
+		{"pod of another node", http.MethodGet, at, nil, api.Denied},
+		{"all pods", http.MethodGet, "/v1/pods", nil, api.Denied},
+		{"logs", http.MethodGet, at + "/logs", nil, api.Denied},
+		{"exec", http.MethodPost, at + "/exec?command=id", nil, api.Denied},
+		{"connect", http.MethodPost, at + "/connect?port=80", nil, api.Denied},
 		{
+			"status of a pod",
+			http.MethodPut,
+			at + "/status",
+			api.Pod{Status: api.PodStatus{Phase: api.PhaseFailed}},
+			api.Denied,
+		},
+		{
+			"status of another node",
+			http.MethodPut,
+			"/v1/nodes/w1/status",
+			api.Node{Status: api.NodeStatus{Address: "10.9.9.9"}},
+			api.Denied,
+		},
+		{"own health", http.MethodPut, "/v1/nodes/w2/health", api.Node{}, api.Denied},
+		{"lease of another node", http.MethodPost, "/v1/nodes/w1/lease", nil, api.Denied},
+		{
+			"binding",
 			http.MethodPost,
 			"/v1/batch",
 			api.Batch{
@@ -84,28 +92,36 @@ func TestMaliciousNode(t *testing.T) {
 			},
 			api.Denied,
 		},
-		{http.MethodPost, "/v1/snapshot", api.SnapshotRequest{Passphrase: "mine"}, api.Denied},
-		{http.MethodGet, "/v1/keys", nil, api.Denied},
-		{http.MethodGet, "/v1/tokens", nil, api.Denied},
-		{http.MethodGet, "/v1/nodes", nil, 0},
-		{http.MethodGet, "/v1/pods?node=w2", nil, 0},
-		{http.MethodPut, "/v1/nodes/w2/status", api.Node{Status: api.NodeStatus{Address: "127.0.0.1"}}, 0},
+		{"snapshot", http.MethodPost, "/v1/snapshot", api.SnapshotRequest{Passphrase: "mine"}, api.Denied},
+		{"keys", http.MethodGet, "/v1/keys", nil, api.Denied},
+		{"tokens", http.MethodGet, "/v1/tokens", nil, api.Denied},
+		{"nodes", http.MethodGet, "/v1/nodes", nil, 0},
+		{"own pods", http.MethodGet, "/v1/pods?node=w2", nil, 0},
+		{
+			"own status",
+			http.MethodPut,
+			"/v1/nodes/w2/status",
+			api.Node{Status: api.NodeStatus{Address: "127.0.0.1"}},
+			0,
+		},
 	} {
-		path, query, _ := strings.Cut(tc.path, "?")
+		t.Run(tc.name, func(t *testing.T) {
+			path, query, _ := strings.Cut(tc.path, "?")
 
-		values, err := url.ParseQuery(query)
-		if err != nil {
-			t.Fatal(err)
-		}
+			values, err := url.ParseQuery(query)
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		if err := w2.Call(ctx, tc.method, path, values, tc.in, nil); api.CodeOf(err) != tc.want {
-			t.Errorf("%s %s: %v, want %d", tc.method, tc.path, err, tc.want)
-		}
+			if err := w2.Call(ctx, tc.method, path, values, tc.in, nil); api.CodeOf(err) != tc.want {
+				t.Errorf("got %v, want the code %d", err, tc.want)
+			}
+		})
 	}
 
 	now, err := client.Of(admin, api.Pods).Get(ctx, "default", pod.Meta.Name)
 	if err != nil || !now.Status.Ready || now.Spec.Node != "w1" {
-		t.Errorf("pod: %+v, %v", now, err)
+		t.Errorf("got the pod %+v (%v), want it ready on w1", now, err)
 	}
 
 	if err := client.Of(admin, api.Nodes).Delete(ctx, "", "w2", ""); err != nil {
@@ -115,6 +131,6 @@ func TestMaliciousNode(t *testing.T) {
 	_, _, err = client.Of(w2, api.Nodes).List(ctx, "", nil)
 	if !api.Is(err, api.Unauthenticated) ||
 		!strings.Contains(err.Error(), "node w2 was deleted: join it again with a new token") {
-		t.Errorf("request of a deleted node: %v", err)
+		t.Errorf("request of a deleted node: got %v, want that it was deleted", err)
 	}
 }

@@ -43,12 +43,14 @@ func (p *Process) Start() {
 	p.t.Helper()
 
 	ctx, cancel := context.WithCancel(context.Background())
-	var err error
-	if p.running, err = p.start(ctx); err != nil {
+
+	started, err := p.start(ctx)
+	if err != nil {
 		cancel()
 		p.t.Fatalf("start %s: %v", p.name, err)
 	}
 
+	p.running = started
 	p.cancel = cancel
 	p.done = make(chan error, 1)
 	go func() { p.done <- p.run(ctx) }()

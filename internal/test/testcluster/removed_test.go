@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 // TestRemovedServer deletes servers that run and servers that are stopped. Each of them
@@ -17,15 +16,7 @@ func TestRemovedServer(t *testing.T) {
 	markSlow(t)
 
 	c := Start(t, Config{Servers: 3})
-	servers := client.Of(c.Client(), api.Servers)
 
-	remove := func(name string) {
-		t.Helper()
-
-		if err := servers.Delete(t.Context(), "", name, ""); err != nil {
-			t.Fatal(err)
-		}
-	}
 	checkMessage := func(p *Process, dir string, err error, by string) {
 		t.Helper()
 
@@ -48,7 +39,7 @@ func TestRemovedServer(t *testing.T) {
 			checkMessage(p, dir, err, by)
 		}
 
-		if _, err := servers.Get(t.Context(), "", p.name); !api.Is(err, api.NotFound) {
+		if _, err := getObject(t, c.Client(), api.Servers, "", p.name); !api.Is(err, api.NotFound) {
 			t.Errorf("%s exists again: %v", p.name, err)
 		}
 	}
@@ -58,7 +49,7 @@ func TestRemovedServer(t *testing.T) {
 	s3 := c.Servers[2]
 	dir := filepath.Join(c.dir, "s3")
 	s3.Stop()
-	remove("s3")
+	c.deleteServer("s3")
 	checkStaysRemoved(s3, dir, "")
 
 	if err := os.RemoveAll(dir); err != nil {
@@ -70,7 +61,7 @@ func TestRemovedServer(t *testing.T) {
 
 	s2 := c.Servers[1]
 	dir = filepath.Join(c.dir, "s2")
-	remove("s2")
+	c.deleteServer("s2")
 	end := s2.cancel
 	checkMessage(s2, dir, s2.wait(), " by user:")
 	end()

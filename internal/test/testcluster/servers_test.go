@@ -27,9 +27,7 @@ func TestAnyServerMayFail(t *testing.T) {
 	c.awaitVoters("s1", "s2", "s3")
 
 	app := newApp("fake/run", 1)
-	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Apps, app)
 
 	pod := c.awaitOnlyPod()
 
@@ -46,11 +44,10 @@ func TestAnyServerMayFail(t *testing.T) {
 
 	counter.check()
 
-	now, err := client.Of(c.Client(), api.Pods).Get(t.Context(), "default", pod.Meta.Name)
+	now, err := getObject(t, c.Client(), api.Pods, "default", pod.Meta.Name)
 	if err != nil || now.Meta.UID != pod.Meta.UID || now.Status.Restarts() != 0 || !now.Status.Ready {
-		t.Errorf("the pod was affected: %+v %v", now, err)
+		t.Errorf("got the pod %+v (%v), want the same one, ready and without restarts", now, err)
 	}
-
 }
 
 // TestServersJoinAndLeave checks that a new server can replace a failed one without loss of
@@ -62,17 +59,15 @@ func TestServersJoinAndLeave(t *testing.T) {
 	c := Start(t, Config{Servers: 3})
 	servers := client.Of(c.Client(), api.Servers)
 
-	_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "kept"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Namespaces, newNamespace("kept"))
 
 	c.awaitVoters("s1", "s2", "s3")
 	c.Servers[2].Kill()
 	c.awaitRole("s3", api.ServerDead)
 
-	if err := servers.Delete(t.Context(), "", "s2", ""); !api.Is(err, api.Conflict) {
-		t.Errorf("delete of a server that is needed for the majority: %v", err)
+	err := retryUnready(t, func() error { return servers.Delete(t.Context(), "", "s2", "") })
+	if !api.Is(err, api.Conflict) {
+		t.Errorf("delete of a server that is needed for the majority: got %v, want a conflict", err)
 	}
 
 	c.AddServer()
@@ -85,10 +80,7 @@ func TestServersJoinAndLeave(t *testing.T) {
 		return len(all) == 3, err
 	})
 
-	if err := servers.Delete(t.Context(), "", "s1", ""); err != nil {
-		t.Fatal(err)
-	}
-
+	c.deleteServer("s1")
 	c.Await("s1 has exited", func(context.Context) (bool, error) { return c.Servers[0].HasExited(), nil })
 	c.Servers[0].Kill() // the error of its exit is expected
 
@@ -98,11 +90,11 @@ func TestServersJoinAndLeave(t *testing.T) {
 	}
 
 	c.Await("the other servers continue", func(ctx context.Context) (bool, error) {
-		_, err := client.Of(rest, api.Namespaces).Create(ctx, &api.Namespace{Meta: api.Meta{Name: "after"}})
+		_, err := client.Of(rest, api.Namespaces).Create(ctx, newNamespace("after"))
 		return err == nil || api.Is(err, api.Conflict), err
 	})
 
-	if _, err := client.Of(rest, api.Namespaces).Get(t.Context(), "", "kept"); err != nil {
+	if _, err := getObject(t, rest, api.Namespaces, "", "kept"); err != nil {
 		t.Error(err)
 	}
 }
@@ -115,19 +107,15 @@ func TestSnapshotAndRecovery(t *testing.T) {
 
 	c := Start(t, Config{Servers: 3, Nodes: 1})
 	app := newApp("fake/run", 1)
-	secrets := client.Of(c.Client(), api.Secrets)
-
-	_, err := secrets.Create(t.Context(), &api.Secret{
-		Meta: api.Meta{Name: "db", Namespace: "default"},
-		Spec: api.SecretSpec{Data: map[string]string{"key": "s3cr3t"}},
-	})
-	if err != nil {
-		t.Fatal(err)
+	newSecret := func() *api.Secret {
+		return &api.Secret{
+			Meta: api.Meta{Name: "db", Namespace: "default"},
+			Spec: api.SecretSpec{Data: map[string]string{"key": "s3cr3t"}},
+		}
 	}
 
-	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Secrets, newSecret())
+	mustCreate(t, c.Client(), api.Apps, app)
 
 	before := c.awaitOnlyPod()
 	checkUnaffected := func(when string) {
@@ -140,38 +128,37 @@ func TestSnapshotAndRecovery(t *testing.T) {
 			return len(all) == 1 && all[0].Meta.UID == before.Meta.UID && all[0].Status.Ready &&
 				all[0].Status.Restarts() == 0, err
 		})
+
 		// The hash matches only if the server has the keys.
-		s, err := client.Of(c.Client(), api.Secrets).Put(t.Context(), &api.Secret{
-			Meta: api.Meta{Name: "db", Namespace: "default"},
-			Spec: api.SecretSpec{Data: map[string]string{"key": "s3cr3t"}},
+		var secret *api.Secret
+
+		err := retryUnready(t, func() (err error) {
+			secret, err = client.Of(c.Client(), api.Secrets).Put(t.Context(), newSecret())
+			return err
 		})
-		if err != nil || s.Meta.Generation != 1 {
-			t.Errorf("%s: the secret has changed: %+v %v", when, s, err)
+		if err != nil || secret.Meta.Generation != 1 {
+			t.Errorf("%s: got the secret %+v (%v), want generation 1", when, secret, err)
 		}
 	}
 	checkOneAdminToken := func(when string) {
 		t.Helper()
 
-		tokens, _, err := client.Of(c.Client(), api.Tokens).List(t.Context(), "", nil)
 		admins := 0
-		for _, tok := range tokens {
+		for _, tok := range mustList(t, c.Client(), api.Tokens) {
 			if tok.Spec.Role == api.RoleAdmin {
 				admins++
 			}
 		}
 
-		if err != nil || admins != 1 {
-			t.Errorf("%s: got %d admin tokens, want 1: %v", when, admins, err)
+		if admins != 1 {
+			t.Errorf("%s: got %d admin tokens, want 1", when, admins)
 		}
 	}
 	checkOneAdminToken("with three servers")
 	file := filepath.Join(t.TempDir(), "all.snap")
 	saveSnapshot(t, c.Client(), file)
 
-	_, err = client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "after"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Namespaces, newNamespace("after"))
 
 	for _, s := range c.Servers[1:] {
 		s.Kill()
@@ -197,7 +184,7 @@ func TestSnapshotAndRecovery(t *testing.T) {
 		return len(all) == 1 && all[0].Status.Role == api.ServerLeader, err
 	})
 
-	if _, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", "after"); err != nil {
+	if _, err := getObject(t, c.Client(), api.Namespaces, "", "after"); err != nil {
 		t.Errorf("after the recovery: %v", err)
 	}
 
@@ -214,9 +201,9 @@ func TestSnapshotAndRecovery(t *testing.T) {
 		}
 	}
 
-	_, err = server.Restore(server.RestoreConfig{Config: cfg, Snapshot: file, Passphrase: "wrong"})
+	_, err := server.Restore(server.RestoreConfig{Config: cfg, Snapshot: file, Passphrase: "wrong"})
 	if err == nil || !strings.Contains(err.Error(), "passphrase") {
-		t.Errorf("restore with a wrong passphrase: %v", err)
+		t.Errorf("restore with a wrong passphrase: got %v, want an error about it", err)
 	}
 
 	_, err = server.Restore(server.RestoreConfig{Config: cfg, Snapshot: file, Passphrase: "a passphrase"})
@@ -228,7 +215,7 @@ func TestSnapshotAndRecovery(t *testing.T) {
 	checkUnaffected("after the restore")
 	checkOneAdminToken("after the restore")
 
-	if _, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", "after"); !api.Is(err, api.NotFound) {
+	if _, err := getObject(t, c.Client(), api.Namespaces, "", "after"); !api.Is(err, api.NotFound) {
 		t.Errorf("an object that was created after the snapshot exists: %v", err)
 	}
 }
@@ -236,10 +223,16 @@ func TestSnapshotAndRecovery(t *testing.T) {
 func saveSnapshot(t *testing.T, c *client.Client, file string) {
 	t.Helper()
 
-	resp, err := c.Do(t.Context(), client.Request{
-		Method: http.MethodPost,
-		Path:   "/v1/snapshot",
-		Body:   []byte(`{"passphrase":"a passphrase"}`),
+	var resp *http.Response
+
+	err := retryUnready(t, func() (err error) {
+		resp, err = c.Do(t.Context(), client.Request{
+			Method: http.MethodPost,
+			Path:   "/v1/snapshot",
+			Body:   []byte(`{"passphrase":"a passphrase"}`),
+		})
+
+		return err
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -270,6 +263,6 @@ func saveSnapshot(t *testing.T, c *client.Client, file string) {
 	}
 
 	if _, err := server.OpenSnapshot(broken, ""); err == nil || !strings.Contains(err.Error(), "damaged") {
-		t.Errorf("open of a damaged snapshot: %v", err)
+		t.Errorf("open of a damaged snapshot: got %v, want that it is damaged", err)
 	}
 }

@@ -322,16 +322,54 @@ func (c *Cluster) newToken(role string) string {
 	}
 
 	token := pki.NewJoinToken(pin)
-
-	_, err = client.Of(c.Client(), api.Tokens).Create(c.t.Context(), &api.Token{
+	mustCreate(c.t, c.Client(), api.Tokens, &api.Token{
 		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{Role: role, Hash: token.Hash(), Description: "testcluster"},
 	})
-	if err != nil {
-		c.t.Fatal(err)
-	}
 
 	return token.Reveal()
+}
+
+// retryUnready repeats a call while it fails with api.Unready, and returns its next result. On a busy
+// machine servers can lose their leader at any time, and for longer than a client waits.
+func retryUnready(t testing.TB, call func() error) (err error) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, "the servers are ready", func() error {
+		err = call()
+		if api.Is(err, api.Unready) {
+			return err
+		}
+
+		return nil
+	})
+
+	return err
+}
+
+// mustCreate creates an object as soon as the servers are ready, and returns it.
+func mustCreate[O api.Any](t testing.TB, cl *client.Client, kind *api.Kind[O], object O) (created O) {
+	t.Helper()
+
+	objects := client.Of(cl, kind)
+	meta := object.GetMeta()
+	isRetry := false
+
+	err := retryUnready(t, func() (err error) {
+		created, err = objects.Create(t.Context(), object)
+		if isRetry && api.Is(err, api.Conflict) { // an earlier attempt has created it
+			created, err = objects.Get(t.Context(), meta.Namespace, meta.Name)
+		}
+
+		isRetry = true
+
+		return err
+	})
+	if err != nil {
+		t.Fatalf("create %s: %v", meta.Name, err)
+	}
+
+	return created
 }
 
 // attemptTimeout ends an attempt of Await whose server does not respond, so that there is another one.

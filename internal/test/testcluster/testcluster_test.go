@@ -36,7 +36,7 @@ func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 				for i := 0; ctx.Err() == nil; i++ {
 					name := fmt.Sprintf("ns-%d-%d-%d", round, w, i)
 
-					_, err := client.Of(cl, api.Namespaces).Create(ctx, &api.Namespace{Meta: api.Meta{Name: name}})
+					_, err := client.Of(cl, api.Namespaces).Create(ctx, newNamespace(name))
 					if err == nil {
 						acked.Store(name, true)
 						count.Add(1)
@@ -52,14 +52,9 @@ func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 		stop()
 		writers.Wait()
 		c.Server.Start()
+
 		have := map[string]bool{}
-
-		items, _, err := client.Of(c.Client(), api.Namespaces).List(t.Context(), "", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		for _, ns := range items {
+		for _, ns := range mustList(t, c.Client(), api.Namespaces) {
 			have[ns.Meta.Name] = true
 		}
 
@@ -79,15 +74,13 @@ func TestWatchAfterRestart(t *testing.T) {
 	markSlow(t)
 
 	c := Start(t, Config{Etcd: true})
-	namespaces := client.Of(c.Client(), api.Namespaces)
+	cl := c.Client()
+	namespaces := client.Of(cl, api.Namespaces)
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	create := func(name string) {
 		t.Helper()
-
-		if _, err := namespaces.Create(ctx, &api.Namespace{Meta: api.Meta{Name: name}}); err != nil {
-			t.Fatal(err)
-		}
+		mustCreate(t, cl, api.Namespaces, newNamespace(name))
 	}
 	known := map[string]bool{}
 	rev := int64(0)
@@ -153,12 +146,7 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 	markSlow(t)
 
 	c := Start(t, Config{Nodes: 3})
-	apps := client.Of(c.Client(), api.Apps)
-
-	_, err := apps.Create(t.Context(), newApp("nginx:1.27", 3))
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, c.Client(), api.Apps, newApp("nginx:1.27", 3))
 
 	pods := client.Of(c.Client(), api.Pods)
 	serving := func(ctx context.Context) (nodes map[string]int, err error) {
@@ -193,10 +181,7 @@ func TestServerRestartDoesNotAffectPods(t *testing.T) {
 	c := Start(t, Config{Nodes: 3, Separate: true})
 	cl := c.Client()
 
-	_, err := client.Of(cl, api.Apps).Create(t.Context(), newApp("nginx:1.27", 3))
-	if err != nil {
-		t.Fatal(err)
-	}
+	mustCreate(t, cl, api.Apps, newApp("nginx:1.27", 3))
 
 	state := func(ctx context.Context) (ready int, all string, err error) {
 		pods, _, err := client.Of(cl, api.Pods).List(ctx, "", nil)
@@ -218,23 +203,27 @@ func TestServerRestartDoesNotAffectPods(t *testing.T) {
 
 		return ready, all, err
 	}
+
+	var before, after string
+
 	c.Await("three pods are ready", func(ctx context.Context) (bool, error) {
-		ready, _, err := state(ctx)
+		ready, all, err := state(ctx)
+		before = all
+
 		return ready == 3, err
 	})
-
-	_, before, err := state(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
 
 	c.Server.Kill()
 	time.Sleep(6 * time.Second) // longer than all health signals take to fail
 	c.Server.Start()
 	time.Sleep(15 * time.Second) // longer than a new leader waits before it evaluates the health of nodes
 
-	if _, after, err := state(t.Context()); err != nil || after != before {
-		t.Errorf("before:\n%s\nafter:\n%s(%v)", before, after, err)
+	err := retryUnready(t, func() (err error) {
+		_, after, err = state(t.Context())
+		return err
+	})
+	if err != nil || after != before {
+		t.Errorf("after the restart: got\n%s(%v), want as before\n%s", after, err, before)
 	}
 }
 
@@ -245,13 +234,10 @@ func TestLogsAndExec(t *testing.T) {
 	c := Start(t, Config{Nodes: 1})
 	cl := c.Client()
 
-	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
+	mustCreate(t, cl, api.Apps, &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 
 	pod := c.awaitOnlyPod()
 	path := client.Path(api.Pods.Info(), pod.Meta.Namespace, pod.Meta.Name)
@@ -266,9 +252,10 @@ func TestLogsAndExec(t *testing.T) {
 
 		return string(b), err
 	}
-	if got, err := logs(); err != nil || !strings.Contains(got, "listening") {
-		t.Errorf("logs: %q %v", got, err)
-	}
+	c.Await("the log has the first line", func(context.Context) (bool, error) {
+		got, err := logs()
+		return strings.Contains(got, "listening"), err
+	})
 
 	roots, err := pki.LoadRoots(c.CAFile())
 	if err != nil {
@@ -298,7 +285,7 @@ func TestLogsAndExec(t *testing.T) {
 
 		if kind == tunnel.FrameExit {
 			if string(b) != `{"code":0}` {
-				t.Errorf("exit: %s", b)
+				t.Errorf("exec exited with %s, want code 0", b)
 			}
 
 			break
@@ -308,7 +295,7 @@ func TestLogsAndExec(t *testing.T) {
 	}
 
 	if out != "hello\n" {
-		t.Errorf("exec printed %q", out)
+		t.Errorf("exec printed %q, want hello", out)
 	}
 
 	c.Nodes["w1"].Agent.Kill()

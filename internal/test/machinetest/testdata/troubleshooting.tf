@@ -23,7 +23,7 @@ resource "clusterd_app" "api" {
   name   = "api"
   image  = "nginx:1.27"
   ports  = { http = 80 }
-  health = { http = "/ready", live = { tcp = true } } # no restarts, which would change the cause after a minute
+  health = { http = "/ready", timeout = "10s", live = { tcp = true } } # no restarts, which would change the cause after a minute
   wait   = false
 }
 
