@@ -86,6 +86,14 @@ func Start(t testing.TB, cfg Config) *Authority {
 		t.Fatal(err)
 	}
 
+	a.startPebble(t, cfg)
+	a.startDirectory(t, cfg.Address)
+
+	return a
+}
+
+// startPebble creates the parts of Pebble, and starts the DNS server that they use.
+func (a *Authority) startPebble(t testing.TB, cfg Config) {
 	resolver := listen(t, "127.0.0.1")
 	go func() { _ = dns.ActivateAndServe(resolver, nil, dns.HandlerFunc(a.serveDNS)) }() // ends with the listener
 
@@ -98,20 +106,22 @@ func Start(t testing.TB, cfg Config) *Authority {
 	front := wfe.New(quiet, a.store, validator, issuer, []string{"pebble.test"}, true, cfg.RequiresBinding, 0, 0)
 	a.pebble = front.Handler()
 	a.Roots.AddCert(issuer.GetRootCert(0).Cert)
+}
 
-	certificate := newCertificate(t, cfg.Address)
-	listener := tls.NewListener(listen(t, cfg.Address), &tls.Config{Certificates: []tls.Certificate{certificate}})
-	server := &http.Server{Handler: a, ErrorLog: quiet}
+// startDirectory serves the API of the authority by HTTPS at an IP address.
+func (a *Authority) startDirectory(t testing.TB, address string) {
+	certificate := newCertificate(t, address)
+	listener := tls.NewListener(listen(t, address), &tls.Config{Certificates: []tls.Certificate{certificate}})
+	server := &http.Server{Handler: a, ErrorLog: log.New(io.Discard, "", 0)}
 
 	go func() { _ = server.Serve(listener) }() // ends with Close
 	t.Cleanup(func() { server.Close() })
 
 	a.Directory = "https://" + listener.Addr().String() + wfe.DirectoryPath
 	a.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]}))
-
-	return a
 }
 
+// listen listens on a free TCP port of an IP address until the end of the test.
 func listen(t testing.TB, address string) net.Listener {
 	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
 	if err != nil {
@@ -149,6 +159,7 @@ func (a *Authority) SetAddresses(host string, addresses ...string) {
 	a.addresses[dns.Fqdn(host)] = addresses
 }
 
+// serveDNS answers a query with the next address of the host, see SetAddresses.
 func (a *Authority) serveDNS(w dns.ResponseWriter, query *dns.Msg) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -190,6 +201,7 @@ func (a *Authority) Count(e Endpoint) int {
 	return a.counts[e]
 }
 
+// intercept lets serve handle the next request to an endpoint.
 func (a *Authority) intercept(e Endpoint, serve http.HandlerFunc) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

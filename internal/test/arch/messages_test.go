@@ -91,16 +91,18 @@ func TestMessageDecisionsAreFound(t *testing.T) {
 		`return strings.TrimSpace(e.Message) + strings.Join(messages, "; ")`:   0,
 		`return errors.Is(err, errFull) || strings.HasPrefix(name, "secret/")`: 0,
 	} {
-		fset := token.NewFileSet()
+		t.Run(body, func(t *testing.T) {
+			fset := token.NewFileSet()
 
-		f, err := parser.ParseFile(fset, "example.go", "package p\nfunc f() {\n"+body+"\n}", 0)
-		if err != nil {
-			t.Fatalf("%s: %v", body, err)
-		}
+			f, err := parser.ParseFile(fset, "example.go", "package p\nfunc f() {\n"+body+"\n}", 0)
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		if got := messageDecisions(fset, f); len(got) != want {
-			t.Errorf("%s: found %d, want %d", body, len(got), want)
-		}
+			if got := messageDecisions(fset, f); len(got) != want {
+				t.Errorf("got %d decisions that read a message, want %d", len(got), want)
+			}
+		})
 	}
 }
 

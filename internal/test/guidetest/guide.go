@@ -95,6 +95,7 @@ func Commands(t *testing.T, path string) (all []Command) {
 	return all
 }
 
+// codeSpan matches code in the text of a guide.
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 
 // InlineCommands returns the commands of a program that appear in text and tables.

@@ -85,22 +85,15 @@ func (s *Session) Follow(t *testing.T, blocks []Block) {
 	}
 }
 
+// run executes a block of commands. want is the output that the guide shows, or "".
 func (s *Session) run(t *testing.T, b Block, want string) {
 	t.Helper()
 
-	wantsError := strings.Contains(want, "Error: ")
 	for start := time.Now(); ; time.Sleep(time.Second) {
-		out, err := s.bash(t.Context(), b.Text)
+		out, err := s.runScript(t.Context(), b.Text)
 
-		problem := ""
-		switch {
-		case err != nil && !wantsError:
-			problem = fmt.Sprintf("the commands failed: %v", err)
-		case err == nil && wantsError:
-			problem = "the guide shows an error, but the commands succeeded"
-		case want != "" && !Matches(want, out):
-			problem = "the guide shows\n" + want
-		default:
+		problem := findProblem(want, out, err)
+		if problem == "" {
 			return
 		}
 
@@ -110,8 +103,24 @@ func (s *Session) run(t *testing.T, b Block, want string) {
 	}
 }
 
-// bash runs a script, and returns its output.
-func (s *Session) bash(ctx context.Context, script string) (string, error) {
+// findProblem returns how the output and the error of commands differ from the guide, or "".
+func findProblem(want, out string, err error) string {
+	wantsError := strings.Contains(want, "Error: ")
+
+	switch {
+	case err != nil && !wantsError:
+		return fmt.Sprintf("the commands failed: %v", err)
+	case err == nil && wantsError:
+		return "the guide shows an error, but the commands succeeded"
+	case want != "" && !Matches(want, out):
+		return "the guide shows\n" + want
+	}
+
+	return ""
+}
+
+// runScript runs a script with bash, and returns its output.
+func (s *Session) runScript(ctx context.Context, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, blockTimeout)
 	defer cancel()
 
@@ -121,7 +130,7 @@ func (s *Session) bash(ctx context.Context, script string) (string, error) {
 	cmd.Dir = s.dir
 	cmd.Env = s.env
 	cmd.Stdin = strings.NewReader("yes\n") // answer for terraform apply
-	cmd.WaitDelay = 5 * time.Second
+	cmd.WaitDelay = 30 * time.Second
 
 	out, err := cmd.CombinedOutput()
 
@@ -146,7 +155,7 @@ func (s *Session) write(t *testing.T, b Block) {
 
 	text := b.Text
 	if named := fileComment.FindStringSubmatch(text); named != nil {
-		cwd, err := s.bash(t.Context(), "pwd")
+		cwd, err := s.runScript(t.Context(), "pwd")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -158,7 +167,8 @@ func (s *Session) write(t *testing.T, b Block) {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
 
-		if text, err = edit(string(previous), b.Text); err != nil {
+		text, err = edit(string(previous), b.Text)
+		if err != nil {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
 	}
@@ -168,7 +178,8 @@ func (s *Session) write(t *testing.T, b Block) {
 	}
 }
 
-var attribute = regexp.MustCompile(`^\s*(?:const )?(\w+)\s*=`)
+// attributeLine matches a line that sets an attribute or a constant, and captures its name.
+var attributeLine = regexp.MustCompile(`^\s*(?:const )?(\w+)\s*=`)
 
 // edit applies changed lines to a file like a reader would. A line replaces the first one
 // that sets the same attribute. A new attribute is inserted after the previous line.
@@ -178,13 +189,13 @@ func edit(file, changed string) (string, error) {
 	for line := range strings.Lines(changed) {
 		line = strings.TrimSuffix(line, "\n")
 
-		name := attribute.FindStringSubmatch(line)
+		name := attributeLine.FindStringSubmatch(line)
 		if name == nil {
 			return "", fmt.Errorf("%q does not set an attribute", line)
 		}
 
 		found := slices.IndexFunc(lines, func(l string) bool {
-			m := attribute.FindStringSubmatch(l)
+			m := attributeLine.FindStringSubmatch(l)
 			return m != nil && m[1] == name[1]
 		})
 		switch {
@@ -202,10 +213,10 @@ func edit(file, changed string) (string, error) {
 	return strings.Join(lines, "\n"), nil
 }
 
-// varying lists values that differ each time, with placeholders for the comparison.
-var varying = []struct {
-	value *regexp.Regexp
-	as    string
+// varyingValues lists values that differ each time, with placeholders for the comparison.
+var varyingValues = []struct {
+	value       *regexp.Regexp
+	placeholder string
 }{
 	{regexp.MustCompile(`\b\d+\.\d+\.\d+\.\d+\b`), "ADDRESS"},
 	{regexp.MustCompile(`\bcurl/[\d.]+`), "curl/VERSION"},
@@ -225,9 +236,9 @@ var varying = []struct {
 // Matches reports whether an output matches what a guide shows. Spaces and line breaks are
 // ignored, since Terraform wraps its messages.
 func Matches(shown, output string) bool {
-	for _, v := range varying {
-		shown = v.value.ReplaceAllString(shown, v.as)
-		output = v.value.ReplaceAllString(output, v.as)
+	for _, v := range varyingValues {
+		shown = v.value.ReplaceAllString(shown, v.placeholder)
+		output = v.value.ReplaceAllString(output, v.placeholder)
 	}
 
 	var pattern strings.Builder

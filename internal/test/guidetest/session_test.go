@@ -8,28 +8,32 @@ import (
 )
 
 func TestMatches(t *testing.T) {
-	const shown = "NAME READY AGE\nweb-x7k2pa-0   1/1   6s\n"
-	for output, want := range map[string]bool{
-		"NAME             READY   AGE\nweb-aaaaaa-3   1/1     12m\n":                true,
-		"NAME             READY   AGE\nweb-aaaaaa-3   0/1     12m\n":                false,
-		"NAME             READY   AGE\n":                                            false,
-		"NAME             READY   AGE\nweb-aaaaaa-3   1/1     12m\nweb-b 1/1 1m\n":  false,
-		"Warning: slow\nNAME             READY   AGE\nweb-aaaaaa-3   1/1     12m\n": false,
-	} {
-		if got := Matches(shown, output); got != want {
-			t.Errorf("Matches(%q, %q) = %v, want %v", shown, output, got, want)
-		}
-	}
+	const (
+		table   = "NAME READY AGE\nweb-x7k2pa-0   1/1   6s\n"
+		heading = "NAME             READY   AGE\n"
+		row     = "web-aaaaaa-3   1/1     12m\n"
+		wrapped = "one\n\nCause: main exited\nwith code 3."
+	)
 
-	for shown, want := range map[string]bool{
-		"…\nCause: main exited with code 3.\n…":      true,
-		"one\n…\nCause: main exited with\ncode 3.\n": true,
-		"…\nCause: main exited with code 4.\n…":      false,
-		"Cause: main exited with code 3.":            false,
+	for _, c := range []struct {
+		name, shown, output string
+		want                bool
+	}{
+		{"other pod, age and spaces", table, heading + row, true},
+		{"other value", table, heading + "web-aaaaaa-3   0/1     12m\n", false},
+		{"missing row", table, heading, false},
+		{"additional row", table, heading + row + "web-b 1/1 1m\n", false},
+		{"additional first line", table, "Warning: slow\n" + heading + row, false},
+		{"ellipses around", "…\nCause: main exited with code 3.\n…", wrapped, true},
+		{"empty ellipsis", "one\n…\nCause: main exited with\ncode 3.\n", wrapped, true},
+		{"other text between ellipses", "…\nCause: main exited with code 4.\n…", wrapped, false},
+		{"no ellipsis", "Cause: main exited with code 3.", wrapped, false},
 	} {
-		if got := Matches(shown, "one\n\nCause: main exited\nwith code 3."); got != want {
-			t.Errorf("Matches for %q = %v, want %v", shown, got, want)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			if got := Matches(c.shown, c.output); got != c.want {
+				t.Errorf("Matches(%q, %q) = %v, want %v", c.shown, c.output, got, c.want)
+			}
+		})
 	}
 }
 

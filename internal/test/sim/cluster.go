@@ -113,13 +113,13 @@ func (c *cluster) addServers(ctx context.Context) error {
 	return nil
 }
 
-// all returns all servers.
-func (c *cluster) all() []*process { return append([]*process{c.server}, c.others...) }
+// listServers returns all servers.
+func (c *cluster) listServers() []*process { return append([]*process{c.server}, c.others...) }
 
-// cpu returns the CPU time that all servers have used.
-func (c *cluster) cpu() (sum time.Duration) {
-	for _, p := range c.all() {
-		sum += p.cpu()
+// readCPU returns the CPU time that all servers have used.
+func (c *cluster) readCPU() (sum time.Duration) {
+	for _, p := range c.listServers() {
+		sum += p.readCPU()
 	}
 
 	return sum
@@ -258,7 +258,7 @@ func (c *cluster) await(ctx context.Context, what string, met func() bool) error
 }
 
 func (c *cluster) findExited() error {
-	for _, p := range append(c.all(), c.hollows...) {
+	for _, p := range append(c.listServers(), c.hollows...) {
 		select {
 		case <-p.ended:
 			return fmt.Errorf("a process has exited, see %s", p.log)
@@ -273,7 +273,7 @@ func (c *cluster) findExited() error {
 func (c *cluster) stop() {
 	c.stopNodes()
 
-	for _, p := range c.all() {
+	for _, p := range c.listServers() {
 		if p != nil {
 			p.stop()
 		}

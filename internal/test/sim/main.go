@@ -162,7 +162,7 @@ func (s sizes) measureBinding(ctx context.Context, c *cluster) error {
 
 // measureJoin measures how long nodes take to join, and how much memory they need.
 func (s sizes) measureJoin(ctx context.Context, c *cluster, nodes int, args ...string) error {
-	before := c.server.memory()
+	before := c.server.readMemory()
 
 	took, err := measureTime(func() error {
 		return c.startNodes(ctx, nodes, s.processes, append(args, "--proxy=false")...)
@@ -173,12 +173,12 @@ func (s sizes) measureJoin(ctx context.Context, c *cluster, nodes int, args ...s
 
 	hollow := 0.0
 	for _, p := range c.hollows {
-		hollow += p.memory()
+		hollow += p.readMemory()
 	}
 
 	report(fmt.Sprintf("Join/nodes=%d", nodes), nodes, took,
 		value{hollow * 1000 / float64(nodes), "KB/hollow-node"},
-		value{(c.server.memory() - before) * 1000 / float64(nodes), "server-KB/node"})
+		value{(c.server.readMemory() - before) * 1000 / float64(nodes), "server-KB/node"})
 
 	return nil
 }

@@ -42,7 +42,7 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 
 	was := make([]time.Duration, len(processes))
 	for i, p := range processes {
-		was[i] = p.cpu()
+		was[i] = p.readCPU()
 	}
 
 	began := time.Now()
@@ -58,17 +58,19 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 		return err
 	}
 
-	share := func(p *process, was time.Duration) float64 { return 100 * (p.cpu() - was).Seconds() / took.Seconds() }
+	share := func(p *process, was time.Duration) float64 {
+		return 100 * (p.readCPU() - was).Seconds() / took.Seconds()
+	}
 	values := []value{
 		{float64(after-before) / took.Seconds(), "writes/s"},
-		{processes[0].memory(), "server-MB"},
+		{processes[0].readMemory(), "server-MB"},
 		{share(processes[0], was[0]), "server-%core"},
 	}
 
 	if len(processes) > 1 {
 		var mb, core float64
 		for i, p := range processes[1:] {
-			mb += p.memory()
+			mb += p.readMemory()
 			core += share(p, was[i+1])
 		}
 
@@ -93,10 +95,10 @@ func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, 
 
 	cpu := func() (server, nodes time.Duration) {
 		for _, p := range c.hollows {
-			nodes += p.cpu()
+			nodes += p.readCPU()
 		}
 
-		return c.cpu(), nodes
+		return c.readCPU(), nodes
 	}
 	server, hollow := cpu()
 
@@ -130,7 +132,7 @@ func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, 
 		{each / took.Seconds(), "pods/s"},
 		{float64((srv - server).Microseconds()) / each, "server-cpu-us/pod"},
 		{float64((at - hollow).Microseconds()) / each, "nodes-cpu-us/pod"},
-		{c.server.memory(), "server-MB"},
+		{c.server.readMemory(), "server-MB"},
 	}
 
 	_, to, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
@@ -259,7 +261,7 @@ func (s sizes) measureRequests(ctx context.Context, c *cluster) error {
 
 	const lists = 5
 	size := int64(0)
-	cpu := c.cpu()
+	cpu := c.readCPU()
 
 	took, err := measureTime(func() error {
 		for range lists {
@@ -278,8 +280,8 @@ func (s sizes) measureRequests(ctx context.Context, c *cluster) error {
 	}
 
 	report(fmt.Sprintf("List/pods=%d", s.pods), lists, took, value{float64(size) / 1e6, "MB"},
-		value{float64((c.cpu() - cpu).Milliseconds()) / lists, "server-cpu-ms/op"},
-		value{c.server.memory(), "server-MB"})
+		value{float64((c.readCPU() - cpu).Milliseconds()) / lists, "server-cpu-ms/op"},
+		value{c.server.readMemory(), "server-MB"})
 
 	return nil
 }
@@ -330,7 +332,7 @@ func (s sizes) measureColdStart(ctx context.Context, c *cluster) error {
 		}
 
 		_, err := c.readAllPods(ctx)
-		cpu = c.server.cpu()
+		cpu = c.server.readCPU()
 
 		return err
 	})
@@ -343,7 +345,7 @@ func (s sizes) measureColdStart(ctx context.Context, c *cluster) error {
 		1,
 		took,
 		value{float64(cpu.Milliseconds()), "server-cpu-ms"},
-		value{c.server.memory(), "server-MB"},
+		value{c.server.readMemory(), "server-MB"},
 	)
 
 	return nil

@@ -60,10 +60,10 @@ func (p *process) stop() {
 	}
 }
 
-// memory returns the proportional set size of the process in MB, so that a sum counts
+// readMemory returns the proportional set size of the process in MB, so that a sum counts
 // shared pages only once. It excludes the pages of the store's database, which the kernel
 // can drop at any time. procfs has only the sum of all mappings.
-func (p *process) memory() float64 {
+func (p *process) readMemory() float64 {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", p.cmd.Process.Pid))
 	if err != nil {
 		return 0
@@ -84,8 +84,8 @@ func (p *process) memory() float64 {
 	return float64(sum) / 1000
 }
 
-// cpu returns the CPU time that the process has used, or 0 after it has exited.
-func (p *process) cpu() time.Duration {
+// readCPU returns the CPU time that the process has used, or 0 after it has exited.
+func (p *process) readCPU() time.Duration {
 	proc, err := procfs.NewProc(p.cmd.Process.Pid)
 	if err != nil {
 		return 0

@@ -41,7 +41,7 @@ func (s *suite) install() error {
 		return err
 	}
 
-	if !s.check("the server is also a node", s.nodeIsReady) {
+	if !s.check("the server is also a node", s.checkNodeIsReady) {
 		return errors.New("the other steps need a node")
 	}
 
@@ -52,8 +52,8 @@ func (s *suite) install() error {
 	return nil
 }
 
-// nodeIsReady returns nil if the machine's node accepts pods.
-func (s *suite) nodeIsReady() error {
+// checkNodeIsReady returns nil if the machine's node accepts pods.
+func (s *suite) checkNodeIsReady() error {
 	if err := s.connect(); err != nil {
 		return err
 	}
@@ -70,8 +70,8 @@ func (s *suite) nodeIsReady() error {
 	return nil
 }
 
-// firstApp applies the guide's Terraform file.
-func (s *suite) firstApp() error {
+// testFirstApp applies the guide's Terraform file.
+func (s *suite) testFirstApp() error {
 	s.check("an image loads from a file", s.succeeds("clusterd image load nginx.tar"))
 	s.checkNow("Terraform applies the first app", s.follow("A first app"))
 	s.check("the app runs", s.runs("default", "hello"))

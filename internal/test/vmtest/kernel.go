@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 )
 
-// tunnels runs the tests of the network between nodes with Debian's kernel. It has WireGuard,
+// testTunnels runs the tests of the network between nodes with Debian's kernel. It has WireGuard,
 // which the machines of other tests may lack.
-func (s *suite) tunnels() error {
+func (s *suite) testTunnels() error {
 	return s.runTests("network",
 		"TestSwitchDropsForeignAddresses",
 		"TestEncryption",
@@ -18,8 +18,8 @@ func (s *suite) tunnels() error {
 	)
 }
 
-// neighbours runs the tests of ARP and neighbour discovery, which need a second node.
-func (s *suite) neighbours() error {
+// testNeighbours runs the tests of ARP and neighbour discovery, which need a second node.
+func (s *suite) testNeighbours() error {
 	return s.runTests("announce", "TestAddressMoves", "TestOutdatedHolderReleasesAddress")
 }
 

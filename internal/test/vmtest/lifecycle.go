@@ -13,7 +13,7 @@ import (
 func (s *suite) keepsContainers(what string, do func() error) error {
 	s.check("the first app runs before "+what, s.runs("default", "hello"))
 
-	before, err := s.mainProcesses("hello")
+	before, err := s.listMainProcesses("hello")
 	if err != nil {
 		return err
 	}
@@ -25,7 +25,7 @@ func (s *suite) keepsContainers(what string, do func() error) error {
 
 		s.check("the new agent starts",
 			s.prints("journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID nodeagent)", "node started"))
-		s.check("the node is ready after "+what, s.nodeIsReady)
+		s.check("the node is ready after "+what, s.checkNodeIsReady)
 
 		return nil
 	})
@@ -35,7 +35,7 @@ func (s *suite) keepsContainers(what string, do func() error) error {
 
 	s.check("the first app runs after "+what, s.runs("default", "hello"))
 
-	after, err := s.mainProcesses("hello")
+	after, err := s.listMainProcesses("hello")
 	if err == nil && (after != before || before == "") {
 		err = fmt.Errorf("before:\n%safter:\n%s", before, after)
 	}
@@ -45,7 +45,7 @@ func (s *suite) keepsContainers(what string, do func() error) error {
 	return nil
 }
 
-func (s *suite) agentRestart() error {
+func (s *suite) testAgentRestart() error {
 	err := s.keepsContainers("a restart of the agent", func() error {
 		_, err := s.run("systemctl daemon-reload && systemctl restart nodeagent")
 		return err
@@ -64,8 +64,8 @@ func (s *suite) agentRestart() error {
 	return nil
 }
 
-// lateAddress checks that the agent can start before the machine has its address.
-func (s *suite) lateAddress() error {
+// testLateAddress checks that the agent can start before the machine has its address.
+func (s *suite) testLateAddress() error {
 	if _, err := s.run("ip addr del 10.0.0.1/24 dev eth0 && systemctl restart nodeagent"); err != nil {
 		return err
 	}
@@ -79,13 +79,13 @@ func (s *suite) lateAddress() error {
 
 	s.check("the agent starts when its address appears",
 		s.succeeds("journalctl -u nodeagent -n 20 | sed '1,/waiting for the node/d' | grep 'node started'"))
-	s.check("the node is ready again", s.nodeIsReady)
+	s.check("the node is ready again", s.checkNodeIsReady)
 
 	return nil
 }
 
-// upgrade installs newer packages while the CPUs are busy.
-func (s *suite) upgrade() error {
+// testUpgrade installs newer packages while the CPUs are busy.
+func (s *suite) testUpgrade() error {
 	return s.keepsContainers("an upgrade under load", func() error {
 		_, err := s.run(`
 for _ in $(seq $(nproc)); do (while :; do :; done) & done
@@ -106,8 +106,8 @@ sleep 10`) // so that the agent starts under load, too
 // signalLogDir is the directory on the machine where the pod of the reboot step records its signals.
 const signalLogDir = "/var/log/stops"
 
-// reboot checks that a reboot stops pods with their stop signals, and that they start again.
-func (s *suite) reboot() error {
+// testReboot checks that a reboot stops pods with their stop signals, and that they start again.
+func (s *suite) testReboot() error {
 	recordSignals := func(container string) api.Container {
 		c := shell(fmt.Sprintf(
 			`for s in TERM QUIT USR1; do trap "echo %s $s >>/notes/log; exit" $s; done; while :; do sleep 0.2; done`,
@@ -167,7 +167,7 @@ func (s *suite) reboot() error {
 	s.checkNow("a reboot stops pods with their stop signals", err)
 	s.checkNow("a reboot stops the edge before the network", edgeHasStopped())
 
-	s.check("the node is ready after a reboot", s.nodeIsReady)
+	s.check("the node is ready after a reboot", s.checkNodeIsReady)
 	s.check("the first app runs after a reboot", s.runs("default", "hello"))
 	s.check("the first app serves after a reboot", s.serves)
 	s.check("the app with a stop signal runs after a reboot", s.runs("stops", "declared"))
@@ -179,8 +179,8 @@ func (s *suite) reboot() error {
 	return err
 }
 
-// powerCut checks that everything starts again after a power failure. The server starts late.
-func (s *suite) powerCut() error {
+// testPowerCut checks that everything starts again after a power failure. The server starts late.
+func (s *suite) testPowerCut() error {
 	newer := api.ServiceSpec{App: "hello", IP: "10.96.0.83", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
 
 	err := put(s, api.Services, &api.Service{Meta: api.Meta{Namespace: "default", Name: "newer"}, Spec: newer})
@@ -208,7 +208,7 @@ func (s *suite) powerCut() error {
 		return err
 	}
 
-	s.check("the node is ready after a power cut", s.nodeIsReady)
+	s.check("the node is ready after a power cut", s.checkNodeIsReady)
 	s.check("the first app runs after a power cut", s.runs("default", "hello"))
 	s.check("the first app serves after a power cut", s.serves)
 	s.checkNetwork("after a power cut")
@@ -220,8 +220,8 @@ func (s *suite) powerCut() error {
 	return nil
 }
 
-// removal removes the packages while pods run.
-func (s *suite) removal() error {
+// testRemoval removes the packages while pods run.
+func (s *suite) testRemoval() error {
 	s.check("the first app runs before the removal", s.runs("default", "hello"))
 
 	// Containers keep running without the agent. The package must stop them in this case, too.

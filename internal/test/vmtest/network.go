@@ -26,9 +26,9 @@ END
 }
 ip netns exec outside `
 
-// network turns on all features of the network. They stay on, so that the following steps
+// testNetwork turns on all features of the network. They stay on, so that the following steps
 // test them, too.
-func (s *suite) network() error {
+func (s *suite) testNetwork() error {
 	external := func(ip string) api.ExternalSpec { return api.ExternalSpec{External: new(true), ExternalIP: ip} }
 	meta := func(name string) api.Meta { return api.Meta{Namespace: "guarded", Name: name} }
 
@@ -112,9 +112,9 @@ func (s *suite) checkNetwork(when string) {
 	s.check("access refuses by IPv4 and IPv6 "+when, s.prints(fromStranger+request, "refused refused"))
 }
 
-// firewall checks that clusterd works with the machine's own firewall, and the other way
+// testFirewall checks that clusterd works with the machine's own firewall, and the other way
 // round.
-func (s *suite) firewall() error {
+func (s *suite) testFirewall() error {
 	hasAllTables := s.prints("nft list tables",
 		"ip clusterd\n", "ip6 clusterd\n", "ip clusterd_access", "ip6 clusterd_access", "inet clusterd_network",
 		"inet clusterd_external")
@@ -142,8 +142,8 @@ func (s *suite) firewall() error {
 	return nil
 }
 
-// networkd checks that the node restores the addresses and routes that systemd-networkd removes.
-func (s *suite) networkd() error {
+// testNetworkd checks that the node restores the addresses and routes that systemd-networkd removes.
+func (s *suite) testNetworkd() error {
 	const routes = "ip -4 route show proto 205; ip -6 route show proto 205"
 
 	before, err := s.run(routes + "; systemctl restart systemd-networkd && networkctl reconfigure eth0 && " +

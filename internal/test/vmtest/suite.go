@@ -194,14 +194,14 @@ func (s *suite) putApp(namespace, name string, spec api.AppSpec) error {
 // runs returns a check that all pods of an app are ready.
 func (s *suite) runs(namespace, app string) func() error {
 	return func() error {
-		_, err := s.readyPods(namespace, app)
+		_, err := s.listReadyPods(namespace, app)
 		return err
 	}
 }
 
-// readyPods returns the app's running pods. It returns an error unless all of them are
+// listReadyPods returns the app's running pods. It returns an error unless all of them are
 // ready and their number is as declared.
-func (s *suite) readyPods(namespace, name string) ([]*api.Pod, error) {
+func (s *suite) listReadyPods(namespace, name string) ([]*api.Pod, error) {
 	if err := s.connect(); err != nil {
 		return nil, err
 	}

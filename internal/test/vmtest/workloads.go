@@ -8,8 +8,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// limits checks that the kernel enforces the limits of containers.
-func (s *suite) limits() error {
+// testLimits checks that the kernel enforces the limits of containers.
+func (s *suite) testLimits() error {
 	held := shell("exec sleep 100000")
 	held.Limits = &api.Limits{CPU: "200m", PIDs: new(20)}
 
@@ -34,8 +34,8 @@ func (s *suite) limits() error {
 	return err
 }
 
-// containers checks how Debian's settings affect what runs in a pod.
-func (s *suite) containers() error {
+// testContainers checks how Debian's settings affect what runs in a pod.
+func (s *suite) testContainers() error {
 	s.check("containers have an AppArmor profile", func() error {
 		profiles, err := s.run("for pid in $(pgrep -x nginx); do cat /proc/$pid/attr/current; done | sort | uniq -c")
 		if err == nil && (profiles == "" || strings.Contains(profiles, "unconfined")) {
@@ -71,8 +71,8 @@ func (s *suite) containers() error {
 	return err
 }
 
-// hostMounts checks that pods with host mounts do not affect the machine or other pods.
-func (s *suite) hostMounts() error {
+// testHostMounts checks that pods with host mounts do not affect the machine or other pods.
+func (s *suite) testHostMounts() error {
 	paths := map[string]string{"sys": "/sys", "run": "/run", "lib": "/var/lib", "root": "/"}
 
 	err := put(s, api.Namespaces, &api.Namespace{
@@ -143,8 +143,8 @@ func (s *suite) hostMounts() error {
 	return nil
 }
 
-// mainProcesses returns the pods of an app with the process IDs of their main containers.
-func (s *suite) mainProcesses(app string) (string, error) {
+// listMainProcesses returns the pods of an app with the process IDs of their main containers.
+func (s *suite) listMainProcesses(app string) (string, error) {
 	if err := s.connect(); err != nil {
 		return "", err
 	}
