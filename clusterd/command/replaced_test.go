@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -15,7 +16,6 @@ import (
 )
 
 // testReplacedLogs checks that the log of a pod can be read after the pod was replaced.
-// It has its own app: the ended pods of other tests would compete for --previous.
 func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 	app := &api.App{Meta: api.Meta{Name: "pair", Namespace: api.DefaultNamespace}}
 	app.Spec.Image = "nginx:1.27"
@@ -55,8 +55,26 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		t.Errorf("previous logs of the app lack those of %s:\n%s", old, out)
 	}
 
+	checkEndOfLog(t, c, uid)
+
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
 	refused(t, "app/default/nope: not found", "logs", "app/nope", "--previous")
+}
+
+// checkEndOfLog checks that the log of a replaced pod has the time of its end, by which --previous selects.
+func checkEndOfLog(t *testing.T, c *testcluster.Cluster, uid string) {
+	t.Helper()
+
+	path := client.Path(api.Namespaces.Info(), "", api.DefaultNamespace) + "/logs"
+
+	c.Await("the log of the replaced pod has its end", func(ctx context.Context) (bool, error) {
+		var logs api.PodLogs
+
+		err := c.Client().Call(ctx, http.MethodGet, path, client.By("app", "pair"), nil, &logs)
+		hasEnd := func(l api.PodLog) bool { return l.UID == uid && l.EndedAt.After(l.CreatedAt) }
+
+		return slices.ContainsFunc(logs.Items, hasEnd), err
+	})
 }
 
 // testLabelledLogs checks that logs of several apps are selected by label, and that --follow includes new apps.

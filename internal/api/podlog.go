@@ -18,6 +18,7 @@ type PodLog struct {
 	Revision  string    `json:"revision,omitempty" doc:"Revision of the app that the pod ran."`
 	Ordinal   *int      `json:"ordinal,omitempty" doc:"Ordinal of the pod in its stateful app."`
 	CreatedAt time.Time `json:"created_at" doc:"When the pod was created."`
+	EndedAt   time.Time `json:"ended_at,omitzero" doc:"When the pod ended, if its node has seen that."`
 }
 
 // PodLogs is the response to a request for the logs that nodes have.

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
@@ -65,13 +66,13 @@ func (w *worker) recordLogOwner() {
 		return
 	}
 
-	if err := writeLogOwner(dir, &w.pod); err != nil {
+	if err := writeLogOwner(dir, &w.pod, w.record.Status.EndedAt); err != nil {
 		w.log.Warn("owner of the pod's logs not recorded: they cannot be read after the pod was replaced", "error", err)
 	}
 }
 
 // writeLogOwner does not wait for the disk: neither do the logs, and it would delay every start of a container.
-func writeLogOwner(dir string, p *api.Pod) error {
+func writeLogOwner(dir string, p *api.Pod, endedAt time.Time) error {
 	encoded, err := json.Marshal(api.PodLog{
 		Namespace: p.Meta.Namespace,
 		Pod:       p.Meta.Name,
@@ -82,6 +83,7 @@ func writeLogOwner(dir string, p *api.Pod) error {
 		Revision:  p.Spec.Revision,
 		Ordinal:   p.Spec.Ordinal,
 		CreatedAt: p.Meta.CreatedAt,
+		EndedAt:   endedAt,
 	})
 	if err != nil {
 		return err

@@ -191,7 +191,13 @@ func (w *worker) logPlan(next *plan.Plan) {
 // acceptPlan makes the record of a plan the current one, and clears the observations that it has handled.
 func (w *worker) acceptPlan(next *plan.Plan) {
 	hasNewLeaseTerm := w.record.LeaseTerm != next.Record.LeaseTerm
+	hasJustEnded := w.record.Status.EndedAt.IsZero() && !next.Record.Status.EndedAt.IsZero()
 	w.record = next.Record
+
+	// The logs must have the time of the end before it is reported: the pod may then be removed at once.
+	if hasJustEnded {
+		w.recordLogOwner()
+	}
 
 	// The lease term must be on disk before a container depends on it. Other changes must
 	// be on disk before they are reported, unless they belong to a pending step.

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -114,7 +115,8 @@ func (l *logPrinter) hasRestarted(p *api.Pod) bool {
 }
 
 // findPreviousLogs returns the log of what ran before, by UID of the current pod. Each log belongs to one pod only.
-//   - For a pod that has not restarted, it is that of the newest earlier pod, with the same ordinal if it has one.
+//   - For a pod that has not restarted, it is that of the earlier pod that ended last, with the same ordinal
+//     if it has one.
 //   - Pods of an app that are newer than the current ones are included: they have failed, and the app was rolled back.
 //   - If there is no current pod, it returns the logs of the last revision or run.
 func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api.Pod) bool) map[string]logSource {
@@ -127,8 +129,7 @@ func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api
 	}
 
 	newSource := func(l api.PodLog) logSource { return logSource{pod: l.Pod, uid: l.UID, node: l.Node} }
-	logs = slices.Clone(logs)
-	slices.SortStableFunc(logs, func(a, b api.PodLog) int { return b.CreatedAt.Compare(a.CreatedAt) })
+	logs = sortByEnd(logs, pods)
 
 	for _, p := range current {
 		if hasRestarted(p) {
@@ -160,6 +161,34 @@ func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api
 	}
 
 	return out
+}
+
+// sortByEnd returns a copy of the logs in which those of the pods that ended last are first.
+// A pod that still stops counts as the last one. If the end of a pod is unknown, its creation counts.
+func sortByEnd(logs []api.PodLog, pods []*api.Pod) []api.PodLog {
+	statusOf := map[string]api.PodStatus{} // by UID
+	for _, p := range pods {
+		statusOf[p.Meta.UID] = p.Status
+	}
+
+	future := time.Unix(1<<40, 0)
+
+	endOf := func(l api.PodLog) time.Time {
+		switch status := statusOf[l.UID]; {
+		case !l.EndedAt.IsZero():
+			return l.EndedAt
+		case !status.EndedAt.IsZero(): // only the servers know the end of a lost pod
+			return status.EndedAt
+		case status.Phase == api.PhaseStopping:
+			return future
+		default:
+			return l.CreatedAt
+		}
+	}
+
+	return slices.SortedStableFunc(slices.Values(logs), func(a, b api.PodLog) int {
+		return cmp.Or(endOf(b).Compare(endOf(a)), b.CreatedAt.Compare(a.CreatedAt))
+	})
 }
 
 // selectCurrentPods returns the pods of an app that do not stop, or those of the newest run of a job.

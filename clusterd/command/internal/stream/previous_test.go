@@ -32,6 +32,16 @@ func TestFindPreviousLogs(t *testing.T) {
 		return api.PodLog{Pod: uid, UID: uid, App: "web", CreatedAt: at(created), Revision: revision, Ordinal: ordinal}
 	}
 
+	newEndedLog := func(uid string, created, ended int, revision string) api.PodLog {
+		l := newLog(uid, created, revision, nil)
+		l.EndedAt = at(ended)
+
+		return l
+	}
+
+	stopping := func(p *api.Pod) { p.Status.Phase = api.PhaseStopping }
+	lost := func(p *api.Pod) { p.Status = api.PodStatus{Phase: api.PhaseLost, EndedAt: at(8)} }
+
 	restarted := func(p *api.Pod) {
 		p.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {Restarts: 1}}
 	}
@@ -69,8 +79,28 @@ func TestFindPreviousLogs(t *testing.T) {
 			[]api.PodLog{newLog("b", 5, "r2", nil), newLog("x", 1, "r1", nil)}, "a:x c:b",
 		},
 		"stopping pods are previous": {
-			[]*api.Pod{newPod("a", 5, nil), newPod("x", 1, func(p *api.Pod) { p.Status.Phase = api.PhaseStopping })},
+			[]*api.Pod{newPod("a", 5, nil), newPod("x", 1, stopping)},
 			[]api.PodLog{newLog("a", 5, "r2", nil), newLog("x", 1, "r1", nil)}, "a:x",
+		},
+		"the oldest pod ended last": {
+			[]*api.Pod{newPod("c", 4, nil), newPod("d", 9, nil)},
+			[]api.PodLog{newEndedLog("b", 2, 4, "r1"), newEndedLog("a", 1, 9, "r1")},
+			"c:b d:a",
+		},
+		"the oldest pod still stops": {
+			[]*api.Pod{newPod("d", 9, nil), newPod("a", 1, stopping)},
+			[]api.PodLog{newEndedLog("b", 2, 4, "r1"), newLog("a", 1, "r1", nil)},
+			"d:a",
+		},
+		"the oldest pod was lost": {
+			[]*api.Pod{newPod("d", 9, nil), newPod("a", 1, lost)},
+			[]api.PodLog{newEndedLog("b", 2, 4, "r1"), newLog("a", 1, "r1", nil)},
+			"d:a",
+		},
+		"no current pod after a rollback": {
+			nil,
+			[]api.PodLog{newEndedLog("failed", 5, 6, "r2"), newEndedLog("a", 1, 9, "r1")},
+			"a:a",
 		},
 		"same ordinal": {
 			[]*api.Pod{newPod("db-0", 5, func(p *api.Pod) { p.Spec.Ordinal = &zero })},
@@ -126,8 +156,10 @@ func TestParseLocation(t *testing.T) {
 		"dir/a:b":        {path: "dir/a:b"},
 		"node/w1:/a":     {path: "node/w1:/a"},
 	} {
-		if got := parseLocation(arg); got != want {
-			t.Errorf("%s is %+v, want %+v", arg, got, want)
-		}
+		t.Run(arg, func(t *testing.T) {
+			if got := parseLocation(arg); got != want {
+				t.Errorf("location = %+v, want %+v", got, want)
+			}
+		})
 	}
 }
