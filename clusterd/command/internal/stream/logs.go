@@ -139,8 +139,8 @@ type logPrinter struct {
 	namespace string
 	opts      logOptions
 
-	mu            sync.Mutex // guards the fields below and writes to stdout
-	started       map[string]bool
+	mu            sync.Mutex      // guards the fields below and writes to stdout
+	started       map[string]bool // by UID, because a new pod may have the name of a deleted one
 	printedErrors map[string]bool
 	missingPods   string // why there are no pods to follow; empty if there are some
 	startingPod   string // the pod that has to start, and what delays it; empty if one runs
@@ -253,7 +253,8 @@ func (l *logPrinter) printPods(ctx context.Context, selection podSelection) erro
 		}
 
 		wg.Go(func() {
-			err := l.printLog(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] ")
+			source := logSource{pod: pod.Meta.Name, uid: pod.Meta.UID, node: pod.Spec.Node}
+			err := l.printLog(ctx, source, "["+pod.Meta.Name+"] ")
 
 			switch {
 			case err == nil || ctx.Err() != nil:
@@ -301,11 +302,11 @@ func (l *logPrinter) markStarted(pod *api.Pod) (isFirst bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.started[pod.Meta.Name] || !client.HasLog(pod) {
+	if l.started[pod.Meta.UID] || !client.HasLog(pod) {
 		return false
 	}
 
-	l.started[pod.Meta.Name] = true
+	l.started[pod.Meta.UID] = true
 
 	return true
 }
@@ -376,8 +377,8 @@ func (l *logPrinter) printError(err error) {
 type logSource struct {
 	pod      string
 	route    string
-	uid      string // only for a deleted pod
-	node     string // only for a deleted pod or a route
+	uid      string // of the pod; if it is empty, the name selects the newest one
+	node     string // of the route, or where the log stays after the pod is deleted
 	previous bool   // the run before the last restart of the container
 }
 
