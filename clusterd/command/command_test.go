@@ -35,9 +35,56 @@ type result struct {
 
 func clusterd(stdin string, args ...string) result {
 	var out, errOut bytes.Buffer
-	code := Main(args, strings.NewReader(stdin), &out, &errOut)
+	code := Main(args, strings.NewReader(stdin), &out, withoutDelayNotes{&errOut})
 
 	return result{code, out.String(), errOut.String()}
+}
+
+// delayNote matches what any command prints to stderr when a server or a node is slow.
+var delayNote = regexp.MustCompile(`^waiting for (the cluster: .*|.* to answer( for \S+)?)\n$`)
+
+// withoutDelayNotes drops each delayNote, so that the output does not depend on the speed of the machine.
+type withoutDelayNotes struct{ to io.Writer }
+
+func (w withoutDelayNotes) Write(line []byte) (int, error) {
+	if delayNote.Match(line) {
+		return len(line), nil
+	}
+
+	return w.to.Write(line)
+}
+
+// eventuallyPrints repeats a command until it succeeds and prints all wanted texts. It is for what the cluster
+// writes in the background, and for commands that leave out nodes that are slow.
+func eventuallyPrints(t *testing.T, want []string, args ...string) {
+	t.Helper()
+
+	eventuallyReturns(t, fmt.Sprintf("success and %q", want), args, func(r result) bool {
+		isMissing := func(text string) bool { return !strings.Contains(r.out, text) }
+		return r.code == 0 && !slices.ContainsFunc(want, isMissing)
+	})
+}
+
+// eventuallyBegins repeats a command until it succeeds and its output begins with want.
+func eventuallyBegins(t *testing.T, want string, args ...string) {
+	t.Helper()
+
+	eventuallyReturns(t, fmt.Sprintf("success and %q first", want), args, func(r result) bool {
+		return r.code == 0 && strings.HasPrefix(r.out, want)
+	})
+}
+
+// eventuallyReturns repeats a command until isWanted accepts its result, which want describes.
+func eventuallyReturns(t *testing.T, want string, args []string, isWanted func(result) bool) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, "clusterd "+strings.Join(args, " ")+" has the wanted result", func() error {
+		if r := clusterd("", args...); !isWanted(r) {
+			return fmt.Errorf("got exit code %d and\n%s%swant %s", r.code, r.out, r.err, want)
+		}
+
+		return nil
+	})
 }
 
 // ok runs a command that must succeed, and returns what it printed.
@@ -152,7 +199,7 @@ func TestCluster(t *testing.T) {
 	t.Run("label and taint", testLabelAndTaint)
 	t.Run("plan", testPlan)
 	t.Run("why", testWhy)
-	t.Run("rebalance", func(t *testing.T) { testRebalance(t, c) })
+	t.Run("rebalance", testRebalance)
 	t.Run("token", func(t *testing.T) { testToken(t, c) })
 	t.Run("role", testRole)
 	t.Run("changes", testChanges)
@@ -167,57 +214,62 @@ func TestCluster(t *testing.T) {
 	t.Run("confirm-off", func(t *testing.T) { testConfirmOff(t, c) })
 }
 
-// podNames returns the names of the pods, from the output of -o json.
+// podNames waits until the two pods of the app web are ready and no others exist, and returns their names
+// from the output of -o json.
 func podNames(t *testing.T) (names []string) {
 	t.Helper()
 
-	var list struct{ Items []*api.Pod }
-	if err := json.Unmarshal([]byte(ok(t, "get", "pods", "-o", "json")), &list); err != nil {
-		t.Fatal(err)
-	}
-
-	for _, p := range list.Items {
-		if p.Spec.Node == "" || p.Status.Phase != api.PhaseRunning || !p.Status.Ready {
-			t.Errorf("pod %s: node %q, phase %q, ready %v", p.Meta.Name, p.Spec.Node, p.Status.Phase, p.Status.Ready)
+	testkit.EventuallyNoError(t, "only two ready pods exist", func() error {
+		var list struct{ Items []*api.Pod }
+		if err := json.Unmarshal([]byte(ok(t, "get", "pods", "-o", "json")), &list); err != nil {
+			return err
 		}
 
-		names = append(names, p.Meta.Name)
-	}
+		names = nil
+
+		for _, p := range list.Items {
+			if p.Spec.Node == "" || p.Status.Phase != api.PhaseRunning || !p.Status.Ready || p.Meta.IsDeleting() {
+				return fmt.Errorf("pod %s on node %q is %s (ready: %t, deleting: %t), want it running and ready",
+					p.Meta.Name, p.Spec.Node, p.Status.Phase, p.Status.Ready, p.Meta.IsDeleting())
+			}
+
+			names = append(names, p.Meta.Name)
+		}
+
+		if len(names) != 2 {
+			return fmt.Errorf("got the pods %v, want 2", names)
+		}
+
+		return nil
+	})
 
 	return names
 }
 
 func testGet(t *testing.T) {
-	if names := podNames(t); len(names) != 2 {
-		t.Errorf("pods: got %v, want 2", names)
-	}
-
-	for _, want := range []string{"NAME", "HEALTH", "w1", "w2", "ready"} {
-		if out := ok(t, "get", "nodes"); !strings.Contains(out, want) {
-			t.Errorf("get nodes lacks %q:\n%s", want, out)
-		}
-	}
+	podNames(t)
+	eventuallyPrints(t, []string{"NAME", "HEALTH", "w1", "w2", "ready"}, "get", "nodes")
 
 	if out := ok(t, "get", "app", "web"); !strings.Contains(out, "2/2") || strings.Contains(out, "NAMESPACE") {
-		t.Errorf("get app web:\n%s", out)
+		t.Errorf("get app web: got\n%swant 2/2 pods and no namespace", out)
 	}
 
 	if out := ok(t, "get", "app/web", "-o", "json"); !strings.Contains(out, `"items": [`) ||
 		!strings.Contains(out, `"image": "nginx:1.27"`) {
-		t.Errorf("one object as JSON:\n%s", out)
+		t.Errorf("one object as JSON: got\n%swant a list with its image", out)
 	}
 
 	if out := ok(t, "get", "apps", "-A"); !strings.Contains(out, "NAMESPACE") {
-		t.Errorf("get apps -A:\n%s", out)
+		t.Errorf("get apps -A: got\n%swant the column NAMESPACE", out)
 	}
 
 	if out := ok(t, "get", "services", "-o", "json"); strings.Join(strings.Fields(out), "") != `{"items":[]}` {
-		t.Errorf("none, as JSON: %s", out)
+		t.Errorf("no services as JSON: got %s, want an empty list", out)
 	}
 
 	r := clusterd("", "get", "services")
 	if r.code != 0 || r.out != "" || !strings.Contains(r.err, "No services in namespace default") {
-		t.Errorf("none, as a table: %+v", r)
+		t.Errorf("no services as a table: got %+v, want only a note on stderr", r)
 	}
 
 	refused(t, "app/default/nope", "get", "app", "nope")
@@ -271,34 +323,27 @@ func testWatch(t *testing.T) {
 	ok(t, "delete", "namespace", "shop")
 	cancel()
 
-	if err := <-done; err != nil {
+	if err := testkit.Receive(t, "the watch ends", done); err != nil {
 		t.Errorf("watch ended with %v", err)
 	}
 }
 
 func testDescribe(t *testing.T) {
-	out := ok(t, "describe", "app", "web")
-	for _, want := range []string{
+	eventuallyPrints(t, []string{
 		"app/default/web", `image    = "nginx:1.27"`, "2 of 2", "complete", "REFERENCE", "nginx:1.27   sha256:",
 		"Pods", "web-", "Events", "rollout_complete",
-	} {
-		if !strings.Contains(out, want) {
-			t.Errorf("describe app lacks %q:\n%s", want, out)
-		}
-	}
+	}, "describe", "app", "web")
 
 	pod := podNames(t)[0]
-	out = ok(t, "describe", "pod/"+pod)
+	out := ok(t, "describe", "pod/"+pod)
 	for _, want := range []string{"Container main", "phase        running", "node         w"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("describe pod lacks %q:\n%s", want, out)
 		}
 	}
 
-	if out := ok(t, "describe", "node", "w1"); !strings.Contains(out, "health       ready") ||
-		!strings.Contains(out, "default/web-") || !strings.Contains(out, "by node:w1 (nodeagent/") {
-		t.Errorf("describe node:\n%s", out)
-	}
+	want := []string{"health       ready", "default/web-", "by node:w1 (nodeagent/"}
+	eventuallyPrints(t, want, "describe", "node", "w1")
 }
 
 // testDescribeEveryKind checks that describe works for each kind in api.Kinds.
@@ -343,7 +388,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 
 	out := ok(t, "keys", "rotate", "secrets")
 	if !strings.Contains(out, "re-encrypted 1 secret versions\n") || !strings.Contains(out, "(the last one encrypts)") {
-		t.Errorf("keys rotate secrets:\n%s", out)
+		t.Errorf("keys rotate secrets: got\n%swant 1 version encrypted again, and the keys", out)
 	}
 
 	image := &api.Image{
@@ -378,7 +423,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 
 	for _, args := range [][]string{{"describe", "image", "web:1"}, {"get", "image/docker.io/library/web:1"}} {
 		if out := ok(t, args...); !strings.Contains(out, "library/web:1") {
-			t.Errorf("%v:\n%s", args, out)
+			t.Errorf("%v: got\n%swant the reference of the image", args, out)
 		}
 	}
 
@@ -422,28 +467,31 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	for _, k := range api.Kinds {
-		i := k.Info()
-		var list struct{ Items []struct{ Meta api.Meta } }
-		err := json.Unmarshal([]byte(ok(t, "get", i.Plural, "-o", "json")), &list)
-		if err != nil || len(list.Items) == 0 {
-			t.Errorf("no %s to describe (%v)", i.Plural, err)
-			continue
-		}
-
-		name := list.Items[0].Meta.Name
-		out := ok(t, "describe", strings.ToLower(i.Name), name)
-		if len(want[i.Name]) == 0 {
-			t.Errorf("add a row for %s to want, to check this output:\n%s", i.Name, out)
-		}
-
-		for _, want := range append(want[i.Name], name) {
-			if !strings.Contains(out, want) {
-				t.Errorf("describe %s lacks %q:\n%s", i.Name, want, out)
-			}
-		}
-
-		ok(t, "get", i.Plural, "-o", "wide")
+		t.Run(k.Info().Name, func(t *testing.T) { testDescribeKind(t, k.Info(), want[k.Info().Name]) })
 	}
+}
+
+// testDescribeKind checks that the description of the first object of a kind has its name and the wanted texts.
+func testDescribeKind(t *testing.T, kind api.Info, want []string) {
+	var list struct{ Items []struct{ Meta api.Meta } }
+
+	testkit.Eventually(t, "there are "+kind.Plural, func() bool {
+		if err := json.Unmarshal([]byte(ok(t, "get", kind.Plural, "-o", "json")), &list); err != nil {
+			t.Fatal(err)
+		}
+
+		return len(list.Items) > 0
+	})
+
+	name := list.Items[0].Meta.Name
+	args := []string{"describe", strings.ToLower(kind.Name), name}
+
+	if len(want) == 0 {
+		t.Fatalf("add a row for %s to testDescribeEveryKind, to check this output:\n%s", kind.Name, ok(t, args...))
+	}
+
+	eventuallyPrints(t, append(want, name), args...)
+	ok(t, "get", kind.Plural, "-o", "wide")
 }
 
 func testComplete(t *testing.T) {
@@ -463,14 +511,15 @@ func testComplete(t *testing.T) {
 		{[]string{"rollout", "status", "app/w"}, "app/web\n"},
 		{[]string{"node", "drain", "w1"}, "w1\n"},
 	} {
-		if out := ok(t, append([]string{"__complete"}, try.words...)...); !strings.HasPrefix(out, try.want) {
-			t.Errorf("%v completes to\n%swant %s", try.words, out, try.want)
-		}
+		t.Run(strings.Join(try.words, " "), func(t *testing.T) {
+			// Completion offers no names if the cluster is slow.
+			eventuallyBegins(t, try.want, append([]string{"__complete"}, try.words...)...)
+		})
 	}
 
 	for _, none := range [][]string{{"logs", "node/"}, {"get", "node", "w1", ""}, {"get", "bogus", ""}} {
 		if out := ok(t, append([]string{"__complete"}, none...)...); !strings.HasPrefix(out, ":") {
-			t.Errorf("%v completes to\n%s", none, out)
+			t.Errorf("%v completes to\n%swant nothing", none, out)
 		}
 	}
 }
@@ -489,7 +538,7 @@ func testLogs(t *testing.T) {
 	}
 
 	if out := ok(t, "logs", "pod/"+names[0], "--tail", "0"); out != "" {
-		t.Errorf("logs --tail 0: %q", out)
+		t.Errorf("logs --tail 0: got %q, want nothing", out)
 	}
 
 	refused(t, "it has main", "logs", "pod/"+names[0], "-c", "nope")
@@ -504,20 +553,20 @@ func testLogs(t *testing.T) {
 func testExec(t *testing.T) {
 	pod := "pod/" + podNames(t)[0]
 	if out := ok(t, "exec", pod, "--", "echo", "hello"); out != "hello\n" {
-		t.Errorf("exec printed %q", out)
+		t.Errorf("exec: got %q, want hello", out)
 	}
 
 	if out := ok(t, "exec", "app/web", "--", "echo", "-n"); out != "-n\n" {
-		t.Errorf("exec in an app printed %q", out)
+		t.Errorf("exec in an app: got %q, want -n", out)
 	}
 
 	t.Run("flags after the name", func(t *testing.T) {
 		if out := ok(t, "exec", pod, "-c", "main", "-n", "default", "--", "echo", "-n"); out != "-n\n" {
-			t.Errorf("exec printed %q", out)
+			t.Errorf("exec: got %q, want -n", out)
 		}
 
 		if out := ok(t, "exec", pod, "echo", "-c"); out != "-c\n" {
-			t.Errorf("exec without dashes printed %q", out)
+			t.Errorf("exec without dashes: got %q, want -c", out)
 		}
 
 		refused(t, "nope", "exec", pod, "-c", "nope", "--", "true")
@@ -553,14 +602,17 @@ func testFollow(t *testing.T, c *testcluster.Cluster) {
 		close(lines)
 	}()
 
-	seen := map[string]int{}
+	var got []string
+
 	await := func(n int) {
 		t.Helper()
 
-		for len(seen) < n {
-			seen[testkit.Receive(t, fmt.Sprintf("%d pods have printed a line", n), lines)]++
+		for len(got) < n {
+			got = append(got, testkit.Receive(t, fmt.Sprintf("%d pods have printed a line", n), lines))
 		}
 	}
+
+	before := podNames(t)
 
 	await(2)
 	c.Server.Stop()
@@ -570,35 +622,44 @@ func testFollow(t *testing.T, c *testcluster.Cluster) {
 		return err == nil, err
 	})
 	c.Await("the nodes are connected", func(context.Context) (bool, error) {
-		return clusterd("", "logs", "app/web").code == 0, nil
+		return strings.Count(clusterd("", "logs", "app/web").out, "] listening\n") == 2, nil
 	})
-	ok(t, "delete", "pod", podNames(t)[0])
+	ok(t, "delete", "pod", before[0])
 	await(3)
 	cancel()
 
 	for l := range lines {
-		seen[l]++
+		got = append(got, l)
 	}
 
 	if err := <-done; err != nil {
 		t.Errorf("logs -f ended with %v", err)
 	}
 
-	for line, n := range seen {
-		if n != 1 {
-			t.Errorf("%d times: %s", n, line)
-		}
+	// The new pod may have the name of the deleted one.
+	added := slices.DeleteFunc(podNames(t), func(name string) bool { return name == before[1] })
+
+	var want []string
+	for _, name := range slices.Concat(before, added) {
+		want = append(want, "["+name+"] listening")
+	}
+
+	slices.Sort(got)
+	slices.Sort(want)
+
+	if !slices.Equal(got, want) {
+		t.Errorf("lines = %q, want %q", got, want)
 	}
 }
 
 func testCordon(t *testing.T) {
 	for _, verb := range []string{"cordon", "cordon", "uncordon"} {
 		if out := ok(t, "node", verb, "w1"); out != "node/w1 "+verb+"ed\n" {
-			t.Errorf("node %s: %q", verb, out)
+			t.Errorf("node %s: got %q, want a confirmation", verb, out)
 		}
 
 		if out := ok(t, "get", "node", "w1"); strings.Contains(out, "cordoned") != (verb == "cordon") {
-			t.Errorf("after %s:\n%s", verb, out)
+			t.Errorf("node after %s: got\n%swant cordoned only after cordon", verb, out)
 		}
 	}
 
@@ -620,7 +681,7 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 
 	tok, err := client.Of(c.Client(), api.Tokens).Get(t.Context(), "", join.ID)
 	if err != nil || tok.Spec.MaxUses != 2 || time.Until(tok.Spec.ExpiresAt) > time.Hour {
-		t.Errorf("token %+v: %v", tok, err)
+		t.Errorf("token = %+v (%v), want 2 uses and an expiry within an hour", tok, err)
 	}
 
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "admin")))
@@ -645,7 +706,7 @@ func testRole(t *testing.T) {
 	}
 
 	if out := ok(t, "get", "roles", "-o", "wide"); !strings.Contains(out, "read,logs pods in default; read nodes") {
-		t.Errorf("roles:\n%s", out)
+		t.Errorf("get roles: got\n%swant the rules of looker", out)
 	}
 
 	refused(t, "nodes are cluster-scoped", "role", "set", "looker", "--rule", "read nodes in default")
@@ -655,11 +716,11 @@ func testRole(t *testing.T) {
 
 	secret := strings.TrimSpace(ok(t, "token", "create", "ci", "--role", "looker", "--ttl", "1h"))
 	if !strings.HasPrefix(secret, "ct_ci_") {
-		t.Errorf("token ci is %.6s…", secret)
+		t.Errorf("token ci begins with %.6s, want ct_ci_", secret)
 	}
 
 	if out := ok(t, "get", "tokens"); !strings.Contains(out, "looker") {
-		t.Errorf("tokens:\n%s", out)
+		t.Errorf("get tokens: got\n%swant the role looker", out)
 	}
 
 	t.Setenv("CLUSTERD_TOKEN", secret)
@@ -673,7 +734,7 @@ may          read,logs pods in default
              read nodes
 $`)
 	if out := ok(t, "whoami"); !wantIdentity.MatchString(out) {
-		t.Errorf("whoami:\n%s", out)
+		t.Errorf("whoami: got\n%swant\n%s", out, wantIdentity)
 	}
 
 	ok(t, "get", "pods")
@@ -705,12 +766,12 @@ func testChanges(t *testing.T) {
 			`create +role/brief\n$`,
 	)
 	if out := ok(t, "changes", "role/brief"); !want.MatchString(out) {
-		t.Errorf("changes of a deleted role:\n%s", out)
+		t.Errorf("changes of a deleted role: got\n%swant %s", out, want)
 	}
 
 	want = regexp.MustCompile(row + `create +app/default/web\n`)
 	if out := ok(t, "changes", "web", "--since", "1h"); !want.MatchString(out) {
-		t.Errorf("changes of the app:\n%s", out)
+		t.Errorf("changes of the app: got\n%swant %s", out, want)
 	}
 
 	if r := clusterd("", "changes", "-n", "none"); r.code != 0 || r.out != "" || r.err != "No changes.\n" {
@@ -801,6 +862,10 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 
 	refused(t, "its generated values (password) would be lost", "delete", "secret/used")
 	ok(t, "delete", "config/conf-a", "--force")
+	c.Await("the app misses its config", func(ctx context.Context) (bool, error) {
+		a, err := client.Of(c.Client(), api.Apps).Get(ctx, "default", "renamed")
+		return err == nil && a.Status.Missing != nil, err
+	})
 
 	r := clusterd("", "restart", "app/renamed")
 	if r.code != 0 || !strings.Contains(r.err, "config conf-a does not exist") {
@@ -876,11 +941,13 @@ func omits(t *testing.T, unwanted string, args ...string) {
 }
 
 func testDrain(t *testing.T) {
+	ok(t, "node", "cordon", "w2") // so that the drain cannot end
 	ok(t, "node", "drain", "w1", "--no-wait")
-	prints(t, "ready,drain", "get", "node", "w1")
-	prints(t, "draining", "describe", "node", "w1")
+	eventuallyPrints(t, []string{"ready,drain"}, "get", "node", "w1")
+	eventuallyPrints(t, []string{"draining"}, "describe", "node", "w1")
 
 	ok(t, "node", "undrain", "w1")
+	ok(t, "node", "uncordon", "w2")
 	omits(t, "drain", "get", "node", "w1")
 
 	refused(t, "nope", "node", "drain", "nope")
@@ -941,34 +1008,20 @@ func testPlan(t *testing.T) {
 
 // testRebalance checks that rebalance makes the moves that --plan prints, and that no move
 // is left afterwards.
-func testRebalance(t *testing.T, c *testcluster.Cluster) {
-	c.Await("pods that were drained are gone", func(ctx context.Context) (bool, error) {
-		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "", nil)
-
-		return !slices.ContainsFunc(pods, func(p *api.Pod) bool {
-			isStarting := p.Spec.App == "web" && !p.Status.Ready
-			return isStarting || p.Meta.IsDeleting()
-		}), err
-	})
+func testRebalance(t *testing.T) {
+	podNames(t) // the replacements of the cancelled drain are gone
 
 	plan := ok(t, "rebalance", "--plan")
 	if out := ok(t, "rebalance", "-n", "default"); !strings.HasPrefix(out, plan) {
 		t.Errorf("planned\n%s\ngot\n%s", plan, out)
 	}
 
-	if out := ok(t, "rebalance", "--plan"); !strings.HasPrefix(out, "Nothing to move: the fullest node has ") {
-		t.Errorf("got %q, want it to begin with %q", out, "Nothing to move: the fullest node has ")
-	}
+	eventuallyBegins(t, "Nothing to move: the fullest node has ", "rebalance", "--plan")
 }
 
 func testWhy(t *testing.T) {
-	if out := ok(t, "why", "app/web"); !strings.HasPrefix(out, "app/default/web is healthy: ") {
-		t.Errorf("got %q, want it to begin with %q", out, "app/default/web is healthy: ")
-	}
-
-	if out := ok(t, "why", "job/report"); !strings.HasPrefix(out, "job/default/report is waiting: ") {
-		t.Errorf("got %q, want it to begin with %q", out, "job/default/report is waiting: ")
-	}
+	eventuallyBegins(t, "app/default/web is healthy: ", "why", "app/web")
+	eventuallyBegins(t, "job/default/report is waiting: ", "why", "job/report")
 
 	refused(t, "nope", "why", "pod/nope")
 	refused(t, "clusterd describe node w1", "why", "node/w1")

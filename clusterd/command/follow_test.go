@@ -82,7 +82,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 		errOut, w := io.Pipe()
 
 		go func() {
-			code := Main([]string{"logs", "-f", what}, strings.NewReader(""), io.Discard, w)
+			code := Main([]string{"logs", "-f", what}, strings.NewReader(""), io.Discard, withoutDelayNotes{w})
 			w.Close()
 			ends <- end{what, result{code: code}}
 		}()

@@ -41,7 +41,7 @@ func testNames(t *testing.T) {
 		run := func(name string) string {
 			r := clusterd("", strings.Fields(path+" "+strings.ReplaceAll(commandsForKinds[path].args, "NAME", name))...)
 			if r.code != 1 {
-				t.Errorf("clusterd %s for the missing object %s: exit code %d", path, name, r.code)
+				t.Errorf("clusterd %s for the missing object %s: got exit code %d, want 1", path, name, r.code)
 			}
 
 			return r.err
@@ -50,7 +50,7 @@ func testNames(t *testing.T) {
 		kinds := strings.Fields(commandsForKinds[path].kinds)
 		for _, kind := range kinds {
 			if got := run(kind + "/nope"); !regexp.MustCompile(kind + `/(default/)?nope: not found`).MatchString(got) {
-				t.Errorf("clusterd %s %s/nope: %s", path, kind, got)
+				t.Errorf("clusterd %s %s/nope: got %q, want that it is not found", path, kind, got)
 			}
 		}
 
@@ -65,7 +65,7 @@ func testNames(t *testing.T) {
 		}
 
 		if got := run("config/nope"); path != "cp" && !strings.Contains(got, "use "+kinds[0]+"/<name>") {
-			t.Errorf("clusterd %s config/nope: %s", path, got)
+			t.Errorf("clusterd %s config/nope: got %q, want the kinds that it accepts", path, got)
 		}
 	}
 
@@ -74,7 +74,7 @@ func testNames(t *testing.T) {
 	}
 
 	if out := ok(t, "logs", "web", "--tail", "1"); strings.Count(out, "] listening\n") != 2 {
-		t.Errorf("logs web:\n%s", out)
+		t.Errorf("logs web: got\n%swant a line of each of 2 pods", out)
 	}
 
 	refused(t, `"web" is ambiguous: use app/web or service/web`, "port-forward", "web", "0:80")

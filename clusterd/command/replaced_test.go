@@ -36,7 +36,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 
 	pods, err := listReady(t.Context())
 	if err != nil || len(pods) == 0 {
-		t.Fatalf("pods %v: %v", pods, err)
+		t.Fatalf("ready pods = %v (%v), want some", pods, err)
 	}
 
 	old := pods[0].Meta.Name
@@ -47,14 +47,10 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		return len(pods) == 2 && pods[0].Meta.UID != uid && pods[1].Meta.UID != uid, err
 	})
 	// The new pod may have the name of the old one. Then only --previous shows the old log.
-	if out := ok(t, "logs", "pod/"+old, "--tail", "1"); out != "listening\n" {
-		t.Errorf("log of a pod that was replaced: got %q, want its last line", out)
-	}
-
-	if out := ok(t, "logs", "pair", "--previous", "--since", "1h"); !strings.Contains(out, "["+old+"] listening\n") {
-		t.Errorf("previous logs of the app lack those of %s:\n%s", old, out)
-	}
-
+	eventuallyReturns(t, "the last line", []string{"logs", "pod/" + old, "--tail", "1"}, func(r result) bool {
+		return r.code == 0 && r.out == "listening\n"
+	})
+	eventuallyPrints(t, []string{"[" + old + "] listening\n"}, "logs", "pair", "--previous", "--since", "1h")
 	checkEndOfLog(t, c, uid)
 
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
@@ -100,7 +96,7 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 	for _, args := range []string{"-l team=shop", "-l team=shop,tier=front", "-l team=shop -l tier=front"} {
 		out := ok(t, append([]string{"logs"}, strings.Fields(args)...)...)
 		if !strings.HasPrefix(out, "[front-") || strings.Count(out, "\n") != 1 {
-			t.Errorf("logs %s:\n%s", args, out)
+			t.Errorf("logs %s: got\n%swant one line of the app front", args, out)
 		}
 	}
 

@@ -46,9 +46,7 @@ func testTop(t *testing.T, c *testcluster.Cluster) {
 		return nil
 	})
 
-	if out := ok(t, "top", "nodes"); !strings.Contains(out, "64Mi") || !strings.Contains(out, "w2") {
-		t.Errorf("top nodes:\n%s", out)
-	}
+	eventuallyPrints(t, []string{"64Mi", "w2"}, "top", "nodes")
 
 	ok(t, "delete", "app/busy")
 }
@@ -143,7 +141,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 
 	a, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "steered")
 	if err != nil || *a.Spec.Replicas != 1 || a.Spec.Image != "nginx:1.0" {
-		t.Errorf("after undo: %+v (%v)", a, err)
+		t.Errorf("app after undo = %+v (%v), want 1 replica of nginx:1.0", a, err)
 	}
 
 	refused(t, "must be a whole number", "scale", "app/steered", "many")

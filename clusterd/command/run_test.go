@@ -30,7 +30,7 @@ func testRun(t *testing.T, c *testcluster.Cluster) {
 	app, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "hello-world")
 	if err != nil || strings.Join(app.Spec.Args, " ") != "-x --port" || app.Spec.Env["A"] != "1=2" ||
 		app.Spec.Replicas != nil {
-		t.Errorf("the app is %+v: %v", app, err)
+		t.Errorf("app = %+v (%v), want the arguments, the variable A and no replicas", app, err)
 	}
 
 	refused(t, "app/default/hello-world", "run", "nginx", "--name", "hello-world")

@@ -20,7 +20,7 @@ func start(t *testing.T, args ...string) *bufio.Scanner {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	r, w := io.Pipe()
-	env := cli.New(strings.NewReader(""), w, w)
+	env := cli.New(strings.NewReader(""), w, withoutDelayNotes{w})
 	done := make(chan struct{})
 
 	go func() {
@@ -58,7 +58,7 @@ func testPortForward(t *testing.T, c *testcluster.Cluster) {
 
 	address, _, ok := strings.Cut(lines.Text(), " -> app/web port 80")
 	if !ok {
-		t.Fatalf("printed %q", lines.Text())
+		t.Fatalf("port-forward printed %q, want its address and target", lines.Text())
 	}
 
 	for _, text := range []string{"hello", strings.Repeat("0123456789", 50_000)} {
@@ -206,9 +206,8 @@ func testEvents(t *testing.T) {
 // testImages checks that images are listed, and that an image in use is not removed.
 func testImages(t *testing.T) {
 	const nginx = "docker.io/library/nginx:1.27"
-	if out := ok(t, "image", "list"); !strings.Contains(out, nginx) || !strings.Contains(out, "w1,w2") {
-		t.Errorf("image list: got %q, want nginx on w1 and w2", out)
-	}
+
+	eventuallyPrints(t, []string{nginx, "w1,w2"}, "image", "list")
 
 	r := clusterd("", "image", "rm", "nginx:1.27")
 	if r.code != 1 || !strings.Contains(r.err, "in use by a pod") || !strings.Contains(r.err, "removed from 0 of 2") {

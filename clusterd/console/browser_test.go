@@ -205,16 +205,17 @@ func (r *runningConsole) click(t testing.TB, text string) {
 	t.Helper()
 	find := fmt.Sprintf(`[...document.querySelectorAll('main a, main button')].find(e => e.textContent.includes(%q))`,
 		text)
-	r.await(t, find)
 
-	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](find+".click()")); err != nil {
-		t.Fatalf("click on %q: %v", text, err)
-	}
+	// One script finds and clicks, because the page may change between two.
+	r.await(t, `(e => e && !e.disabled && (e.click(), true))(`+find+`)`)
 }
 
 // press presses keys.
 func (r *runningConsole) press(t testing.TB, keys string) {
 	t.Helper()
+
+	// Pages add their listeners and move the focus after the next frame.
+	r.await(t, `new Promise(done => requestAnimationFrame(() => setTimeout(done, 0, true)))`)
 
 	if err := chromedp.Do(r.browser, chromedp.KeyEvent(keys)); err != nil {
 		t.Fatal(err)

@@ -269,9 +269,15 @@ func checkAccess(t *testing.T, r *runningConsole) {
 		.map(e => e.outerHTML.slice(0, 80))
 		.join('\n')`
 
-	if wide, err := chromedp.Run(r.browser, chromedp.Evaluate[string](tooWide)); err != nil || wide != "" {
-		t.Errorf("on a phone, these elements are too wide (%v):\n%s", err, wide)
-	}
+	// Scripts draw some elements again after the size of the window has changed.
+	testkit.EventuallyNoError(t, "the page fits a phone", func() error {
+		wide, err := chromedp.Run(r.browser, chromedp.Evaluate[string](tooWide))
+		if wide != "" {
+			return fmt.Errorf("these elements are too wide:\n%s", wide)
+		}
+
+		return err
+	})
 
 	if err := chromedp.Do(r.browser, chromedp.EmulateViewport(1400, 900)); err != nil {
 		t.Fatal(err)
@@ -328,7 +334,7 @@ func testSession(t *testing.T, r *runningConsole) {
 	code, answer := send("POST", "/login", "", nil, link.Fragment)
 	_, key, _ := strings.Cut(strings.TrimRight(answer, "\"}\n"), `:"`)
 	if code != http.StatusOK || key == "" {
-		t.Fatalf("login: %d %s", code, answer)
+		t.Fatalf("login: got %d %s, want 200 and a key", code, answer)
 	}
 
 	if code, _ := send("POST", "/login", "", nil, link.Fragment); code != http.StatusForbidden {
@@ -340,7 +346,7 @@ func testSession(t *testing.T, r *runningConsole) {
 		change            func(*http.Request)
 		want              int
 	}{
-		"both halves":     {"GET", "/v1/apps", key, nil, http.StatusOK},
+		"cookie and key":  {"GET", "/v1/apps", key, nil, http.StatusOK},
 		"only the cookie": {"GET", "/v1/apps", "", nil, http.StatusUnauthorized},
 		"another key":     {"GET", "/v1/apps", strings.Repeat("A", 26), nil, http.StatusUnauthorized},
 		"another host (DNS rebinding)": {
@@ -424,7 +430,7 @@ func testKeys(t *testing.T, r *runningConsole) {
 	r.press(t, "app:web ready")
 	r.awaitText(t, "shop/web-")
 	r.press(t, "\r")
-	r.await(t, `location.pathname.startsWith('/pods/shop/web-')`)
+	r.await(t, `location.pathname.startsWith('/pods/shop/web-') && !document.querySelector('dialog[open]')`)
 	r.press(t, "?")
 	r.awaitText(t, "All keys")
 }
@@ -497,7 +503,7 @@ func testActions(t *testing.T, r *runningConsole, c *client.Client) {
 
 	after, err := client.Of(c, api.Apps).Get(t.Context(), "data", "search")
 	if err != nil || after.Status.Intent.Restart.IsZero() || after.Meta.Generation != before.Meta.Generation {
-		t.Errorf("after a restart: %+v, generation %d, before %d, %v",
+		t.Errorf("after a restart: got %+v at generation %d, want a restart at generation %d (%v)",
 			after.Status.Intent, after.Meta.Generation, before.Meta.Generation, err)
 	}
 

@@ -49,7 +49,7 @@ func TestOutageIsShown(t *testing.T) {
 	}
 
 	if !strings.Contains(shown.Lost, "watch of nodes ended") {
-		t.Errorf("before the feed has reconnected, it reports %q", shown.Lost)
+		t.Errorf("before the feed has reconnected, it reports %q, want that the watch ended", shown.Lost)
 	}
 }
 
@@ -192,7 +192,7 @@ func TestConsolesOnOneMachine(t *testing.T) {
 		var answer struct{ Key string }
 		w := send(c, "POST", "/login", "", code)
 		if json.Unmarshal(w.Body.Bytes(), &answer) != nil || answer.Key == "" {
-			t.Fatalf("login at %s: %d %s", host, w.Code, w.Body)
+			t.Fatalf("login at %s: got %d %s, want a key", host, w.Code, w.Body)
 		}
 
 		all = append(all, c)
@@ -201,7 +201,7 @@ func TestConsolesOnOneMachine(t *testing.T) {
 
 	for i, c := range all {
 		if w := send(c, "GET", "/v1/me", keys[i], ""); w.Code != http.StatusOK {
-			t.Errorf("%s after both logins: %d %s", c.cfg.Host, w.Code, w.Body)
+			t.Errorf("%s after both logins: got %d %s, want 200", c.cfg.Host, w.Code, w.Body)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func TestLifeOfAnApp(t *testing.T) {
+func TestAppLifecycle(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		g1 := tc.applyApp("web", `{"image":"good:1","replicas":3}`)
 		tc.requirePhase(tc.waitForRollout("web", g1, 20*time.Second), api.RolloutComplete)
@@ -151,7 +151,7 @@ func TestPauseOnFailure(t *testing.T) {
 	})
 }
 
-func TestRollbackOfARollbackNever(t *testing.T) {
+func TestFailedRollbackIsNotRolledBack(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":1}`, 20*time.Second)
 		tc.rollOut("web", `{"image":"good:2","replicas":1,"update":{"surge":0,"deadline":"30s"}}`, 20*time.Second)
@@ -174,7 +174,7 @@ func TestRollbackOfARollbackNever(t *testing.T) {
 	})
 }
 
-func TestUnschedulableIsCertain(t *testing.T) {
+func TestUnschedulableRolloutFailsEarly(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)
 		g := tc.applyApp("web", `{"image":"good:1","replicas":2,"cpu":"3"}`)

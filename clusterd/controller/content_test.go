@@ -8,9 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// TestVersionsGo checks that unused versions of a config are removed, and all of them when the config
+// TestUnusedVersionsAreRemoved checks that unused versions of a config are removed, and all of them when the config
 // is deleted.
-func TestVersionsGo(t *testing.T) {
+func TestUnusedVersionsAreRemoved(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		configs := client.Of(tc.client, api.Configs)
 		versions := client.Of(tc.client, api.Contents)

@@ -14,9 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// TestDeposedLeaderChangesNothing lets a previous leader continue with outdated caches. The API must
+// TestPreviousLeaderIsFenced lets a previous leader continue with outdated caches. The API must
 // refuse all its writes.
-func TestDeposedLeaderChangesNothing(t *testing.T) {
+func TestPreviousLeaderIsFenced(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		token := func() int64 {
 			next, stop := iter.Pull(tc.server.LeaderTerms(tc.ctx))

@@ -75,7 +75,7 @@ func (tc *testCluster) listPodsOfJob(job string) (out []*api.Pod) {
 	return out
 }
 
-func TestLifeOfAJob(t *testing.T) {
+func TestJobLifecycle(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		run := tc.runJob("mend", `{"image":"good:1","completions":5,"parallelism":2}`, time.Minute)
 		if run.Name != "mend-1" || run.Phase != api.RunSucceeded || run.Succeeded != 5 || run.Failed != 0 ||
@@ -178,8 +178,8 @@ func testNodeOfJobDies(t *testing.T, retries int, want api.Run) {
 	})
 }
 
-// TestJobPodIsAskedToStop checks that a deleted pod of a job is replaced, as in a drain.
-func TestJobPodIsAskedToStop(t *testing.T) {
+// TestDeletedJobPodIsReplaced checks that a deleted pod of a job is replaced, as in a drain.
+func TestDeletedJobPodIsReplaced(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.applyJob("mend", `{"image":"slow:1","retries":1}`)
 		tc.waitFor("it runs", 10*time.Second, func() bool {
@@ -197,7 +197,7 @@ func TestJobPodIsAskedToStop(t *testing.T) {
 	})
 }
 
-func TestJobIsAskedToRun(t *testing.T) {
+func TestManualJobRun(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		jobs := client.Of(tc.client, api.Jobs)
 		tc.applyJob("mend", `{"image":"good:1","schedule":"0 0 1 1 *"}`)

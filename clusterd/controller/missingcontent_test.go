@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
@@ -100,9 +101,9 @@ func TestSecretChangesAfterRollback(t *testing.T) {
 	})
 }
 
-// TestKeyIsTakenAway checks that an app uses the previous version of a config which lost a key that it
+// TestConfigLosesKey checks that an app uses the previous version of a config which lost a key that it
 // needs.
-func TestKeyIsTakenAway(t *testing.T) {
+func TestConfigLosesKey(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		level := tc.putConfig("info")
 		one := tc.putSecret(map[string]string{"url": "postgres://one"})
@@ -217,6 +218,8 @@ func TestDefaultPullAuth(t *testing.T) {
 			if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
 				t.Fatal(err)
 			}
+
+			synctest.Wait() // the controllers know the default
 		}
 
 		const spec = `{"image":"good:1","update":{"healthy_for":"1s"}}`

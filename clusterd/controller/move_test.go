@@ -3,6 +3,7 @@ package controller
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -63,6 +64,8 @@ func TestPodsMoveSurgeFirst(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
+		synctest.Wait() // the scheduler knows that no node is free
 
 		stays := tc.listPods()[0]
 		move(stays)

@@ -8,9 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// TestRolloutEndsWhenPodsDoNot checks that a rollout fails if old pods do not stop within their grace
+// TestRolloutFailsWhenPodsDoNotStop checks that a rollout fails if old pods do not stop within their grace
 // period and the deadline, for each way to replace pods. The cause must name a pod and its message.
-func TestRolloutEndsWhenPodsDoNot(t *testing.T) {
+func TestRolloutFailsWhenPodsDoNotStop(t *testing.T) {
 	for name, how := range map[string]string{
 		"recreate": `"replicas":2,"update":{"strategy":"recreate","deadline":"1m","healthy_for":"1s"}`,
 		"stateful": `"replicas":2,"stateful":{},"update":{"deadline":"1m","healthy_for":"1s"}`,

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -35,6 +36,8 @@ func (tc *testCluster) changeNode(name string, change func(*api.Node)) {
 	if _, err := nodes.Put(tc.ctx, node); err != nil {
 		tc.t.Fatal(err)
 	}
+
+	synctest.Wait() // each kind has its own cache, so a later change of an app could otherwise be seen first
 }
 
 // countPerNode returns the number of ready pods per node, of one image or of all if it is "".
@@ -93,7 +96,7 @@ func TestCanaryHoldsPromotesAborts(t *testing.T) {
 		}
 
 		tc.waitFor("only the old pods are left", 10*time.Second, func() bool {
-			return len(tc.listPods()) == 3 && tc.countPerNode("good:3") != nil && len(tc.countPerNode("good:2")) == 3
+			return len(tc.listPods()) == 3 && len(tc.countPerNode("good:3")) == 0 && len(tc.countPerNode("good:2")) == 3
 		})
 
 		ro = tc.rollOut("web", spec("bad:1"), 20*time.Second)

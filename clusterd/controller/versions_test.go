@@ -39,6 +39,19 @@ func (tc *testCluster) putSecret(data map[string]string) *api.Secret {
 	return s
 }
 
+// putBadSecret writes a version of the secret with which pods fail. Its hash is known only afterwards,
+// so the machine of the node starts no pod until then.
+func (tc *testCluster) putBadSecret(node string, data map[string]string) {
+	tc.t.Helper()
+
+	m := tc.machine[node]
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	tc.badVersions.Store(tc.putSecret(data).Spec.Hash, true)
+}
+
 // waitForVersion waits until an app has rolled out a version of a config or secret.
 func (tc *testCluster) waitForVersion(app, of, hash string) {
 	tc.t.Helper()
@@ -137,8 +150,7 @@ func TestSecretRollsBackWithItsApp(t *testing.T) {
 		tc.applyApp("idle", `{"image":"good:1","replicas":0,"secrets":{"URL":"db/url"}}`)
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
 		tc.waitForVersion("api", "secret/db", two.Spec.Hash)
-		three := tc.putSecret(map[string]string{"url": "postgres://broken"})
-		tc.badVersions.Store(three.Spec.Hash, true)
+		tc.putBadSecret("w1", map[string]string{"url": "postgres://broken"})
 		tc.waitFor("the previous version of the secret is restored", time.Minute, func() bool {
 			s, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "db")
 			return err == nil && s.Spec.Hash == two.Spec.Hash && s.Meta.Generation == 4

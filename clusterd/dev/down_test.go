@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testkit.Isolate()
-	os.Exit(m.Run())
+	testkit.Main(m)
 }
 
 // inOwnNamespaces runs the test again in a process with its own network and mount
@@ -106,6 +106,7 @@ func TestClientOfRemovedCluster(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 		_, err = client.Of(cl, api.Apps).Get(ctx, "default", "web")
 		cancel()
+		cl.Close()
 
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.address, err, c.want)
@@ -153,11 +154,11 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 
 	left, err := mounts.Below(disk, c.run)
 	if err != nil || len(left) != 1 || left[0].Mountpoint != disk {
-		t.Errorf("mounts after Down: %v (%v)", left, err)
+		t.Errorf("mounts after Down = %v (%v), want only the disk", left, err)
 	}
 
 	if files, err := os.ReadDir(disk); err != nil || len(files) > 0 {
-		t.Errorf("files on the disk: %v (%v)", files, err)
+		t.Errorf("files on the disk = %v (%v), want none", files, err)
 	}
 }
 
@@ -192,12 +193,12 @@ func TestDownPurge(t *testing.T) {
 		}
 
 		if _, err := os.Stat(c.terraformDir()); errors.Is(err, os.ErrNotExist) != purge {
-			t.Errorf("provider after Down(%t): %v", purge, err)
+			t.Errorf("provider after Down(%t): got error %v, want it removed only with purge", purge, err)
 		}
 	}
 
 	if left, err := os.ReadDir("/var/lib"); err != nil || len(left) > 0 {
-		t.Errorf("left in /var/lib: %v (%v)", left, err)
+		t.Errorf("files in /var/lib = %v (%v), want none", left, err)
 	}
 }
 

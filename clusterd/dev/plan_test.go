@@ -23,9 +23,11 @@ func TestPlanCheck(t *testing.T) {
 		"--servers": {Name: "demo", Nodes: 3, Servers: 8},
 		"at most 8": {Name: "workloads", Nodes: 3, Servers: 1}, // socket paths would be too long
 	} {
-		if err := p.Check(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v, want %q", p, err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if err := p.Check(); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("check of %+v: got error %v, want one with %q", p, err, want)
+			}
+		})
 	}
 
 	if err := (Plan{Name: "demo", Nodes: 3, Servers: 1}).Check(); err != nil {
@@ -114,10 +116,12 @@ func TestFindMember(t *testing.T) {
 		"w":   "",
 		"":    "",
 	} {
-		m, err := p.findMember(kindNode, name)
-		if m.Name != want || (err == nil) != (want != "") {
-			t.Errorf("node %q: %q %v, want %q", name, m.Name, err, want)
-		}
+		t.Run("node "+name, func(t *testing.T) {
+			m, err := p.findMember(kindNode, name)
+			if m.Name != want || (err == nil) != (want != "") {
+				t.Errorf("member = %q (%v), want %q", m.Name, err, want)
+			}
+		})
 	}
 
 	if m, err := p.findMember(kindServer, "1"); err != nil || m.Name != "s1" {

@@ -15,9 +15,11 @@ func TestInCgroup(t *testing.T) {
 		"/clusterd/demo/w1": true, "/clusterd/demo": true, "/clusterd/demo/w1/pod": true,
 		"/clusterd/demo/w": false, "/clusterd/dem": false, "/clusterd/demo/w2": false,
 	} {
-		if got := isInCgroup(groups, group); got != want {
-			t.Errorf("%s: got %t, want %t", group, got, want)
-		}
+		t.Run(group, func(t *testing.T) {
+			if got := isInCgroup(groups, group); got != want {
+				t.Errorf("isInCgroup = %t, want %t", got, want)
+			}
+		})
 	}
 }
 
@@ -36,7 +38,7 @@ func TestScopeExcludesThisMachine(t *testing.T) {
 
 	pids, err := scope.listProcesses()
 	if err != nil || len(pids) != 0 {
-		t.Errorf("processes of a cluster that does not exist: %v (%v)", pids, err)
+		t.Errorf("processes of a cluster that does not exist = %v (%v), want none", pids, err)
 	}
 
 	if _, err := c.Plan(); err == nil || !strings.Contains(err.Error(), "clusterd dev up") {

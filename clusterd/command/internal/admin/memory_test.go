@@ -13,8 +13,10 @@ func TestShouldFree(t *testing.T) {
 		{"still busy", heapUse{live: 400, held: 900, allocated: 5100}, false},
 		{"little to return", heapUse{live: 400, held: 600, allocated: 5010}, false},
 	} {
-		if got := c.is.shouldFree(before); got != c.want {
-			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			if got := c.is.shouldFree(before); got != c.want {
+				t.Errorf("shouldFree = %v, want %v", got, c.want)
+			}
+		})
 	}
 }

@@ -54,7 +54,7 @@ func TestPackAndUnpack(t *testing.T) {
 	}
 
 	if link, err := os.Readlink(filepath.Join(to, "copy", "a", "link")); err != nil || link != "run" {
-		t.Errorf("link to %q (%v)", link, err)
+		t.Errorf("target of the link = %q (%v), want run", link, err)
 	}
 }
 

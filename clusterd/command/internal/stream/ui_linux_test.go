@@ -39,6 +39,6 @@ func TestBrowserKeepsRunning(t *testing.T) {
 
 	f := strings.Fields(string(b))
 	if len(f) != 4 || f[1] != f[0] || f[2] != f[0] || f[3] != "http://127.0.0.1:7440/#code" {
-		t.Errorf("process, group, session and link of the browser: %q", f)
+		t.Errorf("process, group, session and link of the browser = %q, want three equal IDs and the link", f)
 	}
 }
