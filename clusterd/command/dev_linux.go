@@ -137,6 +137,7 @@ func (c *devCommands) down() *cobra.Command {
 			return cluster.Down(purge)
 		}),
 	}
+
 	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the Terraform provider that clusterd dev env selects")
 
 	return cmd

@@ -61,12 +61,13 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 func checkEndOfLog(t *testing.T, c *testcluster.Cluster, uid string) {
 	t.Helper()
 
+	admin := c.Client()
 	path := client.Path(api.Namespaces.Info(), "", api.DefaultNamespace) + "/logs"
 
 	c.Await("the log of the replaced pod has its end", func(ctx context.Context) (bool, error) {
 		var logs api.PodLogs
 
-		err := c.Client().Call(ctx, http.MethodGet, path, client.By("app", "pair"), nil, &logs)
+		err := admin.Call(ctx, http.MethodGet, path, client.By("app", "pair"), nil, &logs)
 		hasEnd := func(l api.PodLog) bool { return l.UID == uid && l.EndedAt.After(l.CreatedAt) }
 
 		return slices.ContainsFunc(logs.Items, hasEnd), err

@@ -115,7 +115,8 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 		return p, err
 	case size.Networks != 0 && size.Networks != len(p.networks()):
 		return p, fmt.Errorf(
-			"cluster %[1]s was created with --networks %[2]d, which cannot change: remove it first with clusterd dev down --name %[1]s",
+			"cluster %[1]s was created with --networks %[2]d, which cannot change: "+
+				"remove it first with clusterd dev down --name %[1]s",
 			p.Name,
 			len(p.networks()),
 		)

@@ -50,7 +50,8 @@ func (c *Cluster) Down(purge bool) error {
 	}
 
 	c.cfg.Printf(
-		"cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, %d cgroups, and its files",
+		"cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, "+
+			"%d cgroups, and its files",
 		c.name,
 		removed.Processes,
 		removed.Mounts,

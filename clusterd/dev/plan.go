@@ -63,7 +63,8 @@ func (p Plan) Check() error {
 		return fmt.Errorf("--nodes must be between 1 and %d, got %d", MaxNodes, p.Nodes)
 	case len(p.Name) > p.maxName():
 		return fmt.Errorf(
-			"--name must have at most %d characters for a cluster with %d nodes, because of the length of socket paths, got %q",
+			"--name must have at most %d characters for a cluster with %d nodes, "+
+				"because of the length of socket paths, got %q",
 			p.maxName(),
 			p.Nodes,
 			p.Name,

@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// eventSource is api.Event.By of the events that this package records.
+const eventSource = "scheduler"
+
 const (
 	// maxBinds limits the binds in one transaction.
 	maxBinds = 100
@@ -159,12 +162,13 @@ func (s *Scheduler) recordPreemption(ctx context.Context, pod, by *api.Pod) {
 	e := api.Event{
 		Warning: true,
 		Reason:  api.ReasonPreempted,
-		By:      "scheduler",
+		By:      eventSource,
 		Message: fmt.Sprintf("%s of priority %d makes room on node %s for %s/%s of priority %d",
 			pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name,
 			placement.NewCandidate(by).Priority()),
 	}
 
+	// The change is made, so a lost event is not an error.
 	_ = s.client.RecordEvent(ctx, pod.Ref(), e)
 	if pod.Spec.App != "" {
 		_ = s.client.RecordEvent(ctx, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App), e)
@@ -262,11 +266,12 @@ func (s *Scheduler) setReportTime(pod *api.Pod, at time.Time) {
 func (s *Scheduler) recordPending(ctx context.Context, pod *api.Pod) {
 	s.log.Info("pod fits no node", "ref", pod.Ref(), "message", pod.Status.Message)
 
+	// The change is made, so a lost event is not an error.
 	_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{
 		Warning: true,
 		Reason:  pod.Status.Reason,
 		Message: pod.Status.Message,
-		By:      "scheduler",
+		By:      eventSource,
 	})
 }
 

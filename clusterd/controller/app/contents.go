@@ -195,11 +195,12 @@ func describeRestore(app *api.App, r contentRestore) string {
 // recordRestores stores an event with each restored config and secret.
 func (c *controller) recordRestores(ctx context.Context, app *api.App, restores []contentRestore) {
 	for _, r := range restores {
+		// The change is made, so a lost event is not an error.
 		_ = c.client.RecordEvent(ctx, api.ContentRef(app.Meta.Namespace, r.of), api.Event{
 			Warning: true,
 			Reason:  api.ReasonRolledBack,
 			Message: describeRestore(app, r),
-			By:      "app",
+			By:      eventSource,
 		})
 	}
 }

@@ -14,6 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
+// eventSource is api.Event.By of the events that this package records.
+const eventSource = "app"
+
 // Plan is the next step for one app. It is applied in one transaction, which requires that the app
 // has not changed since.
 type Plan struct {
@@ -180,7 +183,11 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 func (p *Plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
 func (p *Plan) addEvent(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: "app"})
+	p.events = append(p.events, api.Event{
+		Reason:  reason,
+		Message: fmt.Sprintf(format, args...),
+		By:      eventSource,
+	})
 }
 
 func (p *Plan) addWarning(reason api.Reason, format string, args ...any) {
@@ -188,6 +195,6 @@ func (p *Plan) addWarning(reason api.Reason, format string, args ...any) {
 		Warning: true,
 		Reason:  reason,
 		Message: fmt.Sprintf(format, args...),
-		By:      "app",
+		By:      eventSource,
 	})
 }

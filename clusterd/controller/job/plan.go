@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// eventSource is api.Event.By of the events that this package records.
+const eventSource = "job"
+
 // Limits of one plan, which has to fit into one transaction. The next plan follows at once.
 const (
 	maxCreated = 100 // pods
@@ -116,7 +119,11 @@ func (p *plan) limitSize() {
 func (p *plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
 func (p *plan) addEvent(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: "job"})
+	p.events = append(p.events, api.Event{
+		Reason:  reason,
+		Message: fmt.Sprintf(format, args...),
+		By:      eventSource,
+	})
 }
 
 func (p *plan) addWarning(reason api.Reason, format string, args ...any) {
@@ -124,6 +131,6 @@ func (p *plan) addWarning(reason api.Reason, format string, args ...any) {
 		Warning: true,
 		Reason:  reason,
 		Message: fmt.Sprintf(format, args...),
-		By:      "job",
+		By:      eventSource,
 	})
 }

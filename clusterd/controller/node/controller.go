@@ -24,6 +24,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
+// eventSource is api.Event.By of the events that this package records.
+const eventSource = "node"
+
 // Config has the dependencies of the node controller.
 type Config struct {
 	Client  *client.Client
@@ -247,7 +250,7 @@ func newHealthEvent(h api.NodeHealth) api.Event {
 		Warning: slices.Contains(failures, h.Verdict),
 		Reason:  cmp.Or(h.Reason, api.Reason(h.Verdict)),
 		Message: strings.TrimSuffix(fmt.Sprintf("verdict: %s: %s", h.Verdict, h.Message), ": "),
-		By:      "node",
+		By:      eventSource,
 	}
 }
 
@@ -286,11 +289,12 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 	}
 
 	for _, l := range p.Lost {
+		// The change is made, so a lost event is not an error.
 		_ = c.client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
 			Warning: true,
 			Reason:  api.ReasonPodLost,
 			Message: l.Message,
-			By:      "node",
+			By:      eventSource,
 		})
 	}
 

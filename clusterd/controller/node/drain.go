@@ -224,11 +224,12 @@ func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []wor
 	}
 
 	for _, s := range stops {
+		// The change is made, so a lost event is not an error.
 		_ = c.client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
 			Warning: true,
 			Reason:  api.ReasonPodDrained,
 			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
-			By:      "node",
+			By:      eventSource,
 		})
 	}
 
@@ -261,7 +262,7 @@ func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status
 	e := api.Event{
 		Reason:  drainReasons[current.Phase],
 		Message: current.Summary(),
-		By:      "node",
+		By:      eventSource,
 		Warning: current.Phase == api.DrainDeadline,
 	}
 	if status == nil {
@@ -270,7 +271,7 @@ func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status
 	}
 
 	c.log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)
-	_ = c.client.RecordEvent(ctx, n.Ref(), e)
+	_ = c.client.RecordEvent(ctx, n.Ref(), e) // the log has it
 
 	return nil
 }

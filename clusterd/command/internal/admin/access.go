@@ -20,9 +20,9 @@ import (
 // defaultJoinTTL is how long a join token is valid if --ttl is not set.
 const defaultJoinTTL = 24 * time.Hour
 
-func (c commands) token() *cobra.Command {
+func (c commands) newTokenCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Create tokens for users, nodes and servers"}
-	cmd.AddCommand(c.tokenCreate())
+	cmd.AddCommand(c.newTokenCreateCommand())
 
 	return cmd
 }
@@ -38,7 +38,7 @@ type tokenOptions struct {
 	description string
 }
 
-func (c commands) tokenCreate() *cobra.Command {
+func (c commands) newTokenCreateCommand() *cobra.Command {
 	var opts tokenOptions
 
 	cmd := &cobra.Command{
@@ -208,18 +208,21 @@ func (c commands) getCAPin() (string, error) {
 	return pin, nil
 }
 
-func (c commands) role() *cobra.Command {
+func (c commands) newRoleCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "role", Short: "Define what tokens may do"}
-	cmd.AddCommand(c.roleSet())
+	cmd.AddCommand(c.newRoleSetCommand())
 
 	return cmd
 }
 
-func (c commands) roleSet() *cobra.Command {
-	var (
-		rules       []string
-		description string
-	)
+// roleOptions are the flags of `role set`.
+type roleOptions struct {
+	rules       []string
+	description string
+}
+
+func (c commands) newRoleSetCommand() *cobra.Command {
+	var opts roleOptions
 
 	cmd := &cobra.Command{
 		Use:   "set <name>",
@@ -237,33 +240,39 @@ clusterd token create ci --role shop/deployer`,
   clusterd token create alice --role on-call --ttl 720h`,
 		Args: cobra.ExactArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			role := &api.Role{
-				Meta: api.Meta{Name: args[0]},
-				Spec: api.RoleSpec{Description: description, Rules: map[string]api.Rule{}},
-			}
-
-			for i, text := range rules {
-				rule, err := api.ParseRule(text)
-				if err != nil {
-					return fmt.Errorf("--rule %w", err)
-				}
-
-				role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule
-			}
-
-			if _, err := client.Of(cl, api.Roles).Put(ctx, role); err != nil {
-				return err
-			}
-
-			fmt.Fprintf(c.Out, "role %s allows %s\n", role.Meta.Name, strings.Join(rules, "; "))
-
-			return nil
+			return c.setRole(ctx, cl, args[0], opts)
 		}),
 	}
-	cmd.Flags().StringArrayVar(&rules, "rule", nil,
+
+	cmd.Flags().StringArrayVar(&opts.rules, "rule", nil,
 		`rule such as "read,write apps in shop"; repeat for several; replaces all previous rules`)
-	cmd.Flags().StringVar(&description, "description", "", "purpose of the role")
+	cmd.Flags().StringVar(&opts.description, "description", "", "purpose of the role")
 	_ = cmd.MarkFlagRequired("rule") // fails only for a flag that does not exist
 
 	return cmd
+}
+
+// setRole creates a role, or replaces its rules.
+func (c commands) setRole(ctx context.Context, cl *client.Client, name string, opts roleOptions) error {
+	role := &api.Role{
+		Meta: api.Meta{Name: name},
+		Spec: api.RoleSpec{Description: opts.description, Rules: map[string]api.Rule{}},
+	}
+
+	for i, text := range opts.rules {
+		rule, err := api.ParseRule(text)
+		if err != nil {
+			return fmt.Errorf("--rule %w", err)
+		}
+
+		role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule
+	}
+
+	if _, err := client.Of(cl, api.Roles).Put(ctx, role); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(c.Out, "role %s allows %s\n", role.Meta.Name, strings.Join(opts.rules, "; "))
+
+	return nil
 }

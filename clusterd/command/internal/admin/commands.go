@@ -18,7 +18,14 @@ func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
 	return slices.Concat(
-		cli.InGroup(cli.GroupChange, c.node(), c.rebalance(), c.image(), c.keys(), c.role(), c.token()),
-		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.snapshot(), c.recover()),
+		cli.InGroup(cli.GroupChange,
+			c.newNodeCommand(),
+			c.newRebalanceCommand(),
+			c.newImageCommand(),
+			c.newKeysCommand(),
+			c.newRoleCommand(),
+			c.newTokenCommand(),
+		),
+		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.newSnapshotCommand(), c.newRecoverCommand()),
 	)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) drain() *cobra.Command {
+func (c commands) newDrainCommand() *cobra.Command {
 	var (
 		deadline time.Duration
 		noWait   bool
@@ -51,6 +51,7 @@ clusterd node undrain cancels it.`,
 			return c.followDrain(ctx, cl, n)
 		}),
 	}
+
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
 
@@ -76,8 +77,8 @@ func startDrain(n *api.Node, deadline time.Duration) bool {
 	return true
 }
 
-func (c commands) undrain() *cobra.Command {
-	return c.newNodeCommand(nodeChange{
+func (c commands) newUndrainCommand() *cobra.Command {
+	return c.newNodeChangeCommand(nodeChange{
 		verb:   "undrain",
 		short:  "Cancel a drain, and place pods on the node again",
 		result: "accepts pods again",
@@ -162,7 +163,8 @@ func (c commands) printVolumesOn(ctx context.Context, cl *client.Client, node st
 	if len(names) > 0 {
 		fmt.Fprintf(
 			c.Out,
-			"The data of these volumes is on the node, and pods that mount them wait until you run clusterd node undrain %s: %s\n",
+			"The data of these volumes is on the node, and pods that mount them wait "+
+				"until you run clusterd node undrain %s: %s\n",
 			node,
 			strings.Join(names, ", "),
 		)

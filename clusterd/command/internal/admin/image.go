@@ -21,14 +21,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) image() *cobra.Command {
+func (c commands) newImageCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "image", Short: "List, load and remove container images on the nodes"}
-	cmd.AddCommand(c.imageList(), c.imageLoad(), c.imageRemove())
+	cmd.AddCommand(c.newImageListCommand(), c.newImageLoadCommand(), c.newImageRemoveCommand())
 
 	return cmd
 }
 
-func (c commands) imageList() *cobra.Command {
+func (c commands) newImageListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List the images on the connected nodes",
@@ -77,7 +77,7 @@ func compareImages(a, b api.NodeImage) int {
 	return cmp.Or(strings.Compare(a.Reference, b.Reference), strings.Compare(a.Digest, b.Digest))
 }
 
-func (c commands) imageLoad() *cobra.Command {
+func (c commands) newImageLoadCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "load <file>…",
 		Short: "Load images from archives onto all connected nodes",
@@ -113,7 +113,7 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, path string)
 	})
 }
 
-func (c commands) imageRemove() *cobra.Command {
+func (c commands) newImageRemoveCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm <image>…",
 		Short:   "Remove images from all connected nodes, except where a pod uses them",

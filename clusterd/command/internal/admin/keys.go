@@ -14,14 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func (c commands) keys() *cobra.Command {
+func (c commands) newKeysCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "keys", Short: "Show and rotate the cluster's encryption keys and CA"}
-	cmd.AddCommand(c.keysShow(), c.keysRotate())
+	cmd.AddCommand(c.newKeysShowCommand(), c.newKeysRotateCommand())
 
 	return cmd
 }
 
-func (c commands) keysShow() *cobra.Command {
+func (c commands) newKeysShowCommand() *cobra.Command {
 	var format string
 
 	cmd := &cobra.Command{
@@ -50,6 +50,7 @@ func (c commands) keysShow() *cobra.Command {
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVarP(&format, "output", "o", output.Default, "output format: table or json")
 
 	return cmd
@@ -87,7 +88,7 @@ func (c commands) printKeys(keys api.Keys) {
 	}
 }
 
-func (c commands) keysRotate() *cobra.Command {
+func (c commands) newKeysRotateCommand() *cobra.Command {
 	var forget bool
 
 	cmd := &cobra.Command{
@@ -129,6 +130,7 @@ secrets      the key that encrypts secrets. All secrets are encrypted again. Pre
 			return nil
 		},
 	}
+
 	cmd.Flags().BoolVar(&forget, "forget", false,
 		"authorities: stop trusting previous CAs; secrets: remove previous keys, which makes older backups unreadable")
 

@@ -14,9 +14,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) node() *cobra.Command {
+func (c commands) newNodeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "node", Short: "Cordon, drain, label and taint nodes"}
-	cmd.AddCommand(c.cordon(), c.uncordon(), c.drain(), c.undrain(), c.label(), c.taint(), c.confirmOff())
+	cmd.AddCommand(
+		c.newCordonCommand(),
+		c.newUncordonCommand(),
+		c.newDrainCommand(),
+		c.newUndrainCommand(),
+		c.newLabelCommand(),
+		c.newTaintCommand(),
+		c.newConfirmOffCommand(),
+	)
 
 	return cmd
 }
@@ -53,8 +61,8 @@ type nodeChange struct {
 	apply  func(*api.Node) bool // reports whether it has changed anything
 }
 
-// newNodeCommand returns a command that changes one node and prints the result.
-func (c commands) newNodeCommand(change nodeChange) *cobra.Command {
+// newNodeChangeCommand returns a command that changes one node and prints the result.
+func (c commands) newNodeChangeCommand(change nodeChange) *cobra.Command {
 	return &cobra.Command{
 		Use:               change.verb + " <node>",
 		Short:             change.short,
@@ -82,8 +90,8 @@ func (c commands) completeNode(cmd *cobra.Command, args []string, prefix string)
 	return c.CompleteObjects(api.Nodes)(cmd, nil, prefix)
 }
 
-func (c commands) cordon() *cobra.Command {
-	return c.newNodeCommand(nodeChange{
+func (c commands) newCordonCommand() *cobra.Command {
+	return c.newNodeChangeCommand(nodeChange{
 		verb:   "cordon",
 		short:  "Place no new pods on a node; running pods stay",
 		result: "cordoned",
@@ -96,8 +104,8 @@ func (c commands) cordon() *cobra.Command {
 	})
 }
 
-func (c commands) uncordon() *cobra.Command {
-	return c.newNodeCommand(nodeChange{
+func (c commands) newUncordonCommand() *cobra.Command {
+	return c.newNodeChangeCommand(nodeChange{
 		verb:   "uncordon",
 		short:  "Place pods on a cordoned node again",
 		result: "uncordoned",
@@ -110,7 +118,7 @@ func (c commands) uncordon() *cobra.Command {
 	})
 }
 
-func (c commands) label() *cobra.Command {
+func (c commands) newLabelCommand() *cobra.Command {
 	cmd := c.newMapCommand(nodeMap{
 		verb:  "label",
 		short: "Set or remove labels of a node",
@@ -121,7 +129,7 @@ func (c commands) label() *cobra.Command {
 	return cmd
 }
 
-func (c commands) taint() *cobra.Command {
+func (c commands) newTaintCommand() *cobra.Command {
 	cmd := c.newMapCommand(nodeMap{
 		verb:  "taint",
 		short: "Set or remove taints of a node, which keep pods away",
@@ -242,7 +250,7 @@ func applyEdits(m *map[string]string, edits map[string]*string) bool {
 	return true
 }
 
-func (c commands) confirmOff() *cobra.Command {
+func (c commands) newConfirmOffCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "confirm-off <node>",
 		Short: "Confirm that an unreachable node is switched off",
@@ -282,6 +290,7 @@ func (c commands) confirmNodeOff(ctx context.Context, cl *client.Client, args []
 		return err
 	}
 
+	// The change is made, so a lost event is not an error.
 	_ = cl.RecordEvent(ctx, n.Ref(), api.Event{
 		Reason:  "confirmed_off",
 		Message: "an operator confirmed that the machine is off",

@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-func (c commands) rebalance() *cobra.Command {
+func (c commands) newRebalanceCommand() *cobra.Command {
 	var planOnly bool
 
 	cmd := &cobra.Command{
@@ -52,6 +52,7 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 			return c.followMoves(ctx, cl, plan.Moves)
 		}),
 	}
+
 	cmd.Flags().BoolVar(&planOnly, "plan", false, "print the planned moves and do not start them")
 
 	return cmd
@@ -89,7 +90,8 @@ func (c commands) followMoves(ctx context.Context, cl *client.Client, moves []ap
 			return ctx.Err()
 		case timeoutCtx.Err() != nil:
 			return fmt.Errorf(
-				"%d of %d pods did not move: their replacements were not ready within %s; to see the reason: clusterd why pod/<name>",
+				"%d of %d pods did not move: their replacements were not ready within %s; "+
+					"to see the reason: clusterd why pod/<name>",
 				len(pending),
 				len(moves),
 				api.MoveTimeout,

@@ -23,9 +23,9 @@ import (
 // defaultDataDir is the data directory of the packaged server.
 const defaultDataDir = "/var/lib/clusterd/server"
 
-func (c commands) snapshot() *cobra.Command {
+func (c commands) newSnapshotCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshot", Short: "Save, inspect and restore snapshots of the cluster's state"}
-	cmd.AddCommand(c.snapshotSave(), c.snapshotInspect(), c.snapshotRestore())
+	cmd.AddCommand(c.newSnapshotSaveCommand(), c.newSnapshotInspectCommand(), c.newSnapshotRestoreCommand())
 
 	return cmd
 }
@@ -50,7 +50,7 @@ func readPassphrase(file string) (string, error) {
 	return line, nil
 }
 
-func (c commands) snapshotSave() *cobra.Command {
+func (c commands) newSnapshotSaveCommand() *cobra.Command {
 	var passphraseFile string
 
 	cmd := &cobra.Command{
@@ -78,6 +78,7 @@ restore also needs the keys.json of a server: back it up separately.`,
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "",
 		"file with a passphrase that encrypts the cluster's keys in the snapshot")
 
@@ -141,7 +142,7 @@ func formatSnapshot(s server.Snapshot) string {
 		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339), keys)
 }
 
-func (c commands) snapshotInspect() *cobra.Command {
+func (c commands) newSnapshotInspectCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "inspect <file>",
 		Short:   "Verify a snapshot and show its metadata",
@@ -160,7 +161,7 @@ func (c commands) snapshotInspect() *cobra.Command {
 	}
 }
 
-func (c commands) snapshotRestore() *cobra.Command {
+func (c commands) newSnapshotRestoreCommand() *cobra.Command {
 	var (
 		cfg            server.RestoreConfig
 		log            daemon.LogConfig
@@ -212,7 +213,7 @@ created by users are valid as at the time of the snapshot.`,
 	return cmd
 }
 
-func (c commands) recover() *cobra.Command {
+func (c commands) newRecoverCommand() *cobra.Command {
 	var (
 		cfg server.Config
 		log daemon.LogConfig

@@ -14,5 +14,5 @@ type commands struct{ *cli.Env }
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
-	return cli.InGroup(cli.GroupChange, c.delete(), c.undelete(), c.unprotect())
+	return cli.InGroup(cli.GroupChange, c.newDeleteCommand(), c.newUndeleteCommand(), c.newUnprotectCommand())
 }

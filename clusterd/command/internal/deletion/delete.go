@@ -27,7 +27,7 @@ type deleteOptions struct {
 	timeout time.Duration
 }
 
-func (c commands) delete() *cobra.Command {
+func (c commands) newDeleteCommand() *cobra.Command {
 	var opts deleteOptions
 
 	cmd := &cobra.Command{
@@ -100,7 +100,7 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 	return nil
 }
 
-func (c commands) undelete() *cobra.Command {
+func (c commands) newUndeleteCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "undelete <namespace>",
 		Short: "Cancel the deletion of a namespace",
@@ -109,36 +109,39 @@ that were already deleted are not restored.`,
 		Example:           "  clusterd undelete shop",
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteObjects(api.Namespaces),
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			_, name, err := c.FindObject(ctx, args, api.Namespaces)
-			if err != nil {
-				return err
-			}
-
-			path := client.Path(api.Namespaces.Info(), "", name)
-
-			var ns api.Namespace
-			if err := cl.Call(ctx, http.MethodGet, path, nil, nil, &ns); err != nil {
-				return err
-			}
-
-			if !ns.Meta.IsDeleting() {
-				fmt.Fprintf(c.Out, "%s is not being deleted\n", ns.Ref())
-				return nil
-			}
-
-			if err := cl.Call(ctx, http.MethodDelete, path+"/deletion", nil, nil, nil); err != nil {
-				return err
-			}
-
-			fmt.Fprintf(c.Out, "%s: deletion cancelled\n", ns.Ref())
-
-			return nil
-		}),
+		RunE:              c.RunWithClient(c.cancelDeletion),
 	}
 }
 
-func (c commands) unprotect() *cobra.Command {
+// cancelDeletion cancels the deletion of the namespace that args name.
+func (c commands) cancelDeletion(ctx context.Context, cl *client.Client, args []string) error {
+	_, name, err := c.FindObject(ctx, args, api.Namespaces)
+	if err != nil {
+		return err
+	}
+
+	path := client.Path(api.Namespaces.Info(), "", name)
+
+	var ns api.Namespace
+	if err := cl.Call(ctx, http.MethodGet, path, nil, nil, &ns); err != nil {
+		return err
+	}
+
+	if !ns.Meta.IsDeleting() {
+		fmt.Fprintf(c.Out, "%s is not being deleted\n", ns.Ref())
+		return nil
+	}
+
+	if err := cl.Call(ctx, http.MethodDelete, path+"/deletion", nil, nil, nil); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(c.Out, "%s: deletion cancelled\n", ns.Ref())
+
+	return nil
+}
+
+func (c commands) newUnprotectCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "unprotect <kind> <name>",
 		Short: "Allow the deletion of a protected object for an hour",

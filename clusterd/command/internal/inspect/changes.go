@@ -17,7 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func (c commands) changes() *cobra.Command {
+func (c commands) newChangesCommand() *cobra.Command {
 	var (
 		allNamespaces bool
 		since         time.Duration

@@ -16,5 +16,15 @@ func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
 	return cli.InGroup(cli.GroupInspect,
-		c.get(), c.describe(), c.why(), c.events(), c.changes(), c.whoami(), c.top(), c.plan(), c.diff(), c.export())
+		c.newGetCommand(),
+		c.newDescribeCommand(),
+		c.newWhyCommand(),
+		c.newEventsCommand(),
+		c.newChangesCommand(),
+		c.newWhoamiCommand(),
+		c.newTopCommand(),
+		c.newPlanCommand(),
+		c.newDiffCommand(),
+		c.newExportCommand(),
+	)
 }

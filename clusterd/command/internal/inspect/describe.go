@@ -18,7 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
-func (c commands) describe() *cobra.Command {
+func (c commands) newDescribeCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "describe [kind] <name>",
 		Short: "Show the details of an object: spec, status, related objects and events",

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -17,8 +18,15 @@ import (
 // recentEvents is how many past events `events --follow` prints first.
 const recentEvents = 20
 
-func (c commands) events() *cobra.Command {
-	var follow, allNamespaces, warnings bool
+// eventOptions are the flags of `events`.
+type eventOptions struct {
+	follow        bool
+	allNamespaces bool
+	warningsOnly  bool
+}
+
+func (c commands) newEventsCommand() *cobra.Command {
+	var opts eventOptions
 
 	cmd := &cobra.Command{
 		Use:   "events [[<kind>/]<name>]",
@@ -35,7 +43,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q := cli.Query{Kind: api.EventRings, Namespace: c.Cluster.Namespace()}
-			if allNamespaces {
+			if opts.allNamespaces {
 				q.Namespace = ""
 			}
 
@@ -50,43 +58,48 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 				q.Name = events.Name
 			}
 
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			p := &eventPrinter{
-				out:          output.EscapeControls(c.Out),
-				errOut:       output.EscapeControls(c.Err),
-				warningsOnly: warnings,
-				printed:      map[string]printedEvent{},
-			}
-
-			if follow {
-				p.limit = recentEvents
-				return newWatcher(c.Env, cl, q, p.printChanges).run(cmd.Context())
-			}
-
-			objects, _, err := q.List(cmd.Context(), cl)
-			if api.Is(err, api.NotFound) { // the object has no events
-				return nil
-			}
-
-			if err != nil {
-				return err
-			}
-
-			return p.print(objects)
+			return c.printEvents(cmd.Context(), q, opts)
 		},
 	}
 
 	f := cmd.Flags()
-	f.BoolVarP(&follow, "follow", "f", false, "print new events as they happen")
-	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the events of all namespaces")
-	f.BoolVar(&warnings, "warnings", false, "list only warnings")
+	f.BoolVarP(&opts.follow, "follow", "f", false, "print new events as they happen")
+	f.BoolVarP(&opts.allNamespaces, "all-namespaces", "A", false, "list the events of all namespaces")
+	f.BoolVar(&opts.warningsOnly, "warnings", false, "list only warnings")
 
 	return cmd
+}
+
+// printEvents prints the events in the objects that q selects.
+func (c commands) printEvents(ctx context.Context, q cli.Query, opts eventOptions) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	p := &eventPrinter{
+		out:          output.EscapeControls(c.Out),
+		errOut:       output.EscapeControls(c.Err),
+		warningsOnly: opts.warningsOnly,
+		printed:      map[string]printedEvent{},
+	}
+
+	if opts.follow {
+		p.limit = recentEvents
+		return newWatcher(c.Env, cl, q, p.printChanges).run(ctx)
+	}
+
+	objects, _, err := q.List(ctx, cl)
+	if api.Is(err, api.NotFound) { // the object has no events
+		return nil
+	}
+
+	if err != nil {
+		return err
+	}
+
+	return p.print(objects)
 }
 
 // eventPrinter prints each event once, and again when it has been repeated.

@@ -15,14 +15,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
-func (c commands) export() *cobra.Command {
+func (c commands) newExportCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Print objects as Terraform configuration"}
-	cmd.AddCommand(c.exportHCL())
+	cmd.AddCommand(c.newExportHCLCommand())
 
 	return cmd
 }
 
-func (c commands) exportHCL() *cobra.Command {
+func (c commands) newExportHCLCommand() *cobra.Command {
 	var opts hclprint.Options
 	declared := slices.DeleteFunc(slices.Clone(api.Kinds), func(k api.AnyKind) bool { return k.Info().Derived })
 	complete := c.CompleteObjects(declared...)
@@ -58,6 +58,7 @@ of secrets: the configuration has variables for them, which are optional.`,
 			return hclprint.Print(c.Out, objects, opts)
 		}),
 	}
+
 	cmd.Flags().BoolVar(&opts.Imports, "import", false,
 		"add import blocks, with which terraform apply takes over the existing objects")
 
@@ -175,7 +176,8 @@ func (c commands) warnAboutManaged(objects []api.Any) {
 	if len(managed) > 0 {
 		fmt.Fprintf(
 			c.Err,
-			"Terraform created %d of these %d objects, such as %s. Import them only if no other configuration manages them.\n",
+			"Terraform created %d of these %d objects, such as %s. "+
+				"Import them only if no other configuration manages them.\n",
 			len(managed),
 			len(objects),
 			managed[0].Ref(),

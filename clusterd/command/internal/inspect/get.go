@@ -23,7 +23,7 @@ type getOptions struct {
 	watch         bool
 }
 
-func (c commands) get() *cobra.Command {
+func (c commands) newGetCommand() *cobra.Command {
 	var opts getOptions
 
 	cmd := &cobra.Command{

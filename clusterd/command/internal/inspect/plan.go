@@ -18,7 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) plan() *cobra.Command {
+func (c commands) newPlanCommand() *cobra.Command {
 	var file string
 
 	cmd := &cobra.Command{
@@ -58,7 +58,7 @@ is 1 if the cluster would reject the object.`,
 	return cmd
 }
 
-func (c commands) diff() *cobra.Command {
+func (c commands) newDiffCommand() *cobra.Command {
 	var file string
 
 	cmd := &cobra.Command{

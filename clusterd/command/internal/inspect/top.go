@@ -16,14 +16,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) top() *cobra.Command {
+func (c commands) newTopCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "top", Short: "Show the CPU and memory usage of pods and nodes"}
-	cmd.AddCommand(c.topPods(), c.topNodes())
+	cmd.AddCommand(c.newTopPodsCommand(), c.newTopNodesCommand())
 
 	return cmd
 }
 
-func (c commands) topPods() *cobra.Command {
+func (c commands) newTopPodsCommand() *cobra.Command {
 	var allNamespaces bool
 
 	cmd := &cobra.Command{
@@ -42,6 +42,7 @@ The columns OF show the usage in percent of what the pod requests.`,
 			return c.printPodUsage(cmd.Context(), namespace)
 		},
 	}
+
 	cmd.Flags().BoolVarP(&allNamespaces, "all-namespaces", "A", false, "show the pods of all namespaces")
 
 	return cmd
@@ -89,7 +90,7 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 	return table.Print(output.EscapeControls(c.Out))
 }
 
-func (c commands) topNodes() *cobra.Command {
+func (c commands) newTopNodesCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "nodes",
 		Short: "Show the CPU and memory usage of the pods on each node",

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) whoami() *cobra.Command {
+func (c commands) newWhoamiCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "whoami",
 		Short: "Show the cluster, your token and what it may do",

@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-func (c commands) why() *cobra.Command {
+func (c commands) newWhyCommand() *cobra.Command {
 	var connection connectionFlags
 
 	return connection.addTo(&cobra.Command{

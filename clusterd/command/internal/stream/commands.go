@@ -18,7 +18,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
 	return slices.Concat(
-		cli.InGroup(cli.GroupInspect, c.logs(), c.ui()),
-		cli.InGroup(cli.GroupChange, c.exec(), c.copy(), c.portForward()),
+		cli.InGroup(cli.GroupInspect, c.newLogsCommand(), c.newUICommand()),
+		cli.InGroup(cli.GroupChange, c.newExecCommand(), c.newCopyCommand(), c.newPortForwardCommand()),
 	)
 }

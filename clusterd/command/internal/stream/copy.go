@@ -25,7 +25,7 @@ import (
 // names a pod or an app.
 type location struct{ pod, path string }
 
-func (c commands) copy() *cobra.Command {
+func (c commands) newCopyCommand() *cobra.Command {
 	var container string
 
 	cmd := &cobra.Command{
@@ -57,6 +57,7 @@ must have the program tar. A local name with a colon needs a slash before it, su
 			return cp.upload(cmd.Context(), source.path, target)
 		},
 	}
+
 	cmd.Flags().StringVarP(&container, "container", "c", "",
 		"container to copy to or from (default: the main container)")
 

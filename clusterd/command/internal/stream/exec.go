@@ -26,7 +26,7 @@ type program struct {
 	tty       bool
 }
 
-func (c commands) exec() *cobra.Command {
+func (c commands) newExecCommand() *cobra.Command {
 	var p program
 
 	cmd := &cobra.Command{

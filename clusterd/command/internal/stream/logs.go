@@ -32,7 +32,7 @@ type logOptions struct {
 	timestamps bool
 }
 
-func (c commands) logs() *cobra.Command {
+func (c commands) newLogsCommand() *cobra.Command {
 	var (
 		opts   logOptions
 		labels []string
@@ -64,7 +64,7 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 			case len(labels) > 0 && len(args) > 0:
 				return fmt.Errorf("%q cannot be combined with --selector: use one of them", args[0])
 			case len(labels) == 0 && len(args) != 1:
-				return fmt.Errorf("name an app, a job or a pod, or select apps with -l <key>=<value>")
+				return errors.New("name an app, a job or a pod, or select apps with -l <key>=<value>")
 			}
 
 			return nil

@@ -27,7 +27,7 @@ import (
 // portPair is a local port and the port of the pod to which it is forwarded.
 type portPair struct{ local, remote int }
 
-func (c commands) portForward() *cobra.Command {
+func (c commands) newPortForwardCommand() *cobra.Command {
 	var address string
 
 	cmd := &cobra.Command{
@@ -61,6 +61,7 @@ clients use. Local port 0 selects a free port.`,
 			return c.forwardPorts(cmd.Context(), target, address, pairs)
 		},
 	}
+
 	cmd.Flags().StringVar(&address, "address", "127.0.0.1", "local address to listen on")
 
 	return cmd

@@ -27,7 +27,7 @@ type uiOptions struct {
 	noBrowser bool
 }
 
-func (c commands) ui() *cobra.Command {
+func (c commands) newUICommand() *cobra.Command {
 	var opts uiOptions
 
 	cmd := &cobra.Command{
@@ -45,6 +45,7 @@ http://127.0.0.1:7440/apps/shop/web, which work for everybody who runs this comm
 			return c.serveUI(ctx, cl, opts)
 		}),
 	}
+
 	cmd.Flags().StringVar(&opts.port, "port", "",
 		"port on this machine (default "+defaultUIPort+", or another one if it is in use)")
 	cmd.Flags().BoolVar(&opts.noBrowser, "no-browser", false, "only print the link")

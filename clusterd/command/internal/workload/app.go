@@ -106,7 +106,8 @@ func (a *appCommand) followSpecChange(ctx context.Context, previousGeneration in
 
 	fmt.Fprintf(
 		a.Err,
-		"%s: wrote generation %d. Make the same change in your Terraform configuration: otherwise the next terraform apply reverts it\n",
+		"%s: wrote generation %d. Make the same change in your Terraform configuration: "+
+			"otherwise the next terraform apply reverts it\n",
 		a.app.Ref(),
 		written.Meta.Generation,
 	)

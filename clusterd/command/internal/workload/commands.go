@@ -23,5 +23,12 @@ func (c commands) formatNamespaceFlag() string {
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
-	return cli.InGroup(cli.GroupChange, c.runImage(), c.rollout(), c.restart(), c.scale(), c.job(), c.route())
+	return cli.InGroup(cli.GroupChange,
+		c.newRunCommand(),
+		c.newRolloutCommand(),
+		c.newRestartCommand(),
+		c.newScaleCommand(),
+		c.newJobCommand(),
+		c.newRouteCommand(),
+	)
 }

@@ -18,9 +18,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-func (c commands) job() *cobra.Command {
+func (c commands) newJobCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "job", Short: "Run jobs manually"}
-	cmd.AddCommand(c.runJob())
+	cmd.AddCommand(c.newJobRunCommand())
 
 	return cmd
 }
@@ -33,7 +33,7 @@ type runJobOptions struct {
 	wait bool // until the run has ended
 }
 
-func (c commands) runJob() *cobra.Command {
+func (c commands) newJobRunCommand() *cobra.Command {
 	var opts runJobOptions
 
 	cmd := &cobra.Command{
@@ -54,6 +54,7 @@ too.`,
 			return c.startRun(ctx, cl, name, opts)
 		}),
 	}
+
 	cmd.Flags().BoolVar(&opts.wait, "wait", false, "wait until the run has ended; the exit code is 1 if it failed")
 
 	return cmd

@@ -15,14 +15,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) rollout() *cobra.Command {
+func (c commands) newRolloutCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "rollout", Short: "Follow, promote, abort and undo rollouts of apps"}
-	cmd.AddCommand(c.rolloutStatus(), c.rolloutHistory(), c.rolloutPromote(), c.rolloutAbort(), c.rolloutUndo())
+	cmd.AddCommand(
+		c.newRolloutStatusCommand(),
+		c.newRolloutHistoryCommand(),
+		c.newRolloutPromoteCommand(),
+		c.newRolloutAbortCommand(),
+		c.newRolloutUndoCommand(),
+	)
 
 	return cmd
 }
 
-func (c commands) rolloutStatus() *cobra.Command {
+func (c commands) newRolloutStatusCommand() *cobra.Command {
 	cmd := c.newAppCommand("status", "Follow the rollout of an app until it has ended", (*appCommand).followStatus)
 	cmd.Long = `Follow the rollout of an app until it has ended. The exit code is 1 if it failed.
 
@@ -50,7 +56,7 @@ func (a *appCommand) followStatus(ctx context.Context) error {
 	})
 }
 
-func (c commands) rolloutHistory() *cobra.Command {
+func (c commands) newRolloutHistoryCommand() *cobra.Command {
 	const short = "List the rollouts of an app, and the changes of each"
 
 	cmd := c.newAppCommand("history", short, (*appCommand).printHistory)
@@ -107,7 +113,7 @@ func printChanges(w io.Writer, changes []api.Change) {
 	}
 }
 
-func (c commands) rolloutPromote() *cobra.Command {
+func (c commands) newRolloutPromoteCommand() *cobra.Command {
 	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", (*appCommand).promote)
 	cmd.Example = "  clusterd rollout promote web"
 
@@ -137,7 +143,7 @@ func (a *appCommand) promote(ctx context.Context) error {
 	})
 }
 
-func (c commands) rolloutAbort() *cobra.Command {
+func (c commands) newRolloutAbortCommand() *cobra.Command {
 	const short = "Abort the current rollout and restore the last healthy generation"
 
 	cmd := c.newAppCommand("abort", short, (*appCommand).abort)
@@ -162,7 +168,7 @@ func (a *appCommand) abort(ctx context.Context) error {
 	return nil
 }
 
-func (c commands) rolloutUndo() *cobra.Command {
+func (c commands) newRolloutUndoCommand() *cobra.Command {
 	var generation int64
 
 	undo := func(a *appCommand, ctx context.Context) error { return a.undo(ctx, generation) }
@@ -228,6 +234,7 @@ func (a *appCommand) undo(ctx context.Context, generation int64) (err error) {
 		return err
 	}
 
+	// The change is made, so a lost event is not an error.
 	_ = a.client.RecordEvent(ctx, a.app.Ref(), api.Event{
 		Reason:  "undone",
 		By:      "clusterd rollout undo",

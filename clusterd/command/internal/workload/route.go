@@ -11,14 +11,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) route() *cobra.Command {
+func (c commands) newRouteCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "route", Short: "Work with the certificates of routes"}
-	cmd.AddCommand(c.printRouteCA(), c.retryRoute())
+	cmd.AddCommand(c.newRouteCACommand(), c.newRouteRetryCommand())
 
 	return cmd
 }
 
-func (c commands) printRouteCA() *cobra.Command {
+func (c commands) newRouteCACommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "ca",
 		Short:   "Print the certificate authority of routes with the issuer cluster",
@@ -37,7 +37,7 @@ func (c commands) printRouteCA() *cobra.Command {
 	}
 }
 
-func (c commands) retryRoute() *cobra.Command {
+func (c commands) newRouteRetryCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "retry <route>",
 		Short: "Repeat a failed ACME order now",

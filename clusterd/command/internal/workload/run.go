@@ -24,7 +24,7 @@ type runOptions struct {
 	replicas int
 }
 
-func (c commands) runImage() *cobra.Command {
+func (c commands) newRunCommand() *cobra.Command {
 	var opts runOptions
 
 	cmd := &cobra.Command{

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func (c commands) scale() *cobra.Command {
+func (c commands) newScaleCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "scale <app> <replicas>",
 		Short: "Change the number of pods of an app",
@@ -56,7 +56,7 @@ func (a *appCommand) scale(ctx context.Context, replicas int) error {
 	})
 }
 
-func (c commands) restart() *cobra.Command {
+func (c commands) newRestartCommand() *cobra.Command {
 	var pull bool
 
 	restart := func(a *appCommand, ctx context.Context) error {

@@ -184,7 +184,7 @@ func (w Write) size() (objects, bytes int) {
 func RecordEvents(ctx context.Context, c *client.Client, log hclog.Logger, ref api.Ref, events []api.Event) {
 	for _, e := range events {
 		log.Info(e.Reason.Words(), "ref", ref, "message", e.Message)
-		_ = c.RecordEvent(ctx, ref, e)
+		_ = c.RecordEvent(ctx, ref, e) // the log has it
 	}
 }
 
