@@ -91,3 +91,45 @@ func TestFollowReportsOutage(t *testing.T) {
 		})
 	}
 }
+
+// The cluster answers other requests, so this is no outage.
+func TestFollowPollsWhileOnlyTheWatchFails(t *testing.T) {
+	const changeAfter = 10 * time.Minute
+
+	for name, code := range map[string]api.Code{
+		"a proxy times out":         http.StatusGatewayTimeout,
+		"a proxy ends the stream":   http.StatusOK,
+		"the server is busy":        api.TooMany,
+		"the revision is compacted": api.Gone,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				start := time.Now()
+				polls := 0
+
+				c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Query().Has("watch") {
+						w.WriteHeader(int(code))
+						return
+					}
+
+					polls++
+
+					fmt.Fprintf(w, `{"kind":"App","meta":{"name":"web","revision":%d}}`, 1+time.Since(start)/changeAfter)
+				}))
+				app := &api.App{Meta: api.Meta{Name: "web", Revision: 1}}
+				backoff := &Backoff{GiveUpAfter: time.Minute}
+				hasChanged := func(current *api.App) bool { return current.Meta.Revision > 1 }
+
+				err := Of(c, api.Apps).Follow(t.Context(), app, backoff, hasChanged)
+				if took := time.Since(start); err != nil || took > changeAfter+15*time.Second {
+					t.Errorf("got %v after %s, want the change within 15s after %s", err, took, changeAfter)
+				}
+
+				if limit := int(changeAfter/maxPollDelay) + 10; polls > limit {
+					t.Errorf("got %d polls, want at most %d", polls, limit)
+				}
+			})
+		})
+	}
+}

@@ -13,7 +13,7 @@ var errFollowDone = errors.New("the object is no longer followed")
 
 // Follow calls visit with each state of one object, beginning with o, until visit returns
 // true. If the object is deleted, Follow calls visit with the zero value.
-// It reconnects with backoff, and returns the error of backoff.Wait.
+// It reconnects with backoff, polls while only the watch fails, and returns the error of backoff.Wait.
 func (k *Kind[O]) Follow(ctx context.Context, o O, backoff *Backoff, visit func(O) bool) error {
 	if visit(o) {
 		return nil
@@ -21,10 +21,11 @@ func (k *Kind[O]) Follow(ctx context.Context, o O, backoff *Backoff, visit func(
 
 	follower := &follower[O]{kind: k, meta: o.GetMeta(), backoff: backoff, visit: visit}
 	watcher := Watcher[api.WatchEvent[O]]{
-		List:    follower.get,
-		Watch:   follower.watch,
-		Changed: follower.handleEvent,
-		Retry:   follower,
+		List:             follower.get,
+		Watch:            follower.watch,
+		Changed:          follower.handleEvent,
+		Retry:            follower,
+		ListAfterFailure: true,
 	}
 
 	err := watcher.Resume(ctx, o.GetMeta().Revision)
@@ -54,7 +55,7 @@ func (f *follower[O]) get(ctx context.Context) (revision int64, err error) {
 		return 0, err
 	}
 
-	// The delay keeps growing: the revision of an old object stays compacted, so Follow polls it.
+	// The delay keeps growing, because the watch may keep failing: the revision of an old object stays compacted.
 	f.backoff.endOutage()
 
 	if f.visit(current) {

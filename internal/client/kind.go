@@ -217,6 +217,8 @@ func (k *Kind[O]) Watch(
 				err = api.Errorf(api.Unready, "watch of %s ended", k.kind.Plural)
 			case err != nil:
 				err = api.Errorf(api.Unready, "watch of %s broke: %s", k.kind.Plural, err)
+			case event.Type == api.EventError && event.Error == nil:
+				err = api.Errorf(api.Unready, "watch of %s failed without a cause", k.kind.Plural)
 			case event.Type == api.EventError:
 				err = event.Error
 			}

@@ -122,6 +122,9 @@ type Watcher[E Event] struct {
 	Changed func(E) error
 	// Retry receives the errors of List, Watch and Changed.
 	Retry RetryPolicy
+	// ListAfterFailure makes every retry begin with List. The loop then polls while only watches fail, as behind
+	// a proxy that buffers responses. Set it only if List is cheap.
+	ListAfterFailure bool
 }
 
 // Run lists and watches until Retry returns an error, and returns that error.
@@ -161,6 +164,10 @@ func (w Watcher[E]) run(ctx context.Context, at position) error {
 
 		if err := w.Retry.Wait(ctx, err); err != nil {
 			return err
+		}
+
+		if w.ListAfterFailure {
+			at.needsList = true
 		}
 	}
 }

@@ -102,6 +102,29 @@ func TestListAndWatch(t *testing.T) {
 			wantRequests: []string{"0s list", "0s watch from 5", "100ms list", "100ms watch from 6", "300ms list"},
 			wantFailures: 2,
 		},
+		"half an event is watched again": {
+			replies:      []reply{listAt(5), {body: bookmarkAt(7).body + putAt(9).body[:30]}},
+			wantRequests: []string{"0s list", "0s watch from 5", "100ms watch from 7"},
+			wantFailures: 1,
+		},
+		"a store that went back in time is watched from its own revision": {
+			replies: []reply{listAt(500), bookmarkAt(600), gone, listAt(9), bookmarkAt(10)},
+			wantRequests: []string{
+				"0s list", "0s watch from 500", "100ms watch from 600", "100ms list", "100ms watch from 9",
+				"200ms watch from 10",
+			},
+			wantFailures: 2,
+		},
+		"a list whose next page has expired starts again": {
+			replies:      []reply{{body: `{"items":[],"revision":5,"continue":"a"}`}, gone, listAt(9)},
+			wantRequests: []string{"0s list", "0s list", "100ms list", "100ms watch from 9"},
+			wantFailures: 1,
+		},
+		"an error event without a cause breaks the watch": {
+			replies:      []reply{listAt(5), {body: `{"type":"error"}` + "\n"}},
+			wantRequests: []string{"0s list", "0s watch from 5", "100ms watch from 5"},
+			wantFailures: 1,
+		},
 		"a failed list is repeated before the next watch": {
 			replies: []reply{listAt(5), broken, gone, broken, listAt(9)},
 			wantRequests: []string{

@@ -98,3 +98,40 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 		time.Sleep(time.Second) // the handler ends
 	})
 }
+
+// The cluster was restored from a snapshot while the node was in the middle of a revision.
+func TestOlderStateReplacesTheCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replies := make(chan string, 3)
+		replies <- `{"items":[{"meta":{"name":"newer"}}],"revision":40}`
+
+		replies <- `{"type":"put","revision":41,"object":{"meta":{"name":"incomplete"}}}
+{"type":"error","error":{"status":410}}
+`
+
+		replies <- `{"items":[{"meta":{"name":"older"}}],"revision":4}`
+
+		server := client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			select {
+			case reply := <-replies:
+				_, _ = io.WriteString(w, reply)
+			case <-r.Context().Done():
+			}
+		}))
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		dir := t.TempDir()
+		_ = Open(server, api.Routes, dir, hclog.NewNullLogger()).Run(ctx)
+
+		var got []string
+		for _, route := range Open(nil, api.Routes, dir, hclog.NewNullLogger()).Saved().Objects {
+			got = append(got, route.Meta.Name)
+		}
+
+		if want := []string{"older"}; !slices.Equal(got, want) {
+			t.Errorf("got the saved routes %q, want %q", got, want)
+		}
+	})
+}
