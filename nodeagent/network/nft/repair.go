@@ -3,6 +3,7 @@
 package nft
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -21,6 +22,8 @@ const (
 	// pauseFactor limits the checks of intact tables to about 5% of a CPU. Other programs may change
 	// their own rules all the time, and reading a large table is expensive.
 	pauseFactor = 20
+	// defaultMaxPause limits the pause after a check that was slow only because the machine stood still.
+	defaultMaxPause = time.Minute
 )
 
 // RepairLoop restores tables that other programs have changed. It calls IsMissing, Check and Program
@@ -38,8 +41,8 @@ type RepairLoop struct {
 	Program func() error
 	// Wake requests a call of Program. It may be nil.
 	Wake wait.Signal
-	// MaxPause limits the pause between two checks. Set it if Check may wait for a lock, because the
-	// pause grows with the duration of Check.
+	// MaxPause limits the pause between two checks. The default is a minute. Lower it if Check may wait
+	// for a lock, because the pause grows with the duration of Check.
 	MaxPause time.Duration
 	Log      hclog.Logger
 }
@@ -94,9 +97,7 @@ func (l RepairLoop) check() (pauseEnd time.Time) {
 		pause *= pauseFactor
 	}
 
-	if l.MaxPause > 0 {
-		pause = min(pause, l.MaxPause)
-	}
+	pause = min(pause, cmp.Or(l.MaxPause, defaultMaxPause))
 
 	return time.Now().Add(pause)
 }

@@ -124,3 +124,34 @@ func TestChecksArePaced(t *testing.T) {
 		})
 	}
 }
+
+// The machine stands still during a check, as in a live migration. Then another program changes its rules.
+func TestStalledCheckDoesNotSuspendRepairs(t *testing.T) {
+	const stall = 2 * time.Minute
+
+	synctest.Test(t, func(t *testing.T) {
+		checks := 0
+
+		loop := newIdleLoop()
+		loop.Watch = func(ctx context.Context, changed func()) error {
+			changed()
+			time.Sleep(stall + time.Second)
+			changed()
+
+			return wait.Sleep(ctx, time.Hour)
+		}
+		loop.Check = func() bool {
+			checks++
+			if checks == 1 {
+				time.Sleep(stall)
+			}
+
+			return true
+		}
+		runFor(t, loop, stall+time.Minute+time.Second)
+
+		if checks != 2 {
+			t.Errorf("got %d checks until a minute after the stall, want 2", checks)
+		}
+	})
+}
