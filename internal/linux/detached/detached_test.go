@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -222,6 +223,17 @@ func TestFindByPIDFileRejectsOtherProcesses(t *testing.T) {
 				t.Errorf("found process %d, want an error", found.PID)
 			}
 		})
+	}
+}
+
+// Threads get their IDs from the same range as processes.
+func TestProcessWhoseIDAThreadHasTakenHasExited(t *testing.T) {
+	threads, err := procfs.AllThreads(os.Getpid())
+	check(t, err)
+
+	i := slices.IndexFunc(threads, func(thread procfs.Proc) bool { return thread.PID != os.Getpid() })
+	if _, err := open(threads[i].PID); !errors.Is(err, ErrExited) {
+		t.Errorf("got %v, want %v", err, ErrExited)
 	}
 }
 

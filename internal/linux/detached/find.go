@@ -56,7 +56,7 @@ func listenPrivately(fd int, path string) error {
 
 // FindBySocket returns the process that was the last to call listen on a Unix socket, and the user that it had
 // then. A process that has inherited its socket must therefore call listen again. Until it does, the result
-// is the creator of the socket, or ErrExited. Other errors mean that nothing listens.
+// is the creator of the socket, or ErrExited. Other errors mean that nothing listens, or that the queue is full.
 func FindBySocket(path string) (process *Process, uid int, err error) {
 	peer, err := readPeer(path)
 	if err != nil {
@@ -131,7 +131,10 @@ func FindByPIDFile(path string) (*Process, error) {
 
 func open(pid int) (*Process, error) {
 	pidfd, err := unix.PidfdOpen(pid, 0)
-	if errors.Is(err, unix.ESRCH) {
+
+	// If a thread has the ID by now, the error is EINVAL or ENOENT, depending on the kernel.
+	isThread := pid > 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT))
+	if isThread || errors.Is(err, unix.ESRCH) {
 		return nil, ErrExited
 	}
 
