@@ -196,6 +196,12 @@ type Server struct {
 	rotation   *rotation.Manager
 }
 
+// CheckNetworks returns the error that Open would return for these values of PodsCIDR and ServicesCIDR.
+func CheckNetworks(pods, services string) error {
+	_, err := ipam.ParseNetworks(pods, services)
+	return err
+}
+
 // Open creates a cluster in the store if there is none. Call Run to serve requests, and Close at the end.
 func Open(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Log == nil {

@@ -126,6 +126,10 @@ func (c Config) withDefaults() (Config, error) {
 		return c, fmt.Errorf("--pods %s and --services %s must not overlap", c.Pods, c.Services)
 	}
 
+	if err := apiserver.CheckNetworks(c.Pods.String(), c.Services.String()); err != nil {
+		return c, fmt.Errorf("--pods or --services: %w", err)
+	}
+
 	c.Lease = cmp.Or(c.Lease, apiserver.LeaseDefault)
 	if c.Lease < 5*time.Second || c.Lease > time.Hour {
 		return c, fmt.Errorf("--lease must be between 5s and 1h, got %s", c.Lease)

@@ -405,6 +405,26 @@ func TestConfigErrorsNameTheFlag(t *testing.T) {
 	}
 }
 
+// Keys or a store would make the next start that of an existing server.
+func TestTooSmallNetworkLeavesNoFiles(t *testing.T) {
+	dir := t.TempDir()
+
+	_, err := Open(t.Context(), Config{
+		Name:    "s1",
+		DataDir: dir,
+		Listen:  "127.0.0.1:0",
+		Gossip:  "127.0.0.1:0",
+		Pods:    netip.MustParsePrefix("10.244.0.0/28"),
+	})
+	if err == nil || !strings.Contains(err.Error(), "--pods") {
+		t.Errorf("got %v, want an error that names --pods", err)
+	}
+
+	if files, err := os.ReadDir(dir); len(files) != 0 {
+		t.Errorf("got the files %v (%v), want none", files, err)
+	}
+}
+
 func TestLostKeysAreNotReplaced(t *testing.T) {
 	etcd := withEtcd(t)
 	t.Parallel()
