@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -107,11 +108,18 @@ func (c commands) saveSnapshot(ctx context.Context, path, passphrase string) (se
 	return writeSnapshot(path, resp.Body)
 }
 
+var errNotRegular = errors.New("must be a regular file, not a link, a device or a directory")
+
 // writeSnapshot replaces the file at path durably, but only by a valid snapshot.
 func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
 	// A missing directory may be a backup disk that is not mounted, so atomicfile must not create it.
 	if _, err := os.Stat(filepath.Dir(path)); err != nil {
 		return server.Snapshot{}, fmt.Errorf("save the snapshot: %w", err)
+	}
+
+	// The rename would replace the device or the link itself, such as /dev/null or /dev/stdout.
+	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+		return server.Snapshot{}, fmt.Errorf("save the snapshot: %s %w", path, errNotRegular)
 	}
 
 	file, err := atomicfile.Create(path)

@@ -36,3 +36,18 @@ func TestSnapshotNeedsItsDirectory(t *testing.T) {
 		t.Errorf("error = %v, want that the directory does not exist", err)
 	}
 }
+
+func TestSnapshotReplacesOnlyRegularFiles(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "stdout")
+	if err := os.Symlink("elsewhere", link); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, path := range map[string]string{"device": os.DevNull, "link": link, "directory": t.TempDir()} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := writeSnapshot(path, strings.NewReader("")); !errors.Is(err, errNotRegular) {
+				t.Errorf("error = %v, want %v", err, errNotRegular)
+			}
+		})
+	}
+}
