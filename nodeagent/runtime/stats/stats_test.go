@@ -47,6 +47,17 @@ func TestReadUsage(t *testing.T) {
 	}{
 		"version 1": {files: version1, want: want},
 		"version 2": {files: version2, want: want},
+		"version 2 with the fields of other kernels": {
+			files: version2,
+			changed: map[string]string{
+				"pod/cpu.stat":     version2["pod/cpu.stat"] + "core_sched.force_idle_usec 0\n",
+				"pod/cpu.pressure": "some avg10=0.00 avg60=0.00 avg300=0.00 total=0\n",
+				"pod/io.stat": "999:0 rbytes=4096 wbytes=20480 rios=1 wios=5 cost.vrate=100.00 depth=max\n" +
+					"999:16 rbytes=8192 wbytes=0 rios=2 wios=0\n" +
+					"999:32", // without counters, some kernels do not end the line
+			},
+			want: want,
+		},
 		"version 1 without limits": {
 			files: version1,
 			changed: map[string]string{
