@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"syscall"
 )
 
 // Write replaces the file at path atomically and durably.
@@ -92,8 +93,17 @@ func (f *File) Discard() {
 	_ = os.Remove(f.Name())
 }
 
-// RemoveLeftovers removes the uncommitted content that killed processes have left for path. Callers with large
-// files need that. Nobody may be replacing the file at the same time.
+// Remove removes the file at path if it exists, and its leftovers: see RemoveLeftovers.
+func Remove(path string) error {
+	if err := RemoveLeftovers(path); err != nil {
+		return err
+	}
+
+	return removeIfExists(path)
+}
+
+// RemoveLeftovers removes the uncommitted content that killed processes have left for path.
+// Nobody may be replacing the file at the same time: their commit would fail.
 func RemoveLeftovers(path string) error {
 	dir := filepath.Dir(path)
 
@@ -102,14 +112,26 @@ func RemoveLeftovers(path string) error {
 		return fmt.Errorf("remove the leftovers of %s: %w", path, err)
 	}
 
+	prefix := temporaryPrefix(path)
+
 	for _, entry := range entries {
-		if !strings.HasPrefix(entry.Name(), temporaryPrefix(path)) {
+		// os.CreateTemp appends digits. The same prefix with anything else belongs to a file with a longer name.
+		suffix, hasPrefix := strings.CutPrefix(entry.Name(), prefix)
+		if !hasPrefix || strings.Trim(suffix, "0123456789") != "" {
 			continue
 		}
 
-		if err := os.Remove(filepath.Join(dir, entry.Name())); err != nil {
+		if err := removeIfExists(filepath.Join(dir, entry.Name())); err != nil {
 			return fmt.Errorf("remove the leftovers of %s: %w", path, err)
 		}
+	}
+
+	return nil
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
 
 	return nil
@@ -118,7 +140,7 @@ func RemoveLeftovers(path string) error {
 func temporaryPrefix(path string) string { return "." + filepath.Base(path) + "-" }
 
 // SyncDir makes the creation, renaming and removal of the files in a directory durable.
-// It does nothing on Windows, which cannot sync directories.
+// It does nothing where directories cannot be synced: on Windows, and on some network and FUSE file systems.
 func SyncDir(path string) error {
 	if runtime.GOOS == "windows" {
 		return nil
@@ -129,5 +151,10 @@ func SyncDir(path string) error {
 		return fmt.Errorf("sync a directory: %w", err)
 	}
 
-	return errors.Join(dir.Sync(), dir.Close())
+	err = dir.Sync()
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		err = nil
+	}
+
+	return errors.Join(err, dir.Close())
 }

@@ -116,10 +116,30 @@ func TestRemoveLeftovers(t *testing.T) {
 	path := filepath.Join(dir, "state")
 	must(t, Write(path, []byte("old")))
 	must(t, startReplacing(t, path).Close())
-	other := startReplacing(t, filepath.Join(dir, "other"))
+	other := startReplacing(t, filepath.Join(dir, "state-2")) // its temporary name has the same prefix
 
 	must(t, RemoveLeftovers(path))
 	checkFiles(t, dir, filepath.Base(other.Name()), "state")
 
 	must(t, RemoveLeftovers(filepath.Join(dir, "missing", "state")))
+}
+
+func TestRemove(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "state")
+	must(t, Write(path, []byte("old")))
+	must(t, startReplacing(t, path).Close())
+
+	for range 2 {
+		must(t, Remove(path))
+		checkFiles(t, dir)
+	}
+}
+
+func TestSyncDirWithoutSupport(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc, which cannot sync directories")
+	}
+
+	must(t, SyncDir("/proc"))
 }

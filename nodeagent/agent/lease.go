@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
@@ -47,6 +48,8 @@ func newLeaseKeeper(
 		if l, err := lease.Read(cfg.Path); err == nil {
 			k.current = l // pods that started on it keep running
 		}
+
+		_ = atomicfile.RemoveLeftovers(cfg.Path) // they only take space
 	}
 
 	return k

@@ -133,13 +133,7 @@ func (d CheckpointDir) Save(uid string, checkpoint []byte) error {
 }
 
 // Delete removes a checkpoint.
-func (d CheckpointDir) Delete(uid string) error {
-	if err := os.Remove(d.path(uid)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-
-	return nil
-}
+func (d CheckpointDir) Delete(uid string) error { return atomicfile.Remove(d.path(uid)) }
 
 // CheckpointMemory is a CheckpointStore in memory, for simulated nodes.
 type CheckpointMemory struct {

@@ -28,17 +28,20 @@ func Read[T any](path string) (value T, ok bool, err error) {
 }
 
 // Write replaces a file atomically and durably. Only its owner can read it.
+// Calls for the same file must not overlap.
 func Write(path string, value any) error {
 	b, err := json.Marshal(value)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
 
+	_ = atomicfile.RemoveLeftovers(path) // they only take space, and the next write tries again
+
 	return atomicfile.Write(path, b)
 }
 
 // Remove deletes a file if it exists.
-func Remove(path string) error { return ignoreMissing(os.Remove(path)) }
+func Remove(path string) error { return atomicfile.Remove(path) }
 
 func ignoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {

@@ -279,11 +279,7 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 	}
 
 	for _, path := range []string{s.image(uid), s.labelFile(uid)} {
-		if err := atomicfile.RemoveLeftovers(path); err != nil {
-			return fmt.Errorf("volume %s: %w", uid, err)
-		}
-
-		if err := removeFile(path); err != nil {
+		if err := atomicfile.Remove(path); err != nil {
 			return fmt.Errorf("volume %s: %w", uid, err)
 		}
 	}

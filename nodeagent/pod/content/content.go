@@ -198,11 +198,7 @@ func (s *Store) Remove(uid string) error {
 		return nil
 	}
 
-	if err := os.Remove(s.path(uid)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-
-	return nil
+	return atomicfile.Remove(s.path(uid))
 }
 
 func (s *Store) path(uid string) string { return filepath.Join(s.dir, uid+ext) }

@@ -82,12 +82,5 @@ func Save(dir, id string, r Record) error {
 	return atomicfile.WriteVolatile(path(dir, id), data)
 }
 
-// Remove deletes the record of a container.
-func Remove(dir, id string) error {
-	err := os.Remove(path(dir, id))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-
-	return err
-}
+// Remove deletes the record of a container, and the temporary file of a shim that was killed while it wrote.
+func Remove(dir, id string) error { return atomicfile.Remove(path(dir, id)) }

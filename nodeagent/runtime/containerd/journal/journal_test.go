@@ -4,6 +4,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 func TestSaveLoadRemove(t *testing.T) {
@@ -23,6 +25,13 @@ func TestSaveLoadRemove(t *testing.T) {
 	if err != nil || !got.StartedAt.Equal(at) || *got.Exit != *want.Exit || !got.OOM() {
 		t.Errorf("got %+v (%v), want %+v", got, err, want)
 	}
+
+	// A shim was killed before it had committed the next record.
+	leftover, err := atomicfile.Create(path(dir, "a.main.0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer leftover.Discard()
 
 	for range 2 {
 		if err := Remove(dir, "a.main.0"); err != nil {
