@@ -321,6 +321,7 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 					code, got = p.sendAs(t, "w1", rt.method, path, body)
 					return path != "/readyz" || code != http.StatusServiceUnavailable
 				})
+
 				isExpected := code == http.StatusForbidden
 				if allowed {
 					isExpected = code < 300 || code == expectedFailures[pattern]

@@ -79,6 +79,7 @@ func TestFollowReportsOutage(t *testing.T) {
 					&Backoff{GiveUpAfter: limit},
 					func(*api.App) bool { return false },
 				)
+
 				if took := time.Since(began); took < want || took > want+30*time.Second {
 					t.Errorf("returned after %s, want %s", took, want)
 				}
@@ -115,7 +116,8 @@ func TestFollowPollsWhileOnlyTheWatchFails(t *testing.T) {
 
 					polls++
 
-					fmt.Fprintf(w, `{"kind":"App","meta":{"name":"web","revision":%d}}`, 1+time.Since(start)/changeAfter)
+					revision := 1 + time.Since(start)/changeAfter
+					fmt.Fprintf(w, `{"kind":"App","meta":{"name":"web","revision":%d}}`, revision)
 				}))
 				app := &api.App{Meta: api.Meta{Name: "web", Revision: 1}}
 				backoff := &Backoff{GiveUpAfter: time.Minute}

@@ -237,6 +237,7 @@ func saveSnapshot(t *testing.T, c *client.Client, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer resp.Body.Close()
 
 	b, err := io.ReadAll(resp.Body)

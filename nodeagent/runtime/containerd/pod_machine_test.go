@@ -468,8 +468,8 @@ func TestFlood(t *testing.T) {
 
 	// The shim reports an exit after two seconds, even if it has not copied all output.
 	testkit.Eventually(t, "the log has the last line", func() bool {
-		for l := range logfile.Read(t.Context(), c.LogPath, logfile.Query{Tail: 1}) {
-			return l.Text == fmt.Sprint("line ", lines-1)
+		for l, err := range logfile.Read(t.Context(), c.LogPath, logfile.Query{Tail: 1}) {
+			return err == nil && l.Text == fmt.Sprint("line ", lines-1)
 		}
 
 		return false

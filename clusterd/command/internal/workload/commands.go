@@ -23,6 +23,7 @@ func (c commands) formatNamespaceFlag() string {
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
+
 	return cli.InGroup(cli.GroupChange,
 		c.newRunCommand(),
 		c.newRolloutCommand(),
