@@ -205,6 +205,10 @@ func testProviderExample(t *testing.T, c *cluster) {
 	})
 }
 
+// clusterWideResource matches the resources for which a guide needs its own cluster: several guides have a namespace
+// of the same name, and a cluster has only one network.
+var clusterWideResource = regexp.MustCompile(`resource "clusterd_(namespace|network)"`)
+
 // testGuideExamples applies the examples of the guides for users of other orchestrators, and about names and registries.
 func testGuideExamples(t *testing.T, c *cluster) {
 	nodes := client.Of(c.Client(), api.Nodes)
@@ -248,7 +252,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 			}
 
 			c := c
-			if strings.Contains(hcl, `resource "clusterd_network"`) { // a cluster has only one
+			if clusterWideResource.MatchString(hcl) {
 				c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 3})}
 			}
 
