@@ -3,9 +3,11 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -20,32 +22,36 @@ const (
 	requestTimeout = 3 * time.Second
 )
 
-// pageClient uses a new connection for each request, like many external clients. So it never retries.
-var pageClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-
 // fetchPage returns the page of the service at a node. Each pod has another page.
+//
+// It uses a new connection, like many external clients, and never retries. An http.Client would need more CPU
+// time for that, which the load takes from the system that it measures.
 func fetchPage(ctx context.Context, node *machine, timeout time.Duration) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+	deadline := time.Now().Add(timeout)
+	dialer := net.Dialer{Deadline: deadline, KeepAlive: -1}
 
-	req, err := http.NewRequestWithContext(
-		ctx,
-		http.MethodGet,
-		fmt.Sprintf("http://%s:%d/", node.address(), nodePort),
-		nil,
-	)
+	conn, err := dialer.DialContext(ctx, "tcp", fmt.Sprintf("%s:%d", node.address(), nodePort))
 	if err != nil {
 		return "", err
 	}
+	defer conn.Close()
 
-	resp, err := pageClient.Do(req)
+	if err := conn.SetDeadline(deadline); err != nil {
+		return "", err
+	}
+
+	if _, err := io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n"); err != nil {
+		return "", err
+	}
+
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		return "", err
 	}
 	defer resp.Body.Close()
 
 	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("GET %s: got status %s, want 200", req.URL, resp.Status)
+		return "", fmt.Errorf("GET at %s: got status %s, want 200", conn.RemoteAddr(), resp.Status)
 	}
 
 	page, err := io.ReadAll(resp.Body)

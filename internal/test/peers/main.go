@@ -18,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -84,6 +85,9 @@ func (cfg config) run() error {
 	}
 
 	testkit.Isolate()
+
+	// With more processors, each request and poll also wakes a thread that finds no work.
+	runtime.GOMAXPROCS(1)
 
 	// Ctrl-C also ends the reader of a pipe. The next line of output must not end the cleanup.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)

@@ -175,24 +175,13 @@ func (t *trial) measureIdle(ctx context.Context) error {
 	return nil
 }
 
-// measureRetained measures the control plane twice. Both systems keep changes for watches for at least 75 seconds,
-// and can return that memory only after the next garbage collection.
 func (t *trial) measureRetained(ctx context.Context) error {
-	var elapsed time.Duration
-
-	for _, pause := range []time.Duration{0, 90 * time.Second} {
-		if err := wait.Sleep(ctx, pause); err != nil {
-			return err
-		}
-
-		server, _, err := t.observeIdle(ctx, 0)
-		if err != nil {
-			return err
-		}
-
-		elapsed += pause + idleDelay + idleWindow
-		t.recordFootprint(fmt.Sprintf("control plane %.0f s after the rows above", elapsed.Seconds()), server)
+	server, _, err := t.observeIdle(ctx, 0)
+	if err != nil {
+		return err
 	}
+
+	t.recordFootprint("control plane after the rows above", server)
 
 	return nil
 }
