@@ -195,6 +195,38 @@ func TestPodStatusIsBounded(t *testing.T) {
 	})
 }
 
+func TestReadinessFollowsTheClockOfTheServer(t *testing.T) {
+	for name, c := range map[string]struct{ skew, want time.Duration }{
+		"slow clock":  {skew: -6 * time.Second},
+		"fast clock":  {skew: 4 * time.Minute},
+		"short delay": {skew: -100 * time.Millisecond, want: -100 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withReportingNode(t, func(t *testing.T, s *Server) {
+				start := time.Now()
+				report := func(readyAt time.Duration) time.Duration {
+					status := fmt.Sprintf(`{"ready":true,"ready_at":%q}`, start.Add(readyAt).Format(time.RFC3339Nano))
+					_, got, _ := reportFrom[api.PodStatus](t, s, behindNAT, reportedPod, status)
+
+					return got.ReadyAt.Sub(start)
+				}
+
+				for i := range 2 {
+					if got := report(c.skew); got != c.want {
+						t.Errorf("report %d: ready after %s, want %s", i, got, c.want)
+					}
+
+					time.Sleep(10 * time.Second)
+				}
+
+				if got := report(15 * time.Second); got != 15*time.Second {
+					t.Errorf("ready again after %s, want 15s", got)
+				}
+			})
+		})
+	}
+}
+
 // checkPodStatus checks what readers expect of the status of the pod web.
 func checkPodStatus(t *testing.T, got api.PodStatus) {
 	t.Helper()

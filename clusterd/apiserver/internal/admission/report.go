@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"reflect"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -15,6 +16,9 @@ import (
 
 // maxUnknownBytes limits the fields of a status that only a newer agent knows.
 const maxUnknownBytes = 4 << 10
+
+// readyAtTolerance is how much the time at which a node saw a pod become ready may differ from that of its report.
+const readyAtTolerance = time.Second
 
 // admitReport returns what is stored of a status or a part that nodes write. It returns others unchanged.
 func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string) (json.RawMessage, error) {
@@ -76,6 +80,10 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 		return !exists
 	})
 
+	if status.Ready && !status.ReadyAt.IsZero() {
+		status.ReadyAt = correctReadyAt(status.ReadyAt, &pod.Status, t.Now)
+	}
+
 	if status.IP == "" || status.IP == pod.Status.IP {
 		return nil
 	}
@@ -89,6 +97,24 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 	}
 
 	return err
+}
+
+// correctReadyAt returns since when a pod counts as ready. Rollouts compare that with the clock of a server, so
+// a node whose clock is slow would skip healthy_for, and one whose clock is fast would delay each wave.
+func correctReadyAt(reported time.Time, stored *api.PodStatus, now time.Time) time.Time {
+	earliest := now.Add(-readyAtTolerance)
+	fallback := now
+
+	if stored.Ready {
+		earliest = stored.ReadyAt // a later time means that it was not ready between two reports
+		fallback = stored.ReadyAt
+	}
+
+	if reported.Before(earliest) || reported.After(now.Add(readyAtTolerance)) {
+		return fallback
+	}
+
+	return reported
 }
 
 // admitPodAddress refuses an address that does not belong to the pod's node. With it, edges and proxies would send
