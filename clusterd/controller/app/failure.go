@@ -55,6 +55,10 @@ func (p *planner) findFailure() *api.Cause {
 		return explain.PodCause(pod, api.ReasonCrashLoop, message)
 	}
 
+	if p.nodePods != nil {
+		return p.nodePods.findNodeFailure(budget)
+	}
+
 	return nil
 }
 

@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -73,6 +74,33 @@ func (p *nodePods) ignoreDeadNodes() {
 
 	p.pods.current = slices.DeleteFunc(p.pods.current, isIgnored)
 	p.pods.outdated = slices.DeleteFunc(p.pods.outdated, isIgnored)
+}
+
+// findNodeFailure returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
+// or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after another.
+func (p *nodePods) findNodeFailure(budget int) *api.Cause {
+	isUnproved := p.healthyFor > 0 && p.Status.Rollout.Healthy == 0
+	if !isUnproved || len(p.pods.outdated) == 0 {
+		return nil
+	}
+
+	lost := workload.Filter(p.pods.all, func(pod *api.Pod) bool {
+		isDead := api.Deref(p.state.Nodes[pod.Spec.Node]).Status.Health.Verdict == api.VerdictDead
+		return isDead && pod.Spec.Revision == p.target.name && p.isNew(pod)
+	})
+	if len(lost) <= budget {
+		return nil
+	}
+
+	pod := lost[0]
+
+	return &api.Cause{
+		Reason: api.Unreachable,
+		Pod:    pod.Meta.Name,
+		Node:   pod.Spec.Node,
+		Message: fmt.Sprintf("node %s died before its new pod %s was healthy: "+
+			"if the pod did not cause that, roll out the change again", pod.Spec.Node, pod.Meta.Name),
+	}
 }
 
 // setAsideLingering takes the pods out of the plan that have to leave their nodes after other pods, which may
