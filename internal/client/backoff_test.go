@@ -135,3 +135,34 @@ func TestFollowPollsWhileOnlyTheWatchFails(t *testing.T) {
 		})
 	}
 }
+
+func TestFollowWatchesAnObjectWhoseRevisionIsCompacted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reads := 0
+
+		c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Query().Get("from") {
+			case "":
+				reads++
+
+				w.Header().Set(api.HeaderRevision, "90")
+				fmt.Fprint(w, `{"kind":"Job","meta":{"name":"backup","revision":7}}`)
+			case "90":
+				fmt.Fprintln(w, `{"type":"put","revision":91,"object":{"meta":{"name":"backup","revision":91}}}`)
+			default:
+				w.WriteHeader(int(api.Gone))
+			}
+		}))
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		job := &api.Job{Meta: api.Meta{Name: "backup", Revision: 7}}
+		hasChanged := func(current *api.Job) bool { return current.Meta.Revision == 91 }
+
+		err := Of(c, api.Jobs).Follow(ctx, job, &Backoff{}, hasChanged)
+		if err != nil || reads != 1 {
+			t.Errorf("got %v after %d reads, want the change after 1", err, reads)
+		}
+	})
+}

@@ -594,6 +594,12 @@ func (c *Client) call(ctx context.Context, r Request, in, out any) error {
 	if err != nil {
 		return err
 	}
+
+	return readResponse(ctx, r, resp, out)
+}
+
+// readResponse decodes the response to r into out, which may be nil, and closes it.
+func readResponse(ctx context.Context, r Request, resp *http.Response, out any) (err error) {
 	defer resp.Body.Close()
 
 	if out == nil {

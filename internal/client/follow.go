@@ -45,7 +45,7 @@ type follower[O api.Any] struct {
 }
 
 func (f *follower[O]) get(ctx context.Context) (revision int64, err error) {
-	current, err := f.kind.Get(ctx, f.meta.Namespace, f.meta.Name)
+	current, revision, err := f.kind.getWithRevision(ctx, f.meta.Namespace, f.meta.Name)
 	if api.Is(err, api.NotFound) {
 		f.visit(current)
 		return 0, errFollowDone
@@ -55,14 +55,14 @@ func (f *follower[O]) get(ctx context.Context) (revision int64, err error) {
 		return 0, err
 	}
 
-	// The delay keeps growing, because the watch may keep failing: the revision of an old object stays compacted.
+	// The delay keeps growing, because the watch may keep failing.
 	f.backoff.endOutage()
 
 	if f.visit(current) {
 		return 0, errFollowDone
 	}
 
-	return current.GetMeta().Revision, nil
+	return revision, nil
 }
 
 func (f *follower[O]) watch(ctx context.Context, from int64) iter.Seq2[api.WatchEvent[O], error] {

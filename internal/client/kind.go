@@ -45,10 +45,28 @@ func (k *Kind[O]) path(namespace, name string) string { return Path(k.kind.Info(
 
 // Get returns one object.
 func (k *Kind[O]) Get(ctx context.Context, namespace, name string) (O, error) {
-	o := k.kind.Make()
-	err := k.client.Call(ctx, http.MethodGet, k.path(namespace, name), nil, nil, o)
+	o, _, err := k.getWithRevision(ctx, namespace, name)
+	return o, err
+}
 
-	return resultOrZero(o, err)
+// getWithRevision returns one object, and the revision of the snapshot that it was read from. A watch can start
+// there, whereas the object's own revision may be compacted.
+func (k *Kind[O]) getWithRevision(ctx context.Context, namespace, name string) (o O, revision int64, err error) {
+	req := Request{Method: http.MethodGet, Path: k.path(namespace, name)}
+
+	resp, err := k.client.Do(ctx, req)
+	if err != nil {
+		return o, 0, err
+	}
+
+	found := k.kind.Make()
+	if err := readResponse(ctx, req, resp, found); err != nil {
+		return o, 0, err
+	}
+
+	revision, _ = strconv.ParseInt(resp.Header.Get(api.HeaderRevision), 10, 64) // a proxy may have removed it
+
+	return found, max(revision, found.GetMeta().Revision), nil
 }
 
 // Filter selects objects for a list or watch: "label" → "k=v", or an index of the kind,
