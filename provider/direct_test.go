@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
 // askBoth sends a request to the provider and to its framework, and returns the response if both have the same.
@@ -212,17 +213,21 @@ func testDirectReads(t *testing.T, c *cluster) {
 
 func testEmptiedSecret(t *testing.T, c *cluster) {
 	secret := newReleasedResource(t, c, "clusterd_secret", "db")
-	config := attrs{"data_wo": newSingleMap("url", newString("postgres://db"))}
-	secret.applyPlan(secret.planChange(config), config)
+	values := newSingleMap("url", newString("postgres://db"))
+	empty := tftypes.NewValue(values.Type(), map[string]tftypes.Value{})
 
-	plan := func(config attrs) string { return formatDiagnostics(planBoth(t, secret, config, nil).Diagnostics) }
+	for _, name := range []string{"data_wo", "binary_data_wo"} {
+		secret.converge(attrs{"data_wo": values})
+		secret.converge(attrs{})
 
-	empty := tftypes.NewValue(config["data_wo"].Type(), map[string]tftypes.Value{})
-	if got, want := plan(attrs{"data_wo": empty}), "keeps the keys url"; !strings.Contains(got, want) {
-		t.Errorf("an empty data_wo has the diagnostics %q, want %q in them", got, want)
-	}
+		if got := hcl.GetAttributes(secret.state["refs"]); len(got) != 1 {
+			t.Errorf("got the refs %v without values, want that of url", got)
+		}
 
-	if got := plan(nil); got != "" {
-		t.Errorf("an omitted data_wo has the diagnostics %q, want none", got)
+		secret.converge(attrs{name: empty})
+
+		if got := hcl.GetAttributes(secret.state["refs"]); len(got) != 0 {
+			t.Errorf("got the refs %v with an empty %s, want none", got, name)
+		}
 	}
 }

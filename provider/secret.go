@@ -3,8 +3,6 @@ package provider
 import (
 	"context"
 	"maps"
-	"slices"
-	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -39,8 +37,8 @@ func newSecret() resource.Resource {
 				ElementType: types.StringType,
 				MarkdownDescription: "All values by key; other keys are removed. Plan and state do not contain them. " +
 					"Each plan detects values that differ from those in the cluster. " +
-					"If it is omitted or empty, the secret keeps its values, such as those of `clusterd secret set`. " +
-					"Requires Terraform 1.11.",
+					"If it and `binary_data_wo` are omitted, the secret keeps its values, " +
+					"such as those of `clusterd secret set`. Requires Terraform 1.11.",
 			},
 			binaryDataWO: schema.MapAttribute{
 				Optional:    true,
@@ -92,11 +90,6 @@ func (secretData) plan(
 		return
 	}
 
-	isEmptied := len(dec.Unknown) == 0 && len(secret.Spec.Data)+len(secret.Spec.BinaryData) == 0
-	if isEmptied && !keepsData(prior, config) {
-		warnOfKeptKeys(previous, secret, prior, diags)
-	}
-
 	if !maps.EqualFunc(previous.Spec.Generate, secret.Spec.Generate, api.Generate.Same) {
 		return
 	}
@@ -126,25 +119,6 @@ func (secretData) plan(
 	if isKept {
 		plan["hash"] = prior["hash"]
 	}
-}
-
-// warnOfKeptKeys warns that empty maps remove no keys: the cluster keeps the values if a write has none.
-func warnOfKeptKeys(previous, planned *api.Secret, prior hcl.Attributes, diags *diag.Diagnostics) {
-	kept := slices.DeleteFunc(slices.Sorted(maps.Keys(hcl.GetAttributes(prior[refsAttribute]))), func(key string) bool {
-		_, wasGenerated := previous.Spec.Generate[key]
-		_, isGenerated := planned.Spec.Generate[key]
-
-		return wasGenerated || isGenerated
-	})
-	if len(kept) == 0 {
-		return
-	}
-
-	diags.AddAttributeWarning(path.Root(dataWO),
-		"Secret "+formatID(&previous.Meta)+" keeps the keys "+strings.Join(kept, ", "),
-		"A write without values removes no keys. To remove them, set at least one value in data_wo, "+
-			"or replace the resource with -replace, which also generates new values. "+
-			"To keep them, omit data_wo and binary_data_wo.")
 }
 
 // keepsData reports whether an existing secret keeps its stored data, whatever values the configuration has.
@@ -185,7 +159,7 @@ func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) {
 	o.Spec.Hash = ""
 
 	if keepsData(prior, config) {
-		return // a write without values keeps the stored ones, and changes only generated values
+		return // a write that omits the values keeps the stored ones, and changes only generated values
 	}
 
 	dec := &hcl.Decoder{}

@@ -355,5 +355,10 @@ func TestAddedValues(t *testing.T) {
 
 		_, err := write(api.SecretSpec{Hash: hash, Data: map[string]string{"b": large}})
 		wantError(t, err, api.Invalid, "total size must be at most")
+
+		secret = must(write(api.SecretSpec{Data: map[string]string{}, Generate: map[string]api.Generate{"c": {}}}))(t)
+		if got := strings.Join(secret.Effective.Keys, ","); got != "c" {
+			t.Errorf("got the keys %s after a write with empty data, want only the generated c", got)
+		}
 	})
 }

@@ -26,8 +26,8 @@ type Secret = Declared[SecretSpec, VersionedStatus]
 
 // SecretSpec declares the values, or refers to the version that has them.
 type SecretSpec struct {
-	Data       map[string]string   `json:"data,omitempty" writeOnly:"true" doc:"Values by key, such as url. At most 512 KiB in total, including binary_data. A write with values removes the keys that it omits, unless it has hash. A write without values keeps them. The values can only be written, not read. When the object is read, hash replaces them."`
-	BinaryData map[string]string   `json:"binary_data,omitempty" writeOnly:"true" doc:"Binary values by key, as base64 text, such as the contents of a keystore. Containers get the decoded bytes, and only as files. Like data, they are written together and cannot be read."`
+	Data       map[string]string   `json:"data,omitzero" writeOnly:"true" doc:"Values by key, such as url. At most 512 KiB in total, including binary_data. A write with data or binary_data, even if empty, removes the keys that it omits, unless it has hash. A write with neither keeps them. The values can only be written, not read. When the object is read, hash replaces them."`
+	BinaryData map[string]string   `json:"binary_data,omitzero" writeOnly:"true" doc:"Binary values by key, as base64 text, such as the contents of a keystore. Containers get the decoded bytes, and only as files. Like data, they are written together and cannot be read."`
 	Generate   map[string]Generate `json:"generate,omitempty" doc:"Values that the cluster generates, by key. A value is kept until its entry here changes."`
 	Hash       string              `json:"hash,omitempty" doc:"Version of the values, set by the cluster. It reveals nothing about them. A write with hash keeps the values of that version, or restores them, and adds those in data and binary_data. It is missing in a dry run with values by a caller who may not write the secret."`
 	Keys       []string            `json:"keys,omitempty" readOnly:"true" doc:"Only in effective: the keys of the version, sorted."`

@@ -164,8 +164,8 @@ func readBaseVersion(
 	return base, values, nil
 }
 
-// completeValues returns all values of a secret. A spec with a hash, or without data, keeps the other data
-// of base. A generated value stays as long as its settings do.
+// completeValues returns all values of a secret. A spec with a hash, or that omits both maps of data, keeps the
+// other data of base. An empty map is not omitted. A generated value stays as long as its settings do.
 func completeValues(
 	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
 ) (values map[string]string, binaryKeys []string, err error) {
@@ -175,7 +175,8 @@ func completeValues(
 	maps.Copy(values, api.MergeData(spec.Data, spec.BinaryData))
 	binaryKeys = slices.Sorted(maps.Keys(spec.BinaryData))
 
-	if len(values) == 0 || spec.Hash != "" {
+	omitsData := spec.Data == nil && spec.BinaryData == nil
+	if omitsData || spec.Hash != "" {
 		for key, value := range baseValues {
 			_, wasGenerated := generated[key]
 			_, isGenerated := spec.Generate[key]
