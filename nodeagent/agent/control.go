@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -29,17 +30,24 @@ func (r podAPI) PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	return r.statusWriter.put(ctx, p)
 }
 
-// drainTimeout is how long the server waits for the proxies. It leaves a part of plan.DrainTimeout to the pod.
-const drainTimeout = 10 * time.Second
-
 func (c control) WaitDrained(ctx context.Context, p *api.Pod) error {
-	ctx, cancel := context.WithTimeout(ctx, drainTimeout+time.Second)
-	defer cancel()
+	const answerTime = 250 * time.Millisecond // so that the server responds before the request is canceled
 
-	var out api.DrainedAnswer
+	query := url.Values{}
+	if deadline, ok := ctx.Deadline(); ok {
+		query.Set("timeout", max(0, time.Until(deadline)-answerTime).String())
+	}
+
 	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
 
-	return c.client.Call(ctx, http.MethodGet, path, url.Values{"timeout": {drainTimeout.String()}}, nil, &out)
+	var answer api.DrainedAnswer
+
+	err := c.client.Call(ctx, http.MethodGet, path, query, nil, &answer)
+	if err == nil && !answer.Drained {
+		return fmt.Errorf("%w; outdated proxies: %v", context.DeadlineExceeded, answer.Waiting)
+	}
+
+	return err
 }
 
 func (c control) FetchIdentity(ctx context.Context, p *api.Pod) (identity api.PodIdentity, err error) {

@@ -23,7 +23,7 @@ type API interface {
 	// PutStatus writes the status of a pod, unless the pod was replaced by one with
 	// another UID.
 	PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error)
-	// WaitDrained returns once no proxy sends new connections to the pod.
+	// WaitDrained returns once no proxy sends new connections to the pod. It fails at the deadline of ctx.
 	WaitDrained(ctx context.Context, p *api.Pod) error
 	// FetchIdentity returns new tokens for the identities of a pod.
 	FetchIdentity(ctx context.Context, p *api.Pod) (api.PodIdentity, error)

@@ -29,7 +29,11 @@ func (w *worker) drainConnections(ctx context.Context) {
 		ctx, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
 
-		if err := w.cfg.API.WaitDrained(ctx, &pod); err != nil && ctx.Err() != context.Canceled {
+		// A proxy that hangs must leave the pod some time for its backlog.
+		proxiesCtx, cancelProxies := context.WithTimeout(ctx, time.Until(deadline)*2/3)
+		defer cancelProxies()
+
+		if err := w.cfg.API.WaitDrained(proxiesCtx, &pod); err != nil && ctx.Err() != context.Canceled {
 			w.log.Warn("waiting for the proxies failed; stopping the pod anyway", "error", err)
 		}
 

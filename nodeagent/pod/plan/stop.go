@@ -90,6 +90,10 @@ func (p *planner) recordExitsWhileStopping() {
 }
 
 // needsDrain reports whether the pod may have clients that it is still worth waiting for.
+//
+// Without the API server it skips the wait for the listen backlog too. Proxies may still send connections, so the
+// backlog may never empty, or fill again before the signal. The wait would only hold up a node that shuts down, or
+// keep an orphaned pod running beside its replacement.
 func (s *state) needsDrain() bool {
 	stop := s.record.Stop
 	mayHaveClients := s.record.WasReady && stop.SignalAt.IsZero() && len(s.runningContainers()) > 0
