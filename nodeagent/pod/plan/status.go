@@ -120,7 +120,6 @@ func (p *planner) updateEndedStatus() {
 		)
 	}
 
-	st.ReadyAt = orTime(st.EndedAt, st.ReadyAt)
 	if st.EndedAt.IsZero() {
 		st.EndedAt = p.now.UTC()
 	}
