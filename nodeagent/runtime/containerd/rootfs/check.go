@@ -93,8 +93,12 @@ func isBelow(name, dir string) bool { return name == dir || strings.HasPrefix(na
 // ReadFile returns the content of a file, or os.ErrNotExist. It returns a *runtime.SettingError for a file that
 // is not regular or larger than 4 MiB.
 func (v *View) ReadFile(name string) ([]byte, error) {
-	content, err := v.readStart(name, maxFileSize+1)
-	if errors.Is(err, errNotRegular) || len(content) > maxFileSize {
+	file, size, err := v.openRegular(name)
+	if err == nil {
+		defer file.Close()
+	}
+
+	if errors.Is(err, errNotRegular) || size > maxFileSize {
 		return nil, &runtime.SettingError{
 			Field:   name,
 			Message: fmt.Sprintf("must be a regular file of at most %d MiB", maxFileSize>>20),
@@ -102,50 +106,60 @@ func (v *View) ReadFile(name string) ([]byte, error) {
 		}
 	}
 
-	return content, err
+	if err != nil {
+		return nil, err
+	}
+
+	return io.ReadAll(io.LimitReader(file, size))
 }
 
 // HasPrefix reports whether a regular file exists and begins with prefix.
 func (v *View) HasPrefix(name, prefix string) bool {
-	start, err := v.readStart(name, int64(len(prefix)))
+	file, size, err := v.openRegular(name)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+
+	start, err := io.ReadAll(io.LimitReader(file, min(size, int64(len(prefix)))))
+
 	return err == nil && string(start) == prefix
 }
 
 var errNotRegular = errors.New("not a regular file")
 
-// readStart returns at most the first limit bytes of a file.
-func (v *View) readStart(name string, limit int64) ([]byte, error) {
+// openRegular opens a regular file for reading. Callers must read at most size bytes, because it may grow.
+func (v *View) openRegular(name string) (file *os.File, size int64, err error) {
 	f, err := v.resolve(name)
 	if err != nil {
-		return nil, explain(name, err)
+		return nil, 0, explain(name, err)
 	}
 
 	if len(f.places) == 0 {
-		return nil, explain(name, os.ErrNotExist)
+		return nil, 0, explain(name, os.ErrNotExist)
 	}
 
 	fd, err := f.places[0].open()
 	if err != nil {
-		return nil, explain(name, err)
+		return nil, 0, explain(name, err)
 	}
 	defer unix.Close(fd)
 
 	if err := unix.Fstat(fd, &f.stat); err != nil { // it may have been replaced
-		return nil, explain(name, err)
+		return nil, 0, explain(name, err)
 	}
 
 	if !f.is(unix.S_IFREG) {
-		return nil, errNotRegular
+		return nil, 0, errNotRegular
 	}
 
 	// Without O_NONBLOCK, a container that holds a lease on the file could delay this call.
 	opened, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, explain(name, err)
+		return nil, 0, explain(name, err)
 	}
-	defer opened.Close()
 
-	return io.ReadAll(io.LimitReader(opened, min(f.stat.Size, limit)))
+	return opened, f.stat.Size, nil
 }
 
 // explain adds the path to an error, and makes it a *runtime.SettingError if a retry cannot help.
