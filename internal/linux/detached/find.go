@@ -54,8 +54,9 @@ func listenPrivately(fd int, path string) error {
 	return unix.Listen(fd, backlog)
 }
 
-// identity is the content of a PID file. It has the start time, because the kernel reuses process IDs.
-type identity struct {
+// Identity identifies a process until the next boot. It has the start time, because the kernel reuses process IDs.
+// It is also the content of a PID file.
+type Identity struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"` // in clock ticks since the machine's boot
 }
@@ -83,7 +84,7 @@ func FindByPIDFile(path string) (*Process, error) {
 		return nil, fmt.Errorf("read a PID file: %w", err)
 	}
 
-	var recorded identity
+	var recorded Identity
 	if err := json.Unmarshal(data, &recorded); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
@@ -99,6 +100,17 @@ func FindByPIDFile(path string) (*Process, error) {
 	}
 
 	return process, nil
+}
+
+// Identify returns the identity of the process that has an ID now. It returns ErrExited if none runs.
+func Identify(pid int) (Identity, error) {
+	process, err := open(pid)
+	if err != nil {
+		return Identity{}, err
+	}
+	defer process.Release()
+
+	return process.identify()
 }
 
 func open(pid int) (*Process, error) {
@@ -117,19 +129,19 @@ func open(pid int) (*Process, error) {
 	return &Process{PID: pid, pidfd: pidfd}, nil
 }
 
-func (p *Process) identify() (identity, error) {
+func (p *Process) identify() (Identity, error) {
 	stat, err := readStat(p.PID)
 
 	// If the process still runs after the read, the ID was still its own.
 	if p.HasExited() {
-		return identity{}, ErrExited
+		return Identity{}, ErrExited
 	}
 
 	if err != nil {
-		return identity{}, fmt.Errorf("read the start time of process %d: %w", p.PID, err)
+		return Identity{}, fmt.Errorf("read the start time of process %d: %w", p.PID, err)
 	}
 
-	return identity{PID: p.PID, Start: stat.Starttime}, nil
+	return Identity{PID: p.PID, Start: stat.Starttime}, nil
 }
 
 func readStat(pid int) (procfs.ProcStat, error) {

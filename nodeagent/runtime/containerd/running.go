@@ -5,8 +5,7 @@ package containerd
 import (
 	"sync"
 
-	"github.com/prometheus/procfs"
-
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -18,8 +17,8 @@ type runningProcesses struct {
 }
 
 type runningProcess struct {
-	status runtime.Status
-	ticks  uint64 // from the boot to its start; tells it from a later process with its PID
+	status   runtime.Status
+	identity detached.Identity
 }
 
 // update remembers or forgets a container, depending on what its shim has reported.
@@ -29,8 +28,8 @@ func (r *runningProcesses) update(status runtime.Status) {
 		return
 	}
 
-	ticks, _ := readStartTicks(status.PID) // find notices if the process has just ended
-	r.byID.Store(status.ID, runningProcess{status: status, ticks: ticks})
+	identity, _ := detached.Identify(status.PID) // find notices if the process has just ended
+	r.byID.Store(status.ID, runningProcess{status: status, identity: identity})
 }
 
 func (r *runningProcesses) forget(id string) { r.byID.Delete(id) }
@@ -44,18 +43,7 @@ func (r *runningProcesses) find(id string) (runtime.Status, bool) {
 		return runtime.Status{}, false
 	}
 
-	ticks, isAlive := readStartTicks(known.status.PID)
+	identity, err := detached.Identify(known.status.PID)
 
-	return known.status, isAlive && ticks == known.ticks
-}
-
-func readStartTicks(pid int) (ticks uint64, isAlive bool) {
-	process, err := procfs.NewProc(pid)
-	if err != nil {
-		return 0, false
-	}
-
-	stat, err := process.Stat()
-
-	return stat.Starttime, err == nil && stat.State != "Z"
+	return known.status, err == nil && identity == known.identity
 }

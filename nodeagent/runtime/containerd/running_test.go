@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -40,10 +41,15 @@ func TestProcessIsKnownUntilItEnds(t *testing.T) {
 }
 
 func TestLaterProcessWithTheSamePIDIsNotKnown(t *testing.T) {
-	ticks, _ := readStartTicks(os.Getpid())
+	earlier, err := detached.Identify(os.Getpid())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	earlier.Start--
 
 	var running runningProcesses
-	running.byID.Store("main", runningProcess{status: runtime.Status{PID: os.Getpid()}, ticks: ticks - 1})
+	running.byID.Store("main", runningProcess{status: runtime.Status{PID: os.Getpid()}, identity: earlier})
 
 	if status, ok := running.find("main"); ok {
 		t.Errorf("got %+v, want no process", status)
