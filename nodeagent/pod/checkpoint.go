@@ -42,7 +42,8 @@ func (w *worker) saveCheckpoint() {
 	}
 }
 
-// writeCheckpoint waits for the disk only if a reboot needs the change.
+// writeCheckpoint waits for the disk only if a reboot needs the change. It finds that out from a second
+// encoding, of the durable part: the record changes in place, so an earlier one cannot be kept for comparison.
 func (w *worker) writeCheckpoint() error {
 	encoded, err := w.encodeCheckpoint(w.record)
 	if err != nil || bytes.Equal(encoded, w.saved) {

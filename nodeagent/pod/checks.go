@@ -38,6 +38,7 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	target := probe.Target{Container: w.runID(s), IP: w.observed.IP}
 	isEarly := w.record.Containers[s.Container].IsEarlyCheck(s.Arg, state, time.Now())
 
+	// The PID only serves to explain a failure, which an early check rarely reports.
 	if !isEarly && !api.Deref(w.pod.Spec.HostNetwork) {
 		target.PID = run.PID
 	}
@@ -72,6 +73,7 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 		return
 	}
 
+	// The end of the check decides: one that began early and then timed out counts.
 	if result != nil && container.IsEarlyCheck(s.Arg, state, state.LastAt) {
 		return
 	}
