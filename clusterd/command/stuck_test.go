@@ -193,6 +193,39 @@ func TestWaitReportsStuckObject(t *testing.T) {
 	}
 }
 
+// TestRolloutStatusEndsWhenSuperseded checks that the command does not wait for the newer rollout before it fails.
+func TestRolloutStatusEndsWhenSuperseded(t *testing.T) {
+	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:7443")
+	t.Setenv("CLUSTERD_CACERT", localServer(t, nil))
+	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
+	t.Setenv("CLUSTERD_NAMESPACE", "")
+	t.Setenv("CLUSTERD_DEV", "")
+
+	app := &api.App{
+		Kind: "App",
+		Meta: api.Meta{Namespace: "default", Name: "web", UID: "u1", Revision: 3, Generation: 1},
+		Status: api.AppStatus{
+			ObservedGeneration: 2,
+			Rollout:            api.Rollout{Generation: 2, Number: 2, Phase: api.RolloutInProgress},
+			History:            []api.Rollout{{Generation: 1, Number: 1, Phase: api.RolloutSuperseded}},
+		},
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		network := newPipes()
+		s := &httptest.Server{Listener: network, Config: &http.Server{Handler: stuck{"apps": app}}, EnableHTTP2: true}
+		s.StartTLS()
+		defer s.Close()
+
+		const want = "ended: app/default/web: the rollout of generation 1 was superseded"
+
+		printed := runFor(t, network.dial, 4*time.Second, []string{"rollout", "status", "app/web"})
+		if !strings.Contains(printed, want) {
+			t.Errorf("printed %q, want %q", printed, want)
+		}
+	})
+}
+
 // TestDeleteEndsWhenCancelled checks that delete fails when a user cancels the deletion,
 // and succeeds when a new object has the same name.
 func TestDeleteEndsWhenCancelled(t *testing.T) {

@@ -30,9 +30,9 @@ func (c commands) newRolloutCommand() *cobra.Command {
 
 func (c commands) newRolloutStatusCommand() *cobra.Command {
 	cmd := c.newAppCommand("status", "Follow the rollout of an app until it has ended", (*appCommand).followStatus)
-	cmd.Long = `Follow the rollout of an app until it has ended. The exit code is 1 if it failed.
-After a rollback, it stays 1 until the next change. Meanwhile it prints each wave, and
-what the wave waits for.
+	cmd.Long = `Follow the rollout of an app until it has ended, and print its waves. The exit code is 1
+if it failed, or if another change superseded it. After a rollback, it stays 1 until the
+next change.
 
 The command also ends when a canary is healthy and waits for clusterd rollout promote
 or clusterd rollout abort.`
@@ -51,6 +51,11 @@ func (a *appCommand) followStatus(ctx context.Context) error {
 			return nil
 		}
 
+		own := app.Status.RolloutOf(generation)
+		if own != nil && own.Phase == api.RolloutSuperseded {
+			return own
+		}
+
 		if app.Status.Rollout.Phase == api.RolloutInProgress {
 			return &app.Status.Rollout
 		}
@@ -59,7 +64,7 @@ func (a *appCommand) followStatus(ctx context.Context) error {
 			return &app.Status.History[0]
 		}
 
-		return app.Status.RolloutOf(generation)
+		return own
 	})
 }
 
