@@ -85,11 +85,29 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		}
 	}
 
-	if ro.Wave > 0 && ro.Healthy == 0 && p.stableFor > 0 {
-		message += fmt.Sprintf("; the first one must stay ready for %s", p.stableFor)
+	return api.ReasonRollingOut, message + p.describeWaveWait()
+}
+
+// describeWaveWait returns the end of a message if a wave waits for more than the start of its pods, or "".
+func (p *planner) describeWaveWait() string {
+	ro := p.Status.Rollout
+	if ro.Wave == 0 {
+		return ""
 	}
 
-	return api.ReasonRollingOut, message
+	lacksPods := p.countHealthy(p.pods.current) == len(p.pods.current) && len(p.pods.current) < p.desired
+	isStopping := len(p.pods.stopping)+len(p.Stop) > 0
+
+	switch {
+	case p.state.MaxSurge > 0:
+		return fmt.Sprintf("; quota or nodes limit the surge to %d", p.surge)
+	case lacksPods && isStopping && len(p.Create) == 0 && p.countFreeSlots() == 0:
+		return fmt.Sprintf("; waits for old pods to end, because the surge is %d", p.surge)
+	case ro.Healthy == 0 && p.stableFor > 0:
+		return fmt.Sprintf("; the first one must stay ready for %s", p.stableFor)
+	}
+
+	return ""
 }
 
 // describeProgress returns how many pods of a revision are healthy, and how many are needed now.

@@ -2,6 +2,7 @@ package app
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -236,6 +237,36 @@ func TestWavesShrink(t *testing.T) {
 
 		if ro := m.app.Status.Rollout; ro.Phase != api.RolloutComplete || ro.IsRollback() {
 			t.Fatalf("the rollout has failed:\n%s", ComputePlan(m.app, m.state()))
+		}
+	})
+}
+
+// TestWaveNamesItsLimit checks the message of a wave that cannot start, because a stopping pod uses the surge.
+func TestWaveNamesItsLimit(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		isQuota := rapid.Bool().Draw(t, "is quota")
+
+		update := api.Update{Surge: "1"}
+		want := "waits for old pods to end, because the surge is 1"
+
+		if isQuota {
+			update.Surge = ""
+			want = "quota or nodes limit the surge to 1"
+		}
+
+		m, spec := newHealthyModel(t, update)
+		if isQuota {
+			m.quota = len(m.pods) + 1 // one pod needs no quota
+		}
+
+		spec.Image = "b"
+		m.declare(spec)
+		m.settle()
+		m.startPods()
+		m.sleepUntilRequeue()
+
+		if got := m.app.Status.Message; !strings.HasSuffix(got, want) {
+			t.Fatalf("the message is %q, want it to end with %q", got, want)
 		}
 	})
 }
