@@ -74,6 +74,28 @@ func TestWavesUseTheRoomThatIsLeft(t *testing.T) {
 	}
 }
 
+// TestProofOnFullNodesStopsOnePod allows large waves. When the first old pod has ended, the status of the new one
+// still says that it fits no node.
+func TestProofOnFullNodesStopsOnePod(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		const spec = `{"image":"good:%d","replicas":12,"cpu":"330m","update":{"max_parallel":"50%%"}}`
+
+		tc.rollOut("web", fmt.Sprintf(spec, 1), 20*time.Second)
+
+		generation := tc.applyApp("web", fmt.Sprintf(spec, 2))
+		tc.waitForStored("the version is proved", time.Minute, func() bool {
+			status := tc.getApp("web").Status
+
+			isProved := status.Rollout.Generation == generation && status.Rollout.Healthy > 0
+			if !isProved && status.Ready < 11 {
+				t.Fatalf("%d pods are ready before the proof, want at least 11", status.Ready)
+			}
+
+			return isProved
+		})
+	})
+}
+
 // TestFailureOnTheLastNodeRollsBack lets a version fail only on the node that the last wave reaches.
 func TestFailureOnTheLastNodeRollsBack(t *testing.T) {
 	runCluster(t, 4, nil, func(tc *testCluster) {

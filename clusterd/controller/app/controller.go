@@ -46,6 +46,8 @@ type controller struct {
 
 	// uncertain has the stateful apps for which the last transaction may or may not have been committed.
 	uncertain sync.Map // api.Ref -> bool
+	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
+	roomFreedAt sync.Map // api.Ref -> time.Time
 }
 
 // NewLoop returns the app controller. Without a scheduler, pods are created without nodes.
@@ -164,6 +166,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	state.Resolve = workload.NewResolver(c.caches, ref.Namespace, listVersions(app))
 	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
 	state.ListServed = c.listServed
+	state.RoomFreedAt = c.trackStoppingPods(ref, pods, state.Now)
 
 	var nextScale time.Duration
 	if app.Effective.Scale != nil && !app.Meta.IsDeleting() {
@@ -199,6 +202,21 @@ func recordObstacle(state *workload.State, p Plan, err error) bool {
 	}
 
 	return hasNewRefusal
+}
+
+// trackStoppingPods returns when the last stopping pod of an app has ended, or zero. That pod is deleted at once,
+// so only the controller knows the time.
+func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Time) time.Time {
+	if len(newPodSets(pods, "").stopping) > 0 {
+		c.roomFreedAt.Store(ref, time.Time{})
+	} else {
+		c.roomFreedAt.CompareAndSwap(ref, time.Time{}, now)
+	}
+
+	stored, _ := c.roomFreedAt.Load(ref)
+	freedAt, _ := stored.(time.Time)
+
+	return freedAt
 }
 
 // removeOrphans removes the pods of an app that is missing in the cache, if the API does not have it either.
@@ -255,6 +273,7 @@ func (c *controller) awaitWrites(ctx context.Context, ref api.Ref) error {
 // forget releases what the controller remembers about an app that does not exist any more.
 func (c *controller) forget(ref api.Ref) {
 	c.autoscaler.retainApps(c.caches.Apps.List())
+	c.roomFreedAt.Delete(ref)
 
 	for _, w := range []*reconcile.Written{&c.wroteApp, &c.wrotePods, &c.wroteConfigs, &c.wroteSecrets} {
 		w.Forget(ref)

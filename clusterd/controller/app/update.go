@@ -188,7 +188,8 @@ func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 }
 
 // checkRoom returns true if all unhealthy pods fit no node because other pods use its resources. New
-// pods first get schedulingGrace to find a node: then it returns after which time to check again.
+// pods first get schedulingGrace to find a node, and again after a pod has made room: then it returns after which
+// time to check again.
 func (p *planner) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Duration) {
 	unhealthy := workload.Filter(pods, func(pod *api.Pod) bool { return !p.isHealthy(pod) })
 	for _, pod := range unhealthy {
@@ -196,7 +197,8 @@ func (p *planner) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Durat
 			return false, 0
 		}
 
-		if left := schedulingGrace - p.now.Sub(pod.Meta.CreatedAt); left > 0 {
+		waited := min(p.now.Sub(pod.Meta.CreatedAt), p.now.Sub(p.state.RoomFreedAt))
+		if left := schedulingGrace - waited; left > 0 {
 			return false, left
 		}
 	}

@@ -33,6 +33,8 @@ type State struct {
 	Refused batch.Refusals
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
 	MaxSurge int
+	// RoomFreedAt is when the last stopping pod of the app has ended, or zero if that is not known.
+	RoomFreedAt time.Time
 	// ResumedAt is when this server began to lead, or when its last stall has ended.
 	ResumedAt time.Time
 	Now       time.Time
