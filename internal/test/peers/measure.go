@@ -181,7 +181,7 @@ func (t *trial) measureRetained(ctx context.Context) error {
 		return err
 	}
 
-	t.recordFootprint("control plane after the rows above", server)
+	t.recordFootprint("control plane after the timed rows", server)
 
 	return nil
 }
