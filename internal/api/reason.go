@@ -183,6 +183,7 @@ const (
 	ServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
 	TunnelFailing       Reason = "tunnel_failing"        // its pods cannot reach other nodes through VXLAN or WireGuard
 	DNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
+	FirewallBlocking    Reason = "firewall_blocking"     // the machine's own firewall stops packets of its pods
 	ClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
 	ShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down
 )
