@@ -24,6 +24,8 @@ var Nodes = &Kind[*Node]{
 		{Name: "LABELS", Wide: true, Of: func(n *Node) string { return labelsColumn(n.Meta.Labels) }},
 		{Name: "TAINTS", Wide: true, Of: func(n *Node) string { return labelsColumn(n.Spec.Taints) }},
 		{Name: "VERSION", Wide: true, Of: func(n *Node) string { return n.Status.Version }},
+		{Name: "RUNTIME", Wide: true, Of: func(n *Node) string { return n.Status.Runtime.String() }},
+		{Name: "LACKS", Wide: true, Of: func(n *Node) string { return dash(n.Status.Lacks.String()) }},
 		{Name: "AGE", Of: func(n *Node) string { return Age(n.Meta.CreatedAt) }},
 	},
 }
@@ -137,6 +139,9 @@ type NodeStatus struct {
 	PublicAddress  string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`
 	OtherAddresses []string    `json:"other_addresses,omitempty" doc:"Further IP addresses that the machine had when its agent started. Access rules count them as the node."`
 	Network        NodeNetwork `json:"network,omitzero" doc:"How the node is connected to the other nodes."`
+
+	Runtime NodeRuntime         `json:"runtime,omitzero" doc:"Container runtime of the node."`
+	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces. It gets no pods that need one of them."`
 
 	UserNamespaces NodeSupport `json:"user_namespaces,omitzero" doc:"Whether its pods get user namespaces, in which root is not root on the node."`
 

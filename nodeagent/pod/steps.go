@@ -149,17 +149,15 @@ func (w *worker) removeSandbox(ctx context.Context) error {
 
 // releaseSandbox removes the network and the mounts of a pod, and what the runtime keeps for it.
 func (c *Config) releaseSandbox(ctx context.Context, uid string) error {
+	if err := c.Runtime.RemovePod(ctx, uid); err != nil {
+		return err
+	}
+
 	if err := c.Network.Teardown(ctx, uid); err != nil {
 		return err
 	}
 
-	if err := c.Storage.Unmount(ctx, uid); err != nil {
-		return err
-	}
-
-	c.Runtime.RemovePod(uid)
-
-	return nil
+	return c.Storage.Unmount(ctx, uid)
 }
 
 func (w *worker) createContainer(ctx context.Context, s plan.Step) error {

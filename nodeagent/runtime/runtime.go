@@ -29,6 +29,9 @@ var (
 	ErrUnavailable = errors.New("image unavailable")
 	// ErrRefused means that the registry requires other credentials.
 	ErrRefused = errors.New("refused by the registry")
+	// ErrSandboxLost means that the runtime has lost something that the containers of a pod share, so a new
+	// container could not join the others. Remove all of them and call RemovePod. Then they can be created again.
+	ErrSandboxLost = errors.New("sandbox lost")
 )
 
 // MissingProgramError means that a container does not have the program of an Exec. It wraps an
@@ -98,10 +101,16 @@ type Ulimit struct {
 	Soft, Hard uint64 // math.MaxUint64: unlimited
 }
 
-// Sandbox has the paths of the namespaces that the containers of a pod share.
+// Sandbox is what the containers of a pod share. It is the same for all of them. The caller creates the
+// namespaces. A runtime that creates IPC and UTS namespaces of its own gives them Hostname and Sysctls.
 type Sandbox struct {
-	Net, IPC, UTS string
+	Name          string // of the pod, for people who use the tools of the runtime
+	Net, IPC, UTS string // paths of the namespaces
 	Hostname      string
+	IP            string            // address of the pod; with HostNetwork that of the node
+	HostNetwork   bool              // the pod uses the network of the node
+	Privileged    bool              // at least one container of the pod is privileged
+	Sysctls       map[string]string // parameters that the caller has set in the namespaces
 	// User is the user namespace, to which the others belong. Empty: the pod has the users of the node.
 	// Containers see the owners that files of images and mounts have on disk.
 	User string
@@ -254,9 +263,25 @@ type Size struct{ Cols, Rows uint16 }
 
 // Runtime runs containers. Every implementation passes runtimetest.Run.
 type Runtime interface {
+	Containers
+	Images
+
+	// Close releases the runtime. Containers keep running.
+	Close() error
+}
+
+// Containers is the part of a Runtime that runs containers.
+type Containers interface {
+	// Verify returns an error with the way out if the runtime cannot run containers as this package
+	// promises. It is called repeatedly, so it must be cheap after a success.
+	Verify(ctx context.Context) error
+	// Info returns which runtime this is, and what it cannot do. It is cheap.
+	Info(ctx context.Context) (Info, error)
+
 	// Create prepares a container. It returns ErrNotFound if the image is absent, and
 	// ErrCannotStart if the image lacks the container's user, that user is forbidden, the
-	// node lacks a device, or files of the image or of a mount would endanger the node.
+	// node lacks a device, files of the image or of a mount would endanger the node, or
+	// Info.Check refuses the container. Create and Start may return ErrSandboxLost.
 	Create(ctx context.Context, c Container) error
 	// Start starts a created container. It does not restart a container that has ended:
 	// create another one for that. With ErrCannotStart, a retry cannot help, and the end
@@ -269,9 +294,11 @@ type Runtime interface {
 	// Remove kills and deletes a container. Its log is kept. A missing container is not
 	// an error.
 	Remove(ctx context.Context, id string) error
-	// RemovePod deletes what the containers of a pod shared. Call it after they and the
-	// mounts of the pod have been removed.
-	RemovePod(pod string)
+	// RemovePod deletes what the containers of a pod shared. Call it after they have been
+	// removed, and before the namespaces of the sandbox are. A missing pod is not an error.
+	RemovePod(ctx context.Context, pod string) error
+	// Pods returns the UIDs of the pods of which RemovePod would delete something, in no order.
+	Pods(ctx context.Context) ([]string, error)
 	// Status returns one container, or ErrNotFound.
 	Status(ctx context.Context, id string) (Status, error)
 	// List returns all containers that this agent has created and not removed.
@@ -293,7 +320,10 @@ type Runtime interface {
 	// Events returns a channel of changes. It is closed when ctx ends, or when events may
 	// have been missed. Call List after that.
 	Events(ctx context.Context) (<-chan Event, error)
+}
 
+// Images is the part of a Runtime that stores images.
+type Images interface {
 	// Images returns the images of the node.
 	Images(ctx context.Context) ([]Image, error)
 	// Image returns an image by any form of its reference, or ErrNotFound.
@@ -315,6 +345,4 @@ type Runtime interface {
 	// another node has exported. It ignores everything else in the archive. It returns
 	// ErrUnavailable if the image is not in the archive.
 	Receive(ctx context.Context, reference, digest string, tar io.Reader) (Image, error)
-	// Close releases the runtime. Containers keep running.
-	Close() error
 }

@@ -345,10 +345,12 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 }
 
 // RemovePod removes the cgroup of a pod.
-func (r *Runtime) RemovePod(pod string) {
+func (r *Runtime) RemovePod(_ context.Context, pod string) error {
 	defer r.pods.lock(pod)()
 
 	r.removeCgroup(pod)
+
+	return nil
 }
 
 // removeCgroups removes the cgroup of a container, and that of its pod if it is empty. If the pod has a memory

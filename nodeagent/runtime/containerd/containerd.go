@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -165,6 +166,23 @@ func (c Config) pipes() string   { return filepath.Join(c.RunDir, "exec") }
 
 // Close closes the connection to the daemon. Containers keep running.
 func (r *Runtime) Close() error { return r.client.Close() }
+
+// Info returns the version of containerd. With clusterd-shim it has all capabilities.
+func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
+	running, err := r.client.Version(ctx)
+	if err != nil {
+		return runtime.Info{}, fmt.Errorf("ask containerd for its version: %w", err)
+	}
+
+	version, _, _ := strings.Cut(strings.TrimPrefix(running.Version, "v"), "+")
+
+	info := runtime.Info{Name: "builtin", Version: "containerd " + version}
+	if r.config.External {
+		info.Name = "containerd"
+	}
+
+	return info, nil
+}
 
 // AppArmorProblem returns why containers run without an AppArmor profile although the kernel
 // has AppArmor enabled, or nil.

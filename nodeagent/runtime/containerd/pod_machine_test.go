@@ -333,7 +333,7 @@ func TestLimits(t *testing.T) {
 func TestFilesInMemory(t *testing.T) {
 	const size, limit = 2 << 20, 24 << 20
 	p := newPod(t)
-	t.Cleanup(func() { p.m.runtime.RemovePod(p.uid) })
+	t.Cleanup(func() { _ = p.m.runtime.RemovePod(context.Background(), p.uid) })
 
 	scratch := t.TempDir()
 	if err := unix.Mount("test", scratch, "tmpfs", 0, ""); err != nil {

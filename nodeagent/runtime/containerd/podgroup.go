@@ -5,9 +5,11 @@ package containerd
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,6 +28,26 @@ const podsMilliCPU = 2000
 // podGroup returns the cgroup of all pods, or one below it.
 func (c Config) podGroup(below ...string) string {
 	return path.Join(c.Cgroup, "pods", path.Join(below...))
+}
+
+// Pods returns the pods that have a cgroup.
+func (r *Runtime) Pods(context.Context) ([]string, error) {
+	pods := map[string]bool{}
+
+	for _, dir := range cgroup.FindDirs(cgroup.Root, r.config.podGroup()) {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return nil, fmt.Errorf("list the cgroups of pods: %w", err)
+		}
+
+		for _, entry := range entries {
+			if entry.IsDir() && entry.Name() != verifyID {
+				pods[entry.Name()] = true
+			}
+		}
+	}
+
+	return slices.Collect(maps.Keys(pods)), nil
 }
 
 // limitPod configures the cgroups of a container's pod and of all pods, and returns the pod. They

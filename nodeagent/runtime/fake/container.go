@@ -72,9 +72,6 @@ func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
 	return c.usage(), nil
 }
 
-// RemovePod does nothing, because containers share only their sandbox.
-func (r *Runtime) RemovePod(string) {}
-
 // DiskUsage returns the bytes and files that the container's script has written.
 func (r *Runtime) DiskUsage(_ context.Context, id string) (runtime.DiskUsage, error) {
 	r.mu.Lock()

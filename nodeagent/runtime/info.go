@@ -1,0 +1,46 @@
+package runtime
+
+import "fmt"
+
+// Capability is something that only some runtimes can do. Its value is the name that nodes report, see
+// api.NodeCapability.
+type Capability string
+
+const (
+	// Lease is the enforcement of Container.Lease.
+	Lease Capability = "lease"
+	// UserNamespaces is the support of Sandbox.User.
+	UserNamespaces Capability = "user_namespaces"
+)
+
+// Info describes a runtime.
+type Info struct {
+	Name    string // as in the flag --runtime: builtin, containerd, docker or cri
+	Version string // the program that runs the containers, such as "containerd 1.6.20" or "cri-o 1.36.3"
+	// Lacks has the capabilities that the runtime does not have, each with the cause, for people.
+	Lacks map[Capability]string
+}
+
+// Check returns an ErrCannotStart if a container needs a capability that the runtime lacks.
+func (i Info) Check(c Container) error {
+	for _, capability := range c.needs() {
+		if cause, isLacking := i.Lacks[capability]; isLacking {
+			return fmt.Errorf("%w: the runtime lacks the capability %s: %s", ErrCannotStart, capability, cause)
+		}
+	}
+
+	return nil
+}
+
+// needs returns the capabilities without which the container would not run as declared.
+func (c Container) needs() (needs []Capability) {
+	if c.Lease != "" {
+		needs = append(needs, Lease)
+	}
+
+	if c.Sandbox.User != "" {
+		needs = append(needs, UserNamespaces)
+	}
+
+	return needs
+}
