@@ -63,6 +63,14 @@ images: ## Build the example images nginx:1.0 and nginx:2.0 from Debian packages
 images-test: images ## Build all images for tests: those of `make images`, postgres:15, oven/bun:1.3 and apt:12
 	@go run ./examples/images -out $(IMAGES) postgres bun apt
 
+# SUITE is a later suite of Debian, such as trixie. "default" is that of the machine.
+.PHONY: installed
+installed: .cache/installed/default .cache/installed/$(or $(SUITE),default) ## Unpack Debian's containerd, Docker and firewalls for tests, below .cache (SUITE=trixie)
+
+.cache/installed/%: internal/test/installed/unpack | deps
+	@$< $@ $(filter-out default,$*)
+	@touch $@
+
 .PHONY: demo
 demo: deps build images ## Start a three-node cluster on this machine and apply examples/nginx (TERRAFORM=tofu)
 	@examples/nginx/demo.sh up
@@ -80,11 +88,11 @@ test test-race test-provider soak chaos test-upgrade: export CLUSTERD_TEST_BIN :
 test test-race lint check-cross: export GOGC ?= 400
 
 .PHONY: test
-test: deps build images-test $(GOTESTSUM) ## Run the tests of layers 1 to 6, with real containers; needs root or sudo
+test: deps build images-test installed $(GOTESTSUM) ## Run the tests of layers 1 to 6, with real containers; needs root or sudo
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
 
 .PHONY: test-race
-test-race: deps build images $(GOTESTSUM) ## Run the tests that have goroutines with the race detector
+test-race: deps build images installed $(GOTESTSUM) ## Run the tests that have goroutines with the race detector
 	@GOTESTSUM=$(GOTESTSUM) .ci/test race
 
 .PHONY: test-provider
@@ -97,7 +105,7 @@ test-vm: deps build images-test ## Test the packages and the operator's guide in
 	@go run $(ASROOT) ./internal/test/vmtest
 
 .PHONY: bench
-bench: build images ## Run the benchmarks of API, scheduler, plans and pod starts
+bench: build images installed ## Run the benchmarks of API, scheduler, plans and pod starts
 	go test -run '^$$' -bench . -benchtime 1s -timeout 10m ./clusterd/...
 	go test -run '^$$' -bench . -benchtime 3x -timeout 10m ./provider
 	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
@@ -128,7 +136,7 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: soak
-soak: build images ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
+soak: build images installed ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
 	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestMachine$$|TestWorkloads$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.

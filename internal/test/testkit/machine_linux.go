@@ -67,9 +67,11 @@ func isolateMounts() error {
 		return err
 	}
 
-	// Local clusters register their networks here, and read their settings. Those of the machine are
-	// out of reach.
-	for _, dir := range []string{"/run/clusterd", "/run/netns", "/etc/clusterd"} {
+	// Local clusters register their networks here, and read their settings. containerd and Docker have fixed
+	// paths for some of their files. Those of the machine are out of reach.
+	private := []string{"/run/clusterd", "/run/netns", "/etc/clusterd", "/run/containerd", "/run/docker", "/etc/docker"}
+
+	for _, dir := range private {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}

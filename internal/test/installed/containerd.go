@@ -1,0 +1,103 @@
+//go:build linux
+
+package installed
+
+import (
+	"os/exec"
+	"testing"
+
+	"github.com/pelletier/go-toml/v2"
+)
+
+// ContainerdConfig configures StartContainerd. The zero value works.
+type ContainerdConfig struct {
+	Network string
+	// CRI enables the CRI plugin. It shares the socket, and answers a moment later than the rest.
+	CRI bool
+	// Settings are TOML documents in version 2 of containerd's format. Later values replace earlier ones.
+	Settings []string
+}
+
+// Containerd is a running containerd. Its containers keep running when it stops, so the test must remove them.
+type Containerd struct {
+	*Daemon
+
+	Address string // of its socket
+	Root    string // directory of images and snapshots
+	State   string // directory of running containers
+}
+
+const containerdSettings = `
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri", "io.containerd.grpc.v1.cri"]
+
+[timeouts] # a machine that stalls must not lose its containers
+"io.containerd.timeout.shim.load" = "1m"
+"io.containerd.timeout.shim.shutdown" = "30s"
+"io.containerd.timeout.shim.cleanup" = "30s"
+`
+
+const criSettings = `
+disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
+
+[plugins."io.containerd.grpc.v1.cri"]
+restrict_oom_score_adj = true # for machines without CAP_SYS_RESOURCE
+`
+
+// StartContainerd starts containerd in the mount namespace of the test, and waits until it answers.
+func StartContainerd(t testing.TB, config ContainerdConfig) *Containerd {
+	t.Helper()
+
+	dir := newDir(t)
+	c := &Containerd{Address: dir + "/containerd.sock", Root: dir + "/root", State: dir + "/state"}
+
+	documents := []string{containerdSettings}
+	if config.CRI {
+		documents = append(documents, criSettings)
+	}
+
+	file := dir + "/config.toml"
+	writeFile(t, file, mergeTOML(t, append(documents, config.Settings...)))
+
+	newCommand := func() *exec.Cmd {
+		return Command(config.Network, "containerd", "-c", file, "-a", c.Address, "--root", c.Root, "--state", c.State)
+	}
+
+	c.Daemon = startDaemon(t, dir+"/containerd.log", newCommand, func() error { return checkSocket(c.Address) })
+
+	return c
+}
+
+// mergeTOML returns one document with the values of all. The imports of containerd 1 would replace whole plugins.
+func mergeTOML(t testing.TB, documents []string) []byte {
+	t.Helper()
+
+	all := map[string]any{}
+
+	for _, document := range documents {
+		var table map[string]any
+		if err := toml.Unmarshal([]byte(document), &table); err != nil {
+			t.Fatalf("settings of containerd: %v\n%s", err, document)
+		}
+
+		mergeTables(all, table)
+	}
+
+	merged, err := toml.Marshal(all)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return merged
+}
+
+func mergeTables(into, from map[string]any) {
+	for key, value := range from {
+		existing, hasTable := into[key].(map[string]any)
+		if table, isTable := value.(map[string]any); hasTable && isTable {
+			mergeTables(existing, table)
+		} else {
+			into[key] = value
+		}
+	}
+}

@@ -1,0 +1,118 @@
+//go:build linux
+
+package installed
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// findRoot returns the directory with the files of a suite of Debian. "default" is the machine's suite.
+func findRoot(suite string) string { return testkit.Path(".cache/installed/" + suite) }
+
+// listSuites returns the suites whose programs are used, the preferred one first.
+func listSuites() []string { return append(strings.Fields(os.Getenv("CLUSTERD_TEST_SUITE")), "default") }
+
+// Programs is the testkit.Requirement of this package. The functions that start a daemon check it themselves.
+func Programs() error {
+	for _, suite := range listSuites() {
+		if _, err := os.Stat(findRoot(suite)); err != nil {
+			return fmt.Errorf("needs Debian's containerd, Docker and firewalls: run make installed SUITE=%s", suite)
+		}
+	}
+
+	return nil
+}
+
+// Env returns the environment of the test, in which the unpacked programs and their libraries are found.
+func Env() []string {
+	var path []string
+	for _, suite := range listSuites() {
+		path = append(path, findRoot(suite)+"/usr/bin", findRoot(suite)+"/usr/sbin")
+	}
+
+	path = append(path, os.Getenv("PATH"), "/usr/sbin")
+	env := append(os.Environ(), "PATH="+strings.Join(path, ":"))
+
+	extensions, _ := filepath.Glob(findRoot("default") + "/usr/lib/*/xtables") // one, named after the architecture
+	for _, dir := range extensions {
+		env = append(env, "XTABLES_LIBDIR="+dir, "LD_LIBRARY_PATH="+filepath.Dir(dir))
+	}
+
+	return env
+}
+
+// Command returns a command for a program such as iptables or ctr. For ufw and firewall-cmd, see Firewall.
+func Command(network, program string, args ...string) *exec.Cmd {
+	cmd := exec.Command("env") // which looks for the program in the PATH of Env
+	if network != "" {
+		cmd = exec.Command("nsenter", "--net="+network)
+	}
+
+	cmd.Args = append(append(cmd.Args, program), args...)
+	cmd.Env = Env()
+
+	return cmd
+}
+
+// Run runs Command and returns its output. It fails the test if the program fails.
+func Run(t testing.TB, network, program string, args ...string) string {
+	t.Helper()
+
+	return run(t, Command(network, program, args...))
+}
+
+func run(t testing.TB, cmd *exec.Cmd) string {
+	t.Helper()
+
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s%s", cmd, err, out, &stderr)
+	}
+
+	return string(out)
+}
+
+// newDir returns a directory that is removed with its mounts after the test. Its path is short enough for sockets.
+func newDir(t testing.TB) string {
+	t.Helper()
+	testkit.Require(t, testkit.Root, Programs)
+
+	dir, err := os.MkdirTemp("/tmp", "in")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() {
+		if _, err := mounts.Unmount(dir); err != nil {
+			t.Error(err)
+			return
+		}
+
+		_ = os.RemoveAll(dir)
+	})
+
+	if err := os.Chmod(dir, 0o711); err != nil { // for the root of pods
+		t.Fatal(err)
+	}
+
+	return dir
+}
+
+func writeFile(t testing.TB, path string, content []byte) {
+	t.Helper()
+
+	if err := os.WriteFile(path, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
