@@ -16,6 +16,8 @@ type ContainerdConfig struct {
 	CRI bool
 	// Settings are TOML documents in version 2 of containerd's format. Later values replace earlier ones.
 	Settings []string
+	// Propagation gives containerd its own mount namespace, "slave" or "private". Empty: it has that of the test.
+	Propagation string
 }
 
 // Containerd is a running containerd. Its containers keep running when it stops, so the test must remove them.
@@ -44,7 +46,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
 restrict_oom_score_adj = true # for machines without CAP_SYS_RESOURCE
 `
 
-// StartContainerd starts containerd in the mount namespace of the test, and waits until it answers.
+// StartContainerd starts containerd, and waits until it answers.
 func StartContainerd(t testing.TB, config ContainerdConfig) *Containerd {
 	t.Helper()
 
@@ -59,10 +61,12 @@ func StartContainerd(t testing.TB, config ContainerdConfig) *Containerd {
 	file := dir + "/config.toml"
 	writeFile(t, file, mergeTOML(t, append(documents, config.Settings...)))
 
-	newCommand := func() *exec.Cmd {
-		return Command(config.Network, "containerd", "-c", file, "-a", c.Address, "--root", c.Root, "--state", c.State)
+	args := []string{"containerd", "-c", file, "-a", c.Address, "--root", c.Root, "--state", c.State}
+	if config.Propagation != "" {
+		args = append([]string{"unshare", "--mount", "--propagation", config.Propagation}, args...)
 	}
 
+	newCommand := func() *exec.Cmd { return Command(config.Network, args[0], args[1:]...) }
 	c.Daemon = startDaemon(t, dir+"/containerd.log", newCommand, func() error { return checkSocket(c.Address) })
 
 	return c

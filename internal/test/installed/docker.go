@@ -17,6 +17,9 @@ type DockerConfig struct {
 	Flags []string
 }
 
+// NoDockerNetwork has the flags for a dockerd that changes nothing in its network.
+var NoDockerNetwork = []string{"--bridge=none", "--iptables=false", "--ip-forward=false", "--ip-masq=false"}
+
 // Docker is a running dockerd.
 type Docker struct {
 	*Daemon

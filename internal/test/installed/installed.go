@@ -14,11 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+// SuiteVariable names the suite of Debian whose containerd and Docker are started. Empty: that of the machine.
+const SuiteVariable = "CLUSTERD_TEST_SUITE"
+
 // findRoot returns the directory with the files of a suite of Debian. "default" is the machine's suite.
 func findRoot(suite string) string { return testkit.Path(".cache/installed/" + suite) }
 
 // listSuites returns the suites whose programs are used, the preferred one first.
-func listSuites() []string { return append(strings.Fields(os.Getenv("CLUSTERD_TEST_SUITE")), "default") }
+func listSuites() []string { return append(strings.Fields(os.Getenv(SuiteVariable)), "default") }
 
 // Programs is the testkit.Requirement of this package. The functions that start a daemon check it themselves.
 func Programs() error {

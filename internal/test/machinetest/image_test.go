@@ -5,9 +5,11 @@ package machinetest
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -18,6 +20,29 @@ func (c *cluster) loadImages(t *testing.T, names ...string) {
 
 	for _, name := range names {
 		c.must(t, "image", "load", testkit.ImagePath(name))
+	}
+}
+
+// testImageFromDocker checks that nodes unpack what docker save writes: Docker's own format before version 25,
+// and an OCI layout since.
+func testImageFromDocker(t *testing.T, c *cluster) {
+	docker := installed.StartDocker(t, installed.DockerConfig{Flags: installed.NoDockerNetwork})
+
+	layer := t.TempDir() + "/layer.tar"
+	installed.Run(t, "", "tar", "-cf", layer, "-C", testkit.Path("."), "LICENSE")
+	docker.Run(t, "import", layer, "shop/license:1")
+
+	user := &cluster{name: c.name, bin: c.bin}
+	user.env = slices.Concat(installed.Env(), c.env, []string{"DOCKER_HOST=unix://" + docker.Address})
+
+	user.must(t, "image", "load", "--from-docker", "shop/license:1")
+
+	if got := c.must(t, "image", "list"); !strings.Contains(got, "docker.io/shop/license:1") {
+		t.Errorf("got the images\n%s\nwant shop/license:1", got)
+	}
+
+	if got := user.try("image", "load", "--from-docker", "absent:1"); !strings.Contains(got, "docker save: Error") {
+		t.Errorf("for an image that Docker lacks: got %q, want its error", got)
 	}
 }
 

@@ -26,6 +26,7 @@ func TestState(t *testing.T) {
 
 	c := startCluster(t, "pg")
 	c.loadImages(t, "postgres-15", "nginx-1.0")
+	t.Run("image from Docker", func(t *testing.T) { testImageFromDocker(t, c) })
 	t.Run("late image", func(t *testing.T) { testLateImage(t, c) })
 	t.Run("config", func(t *testing.T) { testConfig(t, c) })
 	t.Run("secret", func(t *testing.T) { testSecret(t, c) })

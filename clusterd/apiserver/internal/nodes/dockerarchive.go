@@ -43,6 +43,13 @@ const (
 	layerType    = "application/vnd.oci.image.layer.v1.tar"
 )
 
+// Limits of an archive. A small upload must not take much memory, or cause much work.
+const (
+	maxEntries    = 50_000
+	maxNameLength = 255    // of an entry, and of the target of a link
+	maxReferences = 50_000 // to configs, layers and names, in manifest.json
+)
+
 // First bytes of compressed data.
 var (
 	gzipMagic = []byte{0x1f, 0x8b}
@@ -60,7 +67,7 @@ func (m *Manager) convertDockerArchive(name string) (size int64, err error) {
 
 	archive, err := listArchive(in)
 	if err != nil {
-		return 0, newLayoutError("it is not a tar archive")
+		return 0, err
 	}
 
 	if archive.open("index.json") != nil || archive.open("manifest.json") == nil {
@@ -105,30 +112,45 @@ func listArchive(f *os.File) (*dockerArchive, error) {
 		blobs: map[*io.SectionReader]descriptor{},
 	}
 
-	for entries := tar.NewReader(f); ; {
-		header, err := entries.Next()
-		if errors.Is(err, io.EOF) {
-			return archive, nil
-		}
+	entries := tar.NewReader(f)
+	end := int64(0) // of the previous file
 
-		if err != nil {
-			return nil, err
+	for range maxEntries {
+		header, err := entries.Next()
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, newLayoutError("it is not a tar archive")
 		}
 
 		offset, err := f.Seek(0, io.SeekCurrent)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("read image: %w", err)
+		}
+
+		// A sparse file is longer than its data, so it would overlap the files after it.
+		if offset < end || end < 0 {
+			return nil, newLayoutError("it has a sparse file")
+		}
+
+		if header == nil {
+			return archive, nil
+		}
+
+		if max(len(header.Name), len(header.Linkname)) > maxNameLength {
+			return nil, newLayoutError("it has a name of more than %d bytes", maxNameLength)
 		}
 
 		switch name := path.Clean(header.Name); header.Typeflag {
 		case tar.TypeReg:
 			archive.files[name] = io.NewSectionReader(f, offset, header.Size)
+			end = offset + header.Size
 		case tar.TypeSymlink:
 			archive.links[name] = path.Join(path.Dir(name), header.Linkname)
 		case tar.TypeLink:
 			archive.links[name] = path.Clean(header.Linkname)
 		}
 	}
+
+	return nil, newLayoutError("it has %d files or more", maxEntries)
 }
 
 // open returns a file of the archive, or nil. It follows one link.
@@ -146,6 +168,15 @@ func (a *dockerArchive) toLayout() (layout, error) {
 	var images []dockerImage
 	if json.NewDecoder(io.LimitReader(a.open("manifest.json"), maxIndexSize)).Decode(&images) != nil {
 		return nil, newLayoutError("its manifest.json is not valid")
+	}
+
+	references := 0
+	for _, image := range images {
+		references += 1 + len(image.Layers) + len(image.RepoTags)
+	}
+
+	if references > maxReferences {
+		return nil, newLayoutError("its manifest.json has more than %d images, layers and names", maxReferences)
 	}
 
 	files := layout{}

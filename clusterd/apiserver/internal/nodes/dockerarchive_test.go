@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/spool"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 const gzipLayer = "\x1f\x8b compressed"
@@ -129,5 +130,46 @@ func TestInvalidDockerArchives(t *testing.T) {
 		if _, err := uploadDockerArchive(t, manifest); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", manifest, err, want)
 		}
+	}
+}
+
+func TestArchivesAreBounded(t *testing.T) {
+	add := func(w *tar.Writer, header tar.Header, content string) {
+		header.Size = int64(len(content))
+		_ = w.WriteHeader(&header) // an error changes the result
+		_, _ = io.WriteString(w, content)
+	}
+
+	for want, fill := range map[string]func(*tar.Writer){
+		"files or more": func(w *tar.Writer) {
+			for range maxEntries {
+				add(w, tar.Header{Name: "empty"}, "")
+			}
+		},
+		"a name of more than": func(w *tar.Writer) {
+			add(w, tar.Header{Name: "link", Typeflag: tar.TypeSymlink, Linkname: strings.Repeat("x", 5000)}, "")
+		},
+		"images, layers and names": func(w *tar.Writer) {
+			add(w, tar.Header{Name: "manifest.json"}, `[{"Layers":[`+strings.Repeat(`"",`, maxReferences)+`""]}]`)
+		},
+		"sparse": func(w *tar.Writer) {
+			records := map[string]string{"GNU.dense_.map": "0,1", "GNU.dense_.numblocks": "1", "GNU.dense_.size": "9999999"}
+			add(w, tar.Header{Name: "holes", PAXRecords: records}, "x")
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			var archive bytes.Buffer
+
+			w := tar.NewWriter(&archive)
+			fill(w)
+			w.Close()
+
+			body := bytes.ReplaceAll(archive.Bytes(), []byte("dense_"), []byte("sparse")) // Go writes no sparse files
+
+			err := checkUpload(t, New(Config{Spool: spool.Dir(t.TempDir())}), bytes.NewReader(body))
+			if !api.Is(err, api.BadRequest) || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want a bad request with %q", err, want)
+			}
+		})
 	}
 }

@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/url"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 
@@ -78,28 +80,84 @@ func compareImages(a, b api.NodeImage) int {
 }
 
 func (c commands) newImageLoadCommand() *cobra.Command {
-	return &cobra.Command{
+	var isFromDocker bool
+
+	cmd := &cobra.Command{
 		Use:   "load <file>…",
 		Short: "Load images from archives onto all connected nodes",
 		Long: `Load images from archives onto all connected nodes, without a registry. An archive is
 a tar file from docker save or podman save, or an OCI image layout. It may be compressed
-with gzip.`,
-		Example: `  docker save -o web.tar web:1.0
-  clusterd image load web.tar`,
+with gzip.
+
+With --from-docker, the arguments are names of images that the program docker has here.
+Nodes do not see the images of Docker, even if they run their pods in its containerd.`,
+		Example: `  clusterd image load web.tar
+  clusterd image load --from-docker web:1.0`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			for _, path := range args {
-				if err := c.loadImage(ctx, cl, path); err != nil {
-					return fmt.Errorf("load %s: %w", path, err)
+			load := c.loadFile
+			if isFromDocker {
+				load = c.loadFromDocker
+			}
+
+			for _, name := range args {
+				if err := load(ctx, cl, name); err != nil {
+					return fmt.Errorf("load %s: %w", name, err)
 				}
 			}
 
 			return nil
 		}),
 	}
+	cmd.Flags().
+		BoolVar(&isFromDocker, "from-docker", false, "load images of the local Docker by name, instead of files")
+
+	return cmd
 }
 
-func (c commands) loadImage(ctx context.Context, cl *client.Client, path string) error {
+// loadFromDocker loads an image of Docker. It is saved to a file first, so that a failure of docker does not
+// look like a damaged upload.
+func (c commands) loadFromDocker(ctx context.Context, cl *client.Client, image string) error {
+	archive, err := os.CreateTemp("", "clusterd-image")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(archive.Name())
+	defer archive.Close()
+
+	c.SetWaiting("docker save")
+	err = saveDockerImage(ctx, image, archive)
+	c.SetWaiting("")
+
+	if err != nil {
+		return err
+	}
+
+	return c.loadFile(ctx, cl, archive.Name())
+}
+
+// saveDockerImage writes an archive with the program docker, which knows the user's daemon and credentials.
+func saveDockerImage(ctx context.Context, image string, archive io.Writer) error {
+	var complaint strings.Builder
+
+	docker := exec.CommandContext(ctx, "docker", "save", "--", image)
+	docker.Stdout = archive
+	docker.Stderr = &complaint
+
+	err := docker.Run()
+	if errors.Is(err, exec.ErrNotFound) {
+		return errors.New("--from-docker needs the program docker in PATH: " +
+			"install it, or load a file that docker save has written elsewhere")
+	}
+
+	if err != nil {
+		return fmt.Errorf("docker save: %s", cmp.Or(strings.TrimSpace(complaint.String()), err.Error()))
+	}
+
+	return nil
+}
+
+func (c commands) loadFile(ctx context.Context, cl *client.Client, path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
