@@ -84,7 +84,7 @@ dev: build ## Start a local cluster, or any stopped parts of it
 	@bin/clusterd dev up
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
-test test-race test-provider soak chaos test-upgrade: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+test test-race test-provider soak soak-containerd chaos test-upgrade: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
 test test-race lint check-cross: export GOGC ?= 400
 
 .PHONY: test
@@ -138,6 +138,15 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 .PHONY: soak
 soak: build images installed ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
 	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestMachine$$|TestWorkloads$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
+	@$(MAKE) --no-print-directory soak-containerd
+	@$(MAKE) --no-print-directory soak-containerd SUITE=trixie
+
+.PHONY: soak-containerd
+soak-containerd: export CLUSTERD_TEST_SUITE := $(SUITE)
+soak-containerd: build images-test installed ## Run the tests of the runtime on Debian's containerd and Docker (SUITE=trixie); part of make soak
+	CLUSTERD_TEST_RUNTIME=containerd go test -count 1 -timeout 0 -parallel 1 $(ASROOT) ./nodeagent/runtime/containerd
+	CLUSTERD_TEST_RUNTIME=docker go test -count 1 -timeout 0 -parallel 1 -run 'TestConformance$$' $(ASROOT) ./nodeagent/runtime/containerd
+	go test -count 1 -timeout 0 -run 'TestState$$/image_from_Docker' $(ASROOT) ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)

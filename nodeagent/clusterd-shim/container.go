@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -282,29 +281,14 @@ func recordLostExit(bundle, id string, status shim.StopStatus) error {
 // removeDeadSocket removes the socket of a dead shim, unless another process, such as the
 // pod's next shim, is using it.
 func removeDeadSocket(bundle string) error {
-	b, err := os.ReadFile(filepath.Join(bundle, "bootstrap.json"))
+	address, err := shim.ReadAddress(filepath.Join(bundle, addressFile))
+	if err == nil && isDead(address) {
+		err = shim.RemoveSocket(address)
+	}
+
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 
-	if err != nil {
-		return err
-	}
-
-	var started struct {
-		Address string `json:"address"`
-	}
-	if err := json.Unmarshal(b, &started); err != nil {
-		return err
-	}
-
-	if started.Address == "" || !isDead(started.Address) {
-		return nil
-	}
-
-	if err := shim.RemoveSocket(started.Address); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-
-	return nil
+	return err
 }

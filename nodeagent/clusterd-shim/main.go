@@ -10,7 +10,7 @@
 //   - The log and the journal are complete before the exit is reported.
 //
 // Annotations in the container's spec enable both (see package journal), so any
-// containerd can start this shim.
+// containerd from 1.6 on can start this shim.
 //
 // containerd runs the commands "start" and "delete", and waits for their end. "start" runs "serve", which stays.
 // Build the program with the tag no_grpc, which leaves out gRPC, HTTP and TLS.
@@ -32,16 +32,23 @@ func init() { runtime.LockOSThread() }
 
 func main() {
 	ctx := context.Background()
+	args := os.Args[1:]
 
-	if len(os.Args) < 2 || os.Args[1] != serveCommand {
+	var err error
+
+	switch {
+	case len(args) > 0 && args[0] == serveCommand:
+		err = serve(ctx, args[1:])
+	case len(args) > 0 && args[len(args)-1] == startCommand:
+		err = runStart(ctx, args, os.Stdin, os.Stdout)
+	default:
 		shim.RunShim(ctx, commands{manager.NewShimManager("io.containerd.runc.v2")})
-		return
 	}
 
-	if err := serve(ctx, os.Args[2:]); err != nil {
+	if err != nil {
 		log.L.WithError(err).Fatal("shim failed")
 	}
 }
 
-// commands has the commands that containerd runs: those of its own shim, with our Start and Stop.
+// commands has the other commands that containerd runs: those of its own shim, with our Stop.
 type commands struct{ shim.Shim }

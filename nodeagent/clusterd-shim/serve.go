@@ -12,7 +12,6 @@ import (
 	"os/signal"
 	"runtime"
 
-	taskapi "github.com/containerd/containerd/api/runtime/task/v3"
 	"github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2/task"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/containerd/v2/pkg/shim"
@@ -114,7 +113,7 @@ func newServer(ctx context.Context, address string, stopper shutdown.Service) (*
 		return nil, err
 	}
 
-	taskapi.RegisterTTRPCTaskService(server, &service{TTRPCTaskService: inner, containers: containers})
+	registerTaskService(server, &service{TTRPCTaskService: inner, containers: containers})
 
 	return server, nil
 }

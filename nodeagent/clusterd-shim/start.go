@@ -15,35 +15,37 @@ import (
 
 	bootapi "github.com/containerd/containerd/api/runtime/bootstrap/v1"
 	"github.com/containerd/containerd/v2/defaults"
+	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/containerd/v2/pkg/schedcore"
 	"github.com/containerd/containerd/v2/pkg/shim"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
-// Start returns the address of the shim for the container in the working directory. It starts that shim, unless the
-// pod has one. containerd's own Start would override the settings of Go's runtime in serveEnv.
-func (commands) Start(ctx context.Context, params *bootapi.BootstrapParams) (*bootapi.BootstrapResult, error) {
+// findOrStartServer returns the address of the shim for the container in the working directory. It starts that shim,
+// unless the pod has one. containerd's own Start would override the settings of Go's runtime in serveEnv.
+func findOrStartServer(ctx context.Context, params *bootapi.BootstrapParams) (string, error) {
 	spec, err := readSpec(".")
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 
+	ctx = namespaces.WithNamespace(ctx, params.GetNamespace())
 	dir := cmp.Or(params.GetSocketDir(), filepath.Join(defaults.DefaultStateDir, "s"))
 	group := cmp.Or(spec.Annotations[journal.GroupAnnotation], params.GetInstanceID())
 
 	address, err := shim.CreateSocketAddress(ctx, dir, params.GetContainerdGrpcAddress(), group, false)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 
 	if isDead(address) {
 		if err := startServer(address, params); err != nil {
-			return nil, fmt.Errorf("start a shim at %s: %w", address, err)
+			return "", fmt.Errorf("start a shim at %s: %w", address, err)
 		}
 	}
 
-	return &bootapi.BootstrapResult{Version: 3, Protocol: "ttrpc", Address: address}, nil
+	return address, nil
 }
 
 // isDead reports whether no process listens at the address. It has no timeout: on a node that stalls, a second
@@ -135,6 +137,9 @@ func newServeCommand(params *bootapi.BootstrapParams) (*exec.Cmd, error) {
 		cmd.Args = append(cmd.Args, "-debug")
 	}
 
+	// In the bundle, containerd's task service would find addressFile, and at its end remove the socket even
+	// if that is the next shim's by then.
+	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), serveEnv...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 

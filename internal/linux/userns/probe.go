@@ -14,10 +14,15 @@ import (
 // will have their root file systems, and dataDirs their images and files. It writes nothing to dataDirs, so that
 // a full disk does not change the result.
 func Probe(runDir string, dataDirs ...string) error {
-	if err := checkReachable(runDir); err != nil {
+	if err := CheckReachable(runDir); err != nil {
 		return err
 	}
 
+	return ProbeMounts(runDir, dataDirs...)
+}
+
+// ProbeMounts is the part of Probe that creates a user namespace, and mounts dataDirs for it below runDir.
+func ProbeMounts(runDir string, dataDirs ...string) error {
 	var mountErr error
 
 	err := Create(firstRange, func(namespaces string) error {
@@ -43,9 +48,9 @@ func Probe(runDir string, dataDirs ...string) error {
 	return nil
 }
 
-// checkReachable returns an error unless all users may pass through dir. runc enters the root file system of a
+// CheckReachable returns an error unless all users may pass through dir. runc enters the root file system of a
 // container as the root of its pod.
-func checkReachable(dir string) error {
+func CheckReachable(dir string) error {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
 		return err

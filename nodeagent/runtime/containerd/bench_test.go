@@ -72,6 +72,31 @@ func BenchmarkPodStart(b *testing.B) {
 	}
 }
 
+// BenchmarkPodStartInstalled measures the same start on Debian's containerd and on the built-in one, in turns.
+func BenchmarkPodStartInstalled(b *testing.B) {
+	machines := []*machine{acquireBuiltinMachine(b), newInstalledMachine(b, startInstalled(b, "containerd"))}
+	took := make([][]time.Duration, len(machines))
+	logs := b.TempDir()
+
+	for b.Loop() {
+		for i, m := range machines {
+			start := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
+				return startWithRuntime(b.Context(), m, id, filepath.Join(logs, id), sandbox)
+			}
+
+			name := fmt.Sprintf("turn-%d-%d", i, len(took[i]))
+			took[i] = append(took[i], together(b, 1, name, m.sandbox, start)...)
+		}
+	}
+
+	builtin := quantile(took[0], 0.5).Seconds()
+	installed := quantile(took[1], 0.5).Seconds()
+
+	b.ReportMetric(builtin*1000, "p50-builtin-ms")
+	b.ReportMetric(installed*1000, "p50-ms")
+	b.ReportMetric(installed/builtin, "p50-ratio")
+}
+
 // together starts n containers at once, reports the duration of each start, and removes
 // them.
 func together(

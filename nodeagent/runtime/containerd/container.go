@@ -37,6 +37,10 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 		return err // nil if the container exists
 	}
 
+	if err := r.checkCapabilities(ctx, c); err != nil {
+		return fmt.Errorf("create container %s: %w", c.ID, err)
+	}
+
 	image, err := r.image(ctx, c.Image)
 	if err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
@@ -93,6 +97,7 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 	}
 
 	labels[podLabel] = c.Pod
+	labels[ownerLabel] = r.config.DataDir
 	labels[digestLabel] = image.Target().Digest.String()
 
 	if c.PodCPU > 0 {

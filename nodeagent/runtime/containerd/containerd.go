@@ -19,7 +19,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -63,6 +62,8 @@ const (
 
 	podLabel    = "clusterd.io/pod"
 	digestLabel = "clusterd.io/image"
+	// ownerLabel has the data directory of the runtime that has created a container.
+	ownerLabel = "clusterd.io/owner"
 	// podMemoryLabel has the memory limit of the pod in bytes.
 	podMemoryLabel = "clusterd.io/pod-memory"
 	// podCPULabel has the CPU share of the pod in thousandths of a core.
@@ -78,10 +79,12 @@ type Runtime struct {
 	appArmor  *appArmor
 	runcCheck runcCheck
 	shimGroup string       // directory of the cgroup of the shims; empty: that of the agent
-	verified  atomic.Value // client.Version that has passed Verify
+	verified  atomic.Value // version of containerd that has passed Verify
 	pods      namedLocks   // by pod UID
 	lostExits sync.Map     // IDs of containers whose exit status is lost
 	running   runningProcesses
+
+	idmapProbe idmapProbe
 }
 
 var _ runtime.Runtime = (*Runtime)(nil)
@@ -166,23 +169,6 @@ func (c Config) pipes() string   { return filepath.Join(c.RunDir, "exec") }
 
 // Close closes the connection to the daemon. Containers keep running.
 func (r *Runtime) Close() error { return r.client.Close() }
-
-// Info returns the version of containerd. With clusterd-shim it has all capabilities.
-func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
-	running, err := r.client.Version(ctx)
-	if err != nil {
-		return runtime.Info{}, fmt.Errorf("ask containerd for its version: %w", err)
-	}
-
-	version, _, _ := strings.Cut(strings.TrimPrefix(running.Version, "v"), "+")
-
-	info := runtime.Info{Name: "builtin", Version: "containerd " + version}
-	if r.config.External {
-		info.Name = "containerd"
-	}
-
-	return info, nil
-}
 
 // AppArmorProblem returns why containers run without an AppArmor profile although the kernel
 // has AppArmor enabled, or nil.

@@ -97,7 +97,12 @@ var errDiskLow = fmt.Errorf("%w: the image does not fit the node's disk: %w", ru
 
 // keepReserve calls store, and cancels it when the disk is low. The size of an unpacked image is not known before.
 func keepReserve[T any](ctx context.Context, r *Runtime, store func(context.Context) (T, error)) (out T, err error) {
-	spare, err := allocateSpare(r.config.DataDir)
+	dir, err := r.findImageDir(ctx)
+	if err != nil {
+		return out, err
+	}
+
+	spare, err := allocateSpare(dir)
 	if err != nil {
 		return out, err
 	}
@@ -113,7 +118,7 @@ func keepReserve[T any](ctx context.Context, r *Runtime, store func(context.Cont
 
 	go func() {
 		for wait.Sleep(ctx, reserveInterval) == nil {
-			if disk, err := diskspace.Read(r.config.DataDir); err == nil && disk.IsLow() {
+			if disk, err := diskspace.Read(dir); err == nil && disk.IsLow() {
 				cancel(errDiskLow)
 			}
 		}
@@ -121,7 +126,7 @@ func keepReserve[T any](ctx context.Context, r *Runtime, store func(context.Cont
 
 	out, err = store(ctx)
 
-	disk, diskErr := diskspace.Read(r.config.DataDir)
+	disk, diskErr := diskspace.Read(dir)
 	isLowNow := diskErr == nil && disk.IsLow()
 	isLow := isLowNow || errors.Is(context.Cause(ctx), errDiskLow)
 

@@ -85,24 +85,42 @@ type machine struct {
 	process   *exec.Cmd
 	runtime   *containerd.Runtime
 	hasLeaked bool
+
+	installed *installedDaemon // nil with the built-in containerd, which daemon and process describe
 }
 
 // acquireMachine returns a machine that no other test uses until this one ends.
 func acquireMachine(tb testing.TB) *machine {
 	tb.Helper()
 
-	testkit.Require(tb, testkit.Root)
-
-	pool.once.Do(func() { pool.err = pool.start(tb.Context()) })
-
-	if pool.err != nil {
-		tb.Fatal(pool.err)
+	if kind := os.Getenv(runtimeVariable); kind != "" {
+		return newInstalledMachine(tb, startInstalled(tb, kind))
 	}
+
+	return acquireBuiltinMachine(tb)
+}
+
+func acquireBuiltinMachine(tb testing.TB) *machine {
+	tb.Helper()
+
+	pool.require(tb)
 
 	m := <-pool.idle
 	tb.Cleanup(func() { pool.idle <- m })
 
 	return m
+}
+
+// require starts the pool, unless it runs.
+func (p *machinePool) require(tb testing.TB) {
+	tb.Helper()
+	testkit.Require(tb, testkit.Root)
+
+	p.once.Do(func() { p.err = p.start(tb.Context()) })
+
+	if p.err != nil {
+		tb.Fatal(p.err)
+	}
 }
 
 // start starts all machines before any test uses one: containerd.Open sets the directory for temporary mounts
@@ -185,7 +203,10 @@ func (m *machine) start(programDir string) (err error) {
 		return err
 	}
 
-	if err := m.boot(); err != nil {
+	if m.installed != nil {
+		m.config.Address = m.installed.address
+		m.config.External = true
+	} else if err := m.boot(); err != nil {
 		return err
 	}
 
@@ -229,11 +250,15 @@ func (m *machine) boot() error {
 func (m *machine) crash(t *testing.T, during func()) {
 	t.Helper()
 
-	m.signalDaemon(syscall.SIGKILL)
-	during()
+	if m.installed != nil {
+		m.installed.restart(t, during)
+	} else {
+		m.signalDaemon(syscall.SIGKILL)
+		during()
 
-	if err := m.boot(); err != nil {
-		t.Fatal(err)
+		if err := m.boot(); err != nil {
+			t.Fatal(err)
+		}
 	}
 
 	testkit.EventuallyNoError(t, "the runtime has reconnected", func() error {
@@ -318,9 +343,20 @@ func (m *machine) collect() error {
 	return c.LeasesService().Delete(context.Background(), l, leases.SynchronousDelete)
 }
 
+// daemonFiles are the paths of a containerd.
+type daemonFiles struct{ root, state, log string }
+
+func (m *machine) getFiles() daemonFiles {
+	if m.installed != nil {
+		return m.installed.files
+	}
+
+	return daemonFiles{root: m.daemon.DataDir + "/root", state: m.dir + "/run/state", log: m.dir + "/containerd.log"}
+}
+
 // listMounts returns the mounts of containers, without those of sandboxes.
 func (m *machine) listMounts() (points []string) {
-	all, _ := mounts.Below(m.dir)
+	all, _ := mounts.Below(m.dir, m.getFiles().state)
 	for _, mount := range all {
 		if !strings.Contains(mount.Mountpoint, "/ns-") {
 			points = append(points, mount.Mountpoint)
@@ -361,21 +397,23 @@ func (m *machine) listRemains() (left []string) {
 		left = append(left, fmt.Sprintf("shim %d", pid))
 	}
 
-	for _, pattern := range []string{
-		"data/journal/*", "run/runc/*/*", "run/state/*/clusterd/*", "run/exec/*", "run/mounts/*", "run/s/*",
-		"run/users/*", "layers/*",
-	} {
-		files, _ := filepath.Glob(filepath.Join(m.dir, pattern))
+	patterns := []string{
+		m.getFiles().state + "/*/clusterd/*",
+		m.getFiles().root + "/io.containerd.snapshotter.v1.overlayfs/snapshots/*/work/work",
+	}
+	for _, dir := range []string{"data/journal", "run/runc/*", "run/exec", "run/mounts", "run/s", "run/users", "layers"} {
+		patterns = append(patterns, filepath.Join(m.dir, dir, "*"))
+	}
+
+	if m.installed != nil {
+		patterns = append(patterns, "/run/containerd/s/*")
+	}
+
+	for _, pattern := range patterns {
+		files, _ := filepath.Glob(pattern)
 		for _, f := range files {
 			left = append(left, "file "+f)
 		}
-	}
-
-	snapshots, _ := filepath.Glob(
-		m.daemon.DataDir + "/root/io.containerd.snapshotter.v1.overlayfs/snapshots/*/work/work",
-	)
-	for _, s := range snapshots {
-		left = append(left, "snapshot "+s)
 	}
 
 	return left
@@ -385,7 +423,12 @@ func (m *machine) listRemains() (left []string) {
 func (m *machine) sandbox(tb testing.TB, pod string) runtime.Sandbox {
 	tb.Helper()
 
-	return m.newSandbox(tb, pod, true)
+	info, err := m.runtime.Info(tb.Context())
+	if err != nil {
+		tb.Fatal(err)
+	}
+
+	return m.newSandbox(tb, pod, info.Lacks[runtime.UserNamespaces] == "")
 }
 
 // hostUsersSandbox is like sandbox, for a pod without a user namespace.

@@ -45,8 +45,9 @@ func newPod(t *testing.T) *pod {
 }
 
 // newSerialPod is newPod for tests that change the directory for temporary mounts, which all machines share.
-func newSerialPod(t *testing.T) *pod {
-	m := acquireMachine(t)
+func newSerialPod(t *testing.T) *pod { return newPodOn(t, acquireMachine(t)) }
+
+func newPodOn(t *testing.T, m *machine) *pod {
 	p := &pod{t: t, m: m, uid: strings.ToLower(strings.ReplaceAll(t.Name(), "/", "-")), logs: t.TempDir()}
 	p.sandbox = m.sandbox(t, p.uid)
 	t.Cleanup(func() {
@@ -629,7 +630,7 @@ func TestReboot(t *testing.T) {
 			}
 		}
 
-		if err := os.RemoveAll(p.m.daemon.RunDir); err != nil {
+		if err := errors.Join(os.RemoveAll(p.m.daemon.RunDir), os.RemoveAll(p.m.getFiles().state)); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -71,7 +71,7 @@ func TestShimHandlesSignals(t *testing.T) {
 	p.signalShims(syscall.SIGPIPE)
 	p.signalShims(syscall.SIGUSR1)
 	testkit.Eventually(t, "containerd's log has the stacks of the shim", func() bool {
-		log, _ := os.ReadFile(p.m.dir + "/containerd.log")
+		log, _ := os.ReadFile(p.m.getFiles().log)
 		return strings.Contains(string(log), "main.serve(")
 	})
 
@@ -95,7 +95,7 @@ func (p *pod) signalShims(signal syscall.Signal) {
 // BenchmarkShim starts a pod in each iteration, and reports the memory of a shim and the CPU time of its start.
 // "busy" is the memory after so many requests that it has collected garbage.
 func BenchmarkShim(b *testing.B) {
-	m := acquireMachine(b)
+	m := acquireBuiltinMachine(b)
 	logs := b.TempDir()
 	before := readCost(b, m.process.Process.Pid)
 

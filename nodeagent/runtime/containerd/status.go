@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,7 +53,11 @@ func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error)
 func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 	all, err := r.client.ContainerService().List(ctx, fmt.Sprintf("labels.%q", podLabel))
 	if err != nil {
-		return nil, fmt.Errorf("list containers: %w", err)
+		return nil, fmt.Errorf("list containers: %w", r.config.explainFailure(err))
+	}
+
+	if err := r.config.checkOwner(all); err != nil {
+		return nil, err
 	}
 
 	if list, isComplete := r.listWithoutShims(all); isComplete {
@@ -234,6 +239,6 @@ func (r *Runtime) newStatus(c containers.Container, process *tasktypes.Process) 
 
 // isInternalLabel reports whether this package or containerd has added a label.
 func isInternalLabel(label string) bool {
-	isOurs := label == podLabel || label == digestLabel || label == podMemoryLabel || label == podCPULabel
-	return isOurs || strings.HasPrefix(label, "io.containerd.")
+	ours := []string{podLabel, ownerLabel, digestLabel, podMemoryLabel, podCPULabel}
+	return slices.Contains(ours, label) || strings.HasPrefix(label, "io.containerd.")
 }

@@ -9,14 +9,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/mount"
 	"github.com/containerd/containerd/v2/pkg/cio"
 	"github.com/containerd/containerd/v2/pkg/oci"
-	"github.com/containerd/containerd/v2/version"
+	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
@@ -36,24 +36,30 @@ func (r *Runtime) Verify(ctx context.Context) error {
 		return nil // the built-in containerd always fits the shim
 	}
 
-	running, err := r.client.Version(ctx)
+	version, err := r.askVersion(ctx)
 	if err != nil {
-		return fmt.Errorf("containerd at %s does not answer: %w", r.config.Address, err)
+		return err
 	}
 
-	if r.verified.Load() == running {
+	if isTooOld(version) {
+		return fmt.Errorf("containerd at %s has version %s, and 1.6 or later is needed: "+
+			"upgrade it, or use --runtime builtin", r.config.Address, version)
+	}
+
+	if _, err := r.findImageDir(ctx); err != nil {
+		return err
+	}
+
+	if r.verified.Load() == version {
 		return nil
 	}
 
 	if err := r.runTestContainer(ctx); err != nil {
-		ours, _, _ := strings.Cut(version.Version, "+")
-
-		return fmt.Errorf("containerd %s at %s cannot run containers with clusterd-shim, which needs containerd %s: "+
-			"upgrade it, or remove containerd_address to use the one in nodeagent: %w",
-			running.Version, r.config.Address, ours, err)
+		return fmt.Errorf("containerd %s at %s cannot run a container of nodeagent: %w: %s",
+			version, r.config.Address, err, sharedFilesAdvice)
 	}
 
-	r.verified.Store(running)
+	r.verified.Store(version)
 
 	return nil
 }
@@ -69,8 +75,8 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 
 	defer func() { err = errors.Join(err, r.removeTestContainer(context.WithoutCancel(ctx))) }()
 
-	root := filepath.Join(r.config.RunDir, "verify")
-	if err := copyProgram(r.config.init(), filepath.Join(root, "clusterd-init")); err != nil {
+	root := r.config.verifyRoot()
+	if err := mountTestFiles(root, r.config.init()); err != nil {
 		return err
 	}
 
@@ -123,14 +129,28 @@ func (r *Runtime) removeTestContainer(ctx context.Context) error {
 
 	r.removeCgroup(verifyID)
 
-	return errors.Join(err, os.RemoveAll(filepath.Join(r.config.RunDir, "verify")))
+	_, unmountErr := mounts.Unmount(r.config.verifyRoot())
+
+	return errors.Join(err, unmountErr, os.RemoveAll(r.config.verifyRoot()))
 }
 
-func copyProgram(from, to string) error {
-	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
+func (c Config) verifyRoot() string { return filepath.Join(c.RunDir, "verify") }
+
+// mountTestFiles mounts a file system with a program at root. So the test container starts only if containerd
+// sees the mounts of the agent, which the namespaces and volumes of pods are.
+func mountTestFiles(root, program string) error {
+	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err
 	}
 
+	if err := unix.Mount("verify", root, "tmpfs", 0, "mode=0755"); err != nil {
+		return fmt.Errorf("mount tmpfs at %s: %w", root, err)
+	}
+
+	return copyProgram(program, filepath.Join(root, "clusterd-init"))
+}
+
+func copyProgram(from, to string) error {
 	in, err := os.Open(from)
 	if err != nil {
 		return err

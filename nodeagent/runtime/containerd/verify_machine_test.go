@@ -5,14 +5,12 @@ package containerd_test
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 )
 
-// Verify accepts a containerd that can run containers with clusterd-shim. For others, the
-// error has both versions.
+// Verify accepts a containerd only if it can run containers with clusterd-shim.
 func TestVerify(t *testing.T) {
 	p := newSerialPod(t) // finds what is left behind
 	other := p.m.config
@@ -34,7 +32,7 @@ func TestVerify(t *testing.T) {
 		t.Errorf("the runc that we ship: %v", err)
 	}
 
-	// The shim fails, as it does with containerd 1.6, which uses another protocol.
+	// A future containerd may not understand the shim.
 	other.Shim = filepath.Join(t.TempDir(), "clusterd-shim")
 
 	init, err := os.ReadFile(p.m.dir + "/bin/clusterd-init")
@@ -61,8 +59,5 @@ func TestVerify(t *testing.T) {
 	defer r.Close()
 
 	err = r.Verify(t.Context())
-	if err == nil ||
-		!strings.Contains(err.Error(), "cannot run containers with clusterd-shim, which needs containerd 2.") {
-		t.Errorf("a shim that containerd does not understand: got %v, want an error with the needed version", err)
-	}
+	wantError(t, "a shim that containerd does not understand", err, "cannot run a container of nodeagent")
 }
