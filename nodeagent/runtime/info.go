@@ -13,6 +13,9 @@ const (
 	UserNamespaces Capability = "user_namespaces"
 )
 
+// Capabilities are all capabilities.
+var Capabilities = []Capability{Lease, UserNamespaces}
+
 // Info describes a runtime.
 type Info struct {
 	Name    string // as in the flag --runtime: builtin, containerd, docker or cri
@@ -21,11 +24,15 @@ type Info struct {
 	Lacks map[Capability]string
 }
 
-// Check returns an ErrCannotStart if a container needs a capability that the runtime lacks.
+// Check returns a *SettingError if a container needs a capability that the runtime lacks.
 func (i Info) Check(c Container) error {
 	for _, capability := range c.needs() {
 		if cause, isLacking := i.Lacks[capability]; isLacking {
-			return fmt.Errorf("%w: the runtime lacks the capability %s: %s", ErrCannotStart, capability, cause)
+			return &SettingError{
+				Field:   "runtime",
+				Message: fmt.Sprintf("the node lacks the capability %s: %s", capability, cause),
+				Advice:  "delete the pod, so that it is replaced",
+			}
 		}
 	}
 

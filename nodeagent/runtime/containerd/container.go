@@ -349,13 +349,13 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	return nil
 }
 
-// RemovePod removes the cgroup of a pod.
+// RemovePod removes the cgroup of a pod. It fails while that has processes.
 func (r *Runtime) RemovePod(_ context.Context, pod string) error {
 	defer r.pods.lock(pod)()
 
-	r.removeCgroup(pod)
+	_, err := cgroup.Remove(cgroup.Root, r.config.podGroup(pod))
 
-	return nil
+	return err
 }
 
 // removeCgroups removes the cgroup of a container, and that of its pod if it is empty. If the pod has a memory

@@ -9,7 +9,6 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
@@ -21,12 +20,12 @@ func TestConformance(t *testing.T) {
 		m := acquireMachine(t)
 
 		n := &runtimetest.Node{
-			Runtime: m.runtime,
-			Image:   "toolbox:1",
-			Beat:    300 * time.Millisecond,
-			Sandbox: func(t *testing.T, pod string) runtime.Sandbox { return m.sandbox(t, pod) },
-			Leaks:   m.leaks,
-			Crash:   m.crash,
+			Runtime:    m.runtime,
+			Image:      "toolbox:1",
+			Beat:       300 * time.Millisecond,
+			SandboxDir: m.dir,
+			Leaks:      m.leaks,
+			Crash:      m.crash,
 		}
 		n.Reopen = func(t *testing.T) {
 			if err := m.runtime.Close(); err != nil {

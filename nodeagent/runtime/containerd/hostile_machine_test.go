@@ -83,22 +83,3 @@ func TestHostile(t *testing.T) {
 		t.Errorf("the neighbour is %+v (%v), want running", st, err)
 	}
 }
-
-// A container cannot change kernel settings of its node. The test tries to write an
-// invalid value, so that a failure does no harm.
-func TestNodeSettingsAreReadOnly(t *testing.T) {
-	p := newPod(t)
-
-	files := []string{
-		"/proc/sys/vm/swappiness", "/proc/sys/kernel/panic", "/proc/irq/default_smp_affinity", "/sys/kernel/mm/ksm/run",
-	}
-	var script, want []string
-	for _, f := range files {
-		script = append(script, "write="+f)
-		want = append(want, "open "+f+": read-only file system\n")
-	}
-
-	if got := p.run(p.container("main", script...)); got != strings.Join(want, "") {
-		t.Errorf("got %s, want %q", got, want)
-	}
-}

@@ -6,7 +6,6 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -28,17 +27,15 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/static"
 	"github.com/google/go-containerregistry/pkg/v1/types"
 	"github.com/prometheus/procfs"
-	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
 
 const toolboxImage = "docker.io/library/toolbox:1"
@@ -428,103 +425,16 @@ func (m *machine) sandbox(tb testing.TB, pod string) runtime.Sandbox {
 		tb.Fatal(err)
 	}
 
-	return m.newSandbox(tb, pod, info.Lacks[runtime.UserNamespaces] == "")
+	hasUsers := info.Lacks[runtime.UserNamespaces] == ""
+
+	return runtimetest.NewSandbox(tb, m.dir, pod, runtimetest.SandboxSpec{HasUsers: hasUsers})
 }
 
 // hostUsersSandbox is like sandbox, for a pod without a user namespace.
 func (m *machine) hostUsersSandbox(tb testing.TB, pod string) runtime.Sandbox {
 	tb.Helper()
 
-	return m.newSandbox(tb, pod, false)
-}
-
-func (m *machine) newSandbox(tb testing.TB, pod string, hasUsers bool) runtime.Sandbox {
-	tb.Helper()
-
-	dir := filepath.Join(m.dir, "ns-"+pod)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		tb.Fatal(err)
-	}
-
-	tb.Cleanup(func() {
-		if _, err := mounts.Unmount(dir); err != nil {
-			tb.Error(err)
-		}
-
-		os.RemoveAll(dir)
-	})
-
-	sandbox := runtime.Sandbox{
-		Net:      filepath.Join(dir, "net"),
-		IPC:      filepath.Join(dir, "ipc"),
-		UTS:      filepath.Join(dir, "uts"),
-		Hostname: pod,
-	}
-
-	var err error
-	if hasUsers {
-		sandbox.User = filepath.Join(dir, "user")
-		sandbox.FirstID, err = pinWithUsers(dir)
-	} else {
-		err = thread.Run(func() error { return pinWithoutUsers(dir) })
-	}
-
-	if err := errors.Join(err, setHostname(sandbox)); err != nil {
-		tb.Fatal(err)
-	}
-
-	return sandbox
-}
-
-func pinWithUsers(dir string) (firstID uint32, err error) {
-	ids, err := userns.MachineClaims.Claim(dir)
-	if err != nil {
-		return 0, err
-	}
-
-	err = userns.Create(ids, func(from string) error { return pin(from, dir, "user", "net", "ipc", "uts") })
-
-	return uint32(ids), err
-}
-
-// pinWithoutUsers moves the calling thread into new namespaces, and mounts them on files in dir.
-func pinWithoutUsers(dir string) error {
-	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
-		return err
-	}
-
-	return pin("/proc/thread-self/ns", dir, "net", "ipc", "uts")
-}
-
-func pin(from, dir string, kinds ...string) error {
-	for _, kind := range kinds {
-		file := filepath.Join(dir, kind)
-		if err := os.WriteFile(file, nil, 0o600); err != nil {
-			return err
-		}
-
-		if err := unix.Mount(filepath.Join(from, kind), file, "", unix.MS_BIND, ""); err != nil {
-			return err
-		}
-	}
-
-	return nil
-}
-
-func setHostname(sandbox runtime.Sandbox) error {
-	uts, err := os.Open(sandbox.UTS)
-	if err != nil {
-		return err
-	}
-	defer uts.Close()
-
-	return thread.Run(func() error {
-		if err := unix.Setns(int(uts.Fd()), unix.CLONE_NEWUTS); err != nil {
-			return err
-		}
-
-		return unix.Sethostname([]byte(sandbox.Hostname))
-	})
+	return runtimetest.NewSandbox(tb, m.dir, pod, runtimetest.SandboxSpec{})
 }
 
 // toolboxLayer returns the files of the toolbox image. The layer is not compressed, because

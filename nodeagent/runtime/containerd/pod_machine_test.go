@@ -139,6 +139,26 @@ func (p *pod) output(c runtime.Container) string {
 	return b.String()
 }
 
+// waitFor waits until a container has printed a line.
+func (p *pod) waitFor(c runtime.Container, line string) {
+	p.t.Helper()
+
+	ctx, cancel := context.WithTimeout(p.t.Context(), testkit.Timeout)
+	defer cancel()
+
+	for l, err := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+		if err != nil {
+			p.t.Fatal(err)
+		}
+
+		if l.Text == line {
+			return
+		}
+	}
+
+	p.t.Fatalf("%s has not printed %q", c.ID, line)
+}
+
 // run runs a container until it ends and returns its output.
 func (p *pod) run(c runtime.Container) string {
 	p.t.Helper()
@@ -152,25 +172,10 @@ func (p *pod) run(c runtime.Container) string {
 	return p.output(c)
 }
 
-// The containers of a pod share one shim and their network, IPC and UTS namespaces. They
-// keep running when the first one has ended.
-func TestPodShares(t *testing.T) {
+func TestPodHasOneShim(t *testing.T) {
 	p := newPod(t)
-	spaces := []string{
-		"link=/proc/self/ns/net", "link=/proc/self/ns/ipc", "link=/proc/self/ns/uts", "hostname", "env=HOSTNAME",
-	}
-	one := p.container("one", append(spaces, "print=done", "forever")...)
-	two := p.container("two", append(spaces, "print=done")...)
-	p.start(one)
-	p.waitFor(one, "done")
-
-	other := p.run(two)
-	if first := p.output(one); first != other || !strings.HasSuffix(other, p.uid+"\n"+p.uid+"\ndone\n") {
-		t.Errorf("got\n%s and\n%s, want the same output, with the host name %s", first, other, p.uid)
-	}
-
-	three := p.container("three", "forever")
-	st := p.start(three)
+	p.start(p.container("one", "forever"))
+	p.start(p.container("two", "forever"))
 
 	shims := p.m.listShims()
 	if len(shims) != 1 {
@@ -180,17 +185,6 @@ func TestPodShares(t *testing.T) {
 	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", shims[0]))
 	if want := p.m.config.Cgroup + "/shims\n"; !strings.Contains(string(groups), want) {
 		t.Errorf("cgroups of the shim = %s (%v), want %s", groups, err, want)
-	}
-
-	for _, id := range []string{one.ID, two.ID} {
-		if err := p.m.runtime.Remove(t.Context(), id); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	now, err := p.m.runtime.Status(t.Context(), three.ID)
-	if err != nil || now.State != runtime.Running || now.PID != st.PID {
-		t.Errorf("after the others were removed: got %+v (%v), want the same running process", now, err)
 	}
 }
 
@@ -424,39 +418,6 @@ func TestImpossibleSettings(t *testing.T) {
 				t.Errorf("got %v, want an error about %s", err, change.field)
 			}
 		})
-	}
-}
-
-// TestUlimits checks the limits of a container's first process. A limit that the kernel
-// refuses is named: nobody may open more files than fs.nr_open.
-func TestUlimits(t *testing.T) {
-	p := newPod(t)
-	c := p.container("main", "forever")
-	c.Ulimits = []runtime.Ulimit{
-		{Name: "RLIMIT_MSGQUEUE", Soft: 1000, Hard: 2000},
-		{Name: "RLIMIT_NOFILE", Soft: 2000, Hard: 2000},
-	}
-	st := p.start(c)
-
-	limits, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", st.PID))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	for name, want := range map[string]string{"Max msgqueue size": "1000 2000", "Max open files": "2000 2000"} {
-		_, rest, _ := strings.Cut(string(limits), name)
-		if got := strings.Join(strings.Fields(rest)[:2], " "); got != want {
-			t.Errorf("%s is %s, want %s", name, got, want)
-		}
-	}
-
-	c = p.container("greedy", "forever")
-	c.Ulimits = []runtime.Ulimit{{Name: "RLIMIT_NOFILE", Soft: 1 << 40, Hard: 1 << 40}}
-
-	err = p.tryStart(c)
-	refused, ok := errors.AsType[*runtime.SettingError](err)
-	if !ok || refused.Field != "ulimits.nofile" || !errors.Is(err, runtime.ErrCannotStart) {
-		t.Errorf("more files than fs.nr_open: got %v, want a SettingError for ulimits.nofile", err)
 	}
 }
 

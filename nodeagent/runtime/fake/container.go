@@ -124,6 +124,10 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
 
+	if err := r.joinPod(c); err != nil {
+		return fmt.Errorf("create container %s: %w", c.ID, err)
+	}
+
 	created := &container{rt: r, spec: c, image: image, script: image.Script, termCode: exitTerminated}
 	if image.ArgsReplace && len(c.Args) > 0 {
 		created.script = c.Args

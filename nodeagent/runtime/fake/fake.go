@@ -150,7 +150,7 @@ type Runtime struct {
 	failure       error            // of every call; see Break
 	images        map[string]Image // on the node
 	containers    map[string]*container
-	pods          map[string]*pod // by UID
+	pods          map[string]pod // by UID
 	info          runtime.Info
 	subscriptions map[*subscription]bool
 	pid           int
@@ -165,8 +165,8 @@ func New() *Runtime {
 		registry:      Named,
 		images:        map[string]Image{},
 		containers:    map[string]*container{},
-		pods:          map[string]*pod{},
-		info:          runtime.Info{Name: "fake"},
+		pods:          map[string]pod{},
+		info:          runtime.Info{Name: "simulated", Version: "fake 1.0"},
 		subscriptions: map[*subscription]bool{},
 		pid:           100,
 		clock:         lease.Boot,

@@ -41,7 +41,17 @@ func TestConformance(t *testing.T) {
 			},
 			Reloaded: func(t *testing.T) []byte { return []byte("loaded:2 print=ho;forever\n") },
 		}
-	})
+	}, runtimetest.Simulated()...)
+}
+
+func TestConformanceWithoutCapabilities(t *testing.T) {
+	runtimetest.Run(t, func(*testing.T) *runtimetest.Node {
+		rt := fake.New()
+		rt.AddImage("toolbox:1", fake.Toolbox())
+		rt.SetLacks(map[runtime.Capability]string{runtime.Lease: "it has no clock"})
+
+		return &runtimetest.Node{Runtime: rt, Image: "toolbox:1"}
+	}, "Info", "Lease")
 }
 
 func run(t *testing.T, rt *fake.Runtime, id, image string) runtime.Status {

@@ -174,9 +174,8 @@ func (s *suite) devices() {
 		{Devices: []string{"/dev/net/tun"}}: "",
 		{Privileged: true}:                  "",
 	} {
-		c := s.container("open=/dev/net/tun", "exit=0")
+		c := s.containerIn(SandboxSpec{}, "open=/dev/net/tun", "exit=0") // pods with devices have no user namespace
 		c.Security = *security
-		c.Sandbox = runtime.Sandbox{} // pods with devices have no user namespace
 
 		if got := s.output(c); got != want {
 			s.Errorf("%+v: got %q, want %q", security, got, want)

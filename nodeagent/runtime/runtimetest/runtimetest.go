@@ -7,11 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,8 +24,11 @@ type Node struct {
 	Image   string        // reference of the toolbox image, which is on the node
 	Beat    time.Duration // time in which a process makes visible progress
 
-	// Sandbox makes what the containers of a pod share. Optional.
-	Sandbox func(t *testing.T, pod string) runtime.Sandbox
+	// SandboxDir is the directory for NewSandbox. The runtime must see mounts below it. Empty: containers are
+	// simulated.
+	SandboxDir string
+	// Network is the path of the node's network namespace. Empty: that of the test.
+	Network string
 	// Crash kills the runtime, calls during while it is down, and restarts it. Containers
 	// must keep running.
 	Crash func(t *testing.T, during func())
@@ -41,54 +42,98 @@ type Node struct {
 	Leaks func() []string
 }
 
-// Run runs the suite. Its parts run in parallel, so open must return a node that no other part is using.
-func Run(t *testing.T, open func(t *testing.T) *Node) {
-	for _, part := range []struct {
-		name string
-		test func(s *suite)
-	}{
-		{"Many", (*suite).many},
-		{"Life", (*suite).life},
-		{"CreateIsIdempotent", (*suite).createIsIdempotent},
-		{"CreateNeedsItsImage", (*suite).createNeedsItsImage},
-		{"CannotStart", (*suite).cannotStart},
-		{"Signals", (*suite).signals},
-		{"Absent", (*suite).absent},
-		{"RemoveKills", (*suite).removeKills},
-		{"OOM", (*suite).oom},
-		{"OOMOfChild", (*suite).oomOfChild},
-		{"OOMKills", (*suite).oomKills},
-		{"Usage", (*suite).usage},
-		{"PIDLimit", (*suite).pidLimit},
-		{"User", (*suite).user},
-		{"ForbiddenRoot", (*suite).forbiddenRoot},
-		{"ReadOnlyRoot", (*suite).readOnlyRoot},
-		{"Rights", (*suite).rights},
-		{"Devices", (*suite).devices},
-		{"Logs", (*suite).logs},
-		{"Events", (*suite).events},
-		{"Exec", (*suite).exec},
-		{"ExecStdin", (*suite).execStdin},
-		{"ExecTerminal", (*suite).execTerminal},
-		{"ExecEnds", (*suite).execEnds},
-		{"Images", (*suite).images},
-		{"Handover", (*suite).handover},
-		{"Renamed", (*suite).renamed},
-		{"RuntimeCrash", (*suite).runtimeCrash},
-		{"Lease", (*suite).lease},
-	} {
-		t.Run(part.name, func(t *testing.T) {
-			t.Parallel()
-			runPart(t, open(t), part.test)
-		})
+// part is a test of the suite.
+type part struct {
+	name string
+	test func(s *suite)
+}
+
+// agentRestart is the part that runs alone, because opening a runtime may change settings of the whole process.
+const agentRestart = "AgentRestart"
+
+// commonParts work with simulated and with real containers.
+var commonParts = []part{
+	{"Many", (*suite).many},
+	{"Life", (*suite).life},
+	{"CreateIsIdempotent", (*suite).createIsIdempotent},
+	{"CreateNeedsItsImage", (*suite).createNeedsItsImage},
+	{"CannotStart", (*suite).cannotStart},
+	{"Signals", (*suite).signals},
+	{"Absent", (*suite).absent},
+	{"RemoveKills", (*suite).removeKills},
+	{"OOM", (*suite).oom},
+	{"OOMOfChild", (*suite).oomOfChild},
+	{"OOMKills", (*suite).oomKills},
+	{"Usage", (*suite).usage},
+	{"PIDLimit", (*suite).pidLimit},
+	{"User", (*suite).user},
+	{"ForbiddenRoot", (*suite).forbiddenRoot},
+	{"ReadOnlyRoot", (*suite).readOnlyRoot},
+	{"Rights", (*suite).rights},
+	{"Devices", (*suite).devices},
+	{"Logs", (*suite).logs},
+	{"Events", (*suite).events},
+	{"Exec", (*suite).exec},
+	{"ExecStdin", (*suite).execStdin},
+	{"ExecTerminal", (*suite).execTerminal},
+	{"ExecEnds", (*suite).execEnds},
+	{"Images", (*suite).images},
+	{"Handover", (*suite).handover},
+	{"Renamed", (*suite).renamed},
+	{"RuntimeCrash", (*suite).runtimeCrash},
+	{"Lease", (*suite).lease},
+	{"Info", (*suite).describesItself},
+	{"Pods", (*suite).podLife},
+	{agentRestart, (*suite).agentRestart},
+}
+
+// Short has the names of the parts that show in a few seconds whether a real runtime works.
+var Short = []string{"Info", "Life", "Logs", "Exec", "Lease", "Pods", "Sidecars", "NodeSettings", "UserNamespaces"}
+
+// Simulated returns the names of the parts that need no real containers.
+func Simulated() []string { return listNames(commonParts) }
+
+func listNames(parts []part) (names []string) {
+	for _, p := range parts {
+		names = append(names, p.name)
 	}
 
-	// This part runs alone, because opening a runtime may change settings of the whole process.
-	t.Run("AgentRestart", func(t *testing.T) { runPart(t, open(t), (*suite).agentRestart) })
+	return names
+}
+
+// Run runs the parts with the names, such as Short, or all parts. They run in parallel, so open must return a node
+// that no other part is using. A part that needs a capability which the runtime lacks requires a refusal.
+func Run(t *testing.T, open func(t *testing.T) *Node, names ...string) {
+	parts := slices.Concat(commonParts, kernelParts)
+
+	all := listNames(parts)
+	if len(names) == 0 {
+		names = all
+	}
+
+	for _, name := range names {
+		i := slices.Index(all, name)
+		if i < 0 {
+			t.Fatalf("the suite has no part %s, only %v", name, all)
+		}
+
+		t.Run(name, func(t *testing.T) {
+			if name != agentRestart {
+				t.Parallel()
+			}
+
+			runPart(t, open(t), parts[i].test)
+		})
+	}
 }
 
 func runPart(t *testing.T, node *Node, test func(*suite)) {
-	s := &suite{T: t, Node: node}
+	info, err := node.Runtime.Info(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s := &suite{T: t, Node: node, info: info}
 	defer s.end()
 
 	test(s)
@@ -98,32 +143,15 @@ type suite struct {
 	*testing.T
 	*Node
 
+	info    runtime.Info
 	created []string // IDs of the containers to remove at the end
-}
-
-var serial atomic.Int64
-
-// container returns a toolbox container with a unique ID.
-func (s *suite) container(script ...string) runtime.Container {
-	pod := fmt.Sprintf("pod-%d", serial.Add(1))
-	c := runtime.Container{
-		ID:      pod + "-main",
-		Pod:     pod,
-		Image:   s.Image,
-		Args:    script,
-		Labels:  map[string]string{"part": s.Name()},
-		Env:     []string{"GREETING=hello there"},
-		LogPath: filepath.Join(s.TempDir(), "main.log"),
-	}
-	if s.Sandbox != nil {
-		c.Sandbox = s.Sandbox(s.T, pod)
-	}
-
-	return c
+	pods    []string // UIDs of the pods to remove after them
 }
 
 func (s *suite) create(c runtime.Container) string {
 	s.Helper()
+
+	c.Sandbox.Privileged = c.Security.Privileged // the pods of such containers have no others
 
 	s.created = append(s.created, c.ID)
 	if err := s.Runtime.Create(s.Context(), c); err != nil {
@@ -230,13 +258,16 @@ func (s *suite) log(c runtime.Container) string {
 }
 
 func (s *suite) end() {
-	for _, id := range s.created {
-		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
-		if err := s.Runtime.Remove(ctx, id); err != nil {
-			s.Error(err)
-		}
+	s.remove(s.created...)
 
-		cancel()
+	for _, pod := range s.pods {
+		s.removePod(pod)
+	}
+
+	for _, pod := range s.listPods() {
+		if slices.Contains(s.pods, pod) {
+			s.Errorf("left behind: pod %s", pod)
+		}
 	}
 
 	if s.Leaks != nil {

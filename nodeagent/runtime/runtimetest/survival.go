@@ -95,6 +95,14 @@ func (s *suite) runtimeCrash() {
 func (s *suite) lease() {
 	path := filepath.Join(s.TempDir(), "lease")
 
+	if s.lacks(runtime.Lease) {
+		c := s.container("forever")
+		c.Lease = path
+		s.wantRefusal(runtime.Lease, c)
+
+		return
+	}
+
 	if _, err := s.Runtime.Start(s.Context(), s.createWithLease(path)); err == nil {
 		s.Error("a container has started without a lease")
 	}

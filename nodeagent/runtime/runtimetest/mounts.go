@@ -1,0 +1,227 @@
+//go:build linux
+
+package runtimetest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// nestedMounts requires that a read-only mount includes the file systems that are mounted below its source, and
+// that later mounts become visible.
+func (s *suite) nestedMounts() {
+	host := s.TempDir()
+	s.Cleanup(func() { _, _ = mounts.Unmount(host) })
+	mount := func(name string) {
+		dir := filepath.Join(host, name)
+
+		err := errors.Join(os.Mkdir(dir, 0o755), unix.Mount("test", dir, "tmpfs", 0, ""),
+			os.WriteFile(dir+"/file", []byte(name), 0o600))
+		if err != nil {
+			s.Fatal(err)
+		}
+	}
+
+	if err := unix.Mount("test", host, "tmpfs", 0, ""); err != nil {
+		s.Fatal(err)
+	}
+
+	mount("early")
+	c := s.containerIn(SandboxSpec{}, "forever") // pods with host mounts have no user namespace
+	c.Mounts = []runtime.Mount{{Source: host, Target: "/host", ReadOnly: true, Follow: true}}
+	s.start(s.create(c))
+	mount("late")
+	var out strings.Builder
+	command := []string{
+		"/toolbox", "file=/host/early/file", "file=/host/late/file", "write=/host/new", "write=/host/early/file",
+	}
+
+	_, err := s.Runtime.Exec(s.Context(), c.ID, command, false, runtime.ExecIO{Stdout: &out, Stderr: &out})
+	if err != nil {
+		s.Fatal(err)
+	}
+
+	want := "earlylateopen /host/new: read-only file system\nopen /host/early/file: read-only file system\n"
+	if got := out.String(); got != want {
+		s.Errorf("got %q, want %q", got, want)
+	}
+
+	// The container does not keep in use what the machine unmounts.
+	if err := unix.Unmount(host+"/early", 0); err != nil {
+		s.Fatal(err)
+	}
+
+	out.Reset()
+
+	_, err = s.Runtime.Exec(s.Context(), c.ID, command[:2], false, runtime.ExecIO{Stdout: &out, Stderr: &out})
+	if err != nil || !strings.Contains(out.String(), "no such file") {
+		s.Errorf("after an unmount: got %q (%v), want no such file", &out, err)
+	}
+}
+
+// mountOwners requires that the container's user gets a new directory, but not one that somebody has
+// changed, and that a declared owner and mode always apply.
+func (s *suite) mountOwners() {
+	root := s.TempDir()
+	type state struct {
+		uid, gid int
+		mode     uint32
+	}
+
+	cases := map[string]struct {
+		was, want state
+		mount     runtime.Mount
+	}{
+		"new":               {state{0, 0, 0o777}, state{102, 103, 0o777}, runtime.Mount{Owned: true}},
+		"changed by a user": {state{5, 5, 0o777}, state{5, 5, 0o777}, runtime.Mount{Owned: true}},
+		"changed by root":   {state{0, 0, 0o755}, state{0, 0, 0o755}, runtime.Mount{Owned: true}},
+		"mode set before":   {state{0, 0, 0o700}, state{102, 103, 0o700}, runtime.Mount{Owned: true, Mode: 0o700}},
+		"declared":          {state{5, 5, 0o755}, state{7, 8, 0o2770}, runtime.Mount{Owner: "7:8", Mode: 0o2770}},
+		"declared root":     {state{5, 5, 0o777}, state{0, 0, 0o750}, runtime.Mount{Owner: "0:0", Mode: 0o750}},
+		"not writable":      {state{0, 0, 0o777}, state{0, 0, 0o777}, runtime.Mount{}},
+	}
+	c := s.container()
+	c.Security.User = "102:103"
+	for name, tc := range cases {
+		dir := filepath.Join(root, name)
+
+		err := errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, tc.was.uid, tc.was.gid), unix.Chmod(dir, tc.was.mode))
+		if err != nil {
+			s.Fatal(err)
+		}
+
+		tc.mount.Source = dir
+		tc.mount.Target = "/" + name
+		c.Mounts = append(c.Mounts, tc.mount)
+	}
+
+	s.create(c)
+
+	for name, tc := range cases {
+		var st unix.Stat_t
+		if err := unix.Stat(filepath.Join(root, name), &st); err != nil {
+			s.Fatal(err)
+		}
+
+		if got := (state{int(st.Uid), int(st.Gid), st.Mode & 0o7777}); got != tc.want {
+			s.Errorf("%s: user, group and mode are %+v, want %+v", name, got, tc.want)
+		}
+	}
+
+	link := filepath.Join(root, "link")
+	if err := os.Symlink(filepath.Join(root, "changed by root"), link); err != nil {
+		s.Fatal(err)
+	}
+
+	for _, tc := range []struct {
+		mount runtime.Mount
+		want  error
+	}{
+		{runtime.Mount{Source: link, Target: "/link", Owner: "7:8"}, unix.ELOOP},
+		{runtime.Mount{Source: root, Target: "/data", Owner: "nobody-here"}, runtime.ErrCannotStart},
+	} {
+		other := s.container()
+
+		other.Mounts = []runtime.Mount{tc.mount}
+		err := s.Runtime.Create(s.Context(), other)
+		if !errors.Is(err, tc.want) || !strings.Contains(err.Error(), tc.mount.Target) {
+			s.Errorf("%+v: %v, want %v", tc.mount, err, tc.want)
+		}
+	}
+
+	if fi, err := os.Stat(link); err != nil || fi.Sys().(*syscall.Stat_t).Uid != 0 {
+		s.Errorf("the target of a symbolic link has another owner: %v", err)
+	}
+}
+
+// userNamespaces requires that a container without capabilities can use what its user owns, and that the node
+// sees other owners only where nothing is stored beyond the pod.
+func (s *suite) userNamespaces() {
+	const user = 700_000
+
+	if s.lacks(runtime.UserNamespaces) {
+		s.wantRefusal(runtime.UserNamespaces, s.containerIn(SandboxSpec{HasUsers: true}, "forever"))
+		return
+	}
+
+	disk := s.TempDir()
+	memory := s.TempDir()
+
+	err := errors.Join(
+		os.WriteFile(disk+"/old", []byte("old\n"), 0o600),
+		os.Chown(disk+"/old", user, user),
+		os.Chown(disk, user, user),
+		unix.Mount("test", memory, "tmpfs", 0, "mode=0700"),
+		os.WriteFile(memory+"/secret", []byte("secret\n"), 0o400),
+		os.Mkdir(memory+"/scratch", 0o700),
+	)
+	if err != nil {
+		s.Fatal(err)
+	}
+
+	s.Cleanup(func() { _ = unix.Unmount(memory, unix.MNT_DETACH) })
+
+	c := s.container(
+		"file=/disk/old",
+		"file=/secret",
+		"write=/disk/new",
+		"write=/scratch/new",
+		"write=/dev/stdout",
+		"forever",
+	)
+	c.Security = runtime.Security{User: fmt.Sprintf("%d:%[1]d", user), Capabilities: []string{}}
+	c.Mounts = []runtime.Mount{
+		{Source: disk, Target: "/disk"},
+		{Source: memory + "/secret", Target: "/secret", ReadOnly: true, Owned: true},
+		{Source: memory + "/scratch", Target: "/scratch", Owned: true, Mode: 0o700},
+	}
+	st := s.start(s.create(c))
+
+	var out strings.Builder
+
+	command := append([]string{"/toolbox"}, c.Args[:len(c.Args)-1]...)
+	if _, err := s.Runtime.Exec(s.Context(), c.ID, command, false, runtime.ExecIO{Stdout: &out}); err != nil {
+		s.Fatal(err)
+	}
+
+	if want := "old\nsecret\nx"; out.String() != want {
+		s.Errorf("got %q, want %q", &out, want)
+	}
+
+	root := c.Sandbox.FirstID
+	process := fmt.Sprint("/proc/", st.PID)
+
+	for path, want := range map[string]uint32{
+		process:                   root + user,
+		process + "/fd/1":         root + user,
+		process + "/root":         root,
+		process + "/root/toolbox": root,
+		memory + "/scratch/new":   root + user,
+		disk + "/old":             user,
+		disk + "/new":             user,
+	} {
+		if got := s.readOwner(path); got != want {
+			s.Errorf("on the node, %s belongs to %d, want %d", path, got, want)
+		}
+	}
+}
+
+func (s *suite) readOwner(path string) uint32 {
+	s.Helper()
+
+	var st unix.Stat_t
+	if err := unix.Stat(path, &st); err != nil {
+		s.Fatal(err)
+	}
+
+	return st.Uid
+}
