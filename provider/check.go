@@ -128,7 +128,7 @@ func listInputs(w api.PlanWarning) []string {
 	}
 
 	switch w.Reason {
-	case api.WarnNoRoom:
+	case api.WarnNoRoom, api.WarnNodesSkipped:
 		return append([]string{"placement", "ports", "host_network"}, sizeAttributes...)
 	case api.WarnOutage, api.WarnLostVolume, api.WarnSecondWriter:
 		return sizeAttributes

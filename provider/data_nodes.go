@@ -30,6 +30,8 @@ type nodeView struct {
 	Version  string            `json:"version" doc:"Version of its agent."`
 	OS       string            `json:"os" doc:"Operating system."`
 	Arch     string            `json:"arch" doc:"CPU architecture."`
+	Runtime  string            `json:"runtime" doc:"Container runtime: builtin, containerd, docker or cri."`
+	Lacks    map[string]string `json:"lacks" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces."`
 	Labels   map[string]string `json:"labels" doc:"Labels of the node, which apps select in placement."`
 }
 
@@ -48,6 +50,11 @@ func newNodesData() datasource.DataSource {
 func readNodes(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *nodesView {
 	v := &nodesView{Nodes: map[string]nodeView{}}
 	for _, n := range listAll(ctx, c, api.Nodes, "", buildLabelFilter(in), diags) {
+		lacks := map[string]string{}
+		for capability, cause := range n.Status.Lacks {
+			lacks[string(capability)] = cause
+		}
+
 		allocatable := n.Status.Allocatable
 		v.Nodes[n.Meta.Name] = nodeView{
 			Health:   string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)),
@@ -62,6 +69,8 @@ func readNodes(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 			Version:  n.Status.Version,
 			OS:       n.Status.OS,
 			Arch:     n.Status.Arch,
+			Runtime:  n.Status.Runtime.Kind(),
+			Lacks:    lacks,
 			Labels:   n.Meta.Labels,
 		}
 	}

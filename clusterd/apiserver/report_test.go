@@ -157,6 +157,11 @@ var nodeReports = []struct {
 		status: `{"allocatable":{"cpu":"many","memory":"1000000Ti","pods":-1},"os":"a\u001bb","unreachable":["../a"]}`,
 		want:   `{"allocatable":{"memory":"262144Gi"},"os":"ab"}`,
 	},
+	{
+		name:   "runtime and capabilities",
+		status: `{"runtime":{"name":"c\u001bri"},"lacks":{"../a":"b","lease":"` + strings.Repeat("x", 5000) + `"}}`,
+		want:   `{"runtime":{"name":"cri"},"lacks":{"lease":"` + strings.Repeat("x", 512) + `"}}`,
+	},
 }
 
 func TestNodeStatusIsCorrected(t *testing.T) {

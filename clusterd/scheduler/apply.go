@@ -231,6 +231,7 @@ func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
 	status.AwaitsNode = d.AwaitsNode
 	status.DataNode = d.DataNode
 	status.VolumeProblem = d.VolumeProblem
+	status.Lacks = d.Lacks
 
 	status.Reason = api.Unschedulable
 	if d.Nominated != "" {
@@ -247,6 +248,7 @@ func hasSameDecision(a, b api.PodStatus) bool {
 		a.AwaitsCapacity == b.AwaitsCapacity &&
 		a.AwaitsNode == b.AwaitsNode &&
 		a.VolumeProblem == b.VolumeProblem &&
+		a.Lacks == b.Lacks &&
 		a.DataNode == b.DataNode
 }
 

@@ -3,7 +3,6 @@ package scheduler
 import (
 	"context"
 	"maps"
-	"strings"
 	"sync"
 	"testing"
 
@@ -68,11 +67,6 @@ func TestForecastExplainsNodes(t *testing.T) {
 
 		if got, err := f.Place(ctx, app, api.PodPowers{}, withoutNodes); err != nil || got.Nodes != nil {
 			t.Errorf("forecast = %+v (error: %v), want no nodes, which were not requested", got, err)
-		}
-
-		got, err = f.Place(ctx, app, api.PodPowers{RequiresUserNamespace: true}, withNodes)
-		if err != nil || got.Fits != 0 || !strings.Contains(got.Nodes["big"], "powers.nodes_without_user_namespaces") {
-			t.Errorf("forecast = %+v (error: %v), want no pod on nodes without user namespaces", got, err)
 		}
 	})
 }

@@ -13,14 +13,16 @@ type NodeRuntime struct {
 	Version string `json:"version,omitempty" doc:"Program that runs the containers, with its version, such as containerd 1.6.20."`
 }
 
+// Kind returns the name, which is builtin for a node that reports none.
+func (r NodeRuntime) Kind() string { return cmp.Or(r.Name, "builtin") }
+
 // String returns a text such as "cri (cri-o 1.36.3)".
 func (r NodeRuntime) String() string {
-	name := cmp.Or(r.Name, "builtin")
 	if r.Version == "" {
-		return name
+		return r.Kind()
 	}
 
-	return name + " (" + r.Version + ")"
+	return r.Kind() + " (" + r.Version + ")"
 }
 
 // NodeCapability is something that only some nodes can do, because of their container runtime, kernel or file
@@ -70,6 +72,11 @@ func (m MissingCapabilities) Find(needs []NodeCapability) (NodeCapability, bool)
 	}
 
 	return "", false
+}
+
+// HasAny reports whether one of the capabilities is missing.
+func (m MissingCapabilities) HasAny(needs []NodeCapability) bool {
+	return slices.ContainsFunc(needs, m.Has)
 }
 
 // Names returns the missing capabilities in order.

@@ -143,8 +143,6 @@ type NodeStatus struct {
 	Runtime NodeRuntime         `json:"runtime,omitzero" doc:"Container runtime of the node."`
 	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces. It gets no pods that need one of them."`
 
-	UserNamespaces NodeSupport `json:"user_namespaces,omitzero" doc:"Whether its pods get user namespaces, in which root is not root on the node."`
-
 	Volumes NodeVolumes `json:"volumes,omitzero" doc:"Data on its disk that belongs to no volume of the cluster."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
@@ -224,10 +222,4 @@ func labelsColumn(labels map[string]string) string {
 	}
 
 	return dash(strings.Join(pairs, ","))
-}
-
-// NodeSupport says whether a node has a feature that depends on its kernel and file systems.
-type NodeSupport struct {
-	Supported bool   `json:"supported" doc:"The node has the feature."`
-	Message   string `json:"message,omitempty" doc:"Why it does not, and the fix, for people."`
 }

@@ -31,7 +31,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,binary_data,missing_image,unknown_image,no_room,lost_volume,second_writer"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,binary_data,missing_image,unknown_image,no_room,lost_volume,second_writer,nodes_skipped"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -54,6 +54,7 @@ const (
 	WarnNoRoom        WarningReason = "no_room"        // the pods would not fit on any node
 	WarnLostVolume    WarningReason = "lost_volume"    // pods would wait for the data of a volume
 	WarnSecondWriter  WarningReason = "second_writer"  // another app writes to the same volume
+	WarnNodesSkipped  WarningReason = "nodes_skipped"  // nodes without a capability get no pod of a per_node app
 )
 
 // Change is the difference of one field. From is empty for an added field, and To for a
@@ -115,6 +116,7 @@ type PlanPlacement struct {
 	Fits    int               `json:"fits" doc:"Number of these pods that are running or would fit now."`
 	Message string            `json:"message,omitempty" doc:"Why the others would not fit."`
 	Reasons []PlacementReason `json:"reasons,omitempty" doc:"The same reasons as a list."`
+	Skipped string            `json:"skipped,omitempty" doc:"Only for per_node apps: how many nodes get no pod because they lack a capability, and which one."`
 	// Nodes is set only if it is requested.
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Only with ?nodes=true: why the pod cannot run on a node, by node. Empty for nodes where it can."`
 }

@@ -58,6 +58,11 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 			return "The pod starts when its volume is available. Details: " + volumesCommand(pod)
 		}
 
+		if pod != nil && pod.Status.Lacks != "" {
+			return "Give a node the capability " + string(pod.Status.Lacks) + ", or remove " +
+				pod.Status.Lacks.Setting() + ". For why a node lacks it: clusterd describe node NAME"
+		}
+
 		if c.DataNode != "" {
 			return "Only node " + c.DataNode +
 				" has the data of the pod's volume: bring the node back, or free capacity on it. Details: " +

@@ -46,6 +46,15 @@ func TestPodThatAwaitsANodeLeadsToTheProblemOfTheNode(t *testing.T) {
 	}
 }
 
+func TestMissingCapabilityComesBeforeTheNodeOfAVolume(t *testing.T) {
+	pod := &api.Pod{Status: api.PodStatus{Lacks: api.CapabilityLease}}
+
+	const want = "the capability lease, or remove stateful"
+	if got := fixOf(api.Cause{Reason: api.Unschedulable, DataNode: "w2"}, pod); !strings.Contains(got, want) {
+		t.Errorf("fix is %q, want %q in it", got, want)
+	}
+}
+
 func TestPinnedPodIsNotPromisedAReplacement(t *testing.T) {
 	for onIsolation, want := range map[string]string{
 		"":               "confirm-off w3",

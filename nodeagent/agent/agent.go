@@ -67,7 +67,7 @@ const startupHold = 10 * time.Second
 // node.
 type Config struct {
 	Name    string         // of the node
-	Status  api.NodeStatus // without the fields that the agent observes
+	Status  api.NodeStatus // without the fields that the agent observes; Lacks is about the machine
 	Client  *client.Client
 	Leader  *client.Client // for requests that only the leader answers; nil: Client
 	Runtime runtime.Runtime
@@ -143,6 +143,7 @@ type Agent struct {
 	checks       *checks
 	peers        *peerProbe
 	volumes      *volumeKeeper
+	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
 }
 
@@ -188,26 +189,26 @@ func New(cfg Config) *Agent {
 	})
 	a.lease = newLeaseKeeper(cfg.Lease, leader.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
 	a.pods = pod.New(pod.Config{
-		Lease:          a.lease.Current,
-		NeedLease:      a.lease.Need,
-		LeaseFile:      cfg.Lease.Path,
-		BootID:         cfg.Status.BootID,
-		NodeIP:         cfg.Status.Address,
-		UserNamespaces: cfg.Status.UserNamespaces,
-		Layers:         cfg.Layers,
-		Runtime:        cfg.Runtime,
-		Network:        cfg.Network,
-		Storage:        a.volumes,
-		Images:         a.images,
-		API:            podAPI{server, a.statusWriter},
-		Prober:         cfg.Prober,
-		Store:          cfg.Store,
-		Logs:           cfg.Logs,
-		Files:          cfg.Files,
-		HoldFor:        startupHold,
-		IsContested:    a.isContested,
-		Contents:       content.New(cfg.Contents, server.fetchVersion),
-		Log:            cfg.Log.Named("pod"),
+		Lease:       a.lease.Current,
+		NeedLease:   a.lease.Need,
+		LeaseFile:   cfg.Lease.Path,
+		BootID:      cfg.Status.BootID,
+		NodeIP:      cfg.Status.Address,
+		Lacks:       a.FindMissingCapabilities,
+		Layers:      cfg.Layers,
+		Runtime:     cfg.Runtime,
+		Network:     cfg.Network,
+		Storage:     a.volumes,
+		Images:      a.images,
+		API:         podAPI{server, a.statusWriter},
+		Prober:      cfg.Prober,
+		Store:       cfg.Store,
+		Logs:        cfg.Logs,
+		Files:       cfg.Files,
+		HoldFor:     startupHold,
+		IsContested: a.isContested,
+		Contents:    content.New(cfg.Contents, server.fetchVersion),
+		Log:         cfg.Log.Named("pod"),
 	})
 	a.mux = a.routes()
 
@@ -231,6 +232,9 @@ func (a *Agent) Lease() (left time.Duration, ok bool) {
 func (a *Agent) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
+	a.askRuntimeFirst(ctx)
+	wg.Go(func() { a.followRuntime(ctx) })
 
 	if !a.cfg.Idle {
 		wg.Go(func() { a.followPods(ctx) })
@@ -333,6 +337,8 @@ func isSameReport(a, b api.NodeStatus) bool {
 // status returns the node's current status.
 func (a *Agent) status() api.NodeStatus {
 	st := a.cfg.Status
+	a.runtime.fillStatus(&st)
+
 	if a.cfg.Keys != nil {
 		st.Keys = a.cfg.Keys()
 	}

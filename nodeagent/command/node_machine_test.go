@@ -319,11 +319,11 @@ func TestNode(t *testing.T) {
 	h := newHost(t)
 	h.start()
 	h.waitForVerdict(api.VerdictReady)
-	testkit.Eventually(h.T, "the node has reported its labels, capacity and user namespaces", func() bool {
+	testkit.Eventually(h.T, "the node has reported its labels, capacity and runtime", func() bool {
 		node, err := client.Of(h.client, api.Nodes).Get(t.Context(), "", "w1")
 
 		return err == nil && node.Meta.Labels["zone"] == "a" && node.Status.BootID != "" &&
-			node.Status.Capacity.Pods > 0 && node.Status.UserNamespaces.Supported
+			node.Status.Capacity.Pods > 0 && node.Status.Runtime.Name == "builtin" && len(node.Status.Lacks) == 0
 	})
 
 	load := client.Request{Method: http.MethodPost, Path: "/v1/images", Body: archive}

@@ -66,8 +66,8 @@ type Config struct {
 
 // Node is a simulated node. Use New.
 type Node struct {
-	// UserNamespaces is what the next agent reports. New makes them supported.
-	UserNamespaces api.NodeSupport
+	// Lacks has the capabilities that the machine lacks when the agent starts next. The runtime may lack others.
+	Lacks api.MissingCapabilities
 
 	Runtime *fake.Runtime
 	Network *Network
@@ -116,8 +116,6 @@ func New(cfg Config) *Node {
 		Storage: newStorage(),
 		Store:   &pod.CheckpointMemory{},
 		cfg:     cfg,
-
-		UserNamespaces: api.NodeSupport{Supported: true},
 	}
 }
 
@@ -157,14 +155,14 @@ func (n *Node) Agent() *agent.Agent {
 		Identity:       n.Identity,
 		Log:            n.cfg.Log,
 		Status: api.NodeStatus{
-			UserNamespaces: n.UserNamespaces,
-			Address:        n.cfg.Address,
-			Capacity:       n.cfg.Has,
-			Allocatable:    n.cfg.Has,
-			Version:        daemon.Version(),
-			OS:             "linux",
-			Arch:           "amd64",
-			BootID:         fmt.Sprintf("hollow-%d", n.boots),
+			Lacks:       n.Lacks,
+			Address:     n.cfg.Address,
+			Capacity:    n.cfg.Has,
+			Allocatable: n.cfg.Has,
+			Version:     daemon.Version(),
+			OS:          "linux",
+			Arch:        "amd64",
+			BootID:      fmt.Sprintf("hollow-%d", n.boots),
 		},
 	})
 }

@@ -65,7 +65,7 @@ func (n *Network) Setup(_ context.Context, uid string, spec pod.SandboxSpec) (po
 	fresh := !n.up[uid]
 	n.up[uid] = true
 
-	return pod.Sandbox{Sandbox: runtime.Sandbox{Hostname: spec.Hostname}, IP: ip.String(), Fresh: fresh}, nil
+	return pod.Sandbox{Sandbox: runtime.Sandbox{Hostname: spec.Hostname, IP: ip.String()}, Fresh: fresh}, nil
 }
 
 // findFreeAddress returns the next unused address after the one that was assigned last.

@@ -84,13 +84,22 @@ func (n *Node) reportMissingAppArmor(ctx context.Context) error {
 
 // reportMissingUserNamespaces reports an event about the node if its pods run without user namespaces.
 func (n *Node) reportMissingUserNamespaces(ctx context.Context) error {
-	support := n.status.UserNamespaces
-	if support.Supported {
+	lacks, err := n.agent.FindMissingCapabilities(ctx)
+	for err != nil {
+		if err := wait.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
+
+		lacks, err = n.agent.FindMissingCapabilities(ctx)
+	}
+
+	cause, isMissing := lacks[api.CapabilityUserNamespaces]
+	if !isMissing {
 		return nil
 	}
 
 	return n.reportWarning(ctx, api.ReasonUserNamespacesUnavailable,
-		"root in a pod is root on the node, because it has no user namespaces: "+support.Message)
+		"root in a pod is root on the node, because it has no user namespaces: "+cause)
 }
 
 // reportWarning reports an event about the node. It retries until a server answers.

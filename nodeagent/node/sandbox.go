@@ -73,10 +73,10 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 			IPC:      sandbox.IPC,
 			UTS:      sandbox.UTS,
 			Hostname: sandbox.Hostname,
+			IP:       ip,
 			User:     sandbox.User,
 			FirstID:  uint32(sandbox.IDs),
 		},
-		IP:    ip,
 		Fresh: sandbox.Fresh,
 	}, nil
 }

@@ -33,7 +33,7 @@ func (n *Node) openStatus() (err error) {
 	n.status.Address = n.cfg.Address
 	n.status.PublicAddress = n.cfg.PublicAddress
 	n.status.Gossip = n.cfg.Gossip
-	n.status.UserNamespaces = n.probeUserNamespaces()
+	n.status.Lacks = n.probeCapabilities()
 
 	if err := removeRulesOfEarlierBoot(n.cfg.RunDir); err != nil {
 		return fmt.Errorf("remove the service rules of an earlier boot: %w", err)
@@ -44,8 +44,8 @@ func (n *Node) openStatus() (err error) {
 	return err
 }
 
-// probeUserNamespaces returns whether pods can get user namespaces.
-func (n *Node) probeUserNamespaces() api.NodeSupport {
+// probeCapabilities returns what the kernel and the file systems of the machine lack.
+func (n *Node) probeCapabilities() api.MissingCapabilities {
 	dataDirs := []string{n.cfg.DataDir}
 	if images := n.cfg.ContainerdDirs().DataDir; mounts.IsPoint(images) {
 		dataDirs = append(dataDirs, images)
@@ -53,10 +53,10 @@ func (n *Node) probeUserNamespaces() api.NodeSupport {
 
 	if err := userns.Probe(n.cfg.RunDir, dataDirs...); err != nil {
 		n.log.Warn("user namespaces are not supported; root in a pod is root on the node", "error", err)
-		return api.NodeSupport{Message: err.Error() + ", and restart nodeagent"}
+		return api.MissingCapabilities{api.CapabilityUserNamespaces: err.Error() + ", and restart nodeagent"}
 	}
 
-	return api.NodeSupport{Supported: true}
+	return nil
 }
 
 // fillStatus sets the parts of the node's status that change while it runs.

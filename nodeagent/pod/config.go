@@ -75,8 +75,8 @@ type SandboxSpec struct {
 
 // Sandbox is a pod's network namespace and what else its containers share.
 type Sandbox struct {
-	runtime.Sandbox
-	IP    string
+	runtime.Sandbox // without the fields that follow from the pod, see worker.describeSandbox
+
 	Fresh bool // created by this call, so no earlier container is in it
 }
 
@@ -121,8 +121,8 @@ type Config struct {
 	LeaseFile string
 	// Layers returns the state of the file system for the writable layers of containers. Nil: it is never full.
 	Layers func() (diskspace.Usage, error)
-	// UserNamespaces reports whether the node can give pods user namespaces.
-	UserNamespaces api.NodeSupport
+	// Lacks returns the capabilities that the node does not have. It fails while they are unknown.
+	Lacks func(context.Context) (api.MissingCapabilities, error)
 	// NodeIP is the address at which other nodes reach this one.
 	NodeIP string
 	// IsContested reports whether another machine may run the node's pods. HoldFor is then extended.

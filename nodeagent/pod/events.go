@@ -84,14 +84,23 @@ func (m *Manager) followEvents(ctx context.Context, events <-chan runtime.Event,
 	}
 }
 
-// listRuns passes the status of all runs to the workers, and removes runs of unknown pods.
+// listRuns passes the status of all runs to the workers, and removes what the runtime has of unknown pods.
 func (m *Manager) listRuns(ctx context.Context) error {
 	all, err := m.cfg.Runtime.List(ctx)
 	if err != nil {
 		return err
 	}
 
+	pods, err := m.cfg.Runtime.Pods(ctx)
+	if err != nil {
+		m.cfg.Log.Warn("listing remains of old pods failed; retrying later", "subject", "runtime", "error", err)
+	}
+
 	byPod := map[string]map[string]runtime.Status{}
+	for _, uid := range pods {
+		byPod[uid] = nil // it may have no containers
+	}
+
 	for _, st := range all {
 		uid := st.Labels[plan.LabelUID]
 		if uid == "" {

@@ -34,7 +34,8 @@ type Manager struct {
 	// finished has the pods that have left nothing on the node, by UID.
 	finished map[string]finishedPod
 	// unownedRuns are the runs of the last list that belong to no worker, by pod UID and
-	// run ID. Nil: the runtime has not answered yet.
+	// run ID, including the pods that the runtime has without runs.
+	// Nil: the runtime has not answered yet.
 	unownedRuns map[string]map[string]runtime.Status
 	synced      bool // the API server has reported all pods once
 	// mayHaveUnowned is whether a list of pods or runs has arrived since removeUnowned last ran.

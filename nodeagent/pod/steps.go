@@ -22,6 +22,10 @@ import (
 func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, progress bool, err error) {
 	for _, s := range steps {
 		if err := w.applyStep(ctx, s); err != nil {
+			if errors.Is(err, runtime.ErrSandboxLost) {
+				w.record.SandboxLoss.Begin(time.Now())
+			}
+
 			return done, true, fmt.Errorf("%s: %w", s, err)
 		}
 
@@ -42,6 +46,12 @@ func (w *worker) applyStep(ctx context.Context, s plan.Step) error {
 		return w.createSandbox(ctx)
 	case plan.RemoveSandbox:
 		return w.removeSandbox(ctx)
+	case plan.ResetSandbox:
+		if err := w.cfg.Runtime.RemovePod(ctx, w.pod.Meta.UID); err != nil {
+			return err
+		}
+
+		w.record.SandboxLoss.IsPending = false
 	case plan.CreateContainer:
 		return w.createContainer(ctx, s)
 	case plan.StartContainer:
@@ -108,10 +118,15 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 		return Sandbox{}, err
 	}
 
-	if w.pod.Spec.Powers.RequiresUserNamespace && !w.cfg.UserNamespaces.Supported {
+	lacks, err := w.cfg.Lacks(ctx)
+	if err != nil {
+		return Sandbox{}, err
+	}
+
+	if missing, ok := lacks.Find(w.pod.Spec.Needs()); ok {
 		return Sandbox{}, &runtime.SettingError{
-			Field:   "powers.nodes_without_user_namespaces",
-			Message: "the namespace requires user namespaces, which the node lacks: " + w.cfg.UserNamespaces.Message,
+			Field:   missing.Setting(),
+			Message: fmt.Sprintf("the node lacks the capability %s: %s", missing, lacks[missing]),
 			Advice:  "repair the node, or delete the pod, so that it is replaced on another one",
 		}
 	}
@@ -132,8 +147,22 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 		HadAddress:   w.observed.IP != "" || w.pod.Status.IP != "",
 
 		AllowsMetadata: w.pod.Spec.Powers.Metadata,
-		UserNamespace:  w.cfg.UserNamespaces.Supported && w.pod.Spec.HasUserNamespace(),
+		UserNamespace:  !lacks.Has(api.CapabilityUserNamespaces) && w.pod.Spec.HasUserNamespace(),
 	})
+}
+
+// describeSandbox returns what the containers of the pod share, for the runtime.
+func (w *worker) describeSandbox() runtime.Sandbox {
+	sandbox := w.sandbox.Sandbox
+	sandbox.Name = w.pod.Meta.Name
+	sandbox.HostNetwork = api.Deref(w.pod.Spec.HostNetwork)
+	sandbox.Sysctls = w.pod.Spec.Sysctls
+
+	for _, c := range w.pod.Spec.All() {
+		sandbox.Privileged = sandbox.Privileged || api.Deref(api.Deref(c.Security).Privileged)
+	}
+
+	return sandbox
 }
 
 func (w *worker) removeSandbox(ctx context.Context) error {
@@ -147,7 +176,8 @@ func (w *worker) removeSandbox(ctx context.Context) error {
 	return w.cfg.Files.remove(w.pod.Meta.UID)
 }
 
-// releaseSandbox removes the network and the mounts of a pod, and what the runtime keeps for it.
+// releaseSandbox removes what the runtime keeps for a pod, which may use its network, and then the network and the
+// mounts.
 func (c *Config) releaseSandbox(ctx context.Context, uid string) error {
 	if err := c.Runtime.RemovePod(ctx, uid); err != nil {
 		return err
@@ -251,7 +281,7 @@ func (w *worker) newContainer(
 		Args:           env.expandAll(spec.Args),
 		Env:            env.list(),
 		Mounts:         mounts,
-		Sandbox:        w.sandbox.Sandbox,
+		Sandbox:        w.describeSandbox(),
 		Init:           api.Deref(spec.InitProcess),
 		Security:       newSecurity(spec.Security),
 		CPU:            spec.CPU.Milli(),

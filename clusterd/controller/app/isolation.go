@@ -1,9 +1,6 @@
 package app
 
-import (
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-)
+import "github.com/clusterd/terraform-provider-clusterd/internal/api"
 
 // chooseIsolation returns on_isolation of a new pod with the template. With auto, a pod depends on the run lease
 // only if a replacement could run on another node.
@@ -12,21 +9,22 @@ func (o *ordinals) chooseIsolation(t api.PodTemplate) string {
 		return declared
 	}
 
-	if len(t.Uses()) > 0 || countCandidates(o.state, t.Placement) == 1 {
+	if len(t.Uses()) > 0 || o.countCandidates(t.Placement) == 1 {
 		return api.KeepIsolated
 	}
 
 	return api.StopIsolated
 }
 
-// countCandidates returns the number of nodes whose labels, taints and features fit. Their health and cordons do
-// not count, because these pass.
-func countCandidates(s workload.State, placement *api.Placement) (count int) {
+// countCandidates returns the number of nodes whose labels, taints and capabilities fit. Their health and cordons
+// do not count, because these pass.
+func (o *ordinals) countCandidates(placement *api.Placement) (count int) {
 	want := api.Deref(placement)
+	needs := o.app.Effective.Needs(o.state.Powers)
 
-	for _, n := range s.Nodes {
+	for _, n := range o.state.Nodes {
 		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
-		if isSelected && workload.IsSupported(s.Powers, n) {
+		if isSelected && !n.Status.Lacks.HasAny(needs) {
 			count++
 		}
 	}

@@ -18,9 +18,11 @@ const lingerInterval = time.Second
 // takes no new pods at the moment, because it is cordoned or its agent is disconnected, keeps the pod
 // that it has.
 func selectNodes(app *api.App, s workload.State) (names []string) {
+	needs := app.Effective.Needs(s.Powers)
+
 	hasPod := map[string]bool{}
 	for _, pod := range s.Pods {
-		if !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded() {
+		if !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded() && !awaitsCapability(pod, s) {
 			hasPod[nodeOf(pod)] = true
 		}
 	}
@@ -31,7 +33,7 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 		health := n.Status.Health
 
 		isGone := health.Verdict == api.VerdictDead || health.Verdict == api.VerdictLeft
-		takesPod := health.Schedulable() && workload.IsSupported(s.Powers, n)
+		takesPod := health.Schedulable() && !n.Status.Lacks.HasAny(needs)
 		needsPod := hasPod[name] || takesPod
 		if !isGone && needsPod && isAllowed(app.Effective.Placement, n, hasPod[name]) {
 			names = append(names, name)
@@ -39,6 +41,12 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 	}
 
 	return names
+}
+
+// awaitsCapability reports whether a pod cannot get its node, which has lost a capability since the pod was created.
+func awaitsCapability(pod *api.Pod, s workload.State) bool {
+	target := s.Nodes[pod.Spec.Target]
+	return pod.Spec.Node == "" && target != nil && target.Status.Lacks.HasAny(pod.Spec.Needs())
 }
 
 // nodeOf returns the node that a pod runs on or is meant for. Pods that were created before the app

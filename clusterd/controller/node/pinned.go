@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -33,9 +32,9 @@ func (s State) describePin(pod *api.Pod, n *api.Node) string {
 
 	acceptsPod := func(other *api.Node) bool {
 		isReady := other.Meta.Name != n.Meta.Name && other.Status.Health.Schedulable()
-		isSupported := workload.IsSupported(pod.Spec.Powers, other)
+		isCapable := !other.Status.Lacks.HasAny(pod.Spec.Needs())
 
-		return isReady && isSupported && other.Spec.Refuses(other.Meta.Labels, pod.Spec.Placement) == ""
+		return isReady && isCapable && other.Spec.Refuses(other.Meta.Labels, pod.Spec.Placement) == ""
 	}
 	if !slices.ContainsFunc(s.Nodes, acceptsPod) {
 		return "no other ready node accepts it"

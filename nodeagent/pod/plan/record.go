@@ -17,6 +17,8 @@ type Record struct {
 	// WasReady is whether the pod was ever ready, so clients may be connected to it.
 	WasReady bool `json:"was_ready,omitempty"`
 	Stop     Stop `json:"stop,omitzero"`
+	// SandboxLoss is set when the runtime has lost what the containers share.
+	SandboxLoss SandboxLoss `json:"sandbox_loss,omitzero"`
 	// OOMKills counts killed processes, by container.
 	OOMKills map[string]OOMKills `json:"oom_kills,omitempty"`
 	// BootID is the node's boot in which the pod arrived, or the runtime last answered about it.

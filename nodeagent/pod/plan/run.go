@@ -28,6 +28,21 @@ func (p *planner) runPod() {
 
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 
+	if p.record.SandboxLoss.IsPending {
+		p.resetSandbox()
+	} else {
+		p.runContainers()
+	}
+
+	if p.isStopping() {
+		p.record.Undo(p.plan.Steps)
+		p.plan.Steps = nil
+		p.stopPod()
+	}
+}
+
+// runContainers records the runs that have ended, and starts the next ones.
+func (p *planner) runContainers() {
 	for _, name := range p.containers() {
 		p.recordRun(name)
 	}
@@ -38,12 +53,6 @@ func (p *planner) runPod() {
 
 	if !p.isStopping() {
 		p.advanceContainers()
-	}
-
-	if p.isStopping() {
-		p.record.Undo(p.plan.Steps)
-		p.plan.Steps = nil
-		p.stopPod()
 	}
 }
 

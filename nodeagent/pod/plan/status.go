@@ -28,6 +28,7 @@ func (p *planner) updateStatus() {
 
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false
+	st.Lacks = ""
 	p.updateContainerStatuses()
 	ready := p.isReady()
 
@@ -49,6 +50,9 @@ func (p *planner) updateStatus() {
 		if !p.observed.DiskFullSince.IsZero() {
 			st.Reason = api.DiskFull
 		}
+	case p.record.SandboxLoss.IsPending:
+		st.Reason = api.ReasonRestarting
+		st.Message = "all containers restart: " + sandboxLostMessage
 	}
 
 	p.setReady(ready)

@@ -27,6 +27,7 @@ type Action string
 const (
 	CreateSandbox    Action = "+ sandbox"
 	RemoveSandbox    Action = "- sandbox"
+	ResetSandbox     Action = "~ sandbox" // the runtime forgets the pod; network and mounts stay
 	PullImage        Action = "+ image"
 	CreateContainer  Action = "+"
 	StartContainer   Action = ">"
@@ -62,7 +63,7 @@ func (s Step) IsRecorded() bool { return s.Action == SignalContainer }
 
 func (s Step) String() string {
 	switch s.Action {
-	case CreateSandbox, RemoveSandbox, DrainConnections, RunPreStop:
+	case CreateSandbox, RemoveSandbox, ResetSandbox, DrainConnections, RunPreStop:
 		return string(s.Action)
 	case PullImage:
 		return string(s.Action) + " " + s.Arg

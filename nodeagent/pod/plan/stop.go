@@ -58,16 +58,18 @@ func (p *planner) stopPod() {
 		return
 	}
 
-	// The main container stops first, then the others in reverse start order.
-	others := append(p.initContainers(), p.sidecars()...)
-	slices.Reverse(others)
+	p.stopContainer(p.nextToStop(running))
+}
 
-	for _, name := range append([]string{api.MainContainer}, others...) {
+// nextToStop returns the running container that has started last. So the main container stops first.
+func (s *state) nextToStop(running map[string]runtime.Status) string {
+	for _, name := range slices.Backward(s.containers()) {
 		if _, ok := running[name]; ok {
-			p.stopContainer(name)
-			return
+			return name
 		}
 	}
+
+	return ""
 }
 
 func (p *planner) recordExitsWhileStopping() {
@@ -206,10 +208,7 @@ func (p *planner) killContainer(name string) {
 // removePod removes the containers and the sandbox. The plan is finished once they are
 // gone and the API server has the final status.
 func (p *planner) removePod() {
-	for _, id := range slices.Sorted(maps.Keys(p.observed.Runs)) {
-		labels := p.observed.Runs[id].Labels
-		p.addSteps(Step{Action: RemoveContainer, Container: labels[LabelContainer], Attempt: AttemptOf(labels)})
-	}
+	p.removeRuns()
 
 	if !p.observed.SandboxRemoved {
 		p.addSteps(Step{Action: RemoveSandbox})
@@ -217,4 +216,11 @@ func (p *planner) removePod() {
 
 	isReported := p.observed.Orphaned || p.observed.AckedPhase.HasEnded()
 	p.plan.Finished = p.isRemoved() && isReported
+}
+
+func (p *planner) removeRuns() {
+	for _, id := range slices.Sorted(maps.Keys(p.observed.Runs)) {
+		labels := p.observed.Runs[id].Labels
+		p.addSteps(Step{Action: RemoveContainer, Container: labels[LabelContainer], Attempt: AttemptOf(labels)})
+	}
 }

@@ -113,9 +113,8 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, why)
 	}
 
-	if pod.Spec.Powers.RequiresUserNamespace && !node.Status.UserNamespaces.Supported {
-		return state.Conflict(api.Conflict, o.Ref(),
-			"node %s has no user namespaces: choose another one, or set powers.nodes_without_user_namespaces", name)
+	if missing, ok := node.Status.Lacks.Find(pod.Spec.Needs()); ok {
+		return state.Conflict(api.Conflict, o.Ref(), "node %s lacks %s: choose another one", name, missing.Describe())
 	}
 
 	return reserveResources(t, o, pod, node)

@@ -3,6 +3,7 @@ package admission
 import (
 	"encoding/base64"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -30,6 +31,11 @@ func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	if err := rules.admitOtherAddresses(t, status); err != nil {
 		return err
 	}
+
+	// No pod needs a capability that only a newer agent knows.
+	maps.DeleteFunc(status.Lacks, func(c api.NodeCapability, _ string) bool {
+		return !slices.Contains(api.NodeCapabilities, c)
+	})
 
 	isInvalidName := func(name string) bool { return api.CheckName(name) != nil }
 

@@ -237,6 +237,18 @@ func (p *writePlan) warnMissingContents(namespace string, missing []missingConte
 	}
 }
 
+// warnSkippedNodes adds a warning if nodes get no pod of a per_node app because they lack a capability.
+func (p *writePlan) warnSkippedNodes() {
+	if skipped := api.Deref(p.Placement).Skipped; skipped != "" {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnNodesSkipped,
+			Path:    "spec.per_node",
+			Summary: "some nodes get no pod",
+			Message: skipped + "; to see which: clusterd get nodes -o wide",
+		})
+	}
+}
+
 // warnInsufficientRoom adds a warning if some pods of an app or job would not find a node.
 func (p *writePlan) warnInsufficientRoom(o api.Any) {
 	placement := p.Placement
@@ -527,6 +539,7 @@ func (h *Handler) planEffects(r *httpapi.Request, run *dryRun, p *writePlan) err
 	}
 
 	p.warnInsufficientRoom(next)
+	p.warnSkippedNodes()
 
 	return nil
 }

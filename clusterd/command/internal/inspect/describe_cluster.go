@@ -79,16 +79,25 @@ func (d *describer) findIPv6(ctx context.Context, ipv4 string) string {
 	return api.EmbedIPv4(network.Spec.IPv6Prefix(), ip).String()
 }
 
-// describeUsers returns whether the pods of a node get user namespaces, or "" if it has not said so.
-func describeUsers(support api.NodeSupport) string {
+// describeUsers returns whether the pods of a node get user namespaces, or "" if its agent has not reported yet.
+func describeUsers(s api.NodeStatus) string {
 	switch {
-	case support.Supported:
+	case s.Lacks.Has(api.CapabilityUserNamespaces):
+		return "no user namespaces, so root in a pod is root on the node"
+	case s.Version != "":
 		return "each pod has a user namespace"
-	case support.Message != "":
-		return "no user namespaces, so root in a pod is root on the node: " + support.Message
 	}
 
 	return ""
+}
+
+// formatMissingCapabilities returns a line for each capability that a node lacks.
+func formatMissingCapabilities(lacks api.MissingCapabilities) (lines []string) {
+	for _, c := range lacks.Names() {
+		lines = append(lines, fmt.Sprintf("%s (required by %s): %s", c, c.Setting(), lacks[c]))
+	}
+
+	return lines
 }
 
 func (d *describer) printNode(ctx context.Context, n *api.Node) error {
@@ -110,8 +119,10 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"capacity", formatResources(s.Capacity),
 		"allocatable", formatResources(s.Allocatable),
 		"platform", strings.Trim(s.OS+"/"+s.Arch, "/"),
-		"users", describeUsers(s.UserNamespaces),
+		"runtime", s.Runtime.String(),
+		"users", describeUsers(s),
 		"version", s.Version))
+	d.printSection("Missing capabilities", formatMissingCapabilities(s.Lacks))
 	d.printSection("Paths to other nodes", formatPaths(s.Network.Paths))
 	d.printSection("Unknown volumes", formatUnknownVolumes([]*api.Node{n}, ""))
 

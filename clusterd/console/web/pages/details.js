@@ -44,6 +44,10 @@ function describeNode(node) {
   return node.cordoned ? 'Ready, but cordoned: it gets no new pods.' : 'Ready.'
 }
 
+function describeRuntime({ name = 'builtin', version } = {}) {
+  return version ? `${name} (${version})` : name
+}
+
 export function Node({ name }) {
   const node = cluster.nodes.find('', name)
   const pods = cluster.pods.of(`node/${name}`)
@@ -56,6 +60,7 @@ export function Node({ name }) {
   const live = pods.filter(p => p.state !== 'ended')
   const used = key => live.reduce((n, p) => n + p[key], 0)
   const isDown = node.verdict !== 'ready'
+  const lacks = Object.entries(object?.status.lacks ?? {})
 
   return html`
     <${Title} name=${name} plural="nodes">${describeNode(node)}</${Title}>
@@ -101,6 +106,15 @@ export function Node({ name }) {
           <dd>${node.version}</dd>
           <dt>System</dt>
           <dd>${object?.status.os} ${object?.status.arch}</dd>
+          <dt>Runtime</dt>
+          <dd>${object && describeRuntime(object.status.runtime)}</dd>
+          ${
+            lacks.length > 0 &&
+            html`
+              <dt>Lacks</dt>
+              <dd>${lacks.map(([capability, why]) => html`<div key=${capability}>${capability}: ${why}</div>`)}</dd>
+            `
+          }
           <dt>Labels</dt>
           <dd>
             ${

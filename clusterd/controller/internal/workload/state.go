@@ -74,11 +74,6 @@ func NewState(caches *reconcile.Caches, namespace string, pods []*api.Pod, now t
 	}
 }
 
-// IsSupported reports whether a node has the features that the namespace of a pod requires.
-func IsSupported(powers api.PodPowers, n *api.Node) bool {
-	return !powers.RequiresUserNamespace || n.Status.UserNamespaces.Supported
-}
-
 // ResolveContents returns the versions of the configs and secrets that pods with the template
 // use.
 func (s State) ResolveContents(t api.PodTemplate) api.ResolvedContents {

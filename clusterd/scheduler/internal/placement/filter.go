@@ -91,11 +91,8 @@ var filters = append([]filter{
 	},
 	{
 		waitsFor: NodeChanged,
-		fits:     func(q *query, i int) bool { return !q.needsUserNamespaces || q.nodes[i].hasUserNamespaces },
-		describe: func(_ *query, refused []int) string {
-			return fmt.Sprintf("%d %s no user namespaces (allow that with powers.nodes_without_user_namespaces)",
-				len(refused), plural(len(refused), "has", "have"))
-		},
+		fits:     func(q *query, i int) bool { return q.findMissing(i) == "" },
+		describe: describeMissing,
 	},
 	{
 		waitsFor: NodeChanged,

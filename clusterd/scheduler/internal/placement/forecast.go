@@ -12,7 +12,7 @@ type Workload struct {
 	namespace string
 	owner     string // as in OwnerOf
 	template  api.PodTemplate
-	powers    api.PodPowers
+	needs     []api.NodeCapability
 	pods      int
 	isPerNode bool
 }
@@ -25,6 +25,7 @@ func NewWorkload(o api.Any, powers api.PodPowers) (w Workload, err error) {
 			namespace: v.Meta.Namespace,
 			owner:     v.Meta.Namespace + "/" + v.Meta.Name,
 			template:  v.Effective.PodTemplate,
+			needs:     v.Effective.Needs(powers),
 			pods:      api.Deref(v.Effective.Replicas),
 			isPerNode: api.Deref(v.Effective.PerNode),
 		}
@@ -36,13 +37,12 @@ func NewWorkload(o api.Any, powers api.PodPowers) (w Workload, err error) {
 			namespace: v.Meta.Namespace,
 			owner:     v.Meta.Namespace + "/" + jobPrefix + v.Meta.Name,
 			template:  v.Effective.PodTemplate,
+			needs:     v.Effective.Needs(powers),
 			pods:      v.Effective.Width(),
 		}
 	default:
 		err = fmt.Errorf("only apps and jobs have pods, got %s", o.Ref())
 	}
-
-	w.powers = powers
 
 	return w, err
 }
@@ -58,7 +58,7 @@ const forecastRevision = "plan"
 // result also has for each node why one more pod would not fit there now, or "".
 func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
-	r.applyPowers(w.powers)
+	r.setNeeds(w.needs)
 
 	wanted := w.pods
 	if w.isPerNode {
@@ -72,9 +72,13 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	}
 
 	q := &query{State: s, request: r}
+	if w.isPerNode {
+		out.Skipped = describeMissing(q, q.listIncapable())
+	}
+
 	for uid, pod := range existing {
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
-		current.applyPowers(w.powers)
+		current.setNeeds(w.needs)
 
 		isEqual := pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key
 		if isEqual && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {

@@ -52,6 +52,8 @@ type Decision struct {
 	WaitsFor   Changes // after which the pod may fit
 	// VolumeProblem is why the pod cannot use one of its volumes on any node.
 	VolumeProblem api.Reason
+	// Lacks is a capability that the pod needs, and that all nodes which it could otherwise use lack.
+	Lacks api.NodeCapability
 	// Nominated is the node on which resources are reserved for the pod, until the pods that are preempted for it
 	// have stopped. Preempted has those that must still be asked to stop.
 	Nominated string
@@ -70,6 +72,10 @@ func (d Decision) String() string {
 
 	if d.AwaitsNode {
 		text += " (awaits a node)"
+	}
+
+	if d.Lacks != "" {
+		text += " (awaits " + string(d.Lacks) + ")"
 	}
 
 	for _, pod := range d.Preempted {
@@ -108,6 +114,7 @@ type class struct {
 	awaitsNode     bool
 	dataNode       string
 	volumeProblem  api.Reason
+	lacks          api.NodeCapability
 	waitsFor       Changes
 	isHopeless     bool // no pod can be preempted for the class
 }
@@ -164,6 +171,7 @@ func (s *State) chooseNode(c *class) int {
 		c.dataNode = s.findDataNode(c.request)
 		c.message = joinRefusals(c.refusals)
 		c.awaitsNode = s.hasRecoveringNode(c.request)
+		c.lacks = s.findBlockingCapability(c)
 		c.awaitsCapacity = slices.ContainsFunc(c.candidates, func(i int32) bool { return s.wouldFitAlone(c, int(i)) })
 	}
 
@@ -225,6 +233,7 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 		Message:        c.message,
 		DataNode:       c.dataNode,
 		VolumeProblem:  c.volumeProblem,
+		Lacks:          c.lacks,
 		AwaitsCapacity: c.awaitsCapacity,
 		AwaitsNode:     c.awaitsNode,
 		WaitsFor:       c.waitsFor,

@@ -23,7 +23,7 @@ type given struct {
 		Labels, Taints     map[string]string
 		Verdict            api.Verdict // ready by default
 		Cordoned, Draining bool
-		UserNamespaces     bool
+		Lacks              api.MissingCapabilities
 	}
 	Pods    []givenPod
 	Volumes []struct {
@@ -43,6 +43,7 @@ type givenPod struct {
 	Mounts                                 map[string]api.Mount
 	Ports                                  map[string]api.Port
 	Powers                                 api.PodPowers
+	OnIsolation                            string
 	Ready, Deleting, HostNetwork           bool
 }
 
@@ -51,6 +52,7 @@ func (g givenPod) build(name string) *api.Pod {
 	pod.Spec.Mounts = g.Mounts
 	pod.Spec.Ports = g.Ports
 	pod.Spec.Powers = g.Powers
+	pod.Spec.OnIsolation = g.OnIsolation
 	pod.Spec.HostNetwork = &g.HostNetwork
 
 	pod.Spec.Node = g.Node
@@ -71,7 +73,7 @@ func (g given) build() (s *State, pending []Candidate) {
 		o := placementtest.NewNode(n.Name, n.CPU, n.Memory)
 		o.Meta.Labels = n.Labels
 		o.Spec.Taints = n.Taints
-		o.Status.UserNamespaces.Supported = n.UserNamespaces
+		o.Status.Lacks = n.Lacks
 
 		o.Spec.Cordoned = n.Cordoned
 		o.Status.Allocatable.Pods = n.Pods

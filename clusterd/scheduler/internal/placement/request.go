@@ -18,7 +18,7 @@ type Changes uint8
 const (
 	RoomFreed   Changes = 1 << iota // on a node
 	PodsChanged                     // pods of some app started or ended
-	NodeChanged                     // a node was added, or its labels, taints or features have changed
+	NodeChanged                     // a node was added, or its labels, taints or capabilities have changed
 	RetryDue                        // the API refused the node of the pod some time ago
 	VictimBound                     // a pod of a lower priority that was only planned is bound, and can be preempted
 
@@ -35,7 +35,7 @@ type request struct {
 	priority int
 	target   string // the only node that is allowed, or ""
 
-	needsUserNamespaces bool
+	needs []api.NodeCapability
 
 	require, prefer        map[string]string
 	tolerate               []string
@@ -75,7 +75,7 @@ func revisionKey(owner, revision string) string { return owner + "@" + revision 
 
 func newRequest(pod *api.Pod) *request {
 	r := newTemplateRequest(pod.Meta.Namespace, OwnerOf(pod), pod.Spec.Revision, &pod.Spec.PodTemplate)
-	r.applyPowers(pod.Spec.Powers)
+	r.setNeeds(pod.Spec.Needs())
 
 	r.target = pod.Spec.Target
 	if r.target != "" {
@@ -123,14 +123,6 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 	r.key += string(placement)
 
 	return r
-}
-
-// applyPowers adds what the namespace requires of the node.
-func (r *request) applyPowers(powers api.PodPowers) {
-	if powers.RequiresUserNamespace {
-		r.needsUserNamespaces = true
-		r.key += " with user namespaces"
-	}
 }
 
 // newTerms returns the terms for apps of the same namespace, in order.

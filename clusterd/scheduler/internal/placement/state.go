@@ -48,8 +48,7 @@ type node struct {
 	labels       map[string]string
 	taints       map[string]string
 	capacity     resources
-
-	hasUserNamespaces bool
+	lacks        api.MissingCapabilities
 }
 
 // load is the part of a node that changes with its pods. It is small, because every decision reads it for
@@ -202,8 +201,8 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 		changes |= NodeChanged
 	}
 
-	if n.hasUserNamespaces != o.Status.UserNamespaces.Supported {
-		n.hasUserNamespaces = o.Status.UserNamespaces.Supported
+	if !maps.Equal(n.lacks, o.Status.Lacks) {
+		n.lacks = o.Status.Lacks
 		changes |= NodeChanged
 	}
 

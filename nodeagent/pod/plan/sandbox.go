@@ -1,0 +1,127 @@
+package plan
+
+import (
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// A runtime may lose what the containers of a pod share, such as the process that holds their IPC namespace. They
+// keep running, but the next one could not join them. So all of them stop, and the pod starts from its first
+// init container. It keeps its address and its mounts.
+
+const sandboxLostMessage = "the container runtime has lost the sandbox of the pod"
+
+// maxSandboxBackoff is the longest delay before a sandbox that is lost again and again is reset.
+const maxSandboxBackoff = 30 * time.Second
+
+// SandboxLoss records that the runtime has returned runtime.ErrSandboxLost.
+type SandboxLoss struct {
+	IsPending bool      `json:"pending,omitempty"` // the sandbox has not been reset yet
+	At        time.Time `json:"at,omitzero"`
+	Repeats   int       `json:"repeats,omitempty"` // earlier losses that followed each other closely
+}
+
+// Begin records a loss.
+func (l *SandboxLoss) Begin(now time.Time) {
+	repeats := 0
+	if now.Sub(l.At) < recoveredAfter {
+		repeats = l.Repeats + 1
+	}
+
+	*l = SandboxLoss{IsPending: true, At: now.UTC(), Repeats: repeats}
+}
+
+// resetAt returns when the sandbox may be reset.
+func (l SandboxLoss) resetAt() time.Time {
+	if l.Repeats == 0 {
+		return l.At
+	}
+
+	return l.At.Add(backoff(time.Second, maxSandboxBackoff, l.Repeats, 0))
+}
+
+// resetSandbox stops and removes all containers, and then the runtime's part of the sandbox.
+func (p *planner) resetSandbox() {
+	for _, name := range p.containers() {
+		p.adoptNewestRun(name)
+	}
+
+	if p.pod.Spec.Once {
+		p.endStartedJob()
+	}
+
+	if p.isStopping() {
+		return
+	}
+
+	if running := p.runningContainers(); len(running) > 0 {
+		p.stopForReset(running)
+		return
+	}
+
+	p.record.MainStarted = false
+
+	for _, name := range p.containers() {
+		p.prepareRestart(name)
+	}
+
+	p.removeRuns()
+
+	if resetAt := p.record.SandboxLoss.resetAt(); !p.hasReached(resetAt) {
+		p.requeueAt(resetAt)
+		return
+	}
+
+	p.addSteps(Step{Action: ResetSandbox})
+}
+
+// endStartedJob ends a pod that runs once, if its main container has started. Its job decides about another attempt.
+func (p *planner) endStartedJob() {
+	p.recordRun(api.MainContainer)
+
+	if _, isRunning := p.runningContainers()[api.MainContainer]; isRunning {
+		p.endPod(p.newCause(api.MainContainer, api.ReasonNodeError, "main was stopped: "+sandboxLostMessage))
+	}
+}
+
+// stopForReset stops the running containers one after another, each with the grace period of the pod.
+func (p *planner) stopForReset(running map[string]runtime.Status) {
+	for name := range running {
+		c := p.container(name)
+		c.Healthy = false
+		p.setContainer(name, c)
+	}
+
+	name := p.nextToStop(running)
+
+	c := p.container(name)
+	if c.Termination.RequestedAt.IsZero() {
+		c.Termination = Termination{RequestedAt: p.now, Message: sandboxLostMessage}
+		p.setContainer(name, c)
+		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
+	}
+
+	if !c.Termination.Killed {
+		p.killContainerAt(name, c.Termination.RequestedAt.Add(p.gracePeriod()))
+	}
+}
+
+// prepareRestart gives a container that has run its next attempt. That does not count as a failure.
+func (p *planner) prepareRestart(name string) {
+	c := p.container(name)
+	run, created := p.currentRun(name)
+
+	hasExited := created && run.State == runtime.Exited
+	if !hasExited && !c.Completed {
+		return
+	}
+
+	if hasExited && !run.Exit.Unknown {
+		c.LastExit = newExit(run)
+	}
+
+	p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, sandboxLostMessage)
+	p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
+}
