@@ -23,7 +23,11 @@ func TestParametersOfBothProtocols(t *testing.T) {
 		wantEvents string
 	}{
 		"parameters": {
-			input:      &bootapi.BootstrapParams{InstanceID: "web", Namespace: "clusterd", ContainerdTtrpcAddress: "/new"},
+			input: &bootapi.BootstrapParams{
+				InstanceID:             "web",
+				Namespace:              "clusterd",
+				ContainerdTtrpcAddress: "/new",
+			},
 			wantEvents: "/new",
 		},
 		"options, which can be decoded as parameters": {

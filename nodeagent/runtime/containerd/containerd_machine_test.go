@@ -16,47 +16,70 @@ import (
 func TestConformance(t *testing.T) {
 	testkit.Require(t, testkit.Root)
 
-	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node {
-		m := acquireMachine(t)
+	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node { return acquireMachine(t).newNode() })
+}
 
-		n := &runtimetest.Node{
-			Runtime:    m.runtime,
-			Image:      "toolbox:1",
-			Beat:       300 * time.Millisecond,
-			SandboxDir: m.dir,
-			Leaks:      m.leaks,
-			Crash:      m.crash,
-		}
-		n.Reopen = func(t *testing.T) {
-			if err := m.runtime.Close(); err != nil {
-				t.Error(err)
+// TestShortConformance has one daemon of each kind, which the parts use in turns. make soak runs all parts.
+func TestShortConformance(t *testing.T) {
+	for kind, parts := range map[string][]string{
+		"containerd": runtimetest.Short,
+		"docker":     {"Info", "Life", "Logs", "Exec", "UserNamespaces"}, // the same containerd, with other settings
+	} {
+		t.Run(kind, func(t *testing.T) {
+			idle := make(chan *machine, 1)
+			idle <- newInstalledMachine(t, startInstalled(t, kind))
+
+			open := func(t *testing.T) *runtimetest.Node {
+				m := <-idle
+				t.Cleanup(func() { idle <- m })
+
+				return m.newNode()
 			}
 
-			next, err := containerd.Open(m.config)
-			if err != nil {
-				t.Fatal(err)
-			}
+			runtimetest.Run(t, open, parts...)
+		})
+	}
+}
 
-			m.runtime = next
-			n.Runtime = next
-		}
-		n.Archive = func(t *testing.T) ([]byte, string) {
-			b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			return b, "docker.io/library/loaded:2"
-		}
-		n.Reloaded = func(t *testing.T) []byte {
-			b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGINT" })
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			return b
+// newNode returns the machine for one part of the conformance suite.
+func (m *machine) newNode() *runtimetest.Node {
+	n := &runtimetest.Node{
+		Runtime:    m.runtime,
+		Image:      "toolbox:1",
+		Beat:       300 * time.Millisecond,
+		SandboxDir: m.dir,
+		Leaks:      m.leaks,
+		Crash:      m.crash,
+	}
+	n.Reopen = func(t *testing.T) {
+		if err := m.runtime.Close(); err != nil {
+			t.Error(err)
 		}
 
-		return n
-	})
+		next, err := containerd.Open(m.config)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		m.runtime = next
+		n.Runtime = next
+	}
+	n.Archive = func(t *testing.T) ([]byte, string) {
+		b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return b, "docker.io/library/loaded:2"
+	}
+	n.Reloaded = func(t *testing.T) []byte {
+		b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGINT" })
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return b
+	}
+
+	return n
 }

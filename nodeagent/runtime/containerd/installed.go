@@ -192,7 +192,8 @@ func (c Config) checkOwner(all []containers.Container) error {
 	for _, container := range all {
 		if owner := cmp.Or(container.Labels[ownerLabel], c.DataDir); c.External && owner != c.DataDir {
 			return fmt.Errorf("containerd at %s has containers of another node, whose data is in %s: "+
-				"give each node its own containerd, or remove them with ctr --namespace %s", c.Address, owner, namespace)
+				"give each node its own containerd, or remove them with ctr --namespace %s",
+				c.Address, owner, namespace)
 		}
 	}
 

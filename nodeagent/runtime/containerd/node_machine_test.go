@@ -398,7 +398,10 @@ func (m *machine) listRemains() (left []string) {
 		m.getFiles().state + "/*/clusterd/*",
 		m.getFiles().root + "/io.containerd.snapshotter.v1.overlayfs/snapshots/*/work/work",
 	}
-	for _, dir := range []string{"data/journal", "run/runc/*", "run/exec", "run/mounts", "run/s", "run/users", "layers"} {
+
+	for _, dir := range []string{
+		"data/journal", "run/runc/*", "run/exec", "run/mounts", "run/s", "run/users", "layers",
+	} {
 		patterns = append(patterns, filepath.Join(m.dir, dir, "*"))
 	}
 

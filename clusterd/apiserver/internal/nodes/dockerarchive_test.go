@@ -153,7 +153,11 @@ func TestArchivesAreBounded(t *testing.T) {
 			add(w, tar.Header{Name: "manifest.json"}, `[{"Layers":[`+strings.Repeat(`"",`, maxReferences)+`""]}]`)
 		},
 		"sparse": func(w *tar.Writer) {
-			records := map[string]string{"GNU.dense_.map": "0,1", "GNU.dense_.numblocks": "1", "GNU.dense_.size": "9999999"}
+			records := map[string]string{
+				"GNU.dense_.map":       "0,1",
+				"GNU.dense_.numblocks": "1",
+				"GNU.dense_.size":      "9999999",
+			}
 			add(w, tar.Header{Name: "holes", PAXRecords: records}, "x")
 		},
 	} {
