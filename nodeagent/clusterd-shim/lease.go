@@ -19,41 +19,16 @@ import (
 
 // checkLease returns an error if the container needs a lease and the node has none.
 func checkLease(id, path string) error {
-	if path != "" && lease.Remaining(path, lease.Boot) == 0 {
-		return fmt.Errorf("container %s: the node has no valid run lease", id)
+	if err := lease.Check(path); err != nil {
+		return fmt.Errorf("container %s: %w", id, err)
 	}
 
 	return nil
 }
 
-// enforceLease kills the container when the lease has expired. It repeats that until
-// ended is closed.
+// enforceLease kills the container when the lease has expired, until ended is closed.
 func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
-	tick := time.NewTicker(lease.CheckInterval)
-	defer tick.Stop()
-
-	var until time.Duration // the file is read again only after this time
-	for {
-		select {
-		case <-ended:
-			return
-		case <-tick.C:
-		}
-
-		if lease.Boot() < until {
-			continue
-		}
-
-		if current, err := lease.Read(path); err == nil {
-			until = current.Until
-		}
-
-		if lease.Boot() < until {
-			continue
-		}
-
-		_ = s.killAll(id) // the next tick retries
-	}
+	lease.Enforce(path, ended, func() { _ = s.killAll(id) }) // the next call retries
 }
 
 // killTimeout limits one attempt to kill a container whose lease has expired.

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/containerd/containerd/api/types/runc/options"
@@ -21,17 +20,19 @@ import (
 	"github.com/containerd/containerd/v2/pkg/cio"
 	"github.com/containerd/containerd/v2/pkg/oci"
 	"github.com/containerd/errdefs"
-	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
 )
 
 // Create stores the container and its snapshot. Start creates its task.
 func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
-	defer r.pods.lock(c.Pod)()
+	defer r.pods.Lock(c.Pod)()
 
 	if _, err := r.load(ctx, c.ID); !errors.Is(err, runtime.ErrNotFound) {
 		return err // nil if the container exists
@@ -70,7 +71,7 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 	}
 
 	if err != nil {
-		return fmt.Errorf("create container %s: %w", c.ID, startError(err))
+		return fmt.Errorf("create container %s: %w", c.ID, starterror.Explain(err))
 	}
 
 	return nil
@@ -164,7 +165,7 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
 	}
-	defer r.pods.lock(pod)()
+	defer r.pods.Lock(pod)()
 
 	if err := r.start(ctx, c); err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
@@ -179,7 +180,7 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 		return err // nil if the container was started before
 	}
 
-	if _, err := r.config.makeShimGroup(cgroup.Root); err != nil { // an empty group may have been removed
+	if _, err := podgroup.MakeShimGroup(r.config.Cgroup); err != nil { // an empty group may have been removed
 		return err
 	}
 
@@ -190,10 +191,10 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	t, err := createTask(ctx, c)
 	if err != nil {
 		if spec, specErr := c.Spec(ctx); specErr == nil && spec.Process != nil {
-			err = ulimitError(err, spec.Process.Rlimits)
+			err = starterror.ExplainUlimit(err, spec.Process.Rlimits)
 		}
 
-		return startError(err)
+		return starterror.Explain(err)
 	}
 
 	pod, err := r.limitPod(ctx, c)
@@ -204,10 +205,10 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	if err := t.Start(ctx); err != nil {
 		group := stats.At(cgroup.Root, r.config.podGroup(pod, c.ID()))
 		if group.CountOOMKills() > 0 {
-			err = fmt.Errorf("%s: %w", initOOMKilled, err)
+			err = fmt.Errorf("%s: %w", starterror.InitOOMKilled, err)
 		}
 
-		return errors.Join(startError(err), deleteTask(context.WithoutCancel(ctx), t))
+		return errors.Join(starterror.Explain(err), deleteTask(context.WithoutCancel(ctx), t))
 	}
 
 	return nil
@@ -254,7 +255,7 @@ func podOf(ctx context.Context, c client.Container) (string, error) {
 // Signal sends a signal to the first process. SIGKILL ends all processes, because they
 // are in its PID namespace.
 func (r *Runtime) Signal(ctx context.Context, id, name string) error {
-	number, err := signalNumber(name)
+	number, err := signals.Parse(name)
 	if err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
@@ -280,33 +281,6 @@ func (r *Runtime) Signal(ctx context.Context, id, name string) error {
 	return nil
 }
 
-// signalNumber parses names and numbers such as SIGTERM, TERM, 15 and SIGRTMIN+3.
-func signalNumber(name string) (syscall.Signal, error) {
-	const firstRealTime, last = 34, 64
-
-	if n, err := strconv.Atoi(name); err == nil && n > 0 && n <= last {
-		return syscall.Signal(n), nil
-	}
-
-	full := "SIG" + strings.TrimPrefix(strings.ToUpper(name), "SIG")
-	if suffix, ok := strings.CutPrefix(full, "SIGRTMIN"); ok {
-		if suffix == "" {
-			return firstRealTime, nil
-		}
-
-		offset, err := strconv.Atoi(strings.TrimPrefix(suffix, "+"))
-		if err == nil && offset >= 0 && offset <= last-firstRealTime {
-			return syscall.Signal(firstRealTime + offset), nil
-		}
-	}
-
-	if n := unix.SignalNum(full); n != 0 {
-		return n, nil
-	}
-
-	return 0, fmt.Errorf("signal must be a name such as SIGTERM, got %q", name)
-}
-
 // Remove kills and deletes the container. Its log is kept.
 func (r *Runtime) Remove(ctx context.Context, id string) error {
 	c, err := r.load(ctx, id)
@@ -324,7 +298,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	}
 
 	pod := info.Labels[podLabel]
-	defer r.pods.lock(pod)()
+	defer r.pods.Lock(pod)()
 
 	if err := deleteTaskOf(ctx, c); err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
@@ -351,7 +325,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 
 // RemovePod removes the cgroup of a pod. It fails while that has processes.
 func (r *Runtime) RemovePod(_ context.Context, pod string) error {
-	defer r.pods.lock(pod)()
+	defer r.pods.Lock(pod)()
 
 	_, err := cgroup.Remove(cgroup.Root, r.config.podGroup(pod))
 

@@ -31,6 +31,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/locks"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
 )
 
 // Config configures a Runtime. Paths must be absolute.
@@ -80,7 +82,7 @@ type Runtime struct {
 	runcCheck runcCheck
 	shimGroup string       // directory of the cgroup of the shims; empty: that of the agent
 	verified  atomic.Value // version of containerd that has passed Verify
-	pods      namedLocks   // by pod UID
+	pods      locks.Named  // by pod UID
 	lostExits sync.Map     // IDs of containers whose exit status is lost
 	running   runningProcesses
 
@@ -115,7 +117,7 @@ func Open(c Config) (*Runtime, error) {
 		c.Log.Warn("kernel limits not raised; a container can exhaust the inotify instances of others", "error", err)
 	}
 
-	shimGroup, err := c.makeShimGroup(cgroup.Root)
+	shimGroup, err := podgroup.MakeShimGroup(c.Cgroup)
 	if err != nil {
 		return nil, err
 	}
@@ -200,46 +202,4 @@ func loadTask(ctx context.Context, c client.Container) (client.Task, error) {
 	}
 
 	return t, nil
-}
-
-// namedLocks has a mutex for each name in use.
-type namedLocks struct {
-	mu    sync.Mutex
-	locks map[string]*namedLock
-}
-
-type namedLock struct {
-	sync.Mutex
-	users int // that hold the lock or wait for it
-}
-
-// lock locks a name until the caller calls unlock.
-func (l *namedLocks) lock(name string) (unlock func()) {
-	l.mu.Lock()
-	if l.locks == nil {
-		l.locks = map[string]*namedLock{}
-	}
-
-	entry := l.locks[name]
-	if entry == nil {
-		entry = &namedLock{}
-		l.locks[name] = entry
-	}
-
-	entry.users++
-	l.mu.Unlock()
-
-	entry.Lock()
-
-	return func() {
-		entry.Unlock()
-
-		l.mu.Lock()
-		defer l.mu.Unlock()
-
-		entry.users--
-		if entry.users == 0 {
-			delete(l.locks, name)
-		}
-	}
 }

@@ -12,14 +12,15 @@ import (
 	"syscall"
 	"time"
 
+	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/leases"
-	"github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/usage"
 )
 
 // layer returns the directory of a container's writable layer. The shim creates it.
@@ -32,14 +33,36 @@ func (r *Runtime) DiskUsage(ctx context.Context, id string) (runtime.DiskUsage, 
 		return runtime.DiskUsage{}, fmt.Errorf("disk usage of %w", err)
 	}
 
-	usage, err := fs.DiskUsage(ctx, r.config.layer(id))
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	used, err := usage.MeasureLayer(ctx, r.config.layer(id), listPIDs(ctx, c))
+	if err != nil {
 		return runtime.DiskUsage{}, fmt.Errorf("disk usage of container %s: %w", id, err)
 	}
 
-	deleted := measureDeletedFiles(listPIDs(ctx, c), unix.OVERLAYFS_SUPER_MAGIC)
+	return used, nil
+}
 
-	return runtime.DiskUsage{Bytes: usage.Size + deleted.Bytes, Files: usage.Inodes + deleted.Files}, nil
+// listPIDs returns the processes of a container, or nil if it has ended or its shim does not answer.
+func listPIDs(ctx context.Context, c client.Container) (pids []uint32) {
+	const timeout = 2 * time.Second
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	task, err := loadTask(ctx, c)
+	if err != nil || task == nil {
+		return nil
+	}
+
+	processes, err := task.Pids(ctx)
+	if err != nil {
+		return nil
+	}
+
+	for _, process := range processes {
+		pids = append(pids, process.Pid)
+	}
+
+	return pids
 }
 
 // RemoveLayer deletes the task and the writable layer of a container whose exit is in the journal.
@@ -62,7 +85,7 @@ func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
 	if err != nil {
 		return fmt.Errorf("remove the layer of container %s: %w", id, err)
 	}
-	defer r.pods.lock(pod)()
+	defer r.pods.Lock(pod)()
 
 	if err := deleteTaskOf(ctx, c); err != nil {
 		return fmt.Errorf("remove the layer of container %s: %w", id, err)

@@ -20,7 +20,8 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 )
 
 const (
@@ -36,7 +37,7 @@ var execSerial atomic.Int64
 func (r *Runtime) Exec(
 	ctx context.Context,
 	id string,
-	command []string,
+	args []string,
 	tty bool,
 	streams runtime.ExecIO,
 ) (int, error) {
@@ -45,7 +46,7 @@ func (r *Runtime) Exec(
 		return 0, fmt.Errorf("exec in %w", err)
 	}
 
-	cmd, err := newCommand(ctx, c, command, streams)
+	cmd, err := newCommand(ctx, c, args, streams)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, err)
 	}
@@ -67,7 +68,7 @@ func (r *Runtime) Exec(
 	}
 
 	code, err := cmd.run(ctx)
-	if errors.Is(err, errBackground) {
+	if errors.Is(err, command.ErrBackground) {
 		go waitForBackground(context.WithoutCancel(ctx), cmd.process, cmd.output)
 		return code, nil
 	}
@@ -86,8 +87,8 @@ type execCommand struct {
 	usesInit bool // it runs below clusterd-init
 	streams  runtime.ExecIO
 
-	stdinEnded chan struct{} // nil without standard input
-	output     *activity     // nil unless background processes are kept
+	stdinEnded chan struct{}     // nil without standard input
+	output     *command.Activity // nil unless background processes are kept
 	process    client.Process
 }
 
@@ -111,7 +112,7 @@ func newCommand(ctx context.Context, c client.Container, args []string, streams 
 
 	cmd.usesInit = hasInit(spec) && canRun(cmd.containerPID(), cmd.spec)
 	if cmd.usesInit {
-		cmd.spec.Args = initArgs(args, streams.KeepBackground)
+		cmd.spec.Args = command.InitArgs(args, streams.KeepBackground)
 	}
 
 	return cmd, nil
@@ -124,7 +125,7 @@ func (c *execCommand) containerPID() int { return int(c.task.Pid()) }
 func (c *execCommand) connectStreams(pipeDir string) []cio.Opt {
 	streams := c.streams
 	if streams.KeepBackground {
-		c.output = watchOutput(&streams)
+		c.output = command.WatchOutput(&streams)
 	}
 
 	if streams.Stdin != nil {
@@ -172,7 +173,7 @@ func (c *execCommand) run(ctx context.Context) (code int, err error) {
 	defer cancel()
 
 	if err := c.process.Start(starting); err != nil {
-		if limitErr := checkPIDLimit(c.containerPID()); limitErr != nil && ctx.Err() == nil {
+		if limitErr := command.CheckPIDLimit(c.containerPID()); limitErr != nil && ctx.Err() == nil {
 			return 0, limitErr
 		}
 
@@ -184,7 +185,7 @@ func (c *execCommand) run(ctx context.Context) (code int, err error) {
 
 // wait passes the end of standard input and the sizes of the terminal on, until the process has ended.
 func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus) (code int, err error) {
-	ticker := time.NewTicker(quietTime / 4)
+	ticker := time.NewTicker(command.QuietTime / 4)
 	defer ticker.Stop()
 
 	stdinEnded := c.stdinEnded
@@ -219,7 +220,7 @@ func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus)
 
 			return int(code), waitForOutput(ctx, c.process, c.output)
 		case <-ticker.C:
-			code, hasExited := readInitExit(int(c.process.Pid()))
+			code, hasExited := command.ReadExit(int(c.process.Pid()))
 			if c.output == nil || !hasExited {
 				continue
 			}
@@ -228,7 +229,7 @@ func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus)
 				return code, err
 			}
 
-			return code, errBackground
+			return code, command.ErrBackground
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
@@ -243,11 +244,11 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 
 	switch {
 	case c.usesInit && err != nil && c.streams.KeepBackground:
-		stopInit(ctx, c.process, initHangUpTimeout)
+		stopInit(ctx, c.process, command.HangUpTimeout)
 	case c.usesInit && err != nil:
-		stopInit(ctx, c.process, initStopTimeout)
-	case c.usesInit && isInitFailure(code):
-		err = checkPIDLimit(c.containerPID())
+		stopInit(ctx, c.process, command.StopTimeout)
+	case c.usesInit && command.IsInitFailure(code):
+		err = command.CheckPIDLimit(c.containerPID())
 	case errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):
 		err = &runtime.MissingProgramError{Err: err}
 	}
@@ -277,30 +278,10 @@ func (e *endReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// startPIDs is how many processes and threads a command needs to start.
-const startPIDs = 8
-
-// checkPIDLimit returns an error if the container has so many processes that no command
-// can start in it.
-func checkPIDLimit(pid int) error {
-	group, err := stats.OfProcess(pid)
-	if err != nil {
-		return nil // the container has ended
-	}
-
-	used, limit, err := group.ReadPIDs()
-	if err != nil || limit == 0 || used+startPIDs <= limit {
-		return nil
-	}
-
-	return fmt.Errorf("%w: the container already has %d of %d processes and threads (limits.pids)",
-		runtime.ErrCannotStart, used, limit)
-}
-
 // execError returns ErrCannotStart or ErrNotRunning for errors that have one of these
 // causes.
 func execError(err error) error {
-	if explained := startError(err); errors.Is(explained, runtime.ErrCannotStart) {
+	if explained := starterror.Explain(err); errors.Is(explained, runtime.ErrCannotStart) {
 		return explained
 	}
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 )
 
 // imageStore manages the images of the node.
@@ -83,7 +84,7 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
 	}
 
-	if _, err := signalNumber(spec.Config.StopSignal); err != nil {
+	if _, err := signals.Parse(spec.Config.StopSignal); err != nil {
 		spec.Config.StopSignal = "" // each attempt to stop its containers would fail
 	}
 

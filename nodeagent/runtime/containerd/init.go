@@ -5,10 +5,8 @@ package containerd
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	client "github.com/containerd/containerd/v2/client"
@@ -18,23 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-)
-
-// Commands in a container run below clusterd-init, which reaps their orphans. The program is
-// mounted into every container. It is in /dev, so that the files of the image do not change.
-
-// initTarget is the path of clusterd-init in a container.
-const initTarget = "/dev/clusterd-init"
-
-// initStop is the signal that makes clusterd-init end its command.
-const initStop = syscall.SIGPWR
-
-const (
-	// initStopTimeout is how long clusterd-init may take to end a command with all its processes. After that it
-	// is killed, and they remain as orphans.
-	initStopTimeout = 20 * time.Second
-	// initHangUpTimeout applies instead if background processes are kept: clusterd-init then stays with them.
-	initHangUpTimeout = 3 * time.Second
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
 )
 
 func (c Config) init() string { return filepath.Join(filepath.Dir(c.Shim), "clusterd-init") }
@@ -50,7 +32,7 @@ func (c Config) initMount(own []runtime.Mount) []specs.Mount {
 		{
 			Type:        "bind",
 			Source:      c.init(),
-			Destination: initTarget,
+			Destination: command.InitPath,
 			Options:     []string{"bind", "private", "ro", "nosuid", "nodev"},
 		},
 	}
@@ -58,21 +40,12 @@ func (c Config) initMount(own []runtime.Mount) []specs.Mount {
 
 // hasInit reports whether a container has clusterd-init mounted. See initMount.
 func hasInit(spec *specs.Spec) bool {
-	return slices.ContainsFunc(spec.Mounts, func(m specs.Mount) bool { return m.Destination == initTarget })
-}
-
-func initArgs(command []string, keepBackground bool) []string {
-	mode := "end"
-	if keepBackground {
-		mode = "keep"
-	}
-
-	return slices.Concat([]string{initTarget, mode}, command)
+	return slices.ContainsFunc(spec.Mounts, func(m specs.Mount) bool { return m.Destination == command.InitPath })
 }
 
 // withInitProcess makes clusterd-init PID 1 and the program its child.
 func withInitProcess(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
-	s.Process.Args = slices.Concat([]string{initTarget, "init"}, s.Process.Args)
+	s.Process.Args = slices.Concat([]string{command.InitPath, "init"}, s.Process.Args)
 	return nil
 }
 
@@ -90,7 +63,7 @@ func stopInit(ctx context.Context, p client.Process, timeout time.Duration) {
 	ticker := time.NewTicker(50 * time.Millisecond)
 	defer ticker.Stop()
 
-	for p.Kill(ctx, initStop) == nil {
+	for p.Kill(ctx, command.StopSignal) == nil {
 		select {
 		case <-exited:
 			return
@@ -100,23 +73,6 @@ func stopInit(ctx context.Context, p client.Process, timeout time.Duration) {
 		}
 	}
 }
-
-// readInitExit reports whether a command has ended while its background processes
-// continue, and its exit code. clusterd-init sets both as its process name.
-func readInitExit(pid int) (code int, exited bool) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
-	if err != nil {
-		return 0, false
-	}
-
-	n, err := fmt.Sscanf(string(b), "exited-%d", &code)
-
-	return code, err == nil && n == 1
-}
-
-// isInitFailure reports whether an exit code may mean that clusterd-init could not start
-// its command. A Go program that cannot create a thread exits with 2.
-func isInitFailure(code int) bool { return code == 126 || code == 2 }
 
 // canRun reports whether a container has the program of a process. If not, runc is used
 // directly, because its error message is for users.

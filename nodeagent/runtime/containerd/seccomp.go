@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/rootfs"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
 )
 
 // An image can have a PATH with 100,000 directories, and a program whose name takes megabytes.
@@ -54,12 +55,12 @@ func limitArchitectures(view *rootfs.View, s *specs.Spec, security runtime.Secur
 func has32BitPrograms(view *rootfs.View, p *specs.Process) bool {
 	const header = elf.ELFMAG + string(rune(elf.ELFCLASS32))
 
-	command := *p
-	if len(p.Args) > 2 && p.Args[0] == initTarget {
-		command.Args = p.Args[2:] // see withInitProcess
+	process := *p
+	if len(p.Args) > 2 && p.Args[0] == command.InitPath {
+		process.Args = p.Args[2:] // see withInitProcess
 	}
 
-	programs := listProgramPaths(&command)
+	programs := listProgramPaths(&process)
 	files := slices.Concat(programs[:min(len(programs), maxExaminedPaths)], []string{"/bin/sh"}, loaders32Bit)
 
 	return slices.ContainsFunc(files, func(name string) bool { return view.HasPrefix(name, header) })

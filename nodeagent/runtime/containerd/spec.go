@@ -4,10 +4,8 @@ package containerd
 
 import (
 	"context"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/containers"
@@ -18,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
 )
 
 // Limits for open files of containers without ulimits.nofile. Programs start with the first and
@@ -182,7 +181,7 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 		if c.MemoryLimit > 0 {
 			limit := c.MemoryLimit
 			resources.Memory = &specs.LinuxMemory{Limit: &limit}
-			if canLimitSwap() {
+			if podgroup.CanLimitSwap() {
 				resources.Memory.Swap = &limit // for memory and swap together, so there is no swap
 			}
 		}
@@ -193,21 +192,4 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 
 		return nil
 	}
-}
-
-// canLimitSwap reports whether the machine has swap and the kernel can limit it.
-// Otherwise runc returns an error for the limit.
-func canLimitSwap() bool {
-	b, err := os.ReadFile("/proc/swaps")
-	if err != nil || strings.Count(string(b), "\n") < 2 {
-		return false
-	}
-
-	if cgroup.IsUnified(cgroup.Root) {
-		return true
-	}
-
-	_, err = os.Stat(cgroup.Root + "/memory/memory.memsw.limit_in_bytes")
-
-	return err == nil
 }

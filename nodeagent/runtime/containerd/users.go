@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 )
 
 // In a user namespace, files on disks keep their owners, and idmapped mounts translate them: the shim mounts
@@ -48,18 +49,10 @@ func checkUser(_ context.Context, _ oci.Client, _ *containers.Container, s *spec
 // checkIDs returns a SettingError if a user namespace lacks one of the user and group IDs of a subject.
 func checkIDs(subject string, ids ...uint32) error {
 	if highest := slices.Max(ids); highest >= userns.Size {
-		return newIDError(fmt.Sprintf("%s has the user or group ID %d", subject, highest))
+		return starterror.NewIDError(fmt.Sprintf("%s has the user or group ID %d", subject, highest))
 	}
 
 	return nil
-}
-
-func newIDError(finding string) error {
-	return &runtime.SettingError{
-		Field:   "host_users",
-		Message: fmt.Sprintf("%s, but pods have only the IDs 0 to %d", finding, userns.Size-1),
-		Advice:  "use a lower ID, or set host_users = true, which the namespace must allow with powers.host_users",
-	}
 }
 
 // isIDMapped reports whether a mount needs to be idmapped in a sandbox.

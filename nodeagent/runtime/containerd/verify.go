@@ -67,7 +67,7 @@ func (r *Runtime) Verify(ctx context.Context) error {
 // runTestContainer runs clusterd-init in a container without other files. Without
 // arguments it exits with code 2.
 func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
-	defer r.pods.lock(verifyID)()
+	defer r.pods.Lock(verifyID)()
 
 	if err := r.removeTestContainer(ctx); err != nil { // remains of an agent that was killed
 		return err

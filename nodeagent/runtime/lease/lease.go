@@ -12,6 +12,7 @@ package lease
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -81,3 +82,41 @@ func Remaining(path string, clock Clock) time.Duration {
 // CheckInterval is how often the holder of a container compares the lease with the clock.
 // A single timer would not advance while the machine is suspended.
 const CheckInterval = 500 * time.Millisecond
+
+// Check returns an error if the lease in the file is not valid. An empty path stands for a container that needs none.
+func Check(path string) error {
+	if path != "" && Remaining(path, Boot) == 0 {
+		return errors.New("the node has no valid run lease")
+	}
+
+	return nil
+}
+
+// Enforce calls kill when the lease in the file has expired. It repeats that until ended is closed.
+func Enforce(path string, ended <-chan struct{}, kill func()) {
+	tick := time.NewTicker(CheckInterval)
+	defer tick.Stop()
+
+	var until time.Duration // the file is read again only after this time
+	for {
+		select {
+		case <-ended:
+			return
+		case <-tick.C:
+		}
+
+		if Boot() < until {
+			continue
+		}
+
+		if current, err := Read(path); err == nil {
+			until = current.Until
+		}
+
+		if Boot() < until {
+			continue
+		}
+
+		kill()
+	}
+}

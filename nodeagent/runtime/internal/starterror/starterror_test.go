@@ -1,11 +1,10 @@
 //go:build linux
 
-package containerd
+package starterror
 
 import (
 	"errors"
 	"math"
-	"syscall"
 	"testing"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -50,7 +49,7 @@ func TestStartError(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := startError(errors.New(tc.message))
+			err := Explain(errors.New(tc.message))
 			if err.Error() != tc.want {
 				t.Errorf("got %q, want %q", err, tc.want)
 			}
@@ -88,30 +87,9 @@ func TestUlimitError(t *testing.T) {
 		"no ulimits":     {memory, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			setting, _ := errors.AsType[*runtime.SettingError](startError(ulimitError(errors.New(c.text), c.limits)))
+			setting, _ := errors.AsType[*runtime.SettingError](Explain(ExplainUlimit(errors.New(c.text), c.limits)))
 			if got := api.Deref(setting).Field; got != c.want {
 				t.Errorf("%s with %+v names %q, want %q", c.text, c.limits, got, c.want)
-			}
-		})
-	}
-}
-
-func TestSignalNumber(t *testing.T) {
-	for name, want := range map[string]syscall.Signal{
-		"SIGTERM": syscall.SIGTERM, "TERM": syscall.SIGTERM, "sigquit": syscall.SIGQUIT, "9": syscall.SIGKILL,
-		"SIGRTMIN+3": 37, "SIGRTMIN": 34,
-	} {
-		t.Run(name, func(t *testing.T) {
-			if got, err := signalNumber(name); err != nil || got != want {
-				t.Errorf("%s: got %d (%v), want %d", name, got, err, want)
-			}
-		})
-	}
-
-	for _, name := range []string{"", "SIGNONE", "0", "SIGRTMIN+99", "-1"} {
-		t.Run("invalid "+name, func(t *testing.T) {
-			if got, err := signalNumber(name); err == nil {
-				t.Errorf("%q: got %d, want an error", name, got)
 			}
 		})
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package containerd
+package usage
 
 import (
 	"testing"

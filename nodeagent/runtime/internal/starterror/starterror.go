@@ -1,22 +1,25 @@
 //go:build linux
 
-package containerd
+// Package starterror finds the errors of runc and containerd that a retry cannot fix, and explains them to users.
+package starterror
 
 import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// initOOMKilled is in the message of runc if memory ran out before the program started.
-const initOOMKilled = "container init was OOM-killed"
+// InitOOMKilled is in the message of runc if memory ran out before the program started.
+const InitOOMKilled = "container init was OOM-killed"
 
 // permanentErrors are the beginnings of messages of runc and containerd for errors that a retry
 // cannot fix. The rest of the message is for users.
@@ -49,9 +52,9 @@ var lowUlimits = map[string]struct {
 	"RLIMIT_DATA":   {field: "ulimits.data", symptom: "cannot allocate memory", below: 1 << 30},
 }
 
-// ulimitError returns which of a container's ulimits prevents its start, and otherwise err. The limits
+// ExplainUlimit returns which of a container's ulimits prevents its start, and otherwise err. The limits
 // also apply to runc, which needs some files and memory before it starts the program.
-func ulimitError(err error, limits []specs.POSIXRlimit) error {
+func ExplainUlimit(err error, limits []specs.POSIXRlimit) error {
 	message := strings.TrimSuffix(err.Error(), ": unknown")
 
 	for _, limit := range limits {
@@ -68,25 +71,21 @@ func ulimitError(err error, limits []specs.POSIXRlimit) error {
 	return err
 }
 
-// startError returns ErrCannotStart with the part of the message for users if a retry
+// Explain returns ErrCannotStart with the part of the message for users if a retry
 // cannot help, and otherwise err.
-func startError(err error) error {
+func Explain(err error) error {
 	if _, ok := errors.AsType[*runtime.SettingError](err); ok {
 		return err
 	}
 
 	if match := rlimitError.FindStringSubmatch(err.Error()); match != nil {
 		if n, err := strconv.Atoi(match[1]); err == nil && n < len(ulimitNames) {
-			return &runtime.SettingError{
-				Field:   "ulimits." + ulimitNames[n],
-				Message: "the kernel of the node refuses the limit: " + match[2],
-				Advice:  "change or remove the setting",
-			}
+			return NewUlimitError(n, match[2])
 		}
 	}
 
 	if strings.Contains(err.Error(), syscall.EOVERFLOW.Error()) {
-		return newIDError("a file of the image or of a volume has an owner with a high ID")
+		return NewIDError("a file of the image or of a volume has an owner with a high ID")
 	}
 
 	if match := mountError.FindStringSubmatch(err.Error()); match != nil {
@@ -106,7 +105,7 @@ func startError(err error) error {
 		}
 	}
 
-	if strings.Contains(err.Error(), initOOMKilled) {
+	if strings.Contains(err.Error(), InitOOMKilled) {
 		return &runtime.SettingError{
 			Field:   "memory",
 			Message: "the container cannot start within its limit",
@@ -122,4 +121,27 @@ func startError(err error) error {
 	}
 
 	return err
+}
+
+// NewIDError returns the error for a finding about an ID that the user namespace of a pod does not have.
+func NewIDError(finding string) error {
+	return &runtime.SettingError{
+		Field:   "host_users",
+		Message: fmt.Sprintf("%s, but pods have only the IDs 0 to %d", finding, userns.Size-1),
+		Advice:  "use a lower ID, or set host_users = true, which the namespace must allow with powers.host_users",
+	}
+}
+
+// FindUlimit returns the number that Linux has for a ulimit such as RLIMIT_NOFILE, or -1.
+func FindUlimit(name string) int {
+	return slices.Index(ulimitNames, strings.ToLower(strings.TrimPrefix(name, "RLIMIT_")))
+}
+
+// NewUlimitError returns the error for a ulimit that the kernel refuses. Its number must be one of FindUlimit.
+func NewUlimitError(number int, reason string) error {
+	return &runtime.SettingError{
+		Field:   "ulimits." + ulimitNames[number],
+		Message: "the kernel of the node refuses the limit: " + reason,
+		Advice:  "change or remove the setting",
+	}
 }

@@ -1,44 +1,17 @@
 //go:build linux
 
-package containerd
+package usage
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
-	"github.com/containerd/containerd/v2/client"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
-
-// listPIDs returns the processes of a container, or nil if it has ended or its shim does not answer.
-func listPIDs(ctx context.Context, c client.Container) (pids []uint32) {
-	const timeout = 2 * time.Second
-
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	task, err := loadTask(ctx, c)
-	if err != nil || task == nil {
-		return nil
-	}
-
-	processes, err := task.Pids(ctx)
-	if err != nil {
-		return nil
-	}
-
-	for _, process := range processes {
-		pids = append(pids, process.Pid)
-	}
-
-	return pids
-}
 
 // measureDeletedFiles returns the usage of the deleted files that processes have open or mapped, on file systems
 // of a type. No directory lists these files, but they keep their blocks and inodes.
