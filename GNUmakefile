@@ -11,7 +11,7 @@ export GOFLAGS := $(sort $(shell go env GOFLAGS) -trimpath -gcflags=all=-dwarf=f
 GOBUILD := GOGC=400 go build -ldflags '$(LDFLAGS)'
 
 PROGRAMS      := clusterd provider/terraform-provider-clusterd
-NODE_PROGRAMS := nodeagent nodeagent/clusterd-init
+NODE_PROGRAMS := nodeagent nodeagent/clusterd-init nodeagent/clusterd-keeper
 
 # The shim runs once for each pod. With this tag, containerd's API leaves out gRPC, which the other programs need.
 SHIM := -tags no_grpc ./nodeagent/clusterd-shim
@@ -49,7 +49,7 @@ deps: ## Install missing Debian packages (libseccomp-dev, curl, …); ARCH=arm64
 	@ARCH=$(ARCH) .ci/deps
 
 .PHONY: build
-build: ## Build bin/clusterd and the provider; on Linux also nodeagent, clusterd-shim, clusterd-init and clusterd-runc
+build: ## Build bin/clusterd and the provider; on Linux also nodeagent, clusterd-shim, clusterd-init, clusterd-keeper and clusterd-runc
 	@mkdir -p bin
 	$(GOBUILD) -o bin/ $(addprefix ./,$(PROGRAMS) $(if $(ON_LINUX),$(NODE_PROGRAMS)))
 	$(if $(ON_LINUX),$(GOBUILD) -o bin/ $(SHIM))

@@ -233,7 +233,7 @@ func (m *machine) write(path, text string) {
 func (m *machine) build(version string) []string {
 	m.t.Helper()
 
-	for _, name := range []string{"clusterd", "nodeagent", "clusterd-shim", "clusterd-init", "clusterd-runc"} {
+	for _, name := range []string{"clusterd", "nodeagent", "clusterd-shim", "clusterd-init", "clusterd-keeper", "clusterd-runc"} {
 		m.write(filepath.Join(m.bin, name), "#!/bin/sh\necho "+version+"\necho "+name+" \"$@\" >>"+m.log+"\n")
 	}
 
@@ -293,6 +293,7 @@ func TestPackages(t *testing.T) {
 		"usr/bin/nodeagent":                        0o755,
 		"usr/bin/clusterd-shim":                    0o755,
 		"usr/bin/clusterd-init":                    0o755,
+		"usr/bin/clusterd-keeper": 0o755,
 		"usr/bin/clusterd-runc":                    0o755,
 		"usr/share/doc/nodeagent/copyright.runc":   0o644,
 		"usr/lib/systemd/system/clusterd.service":  0o644,

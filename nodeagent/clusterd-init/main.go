@@ -21,6 +21,11 @@
 //
 // In the first two modes, stopSignal ends the command early. The exit code is that of the
 // command, 127 if the program does not exist, and 126 if it cannot be started.
+//
+// With a CRI runtime it has two more modes:
+//
+//	launch SOCKET COMMAND [ARG…]  becomes the command once the node allows it, see package launch
+//	pause                         does nothing, as the process of a sandbox
 package main
 
 import (
@@ -51,6 +56,9 @@ const (
 	modeEnd  = "end"
 	modeKeep = "keep"
 	modeInit = "init"
+
+	modeLaunch = "launch"
+	modePause  = "pause"
 )
 
 // Exit codes of this program itself, as in a shell.
@@ -62,6 +70,11 @@ const (
 
 func main() {
 	runtime.GOMAXPROCS(1) // threads count against the container's limits.pids
+
+	if len(os.Args) == 2 && os.Args[1] == modePause {
+		pause()
+		return
+	}
 
 	if len(os.Args) < 3 {
 		fail(exitUsage, usage)
@@ -75,6 +88,8 @@ func main() {
 		os.Exit(runCommand(mode, args))
 	case modeInit:
 		os.Exit(runAsInit(args))
+	case modeLaunch:
+		runLauncher(args[0], args[1:])
 	}
 
 	fail(exitUsage, usage)

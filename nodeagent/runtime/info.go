@@ -11,10 +11,14 @@ const (
 	Lease Capability = "lease"
 	// UserNamespaces is the support of Sandbox.User.
 	UserNamespaces Capability = "user_namespaces"
+	// LayerLimit means that writable layers and images cannot fill the disk of the node. No pod requires it.
+	LayerLimit Capability = "layer_limit"
+	// ExitCodes means that only a power failure loses the exit status of a container. No pod requires it.
+	ExitCodes Capability = "exit_codes"
 )
 
 // Capabilities are all capabilities.
-var Capabilities = []Capability{Lease, UserNamespaces}
+var Capabilities = []Capability{Lease, UserNamespaces, LayerLimit, ExitCodes}
 
 // Info describes a runtime.
 type Info struct {

@@ -20,6 +20,21 @@ func (s Security) BoundingSet() []string {
 // CanGainPrivileges reports whether programs may gain privileges, for example by setuid.
 func (s Security) CanGainPrivileges() bool { return s.NewRights && !s.ForbidsRoot }
 
+// RootOptions returns the mount options of a container's root file system. The device cgroup allows some
+// devices of the node, such as its console, so the device files of an image must not work. nosuid adds to
+// no-new-privileges that capabilities of files are ignored: they would let a user become root, and the kernel
+// would refuse to run a ping that asks for NET_RAW.
+func (s Security) RootOptions() []string {
+	switch {
+	case s.Privileged:
+		return nil
+	case s.CanGainPrivileges():
+		return []string{"nodev"}
+	default:
+		return []string{"nodev", "nosuid"}
+	}
+}
+
 // CheckUser returns a *SettingError if root is forbidden, and a container with this user is root or can become it.
 func (s Security) CheckUser(uid uint32) error {
 	const orAllow = ", or ask an administrator to set powers.root = true"

@@ -37,12 +37,19 @@ func WeighCPU(root, group string, milliCPU int64) error {
 // LimitMemoryIfUnused is LimitMemory, but keeps the previous limit while the cgroup uses more than the new one.
 // Version 2 would kill processes then.
 func LimitMemoryIfUnused(root, group string, limit int64) error {
-	current, _ := os.ReadFile(filepath.Join(root, group, "memory.current")) // version 1 has no such file
-	if used, err := strconv.ParseInt(strings.TrimSpace(string(current)), 10, 64); err == nil && used > limit {
+	if UsesMore(root, group, limit) {
 		return nil
 	}
 
 	return LimitMemory(root, group, strconv.FormatInt(limit, 10), IgnoreSwap)
+}
+
+// UsesMore reports whether a cgroup of version 2 uses more bytes of memory than a limit.
+func UsesMore(root, group string, limit int64) bool {
+	current, _ := os.ReadFile(filepath.Join(root, group, "memory.current")) // version 1 has no such file
+	used, err := strconv.ParseInt(strings.TrimSpace(string(current)), 10, 64)
+
+	return err == nil && used > limit
 }
 
 // LimitProcesses sets the most processes and threads of a cgroup. Those that exist keep running.

@@ -111,11 +111,17 @@ func reap(pid int) {
 	}
 }
 
+// Signal sends a signal, unless the process has exited. It does not wait.
+func (p *Process) Signal(signal syscall.Signal) { _ = unix.PidfdSendSignal(p.pidfd, signal, nil, 0) }
+
+// FD returns the pidfd of the process, for Command.Files. It is valid until Release.
+func (p *Process) FD() uintptr { return uintptr(p.pidfd) }
+
 // Terminate sends SIGTERM, unless the process has exited. It does not wait.
-func (p *Process) Terminate() { _ = unix.PidfdSendSignal(p.pidfd, unix.SIGTERM, nil, 0) }
+func (p *Process) Terminate() { p.Signal(unix.SIGTERM) }
 
 // Kill sends SIGKILL, unless the process has exited. It does not wait.
-func (p *Process) Kill() { _ = unix.PidfdSendSignal(p.pidfd, unix.SIGKILL, nil, 0) }
+func (p *Process) Kill() { p.Signal(unix.SIGKILL) }
 
 // HasExited reports whether all threads of the process have ended.
 func (p *Process) HasExited() bool { return p.WaitForExit(0) }

@@ -212,7 +212,7 @@ func TestProcessWhoseIDAThreadHasTakenHasExited(t *testing.T) {
 	check(t, err)
 
 	i := slices.IndexFunc(threads, func(thread procfs.Proc) bool { return thread.PID != os.Getpid() })
-	if _, err := open(threads[i].PID); !errors.Is(err, ErrExited) {
+	if _, err := Open(threads[i].PID); !errors.Is(err, ErrExited) {
 		t.Errorf("got %v, want %v", err, ErrExited)
 	}
 }
@@ -224,7 +224,7 @@ func TestZombieHasExited(t *testing.T) {
 
 	defer func() { _ = cmd.Wait() }()
 
-	child, err := open(cmd.Process.Pid)
+	child, err := Open(cmd.Process.Pid)
 	check(t, err)
 
 	defer child.Release()

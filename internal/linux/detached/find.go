@@ -3,6 +3,7 @@
 package detached
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -64,7 +65,7 @@ type Identity struct {
 // WritePIDFile records the process for FindByPIDFile, or returns ErrExited. The file is valid until the next
 // boot, so it belongs below /run.
 func (p *Process) WritePIDFile(path string) error {
-	id, err := p.identify()
+	id, err := p.Identify()
 	if err != nil {
 		return err
 	}
@@ -89,14 +90,19 @@ func FindByPIDFile(path string) (*Process, error) {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 
-	process, err := open(recorded.PID)
+	return Find(recorded)
+}
+
+// Find returns the process with an identity, or ErrExited.
+func Find(recorded Identity) (*Process, error) {
+	process, err := Open(recorded.PID)
 	if err != nil {
 		return nil, err
 	}
 
-	if current, err := process.identify(); err != nil || current != recorded {
+	if current, err := process.Identify(); err != nil || current != recorded {
 		process.Release()
-		return nil, ErrExited
+		return nil, cmp.Or(err, ErrExited)
 	}
 
 	return process, nil
@@ -104,16 +110,17 @@ func FindByPIDFile(path string) (*Process, error) {
 
 // Identify returns the identity of the process that has an ID now. It returns ErrExited if none runs.
 func Identify(pid int) (Identity, error) {
-	process, err := open(pid)
+	process, err := Open(pid)
 	if err != nil {
 		return Identity{}, err
 	}
 	defer process.Release()
 
-	return process.identify()
+	return process.Identify()
 }
 
-func open(pid int) (*Process, error) {
+// Open returns the process that has an ID now, or ErrExited.
+func Open(pid int) (*Process, error) {
 	pidfd, err := unix.PidfdOpen(pid, 0)
 
 	// If a thread has the ID by now, the error is EINVAL or ENOENT, depending on the kernel.
@@ -129,7 +136,8 @@ func open(pid int) (*Process, error) {
 	return &Process{PID: pid, pidfd: pidfd}, nil
 }
 
-func (p *Process) identify() (Identity, error) {
+// Identify returns the identity of the process, or ErrExited.
+func (p *Process) Identify() (Identity, error) {
 	stat, err := readStat(p.PID)
 
 	// If the process still runs after the read, the ID was still its own.

@@ -28,7 +28,7 @@ const shim = "nodeagent/clusterd-shim"
 // Each program is named after its directory.
 func Programs(dir string, packages ...string) error {
 	if slices.Contains(packages, shim) {
-		packages = append(packages, "nodeagent/clusterd-init", runc) // a node needs all three
+		packages = append(packages, "nodeagent/clusterd-init", "nodeagent/clusterd-keeper", runc) // a node needs all
 	}
 
 	var missing []string

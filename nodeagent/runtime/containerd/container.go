@@ -54,27 +54,39 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
 
-	err = r.newContainer(ctx, c, image)
-	if errdefs.IsNotFound(err) { // the image was not unpacked yet
-		if err = image.Unpack(ctx, snapshotter); err == nil {
-			err = r.newContainer(ctx, c, image)
-		}
-	}
-
-	if isUnknownUser(err) {
-		user := "the user of the image"
-		if c.Security.User != "" {
-			user = "user " + c.Security.User
-		}
-
-		err = fmt.Errorf("%w: %s is not in the image's /etc/passwd or /etc/group", runtime.ErrCannotStart, user)
-	}
-
-	if err != nil {
-		return fmt.Errorf("create container %s: %w", c.ID, starterror.Explain(err))
+	if err := retryUnpacked(ctx, image, func() error { return r.newContainer(ctx, c, image) }); err != nil {
+		return fmt.Errorf("create container %s: %w", c.ID, explainSpecError(err, c))
 	}
 
 	return nil
+}
+
+// retryUnpacked calls a function that makes a snapshot of an image. If the image was not unpacked yet, it does
+// that and calls it again.
+func retryUnpacked(ctx context.Context, image client.Image, makeSnapshot func() error) error {
+	if err := makeSnapshot(); !errdefs.IsNotFound(err) {
+		return err
+	}
+
+	if err := image.Unpack(ctx, snapshotter); err != nil {
+		return err
+	}
+
+	return makeSnapshot()
+}
+
+// explainSpecError returns runtime.ErrCannotStart if a retry cannot help, and otherwise err.
+func explainSpecError(err error, c runtime.Container) error {
+	if !isUnknownUser(err) {
+		return starterror.Explain(err)
+	}
+
+	user := "the user of the image"
+	if c.Security.User != "" {
+		user = "user " + c.Security.User
+	}
+
+	return fmt.Errorf("%w: %s is not in the image's /etc/passwd or /etc/group", runtime.ErrCannotStart, user)
 }
 
 // isUnknownUser reports whether the image lacks the container's user, or the files that

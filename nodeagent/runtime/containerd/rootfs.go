@@ -151,18 +151,3 @@ func findHome(passwd string, uid uint32) string {
 
 	return ""
 }
-
-// rootOptions returns the mount options of a container's root file system. The device cgroup allows some
-// devices of the node, such as its console, so the device files of an image must not work. nosuid adds to
-// no-new-privileges that capabilities of files are ignored: they would let a user become root, and the kernel
-// would refuse to run a ping that asks for NET_RAW.
-func rootOptions(s runtime.Security) string {
-	switch {
-	case s.Privileged:
-		return ""
-	case s.CanGainPrivileges():
-		return "nodev"
-	default:
-		return "nodev,nosuid"
-	}
-}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"strings"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/containers"
@@ -69,7 +70,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 			journal.CgroupAnnotation: r.shimGroup,
 			journal.LeaseAnnotation:  c.Lease,
 			journal.LayerAnnotation:  r.config.layer(c.ID),
-			journal.RootAnnotation:   rootOptions(c.Security),
+			journal.RootAnnotation:   strings.Join(c.Security.RootOptions(), ","),
 		}),
 	)
 

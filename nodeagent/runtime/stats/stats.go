@@ -7,9 +7,13 @@
 package stats
 
 import (
+	"cmp"
 	"fmt"
 	"math"
+	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/containerd/cgroups/v3"
 	"github.com/containerd/cgroups/v3/cgroup1"
@@ -46,6 +50,40 @@ func At(root, path string) *Group {
 	}
 
 	return group
+}
+
+// Path returns the cgroup in the hierarchy of a controller, such as pids.
+func (g *Group) Path(controller string) string { return cmp.Or(g.legacy[controller], g.unified) }
+
+// file returns the path of a file of a controller.
+func (g *Group) file(controller, name string) string {
+	if path, isLegacy := g.legacy[controller]; isLegacy {
+		return filepath.Join(g.root, controller, path, name)
+	}
+
+	return filepath.Join(g.root, g.unified, name)
+}
+
+// OOMFile returns the path of the file whose line oom_kill has the result of CountOOMKills.
+func (g *Group) OOMFile() string {
+	if _, isLegacy := g.legacy["memory"]; isLegacy {
+		return g.file("memory", "memory.oom_control")
+	}
+
+	return g.file("memory", "memory.events")
+}
+
+// ListPIDs returns the processes of the cgroup, or nil if it cannot be read.
+func (g *Group) ListPIDs() (pids []uint32) {
+	text, _ := os.ReadFile(g.file("pids", "cgroup.procs"))
+
+	for field := range strings.FieldsSeq(string(text)) {
+		if pid, err := strconv.ParseUint(field, 10, 32); err == nil {
+			pids = append(pids, uint32(pid))
+		}
+	}
+
+	return pids
 }
 
 // CountOOMKills returns how many processes the kernel has killed because memory ran out.

@@ -1,0 +1,227 @@
+//go:build linux
+
+package cri
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
+)
+
+// Create creates a container in the runtime, and the sandbox of its pod if it is the first.
+func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
+	defer r.pods.Lock(c.Pod)()
+
+	if _, err := r.Status(ctx, c.ID); !errors.Is(err, runtime.ErrNotFound) {
+		return err // nil if the container exists
+	}
+
+	if err := r.resolveAndCreate(ctx, c); err != nil {
+		return fmt.Errorf("create container %s: %w", c.ID, err)
+	}
+
+	return nil
+}
+
+func (r *Runtime) resolveAndCreate(ctx context.Context, c runtime.Container) error {
+	if err := (runtime.Info{Lacks: r.lacks}).Check(c); err != nil {
+		return err
+	}
+
+	if err := checkTargets(c.Mounts); err != nil {
+		return err
+	}
+
+	image, err := r.Image(ctx, c.Image)
+	if err != nil {
+		return err
+	}
+
+	// The name may move to another image meanwhile.
+	name, _, _ := strings.Cut(image.Reference, "@")
+	c.Image = name + "@" + image.Digest
+	c.Mounts = sortMounts(c.Mounts)
+
+	spec, err := r.config.Store.ComputeSpec(ctx, c)
+	if err != nil {
+		return err
+	}
+
+	copied, err := r.copyImage(ctx, c.Image, image.Digest)
+	if err != nil {
+		return err
+	}
+
+	return r.create(ctx, c, spec, copied, image.Digest)
+}
+
+// create creates a container with an image that the runtime has under a name.
+func (r *Runtime) create(ctx context.Context, c runtime.Container, spec *specs.Spec, image, digest string) error {
+	created, err := r.config.newRecord(c, spec, digest)
+	if err != nil {
+		return err
+	}
+
+	if err := r.remove(ctx, c.ID); err != nil { // a crash may have interrupted an earlier call
+		return err
+	}
+
+	if created.IsSystemd, err = r.usesSystemd(ctx); err != nil {
+		return err
+	}
+
+	sandbox := r.config.newSandboxConfig(c, created.IsSystemd)
+
+	sandboxID, err := r.ensureSandbox(ctx, c, sandbox, created.IsSystemd)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := changeContext(ctx)
+	defer cancel()
+
+	err = r.config.writeFiles(created, spec.Linux.Seccomp)
+	if err == nil {
+		_, err = r.client.CreateContainer(ctx, &criapi.CreateContainerRequest{
+			PodSandboxId:  sandboxID,
+			SandboxConfig: sandbox,
+			Config:        r.config.newContainerConfig(c, spec, created, image),
+		})
+	}
+
+	if err != nil {
+		return errors.Join(starterror.Explain(err), r.remove(ctx, c.ID))
+	}
+
+	return nil
+}
+
+func (c Config) newRecord(declared runtime.Container, spec *specs.Spec, digest string) (*record, error) {
+	order, err := newOrder(spec.Process)
+	if err != nil {
+		return nil, err
+	}
+
+	return &record{
+		ID:        declared.ID,
+		Pod:       declared.Pod,
+		Labels:    declared.Labels,
+		Image:     digest,
+		Launch:    order,
+		LogPath:   declared.LogPath,
+		Lease:     declared.Lease,
+		Net:       declared.Sandbox.Net,
+		Mounts:    c.listMounts(declared),
+		RootFlags: computeRootFlags(declared.Security),
+		PIDLimit:  declared.PIDLimit,
+		PodCPU:    declared.PodCPU,
+		PodMemory: declared.PodMemoryLimit,
+	}, nil
+}
+
+func (c Config) writeFiles(created *record, profile *specs.LinuxSeccomp) error {
+	if err := c.saveRecord(created); err != nil {
+		return err
+	}
+
+	sockets := c.workPath(created.ID, socketsDir)
+	if err := os.MkdirAll(sockets, 0o700); err != nil {
+		return err
+	}
+
+	if err := os.Chmod(sockets, 0o711); err != nil || profile == nil {
+		return err
+	}
+
+	encoded, err := json.Marshal(profile)
+	if err != nil {
+		return err
+	}
+
+	return os.WriteFile(c.workPath(created.ID, seccompFile), encoded, 0o600)
+}
+
+// Signal sends a signal to the first process. SIGKILL ends all processes, because they are in its PID namespace.
+func (r *Runtime) Signal(_ context.Context, id, name string) error {
+	number, err := signals.Parse(name)
+	if err != nil {
+		return fmt.Errorf("signal container %s: %w", id, err)
+	}
+
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return fmt.Errorf("signal %w", err)
+	}
+
+	if err := c.signal(number); err != nil {
+		return fmt.Errorf("signal container %s: %w", id, err)
+	}
+
+	return nil
+}
+
+// Remove kills and deletes the container. Its log is kept.
+func (r *Runtime) Remove(ctx context.Context, id string) error {
+	if c, err := r.config.loadRecord(id); err == nil {
+		defer r.pods.Lock(c.Pod)()
+	}
+
+	if err := r.remove(ctx, id); err != nil {
+		return fmt.Errorf("remove container %s: %w", id, err)
+	}
+
+	return nil
+}
+
+func (r *Runtime) remove(ctx context.Context, id string) error {
+	if c, err := r.config.loadRecord(id); err == nil {
+		_ = c.signal(unix.SIGKILL) // the runtime does it too, but may be down
+	}
+
+	if err := r.removeFromRuntime(ctx, id); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	if err := waitUntil(ctx, func() bool { return !r.config.isKept(id) }); err != nil {
+		return fmt.Errorf("wait for the end of its keeper: %w", err)
+	}
+
+	defer r.exits.Lock(id)()
+
+	return r.config.removeFiles(id)
+}
+
+func (r *Runtime) removeFromRuntime(ctx context.Context, id string) error {
+	all, err := r.listContainers(ctx, "", id)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := changeContext(ctx)
+	defer cancel()
+
+	for _, c := range all { // the runtime stops one that runs
+		_, err := r.client.RemoveContainer(ctx, &criapi.RemoveContainerRequest{ContainerId: c.GetId()})
+		if err != nil && grpcstatus.Code(err) != codes.NotFound {
+			return err
+		}
+	}
+
+	return nil
+}

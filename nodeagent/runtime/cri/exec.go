@@ -1,0 +1,315 @@
+//go:build linux
+
+package cri
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/launch"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
+)
+
+// Exec runs a command in a container, with the container's user and environment. It needs no streaming protocol:
+// the runtime starts a launcher, which gets its streams from the agent.
+func (r *Runtime) Exec(ctx context.Context, id string, args []string, tty bool, streams runtime.ExecIO) (int, error) {
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return 0, fmt.Errorf("exec in %w", err)
+	}
+
+	code, err := r.exec(ctx, c, args, tty, streams)
+	if err != nil {
+		return 0, fmt.Errorf("exec in container %s: %w", id, cmp.Or(ctx.Err(), err))
+	}
+
+	return code, nil
+}
+
+// execution is one call of Exec.
+type execution struct {
+	container *record
+	streams   runtime.ExecIO
+	output    *command.Activity
+
+	cancel context.CancelFunc // makes the runtime kill the launcher, or what it has become
+	ended  chan struct{}      // closed when the runtime has set code and err
+	code   int
+	err    error
+
+	launcher *launcher
+	pipes    *launch.Streams
+	terminal *os.File      // nil without one
+	copied   chan struct{} // closed after the end of the output
+}
+
+func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, streams runtime.ExecIO) (int, error) {
+	built, err := r.findContainer(ctx, c.ID)
+	if err != nil {
+		return 0, err
+	}
+
+	// Before its start, a command could reach the socket of the first process.
+	state, err := r.config.loadState(c.ID)
+	if err != nil {
+		return 0, err
+	}
+
+	if built == nil || isStarting(state) || !c.isAlive() {
+		return 0, runtime.ErrNotRunning
+	}
+
+	name := rand.Text()
+
+	socket, err := r.config.listen(c.ID, name)
+	if err != nil {
+		return 0, err
+	}
+
+	e := &execution{container: c, streams: streams, ended: make(chan struct{})}
+	e.output = command.WatchOutput(&e.streams)
+
+	waiting, stopWaiting := context.WithTimeout(ctx, callTimeout)
+	defer stopWaiting()
+
+	call, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	e.cancel = cancel
+
+	go func() {
+		defer stopWaiting()
+		defer close(e.ended)
+
+		request := &criapi.ExecSyncRequest{ContainerId: built.GetId(), Cmd: newLauncherArgs(name, args)}
+		reply, err := r.client.ExecSync(call, request)
+
+		e.code = int(reply.GetExitCode())
+		e.err = err
+	}()
+
+	e.launcher, err = socket.accept(waiting, func(pid int) error { return checkCommand(pid, c.Process.PID) })
+	if err != nil {
+		e.stop() // without its socket, the launcher ends by itself
+		return 0, e.explain(fmt.Errorf("wait for the launcher: %w", cmp.Or(e.err, err)))
+	}
+
+	code, err := e.run(ctx, tty)
+	if errors.Is(err, command.ErrBackground) {
+		e.output.Discard()
+
+		go func() {
+			<-e.ended
+			e.release()
+		}()
+
+		return code, nil
+	}
+
+	e.stop()
+	e.release()
+
+	return code, err
+}
+
+// run starts the command, and waits for its end and its output.
+func (e *execution) run(ctx context.Context, tty bool) (int, error) {
+	if err := e.start(ctx, tty); err != nil {
+		return 0, err
+	}
+
+	e.copyStreams()
+
+	code, isDetached, err := e.wait(ctx)
+	if err != nil {
+		return 0, err
+	}
+
+	var background *command.Activity
+	if e.streams.KeepBackground {
+		background = e.output
+	}
+
+	if err := command.WaitForOutput(ctx, e.copied, background); err != nil {
+		return code, err
+	}
+
+	switch {
+	case isDetached:
+		return code, command.ErrBackground
+	case command.IsInitFailure(code):
+		return code, command.CheckPIDLimit(e.container.Process.PID)
+	default:
+		return code, nil
+	}
+}
+
+func (e *execution) start(ctx context.Context, tty bool) error {
+	conn := e.launcher.conn
+
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // the container may have stopped the launcher
+
+	order := e.container.Launch
+	order.Terminal = tty
+	order.Wrapper = command.InitArgs(nil, e.streams.KeepBackground)
+
+	raiseUlimits(e.launcher.process.PID, order.Ulimits)
+
+	var (
+		failure *launch.Failure
+		err     error
+	)
+
+	e.pipes, err = launch.SendOrder(conn, order, e.streams.Stdin != nil)
+	if err == nil && tty {
+		e.terminal, failure, err = launch.ReceiveTerminal(conn, order)
+	}
+
+	if err == nil && failure == nil {
+		failure = launch.WaitForStart(conn, order)
+	}
+
+	switch {
+	case err != nil:
+		return e.explain(err)
+	case failure == nil:
+		return nil
+	case failure.IsMissing:
+		return &runtime.MissingProgramError{Err: explainFailure(failure)}
+	default:
+		return explainFailure(failure)
+	}
+}
+
+// copyStreams discards output without a reader, so that the command never blocks.
+func (e *execution) copyStreams() {
+	stdout := cmp.Or(e.terminal, e.pipes.Stdout)
+
+	if e.streams.Stdin != nil {
+		go func() {
+			_, _ = io.Copy(cmp.Or(e.terminal, e.pipes.Stdin), e.streams.Stdin) // fails after the end of the command
+			_ = e.pipes.Stdin.Close()
+		}()
+	}
+
+	e.copied = make(chan struct{})
+
+	go func() {
+		defer close(e.copied)
+
+		var copies sync.WaitGroup
+		copies.Go(func() { copyOutput(e.streams.Stdout, stdout) })
+		copies.Go(func() { copyOutput(e.streams.Stderr, e.pipes.Stderr) })
+		copies.Wait()
+	}()
+}
+
+// copyOutput reads to the end, also after the caller's writer has failed. A terminal ends with an error.
+func copyOutput(to io.Writer, from io.Reader) {
+	if to != nil {
+		_, _ = io.Copy(to, from)
+	}
+
+	_, _ = io.Copy(io.Discard, from)
+}
+
+// wait passes the sizes of the terminal on, until the command has ended. isDetached is whether clusterd-init
+// stays with background processes.
+func (e *execution) wait(ctx context.Context) (code int, isDetached bool, err error) {
+	ticker := time.NewTicker(command.QuietTime / 4)
+	defer ticker.Stop()
+
+	sizes := e.streams.Resize
+
+	for {
+		select {
+		case size, ok := <-sizes:
+			if !ok {
+				sizes = nil
+				continue
+			}
+
+			e.resize(size)
+		case <-ticker.C:
+			if code, hasExited := command.ReadExit(e.launcher.process.PID); hasExited && e.streams.KeepBackground {
+				return code, true, nil
+			}
+		case <-e.ended:
+			return e.code, false, e.err
+		case <-ctx.Done():
+			return 0, false, ctx.Err()
+		}
+	}
+}
+
+// resize does nothing without a terminal, or after the end of the command.
+func (e *execution) resize(size runtime.Size) {
+	raw, err := e.terminal.SyscallConn()
+	if err != nil {
+		return
+	}
+
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: size.Cols, Row: size.Rows})
+	})
+}
+
+// stop ends the command with its processes, and waits until the runtime has reaped it. It repeats the signal,
+// because clusterd-init misses signals while it starts.
+func (e *execution) stop() {
+	e.output.Discard()
+
+	timeout := command.StopTimeout
+	if e.streams.KeepBackground {
+		timeout = command.HangUpTimeout
+	}
+
+	defer time.AfterFunc(timeout, e.cancel).Stop()
+	defer e.cancel()
+
+	ticker := time.NewTicker(50 * time.Millisecond)
+	defer ticker.Stop()
+
+	for {
+		if e.launcher != nil {
+			e.launcher.process.Signal(command.StopSignal)
+		}
+
+		select {
+		case <-e.ended:
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+// release closes the files of a command that has ended.
+func (e *execution) release() {
+	e.cancel()
+	e.launcher.close()
+	e.terminal.Close() // accepts nil
+
+	if e.pipes != nil {
+		e.pipes.Close()
+	}
+}
+
+// explain returns the cause for which a launcher has not started, if the container has it.
+func (e *execution) explain(err error) error {
+	if !e.container.isAlive() {
+		return fmt.Errorf("%w: %w", runtime.ErrNotRunning, err)
+	}
+
+	return cmp.Or(command.CheckPIDLimit(e.container.Process.PID), starterror.Explain(err))
+}

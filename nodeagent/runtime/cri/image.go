@@ -1,0 +1,206 @@
+//go:build linux
+
+package cri
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+)
+
+// The runtime gets only the files of an image. Its settings are in the config of each container. So it never sees
+// what the store has not checked, such as volumes, labels, other platforms, or URLs of layers.
+
+// copiesRepository returns the repository of the runtime's copies. The tag of each is the digest of its image.
+func (c Config) copiesRepository() string { return c.Registry + "/images" }
+
+func (c Config) copyName(imageDigest string) string {
+	_, hex, _ := strings.Cut(imageDigest, ":")
+	return c.copiesRepository() + ":" + hex
+}
+
+func newImageSpec(name string) *criapi.ImageSpec {
+	return &criapi.ImageSpec{Image: name, UserSpecifiedImage: name}
+}
+
+// copyImage makes the runtime have an image of the store, and returns its name there.
+func (r *Runtime) copyImage(ctx context.Context, reference, imageDigest string) (string, error) {
+	name := r.config.copyName(imageDigest)
+
+	return name, r.pull(ctx, name, func() (*offer, error) { return offerImage(ctx, r.config.Store, reference) })
+}
+
+// copyPauseImage makes the runtime have the image for sandboxes. Its own pull would have no password.
+func (r *Runtime) copyPauseImage(ctx context.Context) error {
+	return r.pull(ctx, pauseImage(r.config.Registry), r.config.offerPause)
+}
+
+func (r *Runtime) hasImage(ctx context.Context, name string) (bool, error) {
+	reply, err := r.images.ImageStatus(ctx, &criapi.ImageStatusRequest{Image: newImageSpec(name)})
+	if err != nil {
+		return false, fmt.Errorf("ask the CRI runtime for image %s: %w", name, err)
+	}
+
+	return reply.GetImage() != nil, nil
+}
+
+// pull makes the runtime pull an image, unless it has it.
+func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer, error)) error {
+	defer r.pulls.Lock(name)()
+
+	if isPresent, err := r.hasImage(ctx, name); err != nil || isPresent {
+		return err
+	}
+
+	image, err := newOffer()
+	if err != nil {
+		return err
+	}
+
+	password, remove := r.registry.add(image)
+	defer remove()
+
+	_, err = r.images.PullImage(ctx, &criapi.PullImageRequest{
+		Image: newImageSpec(name),
+		Auth:  &criapi.AuthConfig{Username: "clusterd", Password: password},
+	})
+	if err != nil {
+		return fmt.Errorf("copy the image to the CRI runtime, which must pull from %s without TLS: %w", r.config.Registry, err)
+	}
+
+	return nil
+}
+
+func offerImage(ctx context.Context, store Store, reference string) (*offer, error) {
+	stored, files, err := store.ListLayers(ctx, reference)
+	if err != nil {
+		return nil, err
+	}
+
+	layers := make([]ocispec.Descriptor, len(stored))
+	for i, layer := range stored {
+		layers[i] = ocispec.Descriptor{MediaType: toOCIType(layer.MediaType), Digest: layer.Digest, Size: layer.Size}
+	}
+
+	image, err := newOffer(layers, files, ocispec.ImageConfig{})
+	if err != nil {
+		return nil, err
+	}
+
+	for _, layer := range stored {
+		image.blobs[layer.Digest.String()] = blob{
+			size: layer.Size,
+			open: func(ctx context.Context) (io.ReadCloser, error) { return store.OpenLayer(ctx, layer) },
+		}
+	}
+
+	return image, nil
+}
+
+// toOCIType returns the type of a layer in an OCI manifest. Docker's layers may be compressed whatever their type
+// says. Runtimes detect that if the type says gzip.
+func toOCIType(mediaType string) string {
+	switch {
+	case strings.HasSuffix(mediaType, "zstd"):
+		return ocispec.MediaTypeImageLayerZstd
+	case strings.HasSuffix(mediaType, ".v1.tar"):
+		return ocispec.MediaTypeImageLayer
+	default:
+		return ocispec.MediaTypeImageLayerGzip
+	}
+}
+
+// offerPause returns an image with only clusterd-init.
+func (c Config) offerPause() (*offer, error) {
+	program, err := os.ReadFile(c.program(initProgram))
+	if err != nil {
+		return nil, err
+	}
+
+	var files bytes.Buffer
+
+	archive := tar.NewWriter(&files)
+	headerErr := archive.WriteHeader(&tar.Header{Name: "pause", Mode: 0o755, Size: int64(len(program))})
+	_, writeErr := archive.Write(program)
+
+	if err := cmp.Or(headerErr, writeErr, archive.Close()); err != nil {
+		return nil, err
+	}
+
+	layer := describe(ocispec.MediaTypeImageLayer, files.Bytes())
+	settings := ocispec.ImageConfig{
+		User:       "65535:65535",
+		Entrypoint: []string{"/pause", "pause"},
+		Env:        []string{"GOMAXPROCS=1"},
+	}
+	root := ocispec.RootFS{Type: "layers", DiffIDs: []digest.Digest{layer.Digest}}
+
+	image, err := newOffer([]ocispec.Descriptor{layer}, root, settings)
+	if err != nil {
+		return nil, err
+	}
+
+	image.blobs[layer.Digest.String()] = newBlob(files.Bytes())
+
+	return image, nil
+}
+
+// RemoveImage removes an image from the store, and then all copies that the runtime no longer needs.
+func (r *Runtime) RemoveImage(ctx context.Context, reference string) error {
+	if err := r.config.Store.RemoveImage(ctx, reference); err != nil {
+		return err
+	}
+
+	if err := r.removeUnusedCopies(ctx); err != nil {
+		return fmt.Errorf("remove image %s from the CRI runtime: %w", reference, err)
+	}
+
+	return nil
+}
+
+// removeUnusedCopies lists the copies first, so that a new one never seems unused. Images with the same files share
+// a copy, which has a name for each.
+func (r *Runtime) removeUnusedCopies(ctx context.Context) error {
+	copies, listErr := r.images.ListImages(ctx, &criapi.ListImagesRequest{})
+	stored, storeErr := r.Images(ctx)
+	records, recordErr := r.config.listRecords("")
+
+	if err := cmp.Or(listErr, storeErr, recordErr); err != nil {
+		return err
+	}
+
+	isUsed := map[string]bool{}
+	for _, image := range stored {
+		isUsed[r.config.copyName(image.Digest)] = true
+	}
+
+	for _, c := range records {
+		isUsed[r.config.copyName(c.Image)] = true
+	}
+
+	mustStay := func(name string) bool {
+		return isUsed[name] || !strings.HasPrefix(name, r.config.copiesRepository()+":")
+	}
+
+	for _, image := range copies.GetImages() {
+		if names := image.GetRepoTags(); len(names) == 0 || slices.ContainsFunc(names, mustStay) {
+			continue
+		}
+
+		if _, err := r.images.RemoveImage(ctx, &criapi.RemoveImageRequest{Image: newImageSpec(image.GetId())}); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,254 @@
+//go:build linux
+
+package cri
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/launch"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
+)
+
+// record is what the agent keeps about a container.
+type record struct {
+	ID     string            `json:"-"`
+	Pod    string            `json:"pod"`
+	Labels map[string]string `json:"labels"`
+	Image  string            `json:"image"` // digest
+
+	Launch    launch.Order `json:"launch"`
+	LogPath   string       `json:"log_path"`
+	Lease     string       `json:"lease"`
+	Net       string       `json:"net"`
+	Mounts    []mount      `json:"mounts"`
+	RootFlags uint64       `json:"root_flags"` // of mount_setattr(2)
+
+	IsSystemd bool  `json:"is_systemd"` // the cgroup driver
+	PIDLimit  int64 `json:"pid_limit"`
+	PodCPU    int64 `json:"pod_cpu"`
+	PodMemory int64 `json:"pod_memory"`
+
+	// These are set by Start.
+	Process detached.Identity `json:"process,omitzero"` // PID 1
+	Boot    string            `json:"boot,omitempty"`   // in which Process is valid
+	Layer   string            `json:"layer,omitempty"`  // directory of the writable layer; empty: unknown
+}
+
+// openProcess returns the first process of the container, or detached.ErrExited.
+func (c *record) openProcess() (*detached.Process, error) {
+	if c.Process.PID == 0 || c.Boot != lease.BootID() {
+		return nil, detached.ErrExited
+	}
+
+	return detached.Find(c.Process)
+}
+
+// isAlive reports whether the first process runs. If that is unknown, it does.
+func (c *record) isAlive() bool {
+	process, err := c.openProcess()
+	if err == nil {
+		process.Release()
+	}
+
+	return !errors.Is(err, detached.ErrExited)
+}
+
+// signal sends a signal to the first process, if it runs.
+func (c *record) signal(number syscall.Signal) error {
+	process, err := c.openProcess()
+	if errors.Is(err, detached.ErrExited) {
+		return nil
+	}
+
+	if err != nil {
+		return err
+	}
+	defer process.Release()
+
+	process.Signal(number)
+
+	return nil
+}
+
+// Each of these directories has an entry with the ID of a container.
+func (c Config) recordsDir() string { return filepath.Join(c.DataDir, "containers") } // see record
+func (c Config) statesDir() string  { return filepath.Join(c.DataDir, "states") }     // see keeper.State
+func (c Config) exitsDir() string   { return filepath.Join(c.DataDir, "exits") }      // see resolveExit
+func (c Config) keepersDir() string { return filepath.Join(c.RunDir, "keepers") }     // see isKept
+func (c Config) workDirs() string   { return filepath.Join(c.RunDir, "containers") }  // see workPath
+
+// Files in the working directory of a container.
+const (
+	socketsDir  = "sockets"      // the container has it mounted
+	launcherLog = "launcher.log" // the runtime writes it, until the launcher gets its streams
+	keeperLog   = "keeper.log"
+	keeperOrder = "order.json"
+	seccompFile = "seccomp.json"
+)
+
+func (c Config) workPath(id, name string) string { return filepath.Join(c.workDirs(), id, name) }
+
+// prepareDirs creates the directories, and removes the files that a power failure or a killed agent has made useless.
+func (c Config) prepareDirs() error {
+	pods := podsDir(c.RunDir)
+
+	for _, dir := range []string{c.recordsDir(), c.statesDir(), c.exitsDir(), c.keepersDir(), c.workDirs(), pods} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+	}
+
+	for _, dir := range []string{c.recordsDir(), c.exitsDir(), pods} {
+		unfinished, _ := filepath.Glob(filepath.Join(dir, ".*")) // the pattern is valid
+		for _, file := range unfinished {
+			_ = os.Remove(file)
+		}
+	}
+
+	ids, err := listNames(c.recordsDir(), c.statesDir(), c.exitsDir())
+	if err != nil {
+		return err
+	}
+
+	for _, id := range ids {
+		if _, err := c.loadRecord(id); !errors.Is(err, runtime.ErrNotFound) {
+			continue
+		}
+
+		if err := c.removeFiles(id); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// listNames returns the names in directories, without those of unfinished files.
+func listNames(dirs ...string) (names []string, err error) {
+	for _, dir := range dirs {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, entry := range entries {
+			if !strings.HasPrefix(entry.Name(), ".") {
+				names = append(names, entry.Name())
+			}
+		}
+	}
+
+	return names, nil
+}
+
+// loadRecord returns runtime.ErrNotFound if the record is missing, or a power failure has damaged it.
+func (c Config) loadRecord(id string) (*record, error) {
+	loaded := &record{ID: id}
+
+	err := message.Read(filepath.Join(c.recordsDir(), id), loaded)
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, message.ErrDamaged) {
+		err = runtime.ErrNotFound
+	}
+
+	if err != nil {
+		return nil, fmt.Errorf("container %s: %w", id, err)
+	}
+
+	return loaded, nil
+}
+
+func (c Config) saveRecord(r *record) error {
+	return message.Write(filepath.Join(c.recordsDir(), r.ID), r)
+}
+
+// listRecords returns the records of a pod, or all if pod is empty.
+func (c Config) listRecords(pod string) (records []*record, err error) {
+	ids, err := listNames(c.recordsDir())
+	if err != nil {
+		return nil, err
+	}
+
+	for _, id := range ids {
+		loaded, err := c.loadRecord(id)
+		if errors.Is(err, runtime.ErrNotFound) {
+			continue
+		}
+
+		if err != nil {
+			return nil, err
+		}
+
+		if pod == "" || loaded.Pod == pod {
+			records = append(records, loaded)
+		}
+	}
+
+	return records, nil
+}
+
+// loadState returns nil if no keeper has let the container start. A power failure may leave an empty state.
+func (c Config) loadState(id string) (*keeper.State, error) {
+	state := &keeper.State{}
+
+	err := message.Read(filepath.Join(c.statesDir(), id), state)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, nil
+	case errors.Is(err, message.ErrDamaged):
+		return &keeper.State{}, nil
+	default:
+		return state, err
+	}
+}
+
+// removeFiles removes all files of a container, the record last.
+func (c Config) removeFiles(id string) error {
+	if err := os.RemoveAll(c.workPath(id, "")); err != nil {
+		return err
+	}
+
+	for _, dir := range []string{c.keepersDir(), c.statesDir(), c.exitsDir(), c.recordsDir()} {
+		if err := atomicfile.Remove(filepath.Join(dir, id)); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// lockKeeper returns a locked file for a new keeper. The kernel unlocks it when the keeper ends.
+func (c Config) lockKeeper(id string) (*os.File, error) {
+	file, err := os.OpenFile(filepath.Join(c.keepersDir(), id), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+
+	return file, nil
+}
+
+// isKept reports whether a container has a living keeper. If that is unknown, it has one.
+func (c Config) isKept(id string) bool {
+	file, err := os.Open(filepath.Join(c.keepersDir(), id))
+	if err != nil {
+		return !errors.Is(err, os.ErrNotExist)
+	}
+	defer file.Close()
+
+	return unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB) != nil
+}

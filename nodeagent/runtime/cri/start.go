@@ -1,0 +1,286 @@
+//go:build linux
+
+package cri
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
+)
+
+// exitInterval is how often the runtime is asked whether a launcher that has not connected yet has ended.
+const exitInterval = 200 * time.Millisecond
+
+var (
+	errForeignNetwork = errors.New("the runtime has not used the CNI configuration of clusterd: remove other files " +
+		"from its directory of networks; " + setupAdvice)
+	errNoLauncher = errors.New("the launcher has ended before it reached the node")
+)
+
+// Start starts a container. A runtime starts each one only once, so after a failure that a retry may fix, Start
+// removes the container. The caller then gets runtime.ErrNotFound, and creates it again.
+func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) {
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return runtime.Status{}, fmt.Errorf("start %w", err)
+	}
+	defer r.pods.Lock(c.Pod)()
+
+	if err := r.start(ctx, id); err != nil {
+		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
+	}
+
+	return r.Status(ctx, id)
+}
+
+func (r *Runtime) start(ctx context.Context, id string) error {
+	ctx, cancel := changeContext(ctx)
+	defer cancel()
+
+	state, err := r.config.waitForKeeper(ctx, id) // that of an earlier call
+	if err == nil && state == nil {
+		state, err = r.startFirst(ctx, id)
+	}
+
+	if err == nil && state.Failure != nil {
+		return explainFailure(state.Failure)
+	}
+
+	return err
+}
+
+// waitForKeeper returns the state of a container once no keeper is starting it.
+func (c Config) waitForKeeper(ctx context.Context, id string) (state *keeper.State, err error) {
+	waitErr := waitUntil(ctx, func() bool {
+		isKept := c.isKept(id)
+		state, err = c.loadState(id)
+
+		return err != nil || !isKept || !isStarting(state)
+	})
+	if waitErr != nil {
+		return nil, fmt.Errorf("wait for its keeper: %w", waitErr)
+	}
+
+	return state, err
+}
+
+func isStarting(state *keeper.State) bool {
+	return state == nil || (state.StartedAt.IsZero() && state.Failure == nil)
+}
+
+// startFirst starts a container that has no state.
+func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, error) {
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := lease.Check(c.Lease); err != nil {
+		return nil, err
+	}
+
+	built, err := r.findContainer(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+
+	if built == nil || built.GetState() != criapi.ContainerState_CONTAINER_CREATED { // an agent was killed
+		return nil, cmp.Or(r.remove(ctx, id), runtime.ErrNotFound)
+	}
+
+	state, err := r.launch(ctx, c, built.GetId())
+	if err == nil {
+		return state, nil
+	}
+
+	cleanup, cancel := changeContext(ctx)
+	defer cancel()
+
+	if errors.Is(err, errForeignNetwork) {
+		r.verified.Store(nil)
+
+		_, stopErr := r.client.StopPodSandbox(cleanup, &criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()})
+		err = errors.Join(err, stopErr)
+	}
+
+	return nil, errors.Join(err, r.remove(cleanup, id))
+}
+
+// launch starts the launcher, and hands it to a keeper. After an error, the program has not run.
+func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keeper.State, error) {
+	socket, err := r.config.listen(c.ID, firstSocket)
+	if err != nil {
+		return nil, err
+	}
+	defer socket.close()
+
+	if _, err := r.client.StartContainer(ctx, &criapi.StartContainerRequest{ContainerId: builtID}); err != nil {
+		return nil, starterror.Explain(err)
+	}
+
+	running, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+
+	go func() { stop(r.waitForExit(running, c.ID, builtID)) }()
+
+	first, err := socket.accept(running, checkFirst)
+	if err != nil {
+		return nil, fmt.Errorf("wait for its launcher: %w", err)
+	}
+	defer first.close()
+
+	group, err := r.confine(ctx, c, first.process.PID)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := r.config.startKeeper(c, first, group); err != nil {
+		return nil, fmt.Errorf("start its keeper: %w", err)
+	}
+
+	state, err := r.config.waitForKeeper(ctx, c.ID)
+	if err == nil && state == nil {
+		err = fmt.Errorf("its keeper has ended: %s", r.config.readLog(c.ID, keeperLog))
+	}
+
+	return state, err
+}
+
+// waitForExit returns why the launcher has ended, or the error of ctx.
+func (r *Runtime) waitForExit(ctx context.Context, id, builtID string) error {
+	for wait.Sleep(ctx, exitInterval) == nil {
+		reply, err := r.client.ContainerStatus(ctx, &criapi.ContainerStatusRequest{ContainerId: builtID})
+		if err != nil || reply.GetStatus().GetState() != criapi.ContainerState_CONTAINER_EXITED {
+			continue
+		}
+
+		if reply.GetStatus().GetReason() == oomReason {
+			return starterror.Explain(errors.New(starterror.InitOOMKilled))
+		}
+
+		return fmt.Errorf("%w: %s", errNoLauncher, r.config.readLog(id, launcherLog))
+	}
+
+	return ctx.Err()
+}
+
+// readLog returns the first line of a file in the working directory of a container.
+func (c Config) readLog(id, name string) string {
+	text, _ := os.ReadFile(c.workPath(id, name))
+	line, _, _ := strings.Cut(string(text), "\n")
+
+	return cmp.Or(line, "it has printed nothing")
+}
+
+// confine checks a launcher and applies what CRI cannot express. It returns the cgroup of the container.
+func (r *Runtime) confine(ctx context.Context, c *record, pid int) (*stats.Group, error) {
+	if c.Net != "" {
+		isOurs, err := isSameFile(c.Net, namespacePath(pid, "net"))
+		if err != nil {
+			return nil, err
+		}
+
+		if !isOurs {
+			return nil, errForeignNetwork
+		}
+	}
+
+	if err := restrictMounts(pid, c); err != nil {
+		return nil, err
+	}
+
+	group, err := stats.OfProcess(pid)
+	if err != nil {
+		return nil, err
+	}
+
+	raiseUlimits(pid, c.Launch.Ulimits)
+
+	return group, r.config.newDriver(c.IsSystemd).limit(ctx, c, group.Path("pids"))
+}
+
+// startKeeper records the process of a container. The keeper's file is locked before, so a recorded process
+// without a lock has lost its keeper.
+func (c Config) startKeeper(started *record, first *launcher, group *stats.Group) error {
+	lock, err := c.lockKeeper(started.ID)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+
+	if started.Process, err = first.process.Identify(); err != nil {
+		return err
+	}
+
+	started.Boot = lease.BootID()
+	started.Layer = findLayer(first.process.PID)
+
+	if err := errors.Join(c.saveRecord(started), c.writeOrder(started, group)); err != nil {
+		return err
+	}
+
+	log, err := os.Create(c.workPath(started.ID, keeperLog))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+
+	conn, err := first.conn.File()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	process, err := detached.Start(detached.Command{
+		Path: c.program(keeperProgram),
+		Args: []string{c.program(keeperProgram), "keep", c.workPath(started.ID, keeperOrder)},
+		Env:  []string{"GOMAXPROCS=1", "GODEBUG=disablethp=1"}, // both save memory
+		Files: []uintptr{
+			detached.Null, detached.Null, log.Fd(),
+			keeper.LauncherFD: conn.Fd(),
+			keeper.ProcessFD:  first.process.FD(),
+			lock.Fd(),
+		},
+	})
+	if err != nil {
+		return err
+	}
+
+	process.Release()
+
+	return nil
+}
+
+func (c Config) writeOrder(started *record, group *stats.Group) error {
+	keepers, err := podgroup.MakeShimGroup(c.Cgroup)
+	if err != nil {
+		return err
+	}
+
+	return message.Write(c.workPath(started.ID, keeperOrder), keeper.Order{
+		Launch:    started.Launch,
+		PID:       started.Process.PID,
+		StatePath: filepath.Join(c.statesDir(), started.ID),
+		LogPath:   started.LogPath,
+		Lease:     started.Lease,
+		OOMFile:   group.OOMFile(),
+		Cgroup:    keepers,
+	})
+}

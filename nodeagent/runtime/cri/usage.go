@@ -1,0 +1,106 @@
+//go:build linux
+
+package cri
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/usage"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
+)
+
+// Usage returns the usage of a container from its cgroups. It does not ask the runtime.
+func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return runtime.Usage{}, fmt.Errorf("usage of %w", err)
+	}
+
+	state, err := r.config.loadState(id)
+	if err != nil {
+		return runtime.Usage{}, fmt.Errorf("usage of container %s: %w", id, err)
+	}
+
+	status := runtime.Status{ID: id}
+
+	if state != nil && !state.StartedAt.IsZero() && c.isAlive() {
+		status.State = runtime.Running
+		status.PID = state.PID
+		status.StartedAt = state.StartedAt
+	}
+
+	return usage.Read(status)
+}
+
+// DiskUsage measures the writable layer. If that is no directory of overlayfs, it returns the last measurement of
+// the runtime.
+func (r *Runtime) DiskUsage(ctx context.Context, id string) (runtime.DiskUsage, error) {
+	c, err := r.config.loadRecord(id)
+	if err != nil {
+		return runtime.DiskUsage{}, fmt.Errorf("disk usage of %w", err)
+	}
+
+	used, err := r.measureLayer(ctx, c)
+	if err != nil {
+		return runtime.DiskUsage{}, fmt.Errorf("disk usage of container %s: %w", id, err)
+	}
+
+	return used, nil
+}
+
+func (r *Runtime) measureLayer(ctx context.Context, c *record) (runtime.DiskUsage, error) {
+	built, err := r.findContainer(ctx, c.ID)
+	if err != nil || built == nil {
+		return runtime.DiskUsage{}, err
+	}
+
+	if c.Layer != "" {
+		return usage.MeasureLayer(ctx, c.Layer, c.listPIDs())
+	}
+
+	reply, err := r.client.ContainerStats(ctx, &criapi.ContainerStatsRequest{ContainerId: built.GetId()})
+	layer := reply.GetStats().GetWritableLayer()
+
+	return runtime.DiskUsage{
+		Bytes: int64(layer.GetUsedBytes().GetValue()),
+		Files: int64(layer.GetInodesUsed().GetValue()),
+	}, err
+}
+
+// listPIDs returns nil if the container has ended.
+func (c *record) listPIDs() []uint32 {
+	group, err := stats.OfProcess(c.Process.PID)
+	if err != nil || !c.isAlive() {
+		return nil
+	}
+
+	return group.ListPIDs()
+}
+
+// RemoveLayer removes an ended container from the runtime. Its record and its exit stay.
+func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
+	c, err := r.config.loadRecord(id)
+	if err == nil {
+		defer r.pods.Lock(c.Pod)()
+	}
+
+	status, err := r.Status(ctx, id)
+	if errors.Is(err, runtime.ErrNotFound) {
+		return nil
+	}
+
+	if err != nil || status.State != runtime.Exited {
+		return err
+	}
+
+	if err := r.removeFromRuntime(ctx, id); err != nil {
+		return fmt.Errorf("remove the layer of container %s: %w", id, err)
+	}
+
+	return nil
+}
