@@ -11,14 +11,18 @@ const (
 	Lease Capability = "lease"
 	// UserNamespaces is the support of Sandbox.User.
 	UserNamespaces Capability = "user_namespaces"
-	// LayerLimit means that writable layers and images cannot fill the disk of the node. No pod requires it.
+	// LayerLimit means that writable layers and images cannot fill the disk of the node.
 	LayerLimit Capability = "layer_limit"
-	// ExitCodes means that only a power failure loses the exit status of a container. No pod requires it.
+	// ExitCodes means that only a power failure loses the exit status of a container.
 	ExitCodes Capability = "exit_codes"
 )
 
-// Capabilities are all capabilities.
-var Capabilities = []Capability{Lease, UserNamespaces, LayerLimit, ExitCodes}
+var (
+	// Capabilities are the capabilities that a pod may require.
+	Capabilities = []Capability{Lease, UserNamespaces}
+	// Guarantees are the other capabilities. The scheduler ignores them.
+	Guarantees = []Capability{LayerLimit, ExitCodes}
+)
 
 // Info describes a runtime.
 type Info struct {

@@ -130,13 +130,19 @@ func Open(c Config) (_ *Runtime, err error) {
 		return nil, errors.Join(fmt.Errorf("watch the keepers: %w", err), r.registry.close(), r.conn.Close())
 	}
 
+	for _, guarantee := range runtime.Guarantees {
+		if cause, isLacking := r.lacks[guarantee]; isLacking {
+			c.Log.Warn("container runtime lacks a capability", "capability", guarantee, "cause", cause)
+		}
+	}
+
 	return r, nil
 }
 
 func (c Config) program(name string) string { return filepath.Join(c.ProgramDir, name) }
 
 func (c Config) checkPrograms() error {
-	for _, name := range []string{initProgram, keeperProgram} {
+	for _, name := range []string{initProgram, KeeperProgram} {
 		if _, err := os.Stat(c.program(name)); err != nil {
 			return fmt.Errorf("%w: install %s beside clusterd-shim", err, name)
 		}

@@ -17,7 +17,7 @@ const DefaultRegistry = "127.0.0.1:795"
 // Programs that belong to nodeagent. They are in one directory.
 const (
 	initProgram   = "clusterd-init"
-	keeperProgram = "clusterd-keeper"
+	KeeperProgram = "clusterd-keeper"
 	runcProgram   = "clusterd-runc"
 )
 
@@ -59,7 +59,7 @@ func Settings(product Product, s Setup) []File {
 	}
 
 	// The kernel runs the first line. containerd calls a plugin with the name loopback beside those of the list.
-	plugin := "#!" + path.Join(s.ProgramDir, keeperProgram) + " cni\n"
+	plugin := "#!" + path.Join(s.ProgramDir, KeeperProgram) + " cni\n"
 
 	return append(files,
 		File{Path: s.networkDir() + "/10-clusterd.conflist", Mode: 0o644, Content: cni.NewList(podsDir(s.RunDir))},

@@ -249,8 +249,8 @@ func (c Config) startKeeper(started *record, first *launcher, group *stats.Group
 	defer conn.Close()
 
 	process, err := detached.Start(detached.Command{
-		Path: c.program(keeperProgram),
-		Args: []string{c.program(keeperProgram), "keep", c.workPath(started.ID, keeperOrder)},
+		Path: c.program(KeeperProgram),
+		Args: []string{c.program(KeeperProgram), "keep", c.workPath(started.ID, keeperOrder)},
 		Env:  []string{"GOMAXPROCS=1", "GODEBUG=disablethp=1"}, // both save memory
 		Files: []uintptr{
 			detached.Null, detached.Null, log.Fd(),

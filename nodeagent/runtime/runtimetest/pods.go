@@ -143,9 +143,11 @@ func (s *suite) describesItself() {
 		s.Errorf("info = %+v, want a name and a version", s.info)
 	}
 
+	known := slices.Concat(runtime.Capabilities, runtime.Guarantees)
+
 	for capability, cause := range s.info.Lacks {
-		if !slices.Contains(runtime.Capabilities, capability) || cause == "" {
-			s.Errorf("it lacks %q because %q, want one of %v with a cause", capability, cause, runtime.Capabilities)
+		if !slices.Contains(known, capability) || cause == "" {
+			s.Errorf("it lacks %q because %q, want one of %v with a cause", capability, cause, known)
 		}
 	}
 }
