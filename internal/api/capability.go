@@ -34,12 +34,18 @@ const (
 	CapabilityLease NodeCapability = "lease"
 	// CapabilityUserNamespaces runs pods in user namespaces, in which root is not root on the node.
 	CapabilityUserNamespaces NodeCapability = "user_namespaces"
+	// CapabilityLayerLimit keeps writable layers and images from filling the disk of the node.
+	CapabilityLayerLimit NodeCapability = "layer_limit"
+	// CapabilityExitCodes keeps the exit codes of containers that end while the runtime is down.
+	CapabilityExitCodes NodeCapability = "exit_codes"
 )
 
 // NodeCapabilities are all capabilities.
-var NodeCapabilities = []NodeCapability{CapabilityLease, CapabilityUserNamespaces}
+var NodeCapabilities = []NodeCapability{
+	CapabilityLease, CapabilityUserNamespaces, CapabilityLayerLimit, CapabilityExitCodes,
+}
 
-// Setting returns the setting because of which a pod needs the capability.
+// Setting returns the setting because of which a pod needs the capability, or "" if no pod does.
 func (c NodeCapability) Setting() string {
 	switch c {
 	case CapabilityLease:

@@ -94,7 +94,12 @@ func describeUsers(s api.NodeStatus) string {
 // formatMissingCapabilities returns a line for each capability that a node lacks.
 func formatMissingCapabilities(lacks api.MissingCapabilities) (lines []string) {
 	for _, c := range lacks.Names() {
-		lines = append(lines, fmt.Sprintf("%s (required by %s): %s", c, c.Setting(), lacks[c]))
+		name := string(c)
+		if setting := c.Setting(); setting != "" {
+			name += " (required by " + setting + ")"
+		}
+
+		lines = append(lines, name+": "+lacks[c])
 	}
 
 	return lines
