@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
 // defaultDevName is the name of the local cluster if --name is not set.
@@ -175,6 +176,7 @@ func (c *devCommands) openForUp(isSimulated bool) (localCluster, error) {
 func (c *devCommands) up() *cobra.Command {
 	var (
 		size        dev.Size
+		runtimes    []string
 		isSimulated bool
 	)
 
@@ -182,12 +184,17 @@ func (c *devCommands) up() *cobra.Command {
 		Use:   "up",
 		Short: "Start a local cluster, or any stopped parts of it",
 		Example: `  clusterd dev up --nodes 3
+  clusterd dev up --runtime builtin,docker,cri
   clusterd dev up --simulated    # without root and containers, for terraform test`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cluster, err := c.openForUp(isSimulated)
 			if err != nil {
 				return err
+			}
+
+			for _, kind := range runtimes {
+				size.Runtimes = append(size.Runtimes, choice.Kind(kind))
 			}
 
 			if err := cluster.Up(cmd.Context(), size); err != nil {
@@ -210,6 +217,8 @@ func (c *devCommands) up() *cobra.Command {
 	f.IntVar(&size.Servers, "servers", 1, "number of servers")
 	f.IntVar(&size.Networks, "networks", 0,
 		"number of networks for the nodes of a new cluster, with a router between them (default 1)")
+	f.StringSliceVar(&runtimes, "runtime", nil,
+		"container runtime of all nodes, or of each: builtin, containerd, docker or cri (default builtin)")
 	f.BoolVar(&isSimulated, "simulated", false, "simulate the nodes: no container runs, and no root is needed")
 
 	return cmd

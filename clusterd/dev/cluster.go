@@ -102,6 +102,14 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 		c.cfg.Printf("cluster %s keeps its %d nodes: up does not remove nodes", p.Name, p.Nodes)
 	}
 
+	if p.Runtimes, err = p.listRuntimes(size); err != nil {
+		return p, err
+	}
+
+	if err := checkPrograms(p.Runtimes...); err != nil {
+		return p, err
+	}
+
 	p.Nodes = max(p.Nodes, size.Nodes)
 	p.Servers = max(p.Servers, size.Servers)
 

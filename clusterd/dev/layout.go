@@ -31,6 +31,34 @@ func (l layout) logDir() string          { return filepath.Join(l.dir, "logs") }
 func (l layout) logFile(m Member) string { return filepath.Join(l.logDir(), m.Name+".log") }
 func (l layout) planFile() string        { return filepath.Join(l.dir, "cluster.json") }
 
+// processFiles are the files of a process that a member runs.
+type processFiles struct{ pid, log string }
+
+// programOf returns the files of a member's server or nodeagent.
+func (l layout) programOf(m Member) processFiles {
+	return processFiles{pid: l.pidFile(m), log: l.logFile(m)}
+}
+
+// daemonOf returns the files of a daemon of a node's container runtime, such as dockerd.
+func (l layout) daemonOf(node Member, program string) processFiles {
+	return processFiles{
+		pid: filepath.Join(l.runtimeRunDir(node), program+".process"),
+		log: filepath.Join(l.logDir(), node.Name+"-"+program+".log"),
+	}
+}
+
+// runtimeRunDir and runtimeDataDir have the files of a node's container runtime, unless that is the built-in one.
+func (l layout) runtimeRunDir(node Member) string  { return filepath.Join(l.runDir(node), "installed") }
+func (l layout) runtimeDataDir(node Member) string { return filepath.Join(l.dataDir(node), "installed") }
+
+func (l layout) containerdSocket(node Member) string {
+	return filepath.Join(l.runtimeRunDir(node), "containerd.sock")
+}
+
+func (l layout) dockerSocket(node Member) string {
+	return filepath.Join(l.runtimeRunDir(node), "docker.sock")
+}
+
 // terraformDir contains the provider for Terraform. Down keeps it, except with purge:
 // Terraform can then still start the provider, which reports that the cluster was removed.
 func (l layout) terraformDir() string { return filepath.Join(Root, "terraform", l.name) }

@@ -119,7 +119,6 @@ func (c *Cluster) startOne(ctx context.Context, kind memberKind, name string) (P
 
 	if c.isRunning(m) {
 		c.cfg.Printf("%s is already running", m.Name)
-		return p, m, nil
 	}
 
 	return p, m, c.startMember(ctx, p, m)

@@ -21,6 +21,8 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
 // Plan describes the members of a cluster. It is stored as cluster.json.
@@ -31,6 +33,9 @@ type Plan struct {
 	Nodes   int          `json:"nodes"`
 
 	Routed []netip.Prefix `json:"routed,omitempty"` // further networks of nodes, behind a router
+
+	// Runtimes has the container runtimes of the first nodes. The others have the built-in one.
+	Runtimes []choice.Kind `json:"runtimes,omitempty"`
 }
 
 // Size is the requested size of a cluster.
@@ -38,6 +43,43 @@ type Size struct {
 	Nodes    int
 	Servers  int
 	Networks int // 0: those of the existing cluster, or else one
+
+	// Runtimes has one container runtime for all nodes, or one for each. Empty: existing nodes keep theirs,
+	// and new ones have the built-in one.
+	Runtimes []choice.Kind
+}
+
+// listRuntimes returns the runtime of each node after a cluster has grown to a size. A node cannot change its
+// runtime, because its images are there.
+func (p Plan) listRuntimes(size Size) ([]choice.Kind, error) {
+	nodes := max(p.Nodes, size.Nodes)
+	runtimes := size.Runtimes
+
+	switch {
+	case len(runtimes) == 0:
+		return p.Runtimes, nil
+	case len(runtimes) == 1 && nodes <= MaxNodes: // Check refuses more
+		runtimes = slices.Repeat(runtimes, max(1, nodes))
+	case len(runtimes) != nodes:
+		return nil, fmt.Errorf("--runtime must have one value for all nodes, or one for each of the %d nodes, got %d",
+			nodes, len(runtimes))
+	}
+
+	for _, kind := range runtimes {
+		if err := kind.Check(); err != nil {
+			return nil, err
+		}
+	}
+
+	for i, node := range p.nodes() {
+		if node.Runtime != runtimes[i] {
+			return nil, fmt.Errorf("node %s was created with --runtime %s, which cannot change to %s: "+
+				"give one value for each node, or remove the cluster first with clusterd dev down --name %s",
+				node.Name, node.Runtime, runtimes[i], p.Name)
+		}
+	}
+
+	return runtimes, nil
 }
 
 // Limits of a cluster's size.
@@ -98,6 +140,8 @@ type Member struct {
 	Name   string
 	Addr   netip.Addr
 	Server bool
+	// Runtime is the container runtime of a node.
+	Runtime choice.Kind
 }
 
 // Members returns the servers s1, s2, … and then the nodes w1, w2, …. Nodes are assigned to
@@ -118,7 +162,13 @@ func (p Plan) nodes() (nodes []Member) {
 
 	for i := range p.Nodes {
 		network := networks[i%len(networks)]
-		nodes = append(nodes, Member{Name: fmt.Sprintf("w%d", i+1), Addr: hostIn(network, 101+i)})
+
+		node := Member{Name: fmt.Sprintf("w%d", i+1), Addr: hostIn(network, 101+i), Runtime: choice.Builtin}
+		if i < len(p.Runtimes) {
+			node.Runtime = p.Runtimes[i]
+		}
+
+		nodes = append(nodes, node)
 	}
 
 	return nodes

@@ -16,18 +16,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 )
 
-// startProcess starts a program inside the member's network namespace and records its ID.
+// startProcess starts the server or the nodeagent of a member.
 func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 	path := filepath.Join(c.cfg.Bin, program)
 	if _, err := os.Stat(path); err != nil {
 		return fmt.Errorf("%s is not in the directory of clusterd: run make build (%w)", program, err)
 	}
 
+	return c.startInNamespace(m, c.programOf(m), path, args)
+}
+
+// startInNamespace starts a program inside the member's network namespace and records its ID.
+func (c *Cluster) startInNamespace(m Member, files processFiles, path string, args []string) error {
+	program := filepath.Base(path)
+
 	if err := os.MkdirAll(c.logDir(), 0o755); err != nil {
 		return err
 	}
 
-	log, err := os.OpenFile(c.logFile(m), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	log, err := os.OpenFile(files.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
@@ -52,17 +59,16 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 
 	defer process.Release()
 
-	err = process.WritePIDFile(c.pidFile(m))
+	err = process.WritePIDFile(files.pid)
 	if errors.Is(err, detached.ErrExited) {
-		return fmt.Errorf("%s of %s ended immediately; see its log %s", program, m.Name, c.logFile(m))
+		return fmt.Errorf("%s of %s ended immediately; see its log %s", program, m.Name, files.log)
 	}
 
 	return err
 }
 
 // newEnvironment returns the environment of this process without the settings for clusterd,
-// sudo and Terraform. Its PATH includes the directories of system programs such as mkfs.ext4,
-// which some root shells leave out.
+// sudo and Terraform.
 func newEnvironment() []string {
 	omitted := []string{"CLUSTERD_", "SUDO_", "TF_", "PATH="}
 
@@ -70,12 +76,16 @@ func newEnvironment() []string {
 		return slices.ContainsFunc(omitted, func(prefix string) bool { return strings.HasPrefix(variable, prefix) })
 	})
 
-	return append(env, "PATH="+os.Getenv("PATH")+":/usr/local/sbin:/usr/sbin:/sbin")
+	return append(env, "PATH="+getSearchPath())
 }
 
-// findProcess returns the recorded process of the member if it is still running.
-func (c *Cluster) findProcess(m Member) (pid int, ok bool) {
-	process, err := detached.FindByPIDFile(c.pidFile(m))
+// getSearchPath returns the PATH of members. It includes the directories of system programs such as mkfs.ext4,
+// which some root shells leave out.
+func getSearchPath() string { return os.Getenv("PATH") + ":/usr/local/sbin:/usr/sbin:/sbin" }
+
+// findProcess returns the recorded process if it is still running.
+func findProcess(files processFiles) (pid int, ok bool) {
+	process, err := detached.FindByPIDFile(files.pid)
 	if err != nil {
 		return 0, false
 	}
@@ -85,7 +95,7 @@ func (c *Cluster) findProcess(m Member) (pid int, ok bool) {
 }
 
 func (c *Cluster) isRunning(m Member) bool {
-	_, ok := c.findProcess(m)
+	_, ok := findProcess(c.programOf(m))
 	return ok
 }
 

@@ -88,6 +88,8 @@ func (s *Simulated) Up(ctx context.Context, size Size) error {
 		return fmt.Errorf("--nodes must be between 1 and %d, got %d", MaxNodes, size.Nodes)
 	case size.Servers != 1 || size.Networks != 0:
 		return errors.New("--servers and --networks do not work with --simulated: it has one server and no network")
+	case len(size.Runtimes) > 0:
+		return errors.New("--runtime does not work with --simulated, because no container runs")
 	}
 
 	isRunning, err := isLocked(s.lockFile())

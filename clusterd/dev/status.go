@@ -31,7 +31,7 @@ func (c *Cluster) Status(ctx context.Context) ([]State, error) {
 }
 
 func (c *Cluster) describeProcess(m Member) string {
-	if pid, ok := c.findProcess(m); ok {
+	if pid, ok := findProcess(c.programOf(m)); ok {
 		return fmt.Sprintf("running (pid %d)", pid)
 	}
 

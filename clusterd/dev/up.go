@@ -97,10 +97,10 @@ func (c *Cluster) startServers(ctx context.Context, p Plan, servers ...Member) e
 
 // startMember starts a member unless it is running. A stopped member starts like a machine
 // after a power failure, only with its data directory. If only its process has ended, it
-// keeps its network namespace.
+// keeps its network namespace. A running node gets the daemons of its runtime that have ended.
 func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 	if c.isRunning(m) {
-		return nil
+		return c.startRuntime(ctx, m)
 	}
 
 	if !c.namespaceOf(m.Name).exists() {
@@ -132,6 +132,10 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 	}
 
 	c.cfg.Printf("node %s: starting at %s", m.Name, m.Addr)
+
+	if err := c.startRuntime(ctx, m); err != nil {
+		return err
+	}
 
 	args, err := c.newNodeArgs(ctx, p, m)
 	if err != nil {
@@ -217,7 +221,7 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 		}
 	}
 
-	return []string{
+	args := []string{
 		"run",
 		"--name", m.Name,
 		"--address", m.Addr.String(),
@@ -229,7 +233,9 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 		"--allocatable-cpu", cpu,
 		"--allocatable-memory", memory,
 		"--writable-layers-size", cmp.Or(os.Getenv(layersSizeVariable), "1Gi"),
-	}, nil
+	}
+
+	return append(args, c.newRuntimeFlags(m)...), nil
 }
 
 // hasKey reports whether a node has a key, and the cluster has not refused it.

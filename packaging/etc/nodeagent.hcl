@@ -37,12 +37,16 @@
 # certs.d. Changes apply to the next pull.
 #registries_dir = "/etc/clusterd/registries"
 
-#data_dir           = "/var/lib/clusterd/agent"
-#run_dir            = "/run/clusterd/agent"
-#cgroup             = "/clusterd/w1"
-#shim               = "/usr/bin/clusterd-shim"
-#containerd_address = "/run/containerd/containerd.sock"
-#gossip_port        = 7947
+# What runs the containers: builtin, containerd, docker or cri. By default, its socket is looked
+# for at the usual paths. `nodeagent runtime setup` shows the settings that the runtime needs.
+#runtime         = "builtin"
+#runtime_address = "/run/containerd/containerd.sock"
+
+#data_dir    = "/var/lib/clusterd/agent"
+#run_dir     = "/run/clusterd/agent"
+#cgroup      = "/clusterd/w1"
+#shim        = "/usr/bin/clusterd-shim"
+#gossip_port = 7947
 
 #log_level  = "info"
 #log_format = "text"

@@ -1,0 +1,68 @@
+//go:build linux
+
+package dev
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
+)
+
+func TestRuntimesOfNodes(t *testing.T) {
+	type kinds = []choice.Kind
+
+	existing := Plan{
+		Name:     "demo",
+		Subnet:   netip.MustParsePrefix("10.89.0.0/24"),
+		Nodes:    2,
+		Runtimes: kinds{choice.Docker},
+	}
+
+	for name, test := range map[string]struct {
+		plan Plan
+		size Size
+		want string // the runtimes, or a part of the error
+	}{
+		"one for all":      {Plan{}, Size{Nodes: 2, Runtimes: kinds{"cri"}}, "[cri cri]"},
+		"one for each":     {Plan{}, Size{Nodes: 2, Runtimes: kinds{"cri", "docker"}}, "[cri docker]"},
+		"too few":          {Plan{}, Size{Nodes: 3, Runtimes: kinds{"cri", "docker"}}, "each of the 3 nodes, got 2"},
+		"unknown":          {Plan{}, Size{Nodes: 1, Runtimes: kinds{"podman"}}, `got "podman"`},
+		"without the flag": {existing, Size{Nodes: 3}, "[docker]"},
+		"a new node":       {existing, Size{Nodes: 3, Runtimes: kinds{"docker", "builtin", "cri"}}, "builtin cri]"},
+		"a change":         {existing, Size{Nodes: 1, Runtimes: kinds{"docker"}}, "w2 was created with --runtime builtin"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := fmt.Sprint(test.plan.listRuntimes(test.size)); !strings.Contains(got, test.want) {
+				t.Errorf("got %s, want %s", got, test.want)
+			}
+		})
+	}
+}
+
+func TestMissingProgramNamesItsPackage(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+
+	if _, isFound := findProgram("runc"); isFound {
+		t.Skip("this machine has runc in a directory of system programs")
+	}
+
+	for _, program := range []string{"containerd", "containerd-shim-runc-v2"} {
+		if err := os.WriteFile(filepath.Join(dir, program), nil, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if err := checkPrograms(choice.Builtin, choice.Containerd); err != nil {
+		t.Errorf("with containerd: %v", err)
+	}
+
+	if err := checkPrograms(choice.CRI); err == nil || !strings.Contains(err.Error(), "install the package runc") {
+		t.Errorf("without runc: got %v, want an error that names the package", err)
+	}
+}
