@@ -3,6 +3,7 @@
 package dev
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
@@ -27,7 +29,7 @@ type requirement struct{ program, debianPackage string }
 var requirements = map[choice.Kind][]requirement{
 	choice.Containerd: {{"containerd", "containerd"}},
 	choice.Docker:     {{"dockerd", "docker.io"}, {"containerd", "containerd"}, {"iptables", "iptables"}},
-	choice.CRI:        {{"containerd", "containerd"}, {"containerd-shim-runc-v2", "containerd"}, {"runc", "runc"}},
+	choice.CRI:        {{"containerd", "containerd"}, {"containerd-shim-runc-v2", "containerd"}},
 }
 
 // checkPrograms returns an error that names the package if the machine lacks a program for a runtime.
@@ -174,14 +176,62 @@ address = %q
 "io.containerd.timeout.shim.cleanup" = "30s"
 `
 
-func (c *Cluster) prepareContainerd(_ context.Context, node Member) ([]string, error) {
-	file := filepath.Join(c.runtimeRunDir(node), "containerd.toml")
+// criSettings keep the network namespaces and the state of runc in the node's directory.
+const criSettings = `
+[plugins."io.containerd.grpc.v1.cri"]
+netns_mounts_under_state_dir = true
+containerd.runtimes.runc.options.Root = %q
+`
+
+func (c *Cluster) prepareContainerd(ctx context.Context, node Member) ([]string, error) {
+	etcDir := filepath.Join(c.runtimeDataDir(node), "etc") // has programs, which /run may forbid
+	file := filepath.Join(etcDir, "containerd", "config.toml")
+
+	disabled := `"io.containerd.grpc.v1.cri"`
+	if node.Runtime == choice.CRI {
+		disabled = ""
+	}
+
 	root := filepath.Join(c.runtimeDataDir(node), "containerd")
 	state := filepath.Join(c.runtimeRunDir(node), "containerd")
 
-	settings := fmt.Appendf(nil, containerdSettings, root, state, `"io.containerd.grpc.v1.cri"`, c.containerdSocket(node))
+	settings := fmt.Appendf(nil, containerdSettings, root, state, disabled, c.containerdSocket(node))
+	if node.Runtime == choice.CRI {
+		settings = fmt.Appendf(settings, criSettings, filepath.Join(c.runtimeRunDir(node), "runc"))
+	}
 
-	return []string{"--config", file}, os.WriteFile(file, settings, 0o600)
+	if err := os.RemoveAll(etcDir); err != nil {
+		return nil, err
+	}
+
+	if err := atomicfile.WriteVolatile(file, settings); err != nil {
+		return nil, err
+	}
+
+	return []string{"--config", file}, c.setUpRuntime(ctx, node, etcDir)
+}
+
+// setUpRuntime lets nodeagent add what it needs to the settings. Cgroups of systemd would be outside that of the node,
+// so its power failure would not end the pods.
+func (c *Cluster) setUpRuntime(ctx context.Context, node Member, etcDir string) error {
+	args := []string{
+		"runtime", "setup", "--write",
+		"--name", node.Name,
+		"--run-dir", c.runDir(node),
+		"--etc-dir", etcDir,
+		"--systemd-cgroups=false",
+	}
+
+	cmd := exec.CommandContext(ctx, filepath.Join(c.cfg.Bin, "nodeagent"), append(args, c.newRuntimeFlags(node)...)...)
+	cmd.Env = newEnvironment()
+
+	return c.namespaceOf(node.Name).run(func() error { // where a kubelet of the machine does not count
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("nodeagent runtime setup: %w: %s", err, bytes.TrimSpace(out))
+		}
+
+		return nil
+	})
 }
 
 func (c *Cluster) probeContainerd(ctx context.Context, node Member) error {

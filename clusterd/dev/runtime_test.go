@@ -48,21 +48,19 @@ func TestMissingProgramNamesItsPackage(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 
-	if _, isFound := findProgram("runc"); isFound {
-		t.Skip("this machine has runc in a directory of system programs")
+	if _, isFound := findProgram("containerd-shim-runc-v2"); isFound {
+		t.Skip("this machine has containerd in a directory of system programs")
 	}
 
-	for _, program := range []string{"containerd", "containerd-shim-runc-v2"} {
-		if err := os.WriteFile(filepath.Join(dir, program), nil, 0o755); err != nil {
-			t.Fatal(err)
-		}
+	if err := os.WriteFile(filepath.Join(dir, "containerd"), nil, 0o755); err != nil {
+		t.Fatal(err)
 	}
 
 	if err := checkPrograms(choice.Builtin, choice.Containerd); err != nil {
 		t.Errorf("with containerd: %v", err)
 	}
 
-	if err := checkPrograms(choice.CRI); err == nil || !strings.Contains(err.Error(), "install the package runc") {
-		t.Errorf("without runc: got %v, want an error that names the package", err)
+	if err := checkPrograms(choice.CRI); err == nil || !strings.Contains(err.Error(), "install the package containerd") {
+		t.Errorf("without its shim: got %v, want an error that names the package", err)
 	}
 }

@@ -52,6 +52,7 @@ func newRootCommand() *cobra.Command {
 		newStopPodsCommand(),
 		newStartPodsCommand(),
 		newCleanCommand(),
+		newRuntimeCommand(),
 		newAgentCommand(),
 		newEdgeCommand(),
 		newContainerdCommand(),

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
 )
 
@@ -63,8 +64,10 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 	f.StringVar(&cfg.Shim, "shim", "",
 		"path of clusterd-shim, with clusterd-init and clusterd-runc beside it "+
 			"(default: in the directory of nodeagent)")
-	f.StringVar(&cfg.ContainerdAddress, "containerd-address", "",
-		"socket of an existing containerd to use; by default, nodeagent runs its own")
+	f.StringVar((*string)(&cfg.Runtime.Kind), "runtime", string(choice.Builtin),
+		"what runs the containers: builtin (the containerd in nodeagent), or the machine's containerd, docker or cri")
+	f.StringVar(&cfg.Runtime.Address, "runtime-address", "",
+		"socket of the machine's runtime; for docker, that of its containerd (default: found at the usual paths)")
 	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,
 		"directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
 	f.StringVar(&cfg.AllocatableCPU, "allocatable-cpu", "100%",
@@ -127,6 +130,10 @@ func completeConfig(cfg *node.Config) error {
 		if *path, err = filepath.Abs(*path); err != nil {
 			return fmt.Errorf("%s: %w", flag, err)
 		}
+	}
+
+	if cfg.Runtime, err = choice.Parse(cmp.Or(cfg.Runtime.Kind, choice.Builtin), cfg.Runtime.Address); err != nil {
+		return err
 	}
 
 	if _, err := cfg.ParseLayersSize(0); err != nil {

@@ -122,15 +122,16 @@ func newCleanCommand() *cobra.Command {
 		Short: "Remove firewall rules, routes, mounts and control groups (run when the package is removed)",
 		Long: `Remove what the node has configured on this machine: firewall tables,
 IP routes, external addresses, network links, mounts and control groups. Stop the edge and delete its
-certificates. The rest of the data directory is kept.`,
+certificates. Remove the node's containers and images from a container runtime of the
+machine. The rest of the data directory is kept.`,
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := newSupervisor(&cfg)
 			if err != nil {
 				return err
 			}
 
-			return s.Clean()
+			return s.Clean(cmd.Context())
 		},
 	}
 	registerFlags(cmd, &cfg)

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
 func TestSettingsExample(t *testing.T) {
@@ -22,18 +23,23 @@ func TestSettingsExample(t *testing.T) {
 	}
 }
 
-// The settings and commands in the operator's guide must exist.
+// The settings and commands in the guides for operators must exist.
 func TestGuide(t *testing.T) {
-	operations := testkit.Path("docs/guides/operations.md")
-	guidetest.CheckSettings(t, newRunCommand, operations, "/etc/clusterd/nodeagent.hcl")
+	for _, name := range []string{"operations.md", "container-runtimes.md"} {
+		checkGuide(t, testkit.Path("docs/guides/"+name))
+	}
+}
 
-	for _, command := range guidetest.Commands(t, operations) {
+func checkGuide(t *testing.T, guide string) {
+	guidetest.CheckSettings(t, newRunCommand, guide, "/etc/clusterd/nodeagent.hcl")
+
+	for _, command := range guidetest.Commands(t, guide) {
 		if command.Words[0] != "nodeagent" {
 			continue
 		}
 
 		if _, err := guidetest.CheckCommand(newRootCommand(), command.Words); err != nil {
-			t.Errorf("%s:%d: %v", operations, command.Line, err)
+			t.Errorf("%s:%d: %v", guide, command.Line, err)
 		}
 	}
 }
@@ -41,6 +47,7 @@ func TestGuide(t *testing.T) {
 func TestInvalidSettingsAreRefused(t *testing.T) {
 	for flag, cfg := range map[string]node.Config{
 		"--name":               {Name: "Not A Name"},
+		"--runtime":            {Name: "w1", Runtime: choice.Runtime{Kind: "podman"}},
 		"--allocatable-cpu":    {Name: "w1", AllocatableCPU: "lots", AllocatableMemory: "90%"},
 		"--allocatable-memory": {Name: "w1", AllocatableCPU: "100%", AllocatableMemory: "0%"},
 	} {

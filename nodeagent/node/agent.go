@@ -86,7 +86,7 @@ func (n *Node) newChecks() []agent.Check {
 		ListContainers:    n.pingRuntime,
 		FindRuntimeDamage: n.findRuntimeDamage,
 		VerifyRuntime:     n.runtime.Verify,
-		VerifyRunc:        n.runtime.VerifyRunc,
+		VerifyRunc:        n.containerd.VerifyRunc,
 		ServiceRules:      func() error { return errors.Join(n.proxy.Failure(), n.firewall.Failure()) },
 		Tunnels:           n.network.Failure,
 		Lookup:            health.NewLookup(ResolverAddress.String()),

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	containerdd "github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"
 )
 
@@ -37,8 +38,8 @@ type Config struct {
 	Cgroup string `json:"cgroup"`
 	// Shim is the path of the program clusterd-shim.
 	Shim string `json:"shim"`
-	// ContainerdAddress is the socket of an existing containerd. Empty: nodeagent runs its own.
-	ContainerdAddress string `json:"containerd_address,omitempty"`
+	// Runtime runs the containers.
+	Runtime choice.Runtime `json:"runtime"`
 
 	// AllocatableCPU is what pods may reserve, such as "2" or "50%".
 	AllocatableCPU string `json:"allocatable_cpu"`
@@ -57,6 +58,9 @@ var ResolverAddress = netip.AddrPortFrom(network.DefaultGateway, 53)
 func (c *Config) ContainerdDirs() containerdd.Config {
 	return containerdd.Config{DataDir: c.dataPath("containerd"), RunDir: c.runPath("containerd")}
 }
+
+// CRIRunDir returns the directory that the agent shares with a CRI runtime.
+func (c *Config) CRIRunDir() string { return c.runPath("cri") }
 
 // NetworkDir returns the directory with the durable state of the pod network.
 func (c *Config) NetworkDir() string { return c.dataPath("network") }
@@ -82,6 +86,8 @@ func (c *Config) ParseRoutedNetworks() (networks []netip.Prefix, err error) {
 
 // LayersImage returns the file that contains the file system for writable layers.
 func (c *Config) LayersImage() string { return c.dataPath("layers.img") }
+
+func (c *Config) layersDir() string { return c.runPath("layers") }
 
 func (c *Config) dataPath(name string) string { return filepath.Join(c.DataDir, name) }
 func (c *Config) runPath(name string) string  { return filepath.Join(c.RunDir, name) }

@@ -34,7 +34,7 @@ func (n *Node) openLayers() error {
 		return err
 	}
 
-	n.layers = &volume.Layers{Image: n.cfg.LayersImage(), Point: n.cfg.runPath("layers"), MaxSize: size, Log: n.log}
+	n.layers = &volume.Layers{Image: n.cfg.LayersImage(), Point: n.cfg.layersDir(), MaxSize: size, Log: n.log}
 
 	return nil
 }

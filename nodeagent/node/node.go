@@ -34,6 +34,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
@@ -62,7 +63,8 @@ type Node struct {
 
 	metrics   *prometheus.Registry
 	layers    *volume.Layers
-	runtime   *containerd.Runtime
+	containerd *containerd.Runtime
+	runtime   runtime.Runtime
 	network   *network.Network
 	storage   *volume.Store
 	edge      *process.Manager

@@ -3,32 +3,55 @@
 package node
 
 import (
-	"cmp"
 	"context"
+	"fmt"
+	"path/filepath"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
 )
 
+// openRuntime connects to containerd, which has the images. It also runs the containers, unless a CRI runtime does.
 func (n *Node) openRuntime() (err error) {
-	n.runtime, err = containerd.Open(containerd.Config{
-		Address:       cmp.Or(n.cfg.ContainerdAddress, n.cfg.ContainerdDirs().Address()),
-		DataDir:       n.cfg.dataPath("runtime"),
-		RunDir:        n.cfg.runPath("runtime"),
-		Cgroup:        n.cfg.Cgroup,
-		PodsMemory:    n.status.Allocatable.Memory.Bytes(),
-		LayersDir:     n.layers.Point,
-		MountLayers:   n.layers.Mount,
-		Shim:          n.cfg.Shim,
-		External:      n.cfg.ContainerdAddress != "",
-		RegistriesDir: n.cfg.RegistriesDir,
-		Cluster:       n.listAddresses,
-		Log:           n.log.Named("runtime"),
-	})
-	if err != nil {
+	log := n.log.Named("runtime")
+
+	cfg := n.cfg.newContainerdConfig(log)
+	cfg.PodsMemory = n.status.Allocatable.Memory.Bytes()
+	cfg.MountLayers = n.layers.Mount
+	cfg.Cluster = n.listAddresses
+
+	if n.containerd, err = containerd.Open(cfg); err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.containerd.Close() })
+
+	switch n.cfg.Runtime.Kind {
+	case choice.CRI:
+		return n.openCRI(log)
+	case choice.Docker:
+		n.runtime = dockerRuntime{n.containerd}
+	default:
+		n.runtime = n.containerd
+	}
+
+	return nil
+}
+
+func (n *Node) openCRI(log hclog.Logger) (err error) {
+	cfg := n.cfg.newCRIConfig(log)
+	cfg.PodsMemory = n.status.Allocatable.Memory.Bytes()
+	cfg.Store = n.containerd
+
+	if n.runtime, err = cri.Open(cfg); err != nil {
 		return err
 	}
 
@@ -37,15 +60,70 @@ func (n *Node) openRuntime() (err error) {
 	return nil
 }
 
-// pingRuntime returns an error if the container runtime does not answer.
+func (c *Config) newContainerdConfig(log hclog.Logger) containerd.Config {
+	cfg := containerd.Config{
+		Address:       c.ContainerdDirs().Address(),
+		DataDir:       c.dataPath("runtime"),
+		RunDir:        c.runPath("runtime"),
+		Cgroup:        c.Cgroup,
+		Shim:          c.Shim,
+		LayersDir:     c.layersDir(),
+		External:      c.Runtime.Kind.UsesInstalledContainerd(),
+		RegistriesDir: c.RegistriesDir,
+		Log:           log,
+	}
+	if cfg.External {
+		cfg.Address = c.Runtime.Address
+	}
+
+	return cfg
+}
+
+func (c *Config) newCRIConfig(log hclog.Logger) cri.Config {
+	return cri.Config{
+		Address:    c.Runtime.Address,
+		DataDir:    c.dataPath("cri"),
+		RunDir:     c.CRIRunDir(),
+		Cgroup:     c.Cgroup,
+		ProgramDir: filepath.Dir(c.Shim),
+		Log:        log,
+	}
+}
+
+// dockerRuntime is the containerd of Docker. It differs from another one only in the name that the node reports.
+type dockerRuntime struct{ *containerd.Runtime }
+
+func (r dockerRuntime) Info(ctx context.Context) (runtime.Info, error) {
+	info, err := r.Runtime.Info(ctx)
+	info.Name = string(choice.Docker)
+
+	return info, err
+}
+
+// pingRuntime returns an error with the way out if the container runtime or the store of images does not answer.
 func (n *Node) pingRuntime(ctx context.Context) error {
-	_, err := n.runtime.List(ctx)
-	return err
+	if n.cfg.Runtime.Kind != choice.Builtin {
+		if _, err := n.runtime.Info(ctx); err != nil { // which explains a wrong socket
+			return err
+		}
+
+		if _, err := n.runtime.List(ctx); err != nil {
+			return fmt.Errorf("%s does not list the containers (%w): see its log on the node", n.cfg.Runtime, err)
+		}
+	}
+
+	if !n.cfg.Runtime.Kind.UsesInstalledContainerd() {
+		if _, err := n.containerd.List(ctx); err != nil {
+			return fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err)
+		}
+	}
+
+	return nil
 }
 
 // findRuntimeDamage returns an error with the way out if the node's own containerd has damaged files.
 func (n *Node) findRuntimeDamage() error {
-	if n.cfg.ContainerdAddress != "" {
+	if n.cfg.Runtime.Kind.UsesInstalledContainerd() {
 		return nil
 	}
 
@@ -74,7 +152,7 @@ func (n *Node) waitForRuntime(ctx context.Context) error {
 // reportMissingAppArmor reports an event about the node if its containers run without an
 // AppArmor profile although the kernel has AppArmor enabled.
 func (n *Node) reportMissingAppArmor(ctx context.Context) error {
-	problem := n.runtime.AppArmorProblem()
+	problem := n.containerd.AppArmorProblem()
 	if problem == nil {
 		return nil
 	}

@@ -3,12 +3,14 @@
 package supervisor
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/prometheus/procfs"
 
@@ -20,24 +22,32 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
 )
 
 // Clean removes what the node has configured on the machine: firewall tables, routes, external
-// addresses, links, mounts, cgroups, writable layers and the edge. It fails while a supervisor or a container
-// is running.
-func (s *Supervisor) Clean() error {
+// addresses, links, mounts, cgroups, writable layers, the edge, and what it has in a runtime of the machine.
+// It fails while a supervisor or a container is running.
+func (s *Supervisor) Clean(ctx context.Context) error {
 	if pid, err := s.lock.findHolder(); err == nil {
 		return fmt.Errorf("nodeagent is still running as process %d: stop it with systemctl stop nodeagent", pid)
 	}
 
-	shims, err := s.findShims()
+	monitors, err := s.findMonitors()
 	if err != nil {
 		return err
 	}
 
-	if len(shims) > 0 {
-		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods",
-			filepath.Base(s.cfg.Shim), strings.Join(shims, ", "))
+	if len(monitors) > 0 {
+		return fmt.Errorf("pods are still running (processes %s): stop them with nodeagent stop-pods",
+			strings.Join(monitors, ", "))
+	}
+
+	// The runtime may have been removed first. That must not keep the package installed.
+	if err := s.cleanRuntime(ctx); err != nil {
+		s.log.Warn("images and ended containers remain in the container runtime", "error", err)
 	}
 
 	if err := process.Remove(s.cfg.EdgeDirs()); err != nil {
@@ -61,6 +71,30 @@ func (s *Supervisor) Clean() error {
 	)
 }
 
+// cleanTimeout is how long a runtime may take to remove the containers and images of the node.
+const cleanTimeout = 2 * time.Minute
+
+func (s *Supervisor) cleanRuntime(ctx context.Context) (err error) {
+	if err := s.usePreviousRuntime(); err != nil {
+		return err
+	}
+
+	if s.cfg.Runtime.Kind == choice.Builtin {
+		return nil // it has everything in the node's directories
+	}
+
+	if s.cfg.Runtime, err = s.cfg.Runtime.Find("/"); err != nil {
+		return err
+	}
+
+	s.log.Info("removing the containers and images of the node", "runtime", s.cfg.Runtime.String())
+
+	ctx, cancel := context.WithTimeout(ctx, cleanTimeout)
+	defer cancel()
+
+	return node.CleanRuntime(ctx, s.cfg.Config, s.log)
+}
+
 func removeRunDir(dir string) error {
 	if _, err := mounts.Unmount(dir); err != nil {
 		return err
@@ -69,8 +103,14 @@ func removeRunDir(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// findShims returns the IDs of the shim processes on this machine. Each pod has one.
-func (s *Supervisor) findShims() (pids []string, err error) {
+// findMonitors returns the IDs of the processes that accompany the containers of this node: the shim of each pod,
+// or with CRI the keeper of each container. Other nodes of the machine have other network namespaces.
+func (s *Supervisor) findMonitors() (pids []string, err error) {
+	network, err := os.Readlink("/proc/self/ns/net")
+	if err != nil {
+		return nil, fmt.Errorf("find the network namespace: %w", err)
+	}
+
 	all, err := procfs.AllProcs()
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
@@ -82,7 +122,12 @@ func (s *Supervisor) findShims() (pids []string, err error) {
 			continue // the process has exited, or belongs to the kernel
 		}
 
-		if filepath.Base(command[0]) == filepath.Base(s.cfg.Shim) {
+		program := filepath.Base(command[0])
+		if program != filepath.Base(s.cfg.Shim) && program != cri.KeeperProgram {
+			continue
+		}
+
+		if theirs, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", candidate.PID)); theirs == network {
 			pids = append(pids, strconv.Itoa(candidate.PID))
 		}
 	}

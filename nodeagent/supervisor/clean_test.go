@@ -13,11 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// clean must not remove the mounts and the network of running pods.
-func TestCleanRefusesWhilePodsRun(t *testing.T) {
-	s := newTestSupervisor(t, JoinConfig{})
+// startShim starts a process that the supervisor takes for the shim of a pod, and returns its ID.
+func startShim(t *testing.T, s *Supervisor) string {
+	t.Helper()
+
 	s.cfg.Shim = filepath.Join(t.TempDir(), "test-shim")
-	s.cfg.Cgroup = "/clusterd-test-none"
 
 	sleep, err := exec.LookPath("sleep")
 	if err != nil {
@@ -40,13 +40,20 @@ func TestCleanRefusesWhilePodsRun(t *testing.T) {
 
 	// Until the new program has started, the process has no command line.
 	testkit.Eventually(t, "the shim runs", func() bool {
-		shims, err := s.findShims()
+		shims, err := s.findMonitors()
 		return err == nil && len(shims) > 0
 	})
 
-	pid := strconv.Itoa(shim.Process.Pid)
+	return strconv.Itoa(shim.Process.Pid)
+}
 
-	err = s.Clean()
+// clean must not remove the mounts and the network of running pods.
+func TestCleanRefusesWhilePodsRun(t *testing.T) {
+	s := newTestSupervisor(t, JoinConfig{})
+	s.cfg.Cgroup = "/clusterd-test-none"
+	pid := startShim(t, s)
+
+	err := s.Clean(t.Context())
 	if err == nil || !strings.Contains(err.Error(), pid) || !strings.Contains(err.Error(), "stop-pods") {
 		t.Errorf("error = %v, want one with process %s and stop-pods", err, pid)
 	}
@@ -57,7 +64,7 @@ func TestCleanRefusesWhilePodsRun(t *testing.T) {
 
 	mustAcquire(t, s.lock)
 
-	if err := s.Clean(); err == nil || !strings.Contains(err.Error(), "nodeagent is still running") {
+	if err := s.Clean(t.Context()); err == nil || !strings.Contains(err.Error(), "nodeagent is still running") {
 		t.Errorf("error while the supervisor runs = %v, want that it is still running", err)
 	}
 }

@@ -39,8 +39,12 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 		return requestStop(ctx, s.cfg.RunDir, out)
 	}
 
-	if shims, err := s.findShims(); err != nil || len(shims) == 0 {
+	if monitors, err := s.findMonitors(); err != nil || len(monitors) == 0 {
 		return err // no pod is running
+	}
+
+	if err := s.usePreviousRuntime(); err != nil {
+		return err
 	}
 
 	ctx, stop := context.WithCancelCause(ctx)

@@ -1,12 +1,13 @@
 //go:build linux
 
 // Package supervisor is the process of "nodeagent run". It joins the cluster, takes part in
-// gossip, and keeps two child processes running: containerd, and the agent with the
-// subsystems of package node. It also ends a node: Leave, StopPods and Clean.
+// gossip, and keeps its child processes running: the agent with the subsystems of package node, and
+// containerd unless the node uses that of the machine. It also ends a node: Leave, StopPods and Clean.
 //
 // Invariants:
 //   - A child that exits is restarted. Children die with the supervisor, but
 //     containers and the edge keep running without any of them.
+//   - The container runtime does not change while pods run.
 //   - Only the supervisor gossips, so other nodes can distinguish a crashed agent
 //     from a dead machine.
 //   - A machine that the cluster has refused runs nothing until it joins with a new token.
@@ -35,6 +36,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // Config has the settings of a node, and those that only its supervisor needs.
@@ -72,11 +74,20 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		}
 	}
 
+	// Before the lock: systemd repeats a refused start, and StopPods must not take that for a running supervisor.
+	if err := s.chooseRuntime(); err != nil {
+		return err
+	}
+
 	lock, err := s.lock.acquire()
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+
+	if err := statefile.Write(s.runtimeFile(), s.cfg.Runtime); err != nil {
+		return fmt.Errorf("record the runtime: %w", err)
+	}
 
 	recorder := diagnostics.NewRecorder(diagnostics.LogPath(s.cfg.DataDir), os.Stderr)
 	err = s.runRecorded(ctx, recorder)
@@ -164,7 +175,11 @@ func (s *Supervisor) runAtAddress(ctx context.Context, member membership.Members
 	}
 
 	s.log.Info("node started",
-		"name", s.cfg.Name, "address", s.cfg.Address, "subnet", member.Subnet, "version", daemon.Version())
+		"name", s.cfg.Name,
+		"address", s.cfg.Address,
+		"subnet", member.Subnet,
+		"runtime", s.cfg.Runtime.String(),
+		"version", daemon.Version())
 
 	return s.runChildren(ctx, g, append(children, daemon.Func(s.followAddress)))
 }
@@ -185,7 +200,7 @@ func (s *Supervisor) isolateMounts() error {
 }
 
 // newChildren returns the agent, which inherits the sockets of the resolver, and containerd
-// unless the node uses an existing one.
+// unless the node uses that of the machine.
 func (s *Supervisor) newChildren(resolverSockets []*os.File) ([]daemon.Runner, error) {
 	settings, err := json.Marshal(s.cfg.Config)
 	if err != nil {
@@ -202,7 +217,7 @@ func (s *Supervisor) newChildren(resolverSockets []*os.File) ([]daemon.Runner, e
 			log:    s.log,
 		},
 	}
-	if s.cfg.ContainerdAddress != "" {
+	if s.cfg.Runtime.Kind.UsesInstalledContainerd() {
 		return children, nil
 	}
 

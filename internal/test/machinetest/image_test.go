@@ -46,9 +46,9 @@ func testImageFromDocker(t *testing.T, c *cluster) {
 	}
 }
 
-// testLateImage checks that a node which was down when an image was loaded gets it from
+// testLateImage checks that nodes which were down when an image was loaded get it from
 // another node when a pod needs it.
-func testLateImage(t *testing.T, c *cluster) {
+func testLateImage(t *testing.T, c *cluster, late ...string) {
 	loaded := func() []string {
 		images := get(t, c, api.Images)
 
@@ -62,16 +62,23 @@ func testLateImage(t *testing.T, c *cluster) {
 		return images[i].Spec.Nodes
 	}
 
-	c.must(t, "dev", "node", "stop", "3", "--name", c.name)
-	c.waitForVerdict(t, "w3", api.VerdictDead)
-	c.loadImages(t, "nginx-2.0")
-
-	if on := loaded(); !slices.Equal(on, []string{"w1", "w2"}) {
-		t.Fatalf("the image is on %v, want w1 and w2", on)
+	for _, node := range late {
+		c.must(t, "dev", "node", "stop", node, "--name", c.name)
+		c.waitForVerdict(t, node, api.VerdictDead)
 	}
 
-	c.must(t, "dev", "node", "start", "3", "--name", c.name)
-	c.waitForVerdict(t, "w3", api.VerdictReady)
+	c.loadImages(t, "nginx-2.0")
+
+	others := slices.DeleteFunc([]string{"w1", "w2", "w3"}, func(n string) bool { return slices.Contains(late, n) })
+	if on := loaded(); !slices.Equal(on, others) {
+		t.Fatalf("the image is on %v, want %v", on, others)
+	}
+
+	for _, node := range late {
+		c.must(t, "dev", "node", "start", node, "--name", c.name)
+		c.waitForVerdict(t, node, api.VerdictReady)
+	}
+
 	m := c.terraform(t, `
 resource "clusterd_app" "late" {
   name     = "late"

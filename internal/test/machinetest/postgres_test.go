@@ -27,7 +27,7 @@ func TestState(t *testing.T) {
 	c := startCluster(t, "pg")
 	c.loadImages(t, "postgres-15", "nginx-1.0")
 	t.Run("image from Docker", func(t *testing.T) { testImageFromDocker(t, c) })
-	t.Run("late image", func(t *testing.T) { testLateImage(t, c) })
+	t.Run("late image", func(t *testing.T) { testLateImage(t, c, "w3") })
 	t.Run("config", func(t *testing.T) { testConfig(t, c) })
 	t.Run("secret", func(t *testing.T) { testSecret(t, c) })
 	t.Run("storage owner", func(t *testing.T) { testStorageOwner(t, c) })
@@ -73,8 +73,14 @@ func (c *cluster) writeSQL(t *testing.T, statements string) {
 // findPostgres returns the first process of each running database, on any node.
 func (c *cluster) findPostgres(t testing.TB, node string) (pids []int) {
 	t.Helper()
+	return c.findPrograms(t, node, "postgres -D /var/lib/postgresql/data")
+}
 
-	found := processes(t, "postgres -D /var/lib/postgresql/data")
+// findPrograms returns the first process of each container with a command line, on a node or on all.
+func (c *cluster) findPrograms(t testing.TB, node, command string) (pids []int) {
+	t.Helper()
+
+	found := processes(t, command)
 	for _, pid := range found {
 		group, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 		// exclude sessions that have just started
@@ -96,15 +102,20 @@ func findParent(pid int) int {
 	return ppid
 }
 
-// watchDatabase checks continuously that the database never runs twice, and counts the checks.
+// watchDatabase checks continuously that the database never runs twice.
 func (c *cluster) watchDatabase(t *testing.T) (end func()) {
+	return watchSingle(t, "the database", func() []int { return c.findPostgres(t, "") })
+}
+
+// watchSingle checks continuously that find never returns two processes, and counts the checks.
+func watchSingle(t *testing.T, what string, find func() []int) (end func()) {
 	stop := make(chan struct{})
 	checks := 0
 	var done sync.WaitGroup
 	done.Go(func() {
 		for ; ; checks++ {
-			if pids := c.findPostgres(t, ""); len(pids) > 1 && len(c.findPostgres(t, "")) > 1 {
-				t.Errorf("%d databases are running: processes %v", len(pids), pids)
+			if pids := find(); len(pids) > 1 && len(find()) > 1 {
+				t.Errorf("%s runs %d times: processes %v", what, len(pids), pids)
 				return
 			}
 
@@ -119,10 +130,10 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 	return func() {
 		close(stop)
 		done.Wait()
-		t.Logf("checked %d times that the database does not run twice", checks)
+		t.Logf("checked %d times that %s does not run twice", checks, what)
 
 		if checks < 10 {
-			t.Errorf("checked only %d times that the database does not run twice", checks)
+			t.Errorf("checked only %d times that %s does not run twice", checks, what)
 		}
 	}
 }

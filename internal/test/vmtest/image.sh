@@ -1,13 +1,13 @@
 #!/bin/bash
 # Builds the disk image, kernel and initrd of a Debian 12 machine with systemd.
-# Usage: image.sh DIRECTORY. It does nothing if the directory contains them.
+# Usage: image.sh DIRECTORY. It does nothing if they are newer than this script.
 #
 # It needs root, debootstrap, mkfs.ext4, modprobe and a Debian mirror. The default mirror
 # is that of apt on this machine; set MIRROR to use another one.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 out=$1
-[[ ! -e $out/disk.img ]] || exit 0
+[[ ! $out/disk.img -nt $0 ]] || exit 0
 mkdir -p "$out"
 tree=$out/tree
 
@@ -30,6 +30,16 @@ install_debian() {
 		tail "$out/debootstrap.log" >&2
 		return 1
 	fi
+}
+
+# download_packages NAME PACKAGE... puts packages and their dependencies into /opt/NAME, for
+# the steps that install them.
+download_packages() {
+	local dir=/opt/$1
+	shift
+	mkdir -p "$tree$dir/partial"
+	chroot "$tree" apt-get -qq update
+	chroot "$tree" apt-get -qq install --download-only --no-install-recommends -o "Dir::Cache::Archives=$dir" "$@"
 }
 
 # configure_machine configures the host name, the address from the operator's guide, and an
@@ -71,10 +81,12 @@ build_initrd() {
 }
 
 install_debian
+download_packages containerd containerd
+download_packages docker docker.io ufw
 configure_machine
 cp "$tree"/boot/vmlinuz-* "$out/vmlinuz"
 build_initrd
-rm -rf "$tree"/var/cache/apt/archives/*.deb "$tree"/boot/initrd*
+rm -rf "$tree"/var/cache/apt/archives/*.deb "$tree"/var/lib/apt/lists/*_* "$tree"/boot/initrd*
 truncate -s 8G "$out/disk.part"
 mkfs.ext4 -q -d "$tree" "$out/disk.part"
 rm -rf "$tree"

@@ -230,7 +230,7 @@ func (s *suite) testRemoval() error {
 	}
 
 	s.checkNow("the packages can be removed from a machine with running pods", s.follow("Uninstall"))
-	s.checkNow("no container is left", s.succeeds("! pgrep -a 'nginx|clusterd-shim|containerd'")())
+	s.checkNow("no container is left", s.succeeds("! pgrep -a 'nginx|clusterd-shim|clusterd-keeper|containerd'")())
 	s.checkNow("no edge or cgroup is left", s.succeeds("! pgrep -a nodeagent && ! ls /sys/fs/cgroup/clusterd/s1")())
 	s.checkNow("no external address is left",
 		s.succeeds("! ip address | grep -F -e "+edgeAddress+" -e "+serviceAddress)())

@@ -44,6 +44,8 @@ var steps = []struct {
 	{"upgrade", (*suite).testUpgrade},
 	{"reboot", (*suite).testReboot},
 	{"power cut", (*suite).testPowerCut},
+	{"cri", (*suite).testCRI},
+	{"docker", (*suite).testDocker},
 	{"removal", (*suite).testRemoval},
 }
 

@@ -32,7 +32,7 @@ type Parts struct {
 	// Cgroups is where the control groups are mounted.
 	Cgroups string
 
-	// ListContainers returns an error if the container runtime does not answer.
+	// ListContainers returns an error with the way out if the container runtime does not answer.
 	ListContainers func(ctx context.Context) error
 	// FindRuntimeDamage returns an error with the way out if files of the container runtime are damaged.
 	FindRuntimeDamage func() error
@@ -85,8 +85,8 @@ func (p Parts) checkRuntime(ctx context.Context) error {
 	return AskRuntime(ctx, p.FindRuntimeDamage, p.ListContainers)
 }
 
-// AskRuntime calls ask, and returns nil if that succeeds. Otherwise the error has the way out: it is that of
-// findDamage, if there is one. A request blocks while the runtime does not listen, so the search does not wait for it.
+// AskRuntime calls ask, and returns nil if that succeeds. Otherwise it returns the error of findDamage, or else
+// that of ask. A request blocks while the runtime does not listen, so the search does not wait for it.
 func AskRuntime(ctx context.Context, findDamage func() error, ask func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 
@@ -116,7 +116,7 @@ func AskRuntime(ctx context.Context, findDamage func() error, ask func(context.C
 		damage = findDamage()
 	}
 
-	return cmp.Or(damage, fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err))
+	return cmp.Or(damage, err)
 }
 
 func (p Parts) checkServiceRules(context.Context) error {

@@ -40,7 +40,7 @@ func TestNodeChecks(t *testing.T) {
 	}{
 		api.RuntimeUnavailable: {
 			func(p *Parts) { p.ListContainers = func(context.Context) error { return broken } },
-			"journalctl",
+			"",
 		},
 		api.RuntimeIncompatible: {
 			func(p *Parts) { p.VerifyRuntime = func(context.Context) error { return broken } },

@@ -1,0 +1,342 @@
+//go:build linux
+
+package machinetest
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// The nodes of the mixed cluster.
+const (
+	builtinNode = "w1"
+	dockerNode  = "w2"
+	criNode     = "w3"
+)
+
+// mixed is a cluster with a built-in, a Docker and a CRI node.
+type mixed struct{ *cluster }
+
+// TestRuntimes tests a cluster whose nodes have different container runtimes. Each step removes its workloads.
+func TestRuntimes(t *testing.T) {
+	skipUnlessSoak(t)
+	testkit.Require(t, installed.Programs)
+
+	for _, variable := range installed.Env() {
+		if name, value, _ := strings.Cut(variable, "="); name != "" {
+			t.Setenv(name, value)
+		}
+	}
+
+	c := mixed{startClusterWith(t, "mixed", 3, 1, "--runtime", "builtin,docker,cri")}
+	c.loadImages(t, "nginx-1.0")
+
+	_ = t.Run("status", c.testStatus) &&
+		t.Run("image handover", func(t *testing.T) { testLateImage(t, c.cluster, dockerNode, criNode) }) &&
+		t.Run("rollout", c.testRollout) &&
+		t.Run("logs exec top volumes", c.testTools) &&
+		t.Run("dockerd", c.testDockerd) &&
+		t.Run("shop", c.testShop) &&
+		t.Run("frozen Docker node", func(t *testing.T) { c.testFrozen(t, dockerNode) }) &&
+		t.Run("frozen CRI node", func(t *testing.T) { c.testFrozen(t, criNode) }) &&
+		t.Run("leftovers", c.testLeftovers) &&
+		t.Run("foreign CNI file", c.testForeignNetwork) &&
+		t.Run("down", c.testDown)
+}
+
+// runtimeFile returns the path of a socket or another file of a node's runtime.
+func (c mixed) runtimeFile(node, name string) string {
+	return filepath.Join("/run/clusterd/dev", c.name, node, "installed", name)
+}
+
+// findDaemon returns containerd or dockerd of a node.
+func (c mixed) findDaemon(t *testing.T, node, program string) *detached.Process {
+	t.Helper()
+
+	process, err := detached.FindByPIDFile(c.runtimeFile(node, program+".process"))
+	if err != nil {
+		t.Fatalf("%s of %s: %v", program, node, err)
+	}
+
+	t.Cleanup(process.Release)
+
+	return process
+}
+
+func (c mixed) startStoppedParts(t *testing.T) { c.must(t, "dev", "up", "--name", c.name) }
+
+func (m *module) destroy(t *testing.T) { m.must(t, "destroy", "-auto-approve", "-no-color") }
+
+func (c mixed) testStatus(t *testing.T) {
+	want := map[string]string{builtinNode: "builtin", dockerNode: "docker", criNode: "cri"}
+
+	for _, node := range c.nodes(t) {
+		name := node.Meta.Name
+		if got := node.Status.Runtime; got.Name != want[name] || got.Version == "" {
+			t.Errorf("%s: got the runtime %s, want %s with a version", name, got, want[name])
+		}
+
+		if node.Status.Lacks.Has(api.CapabilityUserNamespaces) != (name == criNode) {
+			t.Errorf("%s lacks %q, want that only CRI lacks user namespaces", name, map[api.NodeCapability]string(node.Status.Lacks))
+		}
+	}
+}
+
+func (c mixed) testRollout(t *testing.T) {
+	c.loadImages(t, "nginx-2.0")
+
+	m := c.terraform(t, formatWebApp("nginx:1.0", 3, ""))
+	testApply(t, c.cluster, m)
+	testRollingUpdate(t, c.cluster, m)
+	m.destroy(t)
+}
+
+// notesApp has a pod with a volume on each node.
+const notesApp = `
+resource "clusterd_volume" "notes" {
+  count               = 3
+  name                = "notes-${count.index}"
+  size                = "16Mi"
+  deletion_protection = false
+}
+
+resource "clusterd_app" "notes" {
+  name       = "notes"
+  image      = "nginx:1.0"
+  command    = ["sh", "-c", "echo started as $(hostname); exec sleep 86400"]
+  replicas   = 3
+  cpu        = "10m"
+  memory     = "32Mi"
+  stateful   = { order = "parallel" }
+  placement  = { one_per = "node" }
+  mounts     = { "/notes" = { volume = "notes", size = "16Mi" } }
+  stop       = { grace_period = "1s" }
+  depends_on = [clusterd_volume.notes]
+}
+`
+
+func (c mixed) testTools(t *testing.T) {
+	m := c.terraform(t, notesApp)
+	m.apply(t)
+
+	for _, pod := range c.pods(t, "notes") {
+		name, node := pod.Meta.Name, pod.Spec.Node
+
+		c.waitForOutput(t, "started as "+name, "logs", "pod/"+name)
+		c.waitForOutput(t, name, "top", "pods")
+		c.must(t, "exec", "pod/"+name, "--", "sh", "-c", "echo "+node+" >/notes/node")
+
+		c.must(t, "delete", "pod/"+name)
+		c.waitForReplacements(t, "notes", 3, "")
+
+		if got := c.must(t, "exec", "pod/"+name, "--", "cat", "/notes/node"); got != node+"\n" {
+			t.Errorf("the volume of %s on %s: got %q, want the name of the node", name, node, got)
+		}
+	}
+
+	m.destroy(t)
+}
+
+// testDockerd checks that Docker's own life does not affect the pods beside it.
+func (c mixed) testDockerd(t *testing.T) {
+	m := c.terraform(t, formatWebApp("nginx:1.0", 3, ""))
+	testApply(t, c.cluster, m)
+
+	before := c.pids(t, "web")
+	load := startLoad(c.nodeURLs(t, webPort)...)
+
+	dockerd := c.findDaemon(t, dockerNode, "dockerd")
+	dockerd.Terminate()
+	testkit.Eventually(t, "dockerd has ended", dockerd.HasExited)
+	c.startStoppedParts(t)
+
+	installed.Run(t, "", "docker", "--host=unix://"+c.runtimeFile(dockerNode, "docker.sock"),
+		"system", "prune", "--all", "--force", "--volumes")
+
+	load.waitForRequests(t, load.sent.Load()+200)
+	load.mustBeClean(t, "restart of dockerd and prune")
+
+	if after := c.pids(t, "web"); !maps.Equal(after, before) {
+		t.Errorf("processes and restarts are %v, were %v", after, before)
+	}
+
+	const images = "docker.io/library/nginx:1.0"
+	if got := c.runCtr(t, dockerNode, "clusterd", "images", "list", "--quiet"); !strings.Contains(got, images) {
+		t.Errorf("after the prune, the node has the images %q, want %s", got, images)
+	}
+
+	m.destroy(t)
+}
+
+// runCtr runs the command line of a node's containerd.
+func (c mixed) runCtr(t *testing.T, node, namespace string, args ...string) string {
+	t.Helper()
+
+	flags := []string{"--address", c.runtimeFile(node, "containerd.sock"), "--namespace", namespace}
+
+	return installed.Run(t, "", "ctr", append(flags, args...)...)
+}
+
+// testShop follows the guide "A shop", except that it keeps the cluster.
+func (c mixed) testShop(t *testing.T) {
+	c.loadAs(t, "1.0", "nginx:1.27")
+	c.loadImages(t, "postgres-15", "bun-1.3")
+
+	blocks := guidetest.Blocks(t, testkit.Path("docs/guides/shop.md"))
+	session := guidetest.NewSession(t, slices.Concat(c.env, guideEnv(t, c.name))...)
+	session.Follow(t, blocks[:len(blocks)-1])
+}
+
+// singleApp has one stateful pod that may move to another node.
+const singleApp = `
+resource "clusterd_app" "single" {
+  name     = "single"
+  image    = "nginx:1.0"
+  command  = ["sleep", "86401"]
+  cpu      = "10m"
+  memory   = "32Mi"
+  stateful = { on_isolation = "stop" }
+  stop     = { grace_period = "1s" }
+}
+`
+
+// testFrozen stops all daemons of a node and cuts its link, so that only the shim or the keeper can end its
+// stateful pod before another node starts it.
+func (c mixed) testFrozen(t *testing.T, node string) {
+	m := c.terraform(t, singleApp)
+	c.applyOn(t, node, m)
+
+	find := func(node string) []int { return c.findPrograms(t, node, "sleep 86401") }
+	if pids := find(node); len(pids) != 1 {
+		t.Fatalf("got the processes %v on %s, want one", pids, node)
+	}
+
+	defer watchSingle(t, "the stateful pod", func() []int { return find("") })()
+
+	daemons := slices.Concat(
+		c.supervisors(t, node),
+		c.findParts(t, node, "agent"),
+		c.findParts(t, node, "containerd"),
+		[]int{c.findDaemon(t, node, "containerd").PID},
+	)
+	if node == dockerNode {
+		daemons = append(daemons, c.findDaemon(t, node, "dockerd").PID)
+	}
+
+	for _, pid := range daemons {
+		signal(t, pid, syscall.SIGSTOP)
+	}
+
+	c.must(t, "dev", "link", node, "down", "--name", c.name)
+	c.waitForReplacements(t, "single", 1, node)
+
+	if pids := find(node); len(pids) > 0 {
+		t.Errorf("the processes %v run on %s beside their replacement", pids, node)
+	}
+
+	for _, pid := range daemons {
+		signal(t, pid, syscall.SIGCONT)
+	}
+
+	c.must(t, "dev", "link", node, "up", "--name", c.name)
+	c.waitForVerdict(t, node, api.VerdictReady)
+	m.destroy(t)
+}
+
+// applyOn applies a module while only one node accepts pods.
+func (c mixed) applyOn(t *testing.T, node string, m *module) {
+	t.Helper()
+
+	for _, other := range []string{builtinNode, dockerNode, criNode} {
+		if other != node {
+			c.must(t, "node", "cordon", other)
+			defer c.must(t, "node", "uncordon", other)
+		}
+	}
+
+	m.apply(t)
+}
+
+// testLeftovers kills agents while they start pods, and then cuts the power. Nothing of the pods may remain after
+// they are deleted.
+func (c mixed) testLeftovers(t *testing.T) {
+	nodes := []string{dockerNode, criNode}
+	m := c.terraform(t, formatServedApp("churn", "nginx:1.0", 3, 30091, ""))
+
+	m.apply(t) // some mounts are made for the first pod, and stay
+	m.destroy(t)
+
+	before := c.listLeftovers(t)
+	m.apply(t)
+
+	for round := range 8 {
+		c.must(t, "scale", "app/churn", fmt.Sprint(6+3*round))
+		time.Sleep(time.Duration(round) * 50 * time.Millisecond) // at another step of the start in each round
+
+		for _, node := range nodes {
+			c.killAgent(t, node)
+		}
+
+		c.waitForReplacements(t, "churn", 6+3*round, "")
+	}
+
+	for _, node := range nodes {
+		c.must(t, "dev", "node", "stop", node, "--name", c.name)
+	}
+
+	c.startStoppedParts(t)
+	m.destroy(t)
+
+	testkit.EventuallyNoError(t, "no container, sandbox, process, mount or cgroup is left", func() error {
+		left := slices.DeleteFunc(c.listLeftovers(t), func(trace string) bool { return slices.Contains(before, trace) })
+		left = append(left, strings.Fields(c.runCtr(t, dockerNode, "clusterd", "containers", "list", "--quiet"))...)
+		left = append(left, strings.Fields(c.runCtr(t, criNode, "k8s.io", "containers", "list", "--quiet"))...)
+
+		if len(left) > 0 {
+			return fmt.Errorf("got\n%s", strings.Join(left, "\n"))
+		}
+
+		return nil
+	})
+}
+
+// testForeignNetwork gives the CRI runtime the CNI file of another program, which comes before ours.
+func (c mixed) testForeignNetwork(t *testing.T) {
+	const list = `{"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "bridge"}]}`
+
+	file := filepath.Join(c.disk(criNode), "installed/etc/clusterd/cni/net.d/00-other.conflist")
+	if err := os.WriteFile(file, []byte(list), 0o644); err != nil {
+		t.Fatal(err)
+	}
+
+	c.killAgent(t, criNode) // a runtime that has passed is not tried again
+	c.waitForVerdict(t, criNode, api.VerdictNotReady)
+	c.waitForOutput(t, "nodeagent runtime setup", "describe", "node/"+criNode)
+
+	if err := os.Remove(file); err != nil {
+		t.Fatal(err)
+	}
+
+	c.waitForVerdict(t, criNode, api.VerdictReady)
+}
+
+func (c mixed) testDown(t *testing.T) {
+	c.must(t, "dev", "down", "--name", c.name)
+
+	if left := listTraces(t, c.name); len(left) > 0 {
+		t.Errorf("traces after down:\n%s", strings.Join(left, "\n"))
+	}
+}
