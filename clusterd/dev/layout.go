@@ -48,8 +48,10 @@ func (l layout) daemonOf(node Member, program string) processFiles {
 }
 
 // runtimeRunDir and runtimeDataDir have the files of a node's container runtime, unless that is the built-in one.
-func (l layout) runtimeRunDir(node Member) string  { return filepath.Join(l.runDir(node), "installed") }
-func (l layout) runtimeDataDir(node Member) string { return filepath.Join(l.dataDir(node), "installed") }
+func (l layout) runtimeRunDir(node Member) string { return filepath.Join(l.runDir(node), "installed") }
+func (l layout) runtimeDataDir(node Member) string {
+	return filepath.Join(l.dataDir(node), "installed")
+}
 
 func (l layout) containerdSocket(node Member) string {
 	return filepath.Join(l.runtimeRunDir(node), "containerd.sock")

@@ -60,7 +60,10 @@ func TestMissingProgramNamesItsPackage(t *testing.T) {
 		t.Errorf("with containerd: %v", err)
 	}
 
-	if err := checkPrograms(choice.CRI); err == nil || !strings.Contains(err.Error(), "install the package containerd") {
+	if err := checkPrograms(
+		choice.CRI,
+	); err == nil ||
+		!strings.Contains(err.Error(), "install the package containerd") {
 		t.Errorf("without its shim: got %v, want an error that names the package", err)
 	}
 }

@@ -93,7 +93,12 @@ func (s *runtimeSetup) run(out io.Writer) error {
 
 	switch {
 	case len(plan) == 0:
-		fmt.Fprintf(out, "The files are up to date. If %s has run since before they were written: %s\n", product, restart)
+		fmt.Fprintf(
+			out,
+			"The files are up to date. If %s has run since before they were written: %s\n",
+			product,
+			restart,
+		)
 	case !s.shouldWrite:
 		fmt.Fprintln(out, "Nothing was changed. To write the files, add --write.")
 	default:

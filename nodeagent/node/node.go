@@ -61,18 +61,18 @@ type Node struct {
 
 	addresses clusterAddresses
 
-	metrics   *prometheus.Registry
-	layers    *volume.Layers
+	metrics    *prometheus.Registry
+	layers     *volume.Layers
 	containerd *containerd.Runtime
-	runtime   runtime.Runtime
-	network   *network.Network
-	storage   *volume.Store
-	edge      *process.Manager
-	firewall  *access.Firewall
-	proxy     *proxy.Proxy
-	resolver  *dns.Server
-	announcer *announce.Announcer
-	agent     *agent.Agent
+	runtime    runtime.Runtime
+	network    *network.Network
+	storage    *volume.Store
+	edge       *process.Manager
+	firewall   *access.Firewall
+	proxy      *proxy.Proxy
+	resolver   *dns.Server
+	announcer  *announce.Announcer
+	agent      *agent.Agent
 
 	// closers release the subsystems, in the order in which these were opened.
 	closers []func()

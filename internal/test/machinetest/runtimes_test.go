@@ -90,7 +90,11 @@ func (c mixed) testStatus(t *testing.T) {
 		}
 
 		if node.Status.Lacks.Has(api.CapabilityUserNamespaces) != (name == criNode) {
-			t.Errorf("%s lacks %q, want that only CRI lacks user namespaces", name, map[api.NodeCapability]string(node.Status.Lacks))
+			t.Errorf(
+				"%s lacks %q, want that only CRI lacks user namespaces",
+				name,
+				map[api.NodeCapability]string(node.Status.Lacks),
+			)
 		}
 	}
 }

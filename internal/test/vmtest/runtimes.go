@@ -129,7 +129,10 @@ func (s *suite) testUFW() error {
 		return err
 	}
 
-	s.check("the node names ufw", s.prints("clusterd describe node/s1", string(api.FirewallBlocking), "ufw route allow"))
+	s.check(
+		"the node names ufw",
+		s.prints("clusterd describe node/s1", string(api.FirewallBlocking), "ufw route allow"),
+	)
 	s.checkNow("ufw accepts its commands",
 		s.succeeds(`clusterd get node/s1 -o json | grep -oE 'ufw (route )?allow [^;"]*' | sh -e`)())
 	s.check("the node is ready behind ufw", s.checkNodeIsReady)

@@ -16,6 +16,8 @@ import (
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // The runtime gets only the files of an image. Its settings are in the config of each container. So it never sees
@@ -75,7 +77,11 @@ func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer
 		Auth:  &criapi.AuthConfig{Username: "clusterd", Password: password},
 	})
 	if err != nil {
-		return fmt.Errorf("copy the image to the CRI runtime, which must pull from %s without TLS: %w", r.config.Registry, err)
+		return fmt.Errorf(
+			"copy the image to the CRI runtime, which must pull from %s without TLS: %w",
+			r.config.Registry,
+			err,
+		)
 	}
 
 	return nil
@@ -161,18 +167,26 @@ func (r *Runtime) RemoveImage(ctx context.Context, reference string) error {
 		return err
 	}
 
-	if err := r.removeUnusedCopies(ctx); err != nil {
+	if err := r.removeUnusedCopies(ctx, r.Images); err != nil {
 		return fmt.Errorf("remove image %s from the CRI runtime: %w", reference, err)
 	}
 
 	return nil
 }
 
+// RemoveCopies removes the runtime's copies of all images that no container uses. It needs no Store.
+func (r *Runtime) RemoveCopies(ctx context.Context) error {
+	return r.removeUnusedCopies(ctx, func(context.Context) ([]runtime.Image, error) { return nil, nil })
+}
+
 // removeUnusedCopies lists the copies first, so that a new one never seems unused. Images with the same files share
 // a copy, which has a name for each.
-func (r *Runtime) removeUnusedCopies(ctx context.Context) error {
+func (r *Runtime) removeUnusedCopies(
+	ctx context.Context,
+	listStored func(context.Context) ([]runtime.Image, error),
+) error {
 	copies, listErr := r.images.ListImages(ctx, &criapi.ListImagesRequest{})
-	stored, storeErr := r.Images(ctx)
+	stored, storeErr := listStored(ctx)
 	records, recordErr := r.config.listRecords("")
 
 	if err := cmp.Or(listErr, storeErr, recordErr); err != nil {
@@ -197,7 +211,10 @@ func (r *Runtime) removeUnusedCopies(ctx context.Context) error {
 			continue
 		}
 
-		if _, err := r.images.RemoveImage(ctx, &criapi.RemoveImageRequest{Image: newImageSpec(image.GetId())}); err != nil {
+		if _, err := r.images.RemoveImage(
+			ctx,
+			&criapi.RemoveImageRequest{Image: newImageSpec(image.GetId())},
+		); err != nil {
 			return err
 		}
 	}

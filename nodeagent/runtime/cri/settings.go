@@ -16,9 +16,10 @@ const DefaultRegistry = "127.0.0.1:795"
 
 // Programs that belong to nodeagent. They are in one directory.
 const (
-	initProgram   = "clusterd-init"
+	initProgram = "clusterd-init"
+	runcProgram = "clusterd-runc"
+	// KeeperProgram runs beside each container.
 	KeeperProgram = "clusterd-keeper"
-	runcProgram   = "clusterd-runc"
 )
 
 // Product is a CRI runtime whose settings are known. Its value is also the name of its systemd unit.

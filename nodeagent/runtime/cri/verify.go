@@ -28,9 +28,8 @@ const setupAdvice = "run nodeagent runtime setup, and restart the runtime"
 // Verify checks that nothing else manages the runtime, and that it runs a pod as this package needs it. After a
 // success, it repeats the pod only for another version, or after a sandbox has failed.
 func (r *Runtime) Verify(ctx context.Context) error {
-	if pid := findKubelet(); pid != 0 {
-		return fmt.Errorf("a kubelet runs on this machine as process %d, and would delete the pods of clusterd: "+
-			"stop it, or use --runtime containerd or builtin", pid)
+	if err := CheckNoKubelet(); err != nil {
+		return err
 	}
 
 	info, err := r.Info(ctx)
@@ -52,6 +51,16 @@ func (r *Runtime) Verify(ctx context.Context) error {
 	}
 
 	r.verified.Store(&info.Version)
+
+	return nil
+}
+
+// CheckNoKubelet returns an error with the way out if a kubelet runs on this machine.
+func CheckNoKubelet() error {
+	if pid := findKubelet(); pid != 0 {
+		return fmt.Errorf("a kubelet runs on this machine as process %d, and would delete the pods of clusterd: "+
+			"stop it, or use --runtime containerd or builtin", pid)
+	}
 
 	return nil
 }
