@@ -53,12 +53,13 @@ the previous file is kept beside it. The command restarts nothing.`,
 	registerFlags(cmd, &s.cfg)
 
 	_, err := os.Stat("/run/systemd/system")
+	runsSystemd := err == nil
 
 	f := cmd.Flags()
 	f.BoolVar(&s.shouldWrite, "write", false, "write the files")
 	f.StringVar(&s.product, "product", "", "CRI runtime: containerd or crio (default: by the name of its socket)")
 	f.StringVar(&s.etcDir, "etc-dir", "/etc", "directory with the settings of the machine")
-	f.BoolVar(&s.hasSystemd, "systemd-cgroups", err == nil, "let systemd create the cgroups of containers")
+	f.BoolVar(&s.hasSystemd, "systemd-cgroups", runsSystemd, "let systemd create the cgroups of containers")
 
 	return cmd
 }
