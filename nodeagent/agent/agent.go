@@ -174,7 +174,7 @@ func New(cfg Config) *Agent {
 	server := control{cfg.Client}
 	leader := control{cfg.Leader}
 
-	a.checks = newChecks(cfg.Checks, cfg.StatusChanged.Notify)
+	a.checks = newChecks(cfg.Checks, cfg.StatusChanged.Notify, cfg.Log.Named("checks"))
 	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, cfg.StatusChanged.Notify, cfg.Log.Named("peers"))
 
 	// Images, lease and pods call each other, but only once they run.

@@ -3,10 +3,14 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
@@ -23,7 +27,15 @@ type Check struct {
 	// return when ctx ends. A run that takes longer than checkTimeout counts as a
 	// problem.
 	Run func(ctx context.Context) error
+	// NeedsEvidence makes a run that takes too long count as ErrInconclusive instead.
+	NeedsEvidence bool
+	// UpdatesMessage reports each new message of the problem. Otherwise that of the first failure
+	// is kept, so that numbers in it do not cause a write for every run.
+	UpdatesMessage bool
 }
+
+// ErrInconclusive is the result of a check that cannot tell whether there is a problem. It changes nothing.
+var ErrInconclusive = errors.New("the check is inconclusive")
 
 const (
 	checkInterval = 15 * time.Second
@@ -38,13 +50,14 @@ const (
 type checks struct {
 	all     []Check
 	changed func() // called after every change of problems
+	log     hclog.Logger
 
 	mu    sync.Mutex
 	found map[api.Reason]string // messages by reason
 }
 
-func newChecks(all []Check, changed func()) *checks {
-	return &checks{all: all, changed: changed, found: map[api.Reason]string{}}
+func newChecks(all []Check, changed func(), log hclog.Logger) *checks {
+	return &checks{all: all, changed: changed, log: log, found: map[api.Reason]string{}}
 }
 
 // problems returns the current problems, sorted by reason.
@@ -67,9 +80,13 @@ func (a *Agent) CheckFirst(ctx context.Context, reason api.Reason) { a.checks.ru
 
 func (c *checks) runOnce(ctx context.Context, reason api.Reason) {
 	for _, check := range c.all {
-		if check.Reason == reason {
-			run := checkRun{check: check}
-			c.report(reason, run.result(ctx))
+		if check.Reason != reason {
+			continue
+		}
+
+		run := checkRun{check: check}
+		if err := run.result(ctx); !errors.Is(err, ErrInconclusive) {
+			c.report(reason, err)
 		}
 	}
 }
@@ -106,12 +123,20 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 		}
 
 		delay := cmp.Or(check.Interval, checkInterval)
-		differs++
 
 		switch {
+		case errors.Is(err, ErrInconclusive):
+			if differs > 0 {
+				delay = checkRetry
+			}
 		case (err != nil) == failed:
 			differs = 0
-		case differs < checkConfirm:
+
+			if check.UpdatesMessage {
+				c.report(check.Reason, err)
+			}
+		case differs+1 < checkConfirm:
+			differs++
 			delay = checkRetry
 		default:
 			failed = !failed
@@ -148,21 +173,38 @@ func (r *checkRun) result(ctx context.Context) error {
 		r.ended = nil
 		return err
 	case <-ctx.Done():
+		if r.check.NeedsEvidence {
+			return ErrInconclusive
+		}
+
 		return fmt.Errorf("the check for %s did not end within %s: a disk or service of the node may hang",
 			r.check.Reason, checkTimeout)
 	}
 }
 
-// report stores the result of a check. The message of the first failure is kept, so that
-// numbers in it do not cause a write for every run.
+// report stores the result of a check.
 func (c *checks) report(reason api.Reason, err error) {
 	c.mu.Lock()
+	before := maps.Clone(c.found)
+
 	if err != nil {
 		c.found[reason] = err.Error()
 	} else {
 		delete(c.found, reason)
 	}
 
+	hasChanged := !maps.Equal(before, c.found)
 	c.mu.Unlock()
+
+	if !hasChanged {
+		return
+	}
+
+	if err != nil {
+		c.log.Warn("node has a problem", "reason", reason, "error", err)
+	} else {
+		c.log.Info("problem of the node solved", "reason", reason)
+	}
+
 	c.changed()
 }

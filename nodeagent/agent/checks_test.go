@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -33,7 +35,7 @@ func TestChecks(t *testing.T) {
 
 				return nil
 			},
-		}}, func() { changes.Add(1) })
+		}}, func() { changes.Add(1) }, hclog.NewNullLogger())
 		go c.run(ctx)
 		expect := func(when string, after time.Duration, problems int, writes int64) {
 			t.Helper()
@@ -79,7 +81,7 @@ func TestCheckThatNeverEnds(t *testing.T) {
 
 				return nil
 			},
-		}}, func() {})
+		}}, func() {}, hclog.NewNullLogger())
 		ctx, cancel := context.WithCancel(t.Context())
 		go c.run(ctx)
 		time.Sleep(time.Hour)
@@ -107,7 +109,7 @@ func TestProblemBeforeTheStart(t *testing.T) {
 		c := newChecks([]Check{{
 			Reason: api.RuntimeUnavailable,
 			Run:    func(context.Context) error { return problem },
-		}}, func() {})
+		}}, func() {}, hclog.NewNullLogger())
 
 		c.runOnce(t.Context(), api.RuntimeUnavailable)
 
@@ -123,6 +125,59 @@ func TestProblemBeforeTheStart(t *testing.T) {
 
 		if got := c.problems(); len(got) != 0 {
 			t.Errorf("after a success: got %v, want no problem", got)
+		}
+	})
+}
+
+// Neither a hanging nor an inconclusive run starts or ends the problem of a check that needs evidence.
+func TestCheckThatNeedsEvidence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			result  atomic.Pointer[error] // nil: the check hangs
+			changes atomic.Int64
+		)
+
+		c := newChecks([]Check{{
+			Reason:         api.FirewallBlocking,
+			NeedsEvidence:  true,
+			UpdatesMessage: true,
+			Run: func(context.Context) error {
+				for result.Load() == nil && t.Context().Err() == nil {
+					time.Sleep(time.Second)
+				}
+
+				return api.Deref(result.Load())
+			},
+		}}, func() { changes.Add(1) }, hclog.NewNullLogger())
+
+		go c.run(t.Context())
+
+		for _, step := range []struct {
+			name        string
+			result      *error
+			want        string
+			wantChanges int64
+		}{
+			{name: "it hangs at the start"},
+			{name: "it is inconclusive", result: &ErrInconclusive},
+			{name: "it fails", result: new(errors.New("ufw")), want: "ufw", wantChanges: 1},
+			{name: "it is inconclusive again", result: &ErrInconclusive, want: "ufw", wantChanges: 1},
+			{name: "it hangs again", want: "ufw", wantChanges: 1},
+			{name: "the cause changes", result: new(errors.New("firewalld")), want: "firewalld", wantChanges: 2},
+			{name: "it passes", result: new(error), wantChanges: 3},
+		} {
+			result.Store(step.result)
+			time.Sleep(5 * time.Minute)
+
+			got := ""
+			for _, problem := range c.problems() {
+				got += problem.Message
+			}
+
+			if got != step.want || changes.Load() != step.wantChanges {
+				t.Errorf("%s: got %q after %d changes, want %q after %d",
+					step.name, got, changes.Load(), step.want, step.wantChanges)
+			}
 		}
 	})
 }

@@ -54,6 +54,8 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 	f.StringSliceVar(&cfg.RoutedNetworks, "routed-networks", nil,
 		"networks outside the cluster that may connect to pods and virtual IPs through this node, "+
 			"and use it as a router")
+	f.BoolVar(&cfg.DockerRules, "docker-rules", true,
+		"on a machine with Docker, add rules to the iptables chain FORWARD that accept packets from and to pods")
 	f.StringToStringVar(&cfg.Join.Labels, "labels", nil,
 		"labels that the node gets when it joins, such as zone=a,disk=ssd")
 	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir,

@@ -145,13 +145,15 @@ func newVXLANFrame(from, to netip.Prefix, packet []byte) []byte {
 	return slices.Concat(header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), etherType, packet)
 }
 
+// Values of the headers that probes build themselves.
+const (
+	udpSize = 8
+	ttl     = 64
+)
+
 // newUDPPacket adds the headers of IPv4 (RFC 791) and UDP to a payload.
 func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
-	const (
-		ipSize  = 20
-		udpSize = 8
-		ttl     = 64
-	)
+	const ipSize = 20
 
 	packet := append(make([]byte, ipSize+udpSize), payload...)
 
@@ -162,18 +164,38 @@ func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
 	binary.BigEndian.PutUint16(ip[2:], uint16(len(packet)))
 	copy(ip[12:], from.AsSlice())
 	copy(ip[16:], to.AsSlice())
+	binary.BigEndian.PutUint16(ip[10:], computeChecksum(ip))
+	putUDPHeader(packet[ipSize:], port)
 
-	sum := 0
-	for word := range slices.Chunk(ip, 2) {
-		sum += int(binary.BigEndian.Uint16(word))
-	}
+	return packet
+}
 
-	binary.BigEndian.PutUint16(ip[10:], ^uint16(sum%0xffff))
+// newUDPPacketIPv6 returns an empty datagram with the headers of IPv6 (RFC 8200) and UDP.
+func newUDPPacketIPv6(from, to netip.Addr, port uint16) []byte {
+	addresses := slices.Concat(from.AsSlice(), to.AsSlice())
 
-	udp := packet[ipSize:]
+	udp := make([]byte, udpSize)
+	putUDPHeader(udp, port)
+
+	pseudoHeader := slices.Concat(addresses, []byte{3: udpSize, 7: unix.IPPROTO_UDP})
+	binary.BigEndian.PutUint16(udp[6:], computeChecksum(slices.Concat(pseudoHeader, udp)))
+
+	return slices.Concat([]byte{0: 6 << 4, 5: udpSize, 6: unix.IPPROTO_UDP, 7: ttl}, addresses, udp)
+}
+
+// putUDPHeader sets the ports and the length at the start of a datagram.
+func putUDPHeader(udp []byte, port uint16) {
 	binary.BigEndian.PutUint16(udp[0:], probeSourcePort)
 	binary.BigEndian.PutUint16(udp[2:], port)
 	binary.BigEndian.PutUint16(udp[4:], uint16(len(udp)))
+}
 
-	return packet
+// computeChecksum returns the checksum of RFC 1071 for an even number of bytes.
+func computeChecksum(data []byte) uint16 {
+	sum := 0
+	for word := range slices.Chunk(data, 2) {
+		sum += int(binary.BigEndian.Uint16(word))
+	}
+
+	return ^uint16(sum % 0xffff)
 }

@@ -89,6 +89,8 @@ func (n *Node) newChecks() []agent.Check {
 		VerifyRunc:        n.containerd.VerifyRunc,
 		ServiceRules:      func() error { return errors.Join(n.proxy.Failure(), n.firewall.Failure()) },
 		Tunnels:           n.network.Failure,
+		FindBlocked:       n.network.FindBlocked,
+		ExplainBlocked:    n.hostFirewalls.Explain,
 		Lookup:            health.NewLookup(ResolverAddress.String()),
 		ServerTime:        health.NewServerTime(n.servers.Client),
 	})
@@ -104,6 +106,10 @@ func (n *Node) runAgent(ctx context.Context) error {
 
 		n.log.Warn("container runtime does not answer", "error", err)
 		n.agent.CheckFirst(ctx, api.RuntimeUnavailable)
+	}
+
+	if n.hostFirewalls.Exist() {
+		n.agent.CheckFirst(ctx, api.FirewallBlocking)
 	}
 
 	return n.agent.Run(ctx)

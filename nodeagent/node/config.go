@@ -24,6 +24,8 @@ type Config struct {
 	PublicAddress string `json:"public_address,omitempty"`
 	// RoutedNetworks have the machines outside the cluster that may use the node as their router.
 	RoutedNetworks []string `json:"routed_networks,omitempty"`
+	// DockerRules makes the node add rules for its pods to Docker's firewall.
+	DockerRules bool `json:"docker_rules,omitempty"`
 	// Gossip is the address (host:port) at which the supervisor gossips.
 	Gossip string `json:"gossip"`
 

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
 )
@@ -114,6 +115,31 @@ func (n *Node) openFirewall() (err error) {
 	n.accessGroups.Subscribe(n.firewall.SetGroups)
 	n.networks.Subscribe(func(settings networkSettings) {
 		n.firewall.SetIPv6(mirror.NetworkOf(settings).Effective.IPv6Prefix())
+	})
+
+	return nil
+}
+
+// openHostFirewalls lets pods pass Docker's firewall.
+func (n *Node) openHostFirewalls() (err error) {
+	gossip, _ := netip.ParseAddrPort(n.cfg.Gossip) // the supervisor listens there
+
+	n.hostFirewalls, err = hostfirewall.Open(hostfirewall.Config{
+		Pods:        n.membership.Pods,
+		IPv6:        mirror.NetworkOf(n.networks.Saved()).Effective.IPv6Prefix(),
+		Resolver:    ResolverAddress,
+		GossipPort:  gossip.Port(),
+		IsEdge:      n.edge.IsListening,
+		DockerRules: n.cfg.DockerRules,
+		Log:         n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(n.hostFirewalls.Close)
+	n.networks.Subscribe(func(settings networkSettings) {
+		n.hostFirewalls.SetIPv6(mirror.NetworkOf(settings).Effective.IPv6Prefix())
 	})
 
 	return nil

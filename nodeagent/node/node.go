@@ -30,6 +30,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
@@ -74,6 +75,8 @@ type Node struct {
 	announcer  *announce.Announcer
 	agent      *agent.Agent
 
+	hostFirewalls *hostfirewall.Firewalls
+
 	// closers release the subsystems, in the order in which these were opened.
 	closers []func()
 }
@@ -101,6 +104,7 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 		{"the storage", n.openStorage},
 		{"the edge", n.openEdge},
 		{"the firewall", n.openFirewall},
+		{"the firewalls of the machine", n.openHostFirewalls},
 		{"the service proxy", n.openProxy},
 		{"the DNS resolver", n.openResolver},
 		{"the external addresses", n.openAnnouncer},
@@ -128,6 +132,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("external addresses", n.announcer),
 		daemon.WithName("access groups", n.accessGroups),
 		daemon.WithName("access", n.firewall),
+		daemon.WithName("firewalls of the machine", n.hostFirewalls),
 		daemon.WithName("resolver", n.resolver),
 		daemon.WithName("services", services),
 		daemon.WithName("routes", n.routes),

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
@@ -67,6 +68,7 @@ func (s *Supervisor) Clean(ctx context.Context) error {
 		proxy.Clean(),
 		access.Clean(),
 		network.Clean(),
+		hostfirewall.Clean(),
 		removeCgroup(s.cfg.Cgroup),
 	)
 }

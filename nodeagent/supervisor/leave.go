@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 )
 
@@ -66,6 +67,10 @@ func (s *Supervisor) leave(ctx context.Context, g *gossip.Gossip) {
 
 	if err := process.Remove(s.cfg.EdgeDirs()); err != nil {
 		s.log.Warn("certificates of routes not deleted", "error", err)
+	}
+
+	if err := hostfirewall.Clean(); err != nil {
+		s.log.Warn("rules for pods not removed from Docker's firewall", "error", err)
 	}
 }
 

@@ -19,6 +19,10 @@
 # use it as a router. Others reach pods only through routes, node ports and external addresses.
 #routed_networks = ["10.0.5.0/24"]
 
+# On a machine with Docker, add rules to the iptables chain FORWARD that accept packets from
+# and to pods. Docker may drop them otherwise.
+#docker_rules = true
+
 # Labels of the node when it joins the cluster.
 #labels = { zone = "a", disk = "ssd" }
 

@@ -84,11 +84,15 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 		return a.previous, PartitionDelay - missing
 	}
 
+	advice := "check UDP and TCP on the gossip port between the machines"
+	if problem, ok := findFirewallProblem(a.node); ok {
+		advice = problem.Message
+	}
+
 	return api.NodeHealth{
 		Verdict: api.VerdictPartitioned,
 		Reason:  api.GossipSilent,
-		Message: "its agent is connected, but it is missing in the gossip: " +
-			"check UDP and TCP on the gossip port between the machines",
+		Message: "its agent is connected, but it is missing in the gossip: " + advice,
 	}, 0
 }
 

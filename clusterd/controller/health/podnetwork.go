@@ -13,7 +13,7 @@ import (
 // Agents report the nodes whose pods their own pods cannot reach. Requests between such nodes are lost,
 // so nodes are taken out of service until all remaining ones reach each other.
 
-// CheckPodNetwork changes the health of ready nodes whose pods cannot be reached from other nodes. If
+// CheckPodNetwork changes the health of nodes whose pods cannot be reached from other nodes. If
 // more than half of the nodes with pods were affected, the network is probably at fault, and moving the
 // pods would not help: the nodes then stay in service.
 func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(node string) bool) {
@@ -46,8 +46,18 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		slices.Sort(peers)
 
 		h := &healths[i]
+		keepsPods := isMassFailure && hasPods(nodes[i].Meta.Name)
+
+		if h.Verdict == api.VerdictNotReady { // its own message names the firewall and the way out
+			if !keepsPods {
+				h.Reason = api.PodsUnreachable
+			}
+
+			continue
+		}
+
 		h.Message = describeUnreachable(nodes[i], peers)
-		if isMassFailure && hasPods(nodes[i].Meta.Name) {
+		if keepsPods {
 			h.Reason = api.PodNetworkDown
 			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
 		} else {
@@ -71,12 +81,27 @@ func describeUnreachable(n *api.Node, peers []string) string {
 		n.Effective.Subnet, list, api.WireGuardPort, api.VXLANPort)
 }
 
-// findBrokenLinks returns the pairs of ready nodes of which one reports the other as unreachable. Each
-// pair is in the map twice, by the indexes of the nodes.
+// findFirewallProblem returns what a node reports about a firewall on its machine.
+func findFirewallProblem(n *api.Node) (_ api.NodeProblem, ok bool) {
+	for _, problem := range n.Status.Problems {
+		if problem.Reason == api.FirewallBlocking {
+			return problem, true
+		}
+	}
+
+	return api.NodeProblem{}, false
+}
+
+// findBrokenLinks returns the pairs of nodes of which one reports the other as unreachable. Each
+// pair is in the map twice, by the indexes of the nodes. Nodes count if they are ready, or report a
+// firewall: that alone leaves their pods in their services.
 func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[int]bool {
 	index := map[string]int{}
 	for i, n := range nodes {
-		if healths[i].Verdict == api.VerdictReady {
+		_, hasFirewall := findFirewallProblem(n)
+		isBlocked := hasFirewall && healths[i].Verdict == api.VerdictNotReady
+
+		if healths[i].Verdict == api.VerdictReady || isBlocked {
 			index[n.Meta.Name] = i
 		}
 	}
@@ -90,9 +115,9 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 		links[a][b] = true
 	}
 
-	for i, n := range nodes {
-		for _, name := range n.Status.Unreachable {
-			if peer, ok := index[name]; ok && healths[i].Verdict == api.VerdictReady {
+	for _, i := range index {
+		for _, name := range nodes[i].Status.Unreachable {
+			if peer, ok := index[name]; ok {
 				add(i, peer)
 				add(peer, i)
 			}
@@ -129,8 +154,8 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	}
 }
 
-// compareLinks orders nodes by their broken links. Among equal ones, those that are already out of
-// service come last, and then the younger ones.
+// compareLinks orders nodes by their broken links, but those that report a firewall come last. Among equal
+// ones, those that are already out of service come last, and then the younger ones.
 func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	isOut := func(i int) int {
 		if nodes[i].Status.Health.Reason == api.PodsUnreachable {
@@ -140,7 +165,16 @@ func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 		return 0
 	}
 
+	isBlocked := func(i int) int {
+		if _, ok := findFirewallProblem(nodes[i]); ok {
+			return 1
+		}
+
+		return 0
+	}
+
 	return cmp.Or(
+		cmp.Compare(isBlocked(a), isBlocked(b)),
 		cmp.Compare(broken[a], broken[b]),
 		cmp.Compare(isOut(a), isOut(b)),
 		nodes[a].Meta.CreatedAt.Compare(nodes[b].Meta.CreatedAt),

@@ -244,6 +244,14 @@ func (m *Manager) publish(r result) {
 	}
 }
 
+// IsListening reports whether an edge accepts connections on the node.
+func (m *Manager) IsListening() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.result.instance != nil
+}
+
 // FillStatus sets the failure of the edge in the status of the node.
 func (m *Manager) FillStatus(s *api.NodeStatus) {
 	m.mu.Lock()

@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 )
 
 // Parts are the parts of a machine that pods depend on.
@@ -44,6 +45,10 @@ type Parts struct {
 	ServiceRules func() error
 	// Tunnels returns why the tunnels to other nodes could not be configured.
 	Tunnels func() error
+	// FindBlocked returns the traffic of pods that the machine stops, and an error if it may stop more.
+	FindBlocked func(ctx context.Context) ([]network.Traffic, error)
+	// ExplainBlocked names the firewalls that block traffic, and the commands that open them.
+	ExplainBlocked func([]network.Traffic) string
 	// Lookup queries the resolver for pods. See NewLookup.
 	Lookup func(ctx context.Context, name string) error
 	// ServerTime returns the time of a server. See NewServerTime.
@@ -60,6 +65,8 @@ const (
 	// valid yet.
 	maxClockSkew  = 5 * time.Minute
 	clockInterval = time.Minute
+	// firewallInterval is how often the node probes its own pod network.
+	firewallInterval = 10 * time.Second
 	// damageInterval is how often the files of a runtime are checked while a request to it blocks.
 	damageInterval = 2 * time.Second
 )
@@ -77,6 +84,13 @@ func NewChecks(p Parts) []agent.Check {
 		{Reason: api.ServiceRulesFailing, Run: p.checkServiceRules},
 		{Reason: api.TunnelFailing, Run: p.checkTunnels},
 		{Reason: api.DNSUnavailable, Run: p.checkDNS},
+		{
+			Reason:         api.FirewallBlocking,
+			Interval:       firewallInterval,
+			Run:            p.checkFirewalls,
+			NeedsEvidence:  true,
+			UpdatesMessage: true,
+		},
 		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock},
 	}
 }
@@ -134,6 +148,18 @@ func (p Parts) checkTunnels(context.Context) error {
 		return fmt.Errorf("the network to other nodes cannot be configured (%w): "+
 			"check that no other program uses the port, "+
 			"and that the kernel has the modules vxlan, wireguard and nft_fib_inet", err)
+	}
+
+	return nil
+}
+
+func (p Parts) checkFirewalls(ctx context.Context) error {
+	blocked, err := p.FindBlocked(ctx)
+	switch {
+	case len(blocked) > 0:
+		return errors.New(p.ExplainBlocked(blocked))
+	case err != nil:
+		return fmt.Errorf("%w: %w", agent.ErrInconclusive, err)
 	}
 
 	return nil
@@ -202,7 +228,7 @@ func (p Parts) checkDNS(ctx context.Context) error {
 	}
 
 	return fmt.Errorf("the resolver for pods does not answer (%w): "+
-		"check with ss -lnup whether another process uses port 53", err)
+		"check with ss -lnup whether another process uses port 53, and that no firewall drops packets to it", err)
 }
 
 func (p Parts) checkClock(ctx context.Context) error {
@@ -229,8 +255,8 @@ func Statfs(path string) (st unix.Statfs_t, err error) {
 func NewLookup(address string) func(ctx context.Context, name string) error {
 	r := &net.Resolver{
 		PreferGo: true,
-		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return (&net.Dialer{}).DialContext(ctx, network, address)
+		Dial: func(ctx context.Context, protocol, _ string) (net.Conn, error) {
+			return (&net.Dialer{}).DialContext(ctx, protocol, address)
 		},
 	}
 

@@ -18,6 +18,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 )
 
 // Each problem of a machine is found by exactly one check, and the message has a fix.
@@ -57,6 +59,11 @@ func TestNodeChecks(t *testing.T) {
 		api.TunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
 		api.ServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
 		api.DNSUnavailable:      {func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) }, "port 53"},
+		api.FirewallBlocking: {func(p *Parts) {
+			p.FindBlocked = func(context.Context) ([]network.Traffic, error) {
+				return []network.Traffic{network.TrafficDNS}, broken
+			}
+		}, "ufw allow"},
 		api.ClockSkew: {func(p *Parts) {
 			p.ServerTime = func(context.Context) (time.Time, error) { return time.Now().Add(-time.Hour), nil }
 		}, "time synchronization"},
@@ -90,6 +97,13 @@ func TestNodeChecks(t *testing.T) {
 	}
 }
 
+func TestProbesWithoutResultAreInconclusive(t *testing.T) {
+	parts := Parts{FindBlocked: func(context.Context) ([]network.Traffic, error) { return nil, unix.EMFILE }}
+	if err := parts.checkFirewalls(t.Context()); !errors.Is(err, agent.ErrInconclusive) {
+		t.Errorf("got %v, want %v", err, agent.ErrInconclusive)
+	}
+}
+
 // healthyParts returns the parts of a machine without problems.
 func healthyParts(t *testing.T) Parts {
 	cgroups := t.TempDir()
@@ -109,10 +123,12 @@ func healthyParts(t *testing.T) Parts {
 		Disk: func(string) (unix.Statfs_t, error) {
 			return unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}, nil
 		},
-		Tunnels:      func() error { return nil },
-		ServiceRules: func() error { return nil },
-		Lookup:       func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
-		ServerTime:   func(context.Context) (time.Time, error) { return time.Now(), nil },
+		FindBlocked:    func(context.Context) ([]network.Traffic, error) { return nil, nil },
+		ExplainBlocked: func([]network.Traffic) string { return "ufw allow" },
+		Tunnels:        func() error { return nil },
+		ServiceRules:   func() error { return nil },
+		Lookup:         func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
+		ServerTime:     func(context.Context) (time.Time, error) { return time.Now(), nil },
 	}
 }
 
