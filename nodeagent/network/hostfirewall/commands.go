@@ -58,7 +58,8 @@ func formatFirewalld(openings []opening) []string {
 		permanent + ports.String(),
 		permanent + " --zone=trusted" + sources.String(),
 		permanent + " --new-policy=clusterd",
-		policy + " --add-ingress-zone=ANY --add-egress-zone=trusted",
+		policy + " --add-ingress-zone=ANY",
+		policy + " --add-egress-zone=trusted",
 		policy + " --set-target=ACCEPT",
 		"firewall-cmd --reload",
 	}

@@ -35,7 +35,7 @@ func TestCommandsCureUFW(t *testing.T) {
 	ufw.Run(t, n.awaitCure(t, "ufw", dnsQueries, forwarded, forwardedIPv6))
 	n.requireTraffic(t, other)
 
-	n.Shell(t, "nft chain ip filter OUTPUT '{ policy drop; }'") // ufw default deny outgoing, without its slow restart
+	ufw.Run(t, "ufw default deny outgoing")
 	ufw.Run(t, n.awaitCure(t, "ufw", toPods))
 	n.requireTraffic(t, other)
 }
@@ -82,7 +82,7 @@ func TestCommandsCurePlainRules(t *testing.T) {
 			blocked:  []network.Traffic{dnsQueries},
 		},
 		"only DNS by TCP": {
-			rules:    "iptables -t mangle -A INPUT -i pod+ -p tcp -j DROP",
+			rules:    "iptables -t mangle -A INPUT -i pod+ -p tcp --dport 53 -j DROP",
 			firewall: "chain ip mangle INPUT",
 			blocked:  []network.Traffic{dnsQueries},
 		},

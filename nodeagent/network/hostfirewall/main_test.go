@@ -90,6 +90,7 @@ func startNodes(t *testing.T, machines ...*networktest.Machine) (nodes []*node) 
 		object := &api.Node{Meta: api.Meta{Name: m.Name}}
 		object.Effective.Subnet = subnet.String()
 		object.Status.Address = m.IP.String()
+		object.Status.Network = nodes[i].network.Status()
 		objects = append(objects, object)
 	}
 
