@@ -160,7 +160,7 @@ func (p *pod) checkSurvives(disturb func()) {
 }
 
 func TestPodsSurviveDocker(t *testing.T) {
-	t.Run("with the containerd of the machine", func(t *testing.T) {
+	t.Run("shared containerd", func(t *testing.T) {
 		daemon := installed.StartContainerd(t, installed.ContainerdConfig{})
 		p := newPodOn(t, newInstalledMachine(t, describeContainerd(daemon)))
 		docker := installed.StartDocker(t, installed.DockerConfig{
@@ -175,7 +175,7 @@ func TestPodsSurviveDocker(t *testing.T) {
 		})
 	})
 
-	t.Run("with the containerd that dockerd starts and stops", func(t *testing.T) {
+	t.Run("containerd of dockerd", func(t *testing.T) {
 		docker := installed.StartDocker(t, installed.DockerConfig{Flags: installed.NoDockerNetwork})
 		p := newPodOn(t, newInstalledMachine(t, describeDocker(docker)))
 
