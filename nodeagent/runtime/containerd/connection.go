@@ -6,11 +6,15 @@ import (
 	"context"
 	"time"
 
+	tasks "github.com/containerd/containerd/api/services/tasks/v1"
+	tasktypes "github.com/containerd/containerd/api/types/task"
 	client "github.com/containerd/containerd/v2/client"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -20,6 +24,8 @@ const (
 	maxReconnectDelay = time.Second
 	// shimTimeout is how long a shim on an overloaded node may take to report the state of a container.
 	shimTimeout = 30 * time.Second
+	// shimRetryDelay is the pause before that shim is asked again.
+	shimRetryDelay = 50 * time.Millisecond
 )
 
 // getTaskMethod is the call that returns the state of a container's task.
@@ -49,10 +55,23 @@ func retrySlowShim(
 
 	for {
 		err := invoke(ctx, method, request, reply, conn, options...)
+		if err == nil && isStateUnknown(reply) {
+			err = status.Error(codes.DeadlineExceeded, "the shim has not reported the state of the task")
+		}
 
 		isShimSlow := method == getTaskMethod && status.Code(err) == codes.DeadlineExceeded
-		if !isShimSlow || ctx.Err() != nil || time.Now().After(deadline) {
+		if !isShimSlow || time.Now().After(deadline) {
+			return err
+		}
+
+		if wait.Sleep(ctx, shimRetryDelay) != nil {
 			return err
 		}
 	}
+}
+
+// isStateUnknown reports whether a reply has a task without a state. That is how containerd 1.6 reports a slow shim.
+func isStateUnknown(reply any) bool {
+	task, ok := reply.(*tasks.GetResponse)
+	return ok && task.GetProcess().GetStatus() == tasktypes.Status_UNKNOWN
 }

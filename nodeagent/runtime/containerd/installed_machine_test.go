@@ -213,13 +213,15 @@ func TestContainerdInAnotherMountNamespace(t *testing.T) {
 	wantError(t, "private mounts", p.m.openAt(t, private.Address).Verify(t.Context()), "the same files and mounts")
 }
 
-// The check for leaks finds a socket that stays.
-func TestKilledShimOfInstalledContainerd(t *testing.T) {
+// containerd 1.6 reports a slow shim in another way. After a killed one, the check for leaks would find its socket.
+func TestSlowAndKilledShimOfInstalled(t *testing.T) {
 	p := newPodOn(t, newInstalledMachine(t, startInstalled(t, "containerd")))
-	started := p.start(p.container("main", "forever"))
+	p.checkSlowShim()
 
 	p.signalShims(syscall.SIGKILL)
-	testkit.Eventually(t, "the container has ended with its shim", func() bool { return !p.exit(started.ID).Unknown })
+	testkit.Eventually(t, "the container has ended with its shim", func() bool {
+		return !p.exit(p.uid + "-main").Unknown
+	})
 }
 
 func TestVerifyNamesTheWayOut(t *testing.T) {

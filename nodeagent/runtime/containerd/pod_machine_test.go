@@ -492,8 +492,10 @@ func TestSlowShimSurvivesRestart(t *testing.T) {
 }
 
 // containerd waits two seconds for a shim. The containers of a slower one must not count as ended.
-func TestContainerOfSlowShimIsRunning(t *testing.T) {
-	p := newPod(t)
+func TestContainerOfSlowShimIsRunning(t *testing.T) { newPod(t).checkSlowShim() }
+
+func (p *pod) checkSlowShim() {
+	t := p.t
 	before := p.start(p.container("main", "forever"))
 	p.m.runtime.ForgetProcess(before.ID)
 	p.pauseShims(5 * time.Second)

@@ -318,7 +318,11 @@ func TestDecompressionBomb(t *testing.T) {
 	const diskSize = 16 << 20
 
 	p := newPod(t)
+
 	disk := p.m.config.DataDir
+	if p.m.installed != nil {
+		disk = p.m.getFiles().root
+	}
 
 	p.m.crash(t, func() {
 		if err := unix.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprint("size=", diskSize)); err != nil {
