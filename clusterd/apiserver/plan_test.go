@@ -21,6 +21,10 @@ func (n fakePlanner) Place(_ context.Context, o api.Any, _ api.PodPowers, nodes 
 	wanted := 0
 	switch v := o.(type) {
 	case *api.App:
+		if api.Deref(v.Effective.PerNode) && n == 0 {
+			return &api.PlanPlacement{Skipped: "1 lacks the capability user_namespaces"}, nil
+		}
+
 		wanted = api.Deref(v.Effective.Replicas)
 	case *api.Job:
 		wanted = v.Effective.Width()
@@ -54,6 +58,17 @@ func planApp(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
 	}
 
 	return p
+}
+
+func TestPlanWarnsAboutNodesThatGetNoPod(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		s.objects.Planner = fakePlanner(0)
+
+		got := planApp(t, c, `{"image":"nginx:1","per_node":true}`).Warnings
+		if len(got) != 1 || got[0].Reason != api.WarnNodesSkipped || got[0].Path != "spec.per_node" {
+			t.Errorf("got the warnings %+v, want one about skipped nodes", got)
+		}
+	})
 }
 
 // TestPlanOfApp checks each field of a plan, and that nothing is written.

@@ -244,7 +244,7 @@ func (p *writePlan) warnSkippedNodes() {
 			Reason:  api.WarnNodesSkipped,
 			Path:    "spec.per_node",
 			Summary: "some nodes get no pod",
-			Message: skipped + "; to see which: clusterd get nodes -o wide",
+			Message: "of the nodes, " + skipped + "; to see which: clusterd get nodes -o wide",
 		})
 	}
 }
