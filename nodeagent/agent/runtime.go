@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"reflect"
@@ -31,7 +32,8 @@ func (r *runtimeReport) fillStatus(status *api.NodeStatus) {
 		return
 	}
 
-	status.Runtime = api.NodeRuntime{Name: info.Name, Version: info.Version}
+	// The node knows its runtime best: the containerd of Docker looks like any other.
+	status.Runtime = api.NodeRuntime{Name: cmp.Or(status.Runtime.Name, info.Name), Version: info.Version}
 	if len(info.Lacks) == 0 {
 		return
 	}

@@ -33,7 +33,7 @@ func (n *Node) openStatus() (err error) {
 	n.status.Address = n.cfg.Address
 	n.status.PublicAddress = n.cfg.PublicAddress
 	n.status.Gossip = n.cfg.Gossip
-	n.status.Runtime.Name = string(n.cfg.Runtime.Kind) // until the runtime answers
+	n.status.Runtime.Name = string(n.cfg.Runtime.Kind)
 	n.status.Lacks = n.probeCapabilities()
 
 	if err := removeRulesOfEarlierBoot(n.cfg.RunDir); err != nil {
