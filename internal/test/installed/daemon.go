@@ -42,6 +42,21 @@ func startDaemon(t testing.TB, logFile string, newCommand func() *exec.Cmd, chec
 	return d
 }
 
+// StartOther runs a shell command with further variables, for a daemon that Debian does not have. It waits until
+// that listens at the socket.
+func StartOther(t testing.TB, socket, command string, env ...string) *Daemon {
+	t.Helper()
+
+	newCommand := func() *exec.Cmd {
+		cmd := Command("", "sh", "-c", "exec "+command)
+		cmd.Env = append(cmd.Env, env...)
+
+		return cmd
+	}
+
+	return startDaemon(t, newDir(t)+"/daemon.log", newCommand, func() error { return checkSocket(socket) })
+}
+
 // PID returns the ID of the current process.
 func (d *Daemon) PID() int { return d.process.Pid }
 

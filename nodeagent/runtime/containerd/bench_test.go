@@ -33,7 +33,7 @@ func BenchmarkPodStart(b *testing.B) {
 
 			bare := bareClient(b, m)
 			startOurs := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
-				return startWithRuntime(b.Context(), m, id, filepath.Join(logs, id), sandbox)
+				return startWithRuntime(b.Context(), m.runtime, id, filepath.Join(logs, id), sandbox)
 			}
 			startFloor := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
 				return startBare(b.Context(), m, bare, id, filepath.Join(logs, id), sandbox)
@@ -81,7 +81,7 @@ func BenchmarkPodStartInstalled(b *testing.B) {
 	for b.Loop() {
 		for i, m := range machines {
 			start := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
-				return startWithRuntime(b.Context(), m, id, filepath.Join(logs, id), sandbox)
+				return startWithRuntime(b.Context(), m.runtime, id, filepath.Join(logs, id), sandbox)
 			}
 
 			name := fmt.Sprintf("turn-%d-%d", i, len(took[i]))
@@ -155,7 +155,7 @@ func quantile(all []time.Duration, q float64) time.Duration {
 // startWithRuntime starts a container like the agent does. It returns a function that ends it.
 func startWithRuntime(
 	ctx context.Context,
-	m *machine,
+	r runtime.Containers,
 	id, log string,
 	sandbox runtime.Sandbox,
 ) (func(context.Context) error, error) {
@@ -171,13 +171,10 @@ func startWithRuntime(
 		PIDLimit:    100,
 		LogPath:     log,
 	}
-	if err := m.runtime.Create(ctx, c); err != nil {
-		return nil, err
-	}
 
-	_, err := m.runtime.Start(ctx, id)
+	_, err := createAndStart(ctx, r, c)
 
-	return func(ctx context.Context) error { return m.runtime.Remove(ctx, id) }, err
+	return func(ctx context.Context) error { return r.Remove(ctx, id) }, err
 }
 
 // startBare starts a container with containerd's client only. It returns a function that

@@ -104,7 +104,7 @@ func BenchmarkShim(b *testing.B) {
 		id := fmt.Sprintf("shim-%d", len(ids))
 		ids = append(ids, id)
 
-		end, err := startWithRuntime(b.Context(), m, id, filepath.Join(logs, id), m.sandbox(b, id))
+		end, err := startWithRuntime(b.Context(), m.runtime, id, filepath.Join(logs, id), m.sandbox(b, id))
 		if err != nil {
 			b.Fatal(err)
 		}

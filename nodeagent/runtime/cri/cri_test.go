@@ -1,0 +1,231 @@
+//go:build linux
+
+package cri
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelletier/go-toml/v2"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
+)
+
+func TestLostExitCodeIsUnknown(t *testing.T) {
+	end := time.Unix(1000, 0)
+	seen := keeper.State{EndedAt: end, HasAllKills: true}
+	exited := func(code int32, reason string, after time.Duration) *criapi.ContainerStatus {
+		return &criapi.ContainerStatus{
+			State:      criapi.ContainerState_CONTAINER_EXITED,
+			ExitCode:   code,
+			Reason:     reason,
+			FinishedAt: end.Add(after).UnixNano(),
+		}
+	}
+	unknown := runtime.Exit{Unknown: true}
+
+	for name, tc := range map[string]struct {
+		state    keeper.State
+		reported *criapi.ContainerStatus
+		want     runtime.Exit
+	}{
+		"reported":          {seen, exited(3, "Error", time.Hour), runtime.Exit{Code: 3, At: end}},
+		"a real 255":        {seen, exited(255, "Error", 0), runtime.Exit{Code: 255, At: end}},
+		"255 much later":    {seen, exited(255, "Error", time.Minute), unknown},
+		"255 as unknown":    {seen, exited(255, unknownReason, 0), unknown},
+		"255 and no keeper": {keeper.State{}, exited(255, "Error", 0), unknown},
+		"lost by CRI-O":     {seen, exited(-1, "Error", 0), unknown},
+		"forgotten":         {seen, nil, unknown},
+		"known to the kernel": {
+			keeper.State{EndedAt: end, Code: new(5)}, exited(255, unknownReason, 0), runtime.Exit{Code: 5, At: end},
+		},
+		"old OOM kill": {seen, exited(1, oomReason, 0), runtime.Exit{Code: 1, At: end}},
+		"uncounted OOM kill": {
+			keeper.State{EndedAt: end}, exited(137, oomReason, 0), runtime.Exit{Code: 137, OOM: true, At: end},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := newExit(&tc.state, tc.reported); got != tc.want {
+				t.Errorf("got %+v, want %+v", got, tc.want)
+			}
+		})
+	}
+}
+
+// oldRuntime has no RuntimeConfig unless driver is set, like containerd 1.6.
+type oldRuntime struct {
+	criapi.RuntimeServiceClient
+
+	driver *criapi.CgroupDriver
+	config string
+}
+
+func (o oldRuntime) RuntimeConfig(
+	context.Context, *criapi.RuntimeConfigRequest, ...grpc.CallOption,
+) (*criapi.RuntimeConfigResponse, error) {
+	if o.driver == nil {
+		return nil, grpcstatus.Error(codes.Unimplemented, "unknown method")
+	}
+
+	return &criapi.RuntimeConfigResponse{Linux: &criapi.LinuxRuntimeConfiguration{CgroupDriver: *o.driver}}, nil
+}
+
+func (o oldRuntime) Status(context.Context, *criapi.StatusRequest, ...grpc.CallOption) (*criapi.StatusResponse, error) {
+	return &criapi.StatusResponse{Info: map[string]string{"config": o.config}}, nil
+}
+
+func TestCgroupDriverIsDetected(t *testing.T) {
+	const config = `{"containerd": {"defaultRuntimeName": %q,
+		"runtimes": {"a": {"options": {"SystemdCgroup": true}}, "b": {"options": null}}}}`
+
+	for name, tc := range map[string]struct {
+		runtime             oldRuntime
+		isSystemd, isFailed bool
+	}{
+		"systemd":            {runtime: oldRuntime{driver: new(criapi.CgroupDriver_SYSTEMD)}, isSystemd: true},
+		"cgroupfs":           {runtime: oldRuntime{driver: new(criapi.CgroupDriver_CGROUPFS)}},
+		"systemd in status":  {runtime: oldRuntime{config: fmt.Sprintf(config, "a")}, isSystemd: true},
+		"cgroupfs in status": {runtime: oldRuntime{config: fmt.Sprintf(config, "b")}},
+		"unknown":            {isFailed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got, err := (&Runtime{client: tc.runtime}).usesSystemd(t.Context())
+			if got != tc.isSystemd || (err != nil) != tc.isFailed {
+				t.Errorf("got %t (%v), want %t and a failure: %t", got, err, tc.isSystemd, tc.isFailed)
+			}
+		})
+	}
+}
+
+func TestSystemdGetsTheLimitsOfEachUnit(t *testing.T) {
+	const (
+		all = "clusterd-w_1-pods.slice"
+		pod = "clusterd-w_1-pods-a_b.slice"
+	)
+
+	d := systemdDriver{node: "/clusterd/w-1", podsMemory: 4096}
+	if got, want := d.path("a-b"), "/clusterd.slice/clusterd-w_1.slice/"+all+"/"+pod; got != want {
+		t.Errorf("path = %s, want %s", got, want)
+	}
+
+	got := map[string]any{}
+
+	c := &record{Pod: "a-b", PodCPU: 500, PodMemory: 1024, PIDLimit: 7}
+	for unit, properties := range d.listLimits(c, d.path("a-b")+"/crio-1.scope/container", 900) {
+		for _, p := range properties {
+			got[unit+" "+p.Name] = p.Value.Value()
+		}
+	}
+
+	want := map[string]any{
+		all + " CPUWeight":      uint64(200),
+		all + " TasksMax":       uint64(900),
+		all + " MemoryMax":      uint64(4096),
+		pod + " CPUWeight":      uint64(50),
+		pod + " MemoryMax":      uint64(1024),
+		pod + " MemorySwapMax":  uint64(0),
+		"crio-1.scope TasksMax": uint64(7),
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestRegistryServesOnlyTheImageOfAPassword(t *testing.T) {
+	r := &registry{}
+	newImage := func(name string) *offer { return &offer{blobs: map[string]blob{name: newBlob([]byte(name))}} }
+
+	password, _ := r.add(newImage("sha256:a"))
+	expired, remove := r.add(newImage("sha256:a"))
+	r.add(newImage("sha256:b"))
+	remove()
+
+	for _, tc := range []struct {
+		password, path string
+		want           int
+	}{
+		{password, "/v2/images/blobs/sha256:a", http.StatusOK},
+		{password, "/v2/images/manifests/any", http.StatusOK},
+		{password, "/v2/images/blobs/sha256:b", http.StatusNotFound},
+		{expired, "/v2/images/blobs/sha256:a", http.StatusUnauthorized},
+		{"", "/v2/pause/manifests/1", http.StatusUnauthorized},
+		{"", "/v2/", http.StatusUnauthorized},
+	} {
+		request := httptest.NewRequest(http.MethodGet, tc.path, nil)
+		request.SetBasicAuth("clusterd", tc.password)
+
+		response := httptest.NewRecorder()
+		r.ServeHTTP(response, request)
+
+		if response.Code != tc.want {
+			t.Errorf("%s with the password %q: got %d, want %d", tc.path, tc.password, response.Code, tc.want)
+		}
+	}
+}
+
+func TestMountsCannotReplaceTheLauncher(t *testing.T) {
+	for target, want := range map[string]bool{
+		"/dev": true, "/dev/clusterd-init": true, "/x/../dev//clusterd/first": true,
+		"/dev/shm": false, "/dev/clusterdata": false,
+	} {
+		err := checkTargets([]runtime.Mount{{Target: target}})
+		if got := errors.Is(err, runtime.ErrCannotStart); got != want {
+			t.Errorf("%s is refused: got %t, want %t", target, got, want)
+		}
+	}
+}
+
+// TestOnlyALauncherIsAccepted uses this process as the stranger. Its parent is in the same PID namespace, and
+// it is not PID 1 of another one, like the proxy of a runtime with its own kernel.
+func TestOnlyALauncherIsAccepted(t *testing.T) {
+	config := Config{RunDir: t.TempDir()}
+	if err := os.MkdirAll(config.workPath("c", socketsDir), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	for want, check := range map[string]func(pid int) error{
+		"are not processes of this machine": checkFirst,
+		"another process of the container":  func(pid int) error { return checkCommand(pid, os.Getppid()) },
+	} {
+		s, err := config.listen("c", "s")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for range maxStrangers {
+			conn, err := net.Dial("unixpacket", s.path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+		}
+
+		if _, err := s.accept(t.Context(), check); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
+	}
+}
+
+func TestSettingsAreTOML(t *testing.T) {
+	for _, product := range []Product{Containerd, CRIO} {
+		for _, f := range Settings(product, Setup{ProgramDir: "/usr/bin", RunDir: "/run/a b", HasSystemd: true}) {
+			if err := toml.Unmarshal([]byte(f.Content), new(any)); err != nil && !strings.Contains(f.Path, "/cni/") {
+				t.Errorf("%s: %v", f.Path, err)
+			}
+		}
+	}
+}
