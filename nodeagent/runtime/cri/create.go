@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -16,6 +17,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
@@ -207,21 +209,27 @@ func (r *Runtime) remove(ctx context.Context, id string) error {
 	return r.config.removeFiles(id)
 }
 
+// removeFromRuntime also stops the container. containerd refuses one that has just ended until it has noticed that,
+// so the call is repeated for a container that counts as running.
 func (r *Runtime) removeFromRuntime(ctx context.Context, id string) error {
-	all, err := r.listContainers(ctx, "", id)
-	if err != nil {
-		return err
-	}
-
 	ctx, cancel := changeContext(ctx)
 	defer cancel()
 
-	for _, c := range all { // the runtime stops one that runs
-		_, err := r.client.RemoveContainer(ctx, &criapi.RemoveContainerRequest{ContainerId: c.GetId()})
-		if err != nil && grpcstatus.Code(err) != codes.NotFound {
+	pause := wait.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
+
+	for {
+		built, err := r.findContainer(ctx, id)
+		if err != nil || built == nil {
+			return err
+		}
+
+		_, err = r.client.RemoveContainer(ctx, &criapi.RemoveContainerRequest{ContainerId: built.GetId()})
+		if err == nil || grpcstatus.Code(err) == codes.NotFound {
+			return nil
+		}
+
+		if built.GetState() != criapi.ContainerState_CONTAINER_RUNNING || pause.Sleep(ctx) != nil {
 			return err
 		}
 	}
-
-	return nil
 }
