@@ -293,7 +293,7 @@ func TestPackages(t *testing.T) {
 		"usr/bin/nodeagent":                        0o755,
 		"usr/bin/clusterd-shim":                    0o755,
 		"usr/bin/clusterd-init":                    0o755,
-		"usr/bin/clusterd-keeper": 0o755,
+		"usr/bin/clusterd-keeper":                  0o755,
 		"usr/bin/clusterd-runc":                    0o755,
 		"usr/share/doc/nodeagent/copyright.runc":   0o644,
 		"usr/lib/systemd/system/clusterd.service":  0o644,

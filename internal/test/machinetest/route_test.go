@@ -202,7 +202,16 @@ func (s *shop) testRestarts(t *testing.T, count int) {
 
 // testUpgrade restarts nodeagent from another file, as the package does.
 func (s *shop) testUpgrade(t *testing.T, dir string) {
-	cp := exec.Command("cp", "clusterd", "nodeagent", "clusterd-shim", "clusterd-init", "clusterd-keeper", "clusterd-runc", dir)
+	cp := exec.Command(
+		"cp",
+		"clusterd",
+		"nodeagent",
+		"clusterd-shim",
+		"clusterd-init",
+		"clusterd-keeper",
+		"clusterd-runc",
+		dir,
+	)
 	cp.Dir = s.bin
 	if out, err := cp.CombinedOutput(); err != nil {
 		t.Fatalf("copy the programs: %v: %s", err, out)

@@ -42,7 +42,11 @@ func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (spec *s
 
 	container := &containers.Container{ID: c.ID, Snapshotter: snapshotter}
 
-	err = retryUnpacked(ctx, image, func() error { return client.WithNewSnapshot(c.ID, image)(ctx, r.client, container) })
+	err = retryUnpacked(
+		ctx,
+		image,
+		func() error { return client.WithNewSnapshot(c.ID, image)(ctx, r.client, container) },
+	)
 	if err != nil {
 		return nil, err
 	}

@@ -86,7 +86,11 @@ func newNamespaces() *criapi.NamespaceOption {
 
 // newSecurityContext leaves nothing to the defaults of the runtime. Without masked and read-only paths, for
 // example, containerd would let the container write to /proc/sys.
-func newSecurityContext(spec *specs.Spec, s runtime.Security, seccompPath string) *criapi.LinuxContainerSecurityContext {
+func newSecurityContext(
+	spec *specs.Spec,
+	s runtime.Security,
+	seccompPath string,
+) *criapi.LinuxContainerSecurityContext {
 	process := spec.Process
 	user := process.User
 	allowed := valueOf(process.Capabilities).Bounding

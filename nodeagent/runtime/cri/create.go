@@ -177,6 +177,10 @@ func (r *Runtime) Signal(_ context.Context, id, name string) error {
 
 // Remove kills and deletes the container. Its log is kept.
 func (r *Runtime) Remove(ctx context.Context, id string) error {
+	if id == "" {
+		return nil // it would stand for all containers
+	}
+
 	if c, err := r.config.loadRecord(id); err == nil {
 		defer r.pods.Lock(c.Pod)()
 	}

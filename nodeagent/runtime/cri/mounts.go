@@ -107,7 +107,10 @@ func restrictMounts(pid int, c *record) error {
 	defer namespace.Close()
 
 	return thread.Run(func() error {
-		if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNS)); err != nil {
+		if err := errors.Join(
+			unix.Unshare(unix.CLONE_FS),
+			unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNS),
+		); err != nil {
 			return fmt.Errorf("enter the mount namespace: %w", err)
 		}
 

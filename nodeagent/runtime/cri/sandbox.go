@@ -24,7 +24,11 @@ import (
 // CNI plugin, like any other. With CRI's own setting it would also get the host name of the node.
 func (c Config) newSandboxConfig(of runtime.Container, isSystemd bool) *criapi.PodSandboxConfig {
 	return &criapi.PodSandboxConfig{
-		Metadata:     &criapi.PodSandboxMetadata{Name: cmp.Or(of.Sandbox.Name, of.Pod), Uid: of.Pod, Namespace: "clusterd"},
+		Metadata: &criapi.PodSandboxMetadata{
+			Name:      cmp.Or(of.Sandbox.Name, of.Pod),
+			Uid:       of.Pod,
+			Namespace: "clusterd",
+		},
 		Labels:       c.newLabels(of.Pod, ""),
 		Hostname:     cmp.Or(of.Sandbox.Hostname, "localhost"),
 		LogDirectory: c.workDirs(),

@@ -116,7 +116,10 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 	if errors.Is(err, errForeignNetwork) {
 		r.verified.Store(nil)
 
-		_, stopErr := r.client.StopPodSandbox(cleanup, &criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()})
+		_, stopErr := r.client.StopPodSandbox(
+			cleanup,
+			&criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()},
+		)
 		err = errors.Join(err, stopErr)
 	}
 

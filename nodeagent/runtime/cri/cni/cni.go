@@ -113,7 +113,9 @@ func (c Call) add() (object, error) {
 	return object{
 		"cniVersion": conf.Version,
 		"interfaces": []object{{"name": c.Getenv("CNI_IFNAME"), "sandbox": target}},
-		"ips":        []object{{"version": family, "interface": 0, "address": netip.PrefixFrom(pod.IP, pod.IP.BitLen())}},
+		"ips": []object{
+			{"version": family, "interface": 0, "address": netip.PrefixFrom(pod.IP, pod.IP.BitLen())},
+		},
 	}, nil
 }
 
