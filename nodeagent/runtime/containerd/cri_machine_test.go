@@ -32,6 +32,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
@@ -299,7 +300,7 @@ func TestCRIPowerFailure(t *testing.T) {
 const agentVariable = "CLUSTERD_TEST_CRI_AGENT"
 
 type killedAgent struct {
-	Store     containerd.Config
+	StoreDir  string // of the machine
 	Config    cri.Config
 	Container runtime.Container
 	// Step is where it dies: 2N before call N of the runtime, and 2N+1 after it.
@@ -378,7 +379,7 @@ func (n *criNode) runKilledAgent(t *testing.T, c runtime.Container, step int, pr
 	must(t, n.Close())
 	defer n.open(t)
 
-	agent := killedAgent{Store: n.store.config, Config: n.config, Container: c, Step: step}
+	agent := killedAgent{StoreDir: n.store.dir, Config: n.config, Container: c, Step: step}
 	agent.Config.Store = nil
 	agent.Config.ProgramDir = programDir
 
@@ -404,7 +405,13 @@ func TestCRIAgent(t *testing.T) {
 	}
 
 	config := agent.Config
-	config.Store = openRuntime(t, agent.Store)
+	config.Store = openRuntime(t, containerd.Config{
+		Address: daemon.Config{RunDir: agent.StoreDir + "/run"}.Address(),
+		DataDir: agent.StoreDir + "/data",
+		RunDir:  agent.StoreDir + "/run",
+		Cgroup:  config.Cgroup,
+		Shim:    agent.StoreDir + "/bin/clusterd-shim",
+	})
 	config.Address = startKillingProxy(t, config.Address, filepath.Dir(config.RunDir)+"/proxy", agent.Step)
 
 	r, err := cri.Open(config)
