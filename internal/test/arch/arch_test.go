@@ -143,7 +143,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 	}
 
 	_, table, _ := strings.Cut(string(reasons), "| module | why |")
-	for _, m := range regexp.MustCompile("`([a-z]+[.][^`]+)`").FindAllStringSubmatch(table, -1) {
+	for _, m := range regexp.MustCompile("`([a-z0-9]+[.][^`]+)`").FindAllStringSubmatch(table, -1) {
 		if !direct[m[1]] {
 			t.Errorf("CONTRIBUTING.md gives a reason for %s, which is not a direct dependency", m[1])
 		}

@@ -14,16 +14,16 @@ import (
 // readsForeignText lists the functions that may search text, by file. They read errors of other programs,
 // which have no type or code.
 var readsForeignText = map[string]string{
-	"internal/client/client.go":                         "connectError", // TLS alerts
-	"clusterd/apiserver/internal/store/etcd/joining.go": "startMember",
-	"clusterd/apiserver/internal/store/etcd/tree.go":    "wrap hasText",
-	"clusterd/apiserver/internal/store/etcd/damage.go":  "OnWrite",
-	"clusterd/apiserver/internal/store/etcd/log.go":     "Write",
-	"nodeagent/runtime/containerd/starterror.go":        "startError ulimitError",
-	"nodeagent/runtime/containerd/container.go":         "isUnknownUser",
-	"nodeagent/runtime/containerd/exec.go":              "execError",
-	"nodeagent/pod/plan/observed.go":                    "SetStepError", // containerd reports ENOSPC as text
-	"nodeagent/pod/steps.go":                            "trimKind",     // shortens text for people
+	"internal/client/client.go":                           "connectError", // TLS alerts
+	"clusterd/apiserver/internal/store/etcd/joining.go":   "startMember",
+	"clusterd/apiserver/internal/store/etcd/tree.go":      "wrap hasText",
+	"clusterd/apiserver/internal/store/etcd/damage.go":    "OnWrite",
+	"clusterd/apiserver/internal/store/etcd/log.go":       "Write",
+	"nodeagent/runtime/internal/starterror/starterror.go": "Explain ExplainUlimit",
+	"nodeagent/runtime/containerd/container.go":           "isUnknownUser",
+	"nodeagent/runtime/containerd/exec.go":                "execError",
+	"nodeagent/pod/plan/observed.go":                      "SetStepError", // containerd reports ENOSPC as text
+	"nodeagent/pod/steps.go":                              "trimKind",     // shortens text for people
 }
 
 // rendersText lists the packages that only format text for people. They may check whether a
