@@ -3,12 +3,14 @@
 package cri
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -57,40 +59,55 @@ func (r *Runtime) resolveAndCreate(ctx context.Context, c runtime.Container) err
 	c.Image = name + "@" + image.Digest
 	c.Mounts = sortMounts(c.Mounts)
 
-	spec, err := r.config.Store.ComputeSpec(ctx, c)
-	if err != nil {
-		return err
-	}
+	return r.create(ctx, c, image.Digest, func() (*specs.Spec, string, error) {
+		spec, err := r.config.Store.ComputeSpec(ctx, c)
+		if err != nil {
+			return nil, "", err
+		}
 
-	copied, err := r.copyImage(ctx, c.Image, image.Digest)
-	if err != nil {
-		return err
-	}
+		copied, err := r.copyImage(ctx, c.Image, image.Digest)
 
-	return r.create(ctx, c, spec, copied, image.Digest)
+		return spec, copied, err
+	})
 }
 
-// create creates a container with an image that the runtime has under a name.
-func (r *Runtime) create(ctx context.Context, c runtime.Container, spec *specs.Spec, image, digest string) error {
+// resolveFunc returns the spec of a container, and the name of its image in the runtime.
+type resolveFunc func() (spec *specs.Spec, image string, err error)
+
+// create calls resolve while the sandbox starts, because both take long.
+func (r *Runtime) create(ctx context.Context, c runtime.Container, digest string, resolve resolveFunc) error {
+	if err := r.remove(ctx, c.ID); err != nil { // a crash may have interrupted an earlier call
+		return err
+	}
+
+	isSystemd, err := r.usesSystemd(ctx)
+	if err != nil {
+		return err
+	}
+
+	var (
+		sandboxID  string
+		sandboxErr error
+		starting   sync.WaitGroup
+	)
+
+	sandbox := r.config.newSandboxConfig(c, isSystemd)
+	starting.Go(func() { sandboxID, sandboxErr = r.ensureSandbox(ctx, c, sandbox, isSystemd) })
+
+	spec, image, err := resolve()
+
+	starting.Wait()
+
+	if err := cmp.Or(err, sandboxErr); err != nil {
+		return err
+	}
+
 	created, err := r.config.newRecord(c, spec, digest)
 	if err != nil {
 		return err
 	}
 
-	if err := r.remove(ctx, c.ID); err != nil { // a crash may have interrupted an earlier call
-		return err
-	}
-
-	if created.IsSystemd, err = r.usesSystemd(ctx); err != nil {
-		return err
-	}
-
-	sandbox := r.config.newSandboxConfig(c, created.IsSystemd)
-
-	sandboxID, err := r.ensureSandbox(ctx, c, sandbox, created.IsSystemd)
-	if err != nil {
-		return err
-	}
+	created.IsSystemd = isSystemd
 
 	ctx, cancel := changeContext(ctx)
 	defer cancel()

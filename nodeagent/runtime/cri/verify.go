@@ -142,7 +142,9 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 		Linux:   &specs.Linux{},
 	}
 
-	if err := r.create(ctx, c, spec, pauseImage(r.config.Registry), ""); err != nil {
+	resolve := func() (*specs.Spec, string, error) { return spec, pauseImage(r.config.Registry), nil }
+
+	if err := r.create(ctx, c, "", resolve); err != nil {
 		return fmt.Errorf("its pause image, CNI plugin or runc may be wrong: %s: %w", setupAdvice, err)
 	}
 
