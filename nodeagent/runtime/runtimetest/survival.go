@@ -70,6 +70,10 @@ func (s *suite) runtimeCrash() {
 		outOfMemory.ID: {Code: 137, OOM: true},
 	} {
 		got := s.exit(id)
+		if id != ended && s.isLostWithCause(got) {
+			continue
+		}
+
 		if got.Code != want.Code || got.OOM != want.OOM || got.Unknown {
 			s.Errorf("exit of %s = %+v, want %+v", id, got, want)
 		}
@@ -88,6 +92,11 @@ func (s *suite) runtimeCrash() {
 	if e := s.exit(created); e.Code != 7 {
 		s.Errorf("started after the crash: got the exit %+v, want code 7", e)
 	}
+}
+
+// isLostWithCause reports whether an exit is unknown, and the runtime has said that this may happen.
+func (s *suite) isLostWithCause(exit runtime.Exit) bool {
+	return exit == runtime.Exit{Unknown: true} && s.lacks(runtime.ExitCodes)
 }
 
 // lease requires that a container is killed when its lease expires, even if the runtime's
@@ -114,7 +123,7 @@ func (s *suite) lease() {
 		s.Errorf("with a renewed lease: got %+v, want running", st)
 	}
 
-	if e := s.exit(id); e.Code != 137 {
+	if e := s.exit(id); e.Code != 137 && !s.isLostWithCause(e) {
 		s.Errorf("got the exit %+v, want code 137", e)
 	}
 
