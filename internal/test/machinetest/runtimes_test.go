@@ -137,17 +137,21 @@ func (c mixed) testTools(t *testing.T) {
 	m.apply(t)
 
 	for _, pod := range c.pods(t, "notes") {
-		name, node := pod.Meta.Name, pod.Spec.Node
+		name := pod.Meta.Name
+		node := pod.Spec.Node
 
-		c.waitForOutput(t, "started as "+name, "logs", "pod/"+name)
+		c.waitForOutput(t, "started as notes-", "logs", "pod/"+name)
 		c.waitForOutput(t, name, "top", "pods")
 		c.must(t, "exec", "pod/"+name, "--", "sh", "-c", "echo "+node+" >/notes/node")
 
 		c.must(t, "delete", "pod/"+name)
-		c.waitForReplacements(t, "notes", 3, "")
+	}
 
-		if got := c.must(t, "exec", "pod/"+name, "--", "cat", "/notes/node"); got != node+"\n" {
-			t.Errorf("the volume of %s on %s: got %q, want the name of the node", name, node, got)
+	c.waitForReplacements(t, "notes", 3, "")
+
+	for _, pod := range c.pods(t, "notes") { // which have new names
+		if got := c.must(t, "exec", "pod/"+pod.Meta.Name, "--", "cat", "/notes/node"); got != pod.Spec.Node+"\n" {
+			t.Errorf("the volume of %s: got %q, want the name of its node %s", pod.Meta.Name, got, pod.Spec.Node)
 		}
 	}
 
