@@ -13,7 +13,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
@@ -34,14 +33,11 @@ func (n *Node) openRuntime() (err error) {
 
 	n.onClose(func() { n.containerd.Close() })
 
-	switch n.cfg.Runtime.Kind {
-	case choice.CRI:
+	if n.cfg.Runtime.Kind == choice.CRI {
 		return n.openCRI(log)
-	case choice.Docker:
-		n.runtime = dockerRuntime{n.containerd}
-	default:
-		n.runtime = n.containerd
 	}
+
+	n.runtime = n.containerd
 
 	return nil
 }
@@ -88,16 +84,6 @@ func (c *Config) newCRIConfig(log hclog.Logger) cri.Config {
 		ProgramDir: filepath.Dir(c.Shim),
 		Log:        log,
 	}
-}
-
-// dockerRuntime is the containerd of Docker. It differs from another one only in the name that the node reports.
-type dockerRuntime struct{ *containerd.Runtime }
-
-func (r dockerRuntime) Info(ctx context.Context) (runtime.Info, error) {
-	info, err := r.Runtime.Info(ctx)
-	info.Name = string(choice.Docker)
-
-	return info, err
 }
 
 // pingRuntime returns an error with the way out if the container runtime or the store of images does not answer.
