@@ -149,20 +149,22 @@ func checkFreeSpace(f *os.File, size int64) error {
 	total := int64(disk.Blocks) * disk.Bsize
 	free := int64(disk.Bavail) * disk.Bsize
 	if !hasRoom(total, free, size-file.Blocks*512) {
-		return fmt.Errorf("%d MiB are free, but %d MiB (%d %%) must stay free for the node: %w",
-			free>>20, total*keptFree/100>>20, keptFree, unix.ENOSPC)
+		return fmt.Errorf("%d MiB are free, but %d MiB must stay free for the node: %w",
+			free>>20, computeKeptFree(total)>>20, unix.ENOSPC)
 	}
 
 	return nil
 }
 
-// keptFree is the share of a disk in percent that volumes and writable layers leave free for images,
-// logs and the daemons.
-const keptFree = 8
+// computeKeptFree returns the bytes of a disk that volumes and writable layers leave free for images, logs and the
+// daemons: 8 %, up to 8 GiB. These need no more space on a larger disk.
+func computeKeptFree(disk int64) int64 {
+	return min(disk*8/100, 8<<30)
+}
 
 // hasRoom reports whether a volume may take more bytes of a disk.
 func hasRoom(disk, free, more int64) bool {
-	return more <= 0 || more <= free-disk*keptFree/100
+	return more <= 0 || more <= free-computeKeptFree(disk)
 }
 
 // run runs a program of e2fsprogs.

@@ -23,3 +23,15 @@ func TestHasRoom(t *testing.T) {
 		})
 	}
 }
+
+func TestLargeDiskKeepsNoMoreFreeThanItNeeds(t *testing.T) {
+	const disk, free = 4 << 40, 20 << 30
+
+	if !hasRoom(disk, free, 12<<30) {
+		t.Error("got no room for 12 GiB of 20 GiB, want only 8 GiB to stay free")
+	}
+
+	if hasRoom(disk, free, 13<<30) {
+		t.Error("got room for 13 GiB of 20 GiB, want 8 GiB to stay free")
+	}
+}

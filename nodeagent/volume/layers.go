@@ -109,7 +109,7 @@ func (l *Layers) create() error {
 // computeLayersSize returns limit, but at most half of the space that volumes could take, or else the size that
 // the file system had before the reboot.
 func computeLayersSize(limit, previous int64, disk diskspace.Usage) int64 {
-	room := disk.Free - disk.Size*keptFree/100
+	room := disk.Free - computeKeptFree(disk.Size)
 	size := min(limit, max(room/2, min(previous, room)))
 
 	return max(minLayersSize, size>>20<<20)
