@@ -207,7 +207,7 @@ func recordObstacle(state *workload.State, p Plan, err error) bool {
 // trackStoppingPods returns when the last stopping pod of an app has ended, or zero. That pod is deleted at once,
 // so only the controller knows the time.
 func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Time) time.Time {
-	if len(newPodSets(pods, "").stopping) > 0 {
+	if slices.ContainsFunc(pods, isStopping) {
 		c.roomFreedAt.Store(ref, time.Time{})
 	} else {
 		c.roomFreedAt.CompareAndSwap(ref, time.Time{}, now)

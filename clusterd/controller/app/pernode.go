@@ -76,12 +76,16 @@ type nodePods struct {
 // node may only be cut off, and its pod cannot be replaced elsewhere.
 func (p *nodePods) ignoreDeadNodes() {
 	isIgnored := func(pod *api.Pod) bool {
-		n := p.state.Nodes[pod.Spec.Node]
-		return n != nil && n.Status.Health.Verdict == api.VerdictDead && isAllowed(p.app.Effective.Placement, n, true)
+		return p.isOnDeadNode(pod) && isAllowed(p.app.Effective.Placement, p.state.Nodes[pod.Spec.Node], true)
 	}
 
 	p.pods.current = slices.DeleteFunc(p.pods.current, isIgnored)
 	p.pods.outdated = slices.DeleteFunc(p.pods.outdated, isIgnored)
+}
+
+func (p *nodePods) isOnDeadNode(pod *api.Pod) bool {
+	node := p.state.Nodes[pod.Spec.Node]
+	return node != nil && node.Status.Health.Verdict == api.VerdictDead
 }
 
 // findNodeFailure returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
@@ -93,8 +97,7 @@ func (p *nodePods) findNodeFailure(budget int) *api.Cause {
 	}
 
 	lost := workload.Filter(p.pods.all, func(pod *api.Pod) bool {
-		isDead := api.Deref(p.state.Nodes[pod.Spec.Node]).Status.Health.Verdict == api.VerdictDead
-		return isDead && pod.Spec.Revision == p.target.name && p.isNew(pod)
+		return p.isOnDeadNode(pod) && pod.Spec.Revision == p.target.name && p.isNew(pod)
 	})
 	if len(lost) <= budget {
 		return nil

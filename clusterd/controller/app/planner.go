@@ -63,7 +63,7 @@ func newPodSets(pods []*api.Pod, revision string) (s podSets) {
 		switch {
 		case workload.HasEnded(pod):
 			s.ended = append(s.ended, pod)
-		case pod.Meta.IsDeleting():
+		case isStopping(pod):
 			s.stopping = append(s.stopping, pod)
 		case pod.Spec.Revision == revision:
 			s.current = append(s.current, pod)
@@ -74,6 +74,9 @@ func newPodSets(pods []*api.Pod, revision string) (s podSets) {
 
 	return s
 }
+
+// isStopping reports whether a pod is being deleted and has not ended yet.
+func isStopping(pod *api.Pod) bool { return pod.Meta.IsDeleting() && !workload.HasEnded(pod) }
 
 // running returns the pods that neither stop nor have ended.
 func (s podSets) running() []*api.Pod { return slices.Concat(s.current, s.outdated) }

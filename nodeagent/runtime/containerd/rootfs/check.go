@@ -94,23 +94,28 @@ func isBelow(name, dir string) bool { return name == dir || strings.HasPrefix(na
 // is not regular or larger than 4 MiB.
 func (v *View) ReadFile(name string) ([]byte, error) {
 	file, size, err := v.openRegular(name)
-	if err == nil {
-		defer file.Close()
-	}
-
-	if errors.Is(err, errNotRegular) || size > maxFileSize {
-		return nil, &runtime.SettingError{
-			Field:   name,
-			Message: fmt.Sprintf("must be a regular file of at most %d MiB", maxFileSize>>20),
-			Advice:  "correct it in the image or volume",
-		}
+	if errors.Is(err, errNotRegular) {
+		return nil, refuseFile(name)
 	}
 
 	if err != nil {
 		return nil, err
 	}
+	defer file.Close()
+
+	if size > maxFileSize {
+		return nil, refuseFile(name)
+	}
 
 	return io.ReadAll(io.LimitReader(file, size))
+}
+
+func refuseFile(name string) error {
+	return &runtime.SettingError{
+		Field:   name,
+		Message: fmt.Sprintf("must be a regular file of at most %d MiB", maxFileSize>>20),
+		Advice:  "correct it in the image or volume",
+	}
 }
 
 // HasPrefix reports whether a regular file exists and begins with prefix.
