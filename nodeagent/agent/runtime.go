@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"reflect"
@@ -24,16 +23,15 @@ const (
 // runtimeReport is the container runtime's last description of itself.
 type runtimeReport struct{ info atomic.Pointer[runtime.Info] }
 
-// fillStatus adds the runtime and the capabilities that it lacks. If the machine lacks one of them too, the cause of
-// the runtime counts, because a repair of the machine would not help.
+// fillStatus adds the runtime's version and the capabilities that it lacks. If the machine lacks one of them too, the
+// cause of the runtime counts, because a repair of the machine would not help.
 func (r *runtimeReport) fillStatus(status *api.NodeStatus) {
 	info := r.info.Load()
 	if info == nil {
 		return
 	}
 
-	// The node knows its runtime best: the containerd of Docker looks like any other.
-	status.Runtime = api.NodeRuntime{Name: cmp.Or(status.Runtime.Name, info.Name), Version: info.Version}
+	status.Runtime.Version = info.Version
 	if len(info.Lacks) == 0 {
 		return
 	}

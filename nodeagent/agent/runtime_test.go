@@ -12,7 +12,6 @@ func TestStatusCombinesTheNodeAndItsRuntime(t *testing.T) {
 	var report runtimeReport
 
 	report.info.Store(&runtime.Info{
-		Name:    "containerd",
 		Version: "containerd 1.6.20",
 		Lacks:   map[runtime.Capability]string{runtime.UserNamespaces: "its directory"},
 	})

@@ -155,6 +155,7 @@ func (n *Node) Agent() *agent.Agent {
 		Identity:       n.Identity,
 		Log:            n.cfg.Log,
 		Status: api.NodeStatus{
+			Runtime:     api.NodeRuntime{Name: "simulated"},
 			Lacks:       n.Lacks,
 			Address:     n.cfg.Address,
 			Capacity:    n.cfg.Has,

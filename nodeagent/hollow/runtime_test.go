@@ -62,7 +62,7 @@ func TestNodeRestartsWithARuntimeWithoutTheLease(t *testing.T) {
 		c.after(20 * time.Second)
 
 		st := c.nodeStatus()
-		if st.Runtime.Name != "simulated" || st.Lacks.String() != "lease,user_namespaces" {
+		if st.Runtime.Version == "" || st.Lacks.String() != "lease,user_namespaces" {
 			t.Errorf("the node reports %s without %q, want its runtime and both capabilities", st.Runtime, st.Lacks)
 		}
 
@@ -93,10 +93,14 @@ func TestNodeRestartsWithARuntimeWithoutTheLease(t *testing.T) {
 }
 
 func TestServersKnowAllCapabilitiesOfRuntimes(t *testing.T) {
-	for _, capability := range runtime.Capabilities {
+	for _, capability := range slices.Concat(runtime.Capabilities, runtime.Guarantees) {
 		known := api.NodeCapability(capability)
-		if !slices.Contains(api.NodeCapabilities, known) || known.Setting() == "" {
-			t.Errorf("%s is not among %v, or has no setting", capability, api.NodeCapabilities)
+		if !slices.Contains(api.NodeCapabilities, known) {
+			t.Errorf("%s is not among %v", capability, api.NodeCapabilities)
+		}
+
+		if got, want := known.Setting() != "", slices.Contains(runtime.Capabilities, capability); got != want {
+			t.Errorf("a setting requires %s: got %t, want %t", capability, got, want)
 		}
 	}
 }

@@ -24,9 +24,8 @@ var (
 	Guarantees = []Capability{LayerLimit, ExitCodes}
 )
 
-// Info describes a runtime.
+// Info describes a runtime. Its kind is a setting of the node: the containerd of Docker looks like any other.
 type Info struct {
-	Name    string // as in the flag --runtime: builtin, containerd, docker or cri
 	Version string // the program that runs the containers, such as "containerd 1.6.20" or "cri-o 1.36.3"
 	// Lacks has the capabilities that the runtime does not have, each with the cause, for people.
 	Lacks map[Capability]string

@@ -32,12 +32,10 @@ func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
 		return runtime.Info{}, err
 	}
 
-	info := runtime.Info{Name: "builtin", Version: "containerd " + version}
+	info := runtime.Info{Version: "containerd " + version}
 	if !r.config.External {
 		return info, nil // the node checks its own directories
 	}
-
-	info.Name = "containerd"
 
 	imageDir, err := r.findImageDir(ctx)
 	if err != nil {

@@ -203,7 +203,7 @@ func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
 		version = version[:i] // Debian's suffix
 	}
 
-	return runtime.Info{Name: "cri", Version: reply.GetRuntimeName() + " " + version, Lacks: maps.Clone(r.lacks)}, nil
+	return runtime.Info{Version: reply.GetRuntimeName() + " " + version, Lacks: maps.Clone(r.lacks)}, nil
 }
 
 // changeContext returns a context for a change in the runtime. It does not end with the caller's: runtimes leave

@@ -166,7 +166,7 @@ func New() *Runtime {
 		images:        map[string]Image{},
 		containers:    map[string]*container{},
 		pods:          map[string]pod{},
-		info:          runtime.Info{Name: "simulated", Version: "fake 1.0"},
+		info:          runtime.Info{Version: "fake 1.0"},
 		subscriptions: map[*subscription]bool{},
 		pid:           100,
 		clock:         lease.Boot,

@@ -131,7 +131,7 @@ func (s *suite) podLife() {
 	s.wantRunning(neighbour.ID, pid)
 }
 
-// describesItself requires that the runtime is fit, and says what it is and why it lacks capabilities.
+// describesItself requires that the runtime passes Verify, and reports its version and why it lacks capabilities.
 func (s *suite) describesItself() {
 	for range 2 {
 		if err := s.Runtime.Verify(s.Context()); err != nil {
@@ -139,8 +139,8 @@ func (s *suite) describesItself() {
 		}
 	}
 
-	if s.info.Name == "" || s.info.Version == "" {
-		s.Errorf("info = %+v, want a name and a version", s.info)
+	if s.info.Version == "" {
+		s.Errorf("info = %+v, want a version", s.info)
 	}
 
 	known := slices.Concat(runtime.Capabilities, runtime.Guarantees)

@@ -27,8 +27,6 @@ type Node struct {
 	// SandboxDir is the directory for NewSandbox. The runtime must see mounts below it. Empty: containers are
 	// simulated.
 	SandboxDir string
-	// Network is the path of the node's network namespace. Empty: that of the test.
-	Network string
 	// Crash kills the runtime, calls during while it is down, and restarts it. Containers
 	// must keep running.
 	Crash func(t *testing.T, during func())

@@ -3,7 +3,6 @@
 package runtimetest
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -104,7 +103,8 @@ func (s *suite) sandboxLost() {
 
 // hostNetwork requires that a pod with the network of its node shares nothing else with it.
 func (s *suite) hostNetwork() {
-	network := cmp.Or(s.Network, "/proc/self/ns/net")
+	const network = "/proc/self/ns/net"
+
 	c := s.containerIn(SandboxSpec{HostNetwork: network}, "hostname", "print=done", "forever")
 	pid := s.start(s.create(c)).PID
 	s.printed(c, "done")
