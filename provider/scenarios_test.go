@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
 	"github.com/hashicorp/terraform-plugin-testing/plancheck"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
@@ -40,7 +41,8 @@ func testFailedUpdates(t *testing.T, c *cluster) {
 // testDataSources runs the scenarios of data sources and functions. It needs its own cluster: the
 // outputs list nodes and their pods, which parallel tests would change between apply and refresh.
 func testDataSources(t *testing.T, shared *cluster) {
-	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3}), shared.provider}
+	lacks := map[string]api.MissingCapabilities{"w3": {api.CapabilityExitCodes: "old kernel"}}
+	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3, Lacks: lacks}), shared.provider}
 	runScenarios(t, c, dataLists, dataApp, functions, dataSourceExamples)
 }
 

@@ -1090,6 +1090,47 @@ func testRebalance(t *testing.T) {
 	eventuallyBegins(t, "Nothing to move: the fullest node has ", "rebalance", "--plan")
 }
 
+func TestCommandsNameAMissingCapability(t *testing.T) {
+	lacks := map[string]api.MissingCapabilities{"w1": {api.CapabilityLease: "it has its own kernel"}}
+
+	c := testcluster.Start(t, testcluster.Config{Nodes: 1, Lacks: lacks})
+	for k, v := range c.Env() {
+		t.Setenv(k, v)
+	}
+
+	t.Setenv("CLUSTERD_NAMESPACE", "")
+
+	const (
+		runtime = "simulated (fake 1.0)"
+		refusal = "1 lacks the capability lease (required by stateful)"
+		db      = `{"kind":"App","meta":{"name":"db","namespace":"default"},"spec":{"image":"db:1","stateful":{}}}`
+	)
+
+	eventuallyPrints(t, []string{"ready", runtime, "lease"}, "get", "nodes", "-o", "wide")
+	eventuallyPrints(t, []string{runtime, "lease (required by stateful): it has its own kernel"}, "describe", "node/w1")
+
+	testkit.EventuallyNoError(t, "the plan names the capability", func() error {
+		if r := clusterd(db, "plan", "-f", "-"); !strings.Contains(r.out, refusal) {
+			return fmt.Errorf("got %+v, want %q", r, refusal)
+		}
+
+		return nil
+	})
+
+	var app api.App
+	if err := json.Unmarshal([]byte(db), &app); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &app); err != nil {
+		t.Fatal(err)
+	}
+
+	eventuallyReturns(t, "the capability and the way out", []string{"why", "app/db"}, func(r result) bool {
+		return strings.Contains(r.out, refusal) && strings.Contains(r.out, "or remove stateful")
+	})
+}
+
 func testWhy(t *testing.T) {
 	eventuallyBegins(t, "app/default/web is healthy: ", "why", "app/web")
 	eventuallyBegins(t, "job/default/report is waiting: ", "why", "job/report")

@@ -30,14 +30,18 @@ import (
 func TestConsole(t *testing.T) {
 	requireBrowser(t)
 
-	c := testcluster.Start(t, testcluster.Config{Nodes: 4})
+	lacks := map[string]api.MissingCapabilities{"w2": {api.CapabilityExitCodes: "the kernel is too old"}}
+
+	c := testcluster.Start(t, testcluster.Config{Nodes: 4, Lacks: lacks})
 	createShop(t, c)
 	r := startConsole(t, newBrowser(t), c.Client())
 
 	t.Run("pages", func(t *testing.T) { testPages(t, r) })
-	t.Run("events of a node", func(t *testing.T) {
+	t.Run("events and runtime of a node", func(t *testing.T) {
 		r.open(t, "/nodes/w2")
 		r.awaitText(t, "the machine was serviced")
+		r.awaitText(t, "simulated (fake 1.0)")
+		r.awaitText(t, "exit_codes: the kernel is too old")
 	})
 	t.Run("session", func(t *testing.T) { testSession(t, r) })
 	t.Run("shell", func(t *testing.T) { testShell(t, r) })

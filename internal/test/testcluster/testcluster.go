@@ -45,6 +45,8 @@ type Config struct {
 	// Registry resolves the digests of images. The default is the registry of the nodes,
 	// which servers in separate processes always use.
 	Registry apiserver.Registry
+	// Lacks has the capabilities that nodes do not have, by node.
+	Lacks map[string]api.MissingCapabilities
 	// Log receives all logs. By default they go to the file named by CLUSTERD_TEST_LOG, if
 	// it is set.
 	Log hclog.Logger
@@ -223,6 +225,7 @@ func (c *Cluster) AddNode(name string) *Node {
 		c.t.Fatalf("join %s: %v", name, err)
 	}
 
+	n.Hollow.Lacks = c.cfg.Lacks[name]
 	n.Start()
 	c.Nodes[name] = n
 

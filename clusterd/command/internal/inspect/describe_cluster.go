@@ -79,12 +79,12 @@ func (d *describer) findIPv6(ctx context.Context, ipv4 string) string {
 	return api.EmbedIPv4(network.Spec.IPv6Prefix(), ip).String()
 }
 
-// describeUsers returns whether the pods of a node get user namespaces, or "" if its agent has not reported yet.
+// describeUsers returns whether the pods of a node get user namespaces, or "" until its runtime has answered.
 func describeUsers(s api.NodeStatus) string {
 	switch {
 	case s.Lacks.Has(api.CapabilityUserNamespaces):
 		return "no user namespaces, so root in a pod is root on the node"
-	case s.Version != "":
+	case s.Runtime.Version != "":
 		return "each pod has a user namespace"
 	}
 

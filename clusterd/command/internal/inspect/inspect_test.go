@@ -59,3 +59,11 @@ func TestFollowLimitsOldEvents(t *testing.T) {
 		t.Errorf("stderr: got %q, want a note about 5 older events", errOut.String())
 	}
 }
+
+// A runtime that is down has not reported what it lacks.
+func TestSilentRuntimePromisesNoUserNamespaces(t *testing.T) {
+	status := api.NodeStatus{Version: "0.1.0", Runtime: api.NodeRuntime{Name: "cri"}}
+	if got := describeUsers(status); got != "" {
+		t.Errorf("got %q, want nothing", got)
+	}
+}
