@@ -154,8 +154,8 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	}
 }
 
-// compareLinks orders nodes by their broken links, but those that report a firewall come last. Among equal
-// ones, those that are already out of service come last, and then the younger ones.
+// compareLinks orders nodes by their broken links. Among equal ones, those that report a firewall come last,
+// then those that are already out of service, and then the younger ones.
 func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	isOut := func(i int) int {
 		if nodes[i].Status.Health.Reason == api.PodsUnreachable {
@@ -174,8 +174,8 @@ func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	}
 
 	return cmp.Or(
-		cmp.Compare(isBlocked(a), isBlocked(b)),
 		cmp.Compare(broken[a], broken[b]),
+		cmp.Compare(isBlocked(a), isBlocked(b)),
 		cmp.Compare(isOut(a), isOut(b)),
 		nodes[a].Meta.CreatedAt.Compare(nodes[b].Meta.CreatedAt),
 		strings.Compare(nodes[a].Meta.Name, nodes[b].Meta.Name),
