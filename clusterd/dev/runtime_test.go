@@ -60,10 +60,8 @@ func TestMissingProgramNamesItsPackage(t *testing.T) {
 		t.Errorf("with containerd: %v", err)
 	}
 
-	if err := checkPrograms(
-		choice.CRI,
-	); err == nil ||
-		!strings.Contains(err.Error(), "install the package containerd") {
+	err := checkPrograms(choice.CRI)
+	if err == nil || !strings.Contains(err.Error(), "install the package containerd") {
 		t.Errorf("without its shim: got %v, want an error that names the package", err)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -185,7 +184,7 @@ func (r *checkRun) result(ctx context.Context) error {
 // report stores the result of a check.
 func (c *checks) report(reason api.Reason, err error) {
 	c.mu.Lock()
-	before := maps.Clone(c.found)
+	before := c.found[reason]
 
 	if err != nil {
 		c.found[reason] = err.Error()
@@ -193,7 +192,7 @@ func (c *checks) report(reason api.Reason, err error) {
 		delete(c.found, reason)
 	}
 
-	hasChanged := !maps.Equal(before, c.found)
+	hasChanged := c.found[reason] != before
 	c.mu.Unlock()
 
 	if !hasChanged {

@@ -64,10 +64,10 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"directory for data until the next reboot: sockets, namespaces, secrets")
 	f.StringVar(&cfg.Cgroup, "cgroup", "", "parent cgroup of all pods (default: /clusterd/<name>)")
 	f.StringVar(&cfg.Shim, "shim", "",
-		"path of clusterd-shim, with clusterd-init and clusterd-runc beside it "+
+		"path of clusterd-shim, with clusterd-init, clusterd-keeper and clusterd-runc beside it "+
 			"(default: in the directory of nodeagent)")
 	f.StringVar((*string)(&cfg.Runtime.Kind), "runtime", string(choice.Builtin),
-		"what runs the containers: builtin (the containerd in nodeagent), or the machine's containerd, docker or cri")
+		"container runtime: builtin (the containerd in nodeagent), or the machine's containerd, docker or cri")
 	f.StringVar(&cfg.Runtime.Address, "runtime-address", "",
 		"socket of the machine's runtime; for docker, that of its containerd (default: found at the usual paths)")
 	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,

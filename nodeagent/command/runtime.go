@@ -94,12 +94,7 @@ func (s *runtimeSetup) run(out io.Writer) error {
 
 	switch {
 	case len(plan) == 0:
-		fmt.Fprintf(
-			out,
-			"The files are up to date. If %s has run since before they were written: %s\n",
-			product,
-			restart,
-		)
+		fmt.Fprintln(out, "The files are up to date. If the runtime does not use them yet: "+restart)
 	case !s.shouldWrite:
 		fmt.Fprintln(out, "Nothing was changed. To write the files, add --write.")
 	default:

@@ -41,13 +41,9 @@ func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (spec *s
 	}
 
 	container := &containers.Container{ID: c.ID, Snapshotter: snapshotter}
+	makeSnapshot := func() error { return client.WithNewSnapshot(c.ID, image)(ctx, r.client, container) }
 
-	err = retryUnpacked(
-		ctx,
-		image,
-		func() error { return client.WithNewSnapshot(c.ID, image)(ctx, r.client, container) },
-	)
-	if err != nil {
+	if err := retryUnpacked(ctx, image, makeSnapshot); err != nil {
 		return nil, err
 	}
 
