@@ -71,7 +71,7 @@ func (n *Node) openAgent() error {
 
 		ImageRecords: n.cfg.dataPath("images.json"),
 		ImageDisk:    func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },
-		Layers:       n.layers.Usage,
+		Layers:       n.readLayersDisk,
 	})
 
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -37,4 +38,13 @@ func (n *Node) openLayers() error {
 	n.layers = &volume.Layers{Image: n.cfg.LayersImage(), Point: n.cfg.layersDir(), MaxSize: size, Log: n.log}
 
 	return nil
+}
+
+// readLayersDisk returns the state of the file system that has the writable layers. A CRI runtime has its own.
+func (n *Node) readLayersDisk() (diskspace.Usage, error) {
+	if r, isCRI := n.runtime.(*cri.Runtime); isCRI {
+		return r.ReadLayersDisk()
+	}
+
+	return n.layers.Usage()
 }

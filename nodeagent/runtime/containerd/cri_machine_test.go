@@ -72,6 +72,7 @@ func TestCRI(t *testing.T) {
 	for name, test := range map[string]func(*criNode, *testing.T){
 		"killed keeper":     (*criNode).testKilledKeeper,
 		"hostile container": (*criNode).testHostileContainer,
+		"disk":              (*criNode).testDisk,
 		"limits":            (*criNode).testLimits,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -152,6 +153,15 @@ func (n *criNode) countImages(t *testing.T) int {
 	must(t, err)
 
 	return len(reply.GetImages())
+}
+
+// The node watches the disk of the runtime, so that it can kill a container that fills it.
+func (n *criNode) testDisk(t *testing.T) {
+	must(t, n.Verify(t.Context()))
+
+	if disk, err := n.ReadLayersDisk(); err != nil || disk.Size == 0 || disk.Free > disk.Size {
+		t.Errorf("got %+v (%v), want the size of a disk", disk, err)
+	}
 }
 
 // A container has its OOM score, and its pod its limits.

@@ -94,6 +94,8 @@ type Runtime struct {
 	exits    locks.Named            // by container ID; protects its file in exitsDir
 	pulls    locks.Named            // by name in the runtime
 	verified atomic.Pointer[string] // version of the runtime that has passed Verify
+
+	layersDir atomic.Pointer[string] // see ReadLayersDisk
 }
 
 var _ runtime.Runtime = (*Runtime)(nil)

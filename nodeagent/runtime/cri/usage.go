@@ -6,9 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/usage"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
@@ -35,6 +37,48 @@ func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
 	}
 
 	return usage.Read(status)
+}
+
+// The disk of the runtime has other data, too. So only its last part counts as space for writable layers: a
+// large disk is not nearly full while it has room for the reserve of the daemons.
+const (
+	maxLayersBytes = 64 << 30
+	maxLayersFiles = 2_000_000
+)
+
+// ReadLayersDisk returns the state of the disk on which the runtime has the writable layers. It is zero until Verify
+// has found that disk.
+func (r *Runtime) ReadLayersDisk() (diskspace.Usage, error) {
+	dir := r.layersDir.Load()
+	if dir == nil {
+		return diskspace.Usage{}, nil
+	}
+
+	disk, err := diskspace.Read(*dir)
+
+	return diskspace.Usage{
+		Size:      min(disk.Size, maxLayersBytes),
+		Free:      min(disk.Free, maxLayersBytes),
+		Files:     min(disk.Files, maxLayersFiles),
+		FreeFiles: min(disk.FreeFiles, maxLayersFiles),
+	}, err
+}
+
+// findLayersDisk asks the runtime for that disk. CRI-O measures all images for its answer.
+func (r *Runtime) findLayersDisk(ctx context.Context) error {
+	reply, err := r.images.ImageFsInfo(ctx, &criapi.ImageFsInfoRequest{})
+	if err != nil {
+		return fmt.Errorf("ask for its disk: %w", err)
+	}
+
+	disks := slices.Concat(reply.GetContainerFilesystems(), reply.GetImageFilesystems())
+	if len(disks) == 0 {
+		return errors.New("it does not report its disk, which containers could then fill: use containerd or CRI-O")
+	}
+
+	r.layersDir.Store(new(disks[0].GetFsId().GetMountpoint()))
+
+	return nil
 }
 
 // DiskUsage measures the writable layer. If that is no directory of overlayfs, it returns the last measurement of

@@ -3,6 +3,7 @@
 package cri
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,7 +42,7 @@ func (r *Runtime) Verify(ctx context.Context) error {
 		return nil
 	}
 
-	err = r.checkSettings(ctx)
+	err = cmp.Or(r.findLayersDisk(ctx), r.checkSettings(ctx))
 	if err == nil {
 		err = r.runTestPod(ctx)
 	}
