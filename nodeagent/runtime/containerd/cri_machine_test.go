@@ -128,6 +128,13 @@ func (n *criNode) testHostileContainer(t *testing.T) {
 		{Source: volume, Target: "/data", ReadOnly: true},
 	}
 
+	restricted := c
+	restricted.Security.ForbidsRoot = true
+
+	if err := n.Create(t.Context(), restricted); !strings.Contains(fmt.Sprint(err), `inside the mount "/data"`) {
+		t.Errorf("got %v, want a refusal of the inner mount, which could replace the launcher", err)
+	}
+
 	want := "7:8\n1000 1000 1 2\nopen /zero: permission denied\nopen /data/zero: permission denied\n" +
 		"open /dev/clusterd/first: no such file or directory\nopen /dev/clusterd/new: read-only file system\n"
 	if got := n.run(t, c); got != want {

@@ -29,9 +29,12 @@ const (
 
 func (c Config) userFiles() string { return filepath.Join(c.RunDir, "users") }
 
+// viewCheck is a further check of a container's files, with all its mounts.
+type viewCheck func(*rootfs.View, runtime.Container) error
+
 // withCheckedFiles checks the image and the mounts of a container, and then applies the options of its spec.
 // containerd's options open the files with users and groups before they check their type, so they get copies.
-func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOpts) oci.SpecOpts {
+func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOpts, checks ...viewCheck) oci.SpecOpts {
 	return func(ctx context.Context, c oci.Client, container *containers.Container, s *oci.Spec) error {
 		snapshot, err := c.SnapshotService(snapshotter).Mounts(ctx, container.SnapshotKey)
 		if err != nil {
@@ -52,6 +55,12 @@ func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOp
 
 		for _, m := range declared.Mounts {
 			if err := view.Mount(m.Source, m.Target); err != nil {
+				return err
+			}
+		}
+
+		for _, check := range checks {
+			if err := check(view, declared); err != nil {
 				return err
 			}
 		}

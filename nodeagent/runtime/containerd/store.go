@@ -19,6 +19,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/rootfs"
 )
 
 // These methods make a Runtime the store of images for another runtime. See cri.Store.
@@ -49,12 +50,38 @@ func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (spec *s
 
 	defer func() { err = errors.Join(err, r.removeSnapshot(context.WithoutCancel(ctx), c.ID)) }()
 
-	spec, err = oci.GenerateSpec(ctx, r.client, container, r.withCheckedFiles(c, r.newSpec(c, image)))
+	spec, err = oci.GenerateSpec(ctx, r.client, container, r.withCheckedFiles(c, r.newSpec(c, image), checkNesting))
 	if err != nil {
 		return nil, explainSpecError(err, c)
 	}
 
 	return spec, nil
+}
+
+// checkNesting refuses a mount inside another one if root is forbidden. With a link in the outer mount, a second
+// container could make the inner one replace the launcher. The launcher runs before the root file system is nosuid,
+// and for ambient capabilities as root.
+func checkNesting(view *rootfs.View, c runtime.Container) error {
+	if !c.Security.ForbidsRoot {
+		return nil
+	}
+
+	for _, m := range c.Mounts {
+		parent, err := view.FindSharedParent(m.Target)
+		if err != nil {
+			return err
+		}
+
+		if parent != "" {
+			return &runtime.SettingError{
+				Field:   m.Target,
+				Message: fmt.Sprintf("is inside the mount %q, which powers.root = false forbids with CRI", parent),
+				Advice:  "choose a path outside of other mounts, or a node with another runtime",
+			}
+		}
+	}
+
+	return nil
 }
 
 // ListLayers returns the layers of an image for the platform of this node, and the digests of their content.

@@ -71,6 +71,17 @@ func (v *View) Mount(source, target string) error {
 	return nil
 }
 
+// FindSharedParent returns a mount, or /dev/shm, through which a path leads, or "". Another container can put a
+// link there after any check.
+func (v *View) FindSharedParent(name string) (string, error) {
+	f, err := v.resolve(name)
+	if err != nil {
+		return "", explain(name, err)
+	}
+
+	return f.via, nil
+}
+
 // isReserved reports whether a mount must not be at a resolved path. runc trusts these paths: it hides files of
 // /proc by mounting /dev/null on them, for example. The rest of /dev is allowed only where the user has declared
 // it, except for /dev/shm, to which many images link.

@@ -135,6 +135,26 @@ func TestMountsStayOutOfKernelPaths(t *testing.T) {
 	}
 }
 
+func TestFindsWhereOtherContainersCanPutLinks(t *testing.T) {
+	v, err := open(t, files{"link": "-> /data/a", "back": "-> /data/a/../../b", "run/shm": "-> /dev/shm"})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := v.Mount(t.TempDir(), "/data"); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, want := range map[string]string{
+		"/data": "", "/database/a": "", "/dev/log": "", "/run/shm": "",
+		"/data/a/b": "/data", "/link": "/data", "/back": "/data", "/run/shm/a": "/dev/shm",
+	} {
+		if got, err := v.FindSharedParent(name); err != nil || got != want {
+			t.Errorf("%s: got %q (%v), want %q", name, got, err, want)
+		}
+	}
+}
+
 func TestReadFileReadsOnlyRegularFilesOfTheContainer(t *testing.T) {
 	node := files{"passwd": "of the node"}.create(t)
 

@@ -39,6 +39,8 @@ type file struct {
 	places []place     // none if it does not exist; several for a directory of several layers, the top one first
 	stat   unix.Stat_t // of the first place
 	link   string      // target of a symbolic link
+	// via is a directory on the way to the file that other containers can change, or empty. Only resolve sets it.
+	via string
 }
 
 func (f file) is(kind uint32) bool { return f.stat.Mode&unix.S_IFMT == kind }
@@ -48,6 +50,7 @@ func (f file) is(kind uint32) bool { return f.stat.Mode&unix.S_IFMT == kind }
 func (v *View) resolve(name string) (file, error) {
 	trail := []file{v.root()}
 	rest := strings.Split(name, "/")
+	via := ""
 
 	for steps := 0; len(rest) > 0; steps++ {
 		if steps > maxSteps {
@@ -65,7 +68,12 @@ func (v *View) resolve(name string) (file, error) {
 			continue
 		}
 
-		f, err := v.lookUp(trail[len(trail)-1], next)
+		dir := trail[len(trail)-1]
+		if isShared := len(v.mounts[dir.path]) > 0 || dir.path == "/dev/shm"; isShared {
+			via = dir.path
+		}
+
+		f, err := v.lookUp(dir, next)
 		switch {
 		case err != nil:
 			return file{}, err
@@ -81,7 +89,10 @@ func (v *View) resolve(name string) (file, error) {
 		rest = append(strings.Split(f.link, "/"), rest...)
 	}
 
-	return trail[len(trail)-1], nil
+	found := trail[len(trail)-1]
+	found.via = via
+
+	return found, nil
 }
 
 func (v *View) root() file {
