@@ -216,6 +216,7 @@ func TestCRIVerifyNamesTheWayOut(t *testing.T) {
 			want:     "it has no CNI configuration",
 		},
 		"foreign CNI file": {disturb: addForeignNetwork, want: "remove other files from its directory of networks"},
+		"foreign loopback": {disturb: addForeignLoopback, want: "would turn off the loopback link of the node"},
 		"kubelet":          {disturb: startKubelet, want: "a kubelet runs on this machine"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -242,6 +243,14 @@ func addForeignNetwork(t *testing.T, n *criNode) {
 		writeProgram(t, n.etc+"/clusterd/cni/bin/other", "#!/bin/sh\necho '"+result+"'\n")
 		must(t, os.WriteFile(n.etc+"/clusterd/cni/net.d/05-other.conflist", []byte(list), 0o644))
 	})
+}
+
+// addForeignLoopback installs a plugin that acts like the standard one.
+func addForeignLoopback(t *testing.T, n *criNode) {
+	writeProgram(t, n.etc+"/clusterd/cni/bin/loopback", `#!/bin/sh
+[ "$CNI_COMMAND" = DEL ] && nsenter --net="$CNI_NETNS" ip link set lo down
+echo '{"cniVersion": "0.3.1"}'
+`)
 }
 
 func startKubelet(t *testing.T, _ *criNode) {

@@ -130,7 +130,9 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 	}
 	defer network.Close()
 
-	defer func() { err = errors.Join(err, r.removePod(context.WithoutCancel(ctx), verifyID)) }()
+	defer func() {
+		err = errors.Join(err, r.removePod(context.WithoutCancel(ctx), verifyID), checkLoopback(network))
+	}()
 
 	c := runtime.Container{
 		ID:       verifyID,
@@ -174,4 +176,22 @@ func newNetwork() (handle netns.NsHandle, err error) {
 	})
 
 	return handle, err
+}
+
+// checkLoopback returns an error if the removal of a sandbox has turned off its loopback link, as the standard CNI
+// plugin loopback does. For a pod with host_network, that would be the link of the node.
+func checkLoopback(network netns.NsHandle) error {
+	links, err := netlink.NewHandleAt(network, unix.NETLINK_ROUTE)
+	if err != nil {
+		return err
+	}
+	defer links.Close()
+
+	loopback, err := links.LinkByName("lo")
+	if err != nil || loopback.Attrs().RawFlags&unix.IFF_UP != 0 {
+		return err
+	}
+
+	return errors.New("it calls another CNI plugin loopback than that of clusterd, " +
+		"which would turn off the loopback link of the node: " + setupAdvice)
 }
