@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -21,6 +22,8 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
 )
@@ -217,6 +220,21 @@ func TestOnlyALauncherIsAccepted(t *testing.T) {
 		if _, err := s.accept(t.Context(), check); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
+	}
+}
+
+func TestMountsOfAReusedPIDAreNotChanged(t *testing.T) {
+	ended, err := detached.Start(detached.Command{Path: "/bin/sh", Args: []string{"sh", "-c", ""}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ended.Release()
+
+	testkit.Eventually(t, "the launcher has ended", ended.HasExited)
+
+	ended.PID = os.Getpid()
+	if err := restrictMounts(ended, &record{}); !errors.Is(err, syscall.ESRCH) {
+		t.Errorf("got %v, want %v", err, syscall.ESRCH)
 	}
 }
 

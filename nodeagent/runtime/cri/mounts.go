@@ -13,6 +13,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
@@ -92,7 +93,7 @@ func computeRootFlags(s runtime.Security) (flags uint64) {
 
 // restrictMounts sets the flags that CRI does not have, in the mount namespace of a launcher: nodev, nosuid, and
 // read-only for the mounts below a source. Nothing is mounted on the node, so nothing can be left there.
-func restrictMounts(pid int, c *record) error {
+func restrictMounts(process *detached.Process, c *record) error {
 	sources := make([]unix.Statx_t, len(c.Mounts))
 	for i, m := range c.Mounts {
 		if err := unix.Statx(unix.AT_FDCWD, m.Source, 0, unix.STATX_INO, &sources[i]); err != nil {
@@ -100,16 +101,10 @@ func restrictMounts(pid int, c *record) error {
 		}
 	}
 
-	namespace, err := os.Open(namespacePath(pid, "mnt"))
-	if err != nil {
-		return err
-	}
-	defer namespace.Close()
-
 	return thread.Run(func() error {
 		if err := errors.Join(
 			unix.Unshare(unix.CLONE_FS),
-			unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNS),
+			unix.Setns(int(process.FD()), unix.CLONE_NEWNS), // its ID may be that of a process of the node by now
 		); err != nil {
 			return fmt.Errorf("enter the mount namespace: %w", err)
 		}

@@ -149,7 +149,7 @@ func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keepe
 	}
 	defer first.close()
 
-	group, err := r.confine(ctx, c, first.process.PID)
+	group, err := r.confine(ctx, c, first.process)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,9 @@ func (c Config) readLog(id, name string) string {
 }
 
 // confine checks a launcher and applies what CRI cannot express. It returns the cgroup of the container.
-func (r *Runtime) confine(ctx context.Context, c *record, pid int) (*stats.Group, error) {
+func (r *Runtime) confine(ctx context.Context, c *record, process *detached.Process) (*stats.Group, error) {
+	pid := process.PID
+
 	if c.Net != "" {
 		isOurs, err := isSameFile(c.Net, namespacePath(pid, "net"))
 		if err != nil {
@@ -205,13 +207,17 @@ func (r *Runtime) confine(ctx context.Context, c *record, pid int) (*stats.Group
 		}
 	}
 
-	if err := restrictMounts(pid, c); err != nil {
+	if err := restrictMounts(process, c); err != nil {
 		return nil, err
 	}
 
 	group, err := stats.OfProcess(pid)
 	if err != nil {
 		return nil, err
+	}
+
+	if process.HasExited() { // the cgroup may be that of another process
+		return nil, detached.ErrExited
 	}
 
 	raiseUlimits(pid, c.Launch.Ulimits)
