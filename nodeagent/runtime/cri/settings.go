@@ -11,8 +11,8 @@ import (
 )
 
 // DefaultRegistry is the address at which the runtime pulls images from the agent. Only root can take a port
-// below 1024.
-const DefaultRegistry = "127.0.0.1:795"
+// below 1024. Clients of NFS and other RPC services take their source ports from 512 on.
+const DefaultRegistry = "127.0.0.1:295"
 
 // Programs that belong to nodeagent. They are in one directory.
 const (
@@ -91,6 +91,9 @@ enable_unprivileged_icmp = false
 [plugins."io.containerd.grpc.v1.cri".cni]
 conf_dir = %q
 bin_dir = %q
+
+[plugins."io.containerd.grpc.v1.cri".containerd]
+default_runtime_name = "runc"
 
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"

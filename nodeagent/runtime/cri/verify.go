@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"github.com/prometheus/procfs"
@@ -66,13 +67,16 @@ func CheckNoKubelet() error {
 	return nil
 }
 
+// kubelets are the names of the processes with a kubelet. K3s and MicroK8s have it built in.
+var kubelets = []string{"kubelet", "k3s-server", "k3s-agent", "kubelite"}
+
 // findKubelet returns the ID of a kubelet of this machine, or 0. It ignores containers, in which any program
 // can take that name, and the processes of other users.
 func findKubelet() int {
 	all, _ := procfs.AllProcs()
 
 	for _, process := range all {
-		if name, _ := process.Comm(); name != "kubelet" {
+		if name, _ := process.Comm(); !slices.Contains(kubelets, name) {
 			continue
 		}
 

@@ -117,6 +117,16 @@ registry.configs."example.com".auth.password = "hunter2"
 	}
 }
 
+// Pods would otherwise run without the runc of clusterd, and its fixes.
+func TestReplacesAnotherDefaultRuntime(t *testing.T) {
+	s, _ := newMachine(t, `version = 2
+plugins."io.containerd.grpc.v1.cri".containerd.default_runtime_name = "nvidia"`)
+
+	if shown := apply(t, cri.Containerd, s); !strings.Contains(shown, `default_runtime_name = "nvidia" -> "runc"`) {
+		t.Errorf("got this plan, want runc as the default runtime:\n%s", shown)
+	}
+}
+
 func TestEnablesCRIInTheFileOfDocker(t *testing.T) {
 	s, path := newMachine(t, `disabled_plugins = ["cri"]`)
 	apply(t, cri.Containerd, s)
