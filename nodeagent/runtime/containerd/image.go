@@ -164,7 +164,8 @@ func (s *imageStore) Import(ctx context.Context, tar io.Reader) ([]runtime.Image
 	}
 	defer removeUnused()
 
-	records, err := s.client.Import(ctx, tar, client.WithImageRefTranslator(fullName))
+	// An index may name platforms that the archive lacks, but this node could run, such as 386 on amd64.
+	records, err := s.client.Import(ctx, tar, client.WithImageRefTranslator(fullName), client.WithSkipMissing())
 	if err != nil {
 		return nil, fmt.Errorf("import images: %w", err)
 	}

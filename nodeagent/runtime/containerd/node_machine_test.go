@@ -515,6 +515,15 @@ func toolboxArchive(name string, change func(*v1.Config)) ([]byte, error) {
 
 // archiveImage returns an OCI layout tar with an image.
 func archiveImage(name string, image v1.Image) ([]byte, error) {
+	return archiveLayout(func(l layout.Path) error { return l.AppendImage(image, withName(name)) })
+}
+
+func withName(name string) layout.Option {
+	return layout.WithAnnotations(map[string]string{"org.opencontainers.image.ref.name": name})
+}
+
+// archiveLayout returns a tar archive of the OCI layout that fill writes.
+func archiveLayout(fill func(layout.Path) error) ([]byte, error) {
 	dir, err := os.MkdirTemp("", "oci")
 	if err != nil {
 		return nil, err
@@ -526,8 +535,7 @@ func archiveImage(name string, image v1.Image) ([]byte, error) {
 		return nil, err
 	}
 
-	err = l.AppendImage(image, layout.WithAnnotations(map[string]string{"org.opencontainers.image.ref.name": name}))
-	if err != nil {
+	if err := fill(l); err != nil {
 		return nil, err
 	}
 

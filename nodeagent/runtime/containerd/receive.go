@@ -61,7 +61,7 @@ func (s *imageStore) Receive(ctx context.Context, name, digest string, from io.R
 
 	go func() { w.CloseWithError(filterArchive(w, from, ref.String(), digest)) }()
 
-	records, err := s.client.Import(ctx, filtered)
+	records, err := s.client.Import(ctx, filtered, client.WithSkipMissing()) // see Import
 	if err == nil && len(records) != 1 {
 		err = fmt.Errorf("%w: the image is not in the archive", runtime.ErrUnavailable)
 	}

@@ -10,10 +10,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	goruntime "runtime"
 	"strings"
 	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/static"
 	"github.com/google/go-containerregistry/pkg/v1/types"
@@ -81,6 +84,42 @@ func (p *pod) importImage(user string, entries ...entry) string {
 	p.t.Cleanup(func() { must(p.m.runtime.RemoveImage(context.Background(), name)) })
 
 	return name
+}
+
+// With containerd's image store, docker save writes the whole index of an image, but only the platforms that it has.
+// Nodes send each other the same.
+func TestArchiveMayLackOtherPlatforms(t *testing.T) {
+	const name = "platforms:1"
+
+	store := newPod(t).m.runtime
+
+	image, err := toolbox(func(*v1.Config) {})
+	must(t, err)
+
+	absent, err := empty.Image.Digest()
+	must(t, err)
+
+	// A node can also run the platforms of 32 bits.
+	var index v1.ImageIndex = empty.Index
+	for arch, image := range map[string]v1.Image{goruntime.GOARCH: image, "386": empty.Image, "arm": empty.Image} {
+		platform := v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: arch}}
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: platform})
+	}
+
+	archive, err := archiveLayout(func(l layout.Path) error {
+		return errors.Join(l.AppendIndex(index, withName(name)), l.RemoveBlob(absent))
+	})
+	must(t, err)
+
+	imported, err := store.Import(t.Context(), bytes.NewReader(archive))
+	must(t, err)
+
+	var sent bytes.Buffer
+
+	must(t, errors.Join(store.Export(t.Context(), name, &sent), store.RemoveImage(t.Context(), name)))
+
+	_, err = store.Receive(t.Context(), name, imported[0].Digest, &sent)
+	must(t, errors.Join(err, store.RemoveImage(t.Context(), name)))
 }
 
 // checkRefusal requires that a container cannot be created, with a cause for the user.
