@@ -126,5 +126,7 @@ func canStopPods(conn *nftables.Conn, chain *nftables.Chain, visited map[string]
 		return false
 	}
 
-	return slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return slices.ContainsFunc(r.Exprs, canDrop) })
+	return slices.ContainsFunc(rules, func(r *nftables.Rule) bool {
+		return !isOwnRule(r) && slices.ContainsFunc(r.Exprs, canDrop)
+	})
 }

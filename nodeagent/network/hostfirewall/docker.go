@@ -4,7 +4,6 @@ package hostfirewall
 
 import (
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,14 +13,16 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"github.com/google/nftables/xt"
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
 // Docker sets the policy of the chain FORWARD to DROP if it turns on forwarding, so the order at boot would decide
 // whether pods work. The node appends rules that accept the packets of pods. All other rules come first.
+// That policy also protects the unpublished ports of containers, so the node keeps it for the bridges of Docker.
 //
-// The rules only compare addresses: iptables refuses a whole chain that has an expression which it does not know.
+// The rules only compare addresses and links: iptables refuses a whole chain with an expression that it does not know.
 
 // Names that iptables and Docker use.
 const (
@@ -90,56 +91,82 @@ func (d dockerRules) plan(networks []netip.Prefix) (changes ruleChanges, err err
 			return changes, fmt.Errorf("read the chain %s: %w", forwardChain, err)
 		}
 
+		bridges := listBridges(rules)
+
 		own := slices.DeleteFunc(rules, func(r *nftables.Rule) bool { return !isOwnRule(r) })
 		if len(own) > 0 || chains.hasDocker(chain.Table) {
 			d.hasDocker[chain.Table.Family] = true
 		}
 
 		if d.hasDocker[chain.Table.Family] {
-			changes.compare(own, newAcceptRules(chain, networks))
+			changes.replace(own, newRules(chain, networks, bridges))
 		}
 	}
 
 	return changes, nil
 }
 
-// compare adds the changes that lead from have to want, which has the rules by their comment.
-func (c *ruleChanges) compare(have []*nftables.Rule, want map[string]*nftables.Rule) {
-	missing := maps.Clone(want)
-	for _, rule := range have {
-		comment := readComment(rule)
-		if missing[comment] == nil {
-			c.remove = append(c.remove, rule)
-		}
-
-		delete(missing, comment)
+// replace adds the changes that lead from have to want. It replaces all rules or none, because their order matters.
+func (c *ruleChanges) replace(have, want []*nftables.Rule) {
+	isSame := func(a, b *nftables.Rule) bool { return readComment(a) == readComment(b) }
+	if slices.EqualFunc(have, want, isSame) {
+		return
 	}
 
-	for _, comment := range slices.Sorted(maps.Keys(missing)) {
-		c.add = append(c.add, missing[comment])
-	}
+	c.remove = append(c.remove, have...)
+	c.add = append(c.add, want...)
 }
 
-// newAcceptRules returns the rules for the networks of a chain's family, by their comment.
-func newAcceptRules(chain *nftables.Chain, networks []netip.Prefix) map[string]*nftables.Rule {
-	accept := []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept}}
-	rules := map[string]*nftables.Rule{}
+// listBridges returns the bridges for which Docker has rules in a chain FORWARD. Since version 28 it has none there,
+// and drops packets to unpublished ports itself.
+func listBridges(rules []*nftables.Rule) (bridges []string) {
+	for _, rule := range rules {
+		if len(rule.Exprs) < 3 {
+			continue
+		}
 
-	for _, network := range networks {
-		family := familyOf(network)
+		// The rule is: -o BRIDGE -j DOCKER
+		link, _ := rule.Exprs[0].(*expr.Meta)
+		name, _ := rule.Exprs[1].(*expr.Cmp)
+		verdict, _ := rule.Exprs[len(rule.Exprs)-1].(*expr.Verdict)
+
+		isForLink := link != nil && link.Key == expr.MetaKeyOIFNAME && name != nil && name.Op == expr.CmpOpEq
+		if isForLink && verdict != nil && verdict.Chain == dockerChain {
+			bridges = append(bridges, unix.ByteSliceToString(name.Data))
+		}
+	}
+
+	slices.Sort(bridges)
+
+	return slices.Compact(bridges)
+}
+
+// newRules returns the rules for the networks of a chain's family.
+func newRules(chain *nftables.Chain, networks []netip.Prefix, bridges []string) (rules []*nftables.Rule) {
+	add := func(comment string, match []expr.Any, verdict expr.VerdictKind) {
+		rules = append(rules, &nftables.Rule{
+			Table:    chain.Table,
+			Chain:    chain,
+			Exprs:    slices.Concat(match, []expr.Any{&expr.Counter{}}, nft.Verdict(verdict)),
+			UserData: userdata.AppendString(nil, userdata.TypeComment, commentPrefix+comment),
+		})
+	}
+
+	for _, pods := range networks {
+		family := familyOf(pods)
 		if family.Table != chain.Table.Family {
 			continue
 		}
 
-		for direction, address := range map[string]nft.Field{"from": family.Source, "to": family.Destination} {
-			comment := fmt.Sprintf("%s%s pods %s", commentPrefix, direction, network)
-			rules[comment] = &nftables.Rule{
-				Table:    chain.Table,
-				Chain:    chain,
-				Exprs:    slices.Concat(address.In(network), accept),
-				UserData: userdata.AppendString(nil, userdata.TypeComment, comment),
-			}
+		from := "from pods " + pods.String()
+
+		for _, bridge := range bridges {
+			toBridge := nft.MetaIs(expr.MetaKeyOIFNAME, []byte(bridge+"\x00")...)
+			add(from+" to "+bridge, slices.Concat(toBridge, family.Source.In(pods)), expr.VerdictDrop)
 		}
+
+		add(from, family.Source.In(pods), expr.VerdictAccept)
+		add("to pods "+pods.String(), family.Destination.In(pods), expr.VerdictAccept)
 	}
 
 	return rules

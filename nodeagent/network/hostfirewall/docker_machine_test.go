@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -51,7 +52,7 @@ func TestPodsWorkBesideDocker(t *testing.T) {
 
 	nodeFirst.open(t, true)
 	installed.StartDocker(t, installed.DockerConfig{Network: namespaceOf(nodeFirst.Machine)})
-	nodeFirst.awaitRules(t, "iptables", 2)
+	nodeFirst.awaitRules(t, "iptables", 3)
 
 	stop := dockerFirst.open(t, false)
 	dockerFirst.awaitCure(t, "chain ip filter FORWARD of Docker", network.TrafficForwarded)
@@ -64,7 +65,7 @@ func TestPodsWorkBesideDocker(t *testing.T) {
 
 	docker.Stop(syscall.SIGTERM)
 	docker.Start(t)
-	dockerFirst.awaitRules(t, "iptables", 2)
+	dockerFirst.awaitRules(t, "iptables", 3)
 	dockerFirst.requireTraffic(t, nodeFirst)
 
 	stop()
@@ -76,6 +77,30 @@ func TestPodsWorkBesideDocker(t *testing.T) {
 
 	if after := dockerFirst.runIptables(t, "iptables -S"); after != before {
 		t.Errorf("got after Clean:\n%s\nwant Docker's own rules:\n%s", after, before)
+	}
+
+	nodeFirst.requireOnlyPublishedPorts(t)
+}
+
+// requireOnlyPublishedPorts adds a container to the bridge of Docker, and lets a pod connect to it.
+func (n *node) requireOnlyPublishedPorts(t *testing.T) {
+	t.Helper()
+
+	container := networktest.New(t, 1)[0]
+	container.Serve(t, "published", 80)
+	container.Serve(t, "unpublished", 81)
+
+	n.Shell(t, "ip link add c0 up master docker0 type veth peer name c1 netns %s", namespaceOf(container))
+	container.Shell(t, "ip address add 172.17.0.2/16 dev c1; ip link set c1 up; ip route add default via 172.17.0.1")
+	n.runIptables(t, "iptables -A DOCKER -d 172.17.0.2 -p tcp --dport 80 -j ACCEPT")
+
+	testkit.EventuallyNoError(t, "a pod reaches the published port", func() error {
+		_, _, err := n.pods[0].Ask("tcp", "172.17.0.2:80", time.Second)
+		return err
+	})
+
+	if name, _, err := n.pods[0].Ask("tcp", "172.17.0.2:81", 200*time.Millisecond); err == nil {
+		t.Errorf("a pod got the answer %q, want none", name)
 	}
 }
 
