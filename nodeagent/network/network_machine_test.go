@@ -233,6 +233,22 @@ func TestProbeFindsLostPackets(t *testing.T) {
 	}
 }
 
+func TestProbeTakesNoRejectForAnAnswer(t *testing.T) {
+	t.Parallel()
+
+	machines := networktest.New(t, 2)
+	peer := machines[1]
+	peer.Shell(t, "nft 'table ip other { chain in { type filter hook input priority 0; tcp dport 81 reject; }; }'")
+
+	for port, want := range map[int]bool{80: true, 81: false} {
+		machines[0].Do(func() {
+			if got := isReachable(t.Context(), peer.IP, port); got != want {
+				t.Errorf("port %d is reached: got %t, want %t", port, got, want)
+			}
+		})
+	}
+}
+
 func TestSandboxIsWhatPodsShare(t *testing.T) {
 	t.Parallel()
 

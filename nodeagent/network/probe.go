@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
 )
@@ -70,6 +71,9 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 			r := result{address: address}
 			r.err = runInNamespace(ns, func() error {
 				r.reached = slices.ContainsFunc(probePorts, func(port int) bool {
+					ctx, cancel := stall.WithTimeout(ctx, probePortTimeout)
+					defer cancel()
+
 					return isReachable(ctx, address, port)
 				})
 
@@ -89,16 +93,28 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 	return reached, errors.Join(err, ctx.Err())
 }
 
-// isReachable reports whether an address accepts or refuses a connection.
+// isReachable reports whether an address accepts or resets a connection. A firewall that rejects the connection
+// causes the same error as a reset, but its ICMP message stays in the error queue of the socket.
 func isReachable(ctx context.Context, address netip.Addr, port int) bool {
-	ctx, cancel := stall.WithTimeout(ctx, probePortTimeout)
-	defer cancel()
+	socket := -1 // a copy, because the dialer closes its own after an error
 
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp4", net.JoinHostPort(address.String(), strconv.Itoa(port)))
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_RECVERR, 1)
+			socket, _ = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) // without it, every refusal counts as a reset
+		})
+	}}
+
+	conn, err := dialer.DialContext(ctx, "tcp4", net.JoinHostPort(address.String(), strconv.Itoa(port)))
+	defer unix.Close(socket)
+
 	if err == nil {
 		conn.Close()
 		return true
 	}
 
-	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
+	_, _, queueErr := unix.Recvfrom(socket, make([]byte, 1), unix.MSG_ERRQUEUE|unix.MSG_DONTWAIT)
+	isRefused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
+
+	return isRefused && queueErr != nil
 }
