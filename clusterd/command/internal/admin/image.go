@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 	"strings"
 
@@ -140,7 +141,7 @@ func (c commands) loadFromDocker(ctx context.Context, cl *client.Client, image s
 func saveDockerImage(ctx context.Context, image string, archive io.Writer) error {
 	var complaint strings.Builder
 
-	docker := exec.CommandContext(ctx, "docker", "save", "--", image)
+	docker := exec.CommandContext(ctx, "docker", "save", "--", addDefaultTag(image))
 	docker.Stdout = archive
 	docker.Stderr = &complaint
 
@@ -155,6 +156,15 @@ func saveDockerImage(ctx context.Context, image string, archive io.Writer) error
 	}
 
 	return nil
+}
+
+// addDefaultTag completes a name without a tag or digest, for which docker save would write all tags.
+func addDefaultTag(image string) string {
+	if strings.Contains(path.Base(image), ":") {
+		return image
+	}
+
+	return image + ":" + api.DefaultTag
 }
 
 func (c commands) loadFile(ctx context.Context, cl *client.Client, path string) error {
