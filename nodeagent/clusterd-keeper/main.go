@@ -21,7 +21,7 @@ import (
 func main() {
 	switch {
 	case len(os.Args) == 3 && os.Args[1] == "keep":
-		if err := keeper.Run(os.Args[2]); err != nil {
+		if err := keeper.Run(os.Args[2], os.NewFile(keeper.AgentFD, "agent")); err != nil {
 			fmt.Fprintln(os.Stderr, "clusterd-keeper:", err)
 			os.Exit(1)
 		}

@@ -364,13 +364,15 @@ func TestCRIKilledAgent(t *testing.T) {
 
 	t.Logf("Create and Start have %d steps", step)
 
+	const killAtHandover = "#!/bin/bash\nuntil read -t 0 -u 3; do sleep 0.01; done\nkill -9 $PPID\n"
+
 	for name, rest := range map[string]string{
 		"before-keeper": "",
 		"after-keeper":  "exec " + filepath.Join(pool.dir, cri.KeeperProgram) + ` "$@"`,
 	} {
 		dir := t.TempDir()
 		must(t, os.Symlink(filepath.Join(pool.dir, "clusterd-init"), dir+"/clusterd-init"))
-		writeProgram(t, filepath.Join(dir, cri.KeeperProgram), "#!/bin/sh\nkill -9 $PPID\n"+rest+"\n")
+		writeProgram(t, filepath.Join(dir, cri.KeeperProgram), killAtHandover+rest+"\n")
 
 		if !check(name, -1, dir) {
 			t.Errorf("%s: the agent was not killed", name)

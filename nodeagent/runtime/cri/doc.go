@@ -9,10 +9,10 @@
 //
 // Invariants:
 //   - No program starts without a keeper, and the agent kills a container whose keeper has died.
-//   - Nothing waits for the agent in vain: without it a launcher ends, and no keeper exists without a container.
+//   - Nothing waits for the agent in vain: without it a launcher ends, and so does a keeper that has no launcher.
 //   - The record of a container is written first and removed last, so the remains of any call can be found.
-//   - A container exists if it has a record, and a container in the runtime or a state. The state says whether
-//     it was started.
+//   - A container exists if it has a record, and a container in the runtime or a state. Only a container that was
+//     started has a state.
 //   - Variables and arguments go only to the runtime. They may be secret, so no file of this package has them.
 //   - Changes to the containers of a pod are serialized.
 package cri

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
@@ -34,8 +35,8 @@ var (
 	errNoLauncher = errors.New("the launcher has ended before it reached the node")
 )
 
-// Start starts a container. A runtime starts each one only once, so after a failure that a retry may fix, Start
-// removes the container. The caller then gets runtime.ErrNotFound, and creates it again.
+// Start starts a container. A runtime starts each one only once, so Start removes a container that has not reached
+// its keeper. The next call returns runtime.ErrNotFound, and the caller creates it again.
 func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) {
 	c, err := r.config.loadRecord(id)
 	if err != nil {
@@ -116,10 +117,8 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 	if errors.Is(err, errForeignNetwork) {
 		r.verified.Store(nil)
 
-		_, stopErr := r.client.StopPodSandbox(
-			cleanup,
-			&criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()},
-		)
+		request := &criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()}
+		_, stopErr := r.client.StopPodSandbox(cleanup, request)
 		err = errors.Join(err, stopErr)
 	}
 
@@ -134,9 +133,11 @@ func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keepe
 	}
 	defer socket.close()
 
-	if _, err := r.client.StartContainer(ctx, &criapi.StartContainerRequest{ContainerId: builtID}); err != nil {
-		return nil, starterror.Explain(err)
+	keeperConn, err := r.startProcesses(ctx, c, builtID)
+	if err != nil {
+		return nil, err
 	}
+	defer keeperConn.Close()
 
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -154,8 +155,10 @@ func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keepe
 		return nil, err
 	}
 
-	if err := r.config.startKeeper(c, first, group); err != nil {
-		return nil, fmt.Errorf("start its keeper: %w", err)
+	defer context.AfterFunc(ctx, func() { _ = keeperConn.Close() })()
+
+	if err := r.config.handOver(c, first, group, keeperConn); err != nil {
+		return nil, fmt.Errorf("hand it to its keeper: %w", cmp.Or(ctx.Err(), err))
 	}
 
 	state, err := r.config.waitForKeeper(ctx, c.ID)
@@ -164,6 +167,29 @@ func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keepe
 	}
 
 	return state, err
+}
+
+// startProcesses starts the launcher and the keeper at the same time, and returns the connection to the keeper.
+func (r *Runtime) startProcesses(ctx context.Context, c *record, builtID string) (*os.File, error) {
+	started := make(chan error, 1)
+
+	go func() {
+		_, err := r.client.StartContainer(ctx, &criapi.StartContainerRequest{ContainerId: builtID})
+		started <- err
+	}()
+
+	keeperConn, keeperErr := r.config.startKeeper(c)
+
+	if err := <-started; err != nil {
+		_ = keeperConn.Close() // accepts nil
+		return nil, starterror.Explain(err)
+	}
+
+	if keeperErr != nil {
+		return nil, fmt.Errorf("start its keeper: %w", keeperErr)
+	}
+
+	return keeperConn, nil
 }
 
 // waitForExit returns why the launcher has ended, or the error of ctx.
@@ -225,15 +251,65 @@ func (r *Runtime) confine(ctx context.Context, c *record, process *detached.Proc
 	return group, r.config.newDriver(c.IsSystemd).limit(ctx, c, group.Path("pids"))
 }
 
-// startKeeper records the process of a container. The keeper's file is locked before, so a recorded process
-// without a lock has lost its keeper.
-func (c Config) startKeeper(started *record, first *launcher, group *stats.Group) error {
-	lock, err := c.lockKeeper(started.ID)
+// startKeeper returns the connection to a new keeper. If that is closed before handOver, the keeper ends.
+func (c Config) startKeeper(of *record) (*os.File, error) {
+	lock, err := c.lockKeeper(of.ID)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer lock.Close()
 
+	if err := c.writeOrder(of); err != nil {
+		return nil, err
+	}
+
+	log, err := os.Create(c.workPath(of.ID, keeperLog))
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(pair[1])
+
+	conn := os.NewFile(uintptr(pair[0]), "keeper")
+
+	process, err := detached.Start(detached.Command{
+		Path:  c.program(KeeperProgram),
+		Args:  []string{c.program(KeeperProgram), "keep", c.workPath(of.ID, keeperOrder)},
+		Env:   []string{"GOMAXPROCS=1", "GODEBUG=disablethp=1"}, // both save memory
+		Files: []uintptr{detached.Null, detached.Null, log.Fd(), keeper.AgentFD: uintptr(pair[1]), lock.Fd()},
+	})
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+
+	process.Release()
+
+	return conn, nil
+}
+
+func (c Config) writeOrder(of *record) error {
+	keepers, err := podgroup.MakeShimGroup(c.Cgroup)
+	if err != nil {
+		return err
+	}
+
+	return message.Write(c.workPath(of.ID, keeperOrder), keeper.Order{
+		Launch:    of.Launch,
+		StatePath: filepath.Join(c.statesDir(), of.ID),
+		LogPath:   of.LogPath,
+		Lease:     of.Lease,
+		Cgroup:    keepers,
+	})
+}
+
+// handOver records the process of a container, and waits until the keeper has started its program or has ended.
+// The keeper's file is already locked, so a recorded process without a lock has lost its keeper.
+func (c Config) handOver(started *record, first *launcher, group *stats.Group, keeperConn *os.File) (err error) {
 	if started.Process, err = first.process.Identify(); err != nil {
 		return err
 	}
@@ -241,15 +317,9 @@ func (c Config) startKeeper(started *record, first *launcher, group *stats.Group
 	started.Boot = lease.BootID()
 	started.Layer = findLayer(first.process.PID)
 
-	if err := errors.Join(c.saveRecord(started), c.writeOrder(started, group)); err != nil {
+	if err := c.saveRecord(started); err != nil {
 		return err
 	}
-
-	log, err := os.Create(c.workPath(started.ID, keeperLog))
-	if err != nil {
-		return err
-	}
-	defer log.Close()
 
 	conn, err := first.conn.File()
 	if err != nil {
@@ -257,39 +327,7 @@ func (c Config) startKeeper(started *record, first *launcher, group *stats.Group
 	}
 	defer conn.Close()
 
-	process, err := detached.Start(detached.Command{
-		Path: c.program(KeeperProgram),
-		Args: []string{c.program(KeeperProgram), "keep", c.workPath(started.ID, keeperOrder)},
-		Env:  []string{"GOMAXPROCS=1", "GODEBUG=disablethp=1"}, // both save memory
-		Files: []uintptr{
-			detached.Null, detached.Null, log.Fd(),
-			keeper.LauncherFD: conn.Fd(),
-			keeper.ProcessFD:  first.process.FD(),
-			lock.Fd(),
-		},
-	})
-	if err != nil {
-		return err
-	}
+	handover := keeper.Handover{PID: first.process.PID, OOMFile: group.OOMFile()}
 
-	process.Release()
-
-	return nil
-}
-
-func (c Config) writeOrder(started *record, group *stats.Group) error {
-	keepers, err := podgroup.MakeShimGroup(c.Cgroup)
-	if err != nil {
-		return err
-	}
-
-	return message.Write(c.workPath(started.ID, keeperOrder), keeper.Order{
-		Launch:    started.Launch,
-		PID:       started.Process.PID,
-		StatePath: filepath.Join(c.statesDir(), started.ID),
-		LogPath:   started.LogPath,
-		Lease:     started.Lease,
-		OOMFile:   group.OOMFile(),
-		Cgroup:    keepers,
-	})
+	return handover.Send(keeperConn, conn.Fd(), first.process.FD())
 }

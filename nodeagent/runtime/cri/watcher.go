@@ -116,7 +116,10 @@ func (w *watcher) handleEndOfKeeper(ctx context.Context, id string) {
 	}
 
 	w.killIfUnkept(id)
-	w.notify(id)
+
+	if state, err := w.config.loadState(id); state != nil || err != nil { // otherwise the container has not started
+		w.notify(id)
+	}
 }
 
 func (w *watcher) killAllUnkept() {

@@ -4,6 +4,7 @@
 // writes the log, enforces the run lease, and records start and end. It needs neither the agent nor the runtime.
 //
 // Invariants:
+//   - A keeper starts while the runtime builds the container. It ends if the agent leaves without a Handover.
 //   - The state exists before the program may start.
 //   - The log is complete before the state has the end.
 //   - After the start, the container has no connection to its keeper but the pipes of its output.
@@ -29,11 +30,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
-// Files that a keeper inherits. The next one is a file that it keeps locked by doing nothing.
-const (
-	LauncherFD = 3 // connection to the launcher, which waits for its order
-	ProcessFD  = 4 // pidfd of the launcher, which is PID 1 of the container
-)
+// AgentFD is the connection to the agent, which a keeper inherits. The next descriptor is a locked file, which
+// stays open until the keeper ends.
+const AgentFD = 3
 
 const (
 	// oomInterval is how often the counter of out-of-memory kills is read.
@@ -44,15 +43,34 @@ const (
 	reapTimeout = 2 * time.Second
 )
 
-// Order is what the agent tells a keeper.
+// Order is the file with which a keeper starts.
 type Order struct {
 	Launch    launch.Order `json:"launch"`
-	PID       int          `json:"pid"`
 	StatePath string       `json:"state_path"`
 	LogPath   string       `json:"log_path"` // empty: the output is discarded
 	Lease     string       `json:"lease"`    // see runtime.Container
-	OOMFile   string       `json:"oom_file"` // file of the container's cgroup with the line oom_kill
 	Cgroup    string       `json:"cgroup"`   // directory of the cgroup for the keeper; empty: it stays
+}
+
+// Handover gives a keeper the launcher of its container. It comes with two files: the connection to the launcher,
+// and its pidfd.
+type Handover struct {
+	PID     int    `json:"pid"`
+	OOMFile string `json:"oom_file"` // file of the container's cgroup with the line oom_kill
+}
+
+// Send returns when the keeper has saved the result of the start, or has ended.
+func (h Handover) Send(keeper *os.File, launcher, pidfd uintptr) error {
+	err := launch.Send(keeper, h, int(launcher), int(pidfd))
+	if err == nil {
+		_, err = launch.Receive(keeper, nil) // the keeper only closes the connection
+	}
+
+	if errors.Is(err, io.EOF) || errors.Is(err, unix.EPIPE) {
+		return nil
+	}
+
+	return err
 }
 
 // State is what a keeper knows about its container.
@@ -72,22 +90,22 @@ type State struct {
 type keeper struct {
 	Order
 
-	state   State
-	oomFile *os.File
-	buffer  [512]byte // for oomFile; a keeper without garbage stays small
+	launcher *os.File // connection
+	pidfd    int      // of the launcher, which is PID 1 of the container
+	state    State
+	oomFile  *os.File
+	buffer   [512]byte // for oomFile; a keeper without garbage stays small
 }
 
 // Run starts the program of a container, and returns after its end.
-func Run(orderPath string) error {
+func Run(orderPath string, agent *os.File) error {
 	k := &keeper{}
 	if err := message.Read(orderPath, &k.Order); err != nil {
 		return err
 	}
 
-	go k.enterCgroup()
-
-	if err := lease.Check(k.Lease); err != nil {
-		return err
+	if k.Cgroup != "" {
+		report(os.WriteFile(filepath.Join(k.Cgroup, "cgroup.procs"), []byte("0"), 0))
 	}
 
 	copyOutput, err := k.openLog()
@@ -95,31 +113,36 @@ func Run(orderPath string) error {
 		return fmt.Errorf("open the log: %w", err)
 	}
 
-	if k.oomFile, err = os.Open(k.OOMFile); err != nil {
+	if err := k.receiveLauncher(agent); err != nil {
+		return fmt.Errorf("receive the launcher: %w", err)
+	}
+
+	if err := lease.Check(k.Lease); err != nil {
 		return err
 	}
 
-	k.state.PID = k.PID
 	if err := k.save(); err != nil {
 		return err
 	}
 
 	ended := make(chan struct{})
 
-	go waitForExit(ended)
+	go k.waitForExit(ended)
 
 	if k.Lease != "" {
-		go lease.Enforce(k.Lease, ended, kill)
+		go lease.Enforce(k.Lease, ended, k.kill)
 	}
 
 	drained, err := k.start(copyOutput)
 	if err != nil || k.state.Failure != nil {
-		kill()
+		k.kill()
 		return errors.Join(err, k.save())
 	}
 
+	_ = agent.Close() // ends Handover.Send
+
 	k.watch(ended)
-	k.state.Code = readExitCode()
+	k.state.Code = k.readExitCode()
 
 	select {
 	case <-drained:
@@ -129,11 +152,24 @@ func Run(orderPath string) error {
 	return k.save()
 }
 
-// enterCgroup takes 10 to 20 ms, so it runs beside the start.
-func (k *keeper) enterCgroup() {
-	if k.Cgroup != "" {
-		report(os.WriteFile(filepath.Join(k.Cgroup, "cgroup.procs"), []byte("0"), 0))
+func (k *keeper) receiveLauncher(agent *os.File) error {
+	var handover Handover
+
+	files, err := launch.Receive(agent, &handover)
+	if err != nil {
+		return err
 	}
+
+	if len(files) != 2 {
+		return fmt.Errorf("got %d files, want 2", len(files))
+	}
+
+	k.launcher = os.NewFile(uintptr(files[0]), "launcher")
+	k.pidfd = files[1]
+	k.state.PID = handover.PID
+	k.oomFile, err = os.Open(handover.OOMFile)
+
+	return err
 }
 
 // report prints an error that must not end the keeper, because that would end its container.
@@ -168,17 +204,16 @@ func discard(_ string, from io.Reader) error {
 
 // start lets the launcher start the program. drained is closed after the end of its output.
 func (k *keeper) start(copyOutput copyFunc) (drained chan struct{}, err error) {
-	conn := os.NewFile(LauncherFD, "launcher")
-	defer conn.Close()
+	defer k.launcher.Close()
 
 	startedAt := time.Now()
 
-	streams, err := launch.SendOrder(conn, k.Launch, false)
+	streams, err := launch.SendOrder(k.launcher, k.Launch, false)
 	if err != nil {
 		return nil, fmt.Errorf("send the order to the launcher: %w", err)
 	}
 
-	if k.state.Failure = launch.WaitForStart(conn, k.Launch); k.state.Failure != nil {
+	if k.state.Failure = launch.WaitForStart(k.launcher, k.Launch); k.state.Failure != nil {
 		return nil, nil
 	}
 
@@ -241,19 +276,19 @@ func (k *keeper) countOOMKills() (isCounted bool) {
 }
 
 // kill ends all processes of the container, because they are in the PID namespace of the first.
-func kill() { _ = unix.PidfdSendSignal(ProcessFD, unix.SIGKILL, nil, 0) }
+func (k *keeper) kill() { _ = unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) }
 
-func waitForExit(ended chan<- struct{}) {
+func (k *keeper) waitForExit(ended chan<- struct{}) {
 	defer close(ended)
 
 	for {
-		if n, _ := unix.Poll([]unix.PollFd{{Fd: ProcessFD, Events: unix.POLLIN}}, -1); n > 0 {
+		if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(k.pidfd), Events: unix.POLLIN}}, -1); n > 0 {
 			return
 		}
 	}
 }
 
-// CanReadExitCodes reports whether the kernel tells a process how another one has ended, which is not its child.
+// CanReadExitCodes reports whether a process can read the exit code of one that is not its child.
 func CanReadExitCodes() bool {
 	var name unix.Utsname
 
@@ -267,14 +302,14 @@ func CanReadExitCodes() bool {
 }
 
 // readExitCode returns the exit code of the container like a shell, or nil.
-func readExitCode() *int {
+func (k *keeper) readExitCode() *int {
 	if !CanReadExitCodes() {
 		return nil
 	}
 
 	for begin := time.Now(); time.Since(begin) < reapTimeout; time.Sleep(time.Millisecond) {
 		info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
-		if unix.IoctlPidfdInfo(ProcessFD, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
+		if unix.IoctlPidfdInfo(k.pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
 			continue
 		}
 
