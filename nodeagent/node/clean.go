@@ -55,7 +55,7 @@ func cleanCRI(ctx context.Context, cfg Config, log hclog.Logger) error {
 		return err
 	}
 
-	return r.RemoveCopies(ctx)
+	return r.Clean(ctx)
 }
 
 // removePods removes all containers of the node, and what they share.

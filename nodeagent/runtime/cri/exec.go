@@ -100,7 +100,12 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 
 	e.launcher, err = socket.accept(waiting, func(pid int) error { return checkCommand(pid, c.Process.PID) })
 	if err != nil {
-		e.stop() // without its socket, the launcher ends by itself
+		e.stop() // without its socket, the launcher ends
+
+		if errors.Is(err, context.Canceled) { // by the end of ExecSync; Exec reports the end of ctx
+			err = fmt.Errorf("%w, with the exit code %d", errNoLauncher, e.code)
+		}
+
 		return 0, e.explain(fmt.Errorf("wait for the launcher: %w", cmp.Or(e.err, err)))
 	}
 

@@ -77,11 +77,8 @@ func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer
 		Auth:  &criapi.AuthConfig{Username: "clusterd", Password: password},
 	})
 	if err != nil {
-		return fmt.Errorf(
-			"copy the image to the CRI runtime, which must pull from %s without TLS: %w",
-			r.config.Registry,
-			err,
-		)
+		return fmt.Errorf("copy the image to the CRI runtime, which must pull from %s without TLS: %w",
+			r.config.Registry, err)
 	}
 
 	return nil
@@ -113,8 +110,8 @@ func offerImage(ctx context.Context, store Store, reference string) (*offer, err
 	return image, nil
 }
 
-// toOCIType returns the type of a layer in an OCI manifest. Docker's layers may be compressed whatever their type
-// says. Runtimes detect that if the type says gzip.
+// toOCIType returns the type of a layer in an OCI manifest. Docker's layers may be compressed or not, with any
+// type. With the type for gzip, runtimes detect the compression.
 func toOCIType(mediaType string) string {
 	switch {
 	case strings.HasSuffix(mediaType, "zstd"):
@@ -174,8 +171,13 @@ func (r *Runtime) RemoveImage(ctx context.Context, reference string) error {
 	return nil
 }
 
-// RemoveCopies removes the runtime's copies of all images that no container uses. It needs no Store.
-func (r *Runtime) RemoveCopies(ctx context.Context) error {
+// Clean removes what the runtime has after the last pod: the copies of images, and the test pod of an agent that was
+// killed in Verify. It needs no Store.
+func (r *Runtime) Clean(ctx context.Context) error {
+	if err := r.RemovePod(ctx, verifyID); err != nil {
+		return err
+	}
+
 	return r.removeUnusedCopies(ctx, func(context.Context) ([]runtime.Image, error) { return nil, nil })
 }
 
@@ -211,10 +213,8 @@ func (r *Runtime) removeUnusedCopies(
 			continue
 		}
 
-		if _, err := r.images.RemoveImage(
-			ctx,
-			&criapi.RemoveImageRequest{Image: newImageSpec(image.GetId())},
-		); err != nil {
+		request := &criapi.RemoveImageRequest{Image: newImageSpec(image.GetId())}
+		if _, err := r.images.RemoveImage(ctx, request); err != nil {
 			return err
 		}
 	}

@@ -123,9 +123,9 @@ func openPeer(conn *net.UnixConn, check func(pid int) error) (*detached.Process,
 
 	var peer *unix.Ucred
 
-	controlErr := raw.Control(
-		func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) },
-	)
+	controlErr := raw.Control(func(fd uintptr) {
+		peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	})
 	if err := cmp.Or(controlErr, err); err != nil {
 		return nil, err
 	}

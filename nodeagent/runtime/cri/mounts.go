@@ -102,10 +102,12 @@ func restrictMounts(process *detached.Process, c *record) error {
 	}
 
 	return thread.Run(func() error {
-		if err := errors.Join(
-			unix.Unshare(unix.CLONE_FS),
-			unix.Setns(int(process.FD()), unix.CLONE_NEWNS), // its ID may be that of a process of the node by now
-		); err != nil {
+		if err := unix.Unshare(unix.CLONE_FS); err != nil {
+			return fmt.Errorf("give the thread its own root directory: %w", err)
+		}
+
+		// The pidfd is used, because the ID may be that of a process of the node by now.
+		if err := unix.Setns(int(process.FD()), unix.CLONE_NEWNS); err != nil {
 			return fmt.Errorf("enter the mount namespace: %w", err)
 		}
 

@@ -27,28 +27,22 @@ const (
 
 // Status returns one container.
 func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error) {
-	_, status, err := r.load(ctx, id)
-	return status, err
-}
-
-// load returns a container, or runtime.ErrNotFound.
-func (r *Runtime) load(ctx context.Context, id string) (*record, runtime.Status, error) {
 	c, err := r.config.loadRecord(id)
 	if err != nil {
-		return nil, runtime.Status{}, err
+		return runtime.Status{}, err
 	}
 
 	built, err := r.findContainer(ctx, id)
 	if err != nil {
-		return nil, runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
+		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
 
 	status, err := r.newStatus(ctx, c, built != nil)
 	if err != nil {
-		return nil, runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
+		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
 
-	return c, status, nil
+	return status, nil
 }
 
 // List returns all containers.

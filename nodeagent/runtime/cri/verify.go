@@ -135,7 +135,10 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 	defer network.Close()
 
 	defer func() {
-		err = errors.Join(err, r.removePod(context.WithoutCancel(ctx), verifyID), checkLoopback(network))
+		cleanup, cancel := changeContext(ctx) // ctx may have expired
+		defer cancel()
+
+		err = errors.Join(err, r.removePod(cleanup, verifyID), checkLoopback(network))
 	}()
 
 	c := runtime.Container{

@@ -1,4 +1,4 @@
-// Package message encodes what the agent, keepers, launchers and the CNI plugin tell each other. They may be of
+// Package message encodes the messages between the agent, keepers, launchers and the CNI plugin. They may be of
 // different builds: a keeper and the launcher of a container stay when nodeagent is upgraded.
 //
 // A new field that older readers may ignore keeps the version. Any other change needs a new one, and the agent must

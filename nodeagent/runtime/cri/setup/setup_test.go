@@ -65,14 +65,8 @@ func TestWritesMissingFiles(t *testing.T) {
 			for _, file := range cri.Settings(product, s) {
 				info, err := os.Stat(file.Path)
 				if err != nil || info.Mode() != file.Mode || !strings.Contains(shown, file.Path) {
-					t.Errorf(
-						"%s: got %v, %v, want the mode %s and its name in\n%s",
-						file.Path,
-						info,
-						err,
-						file.Mode,
-						shown,
-					)
+					t.Errorf("%s: got %v, %v, want the mode %s and its name in\n%s",
+						file.Path, info, err, file.Mode, shown)
 				}
 			}
 		})
@@ -131,11 +125,8 @@ func TestEnablesCRIInTheFileOfDocker(t *testing.T) {
 	s, path := newMachine(t, `disabled_plugins = ["cri"]`)
 	apply(t, cri.Containerd, s)
 
-	if got := readFile(
-		t,
-		path,
-	); !strings.Contains(got, "disabled_plugins = []") ||
-		!strings.Contains(got, "version = 2") {
+	got := readFile(t, path)
+	if !strings.Contains(got, "disabled_plugins = []") || !strings.Contains(got, "version = 2") {
 		t.Errorf("got this file, want version 2 and no disabled plugin:\n%s", got)
 	}
 }
