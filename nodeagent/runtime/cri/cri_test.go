@@ -180,6 +180,44 @@ func TestRegistryServesOnlyTheImageOfAPassword(t *testing.T) {
 	}
 }
 
+// mirroredImages pulls every image from somewhere else.
+type mirroredImages struct {
+	criapi.ImageServiceClient
+
+	image *criapi.Image
+}
+
+func (m *mirroredImages) ImageStatus(
+	context.Context, *criapi.ImageStatusRequest, ...grpc.CallOption,
+) (*criapi.ImageStatusResponse, error) {
+	return &criapi.ImageStatusResponse{Image: m.image}, nil
+}
+
+func (m *mirroredImages) PullImage(
+	context.Context, *criapi.PullImageRequest, ...grpc.CallOption,
+) (*criapi.PullImageResponse, error) {
+	m.image = &criapi.Image{}
+	return &criapi.PullImageResponse{}, nil
+}
+
+func (m *mirroredImages) RemoveImage(
+	context.Context, *criapi.RemoveImageRequest, ...grpc.CallOption,
+) (*criapi.RemoveImageResponse, error) {
+	m.image = nil
+	return &criapi.RemoveImageResponse{}, nil
+}
+
+func TestImageOfAMirrorIsRefused(t *testing.T) {
+	r := &Runtime{images: &mirroredImages{}, registry: &registry{}}
+
+	for attempt := range 2 {
+		err := r.pull(t.Context(), "pause:1", func() (*offer, error) { return &offer{}, nil })
+		if err == nil || !strings.Contains(err.Error(), "from a mirror") {
+			t.Errorf("attempt %d: got %v, want an error that names the mirror", attempt, err)
+		}
+	}
+}
+
 func TestMountsCannotReplaceTheLauncher(t *testing.T) {
 	for target, want := range map[string]bool{
 		"/dev": true, "/dev/clusterd-init": true, "/x/../dev//clusterd/first": true,

@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -81,7 +82,15 @@ func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer
 			r.config.Registry, err)
 	}
 
-	return nil
+	if image.isResolved.Load() {
+		return nil
+	}
+
+	// A mirror for all registries has answered. Whoever may push there would choose the files of the container.
+	_, err = r.images.RemoveImage(context.WithoutCancel(ctx), &criapi.RemoveImageRequest{Image: newImageSpec(name)})
+
+	return errors.Join(fmt.Errorf("the CRI runtime has pulled %s from a mirror instead of the node: "+
+		"configure no mirror for %s", name, r.config.Registry), err)
 }
 
 func offerImage(ctx context.Context, store Store, reference string) (*offer, error) {

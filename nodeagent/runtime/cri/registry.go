@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -34,6 +35,8 @@ type registry struct {
 type offer struct {
 	manifest []byte
 	blobs    map[string]blob // by digest
+	// isResolved is whether the runtime has asked for the manifest. It checks all other parts by their digests.
+	isResolved atomic.Bool
 }
 
 type blob struct {
@@ -95,6 +98,7 @@ func (r *registry) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	switch {
 	case request.URL.Path == "/v2/":
 	case strings.HasSuffix(dir, "/manifests/"):
+		image.isResolved.Store(true)
 		w.Header().Set("Content-Type", ocispec.MediaTypeImageManifest)
 		w.Header().Set("Docker-Content-Digest", digest.FromBytes(image.manifest).String())
 		newBlob(image.manifest).serve(w, request)
