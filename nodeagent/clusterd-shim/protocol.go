@@ -85,7 +85,10 @@ func readParams(args []string, in io.Reader) (params *bootapi.BootstrapParams, i
 	params = &bootapi.BootstrapParams{}
 
 	err = proto.Unmarshal(input, params)
-	if err == nil && params.InstanceID == legacy.InstanceID && params.Namespace == legacy.Namespace {
+	fitsFlags := params.InstanceID == legacy.InstanceID && params.Namespace == legacy.Namespace
+	hasFlags := legacy.InstanceID != "" // containerd has deprecated them
+
+	if err == nil && (fitsFlags || !hasFlags) {
 		return params, false, nil
 	}
 

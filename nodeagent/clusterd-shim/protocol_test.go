@@ -54,3 +54,15 @@ func TestParametersOfBothProtocols(t *testing.T) {
 		})
 	}
 }
+
+func TestParametersNeedNoFlags(t *testing.T) {
+	input, err := proto.Marshal(&bootapi.BootstrapParams{InstanceID: "web", Namespace: "clusterd"})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	params, isLegacy, err := readParams([]string{startCommand}, bytes.NewReader(input))
+	if err != nil || isLegacy || params.InstanceID != "web" {
+		t.Errorf("got %v and legacy %t (%v), want web in the new protocol", params, isLegacy, err)
+	}
+}
