@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/pelletier/go-toml/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -26,6 +27,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
 func TestLostExitCodeIsUnknown(t *testing.T) {
@@ -274,6 +277,39 @@ func TestMountsOfAReusedPIDAreNotChanged(t *testing.T) {
 	if err := restrictMounts(ended, &record{}); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("got %v, want %v", err, syscall.ESRCH)
 	}
+}
+
+// failingRuntime answers no list of containers.
+type failingRuntime struct{ criapi.RuntimeServiceClient }
+
+func (failingRuntime) ListContainers(
+	context.Context, *criapi.ListContainersRequest, ...grpc.CallOption,
+) (*criapi.ListContainersResponse, error) {
+	return nil, errors.New("down")
+}
+
+func TestStatusKillsWhatTheWatcherHasMissed(t *testing.T) {
+	process, err := detached.Start(detached.Command{Path: "/bin/sleep", Args: []string{"sleep", "3600"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer process.Release()
+	defer process.Kill()
+
+	config := Config{DataDir: t.TempDir(), RunDir: t.TempDir(), Log: hclog.NewNullLogger()}
+	c := &record{ID: "unkept", Boot: lease.BootID()}
+	c.Process, err = process.Identify()
+
+	err = errors.Join(err, config.prepareDirs(), config.saveRecord(c),
+		message.Write(config.statesDir()+"/unkept", keeper.State{StartedAt: time.Now()}))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	r := &Runtime{config: config, client: failingRuntime{}, watcher: &watcher{config: config}}
+	_, _ = r.newStatus(t.Context(), c, true) // the runtime does not answer
+
+	testkit.Eventually(t, "the container without a keeper is killed", process.HasExited)
 }
 
 func TestSettingsAreTOML(t *testing.T) {

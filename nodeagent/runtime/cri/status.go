@@ -95,6 +95,10 @@ func (r *Runtime) newStatus(ctx context.Context, c *record, isBuilt bool) (runti
 		return status, nil
 	}
 
+	if !isKept && state.EndedAt.IsZero() {
+		r.watcher.killIfUnkept(c.ID) // the watcher tries only once, and may have lacked a file descriptor
+	}
+
 	status.StartedAt = state.StartedAt
 	status.OOMKills = state.OOMKills
 
