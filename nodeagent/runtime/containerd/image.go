@@ -26,6 +26,7 @@ type imageStore struct {
 	client     *client.Client
 	registries *registry.Client
 	described  sync.Map // runtime.Image without its reference, by digest
+	unpacked   sync.Map // imageFiles by digest
 }
 
 // image returns an image by its reference. A reference with a digest also finds the image
@@ -146,6 +147,7 @@ func (s *imageStore) RemoveImage(ctx context.Context, name string) error {
 
 	if err == nil {
 		s.described.Delete(image.Target().Digest.String())
+		s.unpacked.Delete(image.Target().Digest.String())
 		err = s.client.ImageService().Delete(ctx, image.Name(), images.SynchronousDelete())
 	}
 

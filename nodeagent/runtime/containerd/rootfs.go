@@ -65,7 +65,8 @@ func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOp
 			}
 		}
 
-		if err := oci.Compose(opts...)(ctx, dirSnapshot{dir: copies}, container, s); err != nil {
+		users := fixedSnapshot{mounts: []mount.Mount{{Type: "bind", Source: copies, Options: []string{"rbind", "ro"}}}}
+		if err := oci.Compose(opts...)(ctx, users, container, s); err != nil {
 			return err
 		}
 
@@ -111,18 +112,16 @@ func copyUserFiles(view *rootfs.View, dir string) error {
 	return nil
 }
 
-// dirSnapshot is an oci.Client for which every snapshot has the files of one directory.
-type dirSnapshot struct {
+// fixedSnapshot is an oci.Client for which every snapshot has the same mounts.
+type fixedSnapshot struct {
 	snapshots.Snapshotter // nil: options of a spec call only Mounts
 
-	dir string
+	mounts []mount.Mount
 }
 
-func (d dirSnapshot) SnapshotService(string) snapshots.Snapshotter { return d }
+func (f fixedSnapshot) SnapshotService(string) snapshots.Snapshotter { return f }
 
-func (d dirSnapshot) Mounts(context.Context, string) ([]mount.Mount, error) {
-	return []mount.Mount{{Type: "bind", Source: d.dir, Options: []string{"rbind", "ro"}}}, nil
-}
+func (f fixedSnapshot) Mounts(context.Context, string) ([]mount.Mount, error) { return f.mounts, nil }
 
 // setHome sets HOME as runc would. Otherwise runc opens /etc/passwd for the start and for each command, and
 // blocks if the container has replaced it with a FIFO.

@@ -13,6 +13,8 @@ import (
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
+	"github.com/containerd/containerd/v2/core/mount"
+	"github.com/containerd/containerd/v2/core/snapshots"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/containerd/v2/pkg/oci"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -26,36 +28,100 @@ import (
 
 // ComputeSpec returns the OCI spec with which Create would store a container, or its error. Like Create, it sets
 // the owners of the mounts.
-func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (spec *specs.Spec, err error) {
+func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (*specs.Spec, error) {
+	ctx = namespaces.WithNamespace(ctx, namespace)
+
 	image, err := r.image(ctx, c.Image)
 	if err != nil {
 		return nil, err
 	}
 
-	ctx, err = r.withSharedLease(namespaces.WithNamespace(ctx, namespace))
+	files, err := r.findFiles(ctx, c.ID, image)
 	if err != nil {
 		return nil, err
 	}
 
-	if err := r.removeSnapshot(ctx, c.ID); err != nil { // a crash may have interrupted an earlier call
-		return nil, err
+	container := &containers.Container{ID: c.ID, Snapshotter: snapshotter, SnapshotKey: c.ID}
+	options := r.withCheckedFiles(c, r.newSpec(c, image), checkNesting)
+	spec, specErr := oci.GenerateSpec(ctx, fixedSnapshot{mounts: files.mounts}, container, options)
+
+	if err := r.checkUnchanged(ctx, files); err != nil { // otherwise the checks may have missed files
+		return nil, fmt.Errorf("image %s: %w", c.Image, err)
 	}
 
-	container := &containers.Container{ID: c.ID, Snapshotter: snapshotter}
-	makeSnapshot := func() error { return client.WithNewSnapshot(c.ID, image)(ctx, r.client, container) }
-
-	if err := retryUnpacked(ctx, image, makeSnapshot); err != nil {
-		return nil, err
-	}
-
-	defer func() { err = errors.Join(err, r.removeSnapshot(context.WithoutCancel(ctx), c.ID)) }()
-
-	spec, err = oci.GenerateSpec(ctx, r.client, container, r.withCheckedFiles(c, r.newSpec(c, image), checkNesting))
-	if err != nil {
-		return nil, explainSpecError(err, c)
+	if specErr != nil {
+		return nil, explainSpecError(specErr, c)
 	}
 
 	return spec, nil
+}
+
+// imageFiles is where an image is unpacked.
+type imageFiles struct {
+	mounts []mount.Mount  // of a removed snapshot; only the layers below it still exist
+	top    snapshots.Info // the top layer; zero for an image without layers
+}
+
+// findFiles returns the files of an image. containerd shows them only for a snapshot, which takes many writes to
+// the disk, so the result is cached. id is a name for that snapshot.
+func (r *Runtime) findFiles(ctx context.Context, id string, image client.Image) (files imageFiles, err error) {
+	digest := image.Target().Digest.String()
+	if cached, ok := r.unpacked.Load(digest); ok && r.checkUnchanged(ctx, cached.(imageFiles)) == nil {
+		return cached.(imageFiles), nil
+	}
+
+	if ctx, err = r.withSharedLease(ctx); err != nil {
+		return files, err
+	}
+
+	if err := r.removeSnapshot(ctx, id); err != nil { // a crash may have interrupted an earlier call
+		return files, err
+	}
+
+	makeSnapshot := func() error {
+		return client.WithNewSnapshot(id, image)(ctx, r.client, &containers.Container{Snapshotter: snapshotter})
+	}
+	if err := retryUnpacked(ctx, image, makeSnapshot); err != nil {
+		return files, err
+	}
+
+	files, err = r.readFiles(ctx, id)
+	if err == nil {
+		r.unpacked.Store(digest, files)
+	}
+
+	return files, errors.Join(err, r.removeSnapshot(context.WithoutCancel(ctx), id))
+}
+
+func (r *Runtime) readFiles(ctx context.Context, id string) (files imageFiles, err error) {
+	service := r.client.SnapshotService(snapshotter)
+
+	snapshot, err := service.Stat(ctx, id)
+	if err != nil || snapshot.Parent == "" {
+		return files, err
+	}
+
+	if files.top, err = service.Stat(ctx, snapshot.Parent); err != nil {
+		return files, err
+	}
+
+	files.mounts, err = service.Mounts(ctx, id)
+
+	return files, err
+}
+
+// checkUnchanged returns an error if the layers of an image have been removed, or unpacked again in another place.
+func (r *Runtime) checkUnchanged(ctx context.Context, files imageFiles) error {
+	if files.top.Name == "" {
+		return nil
+	}
+
+	top, err := r.client.SnapshotService(snapshotter).Stat(ctx, files.top.Name)
+	if err == nil && !top.Created.Equal(files.top.Created) {
+		return errors.New("its layers have been replaced")
+	}
+
+	return err
 }
 
 // checkNesting refuses a mount inside another one if root is forbidden. With a link in the outer mount, a second
