@@ -321,3 +321,52 @@ func TestSettingsAreTOML(t *testing.T) {
 		}
 	}
 }
+
+// sandboxRuntime has only sandboxes. Each has the UID of its pod as its ID.
+type sandboxRuntime struct {
+	criapi.RuntimeServiceClient
+	criapi.ImageServiceClient
+
+	pods map[string]bool
+}
+
+func (s sandboxRuntime) ListPodSandbox(
+	_ context.Context, request *criapi.ListPodSandboxRequest, _ ...grpc.CallOption,
+) (*criapi.ListPodSandboxResponse, error) {
+	reply := &criapi.ListPodSandboxResponse{}
+	if pod := request.GetFilter().GetLabelSelector()[podLabel]; s.pods[pod] {
+		reply.Items = []*criapi.PodSandbox{{Id: pod}}
+	}
+
+	return reply, nil
+}
+
+func (sandboxRuntime) StopPodSandbox(
+	context.Context, *criapi.StopPodSandboxRequest, ...grpc.CallOption,
+) (*criapi.StopPodSandboxResponse, error) {
+	return &criapi.StopPodSandboxResponse{}, nil
+}
+
+func (s sandboxRuntime) RemovePodSandbox(
+	_ context.Context, request *criapi.RemovePodSandboxRequest, _ ...grpc.CallOption,
+) (*criapi.RemovePodSandboxResponse, error) {
+	delete(s.pods, request.GetPodSandboxId())
+	return &criapi.RemovePodSandboxResponse{}, nil
+}
+
+func (sandboxRuntime) ListImages(
+	context.Context, *criapi.ListImagesRequest, ...grpc.CallOption,
+) (*criapi.ListImagesResponse, error) {
+	return &criapi.ListImagesResponse{}, nil
+}
+
+// Pods and List hide the test pod, so their callers cannot remove it.
+func TestCleanRemovesTheTestPodOfAKilledAgent(t *testing.T) {
+	daemon := sandboxRuntime{pods: map[string]bool{verifyID: true}}
+	config := Config{DataDir: t.TempDir(), RunDir: t.TempDir(), Cgroup: "/clusterd-test-clean"}
+	r := &Runtime{config: config, client: daemon, images: daemon}
+
+	if err := errors.Join(config.prepareDirs(), r.Clean(t.Context())); err != nil || len(daemon.pods) > 0 {
+		t.Errorf("got the sandboxes %v (%v), want none", daemon.pods, err)
+	}
+}

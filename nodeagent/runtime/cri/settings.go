@@ -130,9 +130,12 @@ monitor_cgroup = %q
 `
 
 func (s Setup) crioFiles() []File {
-	manager, monitorGroup := "cgroupfs", "pod"
+	manager := "cgroupfs"
+	monitorGroup := "pod"
+
 	if s.HasSystemd {
-		manager, monitorGroup = "systemd", "system.slice"
+		manager = "systemd"
+		monitorGroup = "system.slice"
 	}
 
 	main := fmt.Sprintf(crioSettings,

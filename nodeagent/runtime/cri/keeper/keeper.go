@@ -213,7 +213,8 @@ func (k *keeper) start(copyOutput copyFunc) (drained chan struct{}, err error) {
 		return nil, fmt.Errorf("send the order to the launcher: %w", err)
 	}
 
-	if k.state.Failure = launch.WaitForStart(k.launcher, k.Launch); k.state.Failure != nil {
+	k.state.Failure = launch.WaitForStart(k.launcher, k.Launch)
+	if k.state.Failure != nil {
 		return nil, nil
 	}
 
