@@ -53,6 +53,10 @@ func (l layout) runtimeDataDir(node Member) string {
 	return filepath.Join(l.dataDir(node), "installed")
 }
 
+func (l layout) containerdStateDir(node Member) string {
+	return filepath.Join(l.runtimeRunDir(node), "containerd")
+}
+
 func (l layout) containerdSocket(node Member) string {
 	return filepath.Join(l.runtimeRunDir(node), "containerd.sock")
 }

@@ -204,6 +204,10 @@ func (c *Cluster) removeMember(m Member) (r Removed, err error) {
 		return r, err
 	}
 
+	if err := removeSharedFiles(c.containerdStateDir(m), shimSocketDir, cniResultDir); err != nil {
+		return r, err
+	}
+
 	if err := disconnectMember(c.hub(), m.Name); err != nil {
 		return r, err
 	}

@@ -6,12 +6,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
@@ -159,6 +161,39 @@ func (c *Cluster) awaitRuntimeDaemon(ctx context.Context, node Member, daemon ru
 	}
 }
 
+// Directories that no setting of containerd moves, so that nodes share them with the machine.
+const (
+	shimSocketDir = "/run/containerd/s"
+	cniResultDir  = "/var/lib/cni/results"
+)
+
+// removeSharedFiles removes what the killed containers of a containerd have left in these directories. It finds them
+// by their bundles in the state directory.
+func removeSharedFiles(stateDir, socketDir, resultDir string) error {
+	bundles, _ := filepath.Glob(filepath.Join(stateDir, "io.containerd.runtime.v2.task", "*", "*"))
+
+	var failed []error
+
+	for _, bundle := range bundles {
+		files, _ := filepath.Glob(filepath.Join(resultDir, "*-"+filepath.Base(bundle)+"-*"))
+
+		for _, name := range []string{"address", "bootstrap.json"} { // before and since containerd 2
+			text, _ := os.ReadFile(filepath.Join(bundle, name))
+			if socket := shimSocketName.FindSubmatch(text); socket != nil {
+				files = append(files, filepath.Join(socketDir, string(socket[1])))
+			}
+		}
+
+		for _, file := range files {
+			failed = append(failed, removeFile(file))
+		}
+	}
+
+	return errors.Join(failed...)
+}
+
+var shimSocketName = regexp.MustCompile(shimSocketDir + `/([0-9a-f]{64})`)
+
 // containerdSettings keep containerd away from the directories and sockets of the machine. The timeouts are
 // those of the built-in containerd, because all nodes share the CPUs.
 const containerdSettings = `version = 2
@@ -193,9 +228,15 @@ func (c *Cluster) prepareContainerd(ctx context.Context, node Member) ([]string,
 	}
 
 	root := filepath.Join(c.runtimeDataDir(node), "containerd")
-	state := filepath.Join(c.runtimeRunDir(node), "containerd")
 
-	settings := fmt.Appendf(nil, containerdSettings, root, state, disabled, c.containerdSocket(node))
+	settings := fmt.Appendf(
+		nil,
+		containerdSettings,
+		root,
+		c.containerdStateDir(node),
+		disabled,
+		c.containerdSocket(node),
+	)
 	if node.Runtime == choice.CRI {
 		settings = fmt.Appendf(settings, criSettings, filepath.Join(c.runtimeRunDir(node), "runc"))
 	}

@@ -7,9 +7,11 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
@@ -63,5 +65,39 @@ func TestMissingProgramNamesItsPackage(t *testing.T) {
 	err := checkPrograms(choice.CRI)
 	if err == nil || !strings.Contains(err.Error(), "install the package containerd") {
 		t.Errorf("without its shim: got %v, want an error that names the package", err)
+	}
+}
+
+func TestOnlyOwnSharedFilesAreRemoved(t *testing.T) {
+	const bundles = "state/io.containerd.runtime.v2.task/k8s.io/"
+
+	dir := t.TempDir()
+	socket := func(digit string) string { return "/s/" + strings.Repeat(digit, 64) }
+
+	for name, content := range map[string]string{
+		bundles + "old/address":        "unix:///run/containerd" + socket("1"),
+		bundles + "new/bootstrap.json": `{"address":"unix:///run/containerd` + socket("2") + `"}`,
+		socket("1"):                    "",
+		socket("2"):                    "",
+		socket("3"):                    "",
+		"results/clusterd-old-eth0":    "",
+		"results/cni-loopback-old-lo":  "",
+		"results/bridge-other-eth0":    "",
+	} {
+		if err := atomicfile.WriteVolatile(filepath.Join(dir, name), []byte(content)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if err := removeSharedFiles(dir+"/state", dir+"/s", dir+"/results"); err != nil {
+		t.Fatal(err)
+	}
+
+	sockets, _ := filepath.Glob(dir + "/s/*")
+	results, _ := filepath.Glob(dir + "/results/*")
+
+	want := []string{dir + socket("3"), dir + "/results/bridge-other-eth0"}
+	if got := slices.Concat(sockets, results); !slices.Equal(got, want) {
+		t.Errorf("got the files %v, want %v", got, want)
 	}
 }
