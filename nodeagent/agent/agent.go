@@ -359,6 +359,8 @@ func (a *Agent) status() api.NodeStatus {
 
 // writeStatus writes the node's status until that succeeds.
 func (a *Agent) writeStatus(ctx context.Context) {
+	a.checks.waitForFirstResults()
+
 	retryUntilDone(ctx, a.log, "node status not written", func(ctx context.Context) error {
 		n := &api.Node{Meta: api.Meta{Name: a.cfg.Name}, Status: a.status()}
 

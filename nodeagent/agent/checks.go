@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -28,9 +29,14 @@ type Check struct {
 	Run func(ctx context.Context) error
 	// NeedsEvidence makes a run that takes too long count as ErrInconclusive instead.
 	NeedsEvidence bool
-	// UpdatesMessage reports each new message of the problem. Otherwise that of the first failure
-	// is kept, so that numbers in it do not cause a write for every run.
+	// TimeoutMessage describes the problem if a run takes too long. Empty: a general text.
+	TimeoutMessage string
+	// UpdatesMessage reports each new message of the problem. Otherwise one that differs only in
+	// numbers or IDs is ignored, so that these do not cause a write for every run.
 	UpdatesMessage bool
+	// IsAwaited makes the agent wait for the first result before it reports to the servers. So a node that
+	// starts with the problem is never ready. Its pods and its run lease do not wait.
+	IsAwaited bool
 }
 
 // ErrInconclusive is the result of a check that cannot tell whether there is a problem. It changes nothing.
@@ -50,14 +56,26 @@ type checks struct {
 	all     []Check
 	changed func() // called after every change of problems
 	log     hclog.Logger
+	awaited sync.WaitGroup // counts the awaited checks without a first result
 
 	mu    sync.Mutex
 	found map[api.Reason]string // messages by reason
 }
 
 func newChecks(all []Check, changed func(), log hclog.Logger) *checks {
-	return &checks{all: all, changed: changed, log: log, found: map[api.Reason]string{}}
+	c := &checks{all: all, changed: changed, log: log, found: map[api.Reason]string{}}
+
+	for _, check := range all {
+		if check.IsAwaited {
+			c.awaited.Add(1)
+		}
+	}
+
+	return c
 }
+
+// waitForFirstResults returns when each awaited check has a result, or run has ended.
+func (c *checks) waitForFirstResults() { c.awaited.Wait() }
 
 // problems returns the current problems, sorted by reason.
 func (c *checks) problems() (out []api.NodeProblem) {
@@ -73,30 +91,14 @@ func (c *checks) problems() (out []api.NodeProblem) {
 	return out
 }
 
-// CheckFirst runs the check for a problem that the node probably has. Call it before Run: the node's
-// first status then has the problem, and the node is never ready in between.
-func (a *Agent) CheckFirst(ctx context.Context, reason api.Reason) { a.checks.runOnce(ctx, reason) }
-
-func (c *checks) runOnce(ctx context.Context, reason api.Reason) {
-	for _, check := range c.all {
-		if check.Reason != reason {
-			continue
-		}
-
-		run := checkRun{check: check}
-		if err := run.result(ctx); !errors.Is(err, ErrInconclusive) {
-			c.report(reason, err)
-		}
-	}
-}
-
-func (c *checks) has(reason api.Reason) bool {
+// message returns the reported message of a problem.
+func (c *checks) message(reason api.Reason) (message string, isFound bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	_, found := c.found[reason]
+	message, isFound = c.found[reason]
 
-	return found
+	return message, isFound
 }
 
 func (c *checks) run(ctx context.Context) {
@@ -112,8 +114,14 @@ func (c *checks) run(ctx context.Context) {
 // node that starts with a problem must not become ready.
 func (c *checks) repeat(ctx context.Context, check Check) {
 	run := checkRun{check: check}
-	failed := c.has(check.Reason) // the reported state
-	differs := checkConfirm - 1   // how many results in a row differ from it
+	failed := false             // the reported state
+	differs := checkConfirm - 1 // how many results in a row differ from it
+
+	endWait := func() {}
+	if check.IsAwaited {
+		endWait = sync.OnceFunc(c.awaited.Done)
+	}
+	defer endWait()
 
 	for {
 		err := run.result(ctx)
@@ -131,7 +139,7 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 		case (err != nil) == failed:
 			differs = 0
 
-			if check.UpdatesMessage {
+			if failed && (check.UpdatesMessage || c.hasOtherCause(check.Reason, err)) {
 				c.report(check.Reason, err)
 			}
 		case differs+1 < checkConfirm:
@@ -143,10 +151,21 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 			c.report(check.Reason, err)
 		}
 
+		endWait()
+
 		if wait.Sleep(ctx, delay) != nil {
 			return
 		}
 	}
+}
+
+// numbers matches the words of a message that may differ in each run: sizes, ports and IDs.
+var numbers = regexp.MustCompile(`\w*\d\w*`)
+
+// hasOtherCause reports whether an error differs from the reported message in more than numbers.
+func (c *checks) hasOtherCause(reason api.Reason, err error) bool {
+	reported, _ := c.message(reason)
+	return numbers.ReplaceAllString(reported, "") != numbers.ReplaceAllString(err.Error(), "")
 }
 
 // checkRun runs one check, but never twice at once. The kernel may block a check of a
@@ -164,7 +183,15 @@ func (r *checkRun) result(ctx context.Context) error {
 	if r.ended == nil {
 		ended := make(chan error, 1)
 		r.ended = ended
-		go func() { ended <- r.check.Run(ctx) }()
+
+		go func() {
+			err := r.check.Run(ctx)
+			if err != nil && ctx.Err() != nil {
+				err = r.check.explainTimeout()
+			}
+
+			ended <- err
+		}()
 	}
 
 	select {
@@ -172,13 +199,21 @@ func (r *checkRun) result(ctx context.Context) error {
 		r.ended = nil
 		return err
 	case <-ctx.Done():
-		if r.check.NeedsEvidence {
-			return ErrInconclusive
-		}
-
-		return fmt.Errorf("the check for %s did not end within %s: a disk or service of the node may hang",
-			r.check.Reason, checkTimeout)
+		return r.check.explainTimeout()
 	}
+}
+
+// explainTimeout returns the result of a run that takes too long.
+func (c Check) explainTimeout() error {
+	switch {
+	case c.NeedsEvidence:
+		return ErrInconclusive
+	case c.TimeoutMessage != "":
+		return errors.New(c.TimeoutMessage)
+	}
+
+	return fmt.Errorf("the check for %s did not end within %s: a disk or service of the node may hang",
+		c.Reason, checkTimeout)
 }
 
 // report stores the result of a check.

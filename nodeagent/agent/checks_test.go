@@ -1,8 +1,13 @@
 package agent
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,6 +16,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // The first result of a check counts immediately, later changes only after several equal
@@ -102,29 +110,89 @@ func TestCheckThatNeverEnds(t *testing.T) {
 	})
 }
 
-// A problem that is known before the agent runs is in its first status, and ends like any other.
-func TestProblemBeforeTheStart(t *testing.T) {
+// The first status of a node waits for an awaited check, and has its problem.
+func TestFirstStatusWaitsForAwaitedChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		problem := errors.New("containerd cannot start")
-		c := newChecks([]Check{{
-			Reason: api.RuntimeUnavailable,
-			Run:    func(context.Context) error { return problem },
-		}}, func() {}, hclog.NewNullLogger())
+		var written api.Node
 
-		c.runOnce(t.Context(), api.RuntimeUnavailable)
+		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_ = json.NewDecoder(r.Body).Decode(&written)
+			fmt.Fprint(w, `{}`)
+		})
 
-		if got := c.problems(); len(got) != 1 {
-			t.Errorf("before the start: got %v, want the problem", got)
+		failAfter := func(delay time.Duration) func(context.Context) error {
+			return func(ctx context.Context) error { return cmp.Or(wait.Sleep(ctx, delay), errors.New("broken")) }
 		}
 
-		problem = nil
+		a := &Agent{peers: &peerProbe{}}
+		a.cfg.Name = "w1"
+		a.cfg.Client = client.InProcess(server)
+		a.checks = newChecks([]Check{
+			{Reason: api.RuntimeIncompatible, Run: failAfter(time.Second), IsAwaited: true},
+			{Reason: api.DiskFull, Run: failAfter(2 * time.Second)},
+		}, func() {}, hclog.NewNullLogger())
+
+		go a.checks.run(t.Context())
+
+		a.writeStatus(t.Context())
+
+		if got := written.Status.Problems; len(got) != 1 || got[0].Reason != api.RuntimeIncompatible {
+			t.Errorf("got the problems %v, want only that of the awaited check", got)
+		}
+	})
+}
+
+// An operator who has removed one cause sees the next. Other numbers are not written.
+func TestMessageFollowsTheCause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var result atomic.Value
+
+		result.Store("sandbox 3b83e has no network")
+
+		c := newChecks([]Check{{
+			Reason: api.RuntimeIncompatible,
+			Run:    func(context.Context) error { return errors.New(result.Load().(string)) },
+		}}, func() {}, hclog.NewNullLogger())
 
 		go c.run(t.Context())
 
 		synctest.Wait()
 
-		if got := c.problems(); len(got) != 0 {
-			t.Errorf("after a success: got %v, want no problem", got)
+		for _, step := range []struct{ result, want string }{
+			{result: "sandbox f0a19 has no network", want: "sandbox 3b83e has no network"},
+			{result: "a kubelet runs", want: "a kubelet runs"},
+		} {
+			result.Store(step.result)
+			time.Sleep(time.Minute)
+
+			if got, _ := c.message(api.RuntimeIncompatible); got != step.want {
+				t.Errorf("after %q: got %q, want %q", step.result, got, step.want)
+			}
+		}
+	})
+}
+
+// hangingRuntime does not answer.
+type hangingRuntime struct{ runtime.Runtime }
+
+func (hangingRuntime) Info(ctx context.Context) (runtime.Info, error) {
+	<-ctx.Done()
+	return runtime.Info{}, ctx.Err()
+}
+
+func TestCommandDoesNotWaitForRuntimeThatIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &Agent{checks: newChecks(nil, func() {}, hclog.NewNullLogger())}
+		a.cfg.Runtime = hangingRuntime{}
+
+		if err := a.checkRuntimeAnswers(t.Context()); err != nil {
+			t.Errorf("a runtime that is only slow: got %v, want no error", err)
+		}
+
+		a.checks.report(api.RuntimeUnavailable, errors.New("restart it"))
+
+		if err := a.checkRuntimeAnswers(t.Context()); err == nil || !strings.Contains(err.Error(), "restart it") {
+			t.Errorf("got %v, want the problem of the node", err)
 		}
 	})
 }

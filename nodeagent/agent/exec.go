@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -43,6 +44,10 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return a.noContainer(r.PathValue("uid"), name)
 	case !run.Running:
 		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)
+	}
+
+	if err := a.checkRuntimeAnswers(r.Context()); err != nil {
+		return err
 	}
 
 	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)
@@ -89,6 +94,24 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	sendExit(ctx, frames, exit)
+
+	return nil
+}
+
+// checkRuntimeAnswers fails while the node reports that its runtime is down, because a command would wait for that
+// in silence. It asks again, since the end of a problem is reported late.
+func (a *Agent) checkRuntimeAnswers(ctx context.Context) error {
+	problem, isDown := a.checks.message(api.RuntimeUnavailable)
+	if !isDown {
+		return nil
+	}
+
+	ctx, cancel := stall.WithTimeout(ctx, runtimeTimeout)
+	defer cancel()
+
+	if err := a.askRuntime(ctx); err != nil {
+		return api.Errorf(api.Conflict, "node %s cannot run commands: %s", a.cfg.Name, problem)
+	}
 
 	return nil
 }

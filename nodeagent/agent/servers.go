@@ -50,6 +50,8 @@ func Seeds(ctx context.Context, c *client.Client) (gossips []string) {
 
 // keepTunnels keeps a connection to every server of the cluster.
 func (a *Agent) keepTunnels(ctx context.Context) {
+	a.checks.waitForFirstResults() // with a connection, the status from before a reboot would make the node ready
+
 	var dialers sync.WaitGroup
 	defer dialers.Wait()
 

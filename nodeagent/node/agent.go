@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
@@ -83,6 +82,8 @@ func (n *Node) newChecks() []agent.Check {
 		DataDir:           n.cfg.DataDir,
 		Disk:              health.Statfs,
 		Cgroups:           cgroup.Root,
+		Runtime:           n.cfg.Runtime.String(),
+		HasFirewalls:      n.hostFirewalls.Exist(),
 		ListContainers:    n.pingRuntime,
 		FindRuntimeDamage: n.findRuntimeDamage,
 		VerifyRuntime:     n.runtime.Verify,
@@ -96,20 +97,15 @@ func (n *Node) newChecks() []agent.Check {
 	})
 }
 
-// runAgent runs the agent once the container runtime answers. If it does not, the agent runs anyway, so
+// runAgent runs the agent once the node's own containerd answers. If it does not, the agent runs anyway, so
 // that the cluster learns why.
 func (n *Node) runAgent(ctx context.Context) error {
-	if err := n.waitForRuntime(ctx); err != nil {
+	if err := n.waitForOwnContainerd(ctx); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 
 		n.log.Warn("container runtime does not answer", "error", err)
-		n.agent.CheckFirst(ctx, api.RuntimeUnavailable)
-	}
-
-	if n.hostFirewalls.Exist() {
-		n.agent.CheckFirst(ctx, api.FirewallBlocking)
 	}
 
 	return n.agent.Run(ctx)

@@ -119,15 +119,19 @@ func (n *Node) findRuntimeDamage() error {
 // runtimeStartTimeout is the time after which a runtime that starts is a problem of the node.
 const runtimeStartTimeout = 30 * time.Second
 
-// waitForRuntime waits until the container runtime answers. It starts in parallel with the agent. The
-// error explains why it will not answer soon.
-func (n *Node) waitForRuntime(ctx context.Context) error {
+// waitForOwnContainerd waits until the containerd that starts in parallel with the agent answers. The error explains
+// why it will not answer soon. A runtime of the machine may be down for long, and the run lease would expire meanwhile.
+func (n *Node) waitForOwnContainerd(ctx context.Context) error {
+	if n.cfg.Runtime.Kind.UsesInstalledContainerd() {
+		return nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, runtimeStartTimeout)
 	defer cancel()
 
 	return health.AskRuntime(ctx, n.findRuntimeDamage, func(ctx context.Context) error {
 		for {
-			err := n.pingRuntime(ctx)
+			_, err := n.containerd.List(ctx)
 			if err == nil || wait.Sleep(ctx, 50*time.Millisecond) != nil {
 				return err
 			}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
@@ -32,6 +33,11 @@ type Parts struct {
 	Disk func(path string) (unix.Statfs_t, error)
 	// Cgroups is where the control groups are mounted.
 	Cgroups string
+
+	// Runtime names the container runtime, such as "cri at /run/crio/crio.sock".
+	Runtime string
+	// HasFirewalls is whether the machine has a firewall of another program.
+	HasFirewalls bool
 
 	// ListContainers returns an error with the way out if the container runtime does not answer.
 	ListContainers func(ctx context.Context) error
@@ -69,13 +75,27 @@ const (
 	firewallInterval = 10 * time.Second
 	// damageInterval is how often the files of a runtime are checked while a request to it blocks.
 	damageInterval = 2 * time.Second
+	// answerTimeout is how long a runtime may take to answer before it is tested. A whole check may take twice as long.
+	answerTimeout = 5 * time.Second
 )
 
 // NewChecks returns the checks of a machine with these parts.
 func NewChecks(p Parts) []agent.Check {
 	return []agent.Check{
-		{Reason: api.RuntimeUnavailable, Run: p.checkRuntime},
-		{Reason: api.RuntimeIncompatible, Run: p.VerifyRuntime},
+		{
+			Reason:    api.RuntimeUnavailable,
+			Run:       p.checkRuntime,
+			IsAwaited: true,
+			TimeoutMessage: "the container runtime (" + p.Runtime + ") does not answer: " +
+				"see its log on the node, and restart it if it hangs or has ended",
+		},
+		{
+			Reason:    api.RuntimeIncompatible,
+			Run:       p.checkCompatibility,
+			IsAwaited: true,
+			TimeoutMessage: "the container runtime (" + p.Runtime + ") has not finished the test container yet: " +
+				"if the node is not overloaded, see the log of the runtime",
+		},
 		{Reason: api.RuncOutdated, Run: p.VerifyRunc},
 		{Reason: api.DiskFull, Run: p.checkSpace},
 		{Reason: api.InodesExhausted, Run: p.checkInodes},
@@ -90,13 +110,26 @@ func NewChecks(p Parts) []agent.Check {
 			Run:            p.checkFirewalls,
 			NeedsEvidence:  true,
 			UpdatesMessage: true,
+			IsAwaited:      p.HasFirewalls,
 		},
-		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock},
+		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock, NeedsEvidence: true},
 	}
 }
 
 func (p Parts) checkRuntime(ctx context.Context) error {
 	return AskRuntime(ctx, p.FindRuntimeDamage, p.ListContainers)
+}
+
+// checkCompatibility judges only a runtime that answers. One that is down has another problem, with another way out.
+func (p Parts) checkCompatibility(ctx context.Context) error {
+	asking, cancel := stall.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+
+	if err := p.ListContainers(asking); err != nil {
+		return fmt.Errorf("%w: %w", agent.ErrInconclusive, err)
+	}
+
+	return p.VerifyRuntime(ctx)
 }
 
 // AskRuntime calls ask, and returns nil if that succeeds. Otherwise it returns the error of findDamage, or else

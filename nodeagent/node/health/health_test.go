@@ -41,7 +41,10 @@ func TestNodeChecks(t *testing.T) {
 		fix   string // part of the message
 	}{
 		api.RuntimeUnavailable: {
-			func(p *Parts) { p.ListContainers = func(context.Context) error { return broken } },
+			func(p *Parts) {
+				p.ListContainers = func(context.Context) error { return broken }
+				p.VerifyRuntime = p.ListContainers // it needs the runtime, too
+			},
 			"",
 		},
 		api.RuntimeIncompatible: {
@@ -85,7 +88,9 @@ func TestNodeChecks(t *testing.T) {
 
 			for _, check := range NewChecks(parts) {
 				err := check.Run(t.Context())
-				if wantProblem := check.Reason == reason; (err != nil) != wantProblem {
+
+				isProblem := err != nil && !errors.Is(err, agent.ErrInconclusive)
+				if wantProblem := check.Reason == reason; isProblem != wantProblem {
 					t.Errorf("check %s = %v, want a problem: %t", check.Reason, err, wantProblem)
 				}
 
@@ -102,6 +107,17 @@ func TestProbesWithoutResultAreInconclusive(t *testing.T) {
 	if err := parts.checkFirewalls(t.Context()); !errors.Is(err, agent.ErrInconclusive) {
 		t.Errorf("got %v, want %v", err, agent.ErrInconclusive)
 	}
+}
+
+func TestRuntimeThatHangsIsNotIncompatible(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hang := func(ctx context.Context) error { return wait.Sleep(ctx, time.Hour) }
+		parts := Parts{ListContainers: hang, VerifyRuntime: hang}
+
+		if err := parts.checkCompatibility(t.Context()); !errors.Is(err, agent.ErrInconclusive) {
+			t.Errorf("got %v, want %v", err, agent.ErrInconclusive)
+		}
+	})
 }
 
 // healthyParts returns the parts of a machine without problems.

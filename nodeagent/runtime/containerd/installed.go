@@ -71,7 +71,7 @@ func (r *Runtime) askVersion(ctx context.Context) (string, error) {
 
 	running, err := r.client.Version(ctx)
 	if err != nil {
-		return "", fmt.Errorf("ask for the version: %w", r.config.explainFailure(errgrpc.ToNative(err)))
+		return "", fmt.Errorf("containerd does not answer: %w", r.config.explainFailure(errgrpc.ToNative(err)))
 	}
 
 	version := strings.TrimPrefix(running.Version, "v")
