@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -41,7 +42,7 @@ func TestRuntimes(t *testing.T) {
 		}
 	}
 
-	c := mixed{startClusterWith(t, "mixed", 3, 1, "--runtime", "builtin,docker,cri")}
+	c := mixed{startClusterWith(t, "assorted", 3, 1, "--runtime", "builtin,docker,cri")}
 	c.loadImages(t, "nginx-1.0")
 
 	_ = t.Run("status", c.testStatus) &&
@@ -50,16 +51,38 @@ func TestRuntimes(t *testing.T) {
 		t.Run("logs exec top volumes", c.testTools) &&
 		t.Run("dockerd", c.testDockerd) &&
 		t.Run("shop", c.testShop) &&
+		t.Run("Docker is down", func(t *testing.T) { c.testRuntimeDown(t, dockerNode) }) &&
+		t.Run("CRI is down", func(t *testing.T) { c.testRuntimeDown(t, criNode) }) &&
 		t.Run("frozen Docker node", func(t *testing.T) { c.testFrozen(t, dockerNode) }) &&
 		t.Run("frozen CRI node", func(t *testing.T) { c.testFrozen(t, criNode) }) &&
 		t.Run("leftovers", c.testLeftovers) &&
 		t.Run("foreign CNI file", c.testForeignNetwork) &&
+		t.Run("kubelet", c.testKubelet) &&
 		t.Run("down", c.testDown)
 }
 
 // runtimeFile returns the path of a socket or another file of a node's runtime.
 func (c mixed) runtimeFile(node, name string) string {
 	return filepath.Join("/run/clusterd/dev", c.name, node, "installed", name)
+}
+
+// network returns the file of a node's network namespace.
+func (c mixed) network(node string) string {
+	return filepath.Join("/run/clusterd/dev", c.name, "netns", node)
+}
+
+// waitForProblem waits until a node is not ready for a reason, and shows the way out.
+func (c mixed) waitForProblem(t *testing.T, node string, reason api.Reason, fix string) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, fmt.Sprintf("node %s reports %s with %q", node, reason, fix), func() error {
+		health := c.getHealth(t, node)
+		if health.Verdict != api.VerdictNotReady || health.Reason != reason || !strings.Contains(health.Message, fix) {
+			return fmt.Errorf("its health is %+v", health)
+		}
+
+		return nil
+	})
 }
 
 // findDaemon returns containerd or dockerd of a node.
@@ -97,6 +120,11 @@ func (c mixed) testStatus(t *testing.T) {
 			)
 		}
 	}
+
+	// The other steps send requests through this firewall.
+	if got := installed.Run(t, c.network(dockerNode), "iptables", "-S"); !strings.Contains(got, "-P FORWARD DROP") {
+		t.Errorf("%s has the rules\n%s\nwant those of a Docker that has started first", dockerNode, got)
+	}
 }
 
 func (c mixed) testRollout(t *testing.T) {
@@ -108,7 +136,7 @@ func (c mixed) testRollout(t *testing.T) {
 	m.destroy(t)
 }
 
-// notesApp has a pod with a volume on each node.
+// notesApp has a pod on each node, with a volume and 4 MB in its memory.
 const notesApp = `
 resource "clusterd_volume" "notes" {
   count               = 3
@@ -120,7 +148,7 @@ resource "clusterd_volume" "notes" {
 resource "clusterd_app" "notes" {
   name       = "notes"
   image      = "nginx:1.0"
-  command    = ["sh", "-c", "echo started as $(hostname); exec sleep 86400"]
+  command    = ["sh", "-c", "echo started as $(hostname); text=$(yes | head -c 4000000); sleep 86400; true"]
   replicas   = 3
   cpu        = "10m"
   memory     = "32Mi"
@@ -136,15 +164,30 @@ func (c mixed) testTools(t *testing.T) {
 	m := c.terraform(t, notesApp)
 	m.apply(t)
 
+	on := map[string]bool{}
+
 	for _, pod := range c.pods(t, "notes") {
 		name := pod.Meta.Name
 		node := pod.Spec.Node
+		on[node] = true
 
 		c.waitForOutput(t, "started as notes-", "logs", "pod/"+name)
-		c.waitForOutput(t, name, "top", "pods")
-		c.must(t, "exec", "pod/"+name, "--", "sh", "-c", "echo "+node+" >/notes/node")
 
+		usage := regexp.MustCompile(name + ` .* [1-9]\d*Mi`)
+		testkit.Eventually(t, "top shows the memory of "+name, func() bool {
+			return usage.MatchString(c.must(t, "top", "pods"))
+		})
+
+		c.must(t, "exec", "pod/"+name, "--", "sh", "-c", "echo "+node+" >/notes/node")
 		c.must(t, "delete", "pod/"+name)
+
+		testkit.Eventually(t, name+" has ended", func() bool {
+			return !slices.ContainsFunc(c.pods(t, "notes"), func(p *api.Pod) bool { return p.Meta.UID == pod.Meta.UID })
+		})
+	}
+
+	if len(on) != 3 {
+		t.Errorf("pods are on %v, want on all three nodes", on)
 	}
 
 	c.waitForReplacements(t, "notes", 3, "")
@@ -208,6 +251,9 @@ func (c mixed) testShop(t *testing.T) {
 	session.Follow(t, blocks[:len(blocks)-1])
 }
 
+// singleCommand is the command line of singleApp.
+const singleCommand = "sleep 86401"
+
 // singleApp has one stateful pod that may move to another node.
 const singleApp = `
 resource "clusterd_app" "single" {
@@ -221,13 +267,35 @@ resource "clusterd_app" "single" {
 }
 `
 
+// testRuntimeDown restarts an agent while its runtime is down, as an upgrade of both does. It must renew the
+// lease of its stateful pod, and adopt that afterwards.
+func (c mixed) testRuntimeDown(t *testing.T, node string) {
+	m := c.terraform(t, singleApp)
+	c.applyOn(t, node, m)
+
+	before := c.findPrograms(t, node, singleCommand)
+
+	signal(t, c.findDaemon(t, node, "containerd").PID, syscall.SIGKILL)
+	c.killAgent(t, node)
+	c.waitForProblem(t, node, api.RuntimeUnavailable, "--runtime-address")
+	c.startStoppedParts(t)
+
+	c.must(t, "exec", "app/single", "--", "true")
+
+	if after := c.findPrograms(t, "", singleCommand); len(before) != 1 || !slices.Equal(after, before) {
+		t.Errorf("the processes of the stateful pod are %v, were %v; want the same one", after, before)
+	}
+
+	m.destroy(t)
+}
+
 // testFrozen stops all daemons of a node and cuts its link, so that only the shim or the keeper can end its
 // stateful pod before another node starts it.
 func (c mixed) testFrozen(t *testing.T, node string) {
 	m := c.terraform(t, singleApp)
 	c.applyOn(t, node, m)
 
-	find := func(node string) []int { return c.findPrograms(t, node, "sleep 86401") }
+	find := func(node string) []int { return c.findPrograms(t, node, singleCommand) }
 	if pids := find(node); len(pids) != 1 {
 		t.Fatalf("got the processes %v on %s, want one", pids, node)
 	}
@@ -251,8 +319,8 @@ func (c mixed) testFrozen(t *testing.T, node string) {
 	c.must(t, "dev", "link", node, "down", "--name", c.name)
 	c.waitForReplacements(t, "single", 1, node)
 
-	if pids := find(node); len(pids) > 0 {
-		t.Errorf("the processes %v run on %s beside their replacement", pids, node)
+	if old, all := find(node), find(""); len(old) > 0 || len(all) != 1 {
+		t.Errorf("got the processes %v, and %v of them on %s; want only the replacement", all, old, node)
 	}
 
 	for _, pid := range daemons {
@@ -278,8 +346,8 @@ func (c mixed) applyOn(t *testing.T, node string, m *module) {
 	m.apply(t)
 }
 
-// testLeftovers kills agents while they start pods, and then cuts the power. Nothing of the pods may remain after
-// they are deleted.
+// testLeftovers kills agents while they start pods, and then cuts the power. Each time, nothing of the pods may remain
+// after they are deleted.
 func (c mixed) testLeftovers(t *testing.T) {
 	nodes := []string{dockerNode, criNode}
 	m := c.terraform(t, formatServedApp("churn", "nginx:1.0", 3, 30091, ""))
@@ -301,17 +369,46 @@ func (c mixed) testLeftovers(t *testing.T) {
 		c.waitForReplacements(t, "churn", 6+3*round, "")
 	}
 
+	m.destroy(t)
+	c.waitForCleanNodes(t, before) // a power failure would remove processes, mounts and cgroups
+	m.apply(t)
+
 	for _, node := range nodes {
 		c.must(t, "dev", "node", "stop", node, "--name", c.name)
 	}
 
 	c.startStoppedParts(t)
 	m.destroy(t)
+	c.waitForCleanNodes(t, before)
+}
 
-	testkit.EventuallyNoError(t, "no container, sandbox, process, mount or cgroup is left", func() error {
-		left := slices.DeleteFunc(c.listLeftovers(t), func(trace string) bool { return slices.Contains(before, trace) })
-		left = append(left, strings.Fields(c.runCtr(t, dockerNode, "clusterd", "containers", "list", "--quiet"))...)
-		left = append(left, strings.Fields(c.runCtr(t, criNode, "k8s.io", "containers", "list", "--quiet"))...)
+// waitForCleanNodes waits until the runtimes have nothing of a pod, and listLeftovers has no more than before.
+func (c mixed) waitForCleanNodes(t *testing.T, before []string) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, "no container, sandbox, layer, file, process, mount or cgroup is left", func() error {
+		left := c.listLeftovers(t)
+
+		for _, trace := range before { // each excuses only one, because processes have the same command lines
+			if i := slices.Index(left, trace); i >= 0 {
+				left = slices.Delete(left, i, i+1)
+			}
+		}
+
+		for node, namespace := range map[string]string{dockerNode: "clusterd", criNode: "k8s.io"} {
+			left = append(left, strings.Fields(c.runCtr(t, node, namespace, "containers", "list", "--quiet"))...)
+
+			for line := range strings.Lines(c.runCtr(t, node, namespace, "snapshots", "list")) {
+				if strings.Contains(line, "Active") {
+					left = append(left, "writable layer "+line)
+				}
+			}
+		}
+
+		for _, dir := range []string{c.disk(criNode), c.runtimeFile(criNode, "..")} {
+			files, _ := filepath.Glob(dir + "/cri/*/*")
+			left = append(left, files...)
+		}
 
 		if len(left) > 0 {
 			return fmt.Errorf("got\n%s", strings.Join(left, "\n"))
@@ -331,12 +428,31 @@ func (c mixed) testForeignNetwork(t *testing.T) {
 	}
 
 	c.killAgent(t, criNode) // a runtime that has passed is not tried again
-	c.waitForVerdict(t, criNode, api.VerdictNotReady)
-	c.waitForOutput(t, "nodeagent runtime setup", "describe", "node/"+criNode)
+	c.waitForProblem(t, criNode, api.RuntimeIncompatible, "nodeagent runtime setup")
 
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
+
+	c.waitForVerdict(t, criNode, api.VerdictReady)
+}
+
+// testKubelet starts a program with the name kubelet on the CRI node.
+func (c mixed) testKubelet(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "kubelet")
+	if err := os.Symlink("/bin/sleep", program); err != nil {
+		t.Fatal(err)
+	}
+
+	kubelet := installed.Command(c.network(criNode), program, "1h") // ends with the node, if the test fails
+	if err := kubelet.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	c.waitForProblem(t, criNode, api.RuntimeIncompatible, "use --runtime containerd or builtin")
+
+	signal(t, kubelet.Process.Pid, syscall.SIGKILL)
+	_ = kubelet.Wait() // reports the signal
 
 	c.waitForVerdict(t, criNode, api.VerdictReady)
 }
