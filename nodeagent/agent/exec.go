@@ -34,6 +34,10 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
+	if err := a.checkRuntimeAnswers(r.Context()); err != nil {
+		return err
+	}
+
 	name := containerOf(r)
 	view, ok, _ := a.pods.View(r.PathValue("uid"))
 	run, named := view.Containers[name]
@@ -44,10 +48,6 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return a.noContainer(r.PathValue("uid"), name)
 	case !run.Running:
 		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)
-	}
-
-	if err := a.checkRuntimeAnswers(r.Context()); err != nil {
-		return err
 	}
 
 	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)

@@ -233,3 +233,25 @@ func TestLostSandboxDoesNotRunAJobTwice(t *testing.T) {
 		}
 	})
 }
+
+// Other programs can remove containers from a runtime of the machine.
+func TestContainerThatTheRuntimeHasLostRestartsWithAnEvent(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("web", nil)
+		c.after(5 * time.Second)
+
+		if err := c.rt.Remove(c.Context(), c.mainID("web")); err != nil {
+			t.Fatal(err)
+		}
+
+		c.after(5 * time.Second)
+
+		if got := c.events("web"); !strings.Contains(got, "restarting main: the container runtime has lost it") {
+			t.Errorf("got the events\n%s\nwant one about the lost container", got)
+		}
+
+		if got := c.containers(); got != "main.0=running" || !c.get("web").Status.Ready {
+			t.Errorf("the node has %q, want a ready container with the same ID", got)
+		}
+	})
+}

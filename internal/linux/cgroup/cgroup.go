@@ -212,6 +212,25 @@ func Remove(root, group string) (removed int, err error) {
 	return removed, err
 }
 
+// ListProcesses returns the processes of a cgroup and its children.
+func ListProcesses(root, group string) (pids []int) {
+	for _, top := range FindDirs(root, group) {
+		for _, dir := range listTree(top) {
+			text, _ := os.ReadFile(filepath.Join(dir, "cgroup.procs")) // it may be gone by now
+
+			for field := range strings.FieldsSeq(string(text)) {
+				if pid, _ := strconv.Atoi(field); pid > 0 { // 0 is a process of another PID namespace
+					pids = append(pids, pid)
+				}
+			}
+		}
+	}
+
+	slices.Sort(pids)
+
+	return slices.Compact(pids)
+}
+
 // listTree returns a directory and those below it, parents first. It skips those that disappear meanwhile.
 func listTree(top string) (dirs []string) {
 	_ = filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {

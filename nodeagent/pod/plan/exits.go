@@ -45,7 +45,17 @@ func (p *planner) recordRun(name string) {
 		p.recordFailure(name, startError.At, exit, api.ReasonCannotStart, message)
 	case exited:
 		p.recordExit(name, run)
+	case !created && p.wasRunning(name):
+		// The next run has the same ID, so that the runtime never has both if it still has a part of this one.
+		p.addWarning(api.ReasonRestarted, "restarting %s: the container runtime has lost it", name)
+		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, Failures: c.Failures, LastExit: c.LastExit})
 	}
+}
+
+// wasRunning reports whether the previous plan saw the current run of a container running.
+func (s *state) wasRunning(name string) bool {
+	last := s.record.Status.Containers[name]
+	return last.State == api.ContainerRunning && last.Restarts == s.container(name).Attempt
 }
 
 // recordExit records the end of a run of any container but one that runs once.

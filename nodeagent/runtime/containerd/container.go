@@ -335,13 +335,15 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	return nil
 }
 
-// RemovePod removes the cgroup of a pod. It fails while that has processes.
+// RemovePod removes the cgroup of a pod. It kills the processes there, and fails until they have ended.
 func (r *Runtime) RemovePod(_ context.Context, pod string) error {
+	if pod == "" {
+		return nil // it would stand for all pods
+	}
+
 	defer r.pods.Lock(pod)()
 
-	_, err := cgroup.Remove(cgroup.Root, r.config.podGroup(pod))
-
-	return err
+	return podgroup.Remove(r.config.podGroup(pod))
 }
 
 // removeCgroups removes the cgroup of a container, and that of its pod if it is empty. If the pod has a memory

@@ -100,6 +100,5 @@ func (d cgroupfsDriver) limit(_ context.Context, c *record, group string) error 
 }
 
 func (d cgroupfsDriver) remove(_ context.Context, pod string) error {
-	_, err := cgroup.Remove(cgroup.Root, d.path(pod))
-	return err
+	return podgroup.Remove(d.path(pod))
 }

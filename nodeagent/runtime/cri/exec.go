@@ -67,8 +67,12 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 		return 0, err
 	}
 
-	if built == nil || isStarting(state) || !c.isAlive() {
+	if isStarting(state) || !c.isAlive() {
 		return 0, runtime.ErrNotRunning
+	}
+
+	if built == nil {
+		return 0, errors.New("it runs, but the CRI runtime has lost it: replace the pod with clusterd delete")
 	}
 
 	name := rand.Text()

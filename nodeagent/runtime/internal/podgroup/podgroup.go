@@ -10,6 +10,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 )
@@ -35,6 +36,21 @@ func Limit(group string, milliCPU, memory int64) error {
 	}
 
 	return cgroup.LimitMemory(cgroup.Root, group, strconv.FormatInt(memory, 10), cgroup.Swap(CanLimitSwap()))
+}
+
+// Remove removes the cgroup of a pod whose containers were removed. Processes that are still there belong to containers
+// that the runtime has forgotten. It kills these, and fails until they have ended.
+func Remove(group string) error {
+	_, err := cgroup.Remove(cgroup.Root, group)
+	if err == nil {
+		return nil
+	}
+
+	for _, pid := range cgroup.ListProcesses(cgroup.Root, group) {
+		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
+	}
+
+	return err
 }
 
 // LimitAll keeps a reserve of CPU, processes and memory for the daemons. group has all pods, and memory is their
