@@ -21,9 +21,7 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -321,54 +319,6 @@ func TestLimits(t *testing.T) {
 	}
 
 	t.Errorf("64 children fit into 16 processes: %s", p.output(c))
-}
-
-// TestFilesInMemory checks that the files which ended containers have left in memory count towards the
-// memory limit of their pod. The container that does not start any more names the setting.
-func TestFilesInMemory(t *testing.T) {
-	const size, limit = 2 << 20, 24 << 20
-	p := newPod(t)
-	t.Cleanup(func() { _ = p.m.runtime.RemovePod(context.Background(), p.uid) })
-
-	scratch := t.TempDir()
-	if err := unix.Mount("test", scratch, "tmpfs", 0, ""); err != nil {
-		t.Fatal(err)
-	}
-
-	t.Cleanup(func() { _, _ = mounts.Unmount(scratch) })
-
-	for i := range 2 * limit / size {
-		file := filepath.Join(scratch, strconv.Itoa(i))
-		if err := os.WriteFile(file, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-
-		c := p.container(fmt.Sprintf("try-%d", i), fmt.Sprintf("fill=%d", size))
-		c.MemoryLimit = limit
-		c.PodMemoryLimit = limit
-		c.Mounts = []runtime.Mount{{Source: file, Target: "/filled"}}
-
-		err := p.tryStart(c)
-		if err == nil {
-			if e := p.exit(c.ID); e.Code != 0 && (i == 0 || !e.OOM) {
-				t.Errorf("container %d ended with %+v, want code 0, or OOM after the first", i, e)
-			}
-		}
-
-		if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
-			t.Fatal(err)
-		}
-
-		if err != nil {
-			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" {
-				t.Errorf("container %d: got %v, want a SettingError for memory", i, err)
-			}
-
-			return
-		}
-	}
-
-	t.Errorf("containers wrote %d MiB to memory with a limit of %d MiB", 2*limit>>20, limit>>20)
 }
 
 // tryStart creates and starts a container.

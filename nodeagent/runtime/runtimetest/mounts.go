@@ -143,6 +143,51 @@ func (s *suite) mountOwners() {
 	}
 }
 
+// filesInMemory requires that the files which ended containers have left in memory count towards the memory limit
+// of their pod. The container that does not start any more names the setting.
+func (s *suite) filesInMemory() {
+	const size, limit = 2 << 20, 24 << 20
+
+	scratch := s.TempDir()
+	if err := unix.Mount("test", scratch, "tmpfs", 0, ""); err != nil {
+		s.Fatal(err)
+	}
+
+	s.Cleanup(func() { _, _ = mounts.Unmount(scratch) })
+
+	pod := s.container()
+
+	for i := range 2 * limit / size {
+		name := fmt.Sprint("try-", i)
+
+		file := filepath.Join(scratch, name)
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			s.Fatal(err)
+		}
+
+		c := s.sibling(pod, name, fmt.Sprint("fill=", size))
+		c.MemoryLimit = limit
+		c.PodMemoryLimit = limit
+		c.Mounts = []runtime.Mount{{Source: file, Target: "/filled"}}
+
+		if err := s.tryStart(c); err != nil {
+			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" {
+				s.Errorf("container %d: got %v, want a SettingError for memory", i, err)
+			}
+
+			return
+		}
+
+		if e := s.exit(c.ID); e.Code != 0 && (i == 0 || !e.OOM) {
+			s.Errorf("container %d ended with %+v, want code 0, or OOM after the first", i, e)
+		}
+
+		s.remove(c.ID)
+	}
+
+	s.Errorf("containers wrote %d MiB to memory with a limit of %d MiB", 2*limit>>20, limit>>20)
+}
+
 // userNamespaces requires that a container without capabilities can use what its user owns, and that the node
 // sees other owners only where nothing is stored beyond the pod.
 func (s *suite) userNamespaces() {
