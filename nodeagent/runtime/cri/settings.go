@@ -39,6 +39,8 @@ type Setup struct {
 	HasSystemd bool
 	// EtcDir is the directory for all files. Empty: /etc.
 	EtcDir string
+	// Conmon is the path of CRI-O's program conmon. Empty: CRI-O looks for it in its PATH.
+	Conmon string
 }
 
 // File is a file with settings.
@@ -126,6 +128,7 @@ default_sysctls = []
 [crio.runtime.runtimes.clusterd]
 runtime_path = %q
 runtime_root = "/run/clusterd-runc"
+monitor_path = %q
 monitor_cgroup = %q
 `
 
@@ -139,7 +142,7 @@ func (s Setup) crioFiles() []File {
 	}
 
 	main := fmt.Sprintf(crioSettings,
-		pauseImage(s.registry()), s.networkDir(), s.pluginDir(), manager, s.runc(), monitorGroup)
+		pauseImage(s.registry()), s.networkDir(), s.pluginDir(), manager, s.runc(), s.Conmon, monitorGroup)
 	registry := "[[registry]]\nlocation = " + strconv.Quote(s.registry()) + "\ninsecure = true\n"
 
 	return []File{

@@ -37,6 +37,12 @@ type Change struct {
 
 // NewPlan reads the files of the machine, and changes nothing.
 func NewPlan(product cri.Product, s cri.Setup) (plan Plan, err error) {
+	if product == cri.CRIO {
+		if s.Conmon, err = findConmon(s); err != nil {
+			return nil, err
+		}
+	}
+
 	for i, file := range cri.Settings(product, s) {
 		change := Change{path: file.Path, mode: file.Mode, content: []byte(file.Content)}
 

@@ -166,3 +166,39 @@ func FuzzMerge(f *testing.F) {
 		}
 	})
 }
+
+func TestUsesTheConmonOfCRIO(t *testing.T) {
+	const runtimes = "[crio.runtime.runtimes]\n"
+
+	for name, tc := range map[string]struct{ file, content, want string }{
+		"a file of the package": {
+			file:    "crio.conf.d/10-crio.conf",
+			content: runtimes + `crun.monitor_path = "/usr/libexec/crio/conmon"` + "\nrunc.runtime_root = '/run/runc'",
+			want:    "/usr/libexec/crio/conmon",
+		},
+		"the main file": {
+			file:    "crio.conf",
+			content: runtimes + `runc = { runtime_type = "oci", monitor_path = "/usr/bin/crio-conmon" }`,
+			want:    "/usr/bin/crio-conmon",
+		},
+		"another monitor": {
+			file:    "crio.conf",
+			content: runtimes + `rs = { runtime_type = "pod", monitor_path = "/usr/bin/conmonrs" }`,
+		},
+		"our file before an upgrade": {
+			file:    "crio.conf.d/90-clusterd.conf",
+			content: runtimes + `clusterd.monitor_path = "/removed/conmon"`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := cri.Setup{ProgramDir: "/usr/bin", RunDir: "/run/node", EtcDir: t.TempDir()}
+			if err := writeFile(filepath.Join(s.EtcDir, "crio", tc.file), []byte(tc.content), 0o644); err != nil {
+				t.Fatal(err)
+			}
+
+			if shown, want := apply(t, cri.CRIO, s), `monitor_path = "`+tc.want+`"`; !strings.Contains(shown, want) {
+				t.Errorf("got this plan, want %s:\n%s", want, shown)
+			}
+		})
+	}
+}
