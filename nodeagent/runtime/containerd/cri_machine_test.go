@@ -61,7 +61,7 @@ func TestCRIConformance(t *testing.T) {
 		n := <-idle
 		t.Cleanup(func() { idle <- n })
 
-		return n.newNode()
+		return n.newNode(t)
 	}, parts...)
 }
 
