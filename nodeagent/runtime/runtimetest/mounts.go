@@ -170,9 +170,9 @@ func (s *suite) filesInMemory() {
 		c.PodMemoryLimit = limit
 		c.Mounts = []runtime.Mount{{Source: file, Target: "/filled"}}
 
-		if err := s.tryStart(c); err != nil {
-			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" {
-				s.Errorf("container %d: got %v, want a SettingError for memory", i, err)
+		if err := s.startLikeAgent(c); err != nil {
+			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" || i == 0 {
+				s.Errorf("container %d: got %v, want a SettingError for memory after the first", i, err)
 			}
 
 			return

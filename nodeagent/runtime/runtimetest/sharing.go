@@ -181,3 +181,19 @@ func (s *suite) tryStart(c runtime.Container) error {
 
 	return err
 }
+
+// startLikeAgent repeats tryStart until it succeeds, or returns runtime.ErrCannotStart. A runtime does not know
+// the cause if the kernel kills a process between two steps of its start.
+func (s *suite) startLikeAgent(c runtime.Container) (err error) {
+	s.Helper()
+
+	testkit.EventuallyNoError(s.T, c.ID+" starts, or cannot start", func() error {
+		if err = s.tryStart(c); errors.Is(err, runtime.ErrCannotStart) {
+			return nil
+		}
+
+		return err
+	})
+
+	return err
+}
