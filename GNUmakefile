@@ -144,7 +144,7 @@ soak: build images-test installed ## Test failures of servers and nodes under lo
 .PHONY: soak-containerd
 soak-containerd: export CLUSTERD_TEST_SUITE := $(SUITE)
 soak-containerd: build images-test installed ## Run the tests of the runtime on Debian's containerd, also by CRI, and on Docker (SUITE=trixie); part of make soak
-	CLUSTERD_TEST_RUNTIME=containerd go test -count 1 -timeout 0 -parallel 1 -skip TestCRI $(ASROOT) ./nodeagent/runtime/containerd
+	CLUSTERD_SOAK=1 CLUSTERD_TEST_RUNTIME=containerd go test -count 1 -timeout 0 -parallel 1 -skip TestCRI $(ASROOT) ./nodeagent/runtime/containerd
 	CLUSTERD_SOAK=1 go test -count 1 -timeout 0 -run TestCRI $(ASROOT) ./nodeagent/runtime/containerd
 	CLUSTERD_TEST_RUNTIME=docker go test -count 1 -timeout 0 -parallel 1 -run 'TestConformance$$' $(ASROOT) ./nodeagent/runtime/containerd
 	go test -count 1 -timeout 0 -run 'TestState$$/image_from_Docker' $(ASROOT) ./internal/test/machinetest

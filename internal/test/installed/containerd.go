@@ -42,6 +42,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri",
 const criSettings = `
 disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
 
+[timeouts]
+"io.containerd.timeout.task.state" = "1m" # at its start, the plugin kills a sandbox whose shim takes longer
+
 [plugins."io.containerd.grpc.v1.cri"]
 restrict_oom_score_adj = true # for machines without CAP_SYS_RESOURCE
 `

@@ -11,8 +11,11 @@ import (
 // DockerConfig configures StartDocker. The zero value works.
 type DockerConfig struct {
 	Network string
-	// Containerd is the socket of the containerd to use. If it is empty, dockerd starts and stops its own.
+	// Containerd is the socket of the containerd to use. If it is empty, StartDocker starts one.
 	Containerd string
+	// OwnsContainerd lets dockerd start and stop its own containerd instead. The timeouts of that one are seconds,
+	// and cannot be set, so it is only for make soak.
+	OwnsContainerd bool
 	// Flags are further flags of dockerd, such as --iptables=false.
 	Flags []string
 }
@@ -55,10 +58,14 @@ func StartDocker(t testing.TB, config DockerConfig) *Docker {
 		"--group=root",
 	}
 
-	if config.Containerd == "" {
+	if config.OwnsContainerd {
 		d.Containerd = d.ExecRoot + "/containerd/containerd.sock"
 	} else {
-		flags = append(flags, "--containerd="+config.Containerd)
+		if d.Containerd == "" {
+			d.Containerd = StartContainerd(t, ContainerdConfig{}).Address
+		}
+
+		flags = append(flags, "--containerd="+d.Containerd)
 	}
 
 	flags = append(flags, config.Flags...)

@@ -65,6 +65,7 @@ func EnableUFW(t testing.TB, network string) *Firewall {
 // busSettings let root do everything on the system bus. The machine's own would start its services on demand.
 const busSettings = `<busconfig>
   <listen>unix:path=/run/dbus/system_bus_socket</listen>
+  <limit name="auth_timeout">120000</limit>
   <policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy>
 </busconfig>`
 

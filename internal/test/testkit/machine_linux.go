@@ -69,7 +69,9 @@ func isolateMounts() error {
 
 	// Local clusters register their networks here, and read their settings. containerd and Docker have fixed
 	// paths for some of their files. Those of the machine are out of reach.
-	private := []string{"/run/clusterd", "/run/netns", "/etc/clusterd", "/run/containerd", "/run/docker", "/etc/docker"}
+	private := []string{
+		"/run/clusterd", "/run/netns", "/etc/clusterd", "/run/containerd", "/var/lib/cni", "/run/docker", "/etc/docker",
+	}
 
 	for _, dir := range private {
 		if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -19,26 +19,19 @@ func TestConformance(t *testing.T) {
 	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node { return acquireMachine(t).newNode() })
 }
 
-// TestShortConformance has one daemon of each kind, which the parts use in turns. make soak runs all parts.
+// TestShortConformance has one installed containerd, which the parts use in turns. make soak runs all parts.
 func TestShortConformance(t *testing.T) {
-	for kind, parts := range map[string][]string{
-		"containerd": runtimetest.Short,
-		"docker":     {"Info", "Life", "Logs", "Exec", "UserNamespaces"}, // the same containerd, with other settings
-	} {
-		t.Run(kind, func(t *testing.T) {
-			idle := make(chan *machine, 1)
-			idle <- newInstalledMachine(t, startInstalled(t, kind))
+	idle := make(chan *machine, 1)
+	idle <- newInstalledMachine(t, startInstalled(t, "containerd"))
 
-			open := func(t *testing.T) *runtimetest.Node {
-				m := <-idle
-				t.Cleanup(func() { idle <- m })
+	open := func(t *testing.T) *runtimetest.Node {
+		m := <-idle
+		t.Cleanup(func() { idle <- m })
 
-				return m.newNode()
-			}
-
-			runtimetest.Run(t, open, parts...)
-		})
+		return m.newNode()
 	}
+
+	runtimetest.Run(t, open, runtimetest.Short...)
 }
 
 // newNode returns the machine for one part of the conformance suite.

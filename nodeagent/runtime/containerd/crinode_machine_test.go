@@ -11,13 +11,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/prometheus/procfs"
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
@@ -55,13 +53,6 @@ type criNode struct {
 	hasLeaked bool
 }
 
-// hideCNICache keeps runtimes from saving the results of CNI plugins on the machine.
-var hideCNICache = sync.OnceValue(func() error {
-	const dir = "/var/lib/cni"
-
-	return cmp.Or(os.MkdirAll(dir, 0o755), unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
-})
-
 // newCRINode starts a runtime with the files of cri.Settings. Further settings for containerd replace theirs.
 func newCRINode(tb testing.TB, settings ...string) *criNode {
 	tb.Helper()
@@ -83,7 +74,7 @@ func newCRINode(tb testing.TB, settings ...string) *criNode {
 		},
 	}
 
-	must(tb, errors.Join(hideCNICache(), os.Mkdir(n.config.ProgramDir, 0o755)))
+	must(tb, os.Mkdir(n.config.ProgramDir, 0o755))
 
 	for _, program := range []string{"clusterd-init", cri.KeeperProgram} {
 		must(tb, os.Symlink(filepath.Join(pool.dir, program), filepath.Join(n.config.ProgramDir, program)))

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -39,10 +40,16 @@ func startInstalled(tb testing.TB, kind string) *installedDaemon {
 	tb.Helper()
 
 	if kind == "docker" {
-		return describeDocker(installed.StartDocker(tb, installed.DockerConfig{Flags: installed.NoDockerNetwork}))
+		return describeDocker(startDockerWithContainerd(tb))
 	}
 
 	return describeContainerd(installed.StartContainerd(tb, installed.ContainerdConfig{}))
+}
+
+func startDockerWithContainerd(tb testing.TB) *installed.Docker {
+	tb.Helper()
+
+	return installed.StartDocker(tb, installed.DockerConfig{OwnsContainerd: true, Flags: installed.NoDockerNetwork})
 }
 
 func describeContainerd(c *installed.Containerd) *installedDaemon {
@@ -86,7 +93,7 @@ func newInstalledMachine(tb testing.TB, daemon *installedDaemon) *machine {
 		tb.Fatal(err)
 	}
 
-	m := &machine{dir: dir, installed: daemon}
+	m := &machine{dir: dir, installed: daemon, foreignSockets: listSharedSockets()}
 	tb.Cleanup(m.stop)
 
 	if err := errors.Join(os.Chmod(dir, 0o711), m.start(pool.dir)); err != nil {
@@ -103,6 +110,12 @@ func newInstalledMachine(tb testing.TB, daemon *installedDaemon) *machine {
 	}
 
 	return m
+}
+
+// listSharedSockets returns the sockets of the shims of all installed daemons.
+func listSharedSockets() []string {
+	sockets, _ := filepath.Glob("/run/containerd/s/*")
+	return sockets
 }
 
 // openAt returns another runtime with the directories of the machine, for the socket at an address.
@@ -159,36 +172,46 @@ func (p *pod) checkSurvives(disturb func()) {
 	}
 }
 
+// Docker's packages run containerd as a service of its own.
 func TestPodsSurviveDocker(t *testing.T) {
-	t.Run("shared containerd", func(t *testing.T) {
-		daemon := installed.StartContainerd(t, installed.ContainerdConfig{})
-		p := newPodOn(t, newInstalledMachine(t, describeContainerd(daemon)))
-		docker := installed.StartDocker(t, installed.DockerConfig{
-			Containerd: daemon.Address,
-			Flags:      installed.NoDockerNetwork,
-		})
-
-		p.checkSurvives(func() {
-			docker.Stop(syscall.SIGTERM)
-			docker.Start(t)
-			docker.Run(t, "system", "prune", "--all", "--force", "--volumes")
-		})
+	daemon := installed.StartContainerd(t, installed.ContainerdConfig{})
+	p := newPodOn(t, newInstalledMachine(t, describeContainerd(daemon)))
+	docker := installed.StartDocker(t, installed.DockerConfig{
+		Containerd: daemon.Address,
+		Flags:      installed.NoDockerNetwork,
 	})
 
-	t.Run("containerd of dockerd", func(t *testing.T) {
-		docker := installed.StartDocker(t, installed.DockerConfig{Flags: installed.NoDockerNetwork})
-		p := newPodOn(t, newInstalledMachine(t, describeDocker(docker)))
-
-		p.checkSurvives(func() {
-			p.m.crash(t, func() {})
-			docker.Run(t, "system", "prune", "--all", "--force", "--volumes")
-		})
-
-		// Only root can enter the directories of dockerd, and the root of a pod is another user.
-		c := p.container("mapped", "exit=0")
-		c.Sandbox.User = "/proc/self/ns/user"
-		wantError(t, "a user namespace", p.m.runtime.Create(t.Context(), c), "as a service of its own")
+	p.checkSurvives(func() {
+		docker.Stop(syscall.SIGTERM)
+		docker.Start(t)
+		docker.Run(t, "system", "prune", "--all", "--force", "--volumes")
 	})
+
+	must(t, os.Chmod(filepath.Dir(daemon.Address), 0o700)) // like the directories of dockerd
+	p.checkLacksUserNamespaces()
+}
+
+func TestPodsSurviveDockerWithItsOwnContainerd(t *testing.T) {
+	requireSoak(t)
+
+	docker := startDockerWithContainerd(t)
+	p := newPodOn(t, newInstalledMachine(t, describeDocker(docker)))
+
+	p.checkSurvives(func() {
+		p.m.crash(t, func() {})
+		docker.Run(t, "system", "prune", "--all", "--force", "--volumes")
+	})
+	p.checkLacksUserNamespaces()
+}
+
+// checkLacksUserNamespaces is for a containerd whose directories only root can enter. The root of a pod is another
+// user.
+func (p *pod) checkLacksUserNamespaces() {
+	p.t.Helper()
+
+	c := p.container("mapped", "exit=0")
+	c.Sandbox.User = "/proc/self/ns/user"
+	wantError(p.t, "a user namespace", p.m.runtime.Create(p.t.Context(), c), "as a service of its own")
 }
 
 func TestPodsSurviveAnUpgrade(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	goruntime "runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -83,7 +84,8 @@ type machine struct {
 	runtime   *containerd.Runtime
 	hasLeaked bool
 
-	installed *installedDaemon // nil with the built-in containerd, which daemon and process describe
+	installed      *installedDaemon // nil with the built-in containerd, which daemon and process describe
+	foreignSockets []string         // of the shims of earlier tests
 }
 
 // acquireMachine returns a machine that no other test uses until this one ends.
@@ -406,7 +408,11 @@ func (m *machine) listRemains() (left []string) {
 	}
 
 	if m.installed != nil {
-		patterns = append(patterns, "/run/containerd/s/*")
+		for _, socket := range listSharedSockets() {
+			if !slices.Contains(m.foreignSockets, socket) {
+				left = append(left, "file "+socket)
+			}
+		}
 	}
 
 	for _, pattern := range patterns {
