@@ -60,10 +60,8 @@ func execute(conn *os.File, args []string) launch.Failure {
 		return launch.Failure{Message: "receive the order: " + err.Error()}
 	}
 
-	if order.Switch != nil {
-		if err := switchUser(order.UID, order.GID, *order.Switch); err != nil {
-			return launch.Failure{Message: "change the user: " + err.Error()}
-		}
+	if err := dropPrivileges(order); err != nil {
+		return launch.Failure{Message: "set the user and the capabilities: " + err.Error()}
 	}
 
 	if len(args) == 0 {
@@ -97,6 +95,16 @@ func execute(conn *os.File, args []string) launch.Failure {
 	err = syscall.Exec(path, args, env)
 
 	return launch.Failure{Message: "exec: " + strconv.Quote(args[0]) + ": " + err.Error()}
+}
+
+// dropPrivileges leaves only the ambient capabilities of the order. CRI-O makes all of them ambient in a privileged
+// container, so its programs would have them with any user.
+func dropPrivileges(order launch.Order) error {
+	if order.Switch != nil {
+		return switchUser(order.UID, order.GID, *order.Switch)
+	}
+
+	return unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
 }
 
 // switchUser gives up root, and all capabilities that the user must not have.
