@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -328,6 +329,9 @@ func (c Config) handOver(started *record, first *launcher, group *stats.Group, k
 	defer conn.Close()
 
 	handover := keeper.Handover{PID: first.process.PID, OOMFile: group.OOMFile()}
+	if cgroup.IsUnified(cgroup.Root) {
+		handover.PodOOMFile = stats.At(cgroup.Root, c.newDriver(started.IsSystemd).path(started.Pod)).OOMFile()
+	}
 
 	return handover.Send(keeperConn, conn.Fd(), first.process.FD())
 }

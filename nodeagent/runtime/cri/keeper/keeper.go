@@ -57,6 +57,9 @@ type Order struct {
 type Handover struct {
 	PID     int    `json:"pid"`
 	OOMFile string `json:"oom_file"` // file of the container's cgroup with the line oom_kill
+	// PodOOMFile is like OOMFile, for the cgroup of the pod. It is empty with cgroup version 1, in which a cgroup does
+	// not count the kills below it.
+	PodOOMFile string `json:"pod_oom_file,omitempty"`
 }
 
 // Send returns when the keeper has saved the result of the start, or has ended.
@@ -94,7 +97,10 @@ type keeper struct {
 	pidfd    int      // of the launcher, which is PID 1 of the container
 	state    State
 	oomFile  *os.File
-	buffer   [512]byte // for oomFile; a keeper without garbage stays small
+	buffer   [512]byte // for readOOMKills; a keeper without garbage stays small
+
+	podOOMFile  *os.File // may be nil
+	podOOMKills int      // when it was last read
 }
 
 // Run starts the program of a container, and returns after its end.
@@ -167,9 +173,8 @@ func (k *keeper) receiveLauncher(agent *os.File) error {
 	k.launcher = os.NewFile(uintptr(files[0]), "launcher")
 	k.pidfd = files[1]
 	k.state.PID = handover.PID
-	k.oomFile, err = os.Open(handover.OOMFile)
 
-	return err
+	return k.openOOMFiles(handover)
 }
 
 // report prints an error that must not end the keeper, because that would end its container.
@@ -261,19 +266,48 @@ func (k *keeper) watch(ended <-chan struct{}) {
 	}
 }
 
-// countOOMKills updates the state, unless the cgroup has been removed.
-func (k *keeper) countOOMKills() (isCounted bool) {
-	n, _ := k.oomFile.ReadAt(k.buffer[:], 0)
-	_, rest, _ := bytes.Cut(k.buffer[:n], []byte("\noom_kill "))
-	number, _, _ := bytes.Cut(rest, []byte("\n"))
+func (k *keeper) openOOMFiles(h Handover) (err error) {
+	if k.oomFile, err = os.Open(h.OOMFile); err != nil || h.PodOOMFile == "" {
+		return err
+	}
 
-	kills, err := strconv.Atoi(string(number))
-	if err == nil && kills > k.state.OOMKills {
+	k.podOOMFile, err = os.Open(h.PodOOMFile)
+	k.podOOMKills, _ = k.readOOMKills(k.podOOMFile)
+
+	return err
+}
+
+// countOOMKills updates the state, unless no cgroup has the count.
+//
+// systemd removes the cgroup of a container as soon as it is empty, often before the keeper has seen the end. The
+// cgroup of the pod stays. Its kills since the last call are then taken for those of this container.
+func (k *keeper) countOOMKills() (isCounted bool) {
+	podKills, hasPod := k.readOOMKills(k.podOOMFile) // first, so that no kill falls between the two
+
+	kills, isCounted := k.readOOMKills(k.oomFile)
+	if !isCounted && hasPod {
+		kills = k.state.OOMKills + podKills - k.podOOMKills
+	}
+
+	k.podOOMKills = podKills
+
+	if kills > k.state.OOMKills {
 		k.state.OOMKills = kills
 		k.state.OOMAt = time.Now()
 	}
 
-	return err == nil
+	return isCounted || hasPod
+}
+
+// readOOMKills fails if the file is nil, or its cgroup has been removed.
+func (k *keeper) readOOMKills(file *os.File) (kills int, ok bool) {
+	n, _ := file.ReadAt(k.buffer[:], 0)
+	_, rest, _ := bytes.Cut(k.buffer[:n], []byte("\noom_kill "))
+	number, _, _ := bytes.Cut(rest, []byte("\n"))
+
+	kills, err := strconv.Atoi(string(number))
+
+	return kills, err == nil
 }
 
 // kill ends all processes of the container, because they are in the PID namespace of the first.
