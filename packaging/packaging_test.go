@@ -52,7 +52,7 @@ func readFile(t *testing.T, path string) string {
 }
 
 func TestUnitsAreValid(t *testing.T) {
-	paths, err := filepath.Glob("systemd/*")
+	paths, err := filepath.Glob("systemd/*.[st]*") // services and timers
 	if err != nil || len(paths) < 4 {
 		t.Fatalf("got units %v, %v, want at least 4", paths, err)
 	}
@@ -267,6 +267,32 @@ func (m *machine) dpkg(args ...string) (calls string) {
 	b, _ := os.ReadFile(m.log)
 
 	return string(b)
+}
+
+// TestShutdownLeavesSlicesRunning checks that systemd does not signal the containers of a CRI runtime at a shutdown,
+// before nodeagent-pods.service stops them in order.
+func TestShutdownLeavesSlicesRunning(t *testing.T) {
+	testkit.Require(t, testkit.Program("systemd-analyze"))
+
+	m := newMachine(t)
+	m.dpkg(append([]string{"--install"}, m.build("1.0.0")...)...)
+
+	for slice, want := range map[string]bool{
+		"clusterd.slice":           false,
+		"clusterd-w1.slice":        false,
+		"clusterd-w1-pods-a.slice": false,
+		"other.slice":              true,
+	} {
+		dump := exec.Command("systemd-analyze", "verify", "--man=no", slice)
+		dump.Env = append(os.Environ(),
+			"SYSTEMD_LOG_LEVEL=debug",
+			"SYSTEMD_UNIT_PATH="+filepath.Join(m.root, "usr/lib/systemd/system"))
+
+		out, err := dump.CombinedOutput()
+		if got := strings.Contains(string(out), "Conflicts: shutdown.target"); err != nil || got != want {
+			t.Errorf("a shutdown stops %s: got %t (%v), want %t\n%s", slice, got, err, want, out)
+		}
+	}
 }
 
 func TestPackages(t *testing.T) {

@@ -70,6 +70,7 @@ func (s *Supervisor) Clean(ctx context.Context) error {
 		network.Clean(),
 		hostfirewall.Clean(),
 		removeCgroup(s.cfg.Cgroup),
+		cri.RemoveSlices(ctx, s.cfg.Cgroup), // an earlier runtime may have had them
 	)
 }
 

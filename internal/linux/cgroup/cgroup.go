@@ -188,6 +188,14 @@ func FindDirs(root, group string) []string {
 	return dirs
 }
 
+// HasChildren reports whether a cgroup has others below it, in any hierarchy.
+func HasChildren(root, group string) bool {
+	return slices.ContainsFunc(FindDirs(root, group), func(dir string) bool {
+		entries, _ := os.ReadDir(dir)
+		return slices.ContainsFunc(entries, fs.DirEntry.IsDir)
+	})
+}
+
 // RemoveIfEmpty removes a cgroup from each hierarchy in which it has no processes and no children.
 func RemoveIfEmpty(root, group string) {
 	for _, dir := range FindDirs(root, group) {

@@ -171,3 +171,15 @@ func TestOpenSocketMemory(t *testing.T) {
 		t.Errorf("got %d, want 4096, and 0 without the file", read())
 	}
 }
+
+func TestHasChildren(t *testing.T) {
+	root := t.TempDir()
+	createFile(t, filepath.Join(root, "cpu/a/cgroup.procs"), "")
+	createFile(t, filepath.Join(root, "pids/a/b/cgroup.procs"), "")
+
+	for group, want := range map[string]bool{"/a": true, "/a/b": false, "/missing": false} {
+		if got := HasChildren(root, group); got != want {
+			t.Errorf("%s: got %t, want %t", group, got, want)
+		}
+	}
+}

@@ -50,14 +50,10 @@ func (d systemdDriver) unit(pod string) string { return path.Base(d.path(pod)) }
 
 // create starts the slices. runc would do that too, but then their properties would stay after their end.
 func (d systemdDriver) create(ctx context.Context, pod string) error {
+	properties := []systemd.Property{systemd.PropDescription("Pods of clusterd")}
+
 	return callSystemd(ctx, func(conn *systemd.Conn) error {
 		for _, unit := range []string{d.unit(""), d.unit(pod)} {
-			properties := []systemd.Property{
-				systemd.PropDescription("Pods of clusterd"),
-				// At shutdown, nodeagent-pods.service stops the pods.
-				{Name: "DefaultDependencies", Value: dbus.MakeVariant(false)},
-			}
-
 			_, err := conn.StartTransientUnitContext(ctx, unit, "replace", properties, nil)
 			if err != nil && !isSystemdError(err, unitExists) {
 				return fmt.Errorf("start %s: %w", unit, err)
@@ -123,19 +119,53 @@ func (d systemdDriver) listLimits(c *record, group string, processes int64) map[
 }
 
 func (d systemdDriver) remove(ctx context.Context, pod string) error {
-	if len(cgroup.FindDirs(cgroup.Root, d.path(pod))) == 0 {
+	return removeSlice(ctx, d.path(pod))
+}
+
+// RemoveSlices removes the slices that systemd has for a node without pods. node is a cgroup as in Config.
+func RemoveSlices(ctx context.Context, node string) error {
+	for group := toSlices(node); group != "/"; group = path.Dir(group) {
+		if err := removeSlice(ctx, group); err != nil {
+			return err
+		}
+
+		if cgroup.HasChildren(cgroup.Root, path.Dir(group)) { // such as those of another node
+			break
+		}
+	}
+
+	return nil
+}
+
+// removeSlice stops the slice of a cgroup with all units below it, if it exists.
+func removeSlice(ctx context.Context, group string) error {
+	if len(cgroup.FindDirs(cgroup.Root, group)) == 0 {
 		return nil
 	}
 
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	unit := path.Base(group)
+
 	err := callSystemd(ctx, func(conn *systemd.Conn) error {
-		_, err := conn.StopUnitContext(ctx, d.unit(pod), "replace", nil)
-		return err
+		done := make(chan string, 1)
+		if _, err := conn.StopUnitContext(ctx, unit, "replace", done); err != nil {
+			return err
+		}
+
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	})
 	if err != nil && !isSystemdError(err, noSuchUnit) {
-		return fmt.Errorf("stop %s: %w", d.unit(pod), err)
+		return fmt.Errorf("stop %s: %w", unit, err)
 	}
 
-	_, err = cgroup.Remove(cgroup.Root, d.path(pod)) // version 1 has hierarchies that only runc uses
+	_, err = cgroup.Remove(cgroup.Root, group) // version 1 has hierarchies that only runc uses
 
 	return err
 }
