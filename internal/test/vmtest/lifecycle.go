@@ -106,8 +106,13 @@ sleep 10`) // so that the agent starts under load, too
 // signalLogDir is the directory on the machine where the pod of the reboot step records its signals.
 const signalLogDir = "/var/log/stops"
 
-// testReboot checks that a reboot stops pods with their stop signals, and that they start again.
 func (s *suite) testReboot() error {
+	defer s.checkEdgeIsConfined()
+	return s.reboot()
+}
+
+// reboot checks that a reboot stops pods with their stop signals, and that they start again.
+func (s *suite) reboot() error {
 	recordSignals := func(container string) api.Container {
 		c := shell(fmt.Sprintf(
 			`for s in TERM QUIT USR1; do trap "echo %s $s >>/notes/log; exit" $s; done; while :; do sleep 0.2; done`,
@@ -172,7 +177,6 @@ func (s *suite) testReboot() error {
 	s.check("the first app serves after a reboot", s.serves)
 	s.check("the app with a stop signal runs after a reboot", s.runs("stops", "declared"))
 	s.checkNetwork("after a reboot")
-	s.checkEdgeIsConfined()
 
 	_, err = s.run("clusterd delete namespace stops --force")
 

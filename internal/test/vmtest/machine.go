@@ -24,8 +24,9 @@ import (
 const bootLimit = 10 * time.Minute
 
 // kernelOptions make emulation faster. With random addresses, qemu translates a program again
-// each time it starts. Without the TSC, reading the clock is an access to a device.
-const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable mitigations=off cryptomgr.notests"
+// each time it starts. Without the TSC, reading the clock is an access to a device. With precise timers,
+// the short sleeps of Go programs take much of the CPU.
+const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off cryptomgr.notests"
 
 // machine is a virtual machine with Debian 12. The host can reach its ssh and API ports.
 // The machine has no access to any network.
@@ -141,7 +142,7 @@ func (m *machine) run(ctx context.Context, script string) (string, error) {
 	var out, stderr bytes.Buffer
 
 	cmd := m.ssh(ctx, "bash", "-s")
-	cmd.Stdin = strings.NewReader(script)
+	cmd.Stdin = strings.NewReader("{\n" + script + "\n} </dev/null") // no command may read the rest of the script
 	cmd.Stdout = &out
 	cmd.Stderr = &stderr
 

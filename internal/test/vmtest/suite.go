@@ -98,19 +98,19 @@ func (s *suite) succeeds(script string) func() error { return s.prints(script) }
 func (s *suite) follow(section string) error { return s.followGuide("operations.md", section) }
 
 // followGuide executes a section of a guide: it writes the settings files and runs the
-// commands. It replaces what the machine cannot do.
-func (s *suite) followGuide(name, section string) error {
+// commands. It replaces what the machine cannot do, and the pairs of old and new text in edits.
+func (s *suite) followGuide(name, section string, edits ...string) error {
 	guide, err := os.ReadFile("docs/guides/" + name)
 	if err != nil {
 		return err
 	}
 
 	// The machine has no access to a registry, and nobody answers questions.
-	text := strings.NewReplacer(
+	text := strings.NewReplacer(append(edits,
 		"nginx:1.27", "nginx:1.0",
 		"apt-get install", "apt-get install -qq -y",
 		"apt-get purge", "apt-get purge -qq -y",
-	).Replace(string(guide))
+	)...).Replace(string(guide))
 
 	script := "set -e\nexport DEBIAN_FRONTEND=noninteractive TF_CLI_ARGS_apply=-auto-approve\n"
 	found := false
