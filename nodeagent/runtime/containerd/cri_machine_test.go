@@ -235,7 +235,7 @@ func TestCRIVerifyNamesTheWayOut(t *testing.T) {
 func addForeignNetwork(t *testing.T, n *criNode) {
 	const (
 		list   = `{"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "other"}]}`
-		result = `{"cniVersion": "0.4.0", "interfaces": [{"name": "eth0"}], ` +
+		result = `{"cniVersion": "0.4.0", "supportedVersions": ["0.4.0"], "interfaces": [{"name": "eth0"}], ` +
 			`"ips": [{"version": "4", "interface": 0, "address": "10.88.0.2/16"}]}`
 	)
 
@@ -247,6 +247,10 @@ func addForeignNetwork(t *testing.T, n *criNode) {
 
 // addForeignLoopback installs a plugin that acts like the standard one.
 func addForeignLoopback(t *testing.T, n *criNode) {
+	if os.Getenv(criSocketVariable) != "" {
+		t.Skip("only containerd calls the plugin loopback")
+	}
+
 	writeProgram(t, n.etc+"/clusterd/cni/bin/loopback", `#!/bin/sh
 [ "$CNI_COMMAND" = DEL ] && nsenter --net="$CNI_NETNS" ip link set lo down
 echo '{"cniVersion": "0.3.1"}'

@@ -3,7 +3,6 @@
 package containerd_test
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +31,8 @@ import (
 //
 // They use Debian's containerd. For another runtime, such as CRI-O, set CLUSTERD_TEST_CRI to its socket, and
 // CLUSTERD_TEST_CRI_START to a shell command that runs it. It must run in the namespaces of the test. The command
-// finds the files of cri.Settings for CRI-O below $ETC.
+// finds the files of cri.Settings for CRI-O below $ETC. What a reboot deletes belongs below $STATE: the state of
+// containers, and the mounts of their namespaces.
 const (
 	criSocketVariable = "CLUSTERD_TEST_CRI"
 	criStartVariable  = "CLUSTERD_TEST_CRI_START"
@@ -46,7 +46,8 @@ type criNode struct {
 	config   cri.Config
 	etc      string
 	daemon   *installed.Daemon
-	stateDir string // of containerd; empty for another runtime
+	stateDir string // of the runtime; a reboot deletes it
+	shimMark string // text in the arguments of the runtime's shims or monitors
 	client   criapi.RuntimeServiceClient
 	images   criapi.ImageServiceClient
 
@@ -83,6 +84,10 @@ func newCRINode(tb testing.TB, settings ...string) *criNode {
 	must(tb, os.Symlink(store.dir+"/bin/clusterd-runc", n.config.ProgramDir+"/clusterd-runc"))
 
 	if socket := os.Getenv(criSocketVariable); socket != "" {
+		if len(settings) > 0 {
+			tb.Skip("this test has settings for containerd")
+		}
+
 		n.startOther(tb, socket)
 	} else {
 		n.startContainerd(tb, settings)
@@ -148,6 +153,7 @@ func (n *criNode) startContainerd(tb testing.TB, settings []string) {
 
 	n.daemon = daemon.Daemon
 	n.stateDir = daemon.State
+	n.shimMark = "-address\x00" + daemon.Address
 	n.config.Address = daemon.Address
 }
 
@@ -156,7 +162,9 @@ func (n *criNode) startOther(tb testing.TB, socket string) {
 
 	n.writeSettings(tb, cri.CRIO)
 	n.config.Address = socket
-	n.daemon = installed.StartOther(tb, socket, os.Getenv(criStartVariable), "ETC="+n.etc)
+	n.stateDir = filepath.Dir(n.etc) + "/state"
+	n.shimMark = n.stateDir + "/"
+	n.daemon = installed.StartOther(tb, socket, os.Getenv(criStartVariable), "ETC="+n.etc, "STATE="+n.stateDir)
 }
 
 func (n *criNode) open(tb testing.TB) {
@@ -270,7 +278,7 @@ func (n *criNode) listRemains() (left []string) {
 		left = append(left, fmt.Sprint("shim ", pid))
 	}
 
-	below, _ := mounts.Below(n.config.RunDir, cmp.Or(n.stateDir, "/run/netns/"))
+	below, _ := mounts.Below(n.config.RunDir, n.stateDir)
 	for _, mount := range below {
 		left = append(left, "mount "+mount.Mountpoint)
 	}
@@ -286,7 +294,7 @@ func (n *criNode) listRemains() (left []string) {
 }
 
 func (n *criNode) listKeepers() []int { return findProcesses("keep\x00" + n.config.RunDir + "/") }
-func (n *criNode) listShims() []int   { return findProcesses("-address\x00" + n.config.Address) }
+func (n *criNode) listShims() []int   { return findProcesses(n.shimMark) }
 
 // findProcesses returns the processes with a text in their arguments, which are separated by zero bytes.
 func findProcesses(text string) (pids []int) {
