@@ -93,6 +93,7 @@ func (n *Node) newChecks() []agent.Check {
 		FindBlocked:       n.network.FindBlocked,
 		ExplainBlocked:    n.hostFirewalls.Explain,
 		Lookup:            health.NewLookup(ResolverAddress.String()),
+		KnowsServices:     n.resolver.KnowsServices,
 		ServerTime:        health.NewServerTime(n.servers.Client),
 	})
 }

@@ -129,6 +129,14 @@ func (s *Server) Address() netip.AddrPort {
 	return s.udp.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
+// KnowsServices reports whether the server has got the services. Until then, no name of the cluster resolves.
+func (s *Server) KnowsServices() bool {
+	s.zone.mu.RLock()
+	defer s.zone.mu.RUnlock()
+
+	return s.zone.isKnown
+}
+
 // Run answers queries until ctx ends.
 func (s *Server) Run(ctx context.Context) error {
 	select {

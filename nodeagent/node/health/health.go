@@ -57,6 +57,8 @@ type Parts struct {
 	ExplainBlocked func([]network.Traffic) string
 	// Lookup queries the resolver for pods. See NewLookup.
 	Lookup func(ctx context.Context, name string) error
+	// KnowsServices reports whether that resolver has got the services of the cluster.
+	KnowsServices func() bool
 	// ServerTime returns the time of a server. See NewServerTime.
 	ServerTime func(ctx context.Context) (time.Time, error)
 }
@@ -251,6 +253,8 @@ func (p Parts) checkDNS(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
+	knewServices := p.KnowsServices()
+
 	err := p.Lookup(ctx, "health.cluster.local.")
 	if err == nil {
 		return nil
@@ -258,6 +262,11 @@ func (p Parts) checkDNS(ctx context.Context) error {
 
 	if answer, ok := errors.AsType[*net.DNSError](err); ok && answer.IsNotFound {
 		return nil
+	}
+
+	if !knewServices {
+		return errors.New("the resolver for pods has not got the services from a server yet: " +
+			"if this lasts, check that the servers run, and that the node reaches their API")
 	}
 
 	return fmt.Errorf("the resolver for pods does not answer (%w): "+

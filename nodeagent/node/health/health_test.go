@@ -102,6 +102,16 @@ func TestNodeChecks(t *testing.T) {
 	}
 }
 
+func TestResolverWithoutServicesPointsToTheServers(t *testing.T) {
+	parts := Parts{
+		Lookup:        func(context.Context, string) error { return &net.DNSError{IsTemporary: true} },
+		KnowsServices: func() bool { return false },
+	}
+	if err := parts.checkDNS(t.Context()); err == nil || !strings.Contains(err.Error(), "servers run") {
+		t.Errorf("got %v, want advice about the servers", err)
+	}
+}
+
 func TestProbesWithoutResultAreInconclusive(t *testing.T) {
 	parts := Parts{FindBlocked: func(context.Context) ([]network.Traffic, error) { return nil, unix.EMFILE }}
 	if err := parts.checkFirewalls(t.Context()); !errors.Is(err, agent.ErrInconclusive) {
@@ -144,6 +154,7 @@ func healthyParts(t *testing.T) Parts {
 		Tunnels:        func() error { return nil },
 		ServiceRules:   func() error { return nil },
 		Lookup:         func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
+		KnowsServices:  func() bool { return true },
 		ServerTime:     func(context.Context) (time.Time, error) { return time.Now(), nil },
 	}
 }
