@@ -3,6 +3,7 @@
 package command
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -70,7 +71,9 @@ func (s *runtimeSetup) run(out io.Writer) error {
 	}
 
 	if kind := s.cfg.Runtime.Kind; kind != choice.CRI {
-		fmt.Fprintf(out, "The runtime %s needs no settings. Only --runtime cri does.\n", kind)
+		fmt.Fprintf(out, "The runtime %s needs no settings. Only cri does: "+
+			"add --runtime cri, or --config with a file that has it.\n", kind)
+
 		return nil
 	}
 
@@ -131,10 +134,13 @@ func (s *runtimeSetup) findProduct() (cri.Product, error) {
 		product = cri.Product(strings.TrimSuffix(filepath.Base(found.Address), ".sock"))
 	}
 
-	if product != cri.Containerd && product != cri.CRIO {
-		return "", fmt.Errorf("--product must be containerd or crio, got %q; "+
-			"without it, the runtime must have the socket containerd.sock or crio.sock", s.product)
+	switch {
+	case product == cri.Containerd || product == cri.CRIO:
+		return product, nil
+	case s.product == "":
+		return "", errors.New("found no socket with the name containerd.sock or crio.sock: " +
+			"add --product containerd or --product crio")
 	}
 
-	return product, nil
+	return "", fmt.Errorf("--product must be containerd or crio, got %q", s.product)
 }

@@ -20,7 +20,8 @@ func TestRuntimeSetup(t *testing.T) {
 		hasFiles bool
 	}{
 		{"Docker", []string{"--runtime", "docker", "--write"}, "needs no settings", false},
-		{"unknown product", []string{"--runtime", "cri", "--runtime-address", "/x.sock"}, "--product must be", false},
+		{"unknown socket", []string{"--runtime", "cri", "--runtime-address", "/x.sock"}, "add --product", false},
+		{"unknown product", []string{"--runtime", "cri", "--product", "docker"}, "--product must be", false},
 		{"show", crio, "add --write", false},
 		{"write", append(crio, "--write"), "systemctl restart crio nodeagent", true},
 		{"again", crio, "up to date", true},

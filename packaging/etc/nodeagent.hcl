@@ -42,7 +42,7 @@
 #registries_dir = "/etc/clusterd/registries"
 
 # What runs the containers: builtin, containerd, docker or cri. By default, its socket is looked
-# for at the usual paths. `nodeagent runtime setup` shows the settings that the runtime needs.
+# for at the usual paths. For cri, run: nodeagent runtime setup --config /etc/clusterd/nodeagent.hcl
 #runtime         = "builtin"
 #runtime_address = "/run/containerd/containerd.sock"
 

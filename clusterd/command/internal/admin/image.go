@@ -169,6 +169,10 @@ func addDefaultTag(image string) string {
 
 func (c commands) loadFile(ctx context.Context, cl *client.Client, path string) error {
 	f, err := os.Open(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return errors.New("no such file: for an image of the local Docker, add --from-docker")
+	}
+
 	if err != nil {
 		return err
 	}

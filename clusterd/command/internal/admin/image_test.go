@@ -1,6 +1,9 @@
 package admin
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestOneNameLoadsOneImageOfDocker(t *testing.T) {
 	for image, want := range map[string]string{
@@ -12,5 +15,12 @@ func TestOneNameLoadsOneImageOfDocker(t *testing.T) {
 		if got := addDefaultTag(image); got != want {
 			t.Errorf("%s: got %s, want %s", image, got, want)
 		}
+	}
+}
+
+func TestNameInPlaceOfFilePointsToDocker(t *testing.T) {
+	err := commands{}.loadFile(t.Context(), nil, "web:1")
+	if err == nil || !strings.Contains(err.Error(), "add --from-docker") {
+		t.Errorf("got %v, want the way out", err)
 	}
 }
