@@ -121,6 +121,7 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 	if check.IsAwaited {
 		endWait = sync.OnceFunc(c.awaited.Done)
 	}
+
 	defer endWait()
 
 	for {

@@ -167,6 +167,7 @@ func askResolver(ctx context.Context, from netns.NsHandle, protocol string, reso
 	if err != nil {
 		return err
 	}
+
 	defer conn.Close()
 
 	if protocol == "tcp" {
@@ -196,6 +197,7 @@ func receiveDatagram(ctx context.Context, ns netns.NsHandle, at netip.Addr, send
 	if err != nil {
 		return err
 	}
+
 	defer conn.Close()
 
 	if err := send(netip.AddrPortFrom(at, conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())); err != nil {

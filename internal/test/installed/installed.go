@@ -91,7 +91,7 @@ func newDir(t testing.TB) string {
 	t.Helper()
 	testkit.Require(t, testkit.Root, Programs)
 
-	dir, err := os.MkdirTemp("/tmp", "in")
+	dir, err := os.MkdirTemp("/tmp", "in") //nolint:usetesting // t.TempDir is too long for sockets
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,10 +10,10 @@ func TestRepeatedLossesOfASandboxBackOff(t *testing.T) {
 
 	now := noon
 
-	for _, seconds := range []time.Duration{0, 1, 2, 4, 8, 16, 30, 30} {
+	for _, seconds := range []int{0, 1, 2, 4, 8, 16, 30, 30} {
 		loss.Begin(now)
 
-		if got, want := loss.resetAt().Sub(now), seconds*time.Second; got != want {
+		if got, want := loss.resetAt().Sub(now), time.Duration(seconds)*time.Second; got != want {
 			t.Errorf("delay after %d repeats = %s, want %s", loss.Repeats, got, want)
 		}
 

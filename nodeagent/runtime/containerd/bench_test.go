@@ -4,7 +4,9 @@ package containerd_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"path"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -72,29 +74,58 @@ func BenchmarkPodStart(b *testing.B) {
 	}
 }
 
-// BenchmarkPodStartInstalled measures the same start on Debian's containerd and on the built-in one, in turns.
-func BenchmarkPodStartInstalled(b *testing.B) {
-	machines := []*machine{acquireBuiltinMachine(b), newInstalledMachine(b, startInstalled(b, "containerd"))}
-	took := make([][]time.Duration, len(machines))
-	logs := b.TempDir()
+// BenchmarkOtherRuntimes measures the start of BenchmarkPodStart on each other runtime, in turns with the built-in one.
+func BenchmarkOtherRuntimes(b *testing.B) {
+	for _, kind := range []string{"containerd", "docker"} {
+		b.Run(kind, func(b *testing.B) {
+			builtin := acquireBuiltinMachine(b)
+			other := newInstalledMachine(b, startInstalled(b, kind))
 
-	for b.Loop() {
-		for i, m := range machines {
-			start := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
-				return startWithRuntime(b.Context(), m.runtime, id, filepath.Join(logs, id), sandbox)
+			sandbox := other.sandbox
+			if kind == "docker" { // the containerd that dockerd starts lacks user namespaces
+				sandbox = other.hostUsersSandbox
 			}
 
-			name := fmt.Sprintf("turn-%d-%d", i, len(took[i]))
-			took[i] = append(took[i], together(b, 1, name, m.sandbox, start)...)
-		}
+			compareStarts(b, builtin, other.runtime, sandbox)
+		})
 	}
 
-	builtin := quantile(took[0], 0.5).Seconds()
-	installed := quantile(took[1], 0.5).Seconds()
+	b.Run("cri", func(b *testing.B) {
+		node := newCRINode(b)
+		compareStarts(b, node.store, node, node.store.hostUsersSandbox)
+	})
+}
 
-	b.ReportMetric(builtin*1000, "p50-builtin-ms")
-	b.ReportMetric(installed*1000, "p50-ms")
-	b.ReportMetric(installed/builtin, "p50-ratio")
+// sandboxFunc creates the namespaces of a pod.
+type sandboxFunc func(tb testing.TB, pod string) runtime.Sandbox
+
+// compareStarts reports the median time of a pod's start on another runtime, and its ratio to the built-in one.
+func compareStarts(b *testing.B, builtin *machine, other runtime.Containers, otherSandbox sandboxFunc) {
+	b.Helper()
+
+	logs := b.TempDir()
+	measure := func(name string, r runtime.Containers, sandbox sandboxFunc) []time.Duration {
+		return together(b, 1, name, sandbox, func(id string, s runtime.Sandbox) (func(context.Context) error, error) {
+			end, err := startWithRuntime(b.Context(), r, id, filepath.Join(logs, id), s)
+
+			return func(ctx context.Context) error { return errors.Join(end(ctx), r.RemovePod(ctx, id)) }, err
+		})
+	}
+
+	var onBuiltin, onOther []time.Duration
+
+	for b.Loop() {
+		turn := fmt.Sprintf("%s-%d", path.Base(b.Name()), len(onOther))
+		onBuiltin = append(onBuiltin, measure("builtin-"+turn, builtin.runtime, builtin.sandbox)...)
+		onOther = append(onOther, measure(turn, other, otherSandbox)...)
+	}
+
+	builtinMedian := quantile(onBuiltin, 0.5).Seconds()
+	otherMedian := quantile(onOther, 0.5).Seconds()
+
+	b.ReportMetric(builtinMedian*1000, "p50-builtin-ms")
+	b.ReportMetric(otherMedian*1000, "p50-ms")
+	b.ReportMetric(otherMedian/builtinMedian, "p50-ratio")
 }
 
 // together starts n containers at once, reports the duration of each start, and removes
@@ -103,7 +134,7 @@ func together(
 	b *testing.B,
 	n int,
 	name string,
-	newSandbox func(tb testing.TB, pod string) runtime.Sandbox,
+	newSandbox sandboxFunc,
 	start func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error),
 ) []time.Duration {
 	b.Helper()

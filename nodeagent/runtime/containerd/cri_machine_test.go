@@ -4,7 +4,6 @@ package containerd_test
 
 import (
 	"archive/tar"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,7 +17,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
@@ -492,29 +490,4 @@ func startKillingProxy(t *testing.T, address, socket string, fatalStep int) stri
 	go func() { _ = server.Serve(listener) }()
 
 	return socket
-}
-
-// BenchmarkPodStartCRI measures the start of BenchmarkPodStart by CRI and on the built-in containerd, in turns.
-func BenchmarkPodStartCRI(b *testing.B) {
-	n := newCRINode(b)
-	logs := b.TempDir()
-
-	measure := func(name string, r runtime.Containers, sandbox func(testing.TB, string) runtime.Sandbox) []time.Duration {
-		return together(b, 1, name, sandbox, func(id string, s runtime.Sandbox) (func(context.Context) error, error) {
-			end, err := startWithRuntime(b.Context(), r, id, filepath.Join(logs, id), s)
-
-			return func(ctx context.Context) error { return errors.Join(end(ctx), r.RemovePod(ctx, id)) }, err
-		})
-	}
-
-	var builtin, ours []time.Duration
-
-	for b.Loop() {
-		builtin = append(builtin, measure(fmt.Sprint("builtin-", len(ours)), n.store.runtime, n.store.sandbox)...)
-		ours = append(ours, measure(fmt.Sprint("cri-", len(ours)), n, n.store.hostUsersSandbox)...)
-	}
-
-	b.ReportMetric(quantile(builtin, 0.5).Seconds()*1000, "p50-builtin-ms")
-	b.ReportMetric(quantile(ours, 0.5).Seconds()*1000, "p50-ms")
-	b.ReportMetric(quantile(ours, 0.5).Seconds()/quantile(builtin, 0.5).Seconds(), "p50-ratio")
 }

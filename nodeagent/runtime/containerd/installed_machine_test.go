@@ -88,7 +88,7 @@ func newInstalledMachine(tb testing.TB, daemon *installedDaemon) *machine {
 
 	pool.require(tb)
 
-	dir, err := os.MkdirTemp(pool.dir, "")
+	dir, err := os.MkdirTemp(pool.dir, "") //nolint:usetesting // it must outlive the test
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -75,6 +75,7 @@ func (c *record) signal(number syscall.Signal) error {
 	if err != nil {
 		return err
 	}
+
 	defer process.Release()
 
 	process.Signal(number)

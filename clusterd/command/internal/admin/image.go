@@ -176,6 +176,7 @@ func (c commands) loadFile(ctx context.Context, cl *client.Client, path string) 
 	if err != nil {
 		return err
 	}
+
 	defer f.Close()
 
 	return c.changeImages(ctx, cl, client.Request{

@@ -112,6 +112,7 @@ func (v *View) ReadFile(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	defer file.Close()
 
 	if size > maxFileSize {

@@ -40,6 +40,7 @@ func TestKillIsCountedAfterTheCgroupIsRemoved(t *testing.T) {
 			if err := k.openOOMFiles(handover); err != nil {
 				t.Fatal(err)
 			}
+
 			defer k.podOOMFile.Close()
 
 			setKills(pod, 4) // of another container
