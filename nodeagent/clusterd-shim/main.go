@@ -18,9 +18,13 @@ package main
 
 import (
 	"context"
+	"errors"
+	"io"
 	"os"
+	"os/exec"
 	"runtime"
 
+	"github.com/containerd/containerd/api/types"
 	"github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2/manager"
 	"github.com/containerd/containerd/v2/pkg/shim"
 	"github.com/containerd/log"
@@ -50,5 +54,16 @@ func main() {
 	}
 }
 
-// commands has the other commands that containerd runs: those of its own shim, with our Stop.
+// commands has the other commands that containerd runs: those of its own shim, with our Info and Stop.
 type commands struct{ shim.Shim }
+
+// Info describes the shim, also on a machine without runc in its PATH. containerd first asks without naming our
+// runc. After a failure, it would log an error and ask again for each container.
+func (c commands) Info(ctx context.Context, options io.Reader) (*types.RuntimeInfo, error) {
+	info, err := c.Shim.Info(ctx, options)
+	if errors.Is(err, exec.ErrNotFound) {
+		return &types.RuntimeInfo{Name: c.Name()}, nil
+	}
+
+	return info, err
+}

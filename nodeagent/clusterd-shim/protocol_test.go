@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	bootapi "github.com/containerd/containerd/api/runtime/bootstrap/v1"
+	"github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2/manager"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 )
@@ -64,5 +65,14 @@ func TestParametersNeedNoFlags(t *testing.T) {
 	params, isLegacy, err := readParams([]string{startCommand}, bytes.NewReader(input))
 	if err != nil || isLegacy || params.InstanceID != "web" {
 		t.Errorf("got %v and legacy %t (%v), want web in the new protocol", params, isLegacy, err)
+	}
+}
+
+func TestInfoNeedsNoRuncOfTheMachine(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+
+	info, err := commands{manager.NewShimManager("shim")}.Info(t.Context(), strings.NewReader(""))
+	if err != nil || info.GetName() != "shim" {
+		t.Errorf("got %v, %v; want the name of the shim", info, err)
 	}
 }
