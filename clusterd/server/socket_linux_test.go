@@ -5,7 +5,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -136,32 +136,33 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 	}()
 
 	connectAs := func(uid int) string {
-		received := make(chan string)
-		go func() {
-			runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+		var received []byte
 
-			if uid != 0 {
-				const unchanged = ^uintptr(0)
+		err := thread.Run(func() error {
+			const unchanged = ^uintptr(0)
 
-				_, _, err := syscall.RawSyscall(syscall.SYS_SETRESUID, unchanged, uintptr(uid), unchanged)
-				if err != 0 {
-					t.Error(err)
-				}
+			if _, _, err := syscall.RawSyscall(syscall.SYS_SETRESUID, unchanged, uintptr(uid), unchanged); err != 0 {
+				return err
 			}
 
 			c, err := net.Dial("unix", "@"+t.Name())
 			if err != nil {
-				received <- err.Error()
-				return
+				return err
 			}
 			defer c.Close()
+
 			_ = c.SetDeadline(time.Now().Add(testkit.Timeout))
 			b := make([]byte, 8)
 			n, _ := c.Read(b)
-			received <- string(b[:n])
-		}()
+			received = b[:n]
 
-		return <-received
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return string(received)
 	}
 	if got := connectAs(65534); got != "" {
 		t.Errorf("user nobody received %q, want a closed connection", got)

@@ -3,18 +3,17 @@
 package command
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 
 	"github.com/vishvananda/netns"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -99,17 +98,16 @@ func (h *host) listenInPod(pod *api.Pod, address string) {
 
 	var listener net.Listener
 
-	done := make(chan error)
+	err = thread.Run(func() (err error) {
+		if err := netns.Set(ns); err != nil {
+			return err
+		}
 
-	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
-
-		enterErr := netns.Set(ns)
 		listener, err = net.Listen("tcp", address)
-		done <- errors.Join(enterErr, err)
-	}()
 
-	if err := <-done; err != nil {
+		return err
+	})
+	if err != nil {
 		h.Fatal(err)
 	}
 

@@ -17,6 +17,8 @@ func Run(f func() error) error {
 	done := make(chan error, 1)
 
 	go func() {
+		defer close(done) // f may end the goroutine, as a failing test does
+
 		runtime.LockOSThread() // the thread ends with the goroutine, unless it is unlocked
 
 		if unix.Gettid() == unix.Getpid() {

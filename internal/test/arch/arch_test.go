@@ -184,3 +184,32 @@ func TestMachineTestsHaveOwnMounts(t *testing.T) {
 		}
 	}
 }
+
+// TestNamespacesChangeOnOwnThreads checks that files use thread.Run instead of locking a thread themselves. A goroutine
+// may get the main thread, and /proc/self would then show the other namespace for the rest of the process.
+func TestNamespacesChangeOnOwnThreads(t *testing.T) {
+	changes := regexp.MustCompile(`netns\.(New|Set)\(|unix\.(Setns|Unshare)\(`)
+	exempt := []string{"arch", "testkit", "peers"} // this test, and two that execute a program on that thread
+
+	for _, p := range packages(t) {
+		if slices.Contains(exempt, filepath.Base(p.Dir)) {
+			continue
+		}
+
+		files, err := filepath.Glob(filepath.Join(p.Dir, "*.go"))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, path := range files {
+			source, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			if changes.Match(source) && bytes.Contains(source, []byte("runtime.LockOSThread()")) {
+				t.Errorf("%s locks a thread and changes namespaces: use thread.Run", path)
+			}
+		}
+	}
+}

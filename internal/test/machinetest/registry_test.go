@@ -12,14 +12,12 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
 // registry serves one image to the nodes of a cluster. It listens on the loopback address
@@ -128,54 +126,20 @@ func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// listenIn listens in a network namespace. The socket stays there, while the thread returns
-// to its own namespace: /proc shows the process in the namespace of its main thread, and
-// removing a namespace kills the processes in it.
+// listenIn listens in the network namespace that is the file at a path.
 func listenIn(t *testing.T, space, address string) net.Listener {
 	t.Helper()
 
-	type made struct {
-		net.Listener
-		error
-	}
-	out := make(chan made)
-	go func() {
-		runtime.LockOSThread()
+	var (
+		listener net.Listener
+		err      error
+	)
 
-		l, err := listenThere(space, address)
-		if err == nil {
-			runtime.UnlockOSThread()
-		}
+	networktest.At(t, space).Do(func() { listener, err = net.Listen("tcp", address) })
 
-		out <- made{l, err}
-	}()
-
-	m := <-out
-	if m.error != nil {
-		t.Fatalf("listen on %s in %s: %v", address, space, m.error)
-	}
-
-	return m.Listener
-}
-
-func listenThere(space, address string) (net.Listener, error) {
-	home, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
-		return nil, err
-	}
-	defer home.Close()
-
-	there, err := os.Open(space)
-	if err != nil {
-		return nil, err
-	}
-	defer there.Close()
-
-	if err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET); err != nil {
-		return nil, err
+		t.Fatalf("listen on %s in %s: %v", address, space, err)
 	}
 
-	l, err := net.Listen("tcp", address)
-
-	return l, errors.Join(err, unix.Setns(int(home.Fd()), unix.CLONE_NEWNET))
+	return listener
 }

@@ -13,8 +13,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"runtime"
 	"testing"
 	"time"
 
@@ -22,6 +20,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -78,14 +77,11 @@ func New(t testing.TB, n int) []*Machine {
 func create(t testing.TB, name string) *Machine {
 	t.Helper()
 	m := &Machine{Name: name, ns: netns.None()}
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
-		ns, err := netns.New()
-		m.ns = ns
-		done <- err
-	}()
-	must(t, <-done)
+
+	must(t, thread.Run(func() (err error) {
+		m.ns, err = netns.New()
+		return err
+	}))
 	t.Cleanup(func() { m.ns.Close() })
 
 	return m
@@ -117,28 +113,15 @@ func (m *Machine) FD() int { return int(m.ns) }
 
 // Do calls f in the machine's network namespace. Goroutines that f starts are not in it.
 func (m *Machine) Do(f func()) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-
-		runtime.LockOSThread() // never unlocked, as above
-
-		if unix.Gettid() == os.Getpid() {
-			// The first thread never ends, so the test would count as a process of the machine.
-			defer runtime.UnlockOSThread()
-
-			m.Do(f)
-
-			return
-		}
-
+	_ = thread.Run(func() error {
 		if err := netns.Set(m.ns); err != nil {
 			panic(err)
 		}
 
 		f()
-	}()
-	<-done
+
+		return nil
+	})
 }
 
 // Dial connects from the machine.
