@@ -13,10 +13,10 @@ import (
 
 	"github.com/vishvananda/netns"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
