@@ -1,13 +1,21 @@
 package api
 
+// Limits of AppliedReport.Pending.
+const (
+	MaxPendingPods = 1000
+	MaxUIDLength   = 64
+)
+
 // AppliedReport is the body of POST /v1/nodes/{name}/applied: the service proxy of a node
 // acknowledges the endpoints that it has applied.
 type AppliedReport struct {
-	Revision int64 `json:"revision" doc:"All endpoint changes up to this revision are applied."`
+	Revision int64    `json:"revision" doc:"All endpoint changes up to this revision are applied."`
+	Pending  []string `json:"pending,omitempty" doc:"UIDs of the pods that get no new requests from the node's edge, but have not begun to answer all earlier ones. At most 1000."`
 }
 
 // DrainedAnswer is the response to GET …/pods/{name}/drained.
 type DrainedAnswer struct {
 	Drained bool     `json:"drained" doc:"No node sends new connections to the pod."`
 	Waiting []string `json:"waiting,omitempty" doc:"Nodes that may still send new connections to it."`
+	Pending []string `json:"pending,omitempty" doc:"Nodes whose edges have requests that the pod has not begun to answer."`
 }

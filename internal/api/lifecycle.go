@@ -9,7 +9,7 @@ import (
 type Stop struct {
 	Signal      string   `json:"signal,omitempty" doc:"Signal that asks the program to exit. Defaults to the stop signal of the image, or SIGTERM."`
 	PreStop     []string `json:"pre_stop,omitempty" doc:"Command to run in the main container before the signal is sent. Its duration counts towards grace_period."`
-	GracePeriod Duration `json:"grace_period,omitempty" doc:"Time from the start of the stop until SIGKILL." default:"10s"`
+	GracePeriod Duration `json:"grace_period,omitempty" doc:"Time from pre_stop or the signal until SIGKILL. Before that, the pod has as long again to answer the requests that routes have sent to it." default:"10s"`
 }
 
 var signals = []string{"SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGKILL", "SIGWINCH"}
