@@ -166,7 +166,7 @@ var attributeCases = map[string]*attributeCase{
 		changes: append(append([]string{
 			`{"image": "nginx:2"}`,
 			`{"replicas": 2}`,
-			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu": 70, "memory": 80, "down_window": "1m", "up_window": "1s"}}`,
+			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu": 70, "memory": 80, "requests": 20, "idle": "1h", "down_window": "1m", "up_window": "1s"}}`,
 			`{"replicas": null, "per_node": true}`,
 			`{"stateful": {"on_isolation": "keep", "order": "parallel"}, "mounts": {"/data": {"volume": "data", "size": "64Mi"}},
 				"init": {"first": {"mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}, "sidecars": {"log": {"image": "log:1", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}}`,

@@ -110,12 +110,12 @@ var fieldClasses = map[string]fieldClass{
 	"Access.from": {in: "pod", attrs: `"access": {"from": ["bank/*"]}`, refusal: "powers.access.from"},
 	"Access.to":   {in: "pod", attrs: `"access": {"to": ["outside"]}`, refusal: "powers.access.to"},
 
-	"AppSpec.replicas":                           charged(api.QuotaReplicas, "app", `"replicas": 5`),
-	"AppSpec.per_node":                           charged(api.QuotaCPU, "app", `"per_node": true, "cpu": "3"`),
-	"AppSpec.deletion_protection":                harmless("it keeps only the team's own object"),
-	"Scale.max":                                  charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu": 50}`),
-	"Scale.min cpu memory down_window up_window": bounded("scale.max is charged"),
-	"Stateful.on_isolation order":                harmless("it decides only about the team's own pods"),
+	"AppSpec.replicas":            charged(api.QuotaReplicas, "app", `"replicas": 5`),
+	"AppSpec.per_node":            charged(api.QuotaCPU, "app", `"per_node": true, "cpu": "3"`),
+	"AppSpec.deletion_protection": harmless("it keeps only the team's own object"),
+	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu": 50}`),
+	"Scale.min cpu memory requests idle down_window up_window": bounded("scale.max is charged"),
+	"Stateful.on_isolation order":                              harmless("it decides only about the team's own pods"),
 
 	"Update.surge":  charged(api.QuotaReplicas, "app", `"update": {"surge": 5}`),
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),

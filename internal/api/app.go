@@ -16,10 +16,10 @@ var Apps = &Kind[*App]{
 	Aliases: []string{"app"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"intent"},
+	Parts:   []string{"intent", "wake"},
 	Doc:     "Runs identical pods, replaces those that fail, scales them and rolls out changes.",
 	Columns: []Column[*App]{
-		{Name: "READY", Of: func(a *App) string { return fmt.Sprintf("%d/%d", a.Status.Ready, Desired(a)) }},
+		{Name: "READY", Of: readyPodsColumn},
 		{Name: "UPDATED", Of: func(a *App) string { return fmt.Sprint(a.Status.Updated) }},
 		{Name: "ROLLOUT", Of: func(a *App) string { return string(a.Status.Rollout.Phase) }},
 		{Name: "REVISION", Of: func(a *App) string { return a.Status.Rollout.Revision }},
@@ -30,6 +30,14 @@ var Apps = &Kind[*App]{
 	},
 }
 
+func readyPodsColumn(a *App) string {
+	if a.Status.IsSleeping() {
+		return string(ReasonSleeping)
+	}
+
+	return fmt.Sprintf("%d/%d", a.Status.Ready, Desired(a))
+}
+
 // App runs identical pods and keeps them running.
 type App = Declared[AppSpec, AppStatus]
 
@@ -38,7 +46,7 @@ type App = Declared[AppSpec, AppStatus]
 type AppSpec struct {
 	PodTemplate
 	Replicas *int      `json:"replicas,omitempty" doc:"Number of pods to run. Set only one of replicas, scale and per_node." default:"1"`
-	Scale    *Scale    `json:"scale,omitempty" doc:"Adjusts the number of pods to their load. Replaces replicas."`
+	Scale    *Scale    `json:"scale,omitempty" doc:"Adjusts the number of pods to their load, down to none. Replaces replicas."`
 	PerNode  *bool     `json:"per_node,omitempty" doc:"Runs one pod on every node that placement allows. Replaces replicas. Default: false."`
 	Stateful *Stateful `json:"stateful,omitempty" doc:"Gives each pod a stable ordinal, with its own name, DNS name and volumes: db-0, db-1, …. At most one pod of each ordinal runs at a time."`
 	Update   *Update   `json:"update,omitempty" doc:"How changes are rolled out."`
@@ -120,7 +128,7 @@ func (s AppSpec) validateSharedVolumes() error {
 		errs.Addf("replicas", oneWriter, volume)
 	}
 
-	if s.Scale != nil {
+	if Deref(s.Scale).Max > 1 {
 		errs.Addf("scale", oneWriter, volume)
 	}
 

@@ -60,6 +60,8 @@ type PodSpec struct {
 
 	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`
 
+	Wake *PodWake `json:"wake,omitempty" doc:"Requests wait for the pod, because its app has slept. Its node runs the first health checks more often."`
+
 	Powers PodPowers `json:"powers,omitzero" doc:"Powers of the namespace when the pod was created, as far as the scheduler and the node enforce them."`
 }
 

@@ -77,6 +77,7 @@ const ReasonUserNamespacesUnavailable Reason = "user_namespaces_unavailable"
 
 // Reasons of the events that the controllers and the scheduler record.
 const (
+	ReasonWoken           Reason = "woken"            // the sleep of an app has ended
 	ReasonPodsCreated     Reason = "created"          // an app has created pods
 	ReasonPodReplaced     Reason = "replaced"         // an app replaces a pod that has ended or cannot run
 	ReasonScaled          Reason = "scaled"           // a rollout changes only the number of pods
@@ -127,12 +128,14 @@ const (
 	ReasonRollingOut   Reason = "rolling_out"    // a rollout of the app is in progress
 	ReasonRolledBack   Reason = "rolled_back"    // the last change failed, and the previous version was restored
 	ReasonPodsNotReady Reason = "pods_not_ready" // the app, or the app of a service, has fewer ready pods than declared
+	ReasonSleeping     Reason = "sleeping"       // the app, or that of a service or route, has no pod until the next request
 
 	ReasonRunInProgress Reason = "run_in_progress" // a run of the job is in progress
 	ReasonRunBlocked    Reason = "run_blocked"     // a run waits until the pods of another one have stopped
 	ReasonRunFailed     Reason = "run_failed"      // the last run of the job failed
 	ReasonRunOverdue    Reason = "run_overdue"     // a run is still in progress although later ones were due
 
+	ReasonNoRoute     Reason = "no_route"     // no route leads to an app that scales by requests
 	ReasonAppMissing  Reason = "app_missing"  // the app of the service does not exist
 	ReasonNoReplicas  Reason = "no_replicas"  // the app of the service has replicas = 0
 	ReasonPortMissing Reason = "port_missing" // a pod does not have a port of the service

@@ -21,7 +21,7 @@ const (
 // Terminal reports whether the rollout has ended.
 func (p RolloutPhase) Terminal() bool { return p != "" && p != RolloutInProgress }
 
-// AppStatus is written by the app controller, except Intent.
+// AppStatus is written by the app controller, except Intent and Wake.
 type AppStatus struct {
 	ObservedGeneration int64     `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
 	Desired            int       `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require."`
@@ -31,13 +31,17 @@ type AppStatus struct {
 	Failures           int       `json:"failures,omitempty" doc:"Number of recently failed and replaced pods. Each one increases the delay of the next replacement."`
 	FailedAt           time.Time `json:"failed_at,omitzero" doc:"When the last of them was replaced."`
 	Epoch              int64     `json:"epoch,omitempty" doc:"Epoch of the newest pod of a stateful app. The next pod gets a larger one."`
-	Reason             Reason    `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. Empty if all pods are ready."`
+	Reason             Reason    `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
 	Message            string    `json:"message,omitempty" doc:"The reason for people: what the app does or waits for."`
 	Missing            *Cause    `json:"missing,omitempty" doc:"A config, secret or key that the app references and that does not exist. Pods use its last version, if there is one."`
 	Refused            *Cause    `json:"refused,omitempty" doc:"Why the API rejects a pod or volume of the app. The cluster retries every 10 seconds."`
 	Rollout            Rollout   `json:"rollout,omitzero" doc:"The current or last rollout."`
 	History            []Rollout `json:"history,omitempty" doc:"Earlier rollouts, newest first, at most 10."`
 	Intent             Intent    `json:"intent,omitzero" doc:"Requests of users."`
+
+	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
+	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`
+	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests or scale.min = 0, but no route leads to it."`
 }
 
 // Intent has the requests of users about an app's rollouts that do not change its spec. They

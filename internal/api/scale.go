@@ -8,26 +8,38 @@ import (
 // Scale declares how the number of pods follows their load. The autoscaler writes the required
 // number to status.desired, and never changes the spec.
 type Scale struct {
-	Min        *int     `json:"min,omitempty" doc:"Minimum number of pods." default:"1"`
-	Max        int      `json:"max" doc:"Maximum number of pods, up to 10000. It counts towards the quota."`
-	CPU        *int     `json:"cpu,omitempty" doc:"Target for the average CPU use of the pods, in percent of the cpu that the main container and the sidecars reserve. Set cpu, memory or both."`
+	Min        *int     `json:"min,omitempty" doc:"Minimum number of pods. With 0, the app sleeps while it is idle: it has no pod until the next request, which waits for one. Only requests through a route wake it and keep it awake, and it wakes only while a server runs." default:"1"`
+	Max        int      `json:"max" doc:"Maximum number of pods, up to 10000. It counts towards the quota, also while the app sleeps."`
+	CPU        *int     `json:"cpu,omitempty" doc:"Target for the average CPU use of the pods, in percent of the cpu that the main container and the sidecars reserve. Set at least one of cpu, memory and requests, unless max is 1. The one that needs the most pods decides."`
 	Memory     *int     `json:"memory,omitempty" doc:"Target for the average memory use of the pods, in percent of the memory that the main container and the sidecars reserve."`
+	Requests   *int     `json:"requests,omitempty" doc:"Target for the average number of requests that are open at the same time, for each pod. Only requests through routes count, including websockets. It is not a limit."`
+	Idle       Duration `json:"idle,omitempty" doc:"Time without an open request after which the app sleeps. It has an effect only with min = 0." default:"15m"`
 	DownWindow Duration `json:"down_window,omitempty" doc:"Time for which fewer pods must have been enough before the number decreases." default:"5m"`
 	UpWindow   Duration `json:"up_window,omitempty" doc:"Time for which more pods must have been needed before the number increases." default:"15s"`
 }
 
+// maxRequestsPerPod is the largest value of Scale.Requests.
+const maxRequestsPerPod = 100_000
+
 func (s Scale) validate() error {
 	var errs Errors
-	low := *or(s.Min, 1)
-	errs.Add("min", checkMin(s.Min, 1))
-	errs.Add("max", checkRange(&s.Max, max(low, 1), MaxReplicas))
+	errs.Add("min", checkMin(s.Min, 0))
+	errs.Add("max", checkRange(&s.Max, s.MinAwake(), MaxReplicas))
 
-	if s.CPU == nil && s.Memory == nil {
-		errs.Addf("cpu", "set cpu or memory, in percent of the reserved amount")
+	if s.Max != 1 && !s.UsesResources() && s.Requests == nil {
+		errs.Addf("cpu", "set cpu or memory, in percent of the reserved amount, or requests, which are open per pod")
 	}
 
 	errs.Add("cpu", checkRange(s.CPU, 1, 1000))
 	errs.Add("memory", checkRange(s.Memory, 1, 1000))
+	errs.Add("requests", checkRange(s.Requests, 1, maxRequestsPerPod))
+	errs.Add("idle", s.Idle.Check(time.Second, 30*24*time.Hour))
+
+	// With any declared min it is accepted, so that a module can take min from a variable.
+	if s.Idle != "" && s.Min == nil {
+		errs.Addf("idle", "has no effect with the default of min: set min = 0 to let the app sleep")
+	}
+
 	errs.Add("down_window", s.DownWindow.Check(0, 24*time.Hour))
 	errs.Add("up_window", s.UpWindow.Check(0, time.Hour))
 
@@ -36,8 +48,21 @@ func (s Scale) validate() error {
 
 func (s Scale) withDefaults() Scale {
 	s.Min = or(s.Min, 1)
+	s.Idle = cmp.Or(s.Idle, "15m")
 	s.DownWindow = cmp.Or(s.DownWindow, "5m")
 	s.UpWindow = cmp.Or(s.UpWindow, "15s")
 
 	return s
 }
+
+// MinAwake returns the minimum number of pods of an app that does not sleep.
+func (s Scale) MinAwake() int { return max(Deref(s.Min), 1) }
+
+// UsesResources reports whether the number of pods depends on their use of CPU or memory.
+func (s Scale) UsesResources() bool { return s.CPU != nil || s.Memory != nil }
+
+// CanSleep reports whether the app has no pod while it is idle.
+func (s AppSpec) CanSleep() bool { return s.Scale != nil && s.Scale.Min != nil && *s.Scale.Min == 0 }
+
+// FollowsDemand reports whether the number of pods depends on the requests that edges count.
+func (s AppSpec) FollowsDemand() bool { return s.CanSleep() || Deref(s.Scale).Requests != nil }

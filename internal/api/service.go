@@ -22,11 +22,19 @@ var Services = &Kind[*Service]{
 		{Name: "APP", Of: func(s *Service) string { return s.Spec.App }},
 		{Name: "IP", Of: func(s *Service) string { return dash(s.Effective.IP) }},
 		{Name: "PORTS", Of: func(s *Service) string { return s.Effective.portsColumn() }},
-		{Name: "ENDPOINTS", Of: func(s *Service) string { return fmt.Sprint(s.Status.Endpoints) }},
+		{Name: "ENDPOINTS", Of: endpointsColumn},
 		{Name: "EXTERNAL", Wide: true, Of: func(s *Service) string { return dash(s.Effective.ExternalIP) }},
 		{Name: "DNS", Wide: true, Of: func(s *Service) string { return ServiceDNSName(s.Meta.Namespace, s.Meta.Name) }},
 		{Name: "AGE", Of: func(s *Service) string { return Age(s.Meta.CreatedAt) }},
 	},
+}
+
+func endpointsColumn(s *Service) string {
+	if s.Status.Reason == ReasonSleeping {
+		return string(ReasonSleeping)
+	}
+
+	return fmt.Sprint(s.Status.Endpoints)
 }
 
 // Service is a stable address for the ready pods of an app.
@@ -160,7 +168,7 @@ func (s ServiceSpec) TargetPort(name string, ports map[string]Port) (int, error)
 // ServiceStatus is written by the service controller.
 type ServiceStatus struct {
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
-	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, pods_not_ready or deleting. port_missing: at least one pod does not have a port of the service."`
+	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready or deleting. port_missing: at least one pod does not have a port of the service."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
 
 	External ExternalStatus `json:"external,omitzero" doc:"External addresses and their node. Written only by the address controller."`
@@ -206,6 +214,9 @@ type EndpointsSpec struct {
 	Service   string     `json:"service,omitempty" doc:"Service in the same namespace."`
 	App       string     `json:"app,omitempty" doc:"App in the same namespace. Set instead of service for the DNS name of the app itself, which has no virtual IP address."`
 	Addresses []Endpoint `json:"addresses,omitempty" doc:"Pods of the slice."`
+
+	ReportsDemand bool           `json:"reports_demand,omitempty" doc:"The app scales by requests, so edges report those of the service."`
+	WakePorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`
 }
 
 // Endpoint is a pod behind a service.

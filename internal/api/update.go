@@ -89,7 +89,7 @@ func (u Update) checkMinAvailable(app AppSpec) error {
 
 	replicas := *or(app.Replicas, 1)
 	if app.Scale != nil {
-		replicas = *or(app.Scale.Min, 1)
+		replicas = app.Scale.MinAwake()
 	}
 
 	surge := cmp.Or(u.Surge, app.defaultSurge())
