@@ -111,6 +111,9 @@ func listAttempts(s *Server) (all []attempt) {
 				batch(api.VerbBind, `"bind":{"pod":"none","node":"none","namespace":"`+ns+`"}`)
 			case api.Routes.Name:
 				try(api.VerbRead, "GET", one+"/edges", "")
+				try(api.VerbRead, "GET", one+"/series", "")
+			case api.Apps.Name:
+				try(api.VerbRead, "GET", one+"/series", "")
 			case api.Configs.Name:
 				try(api.VerbRead, "GET", one+"/versions/x", "")
 			case api.Nodes.Name:

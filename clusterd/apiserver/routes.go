@@ -83,6 +83,7 @@ func (s *Server) routes() []route {
 		s.podRoutes(),
 		s.identityRoutes(),
 		s.edgeRoutes(),
+		s.seriesRoutes(),
 		s.nodeRoutes(),
 		s.objectRoutes(),
 		s.volumeRoutes(),
@@ -267,6 +268,25 @@ func (s *Server) identityRoutes() []route {
 			doc:        doc{summary: "Read the public keys that verify identity tokens", media: "application/json"},
 		},
 	}
+}
+
+// seriesRoutes returns the routes for the last hour of apps and routes.
+func (s *Server) seriesRoutes() (all []route) {
+	for _, k := range []*state.Kind{state.Apps, state.Routes} {
+		all = append(all, route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/series",
+			kind:       k,
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeSeries,
+			doc: doc{
+				summary: "Read the requests, errors, latency and resource usage of the last hour",
+				out:     reflect.TypeFor[api.Series](),
+			},
+		})
+	}
+
+	return all
 }
 
 // edgeRoutes returns the routes about the edges and certificates of the kind Route.

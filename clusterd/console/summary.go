@@ -1,6 +1,8 @@
 package console
 
 import (
+	"cmp"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -147,9 +149,10 @@ func summarizeService(s *api.Service) any {
 
 type routeSummary struct {
 	summary
-	Hosts       []string         `json:"hosts"`
-	Services    []string         `json:"services"`
-	Certificate *api.Certificate `json:"certificate,omitempty"`
+	Hosts       []string          `json:"hosts"`
+	Services    []string          `json:"services"`
+	URLs        map[string]string `json:"urls,omitempty"` // by service
+	Certificate *api.Certificate  `json:"certificate,omitempty"`
 }
 
 func summarizeRoute(r *api.Route) any {
@@ -157,8 +160,40 @@ func summarizeRoute(r *api.Route) any {
 		summary:     newSummary(&r.Meta, r.Status.Reason, r.Status.Message),
 		Hosts:       r.Spec.Hosts,
 		Services:    r.Effective.ServiceNames(),
+		URLs:        listURLs(r.Effective),
 		Certificate: r.Status.Certificate,
 	}
+}
+
+// listURLs returns the shortest URL at which each service of a route answers a browser. Wildcard hosts and rules
+// with conditions have none.
+func listURLs(route api.RouteSpec) map[string]string {
+	base := route.URL()
+	if strings.Contains(base, "*") {
+		return nil
+	}
+
+	urls := map[string]string{}
+
+	for _, rule := range route.Rules() {
+		if rule.When != nil || !strings.HasPrefix(rule.Path, "/") {
+			continue
+		}
+
+		url := base + rule.Path
+		if rule.Path == "/" {
+			url = base
+		}
+
+		for service := range rule.Weights() {
+			other, exists := urls[service]
+			if !exists || cmp.Or(cmp.Compare(len(url), len(other)), cmp.Compare(url, other)) < 0 {
+				urls[service] = url
+			}
+		}
+	}
+
+	return urls
 }
 
 type volumeSummary struct {

@@ -122,6 +122,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		"lease":     &api.LeaseAnswer{},
 		"version":   &api.ContentVersion{},
 		"usage":     &api.UsageAnswer{},
+		"series":    &api.Series{},
 		"images":    &api.NodeImages{},
 		"progress":  &api.ImageProgress{},
 		"why":       &api.Explanation{},

@@ -20,6 +20,7 @@
 //	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
 //	GET    /v1/daemon/profile?type=cpu&duration=5s
 //	GET    /v1/usage
+//	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx:1&digest=sha256:…   returns an OCI layout tar
 //	PUT    /v1/images                                             takes an OCI layout tar
@@ -51,6 +52,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
@@ -111,6 +113,9 @@ type Config struct {
 	Keys func() api.KeyIDs
 	// Edge answers questions about routes. May be nil.
 	Edge Edge
+	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
+	// May be nil.
+	TakeTraffic func(context.Context) (*series.Counts, error)
 	// FillStatus sets the parts of the node's status that others own. May be nil.
 	FillStatus func(*api.NodeStatus)
 	// StatusChanged is notified when Keys, FillStatus or NetworkStatus have something new. May be nil.
@@ -140,6 +145,7 @@ type Agent struct {
 	statusWriter *statusWriter
 	mux          http.Handler
 	usage        *usageMeter
+	series       *seriesRecorder
 	checks       *checks
 	peers        *peerProbe
 	volumes      *volumeKeeper
@@ -210,6 +216,7 @@ func New(cfg Config) *Agent {
 		Contents:    content.New(cfg.Contents, server.fetchVersion),
 		Log:         cfg.Log.Named("pod"),
 	})
+	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, takeTraffic: cfg.TakeTraffic, log: cfg.Log}
 	a.mux = a.routes()
 
 	return a
@@ -257,6 +264,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 
 	wg.Go(func() { a.volumes.run(ctx) })
+	wg.Go(func() { a.series.run(ctx) })
 
 	if a.cfg.TLS != nil {
 		wg.Go(func() { a.keepTunnels(ctx) })

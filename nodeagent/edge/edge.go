@@ -13,6 +13,7 @@
 //	forward.go  service, pod, retries, mirrors
 //	stream.go   bodies and websockets
 //	observe.go  metrics and access log
+//	traffic.go  counts for the console
 package edge
 
 import (
@@ -30,6 +31,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
@@ -67,6 +69,7 @@ type State struct {
 type Proxy struct {
 	config    Config
 	metrics   *metrics
+	traffic   *series.Counter
 	accessLog *accessLog
 
 	updateMu sync.Mutex
@@ -109,6 +112,7 @@ func New(config Config) *Proxy {
 	p := &Proxy{
 		config:            config,
 		metrics:           newMetrics(config.Metrics),
+		traffic:           series.NewCounter(),
 		buckets:           limit.NewBuckets(),
 		connections:       limit.NewShares[netip.Addr](6 * tenth),
 		clientRequests:    limit.NewShares[netip.Addr](3 * tenth),

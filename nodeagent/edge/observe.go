@@ -167,6 +167,8 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 		p.metrics.add(entry, x.isWebSocket)
 	}
 
+	x.countTraffic(failed, entry.Seconds)
+
 	if x.table.hasAccessLog && p.config.AccessLog != nil {
 		entry.Time = x.start.UTC().Format(time.RFC3339Nano)
 		entry.Path = clip(x.in.URL.EscapedPath())

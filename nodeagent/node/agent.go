@@ -50,6 +50,7 @@ func (n *Node) openAgent() error {
 		Checks:        n.newChecks(),
 		Metrics:       daemon.MetricsHandler(prometheus.Gatherers{n.metrics, n.edge}),
 		Edge:          n.edge,
+		TakeTraffic:   n.edge.TakeTraffic,
 		DialLoopback:  n.network.DialLoopback,
 		DaemonLog:     diagnostics.LogPath(n.cfg.DataDir),
 

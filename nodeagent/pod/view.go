@@ -11,6 +11,7 @@ import (
 type View struct {
 	Ref        api.Ref
 	UID        string
+	App        string // empty for the pod of a job
 	IP         string
 	Phase      api.Phase
 	Containers map[string]Run

@@ -276,6 +276,7 @@ func (w *worker) updateView() {
 	v := View{
 		Ref:        w.pod.Ref(),
 		UID:        w.pod.Meta.UID,
+		App:        w.pod.Spec.App,
 		IP:         w.record.Status.IP,
 		Phase:      w.record.Status.Phase,
 		Containers: map[string]Run{},

@@ -32,6 +32,7 @@ const (
 	requestDraining = "GET /draining" // responds when the edge stops accepting connections
 	requestHealth   = "GET /health"
 	requestMetrics  = "GET /metrics"
+	requestTraffic  = "POST /traffic" // takes the counts of requests
 )
 
 const (
@@ -224,6 +225,7 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 		}
 	})
 	mux.HandleFunc(requestHealth, func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc(requestTraffic, c.serveTraffic)
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
 
 	return mux

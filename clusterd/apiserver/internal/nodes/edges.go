@@ -29,7 +29,7 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}
 
-	route, snap, err := m.findRoute(r, r.Action(api.VerbRead, nil))
+	route, snap, err := m.findObject(r, r.Action(api.VerbRead, nil))
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
 	action := auth.Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: r.PathValue("namespace")}
 
-	route, _, err := m.findRoute(r, action)
+	route, _, err := m.findObject(r, action)
 	if err != nil {
 		return err
 	}
@@ -88,8 +88,8 @@ func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) erro
 	return nil
 }
 
-// findRoute returns the route in the request's path if the caller may perform the action.
-func (m *Manager) findRoute(r *httpapi.Request, action auth.Action) (*state.Object, *state.Snapshot, error) {
+// findObject returns the object in the request's path if the caller may perform the action.
+func (m *Manager) findObject(r *httpapi.Request, action auth.Action) (*state.Object, *state.Snapshot, error) {
 	key, err := r.Key()
 	if err != nil {
 		return nil, nil, err
@@ -104,8 +104,8 @@ func (m *Manager) findRoute(r *httpapi.Request, action auth.Action) (*state.Obje
 		return nil, nil, err
 	}
 
-	if route := snap.Get(key); route != nil {
-		return route, snap, nil
+	if object := snap.Get(key); object != nil {
+		return object, snap, nil
 	}
 
 	return nil, nil, snap.Missing(r.Ref())

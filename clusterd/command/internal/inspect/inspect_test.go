@@ -67,3 +67,17 @@ func TestSilentRuntimePromisesNoUserNamespaces(t *testing.T) {
 		t.Errorf("got %q, want nothing", got)
 	}
 }
+
+func TestTopShowsNoZerosForNodesThatDoNotAnswer(t *testing.T) {
+	usage := api.UsageAnswer{
+		Items:       []api.PodUsage{{Node: "busy", CPU: 20, Memory: 3 << 20}},
+		Unreachable: []string{"silent"},
+	}
+
+	for name, want := range map[string]string{"busy": "1 20m - 3Mi -", "empty": "0 0m - 0Mi -", "silent": "- - - - -"} {
+		row := formatNodeUsage(&api.Node{Meta: api.Meta{Name: name}}, usage)
+		if got := strings.Join(row[1:], " "); got != want {
+			t.Errorf("node %s: got %q, want %q", name, got, want)
+		}
+	}
+}

@@ -57,7 +57,7 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 	}
 	defer cl.Close()
 
-	usage, err := c.getUsage(ctx, cl, namespace)
+	answer, err := c.getUsage(ctx, cl, namespace)
 	if err != nil {
 		return err
 	}
@@ -72,11 +72,11 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 		byUID[pod.Meta.UID] = pod
 	}
 
-	slices.SortStableFunc(usage, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
+	slices.SortStableFunc(answer.Items, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
 
 	table := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
 
-	for _, used := range usage {
+	for _, used := range answer.Items {
 		pod := byUID[used.UID]
 		if pod == nil {
 			continue
@@ -119,30 +119,38 @@ func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []str
 	}
 
 	table := output.Table{Header: []string{"NAME", "PODS", "CPU", "OF", "MEMORY", "OF"}}
-
 	for _, node := range nodes {
-		var pods, cpu, memory int64
-
-		for _, used := range usage {
-			if used.Node == node.Meta.Name {
-				pods++
-				cpu += used.CPU
-				memory += used.Memory
-			}
-		}
-
-		total := node.Status.Allocatable
-		row := []string{node.Meta.Name, fmt.Sprint(pods)}
-		row = append(row, formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...)
-		table.AddRow(row...)
+		table.AddRow(formatNodeUsage(node, usage)...)
 	}
 
 	return table.Print(output.EscapeControls(c.Out))
 }
 
+// formatNodeUsage returns the row of a node. A node that did not answer may have pods, so it gets no zeros.
+func formatNodeUsage(node *api.Node, usage api.UsageAnswer) []string {
+	if slices.Contains(usage.Unreachable, node.Meta.Name) {
+		return []string{node.Meta.Name, "-", "-", "-", "-", "-"}
+	}
+
+	var pods, cpu, memory int64
+
+	for _, used := range usage.Items {
+		if used.Node == node.Meta.Name {
+			pods++
+			cpu += used.CPU
+			memory += used.Memory
+		}
+	}
+
+	total := node.Status.Allocatable
+	row := []string{node.Meta.Name, fmt.Sprint(pods)}
+
+	return append(row, formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...)
+}
+
 // getUsage returns what the pods of a namespace use, or all pods if it is empty. It
 // prints a warning about nodes that did not answer.
-func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace string) ([]api.PodUsage, error) {
+func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace string) (api.UsageAnswer, error) {
 	q := url.Values{}
 	if namespace != "" {
 		q.Set("namespace", namespace)
@@ -150,7 +158,7 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 
 	var answer api.UsageAnswer
 	if err := cl.Call(ctx, http.MethodGet, "/v1/usage", q, nil, &answer); err != nil {
-		return nil, err
+		return answer, err
 	}
 
 	if len(answer.Unreachable) > 0 {
@@ -159,7 +167,7 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 			strings.Join(answer.Unreachable, ", "))
 	}
 
-	return answer.Items, nil
+	return answer, nil
 }
 
 // formatUsage returns the cells for CPU in millicores and memory in bytes, each with its

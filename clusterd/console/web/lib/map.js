@@ -7,6 +7,8 @@ import { cluster, isNodeDown } from './cluster.js'
 const gap = 3 // between cells
 const title = 22 // above the cells of a zone
 const between = 20 // between zones
+const nameHeight = 22 // at the top of a cell
+const minNamedCell = 44 // smaller cells show their name only under the pointer
 
 const colourNames = ['quiet', 'tf', 'wait', 'bad', 'raise', 'panel', 'soft', 'faint', 'bad-soft', 'line', 'text']
 const stateColours = { failing: 'bad', draining: 'wait', starting: 'tf', pending: 'tf', ended: 'line' }
@@ -141,6 +143,8 @@ export class NodeMap {
       this.#drawLoad(cell, node, pods)
     }
 
+    if (size >= minNamedCell) this.#drawName(cell, node)
+
     const border = this.#chooseBorder(node, showsPods ? pods : [])
     if (border) {
       g.strokeStyle = border
@@ -150,11 +154,31 @@ export class NodeMap {
     }
   }
 
+  // #drawName writes the name of a node into its cell. A long name loses its middle, because names differ at the ends.
+  #drawName(cell, node) {
+    const g = this.#context
+    const { name } = node
+    let text = name
+
+    for (let kept = name.length - 1; kept > 1 && g.measureText(text).width > this.#size - 10; kept--) {
+      text = name.slice(0, Math.floor(kept / 2)) + '…' + name.slice(-Math.ceil(kept / 2))
+    }
+
+    g.fillStyle = this.#colours[isNodeDown(node) ? 'bad' : 'soft']
+    g.fillText(text, cell.x + 6, cell.y + 16)
+  }
+
+  // #contentHeight is the height of the part of a cell that shows pods.
+  get #contentHeight() {
+    return this.#size - 4 - (this.#size >= minNamedCell ? nameHeight : 0)
+  }
+
   // #drawPods draws a square for each pod, from the bottom of the cell.
   #drawPods(cell, pods) {
     const g = this.#context
-    const perRow = Math.max(3, Math.ceil(Math.sqrt(pods.length)))
-    const room = (this.#size - 4) / perRow
+    const width = this.#size - 4
+    const perRow = Math.max(3, Math.ceil(Math.sqrt((pods.length * width) / this.#contentHeight)))
+    const room = Math.min(width / perRow, this.#contentHeight / Math.ceil(pods.length / perRow))
     const step = Math.min(room, 18)
     const side = Math.max(1, Math.min(17, room > 3 ? room - 1 : room))
     const bottom = cell.y + this.#size - 2.5 - side
@@ -169,10 +193,10 @@ export class NodeMap {
   #drawLoad(cell, node, pods) {
     const used = pods.reduce((sum, pod) => sum + (pod.state === 'ended' ? 0 : pod[this.mode]), 0)
     const share = node[this.mode] ? Math.min(1, used / node[this.mode]) : 0
-    const inner = this.#size - 4
+    const height = this.#contentHeight * share
 
     this.#context.fillStyle = this.#colours[share > 0.9 ? 'wait' : 'quiet']
-    this.#context.fillRect(cell.x + 2, cell.y + 2 + inner * (1 - share), inner, inner * share)
+    this.#context.fillRect(cell.x + 2, cell.y + this.#size - 2 - height, this.#size - 4, height)
   }
 
   // #chooseBorder returns the colour of a cell's border, or null for none.

@@ -140,37 +140,44 @@ export function useLoaded(load, keys) {
   return state
 }
 
-// useUsage returns the resource usage of pods by UID, measured again and again while the page is visible. The
-// query selects the pods, such as namespace=shop.
-export function useUsage(query) {
-  const [usage, setUsage] = useState({})
+// usePolled returns the value at a path of the API, or the error. It reads it again after each interval, in
+// milliseconds, while the page is visible. After an error, the previous value stays.
+export function usePolled(path, interval) {
+  const [state, setState] = useState({})
 
   useEffect(() => {
     let timer
     let isOpen = true
 
-    const measure = async () => {
-      if (!document.hidden) {
-        try {
-          const answer = await get(`/v1/usage?${query}`)
-          if (isOpen) setUsage(Object.fromEntries(answer.items.map(u => [u.uid, u])))
-        } catch {
-          /* the columns stay empty */
-        }
+    const read = async () => {
+      const isHidden = document.hidden
+
+      try {
+        const value = !isHidden && (await get(path))
+        if (value && isOpen) setState({ value })
+      } catch (error) {
+        if (isOpen) setState(s => ({ ...s, error }))
       }
 
-      if (isOpen) timer = setTimeout(measure, 5000)
+      if (isOpen) timer = setTimeout(read, isHidden ? 1000 : interval)
     }
 
-    measure()
+    read()
 
     return () => {
       isOpen = false
       clearTimeout(timer)
     }
-  }, [query])
+  }, [path])
 
-  return usage
+  return state
+}
+
+// useUsage returns the current resource usage of pods by UID. The query selects the pods, such as namespace=shop.
+export function useUsage(query) {
+  const { value } = usePolled(`/v1/usage?${query}`, 5000) // after an error, the columns stay empty
+
+  return Object.fromEntries((value?.items ?? []).map(u => [u.uid, u]))
 }
 
 export const Failure = ({ error }) => error && html`<p class="failure" role="alert">${error.message}</p>`

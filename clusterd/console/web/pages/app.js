@@ -20,6 +20,7 @@ import { ChangeList } from './changes.js'
 import { Logs } from './logs.js'
 import { Causes } from './overview.js'
 import { Effects } from './plan.js'
+import { Plots } from './plots.js'
 
 const tabs = [
   ['', 'Now'],
@@ -48,6 +49,7 @@ export function App({ namespace, name }) {
         </nav>
         <h1>${title}</h1>
         ${details && html`<p class="lead">${details}</p>`}
+        <${Addresses} app=${app} />
       </div>
       <${Actions} path=${path} app=${app} pods=${pods} />
     </div>
@@ -82,6 +84,7 @@ function renderTab(tab, app, pods, why) {
   return html`
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     ${rollout.phase === 'in_progress' && html`<${Progress} app=${app} pods=${pods} />`}
+    <${Plots} path=${objectPath('apps', namespace, name)} apps=${[app]} isRouted=${listRoutesTo(app).length > 0} />
     <div class="grid two">
       <${Declared} app=${app} />
       <${Pods} pods=${pods} namespace=${namespace} revision=${rollout.revision} />
@@ -90,6 +93,30 @@ function renderTab(tab, app, pods, why) {
     <${Events} events=${why?.events} />
   `
 }
+
+// listRoutesTo returns the routes that lead to an app, each with a URL at which the app answers, if it has one.
+function listRoutesTo(app) {
+  const { namespace, name } = app.meta
+  const services = cluster.services.all().filter(s => s.namespace === namespace && s.app === name)
+  const routes = cluster.routes.all().filter(r => r.namespace === namespace)
+
+  return routes.flatMap(route =>
+    services.filter(s => route.services?.includes(s.name)).map(s => ({ route: route.name, url: route.urls?.[s.name] })),
+  )
+}
+
+const Addresses = ({ app }) => html`
+  <p class="addresses">
+    ${listRoutesTo(app).map(
+      ({ route, url }) => html`
+        <span>
+          ${url && html`<a class="url" href=${url} target="_blank" rel="noreferrer">${url}</a>`}
+          <a class="faint" href=${`/routes/${app.meta.namespace}/${route}`}>route ${route}</a>
+        </span>
+      `,
+    )}
+  </p>
+`
 
 export const listContainers = spec => ['main', ...Object.keys(spec.sidecars ?? {}), ...Object.keys(spec.init ?? {})]
 

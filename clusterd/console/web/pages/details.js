@@ -7,6 +7,7 @@ import { ActionButton, Age, Copy, Failure, Meter, ObjectLink, Origin, Panel, run
 import { Events, Pods, listContainers, shellLink } from './app.js'
 import { Logs } from './logs.js'
 import { Causes, listAppsOn } from './overview.js'
+import { Plots } from './plots.js'
 
 const Title = ({ namespace, name, plural: kinds, children, details, actions }) => html`
   <div class="title">
@@ -232,11 +233,25 @@ const issuers = { acme: 'ACME', cluster: "the cluster's authority", secret: 'a s
 const describeCertificate = ({ issuer, not_after }) =>
   `from ${issuers[issuer]}, valid until ${new Date(not_after).toLocaleDateString()}`
 
+// useAppsBehind returns the apps of a route's services, as far as the user may read them.
+function useAppsBehind(route) {
+  const names = route?.services?.map(service => cluster.services.find(route.namespace, service)?.app)
+  const rows = [...new Set(names)].map(name => cluster.apps.find(route.namespace, name)).filter(Boolean)
+
+  const { value } = useLoaded(
+    () => Promise.all(rows.map(app => get(objectPath('apps', app.namespace, app.name)))),
+    [rows.map(app => [app.uid, app.rollout.number, app.rollout.phase]).join()],
+  )
+
+  return value ?? []
+}
+
 export function Route({ namespace, name }) {
   const row = cluster.routes.find(namespace, name)
   const path = objectPath('routes', namespace, name)
   const { value: route, error } = useLoaded(() => get(path), [path, row])
   const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+  const apps = useAppsBehind(row)
 
   if (!route) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
 
@@ -254,6 +269,7 @@ export function Route({ namespace, name }) {
       ${why ? splitSummary(why.summary)[0] : name}
     </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
+    <${Plots} path=${path} apps=${apps} isRouted />
     <div class="grid two">
       <${Panel} title="Route">
         <dl class="facts">

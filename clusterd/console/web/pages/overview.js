@@ -72,10 +72,14 @@ export function Overview() {
   const apps = cluster.apps.all()
   const rolling = apps.filter(a => a.rollout.phase === 'in_progress')
   const broken = problems.filter(p => p.kind === 'App').length
+  const nodesInUse = new Set()
   let running = 0
 
   for (const p of cluster.pods.values()) {
-    if (p.state === 'ready') running++
+    if (p.state !== 'ready') continue
+
+    running++
+    nodesInUse.add(p.node)
   }
 
   return html`
@@ -84,7 +88,7 @@ export function Overview() {
       <b>${(apps.length - broken).toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
       ${apps.length === 1 ? 'is' : 'are'} healthy.<b> ${running.toLocaleString('en')}</b>${' '}
       ${running === 1 ? 'pod is' : 'pods are'} ready
-      ${cluster.nodes.size ? ` on ${plural(cluster.nodes.size, 'node')}` : ''}.
+      ${running ? ` on ${plural(nodesInUse.size, 'node')}` : ''}.
     </p>
     <div class="grid top">
       ${cluster.nodes.size || !cluster.synced.value ? html`<${Nodes} />` : html`<${Apps} apps=${apps} />`}

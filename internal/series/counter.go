@@ -1,0 +1,84 @@
+package series
+
+import (
+	"net/http"
+	"sync"
+	"time"
+)
+
+// Target is where a request went.
+type Target struct {
+	Namespace, Route string
+	App              string // empty if the edge has answered before it chose a service
+}
+
+// Counter counts the requests of an edge. Use NewCounter.
+type Counter struct {
+	mu      sync.Mutex
+	since   time.Time
+	targets map[Target]*Traffic
+}
+
+// NewCounter returns a Counter without requests.
+func NewCounter() *Counter { return &Counter{since: time.Now(), targets: map[Target]*Traffic{}} }
+
+// Add counts a request that has ended. Its duration in seconds counts only if isTimed is set.
+func (c *Counter) Add(target Target, status int, seconds float64, isTimed bool) {
+	bucket := findBucket(seconds)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	traffic := c.targets[target]
+	if traffic == nil {
+		traffic = &Traffic{}
+		c.targets[target] = traffic
+	}
+
+	traffic.Requests++
+
+	switch {
+	case status >= http.StatusInternalServerError:
+		traffic.ServerErrors++
+	case status >= http.StatusBadRequest:
+		traffic.ClientErrors++
+	}
+
+	if isTimed {
+		traffic.Latency[bucket]++
+	}
+}
+
+// Counts are the requests of one edge in a period that has just ended.
+type Counts struct {
+	Period  time.Duration       `json:"period"`
+	Traffic map[Subject]Traffic `json:"traffic"` // only subjects with requests
+	IsLost  bool                `json:"-"`       // the edge did not answer
+}
+
+// Take returns the requests since the previous call. Each counts for its route and for its app.
+func (c *Counter) Take() Counts {
+	c.mu.Lock()
+	targets := c.targets
+	period := time.Since(c.since)
+	c.targets = map[Target]*Traffic{}
+	c.since = time.Now()
+	c.mu.Unlock()
+
+	counts := Counts{Period: period, Traffic: map[Subject]Traffic{}}
+	add := func(subject Subject, traffic *Traffic) {
+		sum := counts.Traffic[subject]
+		sum.add(traffic)
+		counts.Traffic[subject] = sum
+	}
+
+	for target, traffic := range targets {
+		add(Route(target.Namespace, target.Route), traffic)
+
+		if target.App != "" {
+			add(App(target.Namespace, target.App), traffic)
+		}
+	}
+
+	return counts
+}

@@ -1,0 +1,115 @@
+package series
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Sum adds up the reports of nodes. Its size does not depend on their number.
+type Sum struct {
+	End   time.Time // of the last step
+	steps [Steps]total
+}
+
+// total is one step of a Sum.
+type total struct {
+	hasTraffic bool
+	traffic    api.SeriesTraffic
+	latency    [buckets]int64
+	usage      Usage
+	isPartial  bool
+}
+
+// Source is what a server knows about the node of a Report. Reports are not trusted, so Add cuts them down to that.
+type Source struct {
+	JoinedAt time.Time
+	IsEdge   bool
+	Capacity Usage
+}
+
+// Add adds the report of a node.
+func (s *Sum) Add(report *Report, from Source) {
+	// The missing steps of a node matter only if it has to do with the subject.
+	isInvolved := slices.ContainsFunc(report[:], func(sample Sample) bool {
+		return sample.Usage.Pods > 0 || api.Deref(sample.Traffic).Requests > 0
+	})
+
+	for i, sample := range report {
+		step := &s.steps[i]
+
+		if sample.Traffic != nil && from.IsEdge {
+			step.addTraffic(sample.Traffic)
+		}
+
+		if sample.Usage.Pods > 0 {
+			step.usage = step.usage.Plus(sample.Usage.clamp(from.Capacity))
+		}
+
+		// An agent needs up to two steps for its first sample.
+		if sample.Partial && isInvolved && s.endOf(i).Sub(from.JoinedAt) > 2*Step {
+			step.isPartial = true
+		}
+	}
+}
+
+func (s *Sum) endOf(step int) time.Time { return s.End.Add(time.Duration(step-Steps+1) * Step) }
+
+func (u Usage) clamp(limit Usage) Usage {
+	return Usage{
+		Pods:   max(0, min(u.Pods, limit.Pods)),
+		CPU:    max(0, min(u.CPU, limit.CPU)),
+		Memory: max(0, min(u.Memory, limit.Memory)),
+	}
+}
+
+// addTraffic adds no more errors and latencies than requests.
+func (t *total) addTraffic(traffic *Traffic) {
+	serverErrors := min(traffic.ServerErrors, traffic.Requests)
+
+	t.hasTraffic = true
+	t.traffic.Requests += int64(traffic.Requests)
+	t.traffic.ServerErrors += int64(serverErrors)
+	t.traffic.ClientErrors += int64(min(traffic.ClientErrors, traffic.Requests-serverErrors))
+
+	left := traffic.Requests
+	for i, n := range traffic.Latency {
+		n = min(n, left)
+		left -= n
+		t.latency[i] += int64(n)
+	}
+}
+
+// Points returns all steps. Those that began before since have no values.
+func (s *Sum) Points(since time.Time) []api.SeriesPoint {
+	points := make([]api.SeriesPoint, Steps)
+
+	for i := range points {
+		end := s.endOf(i)
+		if end.Sub(since) >= Step {
+			points[i] = s.steps[i].toPoint()
+		}
+
+		points[i].At = end.UTC()
+	}
+
+	return points
+}
+
+func (t *total) toPoint() api.SeriesPoint {
+	point := api.SeriesPoint{Partial: t.isPartial}
+
+	if t.hasTraffic {
+		point.Traffic = new(t.traffic)
+		point.Traffic.P50 = estimatePercentile(&t.latency, 0.5)
+		point.Traffic.P95 = estimatePercentile(&t.latency, 0.95)
+		point.Traffic.P99 = estimatePercentile(&t.latency, 0.99)
+	}
+
+	if t.usage.Pods > 0 {
+		point.Usage = &api.SeriesUsage{Pods: t.usage.Pods, CPU: float64(t.usage.CPU) / 1000, Memory: t.usage.Memory}
+	}
+
+	return point
+}

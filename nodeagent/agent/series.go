@@ -1,0 +1,154 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// recordTimeout is how long the edge and the runtime may each take for a step.
+const recordTimeout = series.Step / 3
+
+// seriesRecorder keeps the last hour of the node's requests, and of the usage of its apps.
+type seriesRecorder struct {
+	runtime     runtime.Runtime
+	pods        func() map[string]pod.View
+	takeTraffic func(context.Context) (*series.Counts, error) // may be nil
+	log         hclog.Logger
+
+	store series.Store
+	cpu   map[string]cpuReading // the last one, by container ID
+}
+
+// cpuReading is the CPU time that a container has used until a time.
+type cpuReading struct {
+	used time.Duration
+	at   time.Time
+}
+
+// run records each step until ctx ends.
+func (r *seriesRecorder) run(ctx context.Context) {
+	var previous time.Time
+
+	for wait.SleepUntilTick(ctx, series.Step) == nil {
+		end := time.Now().Round(series.Step)
+		if end.Equal(previous) {
+			continue // the timer was ahead of the clock
+		}
+
+		counts := r.readTraffic(ctx)
+		usage, err := r.measureApps(ctx)
+
+		// The first step has no earlier readings to compare with.
+		if !previous.IsZero() && err == nil {
+			r.store.Record(end, usage, counts)
+		}
+
+		previous = end
+	}
+}
+
+// readTraffic returns the counts of the edge, or nil if the node has none.
+func (r *seriesRecorder) readTraffic(ctx context.Context) *series.Counts {
+	if r.takeTraffic == nil {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+
+	counts, err := r.takeTraffic(ctx)
+	if err != nil {
+		r.log.Debug("requests of the edge not read", "error", err)
+		return &series.Counts{IsLost: true}
+	}
+
+	return counts
+}
+
+// measureApps returns the usage of each app since the previous call. It fails if the runtime is too slow.
+func (r *seriesRecorder) measureApps(ctx context.Context) (map[series.Subject]series.Usage, error) {
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+
+	apps := map[series.Subject]series.Usage{}
+	readings := map[string]cpuReading{}
+
+	for _, view := range r.pods() {
+		if view.App == "" {
+			continue
+		}
+
+		if usage := r.measurePod(ctx, view, readings); usage.Pods > 0 {
+			app := series.App(view.Ref.Namespace, view.App)
+			apps[app] = apps[app].Plus(usage)
+		}
+	}
+
+	r.cpu = readings
+
+	return apps, ctx.Err()
+}
+
+// measurePod returns the usage of the running containers of a pod, and adds their readings.
+func (r *seriesRecorder) measurePod(
+	ctx context.Context, view pod.View, readings map[string]cpuReading,
+) (sum series.Usage) {
+	for _, container := range view.Containers {
+		if !container.Running {
+			continue
+		}
+
+		usage, err := r.runtime.Usage(ctx, container.ID)
+		if err != nil {
+			continue // it has just ended, or the runtime does not answer
+		}
+
+		now := cpuReading{used: usage.CPU, at: time.Now()}
+		readings[container.ID] = now
+
+		before, isKnown := r.cpu[container.ID]
+		period := now.at.Sub(before.at)
+
+		if !isKnown {
+			period = max(series.Step, now.at.Sub(usage.StartedAt))
+		}
+
+		sum.Pods = 1
+		sum.CPU += int64(1e6 * max(0, now.used-before.used).Seconds() / period.Seconds())
+		sum.Memory += usage.Memory
+	}
+
+	return sum
+}
+
+// serve answers GET /v1/series. The server sends the age of the last step instead of its time, because the clocks
+// may differ.
+func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) error {
+	parameters := request.URL.Query()
+
+	age, err := time.ParseDuration(parameters.Get("age"))
+	if err != nil {
+		return badQuery("age", parameters.Get("age"), "a duration such as 12s")
+	}
+
+	query := series.Query{
+		Traffic: series.Subject(parameters.Get("traffic")),
+		End:     time.Now().Add(-age).Round(series.Step),
+	}
+	for _, app := range parameters["usage"] {
+		query.Usage = append(query.Usage, series.Subject(app))
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(r.store.Read(query))
+}

@@ -1,0 +1,50 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+)
+
+// maxTrafficResponse is enough for 15,000 routes and apps. A compromised edge must not exhaust the agent's memory.
+const maxTrafficResponse = 4 << 20
+
+// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
+func (m *Manager) TakeTraffic(ctx context.Context) (*series.Counts, error) {
+	m.mu.Lock()
+	edge := m.result.instance
+	m.mu.Unlock()
+
+	if edge == nil {
+		return nil, nil
+	}
+
+	text, err := edge.call(ctx, requestTraffic, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	if len(text) > maxTrafficResponse {
+		return nil, fmt.Errorf(
+			"the counts of the edge must have at most %d bytes, got %d",
+			maxTrafficResponse,
+			len(text),
+		)
+	}
+
+	var counts series.Counts
+	if err := json.Unmarshal(text, &counts); err != nil {
+		return nil, fmt.Errorf("read the counts of the edge: %w", err)
+	}
+
+	return &counts, nil
+}
+
+func (c *controlServer) serveTraffic(w http.ResponseWriter, _ *http.Request) {
+	_ = json.NewEncoder(w).Encode(c.proxy.TakeTraffic()) // fails only if the agent has gone
+}
