@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -15,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/console"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -24,6 +26,12 @@ type runningConsole struct {
 	*console.Console
 	url     string
 	browser context.Context
+	series  *sync.Map // responses that replace those of the cluster, by path
+}
+
+// setSeries sets the last hour of an object in the namespace shop, such as apps/web.
+func (r *runningConsole) setSeries(object string, hour api.Series) {
+	r.series.Store("/v1/namespaces/shop/"+object+"/series", hour)
 }
 
 // requireBrowser skips a test that needs Chromium.
@@ -52,7 +60,17 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 		t.Fatal(err)
 	}
 
-	server := &http.Server{Handler: ui.Handler()}
+	var series sync.Map
+
+	handler := ui.Handler()
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if hour, ok := series.Load(r.URL.Path); ok {
+			_ = json.NewEncoder(w).Encode(hour)
+			return
+		}
+
+		handler.ServeHTTP(w, r)
+	})}
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { server.Close() })
 
@@ -64,7 +82,7 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 		_ = <-ended // pages show its errors
 	})
 
-	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser}
+	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser, series: &series}
 	r.open(t, ui.Link())
 
 	// A page that outlives its console would log errors during the next test.

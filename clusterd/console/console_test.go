@@ -35,8 +35,12 @@ func TestConsole(t *testing.T) {
 	c := testcluster.Start(t, testcluster.Config{Nodes: 4, Lacks: lacks})
 	createShop(t, c)
 	r := startConsole(t, newBrowser(t), c.Client())
+	r.setSeries("apps/checkout", newHour(4))
+	r.setSeries("routes/shop", newHour(6))
 
 	t.Run("pages", func(t *testing.T) { testPages(t, r) })
+	t.Run("plots", func(t *testing.T) { testPlots(t, r) })
+	t.Run("names on the map", func(t *testing.T) { testMapNamesNodes(t, r) })
 	t.Run("events and runtime of a node", func(t *testing.T) {
 		r.open(t, "/nodes/w2")
 		r.awaitText(t, "the machine was serviced")
@@ -640,6 +644,9 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 	r.click(t, "node "+node) // which apps suffer from the dead node?
 	r.awaitText(t, "Affected apps")
 	r.awaitText(t, "data/ledger\t1 pod")
+
+	r.visit(t, "/")
+	r.await(t, `/pods are ready\s*on [123] nodes?\./.test(document.querySelector('.lead').textContent)`)
 }
 
 // TestReconnect checks that the console says when the cluster does not respond, and continues when it

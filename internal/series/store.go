@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// maxSubjects is how many apps and routes with requests a step keeps. That bounds a Store to 36 MB.
+	// maxSubjects is how many apps and routes with requests a step keeps. That bounds a Store to 37 MB.
 	maxSubjects      = 2000
 	maxSubjectLength = 200
 	// maxPeriod is the longest period of Counts that is taken for one step. The edge also counts while its agent

@@ -43,6 +43,10 @@ func TestEdgeIsConfinedAndObservable(t *testing.T) {
 	testkit.Eventually(t, "the metrics have the request", func() bool {
 		return n.readMetric("clusterd_edge_requests_total") == 1 && n.readMetric("clusterd_edge_up") == 1
 	})
+	testkit.Eventually(t, "the counts for the console have the request", func() bool {
+		counts, err := n.TakeTraffic(t.Context())
+		return err == nil && api.Deref(counts).Traffic["route/shop/web"].Requests == 1
+	})
 	testkit.Eventually(t, "the access log has the request", func() bool {
 		return strings.Contains(readFile(n.AccessLogPath()), `"namespace":"shop","route":"web"`)
 	})

@@ -1,0 +1,38 @@
+package console
+
+import (
+	"maps"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestListURLs(t *testing.T) {
+	for name, tc := range map[string]struct {
+		route api.RouteSpec
+		want  map[string]string
+	}{
+		"the shortest path of each service": {
+			route: api.RouteSpec{
+				Hosts:   []string{"*.shop.test", "shop.test"},
+				Service: "web",
+				Paths: map[string]api.RoutePath{
+					"/about":   {},
+					"/api":     {Service: "api"},
+					"/graphql": {Service: "api"},
+					"/beta":    {Service: "next", When: &api.RouteWhen{Headers: map[string]string{"Beta": "1"}}},
+				},
+			},
+			want: map[string]string{"web": "https://shop.test", "api": "https://shop.test/api"},
+		},
+		"without TLS": {
+			route: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web", HTTP: api.HTTPOnly},
+			want:  map[string]string{"web": "http://shop.test"},
+		},
+		"only a wildcard": {route: api.RouteSpec{Hosts: []string{"*.shop.test"}, Service: "web"}},
+	} {
+		if got := listURLs(tc.route.WithDefaults()); !maps.Equal(got, tc.want) {
+			t.Errorf("%s: got %v, want %v", name, got, tc.want)
+		}
+	}
+}
