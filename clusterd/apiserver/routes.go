@@ -282,6 +282,7 @@ func (s *Server) seriesRoutes() (all []route) {
 			doc: doc{
 				summary: "Read the requests, errors, latency and resource usage of the last hour",
 				out:     reflect.TypeFor[api.Series](),
+				header:  []param{allowStale},
 			},
 		})
 	}
