@@ -149,16 +149,24 @@ var fieldClasses = map[string]fieldClass{
 	"ExternalSpec.external_ipv6": needsPower("external", "service",
 		`"ipv6": true, "external_ipv6": "2001:db8::7"`),
 
-	"RouteSpec.hosts":        charged(api.QuotaHosts, "route", `"hosts": ["a.example.com", "b.example.com"]`),
-	"RouteSpec.service http": harmless("it concerns only the route's own hosts"),
-	"RouteTLS.issuer":        bounded("hosts are charged, and a namespace has a share of the ACME orders"),
-	"RouteTLS.secret":        harmless("it names a secret of the same namespace"),
-	"RoutePath.path exact":   bounded("at most 256 rules"),
-	"RoutePath.mirror":       bounded("at most 4 services of the same namespace"),
-	"RoutePath.service services port protocol sticky": harmless("it selects among the team's own pods"),
-	"RoutePath.timeout rate_limit allow deny": harmless(
-		"it only ends or refuses requests of the route",
+	"RouteSpec.hosts":            charged(api.QuotaHosts, "route", `"hosts": ["a.example.com", "b.example.com"]`),
+	"RouteSpec.service http":     harmless("it concerns only the route's own hosts"),
+	"RouteTLS.issuer":            bounded("hosts are charged, and a namespace has a share of the ACME orders"),
+	"RouteTLS.secret":            harmless("it names a secret of the same namespace"),
+	"RoutePath.path exact":       bounded("at most 256 rules"),
+	"RoutePath.service services": harmless("it selects among the team's own pods"),
+
+	"RouteSettings.mirror":                        bounded("at most 4 services of the same namespace"),
+	"RouteSettings.port protocol sticky":          harmless("it selects among the team's own pods"),
+	"RouteSettings.timeout rate_limit allow deny": harmless("it only ends or refuses requests of the route"),
+
+	"RouteAuth.service port path": bounded("a service of another namespace must permit it with auth_for"),
+	"RouteAuth.basic": bounded(
+		"bcrypt gets a share of each edge's CPU, for which namespaces take turns",
 	),
+	"RouteAuth.sign_in headers none": harmless("it changes only messages of the route"),
+	"ServiceSpec.auth_for":           harmless("it opens only the team's own service"),
+
 	"RouteWhen.methods headers query":                   harmless("it compares exact values"),
 	"RouteRedirect.scheme host port path prefix status": harmless("the client follows it, not the edge"),
 	"RouteRewrite.host path prefix": harmless(

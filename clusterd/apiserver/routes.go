@@ -340,6 +340,19 @@ func (s *Server) edgeRoutes() []route {
 		},
 		{
 			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/routes/{name}/trust",
+			kind:       state.Routes,
+			permission: api.VerbRead,
+			sensitive:  true,
+			serve:      s.Vault(0).ServeTrust,
+			doc: doc{
+				summary: "Read the users and certificate authorities that a route names. " +
+					"Only nodes that serve routes may read them",
+				out: reflect.TypeFor[api.Trust](),
+			},
+		},
+		{
+			method:     "GET",
 			path:       api.RouteCAPath,
 			permission: api.VerbRead,
 			serve:      s.Vault(0).ServeAuthority,

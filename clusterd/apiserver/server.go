@@ -350,6 +350,7 @@ func (s *Server) initHandlers() {
 		Connections:    s.connections,
 		Planner:        s.cfg.Planner,
 		AskEdges:       s.nodes.AskEdges,
+		ResolveTrust:   s.Vault(0).ResolveTrust,
 		Log:            s.log,
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,

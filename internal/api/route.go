@@ -17,7 +17,7 @@ var Routes = &Kind[*Route]{
 	Plural:  "routes",
 	Aliases: []string{"route"},
 	Scope:   Namespaced,
-	Parts:   []string{"intent"},
+	Parts:   []string{"intent", TrustPart},
 	Doc:     "Sends HTTPS requests for host names to services, with an automatic certificate.",
 	Columns: []Column[*Route]{
 		{Name: "HOSTS", Of: func(r *Route) string { return strings.Join(r.Spec.Hosts, ",") }},
@@ -50,6 +50,8 @@ type RouteSpec struct {
 	Paths   map[string]RoutePath `json:"paths,omitempty" doc:"Rules by path prefix. /api matches /api and /api/cart, but not /apis. An exact path wins, then the longest prefix, then the rule with the most conditions. For several rules with one path, use names as keys and set path."`
 	TLS     *RouteTLS            `json:"tls,omitempty" doc:"Source of the certificate."`
 	HTTP    string               `json:"http,omitempty" doc:"What happens to requests without TLS. redirect: they are redirected to HTTPS. allow: they are served, too. only: the route has no HTTPS and no certificate." enum:"redirect,allow,only" default:"redirect"`
+
+	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up."`
 }
 
 // Values of RouteSpec.HTTP.
@@ -97,6 +99,7 @@ func (s RouteSpec) Validate() error {
 	}
 
 	errs.Add("tls", s.validateTLS())
+	errs.Add("defaults", Deref(s.Defaults).validate())
 	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
 
@@ -178,6 +181,7 @@ type RouteStatus struct {
 	Certificate        *Certificate      `json:"certificate,omitempty" doc:"Certificate that the edges serve."`
 	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`
 	Challenges         map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
+	Trust              TrustStatus       `json:"trust,omitzero" doc:"State of the secrets and configs with users and certificate authorities."`
 	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
 }
 

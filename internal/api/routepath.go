@@ -20,26 +20,12 @@ type RoutePath struct {
 
 	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services and redirect. Defaults to the service of the route."`
 	Services map[string]int `json:"services,omitempty" doc:"Services with their weights, such as { web = 95, web-next = 5 }."`
-	Port     string         `json:"port,omitempty" doc:"Name of the service's port. Defaults to its only TCP port, or else to the port http."`
-	Protocol string         `json:"protocol,omitempty" doc:"Protocol between the edge and the pods. h2c is HTTP/2 without TLS. Defaults to h2c for gRPC requests, and to http1 for all others." enum:"http1,h2c"`
 	Redirect *RouteRedirect `json:"redirect,omitempty" doc:"Answers with a redirect. The parts of the URL that are not set stay the same."`
-	Mirror   map[string]int `json:"mirror,omitempty" doc:"Services that get a copy of a percentage of the requests, such as { web-next = 10 }. Their responses are discarded."`
 
-	Rewrite         *RouteRewrite `json:"rewrite,omitempty" doc:"Changes the host or path that the pods see."`
-	RequestHeaders  *RouteHeaders `json:"request_headers,omitempty" doc:"Changes the headers of requests."`
-	ResponseHeaders *RouteHeaders `json:"response_headers,omitempty" doc:"Changes the headers of responses."`
-	CORS            *RouteCORS    `json:"cors,omitempty" doc:"Allows scripts of other sites to send requests (cross-origin resource sharing)."`
-
-	Timeout Duration    `json:"timeout,omitempty" doc:"Time limit for the whole request and response, including retries. It does not end open websockets. Defaults to no limit."`
-	Retry   *RouteRetry `json:"retry,omitempty" doc:"Repeats failed requests on another pod. A request that may have reached a pod is only repeated if it is a GET, HEAD or OPTIONS without a body."`
-	Sticky  *bool       `json:"sticky,omitempty" doc:"Sets a cookie that keeps a client on one pod, as long as that pod is ready. Default: false."`
-
-	RateLimit string   `json:"rate_limit,omitempty" doc:"Requests per client address and edge, such as 50/s, 10/m or 1000/h. A client can send that many at once. Further requests get the status 429."`
-	Allow     []string `json:"allow,omitempty" doc:"Addresses and networks of the only clients that are served. Defaults to all clients."`
-	Deny      []string `json:"deny,omitempty" doc:"Addresses and networks of clients that get the status 403, even if they are in allow."`
+	RouteSettings
 }
 
-// ProtocolH2C is the value of RoutePath.Protocol for HTTP/2 without TLS.
+// ProtocolH2C is the value of RouteSettings.Protocol for HTTP/2 without TLS.
 const ProtocolH2C = "h2c"
 
 // RouteWhen has the conditions of a rule other than its path.
@@ -113,11 +99,11 @@ func (p RoutePath) matchKey() string {
 	return fmt.Sprintf("prefix %q %q", strings.TrimSuffix(p.Path, "/"), Deref(p.When))
 }
 
-// Rules returns the paths of the route, each with a target. Unless one of them matches all
-// requests, it adds a rule for the route's service, with the key "/", or "*" if that key is
-// in use. Call it on an effective spec.
+// Rules returns the paths of the route, each with a target and the route's defaults. Unless one of
+// them matches all requests, it adds a rule for the route's service, with the key "/", or "*" if that key
+// is in use. Call it on an effective spec.
 func (s RouteSpec) Rules() map[string]RoutePath {
-	fallback := RoutePath{Path: "/", Service: s.Service}
+	fallback := RoutePath{Path: "/", Service: s.Service, RouteSettings: Deref(s.Defaults)}
 	fallbackKey := "/"
 	needsFallback := s.Service != ""
 
@@ -125,6 +111,10 @@ func (s RouteSpec) Rules() map[string]RoutePath {
 	for key, p := range s.Paths {
 		if !p.hasTarget() {
 			p.Service = s.Service
+		}
+
+		if s.Defaults != nil {
+			p.RouteSettings = p.inherit(*s.Defaults)
 		}
 
 		if key == "/" {
@@ -153,8 +143,8 @@ func (p RoutePath) Weights() map[string]int {
 
 // SelectPort returns the name of the port of a service that gets the requests of the rule, or
 // an error if the service has no such port.
-func (p RoutePath) SelectPort(service ServiceSpec) (string, error) {
-	want := cmp.Or(p.Port, "http")
+func (s RouteSettings) SelectPort(service ServiceSpec) (string, error) {
+	want := cmp.Or(s.Port, "http")
 	var names []string
 	for _, name := range sortedKeys(service.Ports) {
 		if service.Ports[name].Protocol == "udp" {
@@ -171,7 +161,7 @@ func (p RoutePath) SelectPort(service ServiceSpec) (string, error) {
 	switch {
 	case len(names) == 0:
 		return "", fmt.Errorf("has no TCP port: add one, such as %s = { port = 80 }", want)
-	case len(names) == 1 && p.Port == "":
+	case len(names) == 1 && s.Port == "":
 		return names[0], nil
 	}
 
@@ -227,17 +217,7 @@ func (p RoutePath) validate() error {
 	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
 	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
 	errs.Add("", p.validateTarget())
-	errs.Add("rewrite", Deref(p.Rewrite).validate())
-	errs.Add("request_headers", Deref(p.RequestHeaders).validate())
-	errs.Add("response_headers", Deref(p.ResponseHeaders).validate())
-
-	if p.CORS != nil {
-		errs.Add("cors", p.CORS.validate())
-	}
-
-	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
-	errs.Add("retry", Deref(p.Retry).validate())
-	errs.Add("", p.validateClients())
+	errs.Add("", p.RouteSettings.validate())
 
 	return errs.Err()
 }
@@ -261,39 +241,9 @@ func (p RoutePath) validateTarget() error {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
 
-	if p.Port != "" && CheckName(p.Port) != nil {
-		errs.Addf("port", "must be the name of a port of the service, such as http, got %q", p.Port)
-	}
-
-	errs.Add("protocol", checkOneOf(p.Protocol, "http1", ProtocolH2C))
-
 	if p.Redirect != nil {
 		errs.Add("redirect", p.validateRedirect())
 	}
-
-	errs.Add("mirror", checkShares(p.Mirror, 100))
-
-	if len(p.Mirror) > maxMirrors {
-		errs.Addf("mirror", "must have at most %d services, got %d", maxMirrors, len(p.Mirror))
-	}
-
-	return errs.Err()
-}
-
-// validateClients checks the fields that decide which clients are served.
-func (p RoutePath) validateClients() error {
-	var errs Errors
-	if p.RateLimit != "" {
-		_, _, err := ParseRate(p.RateLimit)
-		errs.Add("rate_limit", err)
-	}
-
-	if p.Allow != nil && len(p.Allow) == 0 {
-		errs.Addf("allow", "must not be empty: remove it to serve all clients")
-	}
-
-	errs.Add("allow", checkEach(p.Allow, checkAddressOrNetwork))
-	errs.Add("deny", checkEach(p.Deny, checkAddressOrNetwork))
 
 	return errs.Err()
 }
@@ -409,6 +359,14 @@ func checkServiceName(name string) error {
 	}
 
 	return CheckName(name)
+}
+
+func checkPortName(name string) error {
+	if name != "" && CheckName(name) != nil {
+		return fmt.Errorf("must be the name of a port of the service, such as http, got %q", name)
+	}
+
+	return nil
 }
 
 // checkShares requires names of services with numbers from 0 to most.

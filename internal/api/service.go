@@ -50,6 +50,8 @@ type ServiceSpec struct {
 	ExternalSpec
 	KeepClientAddress *bool `json:"keep_client_address,omitempty" doc:"Connections to node ports and external addresses go to pods on the node that receives them, so pods see the client's address. A node without a ready pod forwards them with its own address. Default: false."`
 	IPv6              *bool `json:"ipv6,omitempty" doc:"Publishes the IPv6 addresses of the service and its pods in DNS. With external, the service also takes an IPv6 address from the pool. The app must listen on IPv6, and the network must have ipv6. Default: false."`
+
+	AuthFor []string `json:"auth_for,omitempty" doc:"Other namespaces whose routes may name this service in auth.service, such as shop, shop-* or *. Their teams can then send it any GET request, and read its answers."`
 }
 
 // Values of ServiceSpec.Affinity.
@@ -73,6 +75,7 @@ func (s ServiceSpec) Validate() error {
 	errs.Add("ports", s.validatePorts())
 	errs.Add("affinity", checkOneOf(s.Affinity, AffinityNone, AffinityClientIP))
 	errs.Add("", s.ExternalSpec.validate())
+	errs.Add("auth_for", checkEach(s.AuthFor, checkAuthFor))
 
 	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {
 		errs.Addf("external_ipv6", "requires ipv6 = true")

@@ -16,6 +16,7 @@ type RouteState struct {
 	Services map[string]*api.Service // by name; nil if one does not exist
 	Backends map[string]Backend      // by name of the service
 	Pods     []*api.Pod              // of the services without endpoints
+	Trust    []api.TrustProblem
 	Edges    api.RouteEdges
 	Network  api.Network
 	Revoked  error // why the namespace could not claim the hosts again, or nil
@@ -38,6 +39,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.Summary = "the leader has not processed the last change yet"
 	} else if r.Status.Issuance != nil {
 		x.addIssuance(r.Status, addresses)
+	}
+
+	for _, problem := range s.Trust {
+		x.addProblem(api.StateWaiting, api.ObjectCause{Ref: problem.Source, Cause: problem.Cause, Fix: problem.Fix})
 	}
 
 	x.addEdges(s.Edges)

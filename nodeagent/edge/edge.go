@@ -61,6 +61,7 @@ type State struct {
 	Services  []*api.Service
 	Endpoints []*api.Endpoints
 	KeyPairs  map[string]api.KeyPair // by "namespace/name" of the route
+	Trust     map[string]api.Trust   // likewise
 	Network   api.NetworkSpec
 	Access    *netpolicy.Gate // nil allows all clients
 }

@@ -42,6 +42,7 @@ type route struct {
 	rules       []*rule // by precedence
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
+	trust       trust
 }
 
 // buildTable compiles the routes and key pairs that have changed since the previous table.
@@ -70,6 +71,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 			log.Error("certificate is invalid", "namespace", name.namespace, "route", name.name, "error", err)
 		}
 
+		r.trust = r.trust.update(state.Trust[name.String()])
 		t.addRoute(r)
 
 		for _, rule := range r.rules {
@@ -201,7 +203,7 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 
 	b.source = s
 
-	port, err := api.RoutePath{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
+	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
 		b.app.Store(nil)
 		return b.pods.Set(nil)

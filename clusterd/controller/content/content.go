@@ -309,7 +309,7 @@ func (c *controller) findUsers(namespace string, s *state) {
 		s.Needed[last.Spec.Hash] = true
 	}
 
-	// A route has a copy of its certificate, and needs no version.
+	// A route uses only the current version.
 	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
 	}

@@ -32,6 +32,7 @@ type Vault interface {
 	ReadAccountKey(ctx context.Context, id string) (string, error)
 	// ReadSecret returns nil if the secret does not exist.
 	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
+	ReadTrustStatus(ctx context.Context, route *api.Route) (api.TrustStatus, error)
 	ReadRecord(ctx context.Context, namespace, id string) (routecert.Record, error)
 	// Write stores the status of a route with a record, if the route still has its revision. It
 	// sets the new revision in route.
@@ -89,6 +90,7 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 	return []reconcile.Loop{
 		{Name: "route", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsNoACME)},
 		{Name: "acme", Watch: watch, Workers: 16, WorkersPerNamespace: 4, Reconcile: c.reconcileIf(needsACME)},
+		c.newTrustLoop(),
 		{
 			Name:  "certificate-cleanup",
 			Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
@@ -275,6 +277,10 @@ func (u *update) save(ctx context.Context) error {
 func (u *update) findProblem() (api.Reason, string) {
 	if i := u.Route.Status.Issuance; i != nil {
 		return i.Reason, i.Message
+	}
+
+	if trust := u.Route.Status.Trust; trust.Reason != "" {
+		return trust.Reason, trust.Message
 	}
 
 	services := map[string]*api.Service{}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"path/filepath"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -38,81 +39,107 @@ func (p *keyPair) isCurrent(r *api.Route) bool {
 	return p.isOf(r) && p.Fingerprint == r.Status.Certificate.Fingerprint
 }
 
-// keyFile has the key pairs on disk, by route. The file exists exactly while the node serves routes,
-// so it also decides whether to start the edge after a reboot without servers.
-type keyFile struct {
-	path  string
-	pairs map[string]*keyPair // nil: the file does not exist
+func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair, error) {
+	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
+	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
+
+	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair)
 }
 
-func (f *keyFile) load() (err error) {
-	if f.pairs, _, err = statefile.Read[map[string]*keyPair](f.path); err != nil {
-		f.pairs = map[string]*keyPair{} // the file exists
+// routeSecret is a pointer to something of a route that only edges may read. Its methods accept nil.
+type routeSecret interface {
+	comparable
+	isOf(*api.Route) bool
+	isCurrent(*api.Route) bool
+}
+
+// selectSecrets returns the secrets with which the routes may be served.
+func selectSecrets[S routeSecret](routes map[string]*api.Route, all map[string]S) map[string]S {
+	selected := map[string]S{}
+	for key, r := range routes {
+		if all[key].isOf(r) {
+			selected[key] = all[key]
+		}
+	}
+
+	return selected
+}
+
+// secretFile has one kind of secrets on disk, by route. The file exists exactly while the node serves routes,
+// so that of the key pairs also decides whether to start the edge after a reboot without servers.
+type secretFile[S routeSecret] struct {
+	path  string
+	noun  string // in errors
+	fetch func(context.Context, *client.Client, *api.Route) (S, error)
+	saved map[string]S // nil: the file does not exist
+}
+
+func (c Config) keyFile() secretFile[*keyPair] {
+	return secretFile[*keyPair]{path: filepath.Join(c.DataDir, "keys.json"), noun: "certificate", fetch: fetchKeyPair}
+}
+
+func (c Config) trustFile() secretFile[*trust] {
+	return secretFile[*trust]{
+		path:  filepath.Join(c.DataDir, "trust.json"),
+		noun:  "users and certificate authorities",
+		fetch: fetchTrust,
+	}
+}
+
+func (f *secretFile[S]) load() (err error) {
+	if f.saved, _, err = statefile.Read[map[string]S](f.path); err != nil {
+		f.saved = map[string]S{} // the file exists
 	}
 
 	return err
 }
 
-// save writes the pairs if they have changed. Nil removes the file.
-func (f *keyFile) save(pairs map[string]*keyPair) error {
-	if pairs == nil {
-		f.pairs = nil
+// save writes the secrets if they have changed. Nil removes the file.
+func (f *secretFile[S]) save(secrets map[string]S) error {
+	if secrets == nil {
+		f.saved = nil
 		return statefile.Remove(f.path)
 	}
 
-	if f.pairs != nil && maps.Equal(pairs, f.pairs) {
+	if f.saved != nil && maps.Equal(secrets, f.saved) {
 		return nil
 	}
 
-	if err := statefile.Write(f.path, pairs); err != nil {
+	if err := statefile.Write(f.path, secrets); err != nil {
 		return err
 	}
 
-	f.pairs = pairs
+	f.saved = secrets
 
 	return nil
 }
 
-// fetchKeyPairs returns the pairs of the routes, or nil without routes. It fetches those that have
-// changed. If that fails for a route, the result has its previous pair.
-func fetchKeyPairs(
-	ctx context.Context, c *client.Client, routes map[string]*api.Route, previous map[string]*keyPair,
-) (map[string]*keyPair, map[string]error) {
+// fetchChanged returns the secrets of the routes, or nil without routes. It fetches those that have
+// changed. If that fails for a route, it adds the error to errs, and the result has the previous secret.
+func (f *secretFile[S]) fetchChanged(
+	ctx context.Context, c *client.Client, routes map[string]*api.Route, previous map[string]S, errs map[string]error,
+) map[string]S {
 	if len(routes) == 0 {
-		return nil, nil
+		return nil
 	}
 
-	pairs := map[string]*keyPair{}
-	errs := map[string]error{}
+	secrets := selectSecrets(routes, previous)
 	for key, r := range routes {
-		if previous[key].isOf(r) {
-			pairs[key] = previous[key]
-		}
-
-		if pairs[key].isCurrent(r) {
+		if secrets[key].isCurrent(r) {
 			continue
 		}
 
-		if pair, err := fetchKeyPair(ctx, c, r); err != nil {
-			errs[key] = fmt.Errorf("fetch the certificate of route %s: %w", key, err)
+		ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+		secret, err := f.fetch(ctx, c, r)
+
+		cancel()
+
+		if err != nil {
+			errs[key] = fmt.Errorf("fetch the %s of route %s: %w", f.noun, key, err)
 		} else {
-			pairs[key] = pair
+			secrets[key] = secret
 		}
 	}
 
-	return pairs, errs
-}
-
-func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair, error) {
-	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
-	defer cancel()
-
-	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
-	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
-
-	if err := c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair); err != nil {
-		return nil, err
-	}
-
-	return pair, nil
+	return secrets
 }

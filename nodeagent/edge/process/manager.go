@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -28,7 +27,7 @@ const checkInterval = time.Second
 type Config struct {
 	Node     string
 	Client   *client.Client
-	DataDir  string   // for key pairs
+	DataDir  string   // for key pairs and trust
 	LogDir   string   // with the logs of pods
 	RunDir   string   // for the control sockets
 	Command  []string // name and arguments with which this program calls Main; one more is appended
@@ -41,7 +40,8 @@ type Config struct {
 // Manager keeps the edge of a node running and up to date. It is a mirror.ServiceSink.
 type Manager struct {
 	cfg            Config
-	keys           keyFile
+	keys           secretFile[*keyPair]
+	trust          secretFile[*trust]
 	group          *group
 	wake, wakeKeys wait.Signal
 
@@ -102,23 +102,23 @@ func New(cfg Config) *Manager {
 	m := &Manager{
 		cfg:      cfg,
 		keys:     cfg.keyFile(),
+		trust:    cfg.trustFile(),
 		wake:     wait.NewSignal(),
 		wakeKeys: wait.NewSignal(),
 		updated:  make(chan struct{}),
 	}
 	m.group = &group{cfg: cfg, changed: m.wake.Notify, timeout: func() time.Duration { return answerTimeout }}
 
-	if err := m.keys.load(); err != nil {
+	if err := errors.Join(m.keys.load(), m.trust.load()); err != nil {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
 	}
 
-	m.in.KeyPairs = m.keys.pairs
-	m.in.wasEdge = m.keys.pairs != nil
+	m.in.KeyPairs = m.keys.saved
+	m.in.Trust = m.trust.saved
+	m.in.wasEdge = m.keys.saved != nil
 
 	return m
 }
-
-func (c Config) keyFile() keyFile { return keyFile{path: filepath.Join(c.DataDir, "keys.json")} }
 
 // Run manages the edge until ctx ends. The edge keeps running after that.
 func (m *Manager) Run(ctx context.Context) error {
@@ -151,7 +151,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// updateKeys fetches and saves the key pairs that the edge needs, and removes all others. It has its
+// updateKeys fetches and saves the key pairs and the trust that the edge needs, and removes all others. It has its
 // own goroutine, so that a slow server or disk does not delay changes of endpoints. It is idle on a
 // node without routes.
 func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
@@ -164,12 +164,15 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	}
 
 	routes := in.routesToServe()
-	pairs, errs := fetchKeyPairs(ctx, m.cfg.Client, routes, in.KeyPairs)
-	err := m.keys.save(pairs)
+	errs := map[string]error{}
+	pairs := m.keys.fetchChanged(ctx, m.cfg.Client, routes, in.KeyPairs, errs)
+	trusted := m.trust.fetchChanged(ctx, m.cfg.Client, routes, in.Trust, errs)
+	err := errors.Join(m.keys.save(pairs), m.trust.save(trusted))
 
-	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) {
+	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) || !maps.Equal(trusted, in.Trust) {
 		m.change(func(in *inputs) {
 			in.KeyPairs = pairs
+			in.Trust = trusted
 			in.keyErrors = errs
 			in.hasKeys = true
 		})
@@ -323,13 +326,13 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 			Reason:  api.EdgeOutdated,
 			Message: "the edge has not received the last change of the route yet",
 		}
-	case r.served.KeyPairs[key].isCurrent(route):
+	case r.served.KeyPairs[key].isCurrent(route) && r.served.Trust[key].isCurrent(route):
 		return api.EdgeProblem{}
 	case keyErr != nil:
 		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: keyErr.Error()}
 	}
 
-	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificate yet"}
+	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificates or users yet"}
 }
 
 // Stop stops the edge of a node whose agent does not run.
@@ -341,8 +344,8 @@ func Stop(cfg Config) {
 	}
 }
 
-// Remove is like Stop, and also deletes the key pairs.
+// Remove is like Stop, and also deletes the key pairs and the trust.
 func Remove(cfg Config) error {
 	Stop(cfg)
-	return statefile.Remove(cfg.keyFile().path)
+	return errors.Join(statefile.Remove(cfg.keyFile().path), statefile.Remove(cfg.trustFile().path))
 }

@@ -19,6 +19,7 @@ type objects struct {
 	Access    *netpolicy.Gate           `json:"access"`
 	Routes    map[string]*api.Route     `json:"routes"`
 	KeyPairs  map[string]*keyPair       `json:"key_pairs"` // by route
+	Trust     map[string]*trust         `json:"trust"`     // by route
 	Services  map[string]*api.Service   `json:"services"`
 	Endpoints map[string]*api.Endpoints `json:"endpoints"`
 }
@@ -41,14 +42,10 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 		Network:   o.Network,
 		Access:    o.Access,
 		Routes:    o.Routes,
-		KeyPairs:  map[string]*keyPair{},
+		KeyPairs:  selectSecrets(o.Routes, o.KeyPairs),
+		Trust:     selectSecrets(o.Routes, o.Trust),
 		Services:  map[string]*api.Service{},
 		Endpoints: map[string]*api.Endpoints{},
-	}
-	for key, r := range o.Routes {
-		if pair := o.KeyPairs[key]; pair.isOf(r) {
-			used.KeyPairs[key] = pair
-		}
 	}
 
 	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
@@ -88,6 +85,7 @@ func (o objects) diffFrom(old objects) objects {
 		Network:   o.Network,
 		Routes:    diff(old.Routes, o.Routes),
 		KeyPairs:  diff(old.KeyPairs, o.KeyPairs),
+		Trust:     diff(old.Trust, o.Trust),
 		Services:  diff(old.Services, o.Services),
 		Endpoints: diff(old.Endpoints, o.Endpoints),
 	}
@@ -105,6 +103,7 @@ func (o objects) withPatch(p objects) objects {
 		Access:    cmp.Or(p.Access, o.Access),
 		Routes:    merge(o.Routes, p.Routes),
 		KeyPairs:  merge(o.KeyPairs, p.KeyPairs),
+		Trust:     merge(o.Trust, p.Trust),
 		Services:  merge(o.Services, p.Services),
 		Endpoints: merge(o.Endpoints, p.Endpoints),
 	}
@@ -144,12 +143,17 @@ func (o objects) toState() edge.State {
 		Network:   o.Network,
 		Access:    o.Access,
 		KeyPairs:  map[string]api.KeyPair{},
+		Trust:     map[string]api.Trust{},
 		Routes:    sortByKey(o.Routes),
 		Services:  sortByKey(o.Services),
 		Endpoints: sortByKey(o.Endpoints),
 	}
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair
+	}
+
+	for key, t := range o.Trust {
+		s.Trust[key] = t.Trust
 	}
 
 	return s

@@ -30,7 +30,7 @@ func TestEdgeGetsOnlyWhatRoutesUse(t *testing.T) {
 	}{
 		{api.RoutePath{Service: "blue"}, []string{"blue"}},
 		{api.RoutePath{Service: "green"}, []string{"blue", "green"}},
-		{api.RoutePath{Service: "green", Mirror: map[string]int{"copy": 1}}, []string{"copy", "green"}},
+		{api.RoutePath{Service: "green", RouteSettings: api.RouteSettings{Mirror: map[string]int{"copy": 1}}}, []string{"copy", "green"}},
 	} {
 		all.Routes = indexByKey([]*api.Route{{
 			Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "new"},

@@ -11,27 +11,9 @@ import (
 
 // ServeKeyPair handles GET …/routes/{name}/certificate.
 func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
-	key, err := r.Key()
+	snap, route, err := v.readRouteForEdge(r)
 	if err != nil {
 		return err
-	}
-
-	snap, err := r.Latest(v.Cache)
-	if err != nil {
-		return err
-	}
-
-	if err := authorizeEdge(r.By.Identity, snap); err != nil {
-		return err
-	}
-
-	route, err := state.View[*api.Route](snap.Get(key))
-	if err != nil {
-		return err
-	}
-
-	if route == nil {
-		return snap.Missing(r.Ref())
 	}
 
 	var record routecert.Record
@@ -51,6 +33,30 @@ func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
+// readRouteForEdge returns the route of a request, unless the caller is no edge.
+func (v *Vault) readRouteForEdge(r *httpapi.Request) (*state.Snapshot, *api.Route, error) {
+	key, err := r.Key()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	snap, err := r.Latest(v.Cache)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	if err := authorizeEdge(r.By.Identity, snap); err != nil {
+		return nil, nil, err
+	}
+
+	route, err := state.View[*api.Route](snap.Get(key))
+	if err == nil && route == nil {
+		err = snap.Missing(r.Ref())
+	}
+
+	return snap, route, err
+}
+
 // authorizeEdge returns an error unless the caller is a node that serves routes.
 func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 	network, err := snap.Network()
@@ -60,9 +66,11 @@ func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 
 	node := snap.Get(state.Nodes.Key("", id.Name))
 	if id.Role != state.RoleNode || node == nil || !network.Effective.IsEdge(node.Meta.Labels) {
-		return api.Errorf(api.Denied,
-			"%s may not read the private keys of routes: only nodes that match edge.nodes of the network may read them",
-			id)
+		return api.Errorf(
+			api.Denied,
+			"%s may not read the keys and users of routes: only nodes that match edge.nodes of the network may read them",
+			id,
+		)
 	}
 
 	return nil

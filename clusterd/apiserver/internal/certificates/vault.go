@@ -1,4 +1,5 @@
-// Package certificates stores the private keys of routes, and gives them to the edges.
+// Package certificates stores the private keys of routes, and gives them to the edges, together with the
+// users and certificate authorities that routes name.
 //
 // Invariants:
 //   - Keys are sealed like the values of secrets, so snapshots and key rotation include them.
@@ -9,7 +10,6 @@ package certificates
 
 import (
 	"context"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -116,31 +116,9 @@ func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[str
 		return nil, err
 	}
 
-	secret, err := state.View[*api.Secret](snap.Get(state.Secrets.Key(namespace, name)))
-	if secret == nil {
-		return nil, err
-	}
+	secret, err := v.openSource(snap.Get, namespace, "secret/"+name)
 
-	version := snap.Get(state.Contents.Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
-	if version == nil {
-		return nil, nil
-	}
-
-	content, values, err := v.Keyring.Contents(version, snap.Get)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, key := range content.BinaryKeys {
-		decoded, err := base64.StdEncoding.DecodeString(values[key])
-		if err != nil {
-			return nil, fmt.Errorf("decode key %s of %s: %w", key, secret.Ref(), err)
-		}
-
-		values[key] = string(decoded)
-	}
-
-	return values, nil
+	return secret.values, err
 }
 
 // ReadRecord returns the record of a certificate, which is empty if there is none.

@@ -157,6 +157,11 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		observed.Revoked = cmp.Or(observed.Revoked, grants.Check(namespace, host))
 	}
 
+	_, observed.Trust, err = h.ResolveTrust(snap.Get, route)
+	if err != nil {
+		return observed, err
+	}
+
 	observed.Network, err = snap.Network()
 	if err != nil {
 		return observed, err

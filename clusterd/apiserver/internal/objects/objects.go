@@ -32,6 +32,8 @@ type Handler struct {
 	AskEdges func(
 		ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration,
 	) (api.RouteEdges, error)
+	// ResolveTrust returns the users and certificate authorities of a route, and their problems.
+	ResolveTrust func(get func(key string) *state.Object, route *api.Route) (api.Trust, []api.TrustProblem, error)
 	// RecordListSize is called with the number of objects in each list without a limit.
 	RecordListSize func(k *state.Kind, n int)
 	// Ended is closed when the server stops. It ends all watches.

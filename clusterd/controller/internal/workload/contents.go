@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -142,11 +143,17 @@ func CheckVersionsCached(
 	return nil
 }
 
-// ListRouteContents returns the secret with the certificate of a route, if it has one.
-func ListRouteContents(r *api.Route) []string {
+// ListRouteContents returns the secrets and configs that a route may use, each once.
+func ListRouteContents(r *api.Route) (contents []string) {
 	if name := api.Deref(r.Effective.TLS).Secret; name != "" {
-		return []string{"secret/" + name}
+		contents = append(contents, "secret/"+name)
 	}
 
-	return nil
+	for _, use := range r.Effective.TrustUses() {
+		contents = append(contents, use.Sources()...)
+	}
+
+	slices.Sort(contents)
+
+	return slices.Compact(contents)
 }

@@ -1,0 +1,136 @@
+package api
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+)
+
+// RouteSettings are the attributes of a rule that are neither its match nor its target. The defaults of a route
+// have the same type, so a new field is in both. Its zero value must mean that it is not set.
+type RouteSettings struct {
+	Port     string         `json:"port,omitempty" doc:"Name of the service's port. Defaults to its only TCP port, or else to the port http."`
+	Protocol string         `json:"protocol,omitempty" doc:"Protocol between the edge and the pods. h2c is HTTP/2 without TLS. Defaults to h2c for gRPC requests, and to http1 for all others." enum:"http1,h2c"`
+	Mirror   map[string]int `json:"mirror,omitempty" doc:"Services that get a copy of a percentage of the requests, such as { web-next = 10 }. Their responses are discarded."`
+
+	Rewrite         *RouteRewrite `json:"rewrite,omitempty" doc:"Changes the host or path that the pods see."`
+	RequestHeaders  *RouteHeaders `json:"request_headers,omitempty" doc:"Changes the headers of requests."`
+	ResponseHeaders *RouteHeaders `json:"response_headers,omitempty" doc:"Changes the headers of responses."`
+	CORS            *RouteCORS    `json:"cors,omitempty" doc:"Allows scripts of other sites to send requests (cross-origin resource sharing)."`
+
+	Timeout Duration    `json:"timeout,omitempty" doc:"Time limit for the whole request and response, including retries. It does not end open websockets. Defaults to no limit."`
+	Retry   *RouteRetry `json:"retry,omitempty" doc:"Repeats failed requests on another pod. A request that may have reached a pod is only repeated if it is a GET, HEAD or OPTIONS without a body."`
+	Sticky  *bool       `json:"sticky,omitempty" doc:"Sets a cookie that keeps a client on one pod, as long as that pod is ready. Default: false."`
+
+	RateLimit string     `json:"rate_limit,omitempty" doc:"Requests per client address, rule and edge, such as 50/s, 10/m or 1000/h. A client can send that many at once. Further requests get the status 429."`
+	Allow     []string   `json:"allow,omitempty" doc:"Addresses and networks of the only clients that are served. Defaults to all clients, which a rule can also declare: [\"0.0.0.0/0\", \"::/0\"]."`
+	Deny      []string   `json:"deny,omitzero" doc:"Addresses and networks of clients that get the status 403, even if they are in allow. An empty list overrides the defaults of the route."`
+	Auth      *RouteAuth `json:"auth,omitempty" doc:"Requires a login. Set one of service, basic and none."`
+}
+
+// inherit returns the settings with those of defaults that they do not set.
+func (s RouteSettings) inherit(defaults RouteSettings) RouteSettings {
+	s.RequestHeaders = s.RequestHeaders.inherit(defaults.RequestHeaders)
+	s.ResponseHeaders = s.ResponseHeaders.inherit(defaults.ResponseHeaders)
+
+	return fillUnset(s, defaults)
+}
+
+// fillUnset returns a struct with the fields of defaults in place of its zero fields.
+func fillUnset[T any](own, defaults T) T {
+	to := reflect.ValueOf(&own).Elem()
+	from := reflect.ValueOf(defaults)
+	for i := range to.NumField() {
+		if to.Field(i).IsZero() {
+			to.Field(i).Set(from.Field(i))
+		}
+	}
+
+	return own
+}
+
+// inherit adds the changes of defaults to those of a rule, except for headers that the rule sets or removes. So a
+// rule that adds one header keeps the security headers of its route.
+func (h *RouteHeaders) inherit(defaults *RouteHeaders) *RouteHeaders {
+	if h == nil || defaults == nil {
+		return h
+	}
+
+	replaced := slices.Concat(sortedKeys(h.Set), h.Remove)
+	merge := func(inherited, own map[string]string) map[string]string {
+		merged := map[string]string{}
+		for name, value := range inherited {
+			if !slices.ContainsFunc(replaced, func(other string) bool { return strings.EqualFold(name, other) }) {
+				merged[name] = value
+			}
+		}
+
+		maps.Copy(merged, own)
+
+		return merged
+	}
+
+	return &RouteHeaders{
+		Set:    merge(defaults.Set, h.Set),
+		Add:    merge(defaults.Add, h.Add),
+		Remove: slices.Concat(defaults.Remove, h.Remove),
+	}
+}
+
+// listSettings returns the settings of the route as they are declared, by field path: those of defaults, and
+// those of each rule.
+func (s RouteSpec) listSettings() map[string]RouteSettings {
+	all := map[string]RouteSettings{"defaults": Deref(s.Defaults)}
+	for key, p := range s.Paths {
+		all[FieldPath("paths", key)] = p.RouteSettings
+	}
+
+	return all
+}
+
+// validate returns the violations of the settings of a rule, or of the defaults.
+func (s RouteSettings) validate() error {
+	var errs Errors
+	errs.Add("port", checkPortName(s.Port))
+	errs.Add("protocol", checkOneOf(s.Protocol, "http1", ProtocolH2C))
+	errs.Add("mirror", checkShares(s.Mirror, 100))
+
+	if len(s.Mirror) > maxMirrors {
+		errs.Addf("mirror", "must have at most %d services, got %d", maxMirrors, len(s.Mirror))
+	}
+
+	errs.Add("rewrite", Deref(s.Rewrite).validate())
+	errs.Add("request_headers", Deref(s.RequestHeaders).validate())
+	errs.Add("response_headers", Deref(s.ResponseHeaders).validate())
+
+	if s.CORS != nil {
+		errs.Add("cors", s.CORS.validate())
+	}
+
+	errs.Add("timeout", s.Timeout.Check(time.Millisecond, 24*time.Hour))
+	errs.Add("retry", Deref(s.Retry).validate())
+	errs.Add("", s.validateClients())
+	errs.Add("auth", s.Auth.validate())
+
+	return errs.Err()
+}
+
+// validateClients checks the fields that decide which clients are served.
+func (s RouteSettings) validateClients() error {
+	var errs Errors
+	if s.RateLimit != "" {
+		_, _, err := ParseRate(s.RateLimit)
+		errs.Add("rate_limit", err)
+	}
+
+	if s.Allow != nil && len(s.Allow) == 0 {
+		errs.Addf("allow", `must not be empty: to serve all clients, set ["0.0.0.0/0", "::/0"]`)
+	}
+
+	errs.Add("allow", checkEach(s.Allow, checkAddressOrNetwork))
+	errs.Add("deny", checkEach(s.Deny, checkAddressOrNetwork))
+
+	return errs.Err()
+}

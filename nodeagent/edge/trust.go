@@ -1,0 +1,43 @@
+//go:build linux
+
+package edge
+
+import (
+	"crypto/x509"
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var errTrustMissing = &failure{
+	status:  http.StatusServiceUnavailable,
+	reason:  "trust_missing",
+	message: "The users or certificate authorities that the route requires are not available.",
+}
+
+// trust is a compiled api.Trust. A reference that is missing in one of its maps cannot be used, and the requests
+// that depend on it must fail.
+type trust struct {
+	source api.Trust
+	cas    map[string]*x509.CertPool // a pool keeps its pointer until its certificates change
+}
+
+// update returns the compiled form of next. It reuses the parts of t that have not changed.
+func (t trust) update(next api.Trust) trust {
+	if next.Version == t.source.Version {
+		return t
+	}
+
+	updated := trust{source: next, cas: map[string]*x509.CertPool{}}
+	for ref, certificates := range next.CAs {
+		pool := t.cas[ref]
+		if pool == nil || certificates != t.source.CAs[ref] {
+			pool = x509.NewCertPool()
+			pool.AppendCertsFromPEM([]byte(certificates))
+		}
+
+		updated.cas[ref] = pool
+	}
+
+	return updated
+}
