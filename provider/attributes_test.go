@@ -267,6 +267,7 @@ var attributeCases = map[string]*attributeCase{
 				"/old": {"redirect": {"scheme": "https", "port": 8443, "path": "/new", "status": 301}}, "/docs": {"redirect": {"prefix": "/help"}},
 				"/api": {"service": "next", "port": "http", "protocol": "h2c", "mirror": {"next": 10}, "rewrite": {"host": "api.test", "prefix": "/"},
 					"timeout": "30s", "retry": {"attempts": 2, "statuses": [503], "timeout": "5s", "backoff": "10ms"}, "sticky": true,
+					"body": {"max": "50Mi", "buffer": true}, "compress": true,
 					"rate_limit": "50/s", "allow": ["10.0.0.0/8"], "deny": ["10.0.0.1"]},
 				"beta": {"path": "/", "exact": true, "when": {"methods": ["GET"], "headers": {"X-Beta": "1"}, "query": {"v": "2"}},
 					"services": {"web": 95, "next": 5}, "rewrite": {"path": "/beta"},

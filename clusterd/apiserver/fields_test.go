@@ -160,6 +160,9 @@ var fieldClasses = map[string]fieldClass{
 	"RouteSettings.port protocol sticky":          harmless("it selects among the team's own pods"),
 	"RouteSettings.timeout rate_limit allow deny": harmless("it only ends or refuses requests of the route"),
 
+	"RouteSettings.compress": bounded("a namespace has a share of the edge's encoders"),
+	"RouteBody.max buffer":   bounded("a namespace has a share of the edge's buffers"),
+
 	"RouteAuth.service port path": bounded("a service of another namespace must permit it with auth_for"),
 	"RouteAuth.basic": bounded(
 		"bcrypt gets a share of each edge's CPU, for which namespaces take turns",

@@ -25,8 +25,11 @@ type RoutePath struct {
 	RouteSettings
 }
 
-// ProtocolH2C is the value of RouteSettings.Protocol for HTTP/2 without TLS.
-const ProtocolH2C = "h2c"
+// Values of RouteSettings.Protocol.
+const (
+	ProtocolHTTP1 = "http1"
+	ProtocolH2C   = "h2c" // HTTP/2 without TLS
+)
 
 // RouteWhen has the conditions of a rule other than its path.
 type RouteWhen struct {

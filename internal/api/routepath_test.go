@@ -23,6 +23,8 @@ func TestRoutePathViolations(t *testing.T) {
 		`"path": "/a/../b"`: "path",
 		`"when": {"methods": ["get"], "headers": {"a b": ""}}`: `when.methods[0] when.headers["a b"]`,
 		`"service": "a", "services": {"b": 1}`:                 "services",
+		`"body": {"max": "0"}`:                                 "body.max",
+		`"body": {"max": "50m"}`:                               "body.max",
 		`"services": {"a": 0}`:                                 "services",
 		`"services": {"a": -1}, "mirror": {"b": 101}`:          "services.a mirror.b",
 		`"redirect": {"status": 301}`:                          "redirect",

@@ -20,6 +20,9 @@ type RouteSettings struct {
 	ResponseHeaders *RouteHeaders `json:"response_headers,omitempty" doc:"Changes the headers of responses."`
 	CORS            *RouteCORS    `json:"cors,omitempty" doc:"Allows scripts of other sites to send requests (cross-origin resource sharing)."`
 
+	Body     *RouteBody `json:"body,omitempty" doc:"Limits and buffers bodies."`
+	Compress *bool      `json:"compress,omitempty" doc:"Compresses responses with text of 1 KiB or more, with gzip or zstd. Events, gRPC and ranges stay as they are. Default: false."`
+
 	Timeout Duration    `json:"timeout,omitempty" doc:"Time limit for the whole request and response, including retries. It does not end open websockets. Defaults to no limit."`
 	Retry   *RouteRetry `json:"retry,omitempty" doc:"Repeats failed requests on another pod. A request that may have reached a pod is only repeated if it is a GET, HEAD or OPTIONS without a body."`
 	Sticky  *bool       `json:"sticky,omitempty" doc:"Sets a cookie that keeps a client on one pod, as long as that pod is ready. Default: false."`
@@ -94,7 +97,7 @@ func (s RouteSpec) listSettings() map[string]RouteSettings {
 func (s RouteSettings) validate() error {
 	var errs Errors
 	errs.Add("port", checkPortName(s.Port))
-	errs.Add("protocol", checkOneOf(s.Protocol, "http1", ProtocolH2C))
+	errs.Add("protocol", checkOneOf(s.Protocol, ProtocolHTTP1, ProtocolH2C))
 	errs.Add("mirror", checkShares(s.Mirror, 100))
 
 	if len(s.Mirror) > maxMirrors {
@@ -109,6 +112,7 @@ func (s RouteSettings) validate() error {
 		errs.Add("cors", s.CORS.validate())
 	}
 
+	errs.Add("body", Deref(s.Body).validate())
 	errs.Add("timeout", s.Timeout.Check(time.Millisecond, 24*time.Hour))
 	errs.Add("retry", Deref(s.Retry).validate())
 	errs.Add("", s.validateClients())

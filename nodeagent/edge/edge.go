@@ -10,8 +10,10 @@
 //	overload.go load shedding
 //	request.go  client address, host and path
 //	handler.go  route, rule, address lists, rate limit, redirect
-//	forward.go  service, pod, retries, mirrors
-//	stream.go   bodies and websockets
+//	forward.go  service, pod, retries
+//	body.go     limit and buffers of bodies
+//	stream.go   bodies on their way
+//	upgrade.go  websockets and other protocols
 //	observe.go  metrics and access log
 //	traffic.go  counts for the console
 package edge
@@ -33,6 +35,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -51,6 +54,9 @@ type Config struct {
 	MaxMemory int64
 	// SocketMemory returns the bytes in the kernel's buffers. It is required with MaxMemory.
 	SocketMemory func() int64
+	// BufferDir is the directory for the unnamed files of large bodies, which take up to BufferDisk bytes.
+	BufferDir  string
+	BufferDisk int64
 	// IsOnLoopback is set if the node has a loopback address. Only then may pods have one.
 	IsOnLoopback bool
 }
@@ -87,6 +93,11 @@ type Proxy struct {
 	closeNotice       time.Duration // for clients to close their connections to a stopping edge
 	podTimeouts       upstream.Timeouts
 
+	bodies         *spool.Store
+	encoders       *limit.Shares[string] // of compressed responses, by namespace
+	streamPause    time.Duration         // after which a silent body of unknown length counts as a stream
+	readAheadDelay time.Duration         // for a client to take a response, before it is buffered
+
 	clients limit.Connections
 	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
 
@@ -101,6 +112,7 @@ const (
 	namespaceShare = 75
 	backendShare   = 50
 	mirrorShare    = 5
+	responseShare  = 25 // of the disk, for the responses of a namespace; uploads get namespaceShare
 )
 
 // New returns a proxy without routes.
@@ -124,6 +136,10 @@ func New(config Config) *Proxy {
 		drainTimeout:      time.Second,
 		closeNotice:       closeNotice,
 		podTimeouts:       upstream.DefaultTimeouts,
+		bodies:            newBodyStore(config, tenth),
+		encoders:          limit.NewShares[string](tenth/16 + 1),
+		streamPause:       5 * time.Second,
+		readAheadDelay:    time.Second,
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.table.Store(&table{})

@@ -3,12 +3,10 @@
 package edge
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strings"
@@ -20,13 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
-const (
-	cookiePrefix  = "clusterd-sticky-"
-	maxMirrorBody = 64 << 10
-	mirrorTimeout = 10 * time.Second
-	// maxMirrorResponse is how much of a response is read, so that its connection can be reused.
-	maxMirrorResponse = 1 << 20
-)
+const cookiePrefix = "clusterd-sticky-"
 
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
@@ -52,9 +44,11 @@ func (x *exchange) forward() *failure {
 	defer stopTimeout()
 
 	out := x.buildRequest()
-	if err := x.startMirrors(out); err != nil {
-		return errBadBody
+	if err := x.bufferBody(ctx, out); err != nil {
+		return x.classify(ctx, err)
 	}
+
+	x.startMirrors(out)
 
 	resp, err := x.sendWithRetries(ctx, out, stickyID)
 	if err != nil {
@@ -62,20 +56,26 @@ func (x *exchange) forward() *failure {
 	}
 	defer resp.Body.Close()
 
-	isUpgrade := resp.StatusCode == http.StatusSwitchingProtocols && x.isWebSocket &&
-		strings.EqualFold(resp.Header.Get("Upgrade"), "websocket")
+	if failed := x.settleBody(); failed != nil {
+		return failed
+	}
+
+	isUpgraded := x.isUpgraded(resp)
 	isFinal := http.StatusOK <= resp.StatusCode && resp.StatusCode <= 999
 
-	if !isUpgrade && !isFinal {
+	if !isUpgraded && !isFinal {
 		return errPodFailed
 	}
 
 	x.copyHeaders(resp)
 
-	if isUpgrade {
+	switch {
+	case isUpgraded:
 		stopTimeout()
 		err = x.tunnel(resp.Body.(io.ReadWriteCloser))
-	} else {
+	case x.shouldCompress(resp):
+		err = x.compressResponse(resp)
+	default:
 		err = x.copyResponse(resp)
 	}
 
@@ -182,8 +182,8 @@ func (p *Proxy) release(b *backend) {
 	p.namespaceRequests.Release(b.service.namespace)
 }
 
-// buildRequest returns the request for the pod. It has no trailers, because they would bypass
-// the checks of headers.
+// buildRequest returns the request for the pod, without its body. It has no trailers, because they
+// would bypass the checks of headers.
 func (x *exchange) buildRequest() *http.Request {
 	rewrite := api.Deref(x.rule.Rewrite)
 	x.rule.replacePath(&x.url, rewrite.Path, rewrite.Prefix)
@@ -195,17 +195,12 @@ func (x *exchange) buildRequest() *http.Request {
 
 	changeHeaders(out.Header, x.rule.RequestHeaders)
 
-	if x.isWebSocket {
+	if x.isUpgrade {
 		respellWebSocketHeaders(out.Header)
 	}
 
 	if out.Header["User-Agent"] == nil {
 		out.Header["User-Agent"] = nil // or net/http would add its own
-	}
-
-	if x.hasBody() {
-		out.Body = x.body
-		out.ContentLength = x.in.ContentLength
 	}
 
 	return out
@@ -223,7 +218,7 @@ func (x *exchange) hasBody() bool {
 // isH2C reports whether the pod gets the request with HTTP/2.
 func (x *exchange) isH2C() bool {
 	switch {
-	case x.isWebSocket:
+	case x.isUpgrade:
 		return false
 	case x.rule.Protocol == "":
 		return isGRPC(x.in)
@@ -236,7 +231,11 @@ func (x *exchange) isH2C() bool {
 func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stickyID string) (*http.Response, error) {
 	var failed []*upstream.Pod
 	for ; ; x.retries++ {
-		var err error
+		err := openBody(out)
+		if err != nil {
+			return nil, err
+		}
+
 		if x.pod, err = x.pickPod(x.backend, stickyID, failed); err != nil {
 			return nil, err
 		}
@@ -261,7 +260,7 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 // send makes one try.
 func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response, error) {
 	ctx, stopTimeout := withTimeout(ctx, x.rule.tryTimeout)
-	resp, err := x.pod.RoundTrip(ctx, out, x.isH2C())
+	resp, err := x.pod.RoundTrip(ctx, out, x.isH2C(), x)
 
 	isInTime := stopTimeout()
 	if isInTime {
@@ -295,8 +294,8 @@ func (x *exchange) classify(ctx context.Context, err error) *failure {
 		return failed
 	}
 
-	if x.body != nil && x.body.hasFailed.Load() {
-		return errBadBody
+	if x.body != nil && x.body.failure.Load() != nil {
+		return x.body.failure.Load()
 	}
 
 	if ctx.Err() != nil {
@@ -309,60 +308,4 @@ func (x *exchange) classify(ctx context.Context, err error) *failure {
 	}
 
 	return errPodFailed
-}
-
-// startMirrors sends copies of the request in the background. It skips streams, large bodies
-// and busy mirrors, so that a mirror never delays the request.
-func (x *exchange) startMirrors(out *http.Request) (err error) {
-	if len(x.rule.mirrors) == 0 || x.isWebSocket || out.ContentLength < 0 || out.ContentLength > maxMirrorBody {
-		return nil
-	}
-
-	var body []byte
-	if out.Body != nil {
-		if body, err = io.ReadAll(out.Body); err != nil {
-			return err
-		}
-
-		out.Body = io.NopCloser(bytes.NewReader(body))
-	}
-
-	for _, mirror := range x.rule.mirrors {
-		b := x.table.backends[mirror.backend]
-		if rand.N(100) >= mirror.weight {
-			continue
-		}
-
-		hasSlot := x.proxy.tryAcquire(b, mirrorShare)
-		if !hasSlot {
-			continue
-		}
-
-		pod, err := x.pickPod(b, "", nil)
-		if err != nil {
-			x.proxy.release(b)
-			continue
-		}
-
-		req := out.Clone(context.Background())
-		if req.Body != nil {
-			req.Body = io.NopCloser(bytes.NewReader(body))
-		}
-
-		go x.proxy.sendMirror(b, pod, req, x.isH2C())
-	}
-
-	return nil
-}
-
-func (p *Proxy) sendMirror(b *backend, pod *upstream.Pod, req *http.Request, isH2C bool) {
-	defer p.release(b)
-
-	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
-	defer cancel()
-
-	if resp, err := pod.RoundTrip(ctx, req, isH2C); err == nil {
-		_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
-		resp.Body.Close()
-	}
 }

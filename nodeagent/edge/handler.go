@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -32,11 +33,12 @@ type exchange struct {
 
 	client             netip.Addr
 	scheme, host, port string
-	url                url.URL      // path and query
-	query              url.Values   // cache of parseQuery
-	origin             string       // the Origin header before the rule changes it
-	body               *requestBody // nil if the request has none
-	isWebSocket        bool
+	url                url.URL       // path and query
+	query              url.Values    // cache of parseQuery
+	origin             string        // the Origin header before the rule changes it
+	body               *requestBody  // nil if the request has none
+	buffer             *spool.Buffer // of body; nil until the request is forwarded
+	isUpgrade          bool          // to websocket or another protocol
 
 	route   *route
 	rule    *rule
@@ -57,6 +59,10 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	connection.Requests.Add(1)
 	defer connection.Requests.Add(-1)
 
+	if r.URL.Path == "" && r.URL.IsAbs() && r.URL.Opaque == "" {
+		r.URL.Path = "/" // GET http://host
+	}
+
 	x := &exchange{
 		proxy:   p,
 		table:   p.table.Load(),
@@ -72,7 +78,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 	if r.ContentLength != 0 {
 		x.body = newRequestBody(x)
-		defer x.body.Close()
+		defer x.closeBody()
 	}
 
 	failed := x.serve()
@@ -145,6 +151,10 @@ func (x *exchange) serve() *failure {
 	}
 
 	if failed := x.admitClient(); failed != nil {
+		return failed
+	}
+
+	if failed := x.limitBody(); failed != nil {
 		return failed
 	}
 
@@ -249,12 +259,11 @@ func (x *exchange) writeHeader(status int) {
 
 	switch {
 	case status == http.StatusSwitchingProtocols:
-		setUpgradeHeaders(header)
 		respellWebSocketHeaders(header)
 	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
 		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
 		header.Set("Connection", "close")
-	case x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
+	case hasDoubtfulFraming(x.in), x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
 		header.Set("Connection", "close") // GOAWAY in HTTP/2
 	}
 

@@ -26,6 +26,7 @@ type metrics struct {
 	duration                         *prometheus.HistogramVec
 	connections                      prometheus.Gauge
 	refused, shed, droppedLines      prometheus.Counter
+	unbuffered                       prometheus.Counter
 }
 
 func newMetrics(registerer prometheus.Registerer) *metrics {
@@ -57,6 +58,10 @@ func newMetrics(registerer prometheus.Registerer) *metrics {
 			Name: "clusterd_edge_connections_shed_total",
 			Help: "Open connections that were closed because the edge ran out of memory or connections.",
 		}),
+		unbuffered: factory.NewCounter(prometheus.CounterOpts{
+			Name: "clusterd_edge_buffer_full_total",
+			Help: "Bodies that were streamed or refused because there was no room to buffer them.",
+		}),
 		droppedLines: factory.NewCounter(prometheus.CounterOpts{
 			Name: "clusterd_edge_access_log_dropped_total",
 			Help: "Lines that could not be written to the access log.",
@@ -64,11 +69,11 @@ func newMetrics(registerer prometheus.Registerer) *metrics {
 	}
 }
 
-func (m *metrics) add(entry *logEntry, isWebSocket bool) {
+func (m *metrics) add(entry *logEntry, isUpgrade bool) {
 	m.requests.WithLabelValues(entry.Namespace, entry.Route, entry.Service, formatCode(entry.Status)).Inc()
 	m.bytes.WithLabelValues(entry.Namespace, entry.Route).Add(float64(entry.Bytes))
 
-	if !isWebSocket {
+	if !isUpgrade {
 		m.duration.WithLabelValues(entry.Namespace, entry.Route).Observe(entry.Seconds)
 	}
 
@@ -164,7 +169,7 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 
 	// A request that outlives its route must not create the route's series again.
 	if x.route == nil || p.table.Load().routes[x.route.objectName] != nil {
-		p.metrics.add(entry, x.isWebSocket)
+		p.metrics.add(entry, x.isUpgrade)
 	}
 
 	x.countTraffic(failed, entry.Seconds)

@@ -200,17 +200,6 @@ func removeHopHeaders(h http.Header) {
 	}
 }
 
-// respellWebSocketHeaders restores the spelling of RFC 6455, which net/http changes to
-// Sec-Websocket. Some clients and servers accept no other.
-func respellWebSocketHeaders(h http.Header) {
-	for name, values := range h {
-		if rest, ok := strings.CutPrefix(name, "Sec-Websocket-"); ok {
-			delete(h, name)
-			h["Sec-WebSocket-"+rest] = values
-		}
-	}
-}
-
 // isReservedHeader reports whether programs trust a request header because they expect that
 // their proxy has set it.
 func isReservedHeader(name string) bool {
@@ -227,7 +216,8 @@ func isReservedHeader(name string) bool {
 // sanitizeHeaders turns the client's headers into those for the pod.
 func (x *exchange) sanitizeHeaders() {
 	header := x.in.Header
-	x.isWebSocket = isWebSocketHandshake(x.in)
+	upgrade := findUpgrade(x.in)
+	x.isUpgrade = upgrade != nil
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
 	removeHopHeaders(header)
 
@@ -237,8 +227,8 @@ func (x *exchange) sanitizeHeaders() {
 		}
 	}
 
-	if x.isWebSocket {
-		setUpgradeHeaders(header)
+	if x.isUpgrade {
+		setUpgradeHeaders(header, upgrade)
 	}
 
 	if acceptsTrailers {
@@ -251,24 +241,6 @@ func (x *exchange) sanitizeHeaders() {
 	header["X-Forwarded-Host"] = []string{x.in.Host}
 	header["X-Forwarded-Port"] = []string{cmp.Or(x.port, defaultPorts[x.scheme])}
 	header["X-Forwarded-Proto"] = []string{x.scheme}
-}
-
-// isWebSocketHandshake reports whether a request opens a websocket. The edge allows no other upgrade:
-// h2c, for example, would open a tunnel for requests that bypass the rules.
-func isWebSocketHandshake(r *http.Request) bool {
-	if r.ProtoMajor != 1 || r.Method != http.MethodGet || r.ContentLength != 0 {
-		return false
-	}
-
-	isUpgrade := httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")
-
-	return isUpgrade && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
-}
-
-// setUpgradeHeaders adds the hop-by-hop headers of a websocket's handshake.
-func setUpgradeHeaders(h http.Header) {
-	h["Connection"] = []string{"Upgrade"}
-	h["Upgrade"] = []string{"websocket"}
 }
 
 // isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.

@@ -31,6 +31,7 @@ type rule struct {
 	cookie            string // name of the cookie; empty if the rule is not sticky
 	allow, deny       networks
 	rate              limit.Rate
+	maxBody           int64 // bytes, or 0 for no limit
 
 	retries                      int
 	timeout, tryTimeout, backoff time.Duration
@@ -78,6 +79,7 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 		mirrors:    listShares(path.Mirror),
 		allow:      parseNetworks(path.Allow),
 		deny:       parseNetworks(path.Deny),
+		maxBody:    api.Deref(path.Body).Max.Bytes(),
 		retries:    *cmp.Or(retry.Attempts, new(defaultRetries)),
 		timeout:    path.Timeout.D(),
 		tryTimeout: retry.Timeout.D(),

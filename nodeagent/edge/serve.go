@@ -29,8 +29,11 @@ const (
 	maxFrameBytes  = 16 << 10 // of HTTP/2; the smallest limit that RFC 9113 allows
 	maxStreams     = 128      // of one HTTP/2 connection
 	idleTimeout    = 2 * time.Minute
-	// streamWindow is how much of an upload the edge holds while the pod does not read.
-	streamWindow = 256 << 10
+	// streamWindow is how much of an upload the edge holds while the pod does not read. A client can
+	// send that much in each round trip.
+	streamWindow = 1 << 20
+	// connectionWindow keeps a stalled upload from blocking the others of its connection.
+	connectionWindow = 3 * streamWindow
 	// closeNotice is how long a stopping edge asks clients to close their connections. If it
 	// closed them at once, it would lose the requests that are on their way.
 	closeNotice = 3 * time.Second
@@ -104,10 +107,11 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		MaxHeaderBytes:    maxHeaderBytes,
 		Protocols:         new(http.Protocols),
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams:      maxStreams,
-			MaxReadFrameSize:          maxFrameBytes,
-			MaxReceiveBufferPerStream: streamWindow,
-			WriteByteTimeout:          p.stallTimeout,
+			MaxConcurrentStreams:          maxStreams,
+			MaxReadFrameSize:              maxFrameBytes,
+			MaxReceiveBufferPerStream:     streamWindow,
+			MaxReceiveBufferPerConnection: connectionWindow,
+			WriteByteTimeout:              p.stallTimeout,
 		},
 		ErrorLog:                     errorLog,
 		DisableGeneralOptionsHandler: true,
@@ -167,7 +171,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 		KeepAlivePeriod:            quicKeepAlive,
 		InitialStreamReceiveWindow: streamWindow,
 		MaxStreamReceiveWindow:     streamWindow,
-		MaxConnectionReceiveWindow: 4 * streamWindow,
+		MaxConnectionReceiveWindow: connectionWindow,
 	})
 	if err != nil {
 		return fmt.Errorf("listen for HTTP/3: %w", err)

@@ -23,7 +23,8 @@ type requestBody struct {
 	control *http.ResponseController
 	timeout time.Duration // of each read, or 0
 
-	isComplete, hasFailed atomic.Bool
+	isComplete atomic.Bool
+	failure    atomic.Pointer[failure] // why a read has failed
 
 	mu        sync.Mutex
 	isClosed  bool
@@ -78,10 +79,13 @@ func (b *requestBody) endRead(err error) {
 	defer b.mu.Unlock()
 	defer b.reads.Done()
 
-	if errors.Is(err, io.EOF) {
+	switch _, isTooLarge := errors.AsType[*http.MaxBytesError](err); {
+	case errors.Is(err, io.EOF):
 		b.isComplete.Store(true)
-	} else if err != nil && !b.isClosed {
-		b.hasFailed.Store(true)
+	case isTooLarge:
+		b.failure.Store(errBodyTooLarge)
+	case err != nil && !b.isClosed:
+		b.failure.Store(errBadBody)
 	}
 
 	if b.timeout > 0 {
@@ -120,8 +124,47 @@ func (b *requestBody) Close() error {
 	return nil
 }
 
+// hasDoubtfulFraming reports whether a proxy in front could see the end of an HTTP/1 request elsewhere, so that
+// its connection must be closed (RFC 9112, 6.1). net/http hides the evidence: a Content-Length beside chunks,
+// and a Transfer-Encoding in HTTP/1.0.
+func hasDoubtfulFraming(r *http.Request) bool {
+	return r.ProtoMajor == 1 && (r.ProtoMinor == 0 || r.ContentLength < 0)
+}
+
+// Inform passes on an informational response of the pod. The server sends 100 Continue itself.
+func (x *exchange) Inform(status int, interim http.Header) {
+	// In HTTP/1, the goroutine of an upload may be writing 100 Continue.
+	isUploading := x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load()
+	if status < http.StatusProcessing || !x.in.ProtoAtLeast(1, 1) || isUploading {
+		return
+	}
+
+	removeHopHeaders(interim)
+	changeHeaders(interim, x.rule.ResponseHeaders)
+
+	// With this key, the HTTP/2 server copies the headers. It may still read them after the client's reset.
+	interim["Content-Length"] = nil
+
+	header := x.w.Header()
+	final := maps.Clone(header)
+	clear(header)
+	maps.Copy(header, interim)
+
+	_ = x.write(nil)
+	x.w.WriteHeader(status)
+	_ = x.control.SetWriteDeadline(time.Time{})
+
+	clear(header)
+	maps.Copy(header, final)
+}
+
 func (x *exchange) copyHeaders(resp *http.Response) {
+	upgrade := resp.Header["Upgrade"]
 	removeHopHeaders(resp.Header)
+
+	if resp.StatusCode == http.StatusSwitchingProtocols {
+		setUpgradeHeaders(resp.Header, upgrade)
+	}
 
 	h := x.w.Header()
 	h["Content-Type"] = nil // or net/http would guess one
@@ -140,17 +183,25 @@ var buffers = sync.Pool{New: func() any { return new(buffer) }}
 func (x *exchange) copyResponse(resp *http.Response) error {
 	x.writeHeader(resp.StatusCode)
 
-	if resp.ContentLength < 0 { // a stream: the client must not wait for its headers
+	if x.mayWaitForBody(resp) {
 		if err := x.writeAndFlush(nil); err != nil {
 			return errClientClosed
 		}
+	}
+
+	var body io.Reader = resp.Body
+	if x.shouldReadAhead(resp) {
+		buffered, stop := x.readAhead(resp)
+		defer stop()
+
+		body = buffered
 	}
 
 	buf := buffers.Get().(*buffer)
 	defer buffers.Put(buf)
 
 	for {
-		n, readErr := resp.Body.Read(buf[:])
+		n, readErr := body.Read(buf[:])
 		if errors.Is(readErr, io.EOF) {
 			// The server flushes the last part with the trailers.
 			if err := x.write(buf[:n]); err != nil {
@@ -174,6 +225,22 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 	}
 
 	return nil
+}
+
+// mayWaitForBody reports whether the first read of a response can block. The client must not wait
+// for the headers meanwhile.
+func (x *exchange) mayWaitForBody(resp *http.Response) bool {
+	if resp.ContentLength < 0 {
+		return true
+	}
+
+	if resp.ContentLength == 0 || x.in.Method == http.MethodHead {
+		return false
+	}
+
+	body, ok := resp.Body.(interface{ Buffered() int })
+
+	return !ok || body.Buffered() == 0
 }
 
 // write adds a part to the response. The client has stallTimeout to take it.
@@ -201,34 +268,4 @@ func (x *exchange) writeAndFlush(part []byte) error {
 	}
 
 	return x.control.SetWriteDeadline(time.Time{})
-}
-
-// tunnel connects a websocket with the pod until one side closes it.
-func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
-	x.writeHeader(http.StatusSwitchingProtocols)
-
-	client, buffered, err := x.control.Hijack()
-	if err != nil {
-		return err
-	}
-
-	var upload sync.WaitGroup
-	upload.Go(func() {
-		copyFrames(pod, buffered)
-		pod.Close()
-	})
-
-	x.bytes = copyFrames(client, pod)
-	client.Close()
-	pod.Close()
-	upload.Wait()
-
-	return nil
-}
-
-// copyFrames copies with a small buffer, because most websockets are idle. It hides ReadFrom
-// and WriteTo, which would allocate a larger one.
-func copyFrames(to io.Writer, from io.Reader) int64 {
-	n, _ := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 8<<10))
-	return n
 }

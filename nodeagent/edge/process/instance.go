@@ -70,7 +70,9 @@ func newInstance(handle *detached.Process, socket string) *instance {
 
 // commandLine returns the name and the arguments of an edge.
 func (c Config) commandLine() []string {
+	c.Settings.Root = c.rootDir()
 	settings, _ := json.Marshal(c.Settings) // has only strings and numbers
+
 	return append(slices.Clone(c.Command), string(settings))
 }
 

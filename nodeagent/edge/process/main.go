@@ -48,6 +48,9 @@ type Settings struct {
 	Memory int64            `json:"memory"` // limit in bytes
 	Log    daemon.LogConfig `json:"log"`
 
+	// Root becomes the root directory, for the unnamed files of large bodies. The Manager sets it.
+	Root string `json:"root,omitempty"`
+
 	IsOnLoopback bool `json:"on_loopback,omitempty"` // see edge.Config
 }
 
@@ -74,7 +77,16 @@ func Main(argument string) error {
 
 	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, settings.Cgroup)
 
-	if err := dropPrivileges(); err != nil {
+	root := settings.Root
+
+	bufferDisk, err := settings.prepareRoot()
+	if err != nil {
+		log.Error("directory for request bodies not created; large bodies are not buffered", "error", err)
+
+		root = "empty"
+	}
+
+	if err := dropPrivileges(root); err != nil {
 		return fmt.Errorf("drop the privileges of the edge: %w", err)
 	}
 
@@ -92,6 +104,8 @@ func Main(argument string) error {
 			ShutdownTimeout: drainTimeout,
 			MaxMemory:       settings.Memory / 2, // the garbage collector needs the other half
 			SocketMemory:    socketMemory,
+			BufferDir:       "/",
+			BufferDisk:      bufferDisk,
 			IsOnLoopback:    settings.IsOnLoopback,
 		}),
 		ready: make(chan struct{}),
@@ -137,11 +151,10 @@ func (s Settings) limitResources() error {
 }
 
 // dropPrivileges makes an empty directory the root of the process, and changes its user.
-func dropPrivileges() error {
+func dropPrivileges(root string) error {
 	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
 	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
 
-	const root = "empty"
 	if err := os.MkdirAll(root, 0o555); err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ const checkInterval = time.Second
 type Config struct {
 	Node     string
 	Client   *client.Client
-	DataDir  string   // for key pairs and trust
+	DataDir  string   // for key pairs, trust and large bodies
 	LogDir   string   // with the logs of pods
 	RunDir   string   // for the control sockets
 	Command  []string // name and arguments with which this program calls Main; one more is appended
@@ -344,8 +344,13 @@ func Stop(cfg Config) {
 	}
 }
 
-// Remove is like Stop, and also deletes the key pairs and the trust.
+// Remove is like Stop, and also deletes the key pairs, the trust and the root directory.
 func Remove(cfg Config) error {
 	Stop(cfg)
-	return errors.Join(statefile.Remove(cfg.keyFile().path), statefile.Remove(cfg.trustFile().path))
+
+	return errors.Join(
+		statefile.Remove(cfg.keyFile().path),
+		statefile.Remove(cfg.trustFile().path),
+		os.RemoveAll(cfg.rootDir()),
+	)
 }

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -52,7 +53,7 @@ func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
 }
 
 // roundTripHTTP1 sends a request. Closing the body of the response releases the connection.
-func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
+func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request, informer Informer) (*http.Response, error) {
 	c, err := p.connect(ctx)
 	if err != nil {
 		return nil, err
@@ -67,7 +68,7 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 		go func() { body.uploaded <- c.writeRequest(req) }()
 	}
 
-	resp, err := c.readResponse(req)
+	resp, err := c.readResponse(req, informer)
 	if err != nil {
 		body.Close()
 		return nil, err
@@ -124,8 +125,8 @@ func (c *http1Conn) writeRequest(req *http.Request) bool {
 	return true
 }
 
-// readResponse skips informational responses and returns the final one.
-func (c *http1Conn) readResponse(req *http.Request) (*http.Response, error) {
+// readResponse returns the final response, and gives informational ones to informer.
+func (c *http1Conn) readResponse(req *http.Request, informer Informer) (*http.Response, error) {
 	c.limit.N = maxHeaderBytes
 	for {
 		// ReadResponse would replace the errors of the socket.
@@ -138,6 +139,10 @@ func (c *http1Conn) readResponse(req *http.Request) (*http.Response, error) {
 			c.limit.N = math.MaxInt64
 			return resp, err
 		}
+
+		if informer != nil {
+			informer.Inform(resp.StatusCode, resp.Header)
+		}
 	}
 }
 
@@ -148,22 +153,25 @@ type responseBody struct {
 	detach      func() bool // from the context; false if that has closed the connection
 	uploaded    chan bool   // result of writeRequest; nil for a request without a body
 	isKeepAlive bool
-	isComplete  bool
+	isComplete  atomic.Bool // Close may interrupt a Read
 }
 
 func (b *responseBody) Read(p []byte) (int, error) {
 	n, err := b.reader.Read(p)
-	b.isComplete = errors.Is(err, io.EOF)
+	b.isComplete.Store(errors.Is(err, io.EOF))
 
 	return n, err
 }
+
+// Buffered returns the number of bytes that have arrived with the headers.
+func (b *responseBody) Buffered() int { return b.conn.in.Buffered() }
 
 func (b *responseBody) Write(p []byte) (int, error) { return b.conn.Write(p) }
 
 func (b *responseBody) Close() error {
 	isOpen := b.detach()
 
-	isReusable := isOpen && b.isKeepAlive && b.isComplete && b.conn.in.Buffered() == 0
+	isReusable := isOpen && b.isKeepAlive && b.isComplete.Load() && b.conn.in.Buffered() == 0
 	if isReusable && b.awaitUpload() {
 		b.conn.pod.putIdle(b.conn)
 		return nil

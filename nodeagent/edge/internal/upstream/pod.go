@@ -25,7 +25,7 @@ const (
 	maxHeaderBytes = 128 << 10
 )
 
-// ErrConnect means that no byte of a request was sent, and that its body is still open.
+// ErrConnect means that no byte of a request was processed.
 var ErrConnect = errors.New("connect to pod")
 
 // Pod sends requests to one port of a pod.
@@ -47,21 +47,24 @@ type Pod struct {
 
 // RoundTrip sends a request with HTTP/1.1 or h2c. Canceling ctx also ends the body of the
 // response. The body of a response with status 101 is an io.ReadWriteCloser. Callers must
-// close the body of the request to end its upload.
-func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (resp *http.Response, err error) {
+// end the upload of the request's body. informer may be nil.
+func (p *Pod) RoundTrip(
+	ctx context.Context, req *http.Request, isH2C bool, informer Informer,
+) (resp *http.Response, err error) {
 	defer p.pending.Add(-1)
 
 	if isH2C {
-		req = req.Clone(ctx)
+		traced, stopInforming := withInformer(ctx, informer)
+		defer stopInforming()
+
+		req = req.Clone(traced)
 		req.URL.Scheme = "http"
 		req.URL.Host = p.Address.String()
-		if req.Body != nil {
-			req.Body = newPipedBody(req.Body)
-		}
+		pipeBody(req)
 
 		resp, err = p.ensureH2C().RoundTrip(req)
 	} else {
-		resp, err = p.roundTripHTTP1(ctx, req)
+		resp, err = p.roundTripHTTP1(ctx, req, informer)
 	}
 
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
@@ -110,9 +113,28 @@ func (p *Pod) ensureH2C() *http.Transport {
 	return p.h2c
 }
 
-// pipedBody is a body that http.Transport can close without effect on the client's. It closes
-// bodies if it could not connect, when a retry needs them. It also closes them to interrupt a
-// read, which would cancel an HTTP/1 request before its response is complete.
+// pipeBody makes the body of a request a pipedBody, also when it is sent again.
+func pipeBody(req *http.Request) {
+	if req.Body == nil {
+		return
+	}
+
+	req.Body = newPipedBody(req.Body)
+
+	if open := req.GetBody; open != nil {
+		req.GetBody = func() (io.ReadCloser, error) {
+			body, err := open()
+			if err != nil {
+				return nil, err
+			}
+
+			return newPipedBody(body), nil
+		}
+	}
+}
+
+// pipedBody is a body whose read http.Transport can interrupt by closing it. Interrupting the read of
+// the client's body would end the upload, which another try may need.
 type pipedBody struct {
 	*io.PipeReader
 	start func()

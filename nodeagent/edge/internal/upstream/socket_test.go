@@ -34,7 +34,7 @@ func TestStalledEdgeEjectsNoPod(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	resp, err := pod.RoundTrip(stalled, req, false)
+	resp, err := pod.RoundTrip(stalled, req, false, nil)
 	if err != nil {
 		t.Fatalf("error = %v, want a response; ejected: %t", err, pod.isEjected())
 	}

@@ -1,0 +1,16 @@
+package api
+
+// RouteBody limits and buffers the bodies of a rule.
+type RouteBody struct {
+	Max    Memory `json:"max,omitempty" doc:"Largest body of a request, such as 50Mi. Larger ones get the status 413. Defaults to no limit."`
+	Buffer *bool  `json:"buffer,omitempty" doc:"With true, a pod gets a request only when its whole body has arrived. With false, bodies are passed on as they arrive, for duplex streams. By default, the edge buffers bodies of up to 64Mi, unless they look like streams."`
+}
+
+func (b RouteBody) validate() error {
+	var errs Errors
+	if b.Max != "" && b.Max.Bytes() == 0 {
+		errs.Addf("max", "must be a size above 0, such as 50Mi, got %q: remove it for no limit", b.Max)
+	}
+
+	return errs.Err()
+}

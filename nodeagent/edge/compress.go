@@ -1,0 +1,120 @@
+//go:build linux
+
+package edge
+
+import (
+	"mime"
+	"net/http"
+	"strings"
+	"sync"
+
+	"github.com/klauspost/compress/gzhttp"
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// loadCompressor returns the middleware for gzip and zstd. shouldCompress has chosen the types already.
+var loadCompressor = sync.OnceValue(func() func(http.Handler) http.HandlerFunc {
+	// The options are valid.
+	wrap, _ := gzhttp.NewWrapper(gzhttp.ContentTypeFilter(gzhttp.CompressAllContentTypeFilter))
+	return wrap
+})
+
+// shouldCompress reports whether a response is compressed for clients that accept that.
+func (x *exchange) shouldCompress(resp *http.Response) bool {
+	// In HTTP/1.0, a response without a length could be cut unnoticed.
+	if !api.Deref(x.rule.Compress) || !x.in.ProtoAtLeast(1, 1) {
+		return false
+	}
+
+	isSmall := 0 <= resp.ContentLength && resp.ContentLength < gzhttp.DefaultMinSize
+	isRange := x.in.Header["Range"] != nil || resp.StatusCode == http.StatusPartialContent
+	isFixed := resp.Header["Content-Encoding"] != nil ||
+		httpguts.HeaderValuesContainsToken(resp.Header["Cache-Control"], "no-transform")
+
+	return !isSmall && !isRange && !isFixed && isText(resp.Header.Get("Content-Type"))
+}
+
+// isText reports whether a content type is worth compressing. Events and gRPC are not.
+func isText(contentType string) bool {
+	mediaType, _, _ := mime.ParseMediaType(contentType)
+	kind, subtype, _ := strings.Cut(mediaType, "/")
+
+	switch {
+	case subtype == "event-stream", strings.HasPrefix(subtype, "grpc"), strings.HasPrefix(subtype, "connect+"):
+		return false
+	case kind == "text", strings.HasSuffix(subtype, "+json"), strings.HasSuffix(subtype, "+xml"):
+		return true
+	}
+
+	switch subtype {
+	case "json", "xml", "yaml", "javascript", "x-javascript", "wasm":
+		return true
+	}
+
+	return false
+}
+
+// compressResponse is copyResponse with compression. An encoder takes about 1 MiB until the client has
+// read the response, so responses beyond the namespace's share of them stay as they are.
+func (x *exchange) compressResponse(resp *http.Response) (err error) {
+	hasSlot := x.proxy.encoders.Acquire(x.route.namespace, namespaceShare)
+	if !hasSlot {
+		return x.copyResponse(resp)
+	}
+
+	defer x.proxy.encoders.Release(x.route.namespace)
+
+	wire := &encodedWriter{ResponseWriter: x.w, control: x.control}
+	copyResponse := func(w http.ResponseWriter, _ *http.Request) {
+		x.w = w
+		x.control = http.NewResponseController(w)
+		err = x.copyResponse(resp)
+
+		_ = x.write(nil) // sets the deadline for the encoder's last write
+	}
+	loadCompressor()(http.HandlerFunc(copyResponse)).ServeHTTP(wire, x.in)
+
+	x.w = wire.ResponseWriter
+	x.control = wire.control
+	x.bytes = wire.bytes
+
+	return err
+}
+
+// encodedWriter is below the encoder. It sees the final headers, and counts the bytes that are sent.
+type encodedWriter struct {
+	http.ResponseWriter
+
+	control *http.ResponseController
+	bytes   int64
+}
+
+func (w *encodedWriter) WriteHeader(status int) {
+	header := w.Header()
+
+	// The rule's response_headers may have replaced it.
+	if !httpguts.HeaderValuesContainsToken(header["Vary"], "Accept-Encoding") {
+		header.Add("Vary", "Accept-Encoding")
+	}
+
+	// A strong tag promises the same bytes. A weak one still matches the pod's If-None-Match.
+	if tag := header.Get("Etag"); header["Content-Encoding"] != nil && strings.HasPrefix(tag, `"`) {
+		header.Set("Etag", "W/"+tag)
+	}
+
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *encodedWriter) Write(p []byte) (int, error) {
+	n, err := w.ResponseWriter.Write(p)
+	w.bytes += int64(n)
+
+	return n, err
+}
+
+// Flush has no result, as gzhttp wants it. After an error, the next write fails.
+func (w *encodedWriter) Flush() { _ = w.control.Flush() }
+
+func (w *encodedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
