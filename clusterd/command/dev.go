@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,11 +13,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
-// defaultDevName is the name of the local cluster if --name is not set.
+// defaultDevName is the name of the local cluster if neither --name nor the environment has one.
 const defaultDevName = "demo"
+
+// selectDevName returns the local cluster of this shell, which `clusterd dev env` has selected, or the default.
+func selectDevName() string { return cmp.Or(os.Getenv(client.EnvDevCluster), defaultDevName) }
 
 // devCommands creates the commands of `clusterd dev`.
 type devCommands struct {
@@ -48,7 +53,8 @@ terraform test.`,
 	}
 
 	f := cmd.PersistentFlags()
-	f.StringVar(&c.name, "name", defaultDevName, "name of the local cluster; several can run at the same time")
+	f.StringVar(&c.name, "name", selectDevName(),
+		"name of the local cluster; several can run at the same time (env "+client.EnvDevCluster+")")
 	f.StringVar(&c.dir, "dir", "", "directory of the cluster's state, for up (default "+dev.Root+"/<name>)")
 	cmd.AddCommand(c.up(), c.down(), c.status(), c.env(), c.simulate(), c.node(), c.server(), c.link())
 
@@ -202,7 +208,7 @@ func (c *devCommands) up() *cobra.Command {
 			}
 
 			nameFlag := ""
-			if c.name != defaultDevName {
+			if c.name != defaultDevName || c.name != selectDevName() {
 				nameFlag = " --name " + c.name
 			}
 

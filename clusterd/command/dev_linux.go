@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 // openMachines returns the cluster with real nodes. That needs root, so it may run the command again with sudo.
@@ -18,7 +19,7 @@ func (c *devCommands) openMachines() (machineCluster, error) {
 	}
 
 	if os.Geteuid() != 0 {
-		return nil, runWithSudo(cfg.Exe)
+		return nil, runWithSudo(cfg.Exe, c.name)
 	}
 
 	syscall.Umask(0o022) // the users of pods must pass through the run directory
@@ -27,8 +28,11 @@ func (c *devCommands) openMachines() (machineCluster, error) {
 }
 
 // runWithSudo replaces this process by the same command, run by sudo.
-func runWithSudo(exe string) error {
+func runWithSudo(exe, name string) error {
 	args := os.Args[1:]
+	if os.Getenv(client.EnvDevCluster) != "" {
+		args = append(args, "--name="+name) // sudo drops the variable
+	}
 
 	sudo, err := exec.LookPath("sudo")
 	if err != nil {

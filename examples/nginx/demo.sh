@@ -9,6 +9,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 clusterd=$root/bin/clusterd
 terraform=${TERRAFORM:-terraform}
+export CLUSTERD_DEV=demo # whichever cluster the calling shell uses
 
 if [[ -t 1 ]]; then
 	color=() bold=$'\033[1m' plain=$'\033[0m'
