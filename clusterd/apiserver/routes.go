@@ -227,7 +227,10 @@ func (s *Server) podRoutes() []route {
 			doc: doc{
 				summary: "Wait until no node sends new connections to the pod",
 				out:     reflect.TypeFor[api.DrainedAnswer](),
-				query:   []param{{"timeout", "Maximum time to wait. Defaults to 2s."}},
+				query: []param{
+					{"timeout", "Maximum time to wait. Defaults to 2s."},
+					{"answered", "true: also wait until the pod has begun to answer all requests of edges."},
+				},
 			},
 		},
 	}

@@ -38,6 +38,13 @@ type NodePath struct {
 	More   bool     `json:"more,omitempty" doc:"The path leads to more nodes than are listed."`
 }
 
+// ProbeAddress returns the address at which the kernel of a node refuses connections from the pod network, however
+// busy the machine is. It is the first address of the node's subnet, which pods never get.
+func ProbeAddress(subnet netip.Prefix) netip.Addr { return subnet.Masked().Addr() }
+
+// ProbePorts are the TCP ports to try at a ProbeAddress. A firewall may permit only some of them.
+var ProbePorts = []int{7947, 80, 443}
+
 // TunnelAddress returns the source address of a node's own connections through a tunnel. It is
 // the last address of the node's IPv4 subnet, which pods never get.
 func TunnelAddress(subnet netip.Prefix) netip.Addr { return lastAddress(subnet) }

@@ -30,7 +30,7 @@ func (r podAPI) PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	return r.statusWriter.put(ctx, p)
 }
 
-func (c control) WaitDrained(ctx context.Context, p *api.Pod) error {
+func (c control) WaitDrained(ctx context.Context, p *api.Pod) (edges []string, err error) {
 	const answerTime = 250 * time.Millisecond // so that the server responds before the request is canceled
 
 	query := url.Values{}
@@ -38,16 +38,29 @@ func (c control) WaitDrained(ctx context.Context, p *api.Pod) error {
 		query.Set("timeout", max(0, time.Until(deadline)-answerTime).String())
 	}
 
-	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
-
-	var answer api.DrainedAnswer
-
-	err := c.client.Call(ctx, http.MethodGet, path, query, nil, &answer)
+	answer, err := c.askDrained(ctx, p, query)
 	if err == nil && !answer.Drained {
-		return fmt.Errorf("%w; outdated proxies: %v", context.DeadlineExceeded, answer.Waiting)
+		err = fmt.Errorf("%w; outdated proxies: %v", context.DeadlineExceeded, answer.Waiting)
 	}
 
-	return err
+	return answer.Pending, err
+}
+
+func (c control) WaitAnswered(ctx context.Context, p *api.Pod) (edges []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	// The server's default timeout is short, so an edge whose node has died soon no longer counts.
+	answer, err := c.askDrained(ctx, p, url.Values{"answered": {"true"}})
+
+	return answer.Pending, err
+}
+
+func (c control) askDrained(ctx context.Context, p *api.Pod, query url.Values) (answer api.DrainedAnswer, err error) {
+	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
+	err = c.client.Call(ctx, http.MethodGet, path, query, nil, &answer)
+
+	return answer, err
 }
 
 func (c control) FetchIdentity(ctx context.Context, p *api.Pod) (identity api.PodIdentity, err error) {

@@ -26,7 +26,7 @@ func TestWaitDrainedLastsUntilTheDeadline(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 23*time.Second)
 		defer cancel()
 
-		err := control{server}.WaitDrained(ctx, &api.Pod{Meta: api.Meta{Namespace: "default", Name: "web-1"}})
+		_, err := control{server}.WaitDrained(ctx, &api.Pod{Meta: api.Meta{Namespace: "default", Name: "web-1"}})
 		if timeout != "22.75s" || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got the timeout %q and the error %v, want 22.75s and an exceeded deadline", timeout, err)
 		}

@@ -11,6 +11,7 @@
 //	request.go  client address, host and path
 //	handler.go  route, rule, address lists, rate limit, redirect
 //	forward.go  service, pod, retries
+//	budget.go   slots for open requests and websockets
 //	body.go     limit and buffers of bodies
 //	stream.go   bodies on their way
 //	upgrade.go  websockets and other protocols
@@ -47,8 +48,8 @@ type Config struct {
 	AccessLog io.Writer
 	// ShutdownTimeout is how long Serve waits for open requests and websockets. Default: 30 s.
 	ShutdownTimeout time.Duration
-	// MaxSockets bounds the connections of clients and to pods. The default depends on the
-	// limit of open files and the machine's memory.
+	// MaxSockets bounds the connections of clients and to pods. Websockets may open half as many
+	// again. The default depends on the limit of open files and the machine's memory.
 	MaxSockets int
 	// MaxMemory is the number of bytes in use above which the proxy closes connections.
 	MaxMemory int64
@@ -70,6 +71,8 @@ type State struct {
 	Trust     map[string]api.Trust   // likewise
 	Network   api.NetworkSpec
 	Access    *netpolicy.Gate // nil allows all clients
+	// ProbeAddresses are those of the other nodes, by name. The proxy takes no node without one for dead.
+	ProbeAddresses map[string]netip.Addr
 }
 
 // Proxy serves routes.
@@ -81,17 +84,17 @@ type Proxy struct {
 
 	updateMu sync.Mutex
 	table    atomic.Pointer[table]
+	nodes    *upstream.Nodes
+	removed  []*upstream.Pod // that may have pending requests
 
-	buckets           *limit.Buckets
-	connections       *limit.Shares[netip.Addr]
-	clientRequests    *limit.Shares[netip.Addr]
-	namespaceRequests *limit.Shares[string]
-	backendRequests   *limit.Shares[*backend]
-	headerTimeout     time.Duration // for the TLS handshake, and for the headers of a request
-	stallTimeout      time.Duration // for each read or write of a client's body
-	drainTimeout      time.Duration // for a removed pod to begin its responses
-	closeNotice       time.Duration // for clients to close their connections to a stopping edge
-	podTimeouts       upstream.Timeouts
+	buckets       *limit.Buckets
+	connections   *limit.Shares[netip.Addr]
+	requests      *budget
+	webSockets    *budget
+	headerTimeout time.Duration // for the TLS handshake, and for the headers of a request
+	stallTimeout  time.Duration // for each read or write of a client's body
+	closeNotice   time.Duration // for clients to close their connections to a stopping edge
+	podTimeouts   upstream.Timeouts
 
 	bodies         *spool.Store
 	encoders       *limit.Shares[string] // of compressed responses, by namespace
@@ -106,40 +109,29 @@ type Proxy struct {
 	isStopping atomic.Bool
 }
 
-// Percentages of the free connections or requests that one party can take.
-const (
-	clientShare    = 20
-	namespaceShare = 75
-	backendShare   = 50
-	mirrorShare    = 5
-	responseShare  = 25 // of the disk, for the responses of a namespace; uploads get namespaceShare
-)
-
 // New returns a proxy without routes.
 func New(config Config) *Proxy {
 	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
 
-	// A tenth remains for idle connections to pods, and for files.
 	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
 	p := &Proxy{
-		config:            config,
-		metrics:           newMetrics(config.Metrics),
-		traffic:           series.NewCounter(),
-		buckets:           limit.NewBuckets(),
-		connections:       limit.NewShares[netip.Addr](6 * tenth),
-		clientRequests:    limit.NewShares[netip.Addr](3 * tenth),
-		namespaceRequests: limit.NewShares[string](3 * tenth),
-		backendRequests:   limit.NewShares[*backend](3 * tenth),
-		headerTimeout:     10 * time.Second,
-		stallTimeout:      time.Minute,
-		drainTimeout:      time.Second,
-		closeNotice:       closeNotice,
-		podTimeouts:       upstream.DefaultTimeouts,
-		bodies:            newBodyStore(config, tenth),
-		encoders:          limit.NewShares[string](tenth/16 + 1),
-		streamPause:       5 * time.Second,
-		readAheadDelay:    time.Second,
+		config:         config,
+		metrics:        newMetrics(config.Metrics),
+		traffic:        series.NewCounter(),
+		buckets:        limit.NewBuckets(),
+		nodes:          upstream.NewNodes(config.Log),
+		connections:    limit.NewShares[netip.Addr](connectionTenths * tenth),
+		requests:       newBudget(requestTenths*tenth, namespaceShare, backendShare),
+		webSockets:     newBudget(webSocketTenths*tenth, webSocketNamespaceShare, webSocketBackendShare),
+		headerTimeout:  10 * time.Second,
+		stallTimeout:   time.Minute,
+		closeNotice:    closeNotice,
+		podTimeouts:    upstream.DefaultTimeouts,
+		bodies:         newBodyStore(config, tenth),
+		encoders:       limit.NewShares[string](tenth/16 + 1),
+		streamPause:    5 * time.Second,
+		readAheadDelay: time.Second,
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.table.Store(&table{})
@@ -160,14 +152,18 @@ func detectMaxSockets() int {
 
 	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))
 
-	return int(min(files.Cur, memory/bytesPerSocket))
+	openable := files.Cur / (10 + webSocketTenths) * 10
+
+	return int(min(openable, memory/bytesPerSocket))
 }
 
-// Update replaces the state. When it returns, draining pods get no new requests. They have
-// begun to answer the earlier ones, or have had a second to read them.
+// Update replaces the state. When it returns, draining pods get no new requests. ListPending
+// names those that still have earlier ones.
 func (p *Proxy) Update(state State) {
 	p.updateMu.Lock()
 	defer p.updateMu.Unlock()
+
+	p.nodes.Set(state.ProbeAddresses)
 
 	previous := p.table.Load()
 	next := buildTable(state, previous, p.config.Log)
@@ -178,6 +174,7 @@ func (p *Proxy) Update(state State) {
 	for key, b := range next.backends {
 		if previous.backends[key] == nil {
 			b.pods.Timeouts = p.podTimeouts
+			b.pods.Nodes = p.nodes
 			b.update(services[key.service], p.config.IsOnLoopback)
 		}
 	}
@@ -187,13 +184,17 @@ func (p *Proxy) Update(state State) {
 	var removed []*upstream.Pod
 	for key, b := range previous.backends {
 		removed = append(removed, b.update(services[key.service], p.config.IsOnLoopback)...)
+
+		if next.backends[key] == nil {
+			removed = append(removed, b.pods.List()...)
+		}
 	}
+
+	p.addRemoved(removed)
 
 	for name := range previous.routes {
 		if next.routes[name] == nil {
 			p.metrics.removeRoute(name)
 		}
 	}
-
-	upstream.Drain(removed, p.drainTimeout)
 }

@@ -57,8 +57,8 @@ func newProxy(config Config) *Proxy {
 	config.IsOnLoopback = true
 	p := New(config)
 	p.headerTimeout = testkit.Timeout
-	p.drainTimeout = testkit.Timeout
-	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, LastResort: testkit.Timeout, Ejection: testkit.Timeout}
+	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}
+	p.nodes.ProbeTimeout = testkit.Timeout
 
 	return p
 }

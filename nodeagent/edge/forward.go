@@ -23,22 +23,23 @@ const cookiePrefix = "clusterd-sticky-"
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
 	client := limit.ClientKey(x.client)
+	slots := x.selectBudget()
 
-	hasSlot := x.proxy.clientRequests.Acquire(client, x.table.selectClientShare(x.client))
+	hasSlot := slots.clients.Acquire(client, x.table.selectClientShare(x.client))
 	if !hasSlot {
 		return errTooManyOpen
 	}
 
-	defer x.proxy.clientRequests.Release(client)
+	defer slots.clients.Release(client)
 
 	stickyID := x.selectBackend()
 
-	hasSlot = x.proxy.tryAcquire(x.backend, backendShare)
+	hasSlot = slots.tryAcquire(x.backend, slots.backendShare)
 	if !hasSlot {
 		return errOverloaded
 	}
 
-	defer x.proxy.release(x.backend)
+	defer slots.release(x.backend)
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
 	defer stopTimeout()
@@ -163,25 +164,6 @@ func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) 
 	return pod, nil
 }
 
-// tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
-func (p *Proxy) tryAcquire(b *backend, percent int) bool {
-	if !p.namespaceRequests.Acquire(b.service.namespace, namespaceShare) {
-		return false
-	}
-
-	if !p.backendRequests.Acquire(b, percent) {
-		p.namespaceRequests.Release(b.service.namespace)
-		return false
-	}
-
-	return true
-}
-
-func (p *Proxy) release(b *backend) {
-	p.backendRequests.Release(b)
-	p.namespaceRequests.Release(b.service.namespace)
-}
-
 // buildRequest returns the request for the pod, without its body. It has no trailers, because they
 // would bypass the checks of headers.
 func (x *exchange) buildRequest() *http.Request {
@@ -230,7 +212,7 @@ func (x *exchange) isH2C() bool {
 // sendWithRetries returns the first response that the rule accepts, or the last result.
 func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stickyID string) (*http.Response, error) {
 	var failed []*upstream.Pod
-	for ; ; x.retries++ {
+	for {
 		err := openBody(out)
 		if err != nil {
 			return nil, err
@@ -241,6 +223,10 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 		}
 
 		resp, err := x.send(ctx, out)
+		if shouldPickAgain(ctx, err) {
+			continue
+		}
+
 		if !x.shouldRetry(out, resp, err) || ctx.Err() != nil {
 			return resp, err
 		}
@@ -254,7 +240,15 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 		if err := wait.Sleep(ctx, x.rule.backoff); err != nil {
 			return nil, err
 		}
+
+		x.retries++
 	}
+}
+
+// shouldPickAgain reports whether a request has only waited for a busy pod while another one is free. That is
+// no retry.
+func shouldPickAgain(ctx context.Context, err error) bool {
+	return errors.Is(err, upstream.ErrBusy) && !errors.Is(err, errTimeout) && ctx.Err() == nil
 }
 
 // send makes one try.

@@ -42,14 +42,14 @@ func (x *exchange) startMirrors(out *http.Request) {
 }
 
 func (x *exchange) startMirror(b *backend, out *http.Request) {
-	hasSlot := x.proxy.tryAcquire(b, mirrorShare)
+	hasSlot := x.proxy.requests.tryAcquire(b, mirrorShare)
 	if !hasSlot {
 		return
 	}
 
 	pod, err := x.pickPod(b, "", nil)
 	if err != nil {
-		x.proxy.release(b)
+		x.proxy.requests.release(b)
 		return
 	}
 
@@ -62,7 +62,7 @@ func (x *exchange) startMirror(b *backend, out *http.Request) {
 	}
 
 	go func() {
-		defer x.proxy.release(b)
+		defer x.proxy.requests.release(b)
 
 		if x.buffer != nil {
 			defer x.buffer.Close()

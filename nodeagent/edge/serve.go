@@ -63,6 +63,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	background.Go(func() { p.accessLog.run(requests) })
 	defer background.Wait()
 	defer abort()
+	defer p.nodes.Close()
 
 	server := p.newServer(requests)
 

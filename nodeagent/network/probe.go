@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
 )
 
@@ -29,16 +30,11 @@ import (
 // UID of a pod.
 const ProbeUID = "probe"
 
-// probePorts are tried one after another, because a firewall may only permit some of
-// them.
-var probePorts = []int{7947, 80, 443}
-
 // probePortTimeout is how long to wait for one port.
 const probePortTimeout = time.Second
 
-// ProbeAddress returns the address for the probes of other nodes. It is the first address
-// of the node's subnet, which pods never get.
-func (n *Network) ProbeAddress() netip.Addr { return n.cfg.Subnet.Masked().Addr() }
+// ProbeAddress returns the address for the probes of other nodes.
+func (n *Network) ProbeAddress() netip.Addr { return api.ProbeAddress(n.cfg.Subnet) }
 
 // openProbe creates the namespace for probes. Assert connects it like a pod.
 func (n *Network) openProbe() error {
@@ -70,7 +66,7 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 		go func() {
 			r := result{address: address}
 			r.err = runInNamespace(ns, func() error {
-				r.reached = slices.ContainsFunc(probePorts, func(port int) bool {
+				r.reached = slices.ContainsFunc(api.ProbePorts, func(port int) bool {
 					ctx, cancel := stall.WithTimeout(ctx, probePortTimeout)
 					defer cancel()
 

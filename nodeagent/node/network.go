@@ -77,6 +77,8 @@ func (n *Node) openEdge() error {
 	cfg.Client = n.servers.Client
 	cfg.Command = []string{"nodeagent", "edge"}
 	cfg.LogDir = n.cfg.dataPath("logs")
+	cfg.Nodes = n.nodes.Saved()
+	cfg.ReportPending = n.servers.ReportPending
 	cfg.StatusChanged = n.statusChanged.Notify
 	cfg.Log = n.log.Named("edge")
 	cfg.Settings = process.Settings{

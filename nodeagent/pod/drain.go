@@ -16,6 +16,10 @@ const (
 	connectionDelay = 250 * time.Millisecond
 	// backlogInterval is the time between two looks at the listen backlog of a pod.
 	backlogInterval = 100 * time.Millisecond
+	// answeredRetry is the delay after a question about pending requests has failed.
+	answeredRetry = 500 * time.Millisecond
+	// minDrainStep is the time for a step after plan.DrainTimeout, which only pending requests extend.
+	minDrainStep = time.Second
 )
 
 // drainConnections waits in the background until the pod can be signalled without losing a connection.
@@ -23,26 +27,51 @@ func (w *worker) drainConnections(ctx context.Context) {
 	w.observed.Drain.Running = true
 	pod := w.pod
 	pid := w.findProcessInOwnNetwork()
-	deadline := w.record.Stop.DrainDeadline()
+	deadline := w.record.Stop.RequestedAt.Add(plan.DrainTimeout)
 
 	w.async.Go(func() {
-		ctx, cancel := context.WithDeadline(ctx, deadline)
-		defer cancel()
-
 		// A proxy that hangs must leave the pod some time for its backlog.
-		proxiesCtx, cancelProxies := context.WithTimeout(ctx, time.Until(deadline)*2/3)
+		proxiesCtx, cancelProxies := context.WithTimeout(ctx, max(time.Until(deadline)*2/3, minDrainStep))
 		defer cancelProxies()
 
-		if err := w.cfg.API.WaitDrained(proxiesCtx, &pod); err != nil && ctx.Err() != context.Canceled {
+		edges, err := w.cfg.API.WaitDrained(proxiesCtx, &pod)
+		if err != nil && ctx.Err() == nil {
 			w.log.Warn("waiting for the proxies failed; stopping the pod anyway", "error", err)
 		}
 
-		if err := w.waitUntilAccepted(ctx, pid); errors.Is(err, context.DeadlineExceeded) {
+		w.waitUntilAnswered(ctx, &pod, edges)
+
+		backlogCtx, cancelBacklog := context.WithTimeout(ctx, max(time.Until(deadline), minDrainStep))
+		defer cancelBacklog()
+
+		if err := w.waitUntilAccepted(backlogCtx, pid); errors.Is(err, context.DeadlineExceeded) {
 			w.log.Warn("connections are not drained in time; stopping the pod anyway")
 		}
 
 		w.enqueue(func() { w.observed.Drain = plan.DrainState{Done: true} })
 	})
+}
+
+// waitUntilAnswered waits until the pod has begun to answer all requests of edges, for at most its grace period.
+// They may wait in its listen queue, or for room in it.
+func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []string) {
+	limited, cancel := context.WithTimeout(ctx, api.Deref(pod.Spec.Stop).GracePeriod.D())
+	defer cancel()
+
+	for len(edges) > 0 && limited.Err() == nil {
+		current, err := w.cfg.API.WaitAnswered(limited, pod)
+		if err != nil {
+			_ = wait.Sleep(limited, answeredRetry) // the loop ends with the context
+			continue
+		}
+
+		edges = current
+		w.enqueue(func() { w.observed.Drain.Edges = current })
+	}
+
+	if len(edges) > 0 && ctx.Err() == nil {
+		w.log.Warn("requests are not answered within stop.grace_period; stopping the pod anyway", "edges", edges)
+	}
 }
 
 // waitUntilAccepted waits until the pod of a process has accepted all connections. The kernel completes connections

@@ -143,8 +143,9 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	})
 	first := pods[0]
 
+	// The pod has its grace period for pending requests, and again after the signal.
 	gracePeriod := api.Deref(first.Spec.Stop).GracePeriod.D()
-	if left := deadline + gracePeriod - p.now.Sub(*first.Meta.DeletedAt); left > 0 {
+	if left := deadline + 2*gracePeriod - p.now.Sub(*first.Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 

@@ -169,6 +169,8 @@ func (g *group) stop() {
 	g.terminateAllBut(nil)
 
 	for _, p := range slices.Clone(g.instances) {
+		p.pending = nil // it is not asked again
+
 		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
 			g.remove(p)
 		}

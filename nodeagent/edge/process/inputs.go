@@ -4,6 +4,7 @@ package process
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -81,24 +82,41 @@ func (m *Manager) SetAccess(gate *netpolicy.Gate) {
 	m.change(func(in *inputs) { in.Access = gate })
 }
 
-// SetNodes takes the labels of this node from the list of all nodes.
+// SetNodes takes the labels of this node, and the probe addresses of the others.
 func (m *Manager) SetNodes(all []*api.Node) {
 	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })
 	if i < 0 {
 		return
 	}
 
+	labels := all[i].Meta.Labels
+	addresses := listProbeAddresses(all, m.cfg.Node)
+
 	m.mu.Lock()
-	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, all[i].Meta.Labels)
+	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, labels) && maps.Equal(m.in.ProbeAddresses, addresses)
 	m.mu.Unlock()
 
 	if !isUnchanged {
 		m.change(func(in *inputs) {
-			in.labels = all[i].Meta.Labels
+			in.labels = labels
 			in.hasLabels = true
+			in.ProbeAddresses = addresses
 		})
 		m.wakeKeys.Notify()
 	}
+}
+
+// listProbeAddresses returns the probe addresses by node. It leaves out the own node, which cannot be dead.
+func listProbeAddresses(all []*api.Node, own string) map[string]netip.Addr {
+	addresses := make(map[string]netip.Addr, len(all))
+
+	for _, n := range all {
+		if subnet, err := netip.ParsePrefix(n.Effective.Subnet); err == nil && n.Meta.Name != own {
+			addresses[n.Meta.Name] = api.ProbeAddress(subnet)
+		}
+	}
+
+	return addresses
 }
 
 // Reset replaces all services and endpoints. The revision is 0 if they were read from disk.

@@ -45,6 +45,7 @@ type instance struct {
 	isOutdated   bool        // it has another program or other settings than the agent would start
 	served       *objects    // objects that it serves; nil if they are unknown
 	hasFallback  bool        // it was offered the objects from disk
+	pending      []string    // UIDs of pods, from its last answer
 }
 
 func newInstance(handle *detached.Process, socket string) *instance {
@@ -213,7 +214,8 @@ func (p *instance) update(ctx context.Context, wanted *objects, isFromDisk bool)
 		p.served = wanted
 	}
 
-	_, err := p.call(ctx, request, body)
+	answer, err := p.call(ctx, request, body)
+	p.pending = parsePending(answer)
 
 	return err
 }

@@ -237,7 +237,7 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 		case <-r.Context().Done():
 		}
 	})
-	mux.HandleFunc(requestHealth, func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc(requestHealth, func(w http.ResponseWriter, _ *http.Request) { c.writeStatus(w) })
 	mux.HandleFunc(requestTraffic, c.serveTraffic)
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
 
@@ -266,4 +266,5 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 
 	c.objects = &next
 	c.proxy.Update(next.toState())
+	c.writeStatus(w)
 }

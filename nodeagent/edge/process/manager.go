@@ -32,6 +32,11 @@ type Config struct {
 	RunDir   string   // for the control sockets
 	Command  []string // name and arguments with which this program calls Main; one more is appended
 	Settings Settings
+	// Nodes are the saved nodes of the cluster, for the time until SetNodes.
+	Nodes []*api.Node
+	// ReportPending gets the value for api.AppliedReport.Pending after each update of the edge, before HoldBack
+	// passes on its revision. May be nil.
+	ReportPending func(uids []string)
 	// StatusChanged is called when FillStatus has something new. May be nil.
 	StatusChanged func()
 	Log           hclog.Logger
@@ -44,6 +49,7 @@ type Manager struct {
 	trust          secretFile[*trust]
 	group          *group
 	wake, wakeKeys wait.Signal
+	askAgain       *time.Timer // for pending requests; nil before the first
 
 	mu      sync.Mutex
 	in      inputs
@@ -99,6 +105,10 @@ func New(cfg Config) *Manager {
 		cfg.StatusChanged = func() {}
 	}
 
+	if cfg.ReportPending == nil {
+		cfg.ReportPending = func([]string) {}
+	}
+
 	m := &Manager{
 		cfg:      cfg,
 		keys:     cfg.keyFile(),
@@ -113,6 +123,7 @@ func New(cfg Config) *Manager {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
 	}
 
+	m.in.ProbeAddresses = listProbeAddresses(cfg.Nodes, cfg.Node)
 	m.in.KeyPairs = m.keys.saved
 	m.in.Trust = m.trust.saved
 	m.in.wasEdge = m.keys.saved != nil
@@ -212,6 +223,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 		outcome.served = *wanted
 	}
 
+	m.reportPending()
 	m.publish(outcome)
 
 	isIdle = !outcome.isWanted && !isFromDisk && len(m.group.instances) == 0

@@ -5,6 +5,7 @@ package process
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -22,6 +23,8 @@ type objects struct {
 	Trust     map[string]*trust         `json:"trust"`     // by route
 	Services  map[string]*api.Service   `json:"services"`
 	Endpoints map[string]*api.Endpoints `json:"endpoints"`
+	// ProbeAddresses are those of the other nodes, by name. The map is replaced, never changed.
+	ProbeAddresses map[string]netip.Addr `json:"probe_addresses"`
 }
 
 func keyOf(o api.Any) string { return o.GetMeta().Namespace + "/" + o.GetMeta().Name }
@@ -46,6 +49,8 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 		Trust:     selectSecrets(o.Routes, o.Trust),
 		Services:  map[string]*api.Service{},
 		Endpoints: map[string]*api.Endpoints{},
+
+		ProbeAddresses: o.ProbeAddresses,
 	}
 
 	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
@@ -93,11 +98,19 @@ func (o objects) diffFrom(old objects) objects {
 		patch.Access = cmp.Or(o.Access, &netpolicy.Gate{}) // nil would mean no change
 	}
 
+	if !maps.Equal(o.ProbeAddresses, old.ProbeAddresses) {
+		patch.ProbeAddresses = o.ProbeAddresses
+	}
+
 	return patch
 }
 
 // withPatch returns o with the changes of a patch.
 func (o objects) withPatch(p objects) objects {
+	if p.ProbeAddresses == nil {
+		p.ProbeAddresses = o.ProbeAddresses
+	}
+
 	return objects{
 		Network:   p.Network,
 		Access:    cmp.Or(p.Access, o.Access),
@@ -106,6 +119,8 @@ func (o objects) withPatch(p objects) objects {
 		Trust:     merge(o.Trust, p.Trust),
 		Services:  merge(o.Services, p.Services),
 		Endpoints: merge(o.Endpoints, p.Endpoints),
+
+		ProbeAddresses: p.ProbeAddresses,
 	}
 }
 
@@ -147,6 +162,8 @@ func (o objects) toState() edge.State {
 		Routes:    sortByKey(o.Routes),
 		Services:  sortByKey(o.Services),
 		Endpoints: sortByKey(o.Endpoints),
+
+		ProbeAddresses: o.ProbeAddresses,
 	}
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair

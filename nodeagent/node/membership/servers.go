@@ -54,7 +54,7 @@ type Servers struct {
 
 	mu         sync.Mutex
 	reporters  map[string]*reporter // by host:port
-	applied    int64                // revision of the endpoints; 0: not known yet
+	applied    api.AppliedReport    // its revision is 0 while it is not known
 	membership Membership
 	keys       []api.KeyIDs // of the servers
 }
@@ -171,15 +171,15 @@ func (s *Servers) report(r *reporter) {
 		}
 
 		s.mu.Lock()
-		revision := s.applied
+		applied := s.applied
 		s.mu.Unlock()
 
-		if revision == 0 {
+		if applied.Revision == 0 {
 			continue
 		}
 
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
-		err := r.client.Call(ctx, http.MethodPost, path, nil, api.AppliedReport{Revision: revision}, nil)
+		err := r.client.Call(ctx, http.MethodPost, path, nil, applied, nil)
 		cancel()
 
 		if err != nil {
@@ -193,12 +193,28 @@ func (s *Servers) ReportApplied(_ context.Context, revision int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.applied = revision
+	s.applied.Revision = revision
+	s.wakeReporters()
+
+	return nil
+}
+
+// ReportPending sets the pods that the edge has removed, but for which it has pending requests.
+func (s *Servers) ReportPending(uids []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if !slices.Equal(uids, s.applied.Pending) {
+		s.applied.Pending = uids
+		s.wakeReporters()
+	}
+}
+
+// wakeReporters sends the report to all servers. The caller holds mu.
+func (s *Servers) wakeReporters() {
 	for _, r := range s.reporters {
 		r.wake.Notify()
 	}
-
-	return nil
 }
 
 // ResendApplied sends the applied revision to a server again.

@@ -161,7 +161,7 @@ func (w *simulation) check(p Plan) {
 			}
 
 			mayHaveClients := p.Record.WasReady && p.Record.Outcome == "" && !w.observed.Drain.Done
-			canDrain := !w.observed.APIUnreachable && w.now.Before(p.Record.Stop.DrainDeadline())
+			canDrain := !w.observed.APIUnreachable && w.now.Before(p.Record.Stop.DrainDeadline(w.pod))
 
 			if isGraceful && mayHaveClients && canDrain {
 				w.Fatalf("signals before connections are drained:\n%s", p)

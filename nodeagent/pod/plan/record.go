@@ -108,8 +108,15 @@ type Stop struct {
 	NodeShutdown bool `json:"node_shutdown,omitempty"`
 }
 
-// DrainDeadline returns when the containers are signalled, even if the pod's connections are not drained.
-func (s Stop) DrainDeadline() time.Time { return s.RequestedAt.Add(DrainTimeout) }
+// DrainDeadline returns when the containers of a pod are signalled, even if its connections are not drained.
+func (s Stop) DrainDeadline(pod *api.Pod) time.Time {
+	forRequests := gracePeriodOf(pod)
+	if s.NodeShutdown {
+		forRequests = min(forRequests, maxShutdownDrain)
+	}
+
+	return s.RequestedAt.Add(max(DrainTimeout, forRequests))
+}
 
 // StartGracePeriod records when a container has received the signal of a step. The time that a slow agent or
 // runtime needed to deliver it is not taken from the grace period. Only pre_stop uses a part of that.

@@ -237,11 +237,27 @@ func (s *state) describeWait(name string) string {
 // survives SIGKILL.
 const unkillableAfter = 10 * time.Second
 
+// describeDrain returns what the stop signal waits for.
+func (s *state) describeDrain() string {
+	edges := s.observed.Drain.Edges
+	if len(edges) == 0 {
+		return "waiting until the pod gets no new connections, and has accepted all others"
+	}
+
+	others := ""
+	if len(edges) > 1 {
+		others = fmt.Sprintf(" and %d more", len(edges)-1)
+	}
+
+	return fmt.Sprintf("waiting until the pod answers the requests from the edge of %s%s, for at most %s "+
+		"(stop.grace_period)", edges[0], others, s.gracePeriod())
+}
+
 // explainStopping returns why a pod that was asked to stop has not ended yet.
 func (p *planner) explainStopping() (reason api.Reason, message string) {
 	signalAt := p.record.Stop.SignalAt
 	if signalAt.IsZero() {
-		return api.ReasonDraining, "waiting until the pod gets no new connections, and has accepted all others"
+		return api.ReasonDraining, p.describeDrain()
 	}
 
 	if p.observed.StepError != "" {

@@ -15,7 +15,12 @@ const minStopTime = time.Second
 
 // DrainTimeout is the longest time from the request to stop a pod until its containers are signalled. It is long
 // enough for a control plane, a proxy or a program that is slow, and keeps one that hangs from holding up the pod.
+// Only pending requests of edges extend it, to the grace period.
 const DrainTimeout = 15 * time.Second
+
+// maxShutdownDrain limits that extension while the node shuts down. systemd allows 10 minutes for all of it, and
+// the program needs its grace period after the signal, too.
+const maxShutdownDrain = time.Minute
 
 // stopPod stops the pod in this order: drain connections, run pre_stop, signal the main
 // container, then each sidecar in reverse start order, and finally remove everything.
@@ -100,14 +105,14 @@ func (s *state) needsDrain() bool {
 	stop := s.record.Stop
 	mayHaveClients := s.record.WasReady && stop.SignalAt.IsZero() && len(s.runningContainers()) > 0
 	canTurnThemAway := !s.observed.Orphaned && !s.observed.APIUnreachable
-	isOver := s.observed.Drain.Done || !s.now.Before(stop.DrainDeadline())
+	isOver := s.observed.Drain.Done || !s.now.Before(stop.DrainDeadline(s.pod))
 
 	return mayHaveClients && canTurnThemAway && !isOver
 }
 
 // drainConnections starts the drain once the API server knows that the pod stops. A restarted agent starts it again.
 func (p *planner) drainConnections() {
-	p.requeueAt(p.record.Stop.DrainDeadline())
+	p.requeueAt(p.record.Stop.DrainDeadline(p.pod))
 
 	if p.observed.AckedPhase == api.PhaseStopping && !p.observed.Drain.Running {
 		p.addSteps(Step{Action: DrainConnections})

@@ -14,29 +14,34 @@ import (
 )
 
 // Pods stop without losing connections: the agent stops the pod's containers only after the proxies of all
-// nodes send new connections to other pods. The proxies report which revision of the endpoints they use. These
-// reports are not in the store.
+// nodes send new connections to other pods. The proxies report which revision of the endpoints they use, and
+// for which removed pods their edge still has requests. These reports are not in the store.
 
-// proxyRevisions has the revision of the endpoints that the proxy of each node uses.
-type proxyRevisions struct {
+// maxReportBytes is enough for the most pods in an api.AppliedReport.
+const maxReportBytes = 128 << 10
+
+// proxyReports has the last report of the proxy of each node.
+type proxyReports struct {
 	mu      sync.Mutex
-	byNode  map[string]int64
+	byNode  map[string]api.AppliedReport
 	changed chan struct{} // closed and replaced after each change
 }
 
-func newProxyRevisions() *proxyRevisions {
-	return &proxyRevisions{byNode: map[string]int64{}, changed: make(chan struct{})}
+func newProxyReports() *proxyReports {
+	return &proxyReports{byNode: map[string]api.AppliedReport{}, changed: make(chan struct{})}
 }
 
-func (p *proxyRevisions) set(node string, revision int64) {
+func (p *proxyReports) set(node string, report api.AppliedReport) {
+	slices.Sort(report.Pending)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if revision == p.byNode[node] {
+	if last := p.byNode[node]; report.Revision == last.Revision && slices.Equal(report.Pending, last.Pending) {
 		return
 	}
 
-	p.byNode[node] = revision // it may be lower than before if the proxy has restarted
+	p.byNode[node] = report // the revision may be lower than before if the proxy has restarted
 	close(p.changed)
 	p.changed = make(chan struct{})
 }
@@ -46,23 +51,32 @@ func (m *Manager) AppliedRevision(node string) int64 {
 	m.applied.mu.Lock()
 	defer m.applied.mu.Unlock()
 
-	return m.applied.byNode[node]
+	return m.applied.byNode[node].Revision
 }
 
-// outdated returns the nodes whose proxies use endpoints that are older than revision.
-func (p *proxyRevisions) outdated(nodes []string, revision int64) (outdated []string, changed <-chan struct{}) {
+// checkDrained returns what the nodes report about a pod that the endpoints lack since a revision.
+func (p *proxyReports) checkDrained(
+	nodes []string, uid string, revision int64,
+) (answer api.DrainedAnswer, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	for _, n := range nodes {
-		if p.byNode[n] < revision {
-			outdated = append(outdated, n)
+		report := p.byNode[n]
+		if report.Revision < revision {
+			answer.Waiting = append(answer.Waiting, n)
+		}
+
+		if _, isPending := slices.BinarySearch(report.Pending, uid); isPending {
+			answer.Pending = append(answer.Pending, n)
 		}
 	}
 
-	slices.Sort(outdated)
+	slices.Sort(answer.Waiting)
+	slices.Sort(answer.Pending)
+	answer.Drained = answer.Waiting == nil
 
-	return outdated, p.changed
+	return answer, p.changed
 }
 
 // ServeApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
@@ -72,12 +86,16 @@ func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	report, err := httpapi.DecodeBody[api.AppliedReport](w, r, 1<<10, httpapi.CheckerFor(r.By))
+	report, err := httpapi.DecodeBody[api.AppliedReport](w, r, maxReportBytes, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
 
-	m.applied.set(node, report.Revision)
+	if count := len(report.Pending); count > api.MaxPendingPods {
+		return api.Errorf(api.BadRequest, "pending must have at most %d pods, got %d", api.MaxPendingPods, count)
+	}
+
+	m.applied.set(node, report)
 	w.WriteHeader(http.StatusNoContent)
 
 	return nil
@@ -105,7 +123,7 @@ func parseTimeout(r *httpapi.Request) (time.Duration, error) {
 }
 
 // ServeDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
-// pod, or after the timeout.
+// pod, or after the timeout. With answered=true, it also waits until no edge has pending requests for the pod.
 func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error {
 	timeout, err := parseTimeout(r)
 	if err != nil {
@@ -135,6 +153,8 @@ func (m *Manager) waitUntilDrained(
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 
+	waitsForRequests := r.URL.Query().Get("answered") == "true"
+
 	removedAt := int64(0) // revision of the endpoints without the pod
 	for {
 		cacheChanged := m.Cache.Changed()
@@ -149,12 +169,12 @@ func (m *Manager) waitUntilDrained(
 			}
 		}
 
-		answer.Waiting = nil
 		var proxiesChanged <-chan struct{}
 		if removedAt != 0 {
-			answer.Waiting, proxiesChanged = m.applied.outdated(m.Connected(), removedAt)
-			if answer.Waiting == nil {
-				answer.Drained = true
+			answer, proxiesChanged = m.applied.checkDrained(m.Connected(), pod.Meta.UID, removedAt)
+
+			isHeld := waitsForRequests && answer.Pending != nil
+			if answer.Drained && !isHeld {
 				return answer, nil
 			}
 

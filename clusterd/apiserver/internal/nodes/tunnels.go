@@ -55,14 +55,14 @@ type Config struct {
 // Manager manages the connections to agents.
 type Manager struct {
 	Config
-	applied   *proxyRevisions
+	applied   *proxyReports
 	usages    usageCache
 	transfers chan struct{} // has an element for each image that is copied between nodes
 }
 
 // New returns a Manager.
 func New(c Config) *Manager {
-	return &Manager{Config: c, applied: newProxyRevisions(), transfers: make(chan struct{}, maxTransfers)}
+	return &Manager{Config: c, applied: newProxyReports(), transfers: make(chan struct{}, maxTransfers)}
 }
 
 // Connected returns the nodes whose agents are connected to this server.

@@ -34,9 +34,11 @@ type Pod struct {
 	// ID names the pod in cookies. It is the same on all edges, and reveals nothing.
 	ID string
 
+	pool      *Pool
 	timeouts  Timeouts
 	pending   atomic.Int64 // requests that wait for response headers
 	ejectedAt atomic.Pointer[time.Time]
+	busy      atomic.Pointer[busyPeriod]
 	isRemoved atomic.Bool
 
 	mu     sync.Mutex
@@ -50,9 +52,29 @@ type Pod struct {
 // end the upload of the request's body. informer may be nil.
 func (p *Pod) RoundTrip(
 	ctx context.Context, req *http.Request, isH2C bool, informer Informer,
-) (resp *http.Response, err error) {
+) (*http.Response, error) {
 	defer p.pending.Add(-1)
 
+	for {
+		resp, err := p.send(ctx, req, isH2C, informer)
+		if !p.shouldKeepWaiting(ctx, err) {
+			return resp, err
+		}
+
+		// The connection may have been the second one of the attempt, after a GOAWAY.
+		if req.GetBody != nil {
+			req = new(*req)
+			if req.Body, err = req.GetBody(); err != nil {
+				return nil, err
+			}
+		}
+	}
+}
+
+// send makes one attempt to send a request.
+func (p *Pod) send(
+	ctx context.Context, req *http.Request, isH2C bool, informer Informer,
+) (resp *http.Response, err error) {
 	if isH2C {
 		traced, stopInforming := withInformer(ctx, informer)
 		defer stopInforming()
@@ -77,8 +99,17 @@ func (p *Pod) RoundTrip(
 // isUnreachable reports whether an error shows that a pod is down. Other errors must not eject it,
 // because a client could cause them with a crafted request.
 func isUnreachable(err error) bool {
-	return errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)
+	if errors.Is(err, ErrConnect) {
+		return !errors.Is(err, ErrBusy)
+	}
+
+	return errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)
 }
+
+// HasPending reports whether the pod has not begun to answer all requests that picked it.
+func (p *Pod) HasPending() bool { return p.pending.Load() > 0 }
+
+func (p *Pod) findNode() *node { return p.pool.Nodes.find(p.Node) }
 
 // Skip ends a request that picked the pod, but is not sent.
 func (p *Pod) Skip() { p.pending.Add(-1) }

@@ -23,25 +23,26 @@ type Target struct {
 
 // Timeouts decide when a pod counts as unreachable, and for how long.
 type Timeouts struct {
-	// Connect is how long a pod may take to accept a connection.
+	// Connect is how long a pod may take to accept a connection. After that it counts as busy.
 	Connect time.Duration
-	// LastResort replaces Connect for an ejected pod.
-	LastResort time.Duration
+	// Accept is how long a busy pod may accept no connection at all. After that it counts as unreachable.
+	Accept time.Duration
 	// Ejection is how long an unreachable pod gets requests only if there is no other.
 	Ejection time.Duration
 }
 
 // DefaultTimeouts are the timeouts for pods in the network of a cluster.
 var DefaultTimeouts = Timeouts{
-	Connect:    500 * time.Millisecond,
-	LastResort: 1500 * time.Millisecond, // outlasts one lost SYN
-	Ejection:   5 * time.Second,
+	Connect:  500 * time.Millisecond,
+	Accept:   time.Minute,
+	Ejection: 5 * time.Second,
 }
 
 // Pool has the ready pods behind one port of a service. The zero value has none.
 type Pool struct {
-	// Timeouts apply to all pods. Assign them before the first call of Set.
+	// Timeouts and Nodes apply to all pods. Assign them before the first call of Set. Nodes may be nil.
 	Timeouts Timeouts
+	Nodes    *Nodes
 
 	mu   sync.Mutex
 	pods []*Pod
@@ -60,7 +61,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		id := hex.EncodeToString(sum[:12])
 		pod := p.byID[id]
 		if pod == nil || pod.Target != target {
-			pod = &Pod{Target: target, ID: id, timeouts: p.Timeouts}
+			pod = &Pod{Target: target, ID: id, pool: p, timeouts: p.Timeouts}
 		}
 
 		byID[id] = pod
@@ -78,6 +79,22 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 	p.pods = slices.Collect(maps.Values(byID))
 
 	return removed
+}
+
+// List returns the pods.
+func (p *Pool) List() []*Pod {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	return slices.Clone(p.pods)
+}
+
+// hasFreePod reports whether a pod is likely to accept a connection at once.
+func (p *Pool) hasFreePod() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	return slices.ContainsFunc(p.pods, func(pod *Pod) bool { return computePenalty(pod, nil) == penaltyNone })
 }
 
 // Has reports whether the pool has the pod with the ID.
@@ -100,7 +117,7 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	}
 
 	pod := p.byID[stickyID]
-	if pod == nil || computePenalty(pod, failed) > 0 {
+	if pod == nil || computePenalty(pod, failed) > penaltyBusy {
 		pod = p.pickNext(failed)
 	}
 
@@ -126,7 +143,7 @@ func (p *Pool) pickNext(failed []*Pod) *Pod {
 			least = penalty
 		}
 
-		if penalty == 0 {
+		if penalty == penaltyNone {
 			break
 		}
 	}
@@ -134,29 +151,28 @@ func (p *Pool) pickNext(failed []*Pod) *Pod {
 	return best
 }
 
-// computePenalty ranks a pod by how likely a request fails on it.
+// Penalties rank pods by how likely a request fails on them.
+const (
+	penaltyNone = iota
+	penaltyBusy
+	penaltyNodeOfFailed
+	penaltyEjected
+	penaltyFailed
+)
+
 func computePenalty(pod *Pod, failed []*Pod) int {
+	node := pod.findNode()
+
 	switch {
 	case slices.Contains(failed, pod):
-		return 3
-	case pod.isEjected():
-		return 2
+		return penaltyFailed
+	case pod.isEjected() || node.isDead():
+		return penaltyEjected
 	case slices.ContainsFunc(failed, func(f *Pod) bool { return f.Node == pod.Node }):
-		return 1
+		return penaltyNodeOfFailed
+	case pod.isBusy() || node.isSuspect():
+		return penaltyBusy
 	}
 
-	return 0
-}
-
-// Drain waits until the pods have begun to answer all requests that picked them, or until
-// the timeout.
-func Drain(pods []*Pod, timeout time.Duration) {
-	const pollInterval = 2 * time.Millisecond
-
-	deadline := time.Now().Add(timeout)
-	for _, pod := range pods {
-		for pod.pending.Load() > 0 && time.Now().Before(deadline) {
-			time.Sleep(pollInterval)
-		}
-	}
+	return penaltyNone
 }

@@ -18,48 +18,56 @@ import (
 )
 
 // checkInterval is the time between two calls of checkPeer.
-const checkInterval = time.Second
+const checkInterval = 500 * time.Millisecond
 
-// socket is a connection that fails within 3 seconds if the pod's node dies.
+// keepAlive makes the kernel send packets while a pod computes its response, so that checkPeer notices silence.
+// The kernel itself gives up only on a pod that has vanished from a live node.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 30}
+
+// socket is a connection that fails within about 3 seconds if the pod's node dies.
 //
-// TCP keepalive detects that while all data is acknowledged, and checkPeer otherwise.
 // TCP_USER_TIMEOUT cannot replace checkPeer: it also ends the connection to a healthy pod
-// that pauses while it reads an upload.
+// that pauses while it reads an upload, or whose listen queue is full.
 type socket struct {
 	*net.TCPConn
 	raw       syscall.RawConn
 	pod       *Pod
+	node      *node
 	isRelaxed atomic.Bool
+	isGivenUp atomic.Bool // by checkPeer
 }
 
 func (p *Pod) dial(ctx context.Context) (*socket, error) {
-	timeout := p.timeouts.Connect
-	if p.isEjected() {
-		timeout = p.timeouts.LastResort
-	}
-
-	ctx, cancel := stall.WithTimeout(ctx, timeout)
+	limited, cancel := stall.WithTimeout(ctx, p.selectConnectTimeout())
 	defer cancel()
 
-	dialer := net.Dialer{
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2},
-	}
+	dialer := net.Dialer{KeepAliveConfig: keepAlive}
 
-	c, err := dialer.DialContext(ctx, "tcp", p.Address.String())
+	c, err := dialer.DialContext(limited, "tcp", p.Address.String())
 	if err != nil {
+		if limited.Err() != nil && ctx.Err() == nil {
+			err = p.recordUnanswered()
+		}
+
 		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 	}
 
-	s := &socket{TCPConn: c.(*net.TCPConn), pod: p}
+	p.busy.Store(nil)
+
+	s := &socket{TCPConn: c.(*net.TCPConn), pod: p, node: p.findNode()}
 	s.raw, _ = s.SyscallConn() // fails only for a nil connection
 	limit.BoundSendQueue(s)
-	time.AfterFunc(checkInterval, s.checkPeer)
+
+	if s.node != nil {
+		s.node.recordPacket(time.Now())
+		time.AfterFunc(checkInterval, s.checkPeer)
+	}
 
 	return s, nil
 }
 
-// checkPeer closes the socket if the peer's kernel answers neither retransmissions nor window
-// probes. It repeats until the socket is closed or relaxed.
+// checkPeer closes the socket if its packets get no answer, and its node is dead. It repeats until the
+// socket is closed or relaxed.
 func (s *socket) checkPeer() {
 	var info *unix.TCPInfo
 	err := s.raw.Control(func(fd uintptr) {
@@ -69,20 +77,37 @@ func (s *socket) checkPeer() {
 		return
 	}
 
-	// The window of a pod that does not read can cause retransmissions, too. It answers them.
-	isRetransmitting := info.Retransmits >= 3 && info.Snd_wnd > 0
-	isRepeating := isRetransmitting || info.Probes >= 3
 	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
+	s.node.recordPacket(time.Now().Add(-silence))
 
-	if isRepeating && silence > checkInterval {
-		s.pod.eject()
-		_ = s.SetLinger(0) // the request must not arrive after it has failed
-		s.Close()
-
+	isUnanswered := info.Retransmits > 0 || info.Probes > 0
+	if isUnanswered && s.node.isDead() {
+		s.giveUp()
 		return
 	}
 
+	if isUnanswered {
+		s.node.startProbe()
+	}
+
 	time.AfterFunc(checkInterval, s.checkPeer)
+}
+
+func (s *socket) giveUp() {
+	s.pod.eject()
+	s.isGivenUp.Store(true)
+	_ = s.SetLinger(0) // the request must not arrive after it has failed
+	s.Close()
+}
+
+// Read names the reason if checkPeer has closed the socket.
+func (s *socket) Read(p []byte) (int, error) {
+	n, err := s.TCPConn.Read(p)
+	if err != nil && s.isGivenUp.Load() {
+		err = errNodeDead
+	}
+
+	return n, err
 }
 
 // relax lets a long-lived stream survive short network outages.

@@ -21,7 +21,7 @@ func TestStalledEdgeEjectsNoPod(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 
-	pool := Pool{Timeouts: Timeouts{Connect: time.Nanosecond, LastResort: time.Nanosecond, Ejection: time.Hour}}
+	pool := Pool{Timeouts: Timeouts{Connect: time.Nanosecond, Ejection: time.Hour}}
 	pool.Set([]Target{{UID: "a", Address: netip.MustParseAddrPort(server.Listener.Addr().String())}})
 
 	defer pool.Set(nil)

@@ -1,0 +1,79 @@
+//go:build linux
+
+package edge
+
+import (
+	"net/netip"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+// Tenths of Config.MaxSockets. One more remains for idle connections to pods, and for files.
+const (
+	connectionTenths = 6
+	requestTenths    = 3
+	// webSocketTenths come on top. The idle connection of a websocket to its pod takes little memory.
+	webSocketTenths = 5
+)
+
+// Percentages of the free connections or requests that one party can take.
+const (
+	clientShare    = 20
+	namespaceShare = 75
+	backendShare   = 50
+	mirrorShare    = 5
+	responseShare  = 25 // of the disk, for the responses of a namespace; uploads get namespaceShare
+
+	// Most clusters have few services with websockets.
+	webSocketNamespaceShare = 90
+	webSocketBackendShare   = 75
+)
+
+// budget has the slots for one kind of open requests.
+type budget struct {
+	clients    *limit.Shares[netip.Addr]
+	namespaces *limit.Shares[string]
+	backends   *limit.Shares[*backend]
+
+	// Percentages of the free slots that one of them can take.
+	namespaceShare, backendShare int
+}
+
+func newBudget(slots, namespaceShare, backendShare int) *budget {
+	return &budget{
+		clients:        limit.NewShares[netip.Addr](slots),
+		namespaces:     limit.NewShares[string](slots),
+		backends:       limit.NewShares[*backend](slots),
+		namespaceShare: namespaceShare,
+		backendShare:   backendShare,
+	}
+}
+
+// selectBudget returns the budget of the request. Websockets and other upgrades stay open for hours, and
+// would leave no slot for other requests.
+func (x *exchange) selectBudget() *budget {
+	if x.isUpgrade {
+		return x.proxy.webSockets
+	}
+
+	return x.proxy.requests
+}
+
+// tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
+func (s *budget) tryAcquire(b *backend, percent int) bool {
+	if !s.namespaces.Acquire(b.service.namespace, s.namespaceShare) {
+		return false
+	}
+
+	if !s.backends.Acquire(b, percent) {
+		s.namespaces.Release(b.service.namespace)
+		return false
+	}
+
+	return true
+}
+
+func (s *budget) release(b *backend) {
+	s.backends.Release(b)
+	s.namespaces.Release(b.service.namespace)
+}
