@@ -6,6 +6,15 @@ type RouteBody struct {
 	Buffer *bool  `json:"buffer,omitempty" doc:"With true, a pod gets a request only when its whole body has arrived. With false, bodies are passed on as they arrive, for duplex streams. By default, the edge buffers bodies of up to 64Mi, unless they look like streams."`
 }
 
+// inherit keeps the limit of the defaults for a rule that sets only buffer.
+func (b *RouteBody) inherit(defaults *RouteBody) *RouteBody {
+	if b == nil || defaults == nil {
+		return b
+	}
+
+	return new(fillUnset(*b, *defaults))
+}
+
 func (b RouteBody) validate() error {
 	var errs Errors
 	if b.Max != "" && b.Max.Bytes() == 0 {

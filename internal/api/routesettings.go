@@ -37,6 +37,7 @@ type RouteSettings struct {
 func (s RouteSettings) inherit(defaults RouteSettings) RouteSettings {
 	s.RequestHeaders = s.RequestHeaders.inherit(defaults.RequestHeaders)
 	s.ResponseHeaders = s.ResponseHeaders.inherit(defaults.ResponseHeaders)
+	s.Body = s.Body.inherit(defaults.Body)
 
 	return fillUnset(s, defaults)
 }
