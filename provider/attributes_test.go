@@ -263,6 +263,12 @@ var attributeCases = map[string]*attributeCase{
 			`{"hosts": ["*.walk.test", "b.walk.test"], "tls": {"issuer": "cluster"}}`,
 			`{"http": "only"}`,
 			`{"tls": {"secret": "tls"}}`, `{"wait": false}`,
+			`{"tls": {"min_version": "1.3", "hsts": "8760h", "clients": {"ca": "tls/tls.crt", "optional": true}}}`,
+			`{"service": "web", "defaults": {"protocol": "https", "verify": {"ca": "tls/tls.crt", "name": "web"},
+					"errors": {"statuses": [503], "service": "next", "port": "http", "path": "/sorry"}},
+				"paths": {"/down": {"respond": {"status": 503, "body": "{}", "content_type": "application/json"}},
+					"/old": {"url": "https://old.walk.test", "verify": {"ca": "tls/tls.crt", "name": "old"},
+						"errors": {"statuses": [502], "service": "web", "port": "http", "path": "/old"}}}}`,
 			`{"service": "web", "paths": {
 				"/old": {"redirect": {"scheme": "https", "port": 8443, "path": "/new", "status": 301}}, "/docs": {"redirect": {"prefix": "/help"}},
 				"/api": {"service": "next", "port": "http", "protocol": "h2c", "mirror": {"next": 10}, "rewrite": {"host": "api.test", "prefix": "/"},
@@ -298,7 +304,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"quota": {"cpu": 4, "memory": "8Gi", "replicas": 10, "volumes": 3, "storage": "10Gi"}}`,
 			`{"quota": {"services": 5, "service_ports": 9, "node_ports": 0, "external_addresses": 1, "hosts": 3, "objects": 50, "object_bytes": "1Mi"}}`,
 			`{"defaults": {"cpu": "50m", "memory": "64Mi", "pull_auth": "registry"}}`,
-			`{"powers": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false, "external": true}}`,
+			`{"powers": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "urls": ["old.test", "10.1.0.0/16"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false, "external": true}}`,
 			`{"powers": {"root": false, "host_users": true, "nodes_without_user_namespaces": false, "metadata": true, "registries": ["docker.io/library"], "max_priority": 70, "tolerate": ["spot"], "max_pids": 1000}}`,
 			`{"powers": {"registries": [], "access": {"from": ["billing/*"], "to": []}}}`,
 			`{"powers": {"access": {"from": [], "to": ["*.example.com"]}}}`,
@@ -321,7 +327,7 @@ var attributeCases = map[string]*attributeCase{
 		changes: []string{
 			`{"addresses": ["198.18.0.10-198.18.0.20", "fd00:1::10/124"], "edge": {"external": true}}`,
 			`{"addresses": ["198.18.0.10", "fd00:1::10"], "edge": {"external_ip": "198.18.0.10", "external_ipv6": "fd00:1::10"}}`,
-			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "proxy_protocol": true, "http3": false, "access_log": false}}`,
+			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "default_host": "a.test", "proxy_protocol": true, "http3": false, "access_log": false}}`,
 			`{"node_ports": {"allow": [1883, "8000-8099"], "addresses": ["198.18.0.0/24"]}}`,
 			fmt.Sprintf(
 				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`,

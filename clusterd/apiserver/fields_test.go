@@ -170,7 +170,19 @@ var fieldClasses = map[string]fieldClass{
 	"RouteAuth.sign_in headers none": harmless("it changes only messages of the route"),
 	"ServiceSpec.auth_for":           harmless("it opens only the team's own service"),
 
-	"RouteWhen.methods headers query":                   harmless("it compares exact values"),
+	"RouteWhen.methods headers query": harmless("it compares exact values"),
+	"RouteTLS.min_version hsts":       harmless("it concerns only the route's own hosts"),
+	"RouteClients.ca optional":        harmless("it only refuses clients of the route"),
+	"RouteVerify.ca name":             harmless("it only refuses targets of the route"),
+	"RoutePath.url": needsPower(
+		"urls",
+		"route",
+		`"paths": {"/": {"url": "https://old.example.com"}}`,
+	),
+	"RouteResponse.status body content_type": bounded("at most 256Ki, which are charged"),
+	"RouteErrors.statuses service port path": bounded(
+		"one more request, to a service of the same namespace",
+	),
 	"RouteRedirect.scheme host port path prefix status": harmless("the client follows it, not the edge"),
 	"RouteRewrite.host path prefix": harmless(
 		"the request still goes to the team's own pods",

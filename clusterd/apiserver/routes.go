@@ -338,7 +338,7 @@ func (s *Server) edgeRoutes() []route {
 			doc: doc{
 				summary: "Read the certificate of a route with its private key. " +
 					"Only nodes that serve routes may read it",
-				out: reflect.TypeFor[api.KeyPair](),
+				out: reflect.TypeFor[api.EdgeKeys](),
 			},
 		},
 		{

@@ -27,7 +27,7 @@ type Issuance struct {
 	Account  string    `json:"account,omitempty" doc:"Hash of the ACME settings with which the order failed. A change ends the backoff."`
 }
 
-// KeyPair is the response to GET …/routes/{name}/certificate, which only edges may request.
+// KeyPair is a certificate with its private key.
 type KeyPair struct {
 	Chain string `json:"chain" doc:"Certificate and intermediate certificates as PEM."`
 	Key   string `json:"key" doc:"Private key as PEM."`

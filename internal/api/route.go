@@ -45,10 +45,10 @@ type Route = Declared[RouteSpec, RouteStatus]
 
 // RouteSpec declares a route.
 type RouteSpec struct {
-	Hosts   []string             `json:"hosts" doc:"Host names, such as shop.example.com. *.example.com matches all names below example.com. A host belongs to one route, and the namespace must allow it."`
+	Hosts   []string             `json:"hosts" doc:"Host names, such as shop.example.com. *.example.com matches all names below example.com, but its certificate covers only those with one more label. A host belongs to one route, and the namespace must allow it."`
 	Service string               `json:"service,omitempty" doc:"Service in the same namespace that gets all requests that match none of the paths."`
 	Paths   map[string]RoutePath `json:"paths,omitempty" doc:"Rules by path prefix. /api matches /api and /api/cart, but not /apis. An exact path wins, then the longest prefix, then the rule with the most conditions. For several rules with one path, use names as keys and set path."`
-	TLS     *RouteTLS            `json:"tls,omitempty" doc:"Source of the certificate."`
+	TLS     *RouteTLS            `json:"tls,omitempty" doc:"Source of the certificate, and requirements for the connections of clients."`
 	HTTP    string               `json:"http,omitempty" doc:"What happens to requests without TLS. redirect: they are redirected to HTTPS. allow: they are served, too. only: the route has no HTTPS and no certificate." enum:"redirect,allow,only" default:"redirect"`
 
 	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up."`
@@ -61,10 +61,14 @@ const (
 	HTTPOnly     = "only"
 )
 
-// RouteTLS selects the certificate of a route.
+// RouteTLS selects the certificate of a route, and which TLS connections it accepts.
 type RouteTLS struct {
 	Issuer string `json:"issuer,omitempty" doc:"Issuer of the certificate. acme: the ACME account of the cluster's network. cluster: the cluster's own certificate authority. Defaults to acme if the network has an account, and to cluster otherwise." enum:"acme,cluster"`
 	Secret string `json:"secret,omitempty" doc:"Secret in the same namespace with your own certificate as PEM, in the keys tls.crt and tls.key. Replaces issuer."`
+
+	MinVersion string        `json:"min_version,omitempty" doc:"Lowest version of TLS that clients may use. Defaults to 1.2." enum:"1.2,1.3"`
+	HSTS       Duration      `json:"hsts,omitempty" doc:"How long browsers use only HTTPS for the hosts, such as 8760h (Strict-Transport-Security). 0s makes them forget that. By default, the edge sends no such header."`
+	Clients    *RouteClients `json:"clients,omitempty" doc:"Requires client certificates. The pods get them in the header Client-Cert (RFC 9440)."`
 }
 
 // Sources of certificates.
@@ -124,6 +128,7 @@ func (s RouteSpec) validateTLS() error {
 
 	var errs Errors
 	errs.Add("issuer", checkOneOf(tls.Issuer, IssuerACME, IssuerCluster))
+	errs.Add("", tls.validateConnections())
 
 	if tls.Secret != "" {
 		errs.Add("secret", CheckName(tls.Secret))
@@ -166,6 +171,10 @@ func (s RouteSpec) ServiceNames() []string {
 	all := map[string]int{}
 	for _, p := range s.Rules() {
 		maps.Copy(all, p.Weights())
+
+		if name := Deref(p.Errors).Service; name != "" {
+			all[name] = 1
+		}
 	}
 
 	return sortedKeys(all)

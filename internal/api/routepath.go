@@ -18,9 +18,11 @@ type RoutePath struct {
 	Exact *bool      `json:"exact,omitempty" doc:"Matches only the path itself, and no path below it. Default: false."`
 	When  *RouteWhen `json:"when,omitempty" doc:"Further conditions. A request must meet all of them."`
 
-	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services and redirect. Defaults to the service of the route."`
+	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services, url, redirect and respond. Defaults to the service of the route."`
 	Services map[string]int `json:"services,omitempty" doc:"Services with their weights, such as { web = 95, web-next = 5 }."`
+	URL      string         `json:"url,omitempty" doc:"Server outside the cluster that gets the requests, such as https://old.example.com. The namespace must allow its host in powers.urls."`
 	Redirect *RouteRedirect `json:"redirect,omitempty" doc:"Answers with a redirect. The parts of the URL that are not set stay the same."`
+	Respond  *RouteResponse `json:"respond,omitempty" doc:"Answers with a fixed response, such as a maintenance page."`
 
 	RouteSettings
 }
@@ -29,6 +31,7 @@ type RoutePath struct {
 const (
 	ProtocolHTTP1 = "http1"
 	ProtocolH2C   = "h2c" // HTTP/2 without TLS
+	ProtocolHTTPS = "https"
 )
 
 // RouteWhen has the conditions of a rule other than its path.
@@ -86,11 +89,15 @@ func (p RoutePath) withDefaults(key string) RoutePath {
 		p.Redirect.Status = or(p.Redirect.Status, 302)
 	}
 
+	if p.Respond != nil {
+		p.Respond.Status = or(p.Respond.Status, 200)
+	}
+
 	return p
 }
 
 func (p RoutePath) hasTarget() bool {
-	return p.Service != "" || len(p.Services) > 0 || p.Redirect != nil
+	return p.Service != "" || len(p.Services) > 0 || p.URL != "" || p.Redirect != nil || p.Respond != nil
 }
 
 // matchKey is equal for rules that match the same requests.
@@ -135,7 +142,7 @@ func (s RouteSpec) Rules() map[string]RoutePath {
 	return rules
 }
 
-// Weights returns the weight of each service of the rule. It is empty for a redirect.
+// Weights returns the weight of each service of the rule. It is empty for other targets.
 func (p RoutePath) Weights() map[string]int {
 	if p.Service != "" {
 		return map[string]int{p.Service: 1}
@@ -198,10 +205,11 @@ func (s RouteSpec) validatePaths() error {
 		}
 
 		if !p.hasTarget() && s.Service == "" {
-			errs.Addf(at, "has no target: set service, services or redirect, or the service of the route")
+			errs.Addf(at, "has no target: set service, services, url, redirect or respond, or the service of the route")
 		}
 
 		errs.Add(at, p.validate())
+		errs.Add(at+".verify", s.checkVerifyApplies(p))
 
 		p.Path = cmp.Or(p.Path, key)
 		if other, dup := seen[p.matchKey()]; dup {
@@ -244,34 +252,20 @@ func (p RoutePath) validateTarget() error {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
 
-	if p.Redirect != nil {
-		errs.Add("redirect", p.validateRedirect())
+	switch {
+	case p.Redirect != nil:
+		errs.Add("redirect", cmp.Or(p.checkOwnTarget("redirect"), p.Redirect.validate()))
+	case p.Respond != nil:
+		errs.Add("respond", cmp.Or(p.checkOwnTarget("respond"), p.Respond.validate()))
+	case p.URL != "":
+		_, err := ParseTargetURL(p.URL)
+		errs.Add("url", cmp.Or(p.checkOwnTarget("url"), err))
 	}
 
 	return errs.Err()
 }
 
-func (p RoutePath) validateRedirect() error {
-	r := *p.Redirect
-
-	isSet := map[string]bool{
-		"service":         p.Service != "",
-		"services":        len(p.Services) > 0,
-		"port":            p.Port != "",
-		"protocol":        p.Protocol != "",
-		"mirror":          len(p.Mirror) > 0,
-		"rewrite":         p.Rewrite != nil,
-		"request_headers": p.RequestHeaders != nil,
-		"timeout":         p.Timeout != "",
-		"retry":           p.Retry != nil,
-		"sticky":          Deref(p.Sticky),
-	}
-	for _, name := range sortedKeys(isSet) {
-		if isSet[name] {
-			return fmt.Errorf("cannot be combined with %s: remove one of them", name)
-		}
-	}
-
+func (r RouteRedirect) validate() error {
 	if r == (RouteRedirect{Status: r.Status}) {
 		return errors.New("leads to the same URL: set scheme, host, port, path or prefix")
 	}
@@ -339,7 +333,7 @@ func (c RouteCORS) validate() error {
 func (r RouteRetry) validate() error {
 	var errs Errors
 	errs.Add("attempts", checkRange(r.Attempts, 0, 10))
-	errs.Add("statuses", checkEach(r.Statuses, func(status int) error { return checkRange(&status, 400, 599) }))
+	errs.Add("statuses", checkEach(r.Statuses, checkErrorStatus))
 	errs.Add("timeout", r.Timeout.Check(time.Millisecond, 24*time.Hour))
 	errs.Add("backoff", r.Backoff.Check(0, time.Minute))
 
@@ -411,13 +405,18 @@ func checkHeaders(headers map[string]string, checkName func(string) error) error
 	var errs Errors
 	for _, name := range sortedKeys(headers) {
 		errs.Add(keyPath(name), checkName(name))
-
-		if len(headers[name]) > 8192 || strings.ContainsFunc(headers[name], unicode.IsControl) {
-			errs.Addf(keyPath(name), "must be one line of at most 8192 bytes")
-		}
+		errs.Add(keyPath(name), checkHeaderValue(headers[name]))
 	}
 
 	return errs.Err()
+}
+
+func checkHeaderValue(value string) error {
+	if len(value) > 8192 || strings.ContainsFunc(value, unicode.IsControl) {
+		return errors.New("must be one line of at most 8192 bytes")
+	}
+
+	return nil
 }
 
 func checkHeaderName(name string) error {

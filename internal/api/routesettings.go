@@ -12,13 +12,15 @@ import (
 // have the same type, so a new field is in both. Its zero value must mean that it is not set.
 type RouteSettings struct {
 	Port     string         `json:"port,omitempty" doc:"Name of the service's port. Defaults to its only TCP port, or else to the port http."`
-	Protocol string         `json:"protocol,omitempty" doc:"Protocol between the edge and the pods. h2c is HTTP/2 without TLS. Defaults to h2c for gRPC requests, and to http1 for all others." enum:"http1,h2c"`
+	Protocol string         `json:"protocol,omitempty" doc:"Protocol between the edge and the pods. h2c is HTTP/2 without TLS. https is HTTP/2 for gRPC requests and HTTP/1.1 for all others, with TLS. Defaults to h2c for gRPC requests, and to http1 for all others." enum:"http1,h2c,https"`
+	Verify   *RouteVerify   `json:"verify,omitempty" doc:"Certificate that a target with TLS must have. Without it, pods may have any certificate, and a url needs a publicly trusted one."`
 	Mirror   map[string]int `json:"mirror,omitempty" doc:"Services that get a copy of a percentage of the requests, such as { web-next = 10 }. Their responses are discarded."`
 
 	Rewrite         *RouteRewrite `json:"rewrite,omitempty" doc:"Changes the host or path that the pods see."`
 	RequestHeaders  *RouteHeaders `json:"request_headers,omitempty" doc:"Changes the headers of requests."`
 	ResponseHeaders *RouteHeaders `json:"response_headers,omitempty" doc:"Changes the headers of responses."`
 	CORS            *RouteCORS    `json:"cors,omitempty" doc:"Allows scripts of other sites to send requests (cross-origin resource sharing)."`
+	Errors          *RouteErrors  `json:"errors,omitempty" doc:"Shows a page of another service in place of errors. The status code stays."`
 
 	Body     *RouteBody `json:"body,omitempty" doc:"Limits and buffers bodies."`
 	Compress *bool      `json:"compress,omitempty" doc:"Compresses responses with text of 1 KiB or more, with gzip or zstd. Events, gRPC and ranges stay as they are. Default: false."`
@@ -98,7 +100,9 @@ func (s RouteSpec) listSettings() map[string]RouteSettings {
 func (s RouteSettings) validate() error {
 	var errs Errors
 	errs.Add("port", checkPortName(s.Port))
-	errs.Add("protocol", checkOneOf(s.Protocol, ProtocolHTTP1, ProtocolH2C))
+	errs.Add("protocol", checkOneOf(s.Protocol, ProtocolHTTP1, ProtocolH2C, ProtocolHTTPS))
+	errs.Add("verify", Deref(s.Verify).validate())
+	errs.Add("errors", Deref(s.Errors).validate())
 	errs.Add("mirror", checkShares(s.Mirror, 100))
 
 	if len(s.Mirror) > maxMirrors {

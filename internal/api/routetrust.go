@@ -35,9 +35,12 @@ func (s RouteSpec) TrustUses() (uses []TrustUse) {
 		}
 	}
 
+	add(TrustUse{Ref: Deref(Deref(s.TLS).Clients).CA, At: "tls.clients.ca", IsCA: true})
+
 	all := s.listSettings()
 	for _, at := range sortedKeys(all) {
 		add(TrustUse{Ref: Deref(all[at].Auth).Basic, At: at + ".auth.basic"})
+		add(TrustUse{Ref: Deref(all[at].Verify).CA, At: at + ".verify.ca", IsCA: true})
 	}
 
 	return uses

@@ -17,33 +17,41 @@ type Cluster struct {
 	Servers  []string // host:port
 }
 
-func (c Cluster) contains(address netip.Addr) bool {
-	isAddress := func(text string) bool {
-		parsed, err := netip.ParseAddr(text)
-		return err == nil && parsed.Unmap() == address
+// Prefixes returns all addresses of the cluster. It leaves out servers that have a name instead.
+func (c Cluster) Prefixes() []netip.Prefix {
+	prefixes := slices.Clone(c.Networks)
+	add := func(texts ...string) {
+		for _, text := range texts {
+			if address, err := netip.ParseAddr(text); err == nil {
+				address = address.Unmap()
+				prefixes = append(prefixes, netip.PrefixFrom(address, address.BitLen()))
+			}
+		}
 	}
 
-	isServer := func(hostPort string) bool {
+	for _, hostPort := range c.Servers {
 		host, _, _ := net.SplitHostPort(hostPort)
-		return isAddress(host)
+		add(host)
 	}
 
-	isNode := func(node *api.Node) bool {
-		return isAddress(node.Status.Address) || isAddress(node.Status.PublicAddress) ||
-			slices.ContainsFunc(node.Status.OtherAddresses, isAddress) ||
-			slices.ContainsFunc(node.Status.ExternalAddresses, isAddress)
+	for _, node := range c.Nodes {
+		add(node.Status.Address, node.Status.PublicAddress)
+		add(node.Status.OtherAddresses...)
+		add(node.Status.ExternalAddresses...)
 	}
 
-	return slices.ContainsFunc(c.Networks, func(network netip.Prefix) bool { return network.Contains(address) }) ||
-		slices.ContainsFunc(c.Servers, isServer) ||
-		slices.ContainsFunc(c.Nodes, isNode)
+	return prefixes
+}
+
+func (c Cluster) contains(address netip.Addr) bool {
+	return slices.ContainsFunc(c.Prefixes(), func(network netip.Prefix) bool { return network.Contains(address) })
 }
 
 // thisNetwork has the addresses that mean the local machine or its network (RFC 1122).
 var thisNetwork = netip.MustParsePrefix("0.0.0.0/8")
 
-// check returns a *RefusedError for an address to which teams may not send requests.
-func (c Cluster) check(address netip.Addr) error {
+// Check returns a *RefusedError for an address to which teams may not send requests.
+func (c Cluster) Check(address netip.Addr) error {
 	address = address.Unmap().WithZone("")
 
 	own, err := net.InterfaceAddrs()
@@ -66,7 +74,7 @@ func (c Cluster) check(address netip.Addr) error {
 	}
 
 	if embedded, ok := findEmbeddedIPv4(address); ok {
-		return c.check(embedded)
+		return c.Check(embedded)
 	}
 
 	return nil

@@ -53,9 +53,9 @@ type transport struct {
 	checked   *http.Transport
 }
 
-// NewTransport returns a transport with the settings of base that enforces the policy.
-func NewTransport(base *http.Transport, policy Policy) http.RoundTripper {
-	dialer := &net.Dialer{
+// NewDialer returns a dialer that passes each address to check, after the name has been resolved.
+func NewDialer(check func(netip.Addr) error) *net.Dialer {
+	return &net.Dialer{
 		Timeout: DialTimeout,
 		Control: func(_, address string, _ syscall.RawConn) error {
 			resolved, err := netip.ParseAddrPort(address)
@@ -63,9 +63,14 @@ func NewTransport(base *http.Transport, policy Policy) http.RoundTripper {
 				return err
 			}
 
-			return policy.Cluster().check(resolved.Addr())
+			return check(resolved.Addr())
 		},
 	}
+}
+
+// NewTransport returns a transport with the settings of base that enforces the policy.
+func NewTransport(base *http.Transport, policy Policy) http.RoundTripper {
+	dialer := NewDialer(func(address netip.Addr) error { return policy.Cluster().Check(address) })
 
 	checked := base.Clone()
 	checked.Proxy = nil
@@ -138,7 +143,7 @@ var localNameRE = regexp.MustCompile(`(?i)(^|\.)(\d+|0x[0-9a-f]*|localhost)\.?$`
 func (t *transport) checkProxied(ctx context.Context, host string) error {
 	cluster := t.policy.Cluster()
 	if address, err := netip.ParseAddr(host); err == nil {
-		return cluster.check(address)
+		return cluster.Check(address)
 	}
 
 	if localNameRE.MatchString(host) {
@@ -150,7 +155,7 @@ func (t *transport) checkProxied(ctx context.Context, host string) error {
 
 	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for _, address := range addresses {
-		if err := cluster.check(address); err != nil {
+		if err := cluster.Check(address); err != nil {
 			return err
 		}
 	}

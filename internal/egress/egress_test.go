@@ -43,7 +43,7 @@ func TestInternalAddressesAreRefused(t *testing.T) {
 		false: "203.0.113.7 10.251.7.7 2001:db8::9 64:ff9b::cb00:7107",
 	} {
 		for address := range strings.FieldsSeq(addresses) {
-			if err := newCluster().check(netip.MustParseAddr(address)); isRefused(err) != want {
+			if err := newCluster().Check(netip.MustParseAddr(address)); isRefused(err) != want {
 				t.Errorf("%s: got %v, want refused = %t", address, err, want)
 			}
 		}

@@ -105,6 +105,27 @@ func checkServicePowers(t *Txn, s *api.Service) error {
 	return c.err(s.Ref())
 }
 
+// checkRoutePowers refuses targets outside the cluster that the namespace does not allow.
+func checkRoutePowers(t *Txn, route *api.Route) error {
+	c, err := newPowersCheck(t, route.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(route.Spec.Paths)) {
+		if target, err := api.ParseTargetURL(route.Spec.Paths[key].URL); err == nil {
+			host := target.Hostname()
+			c.require(
+				api.FieldPath("paths", key)+".url",
+				c.powers.AllowsURLHost(host),
+				fmt.Sprintf("urls = [%q]", host),
+			)
+		}
+	}
+
+	return c.err(route.Ref())
+}
+
 // powersCheck compares the fields of a spec with the powers of its namespace, and collects
 // the fields that are not allowed.
 type powersCheck struct {

@@ -282,6 +282,10 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 		return err
 	}
 
+	if err := t.postponeBlocked(checkRoutePowers(t, route)); err != nil {
+		return err
+	}
+
 	if err := t.postponeBlocked(hosts.CheckIssuer(t.Txn, route)); err != nil {
 		return err
 	}

@@ -27,8 +27,13 @@ func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 		return state.Conflict(api.NotFound, r.Ref(), "has no certificate")
 	}
 
+	reset, err := v.readResetKeys(r.Context(), snap, r.By.Identity.Name)
+	if err != nil {
+		return err
+	}
+
 	w.Header().Set("Cache-Control", "no-store")
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(record.Pair))
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.EdgeKeys{KeyPair: record.Pair, Reset: reset}))
 
 	return nil
 }
