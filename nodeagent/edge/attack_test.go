@@ -220,7 +220,7 @@ func TestRequestSmuggling(t *testing.T) {
 
 	const post = "POST / HTTP/1.1\r\nHost: shop.test\r\n"
 	for request, want := range map[string]string{
-		post + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n": "200 | Body: ab | Got-Content-Length:",
+		post + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n": "200 | Body: ab | Got-Content-Length: 2",
 		post + "Content-Length: 2\r\nConnection: Content-Length\r\n\r\nab":                   "200 | Body: ab",
 		post + "Content-Length: 1\r\nContent-Length: 2\r\n\r\nab":                            "400",
 		post + "Transfer-Encoding : chunked\r\n\r\n":                                         "400",

@@ -86,7 +86,7 @@ func TestStreams(t *testing.T) {
 				t.Errorf("%s: got trailers %v (%v), want EOF and Result: done", path, resp.Trailer, lines.Err())
 			}
 		}
-	})
+	}, withShortPause)
 }
 
 func TestResponseBeforeEndOfUpload(t *testing.T) {
@@ -102,7 +102,7 @@ func TestResponseBeforeEndOfUpload(t *testing.T) {
 			defer upload.Close()
 			f.check(path, flatten(f.client.Post("https://shop.test"+path, "", body)), "413")
 		}
-	})
+	}, withShortPause)
 }
 
 func TestTruncatedResponse(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -55,7 +56,10 @@ func listen() net.Listener { return must(net.Listen("tcp", "127.0.0.1:0")) }
 // newProxy returns a proxy with timeouts that a busy machine does not reach. Tests shorten those that they check.
 func newProxy(config Config) *Proxy {
 	config.IsOnLoopback = true
+	config.BufferDir = os.TempDir() // the files have no names
+	config.BufferDisk = 1 << 30
 	p := New(config)
+	p.streamPause = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
 	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}
 	p.nodes.ProbeTimeout = testkit.Timeout

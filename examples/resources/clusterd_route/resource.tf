@@ -20,6 +20,8 @@ resource "clusterd_route" "blog" {
   paths = {
     "/admin" = { allow = ["10.0.0.0/8"] }
     "/login" = { rate_limit = "10/m" }
+    "/media" = { body = { max = "50Mi", buffer = true } }
+    "/posts" = { compress = true }
     "/rss"   = { redirect = { path = "/feed.xml", status = 301 } }
   }
 }

@@ -52,6 +52,21 @@ func TestEdgeIsConfinedAndObservable(t *testing.T) {
 	})
 }
 
+func TestConfinedEdgeBuffersInFiles(t *testing.T) {
+	n := newNode(t)
+	n.route.Effective.Defaults = &api.RouteSettings{Body: &api.RouteBody{Buffer: new(true)}}
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+
+	if got := postBody(strings.Repeat("x", 300<<10)); got != "a" {
+		t.Errorf("got %q, want an answer of pod a", got)
+	}
+
+	if files, err := os.ReadDir(n.cfg.rootDir()); err != nil || len(files) > 0 {
+		t.Errorf("the root has the files %v (%v), want none", files, err)
+	}
+}
+
 func TestRestartsLoseNoRequest(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)

@@ -112,7 +112,10 @@ func (n *node) startAgent(pod string, revision int64) {
 
 // feed gives the agent all objects, with a new pod that responds with its name.
 func (n *node) feed(pod string, revision int64) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, pod) }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		fmt.Fprint(w, pod)
+	}))
 	n.t.Cleanup(server.Close)
 	meta := api.Meta{Namespace: "shop", Name: "web", Revision: revision}
 	service := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}.WithDefaults()
@@ -187,10 +190,12 @@ func (n *node) readMetric(name string) float64 {
 }
 
 // post sends a request on a new connection, and returns the body of the response, or the error.
-func post() string {
+func post() string { return postBody("order") }
+
+func postBody(text string) string {
 	c := http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 
-	resp, err := c.Post("http://localhost/", "text/plain", strings.NewReader("order"))
+	resp, err := c.Post("http://localhost/", "text/plain", strings.NewReader(text))
 	if err != nil {
 		return err.Error()
 	}
