@@ -333,6 +333,9 @@ var attributeCases = map[string]*attributeCase{
 				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`,
 				acmeCA,
 			),
+			`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "resolvers": ["198.18.0.2"], "dns": {` +
+				`"a.test": {"provider": "rfc2136", "secret": "default/dns", "server": "198.18.0.3", "name_servers": ["ns.a.test"]}, ` +
+				`"b.test": {"provider": "route53", "zone": "acme.test", "zone_id": "Z1", "propagation_timeout": "5m"}}}}`,
 			`{"encrypt": true, "ipv6": "fd00:c1::/96", "dns": {"corp.example": ["198.18.0.2"]}}`,
 			`{"labels": {"team": "platform"}}`,
 			`{"adopt": true}`,

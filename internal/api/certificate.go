@@ -13,6 +13,7 @@ type Certificate struct {
 	ID          string    `json:"id,omitempty" doc:"Name under which the cluster stores the certificate and its key."`
 	Issuer      string    `json:"issuer" doc:"Source of the certificate." enum:"acme,cluster,secret"`
 	Hosts       []string  `json:"hosts,omitempty" doc:"Hosts of the route for which it is valid, sorted."`
+	Missing     []string  `json:"missing,omitempty" doc:"Hosts of the route that were left out, because they failed their validation when the previous certificate was about to expire."`
 	Fingerprint string    `json:"fingerprint" doc:"SHA-256 of the certificate in hexadecimal. Edges fetch the certificate when it changes."`
 	NotAfter    time.Time `json:"not_after,omitzero" doc:"When the certificate expires."`
 	RenewAt     time.Time `json:"renew_at,omitzero" doc:"When the cluster renews it. Missing for a certificate from a secret."`
@@ -66,6 +67,8 @@ func (a *ACME) validate() error {
 		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q",
 			a.ExternalAccount)
 	}
+
+	errs.Add("", a.validateDNS())
 
 	return errs.Err()
 }

@@ -37,10 +37,7 @@ func checkDNS(domains map[string][]string) error {
 		switch {
 		case domain == ".":
 		case !isHostName(domain):
-			errs.Addf(at,
-				"%q is not a domain: use lower case without * and without a dot at the end, such as corp.example; "+
-					"it includes all names below it",
-				domain)
+			errs.Add(at, checkDNSDomain(domain))
 		case MatchesHost("*."+ClusterDomain, "."+domain):
 			errs.Addf(at, "the cluster itself resolves %s: use another domain", ClusterDomain)
 		}

@@ -31,7 +31,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,binary_data,missing_image,unknown_image,no_room,lost_volume,second_writer,nodes_skipped,no_route"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,second_writer,nodes_skipped,no_route"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -48,6 +48,7 @@ const (
 	WarnRefusedNow    WarningReason = "refused_now"    // the cluster would reject the write now
 	WarnOutage        WarningReason = "outage"         // no pod is ready while all are replaced
 	WarnMissingObject WarningReason = "missing_object" // pods would wait for a missing config or secret
+	WarnMissingKey    WarningReason = "missing_key"    // a secret lacks a key that the object needs
 	WarnBinaryData    WarningReason = "binary_data"    // an environment variable would have binary data
 	WarnMissingImage  WarningReason = "missing_image"  // the registry does not have the image
 	WarnUnknownImage  WarningReason = "unknown_image"  // the digest of the image could not be determined

@@ -110,11 +110,6 @@ func (s RouteSpec) Validate() error {
 	return errs.Err()
 }
 
-// ErrACMEWildcard is the violation of a route that needs a wildcard certificate from ACME.
-var ErrACMEWildcard = errors.New(
-	`ACME cannot validate wildcard hosts over HTTP: list the hosts one by one, bring a certificate with tls = { secret = "NAME" }, or set tls = { issuer = "cluster" }`,
-)
-
 func (s RouteSpec) validateTLS() error {
 	tls := Deref(s.TLS)
 	switch {
@@ -122,8 +117,6 @@ func (s RouteSpec) validateTLS() error {
 		return errors.New(`cannot be combined with http = "only": remove one of them`)
 	case tls.Issuer != "" && tls.Secret != "":
 		return errors.New("set only one of issuer and secret")
-	case tls.Issuer == IssuerACME && s.HasWildcard():
-		return ErrACMEWildcard
 	}
 
 	var errs Errors
@@ -136,9 +129,6 @@ func (s RouteSpec) validateTLS() error {
 
 	return errs.Err()
 }
-
-// HasWildcard reports whether one of the hosts is a pattern such as *.example.com.
-func (s RouteSpec) HasWildcard() bool { return slices.ContainsFunc(s.Hosts, isWildcard) }
 
 func isWildcard(host string) bool { return strings.HasPrefix(host, "*") }
 

@@ -85,7 +85,7 @@ type accounts struct {
 	vault Vault
 
 	mu       sync.Mutex
-	settings api.ACME // with which account was registered
+	settings string // hash of those with which account was registered
 	account  acme.Account
 }
 
@@ -94,13 +94,13 @@ func (c *accounts) logIn(ctx context.Context, a *acmeClient, settings api.ACME) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.settings != settings {
+	if c.settings != hashAccount(&settings) {
 		account, err := c.register(ctx, a, settings)
 		if err != nil {
 			return fmt.Errorf("register the account: %w", err)
 		}
 
-		c.settings = settings
+		c.settings = hashAccount(&settings)
 		c.account = account
 	}
 
@@ -114,7 +114,7 @@ func (c *accounts) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.settings = api.ACME{}
+	c.settings = ""
 }
 
 // register finds the account of the stored key, or creates it.

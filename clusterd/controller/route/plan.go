@@ -30,7 +30,7 @@ func (s state) selectIssuer() string {
 		return api.IssuerSecret
 	case tls.Issuer != "":
 		return tls.Issuer
-	case s.ACME != nil && !spec.HasWildcard(): // a route with a wildcard is older than the account
+	case s.ACME != nil && s.ACME.CheckHosts(spec.Hosts) == nil: // otherwise the route is older than these settings
 		return api.IssuerACME
 	}
 

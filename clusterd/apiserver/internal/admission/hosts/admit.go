@@ -42,7 +42,7 @@ func (g Grants) CheckRoute(route *api.Route) error {
 	return nil
 }
 
-// CheckIssuer refuses a wildcard for which the default issuer of the network has no certificate.
+// CheckIssuer refuses a route that needs a certificate from ACME for a wildcard outside of acme.dns.
 func CheckIssuer(t *state.Txn, route *api.Route) error {
 	network, err := t.Snapshot().Network()
 	if err != nil {
@@ -50,10 +50,17 @@ func CheckIssuer(t *state.Txn, route *api.Route) error {
 	}
 
 	spec := route.Effective
+	tls := api.Deref(spec.TLS)
+	account := network.Effective.ACME
 
-	usesDefaultIssuer := spec.HTTP != api.HTTPOnly && api.Deref(spec.TLS) == (api.RouteTLS{})
-	if network.Effective.ACME != nil && usesDefaultIssuer && spec.HasWildcard() {
-		return state.InvalidField(route.Ref(), "spec.hosts", "%v", api.ErrACMEWildcard).
+	usesDefaultIssuer := spec.HTTP != api.HTTPOnly && tls.Issuer == "" && tls.Secret == ""
+	usesACME := tls.Issuer == api.IssuerACME || (usesDefaultIssuer && account != nil)
+
+	if err := api.Deref(account).CheckHosts(spec.Hosts); usesACME && err != nil {
+		const fix = `add it there, bring a certificate with tls = { secret = "NAME" }, ` +
+			`or set tls = { issuer = "cluster" }`
+
+		return state.InvalidField(route.Ref(), "spec.hosts", "%v: %s", err, fix).
 			BlockedBy(api.BlockedNetwork, api.NetworkRef)
 	}
 
