@@ -25,7 +25,8 @@ import (
 //	}
 func newRoute() resource.Resource {
 	return &routeResource{
-		kind: api.Routes,
+		kind:     api.Routes,
+		hclNames: map[string]string{"requires": "-"},
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
 			Optional: true,
 			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have " +

@@ -163,6 +163,11 @@ var fieldClasses = map[string]fieldClass{
 	"RouteSettings.compress": bounded("a namespace has a share of the edge's encoders"),
 	"RouteBody.max buffer":   bounded("a namespace has a share of the edge's buffers"),
 
+	"RoutePath.pattern":      bounded("RE2 takes linear time, and the size of patterns and paths is limited"),
+	"RoutePath.delegate":     harmless("it gives away only paths of the route's own hosts"),
+	"RouteSpec.delegated_by": harmless("the route gets only the requests that another one delegates to it"),
+	"RouteSpec.requires":     harmless("a write must not set it"),
+
 	"RouteAuth.service port path": bounded("a service of another namespace must permit it with auth_for"),
 	"RouteAuth.basic": bounded(
 		"bcrypt gets a share of each edge's CPU, for which namespaces take turns",

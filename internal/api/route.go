@@ -47,11 +47,14 @@ type Route = Declared[RouteSpec, RouteStatus]
 type RouteSpec struct {
 	Hosts   []string             `json:"hosts" doc:"Host names, such as shop.example.com. *.example.com matches all names below example.com, but its certificate covers only those with one more label. A host belongs to one route, and the namespace must allow it."`
 	Service string               `json:"service,omitempty" doc:"Service in the same namespace that gets all requests that match none of the paths."`
-	Paths   map[string]RoutePath `json:"paths,omitempty" doc:"Rules by path prefix. /api matches /api and /api/cart, but not /apis. An exact path wins, then the longest prefix, then the rule with the most conditions. For several rules with one path, use names as keys and set path."`
+	Paths   map[string]RoutePath `json:"paths,omitempty" doc:"Rules by path prefix. /api matches /api and /api/cart, but not /apis. An exact path wins, then the longest prefix, then a pattern, then the rule with the most conditions. For several rules with one path, use names as keys and set path."`
 	TLS     *RouteTLS            `json:"tls,omitempty" doc:"Source of the certificate, and requirements for the connections of clients."`
 	HTTP    string               `json:"http,omitempty" doc:"What happens to requests without TLS. redirect: they are redirected to HTTPS. allow: they are served, too. only: the route has no HTTPS and no certificate." enum:"redirect,allow,only" default:"redirect"`
 
-	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up."`
+	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up, and body is merged."`
+
+	DelegatedBy string   `json:"delegated_by,omitempty" doc:"Namespace of the route that has the hosts, and delegates some of their paths to this namespace. This route then claims no host, and has no certificate. Defaults to the namespace of such a route, if there is one."`
+	Requires    []string `json:"requires,omitempty" readOnly:"true" doc:"Only in effective: the protections of the route. An edge whose version does not know one of them refuses all requests."`
 }
 
 // Values of RouteSpec.HTTP.
@@ -104,8 +107,14 @@ func (s RouteSpec) Validate() error {
 
 	errs.Add("tls", s.validateTLS())
 	errs.Add("defaults", Deref(s.Defaults).validate())
+	errs.Add("defaults.rewrite", Deref(Deref(s.Defaults).Rewrite).validateGroups(false, 0))
+	errs.Add("", s.ValidateDelegated())
 	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
+
+	if len(s.Requires) > 0 {
+		errs.Addf("requires", "is set by the cluster: remove it")
+	}
 
 	return errs.Err()
 }
@@ -149,6 +158,8 @@ func (s RouteSpec) URL() string {
 // WithDefaults returns the spec with its defaults.
 func (s RouteSpec) WithDefaults() RouteSpec {
 	s.HTTP = cmp.Or(s.HTTP, HTTPRedirect)
+	s.Requires = s.listProtections()
+
 	for key, p := range s.Paths {
 		s.Paths[key] = p.withDefaults(key)
 	}

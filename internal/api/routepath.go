@@ -14,15 +14,17 @@ import (
 
 // RoutePath is one rule of a route: which requests it matches, and what happens to them.
 type RoutePath struct {
-	Path  string     `json:"path,omitempty" doc:"Path prefix that the rule matches. Defaults to the key of the rule."`
-	Exact *bool      `json:"exact,omitempty" doc:"Matches only the path itself, and no path below it. Default: false."`
-	When  *RouteWhen `json:"when,omitempty" doc:"Further conditions. A request must meet all of them."`
+	Path    string     `json:"path,omitempty" doc:"Path prefix that the rule matches. Defaults to the key of the rule."`
+	Exact   *bool      `json:"exact,omitempty" doc:"Matches only the path itself, and no path below it. Default: false."`
+	Pattern string     `json:"pattern,omitempty" doc:"Regular expression (RE2) that the path must match, such as ^/u/([^/]+)$. The path of rewrite or redirect can have its groups as $1 to $9."`
+	When    *RouteWhen `json:"when,omitempty" doc:"Further conditions. A request must meet all of them."`
 
-	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services, url, redirect and respond. Defaults to the service of the route."`
+	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services, url, delegate, redirect and respond. Defaults to the service of the route."`
 	Services map[string]int `json:"services,omitempty" doc:"Services with their weights, such as { web = 95, web-next = 5 }."`
 	URL      string         `json:"url,omitempty" doc:"Server outside the cluster that gets the requests, such as https://old.example.com. The namespace must allow its host in powers.urls."`
 	Redirect *RouteRedirect `json:"redirect,omitempty" doc:"Answers with a redirect. The parts of the URL that are not set stay the same."`
 	Respond  *RouteResponse `json:"respond,omitempty" doc:"Answers with a fixed response, such as a maintenance page."`
+	Delegate string         `json:"delegate,omitempty" doc:"Namespace whose route with the same host serves these requests. The protections of this rule apply first."`
 
 	RouteSettings
 }
@@ -46,7 +48,7 @@ type RouteRedirect struct {
 	Scheme string `json:"scheme,omitempty" doc:"New scheme." enum:"http,https"`
 	Host   string `json:"host,omitempty" doc:"New host name."`
 	Port   *int   `json:"port,omitempty" doc:"New port. If scheme is set, it defaults to the port of that scheme."`
-	Path   string `json:"path,omitempty" doc:"Replaces the whole path."`
+	Path   string `json:"path,omitempty" doc:"Replaces the whole path. $1 to $9 are the groups of the rule's pattern."`
 	Prefix string `json:"prefix,omitempty" doc:"Replaces the prefix that the rule matched."`
 	Status *int   `json:"status,omitempty" doc:"Status code: 301, 302, 303, 307 or 308." default:"302"`
 }
@@ -54,7 +56,7 @@ type RouteRedirect struct {
 // RouteRewrite changes the URL of a request.
 type RouteRewrite struct {
 	Host   string `json:"host,omitempty" doc:"Replaces the Host header."`
-	Path   string `json:"path,omitempty" doc:"Replaces the whole path."`
+	Path   string `json:"path,omitempty" doc:"Replaces the whole path. $1 to $9 are the groups of the rule's pattern."`
 	Prefix string `json:"prefix,omitempty" doc:"Replaces the prefix that the rule matched. / removes it."`
 }
 
@@ -84,7 +86,7 @@ type RouteRetry struct {
 }
 
 func (p RoutePath) withDefaults(key string) RoutePath {
-	p.Path = cmp.Or(p.Path, key)
+	p = p.withPath(key)
 	if p.Redirect != nil {
 		p.Redirect.Status = or(p.Redirect.Status, 302)
 	}
@@ -97,7 +99,7 @@ func (p RoutePath) withDefaults(key string) RoutePath {
 }
 
 func (p RoutePath) hasTarget() bool {
-	return p.Service != "" || len(p.Services) > 0 || p.URL != "" || p.Redirect != nil || p.Respond != nil
+	return countSet(p.Service, p.URL, p.Delegate) > 0 || len(p.Services) > 0 || p.Redirect != nil || p.Respond != nil
 }
 
 // matchKey is equal for rules that match the same requests.
@@ -106,7 +108,7 @@ func (p RoutePath) matchKey() string {
 		return fmt.Sprintf("exact %q %q", p.Path, Deref(p.When))
 	}
 
-	return fmt.Sprintf("prefix %q %q", strings.TrimSuffix(p.Path, "/"), Deref(p.When))
+	return fmt.Sprintf("prefix %q %q %q", strings.TrimSuffix(p.Path, "/"), p.Pattern, Deref(p.When))
 }
 
 // Rules returns the paths of the route, each with a target and the route's defaults. Unless one of
@@ -190,28 +192,33 @@ func (s RouteSpec) validatePaths() error {
 		return fmt.Errorf("must have at most %d rules, got %d", maxRules, len(s.Paths))
 	}
 
+	if err := s.checkPatternSteps(); err != nil {
+		return err
+	}
+
 	var errs Errors
 	seen := map[string]string{}
 	for _, key := range sortedKeys(s.Paths) {
 		p := s.Paths[key]
 		at := keyPath(key)
 		switch {
-		case strings.HasPrefix(key, "/"):
+		case strings.HasPrefix(key, "/"), strings.HasPrefix(key, "^"):
 			errs.Add(at, checkURLPath(key))
-		case p.Path == "":
-			errs.Addf(at, "has no path: start the key with /, or set path")
+		case p.Path == "" && p.Pattern == "":
+			errs.Addf(at, "has no path: start the key with /, or set path or pattern")
 		default:
 			errs.Add(at, CheckName(key))
 		}
 
 		if !p.hasTarget() && s.Service == "" {
-			errs.Addf(at, "has no target: set service, services, url, redirect or respond, or the service of the route")
+			errs.Addf(at, "has no target: set service, services, url, delegate, redirect or respond, "+
+				"or the service of the route")
 		}
 
 		errs.Add(at, p.validate())
 		errs.Add(at+".verify", s.checkVerifyApplies(p))
 
-		p.Path = cmp.Or(p.Path, key)
+		p = p.withPath(key)
 		if other, dup := seen[p.matchKey()]; dup {
 			errs.Addf(at, "matches the same requests as the rule %q: remove one, or set when", other)
 		}
@@ -219,12 +226,17 @@ func (s RouteSpec) validatePaths() error {
 		seen[p.matchKey()] = key
 	}
 
-	return errs.Err()
+	if errs != nil {
+		return errs
+	}
+
+	return s.validateBypasses()
 }
 
 func (p RoutePath) validate() error {
 	var errs Errors
 	errs.Add("path", checkURLPath(p.Path))
+	errs.Add("", p.validatePattern())
 	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
 	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
 	errs.Add("", p.validateTarget())
@@ -257,6 +269,8 @@ func (p RoutePath) validateTarget() error {
 		errs.Add("redirect", cmp.Or(p.checkOwnTarget("redirect"), p.Redirect.validate()))
 	case p.Respond != nil:
 		errs.Add("respond", cmp.Or(p.checkOwnTarget("respond"), p.Respond.validate()))
+	case p.Delegate != "":
+		errs.Add("delegate", cmp.Or(p.checkOwnTarget("delegate"), CheckName(p.Delegate)))
 	case p.URL != "":
 		_, err := ParseTargetURL(p.URL)
 		errs.Add("url", cmp.Or(p.checkOwnTarget("url"), err))
@@ -378,6 +392,10 @@ func checkShares(shares map[string]int, most int) error {
 
 // checkURLPath requires a normalized path without percent-encoding, or none.
 func checkURLPath(path string) error {
+	if err := explainRegexp(path); err != nil {
+		return err
+	}
+
 	if strings.HasSuffix(path, "*") {
 		return fmt.Errorf("must not end with a wildcard, got %q: a prefix such as /api includes all paths below it",
 			path)

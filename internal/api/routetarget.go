@@ -176,14 +176,15 @@ func (p RoutePath) checkOwnTarget(target string) error {
 		"redirect": p.Redirect != nil,
 		"respond":  p.Respond != nil,
 		"url":      p.URL != "",
+		"delegate": p.Delegate != "",
 		"port":     p.Port != "",
 		"protocol": p.Protocol != "",
 		"sticky":   Deref(p.Sticky),
 	}
-	if target != "url" { // the edge answers itself
+	if target != "url" { // the edge answers itself, or another route decides
 		isSet["mirror"] = len(p.Mirror) > 0
 		isSet["rewrite"] = p.Rewrite != nil
-		isSet["request_headers"] = p.RequestHeaders != nil
+		isSet["request_headers"] = p.RequestHeaders != nil && target != "delegate"
 		isSet["timeout"] = p.Timeout != ""
 		isSet["retry"] = p.Retry != nil
 	}

@@ -81,6 +81,6 @@ type TrustStatus struct {
 
 // Reasons why a route refuses clients that it should serve.
 const (
-	ReasonTrustInvalid Reason = "trust_invalid"  // a secret or config has no usable users or certificates
-	ReasonAuthDenied   Reason = "auth_forbidden" // auth_for of the auth service does not have the route's namespace
+	ReasonTrustInvalid  Reason = "trust_invalid"  // a secret or config has no usable users or certificates
+	ReasonAuthForbidden Reason = "auth_forbidden" // auth_for of the auth service does not have the route's namespace
 )

@@ -1,0 +1,235 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+	"strings"
+)
+
+// PathMatcher decides which paths a rule matches.
+type PathMatcher struct {
+	// Pattern is nil if the rule has none.
+	Pattern *regexp.Regexp
+
+	path    string // a prefix has no slash at its end
+	isExact bool
+}
+
+// patternFlags make a dot match line breaks, too. Otherwise /admin/%0A would bypass ^/admin/.*$.
+const patternFlags = "(?s)"
+
+// CompileMatcher returns the matcher of a rule. An invalid pattern matches no path.
+func (p RoutePath) CompileMatcher() PathMatcher {
+	m := PathMatcher{path: p.Path, isExact: Deref(p.Exact)}
+	if !m.isExact {
+		m.path = strings.TrimSuffix(p.Path, "/")
+	}
+
+	if p.Pattern == "" {
+		return m
+	}
+
+	pattern, err := regexp.Compile(patternFlags + p.Pattern)
+	if err != nil {
+		return PathMatcher{isExact: true}
+	}
+
+	m.Pattern = pattern
+
+	return m
+}
+
+// Matches reports whether the rule matches a decoded path.
+func (m PathMatcher) Matches(path string) bool {
+	if m.isExact {
+		return path == m.path
+	}
+
+	rest, ok := strings.CutPrefix(path, m.path)
+	isBelow := ok && (rest == "" || rest[0] == '/')
+
+	return isBelow && (m.Pattern == nil || m.Pattern.MatchString(path))
+}
+
+// computeStart returns the text with which all paths of a rule start, if a slash is appended to them.
+func (p RoutePath) computeStart() string {
+	start := strings.TrimSuffix(p.Path, "/") + "/"
+	if p.Pattern == "" {
+		return start
+	}
+
+	parsed, err := syntax.Parse(p.Pattern, syntax.Perl)
+	if err != nil || parsed.Op != syntax.OpConcat || parsed.Sub[0].Op != syntax.OpBeginText {
+		return start
+	}
+
+	first := parsed.Sub[1]
+
+	isFixed := first.Op == syntax.OpLiteral && first.Flags&syntax.FoldCase == 0
+	if text := string(first.Rune); isFixed && strings.HasPrefix(text, start) {
+		return text
+	}
+
+	return start
+}
+
+// RankRules returns the keys of rules by precedence. The order is that of the Gateway API, in which a pattern
+// counts with the fixed text at its start. So no pattern takes requests from a rule with a longer prefix.
+func RankRules(rules map[string]RoutePath) []string {
+	ranks := map[string][]int{}
+	for key, p := range rules {
+		exact := 0
+		if Deref(p.Exact) {
+			exact = 1
+		}
+
+		when := Deref(p.When)
+		ranks[key] = []int{
+			exact,
+			len(strings.TrimSuffix(p.computeStart(), "/")),
+			countSet(p.Pattern),
+			min(len(when.Methods), 1),
+			len(when.Headers),
+			len(when.Query),
+		}
+	}
+
+	keys := sortedKeys(rules)
+	slices.SortStableFunc(keys, func(a, b string) int { return slices.Compare(ranks[b], ranks[a]) })
+
+	return keys
+}
+
+// GroupRE matches a reference to a group of a rule's pattern in the path of a rewrite or redirect.
+var GroupRE = regexp.MustCompile(`\$[0-9]`)
+
+// Limits that bound the work of the edge for the patterns of one request.
+const (
+	maxPatternBytes = 256
+	maxPatternSteps = 2000 // instructions of all compiled patterns of a route
+)
+
+// prefixIdiomRE matches the way to remove a prefix in ingress-nginx, such as /api(/|$)(.*).
+var prefixIdiomRE = regexp.MustCompile(`^\^?((?:/[\w.-]+)+)(?:\(/\|\$\)|\(\$\|/\)|/\??)?\(/?\.[*+]\)\??\$?$`)
+
+// regexpLikeRE matches the parts of regular expressions that are unlikely in a path.
+var regexpLikeRE = regexp.MustCompile(`^\^|\(.*\|.*\)|\(\.[*+]|\][*+]`)
+
+// explainRegexp returns what to write instead of a regular expression that is used as a path, or nil if the path
+// does not look like one.
+func explainRegexp(path string) error {
+	if idiom := prefixIdiomRE.FindStringSubmatch(path); idiom != nil {
+		return fmt.Errorf(`%q needs no regular expression: write %q = { rewrite = { prefix = "/" } }, `+
+			"which matches all paths below %[2]s and removes that prefix", path, idiom[1])
+	}
+
+	if regexpLikeRE.MatchString(path) {
+		return fmt.Errorf(`must be a path, got %q: a regular expression needs a rule with a name, `+
+			`such as user = { pattern = "^/u/([^/]+)$" }`, path)
+	}
+
+	return nil
+}
+
+// validatePattern checks the pattern of a rule, and the references to its groups.
+func (p RoutePath) validatePattern() error {
+	var errs Errors
+
+	groups, _, err := measurePattern(p.Pattern)
+	if err != nil {
+		errs.Add("pattern", err)
+		return errs
+	}
+
+	if p.Pattern != "" && (Deref(p.Exact) || p.Delegate != "") {
+		errs.Addf("pattern", "cannot be combined with exact or delegate: remove one of them")
+	}
+
+	redirect := Deref(p.Redirect)
+	errs.Add("rewrite", Deref(p.Rewrite).validateGroups(p.Pattern != "", groups))
+	errs.Add(
+		"redirect",
+		RouteRewrite{Path: redirect.Path, Prefix: redirect.Prefix}.validateGroups(p.Pattern != "", groups),
+	)
+
+	return errs.Err()
+}
+
+// measurePattern returns the number of groups and of instructions of a pattern, which may be empty.
+func measurePattern(pattern string) (groups, steps int, _ error) {
+	switch {
+	case pattern == "":
+		return 0, 0, nil
+	case len(pattern) > maxPatternBytes:
+		return 0, 0, fmt.Errorf("must have at most %d bytes, got %d", maxPatternBytes, len(pattern))
+	case prefixIdiomRE.MatchString(pattern) && pattern[0] == '/':
+		return 0, 0, explainRegexp(pattern)
+	case pattern[0] == '/':
+		return 0, 0, fmt.Errorf("would also match in the middle of a path: write %q", "^"+pattern)
+	}
+
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		return 0, 0, fmt.Errorf("must be a regular expression in the syntax of RE2, without lookarounds: %w", err)
+	}
+
+	program, err := syntax.Compile(parsed.Simplify())
+	if err != nil {
+		return 0, 0, err
+	}
+
+	return parsed.MaxCap(), len(program.Inst), nil
+}
+
+// checkPatternSteps bounds the size of all patterns. It stops early, because they take time to compile.
+func (s RouteSpec) checkPatternSteps() error {
+	total := 0
+	for _, p := range s.Paths {
+		_, steps, _ := measurePattern(p.Pattern)
+
+		total += steps
+		if total > maxPatternSteps {
+			return errors.New("the patterns are too large in total: " +
+				"use prefixes for some rules, and + instead of counts such as {1,200}")
+		}
+	}
+
+	return nil
+}
+
+// validateGroups checks the references to the groups of a pattern.
+func (r RouteRewrite) validateGroups(hasPattern bool, groups int) error {
+	var errs Errors
+	if r.Prefix != "" && (hasPattern || GroupRE.MatchString(r.Prefix)) {
+		errs.Addf("prefix", "cannot be combined with a pattern or its groups: set path, such as /users/$1")
+	}
+
+	switch last := slices.Max(append(GroupRE.FindAllString(r.Path, -1), "")); {
+	case last == "":
+	case !hasPattern:
+		errs.Addf(
+			"path",
+			`%s needs a rule with pattern: to remove the prefix of the rule, set prefix = "/" instead`,
+			last,
+		)
+	case int(last[1]-'0') > groups:
+		errs.Addf("path", "has %s, but the pattern has %s: add one with parentheses", last, countOf(groups, "group"))
+	}
+
+	return errs.Err()
+}
+
+// withPath returns the rule with the path that follows from its key.
+func (p RoutePath) withPath(key string) RoutePath {
+	if p.Pattern != "" && !strings.HasPrefix(key, "/") {
+		key = "/"
+	}
+
+	p.Path = cmp.Or(p.Path, key)
+
+	return p
+}
