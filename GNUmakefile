@@ -136,8 +136,9 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: soak
-soak: build images-test installed ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, mixed runtimes, and all servers stopped (OFF=5m)
-	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
+soak: build images-test installed ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
+	@go run ./examples/images -out $(IMAGES) wsgi
+	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 	@$(MAKE) --no-print-directory soak-containerd
 	@$(MAKE) --no-print-directory soak-containerd SUITE=trixie
 

@@ -65,8 +65,8 @@ func testSimulatedCluster(t *testing.T, c *cluster) {
 	try := func(code int, args, want string) (string, error) {
 		var out bytes.Buffer
 
-		cmd := exec.Command(filepath.Join(bin, "clusterd"), strings.Fields("dev --name modules "+args)...)
-		cmd.Env = append(os.Environ(), "HOME="+home, "XDG_CACHE_HOME=")
+		cmd := exec.Command(filepath.Join(bin, "clusterd"), strings.Fields("dev "+args)...)
+		cmd.Env = append(os.Environ(), "HOME="+home, "XDG_CACHE_HOME=", "CLUSTERD_DEV=modules")
 		cmd.Stdout = &out
 		cmd.Stderr = &out
 
@@ -92,7 +92,7 @@ func testSimulatedCluster(t *testing.T, c *cluster) {
 	dev(0, "up --simulated --nodes 1", "no container runs")
 	dev(0, "up --simulated", "keeps its 1 nodes")
 	dev(1, "up", "is simulated: add --simulated")
-	dev(1, "node stop 1", "is simulated, so it has no machines")
+	dev(1, "node stop 1", "cluster modules is simulated, so it has no machines")
 	testkit.EventuallyNoError(t, "the status has the node", func() error { // it waits only seconds for the server
 		_, err := try(0, "status", `simulated-1 .* ready`)
 		return err

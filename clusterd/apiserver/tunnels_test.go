@@ -339,6 +339,54 @@ func TestLoadImage(t *testing.T) {
 	}
 }
 
+func TestWaitUntilAnswered(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"w1": nil, "w2": nil}}
+		for _, node := range []string{"w1", "w2", "dead"} {
+			makeNode(t, c, node, "1", "1Gi")
+		}
+
+		busy := makePod(t, c, "busy", "10m", "16Mi").Meta.UID
+		makePod(t, c, "idle", "10m", "16Mi")
+
+		report := func(node string, want int, uids ...string) {
+			body := string(state.Marshal(api.AppliedReport{Revision: 1, Pending: uids}))
+
+			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
+				"/v1/nodes/"+node+"/applied", body)
+			if code != want {
+				t.Errorf("%s reports %d pods: got %d %s, want %d", node, len(uids), code, got, want)
+			}
+		}
+		expect := func(pod, answered string, wantTime time.Duration, wantPending ...string) {
+			t.Helper()
+
+			var got api.DrainedAnswer
+
+			start := time.Now()
+			err := c.Call(t.Context(), "GET", "/v1/namespaces/default/pods/"+pod+"/drained",
+				map[string][]string{"answered": {answered}}, nil, &got)
+
+			took := time.Since(start)
+			if err != nil || !got.Drained || took != wantTime || !slices.Equal(got.Pending, wantPending) {
+				t.Errorf("%s: got %+v (%v) after %s, want %v after %s", pod, got, err, took, wantPending, wantTime)
+			}
+		}
+
+		report("w1", 400, make([]string, api.MaxPendingPods+1)...)
+		report("w1", 204, slices.Repeat([]string{strings.Repeat("a", api.MaxUIDLength)}, api.MaxPendingPods)...)
+		report("w2", 204, "z", "y", busy)
+		report("dead", 204, busy)
+
+		expect("idle", "true", 0)
+		expect("busy", "false", 0, "w2")
+		expect("busy", "true", 2*time.Second, "w2")
+
+		time.AfterFunc(time.Second, func() { report("w2", 204) })
+		expect("busy", "true", time.Second)
+	})
+}
+
 // TestWaitUntilDrained checks that the request returns as soon as the endpoints mark the pod as draining
 // and all connected nodes have applied them.
 func TestWaitUntilDrained(t *testing.T) {

@@ -1,5 +1,6 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
-// different pages, PostgreSQL, apt, and the JavaScript runtime Bun from its npm package.
+// different pages, PostgreSQL, apt, gunicorn with uWSGI, and the JavaScript runtime Bun from
+// its npm package.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
 //
@@ -30,7 +31,7 @@ type recipe struct {
 	config      v1.Config
 }
 
-var recipes = map[string]recipe{"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt}
+var recipes = map[string]recipe{"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi}
 
 func main() {
 	out := flag.String("out", ".cache/images", "directory for the images and the downloaded packages")
@@ -48,7 +49,7 @@ func main() {
 func buildImages(out, name string) error {
 	program, ok := recipes[name]
 	if !ok {
-		return errors.New("unknown image: use nginx, postgres, bun or apt")
+		return errors.New("unknown image: use nginx, postgres, bun, apt or wsgi")
 	}
 
 	isMissing := func(tag string) bool {

@@ -8,8 +8,10 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -309,7 +311,7 @@ func (f *fixture) underLoad(n int, step func(i int)) {
 	}
 }
 
-// TestRollouts kills each pod as soon as Update has returned.
+// TestRollouts kills each pod as soon as it has no pending request.
 func TestRollouts(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
@@ -322,6 +324,7 @@ func TestRollouts(t *testing.T) {
 		old.Draining = true
 		pod, server = f.startPodOn(listen(), fmt.Sprint(i), slowEcho)
 		f.setService("web", old, pod)
+		testkit.Eventually(t, "no request is pending", func() bool { return len(f.proxy.ListPending()) == 0 })
 		oldServer.Close()
 	})
 }
@@ -383,13 +386,27 @@ func (n *node) Accept() (net.Conn, error) {
 	return c, err
 }
 
-func (n *node) cutPower() {
+func listenOnNode(t *testing.T) *node {
+	config := net.ListenConfig{KeepAlive: -1}
+	config.SetMultipathTCP(false) // it has no socket filters
+
+	n := &node{Listener: must(config.Listen(t.Context(), "tcp", "127.0.0.1:0"))}
+	t.Cleanup(func() { n.Close() })
+
+	return n
+}
+
+func (n *node) cutPower()     { n.passBytes(0) }
+func (n *node) restorePower() { n.passBytes(math.MaxUint32) }
+
+// passBytes sets how much of each packet reaches the sockets.
+func (n *node) passBytes(count uint32) {
 	n.sockets.Store(n.Listener, true)
 
 	for socket := range n.sockets.Range {
 		_ = must(socket.(syscall.Conn).SyscallConn()).Control(func(fd uintptr) {
-			dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
-			must(0, unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, dropAll))
+			filter := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET, K: count}}
+			must(0, unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter))
 		})
 	}
 }
@@ -407,12 +424,13 @@ func TestDeadNode(t *testing.T) {
 			p := newProxy(Config{})
 			p.podTimeouts = upstream.DefaultTimeouts
 			p.podTimeouts.Ejection = testkit.Timeout
+			dying := listenOnNode(t)
+			p.nodes.ProbeTimeout = time.Second
+			p.nodes.ProbePorts = []int{dying.Addr().(*net.TCPAddr).Port}
 
 			f := startProxy(t, p)
+			f.state.ProbeAddresses = map[string]netip.Addr{"node-dying": netip.MustParseAddr("127.0.0.1")}
 			f.setPaths(`"/": {"protocol": "` + protocol + `"}`)
-			config := net.ListenConfig{KeepAlive: -1}
-			config.SetMultipathTCP(false) // it has no socket filters
-			dying := &node{Listener: must(config.Listen(t.Context(), "tcp", "127.0.0.1:0"))}
 			pod, _ := f.startPodOn(dying, "dying", func(w http.ResponseWriter, r *http.Request) {
 				if when == "during-request" {
 					dying.cutPower()
@@ -433,7 +451,7 @@ func TestDeadNode(t *testing.T) {
 			f.expect(twoGets...)
 			t.Logf("answered after %s", time.Since(began))
 			f.setPaths(`"/": {"retry": {"attempts": 0}}`)
-			f.expect(twoGets...) // the pod is ejected
+			f.expect(twoGets...) // the pod is avoided
 		})
 	}
 }

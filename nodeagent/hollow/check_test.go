@@ -247,3 +247,26 @@ func TestAgentRestartsAndChecksContinue(t *testing.T) {
 		}
 	})
 }
+
+func TestCheckInAListenQueueFailsOnlyIfThatStalls(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("web-1", healthy)
+		c.after(15 * time.Second)
+		c.node.Backlog.Store(true)
+
+		for range 15 {
+			c.node.Client.Add(1)
+			c.after(5 * time.Second) // longer than the time between two checks
+
+			if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
+				t.Fatalf("while the queue advances: %+v, want ready without a restart", st)
+			}
+		}
+
+		c.after(10 * time.Second)
+
+		if st := c.get("web-1").Status; st.Ready || !strings.Contains(st.Message, "no answer within 1s") {
+			t.Errorf("after the queue has stalled: %+v, want not ready for lack of an answer", st)
+		}
+	})
+}

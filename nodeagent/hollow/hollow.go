@@ -83,6 +83,8 @@ type Node struct {
 	AgentPause, RuntimePause Pause
 	// Backlog makes all pods look as if connections wait to be accepted.
 	Backlog atomic.Bool
+	// Client, unless it is 0, numbers the connection that occupies all pods, so that their checks time out.
+	Client atomic.Uint32
 
 	cfg   Config
 	clock lease.Clock
@@ -193,6 +195,10 @@ type prober struct{ node *Node }
 func (p prober) Probe(ctx context.Context, t probe.Target) error {
 	p.node.AgentPause.Wait(ctx)
 
+	if p.node.Client.Load() != 0 {
+		<-ctx.Done()
+	}
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -205,6 +211,10 @@ func (p prober) Probe(ctx context.Context, t probe.Target) error {
 }
 
 func (p prober) HasBacklog(int) bool { return p.node.Backlog.Load() }
+
+func (p prober) ReadQueue(pid, _ int) probe.Queue {
+	return probe.Queue{HasBacklog: p.HasBacklog(pid), Accepted: []uint32{p.node.Client.Load()}}
+}
 
 // dial connects to any port of a pod. The connection returns all that it receives.
 func (n *Node) dial(_ context.Context, address string) (io.ReadWriteCloser, error) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
@@ -32,6 +34,7 @@ type cluster struct {
 	cut    atomic.Bool  // the node cannot reach the API
 	inodes atomic.Int64 // percent of the disk's inodes that are used
 	disk   atomic.Int64 // percent of the node's disk, of 100 GiB, that is used
+	queued atomic.Bool  // the edge of w2 has pending requests for all pods
 	stop   func()
 }
 
@@ -82,6 +85,16 @@ func run(t *testing.T, f func(c *cluster)) {
 				w.Header().Set("Content-Type", "application/problem+json")
 				w.WriteHeader(http.StatusServiceUnavailable)
 				fmt.Fprint(w, `{"status":503,"detail":"cannot reach the server"}`)
+
+				return
+			}
+
+			if c.queued.Load() && strings.HasSuffix(r.URL.Path, "/drained") {
+				if r.URL.Query().Has("answered") {
+					_ = wait.Sleep(r.Context(), 2*time.Second) // the response does not matter then
+				}
+
+				fmt.Fprint(w, `{"drained":true,"pending":["w2"]}`)
 
 				return
 			}

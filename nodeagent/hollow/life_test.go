@@ -394,6 +394,56 @@ func TestStopWaitsUntilConnectionsAreAccepted(t *testing.T) {
 	}
 }
 
+func TestStopWaitsForTheRequestsOfEdges(t *testing.T) {
+	for name, test := range map[string]struct {
+		gracePeriod api.Duration
+		runsFor     time.Duration
+		meanwhile   func(c *cluster)
+		isAnswered  bool // after runsFor
+	}{
+		"long queue":         {gracePeriod: "2m", runsFor: time.Minute, isAnswered: true},
+		"hostile edge":       {gracePeriod: "2m", runsFor: 119 * time.Second},
+		"short grace period": {gracePeriod: "5s", runsFor: 4 * time.Second},
+		"restart of the agent": {
+			gracePeriod: "2m",
+			runsFor:     119 * time.Second,
+			meanwhile: func(c *cluster) {
+				c.stop()
+				c.start()
+			},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(c *cluster) {
+				c.create("web-1", func(s *api.PodSpec) { s.Stop = &api.Stop{GracePeriod: test.gracePeriod} })
+				c.after(time.Second)
+				c.queued.Store(true)
+
+				c.deletePod("web-1")
+				c.after(test.runsFor / 2)
+
+				if test.meanwhile != nil {
+					test.meanwhile(c)
+				}
+
+				c.after(test.runsFor / 2)
+
+				message := c.get("web-1").Status.Message
+				if got := c.containers(); got != "main.0=running" || !strings.Contains(message, "edge of w2") {
+					t.Errorf("got %q and the message %q, want main running for the edge of w2", got, message)
+				}
+
+				c.queued.Store(!test.isAnswered)
+				c.after(3 * time.Second)
+
+				if got := c.get("web-1").Status.Phase; got != api.PhaseSucceeded {
+					t.Errorf("the pod is %s, want succeeded", got)
+				}
+			})
+		})
+	}
+}
+
 // A proxy that does not answer delays a stopping pod by at most ten seconds.
 func TestStopDoesNotWaitForever(t *testing.T) {
 	run(t, func(c *cluster) {

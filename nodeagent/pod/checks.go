@@ -21,6 +21,9 @@ import (
 // count as a failed health check.
 var errNotExecuted = errors.New("not executed")
 
+// errNoAnswer is the error of a check by HTTP, TCP or gRPC that has timed out.
+var errNoAnswer = errors.New("no answer")
+
 // runCheck runs one health check of a container in the background and records the result.
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
@@ -38,20 +41,45 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	target := probe.Target{Container: w.runID(s), IP: w.observed.IP}
 	isEarly := w.record.Containers[s.Container].IsEarlyCheck(s.Arg, state, time.Now())
 
-	// The PID only serves to explain a failure, which an early check rarely reports.
+	// The PID only serves to examine a failure, which an early check rarely reports.
 	if !isEarly && !api.Deref(w.pod.Spec.HostNetwork) {
 		target.PID = run.PID
 	}
 
 	pod := w.pod
+	check := *plan.CheckOf(spec.Health, s.Arg)
+	mayBeBusy := w.record.Containers[s.Container].Healthy && target.PID != 0
+
 	w.async.Go(func() {
-		err := w.check(ctx, &pod, target, spec, *plan.CheckOf(spec.Health, s.Arg))
+		err := w.check(ctx, &pod, target, spec, check)
+
+		var queue probe.Queue
+		if mayBeBusy && errors.Is(err, errNoAnswer) {
+			port, _ := check.PortOf(spec.Ports) // the check has used it
+			queue = w.cfg.Prober.ReadQueue(target.PID, port)
+		}
+
 		w.enqueue(func() {
 			if ctx.Err() == nil {
-				w.finishCheck(s, spec.Health, run.StartedAt, err)
+				w.finishCheck(s, spec.Health, run.StartedAt, w.excuseBusy(key, queue, err))
 			}
 		})
 	})
+}
+
+// excuseBusy returns the result of a check, or nil if it has only waited behind other connections that the program
+// keeps accepting. Without the pod, the others would be even busier, and a restart would lose its queue.
+func (w *worker) excuseBusy(key string, queue probe.Queue, result error) error {
+	previous := w.queues[key]
+	w.queues[key] = queue
+
+	if !queue.HasAdvancedSince(previous) {
+		return result
+	}
+
+	w.log.Debug("health check waits in a listen queue that advances", "check", key)
+
+	return nil
 }
 
 // finishCheck records the result of a health check, unless its container was restarted meanwhile.
@@ -105,7 +133,7 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	case stall.IsExhausted(err):
 		return fmt.Errorf("%w: %w", errNotExecuted, err)
 	case err != nil && ctx.Err() == context.DeadlineExceeded:
-		return fmt.Errorf("%s: no answer within %s", t, c.Timeout.D())
+		return fmt.Errorf("%s: %w within %s", t, errNoAnswer, c.Timeout.D())
 	}
 
 	return err

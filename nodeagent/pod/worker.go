@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -33,10 +34,11 @@ type worker struct {
 	record     plan.Record
 	observed   plan.Observed
 	sandbox    Sandbox
-	mounted    map[string]string // directories on the node, by api.Mount.Source
-	staleRuns  map[string]bool   // IDs of runs whose status must be read again
-	saved      []byte            // the last checkpoint
-	durable    []byte            // what a reboot needs of the last checkpoint on disk
+	mounted    map[string]string      // directories on the node, by api.Mount.Source
+	staleRuns  map[string]bool        // IDs of runs whose status must be read again
+	queues     map[string]probe.Queue // after the last check, by plan.CheckKey; empty unless it timed out
+	saved      []byte                 // the last checkpoint
+	durable    []byte                 // what a reboot needs of the last checkpoint on disk
 	encoded    encodedPod
 	stepRetry  retry
 	loggedPlan string // the last plan in the debug log
@@ -119,6 +121,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		record:     record,
 		log:        cfg.Log.With("ref", p.Ref().String(), "uid", p.Meta.UID),
 		staleRuns:  map[string]bool{},
+		queues:     map[string]probe.Queue{},
 		stepRetry:  newRetry(maxStepBackoff),
 		identity:   identityRenewal{retry: newRetry(maxIdentityBackoff)},
 		status:     statusReport{retry: newRetry(maxStatusBackoff)},

@@ -166,6 +166,49 @@ func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
 	wantAnswer(t, "b")
 }
 
+func TestPendingRequestsAreReportedAndDelayNoUpdate(t *testing.T) {
+	var pending atomic.Value
+
+	arrived := make(chan bool, 1)
+	busy, resume := context.WithCancel(t.Context())
+
+	defer resume()
+
+	n := newNode(t)
+	n.cfg.ReportPending = func(uids []string) { pending.Store(strings.Join(uids, ",")) }
+	n.work = func(pod string) {
+		if pod == "a" {
+			arrived <- true
+			<-busy.Done()
+		}
+	}
+
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+
+	answer := make(chan string, 1)
+	go func() { answer <- post() }()
+
+	testkit.Receive(t, "the request arrives", arrived)
+	n.feed("b", 2)
+
+	acknowledge := n.HoldBack(func(context.Context, int64) error { return nil })
+	testkit.EventuallyNoError(t, "the endpoints are acknowledged", func() error { return acknowledge(t.Context(), 2) })
+
+	if got := pending.Load(); got != "a" {
+		t.Errorf("got the pending pods %q with the acknowledgement, want a", got)
+	}
+
+	wantAnswer(t, "b")
+	resume()
+
+	if got := testkit.Receive(t, "the request ends", answer); got != "a" {
+		t.Errorf("got %q, want an answer of pod a", got)
+	}
+
+	testkit.Eventually(t, "no pod is pending", func() bool { return pending.Load() == "" })
+}
+
 func TestPausedEdgeWithAFullQueueIsAdopted(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)

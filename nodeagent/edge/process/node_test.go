@@ -47,6 +47,7 @@ type node struct {
 	cfg       Config
 	timeout   func() time.Duration
 	stopAgent func()
+	work      func(pod string) // is called before each response
 	route     *api.Route
 	key       atomic.Value // that the servers return; "": they fail
 }
@@ -59,6 +60,7 @@ func newNode(t *testing.T) *node {
 	n := &node{
 		t:       t,
 		timeout: func() time.Duration { return testkit.Timeout },
+		work:    func(string) {},
 		route: &api.Route{
 			Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "r", Revision: 1},
 			Effective: api.RouteSpec{Hosts: []string{"localhost"}, Service: "web", HTTP: api.HTTPAllow},
@@ -114,6 +116,7 @@ func (n *node) startAgent(pod string, revision int64) {
 func (n *node) feed(pod string, revision int64) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
+		n.work(pod)
 		fmt.Fprint(w, pod)
 	}))
 	n.t.Cleanup(server.Close)

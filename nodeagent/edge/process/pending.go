@@ -4,7 +4,9 @@ package process
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"time"
 
@@ -32,8 +34,11 @@ func parsePending(answer []byte) []string {
 		return nil
 	}
 
-	return limitPending(slices.DeleteFunc(s.Pending, func(uid string) bool { return len(uid) > api.MaxUIDLength }))
+	return limitPending(slices.DeleteFunc(s.Pending, func(uid string) bool { return !uidRE.MatchString(uid) }))
 }
+
+// uidRE keeps the report small enough for the servers. It also has the node's revision, which they must not miss.
+var uidRE = regexp.MustCompile(fmt.Sprintf(`^[\w-]{1,%d}$`, api.MaxUIDLength))
 
 func limitPending(uids []string) []string { return uids[:min(len(uids), api.MaxPendingPods)] }
 

@@ -24,27 +24,40 @@ func (Dialer) HasBacklog(pid int) bool {
 	return slices.ContainsFunc(listListeners(pid), func(l listener) bool { return l.backlog > 0 })
 }
 
-// listListeners returns the listeners in the network namespace of a process. A process that has ended has none.
-func listListeners(pid int) []listener {
+// listListeners returns the listeners in the network namespace of a process.
+func listListeners(pid int) []listener { return toListeners(listSockets(pid, stateListen)) }
+
+func toListeners(sockets []diagSocket) (listeners []listener) {
+	for _, s := range sockets {
+		listeners = append(listeners, s.listener())
+	}
+
+	return listeners
+}
+
+// listSockets returns the TCP sockets with one of the states in the network namespace of a process. A process
+// that has ended has none.
+func listSockets(pid int, states ...uint8) []diagSocket {
 	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
 	if err != nil {
 		return nil
 	}
 	defer namespace.Close()
 
-	listeners, _ := queryListeners(int(namespace.Fd())) // callers can do without them
+	sockets, _ := querySockets(int(namespace.Fd()), states...) // callers can do without them
 
-	return listeners
+	return sockets
 }
 
 // Numbers of Linux, see sock_diag(7).
 const (
-	netlinkSockDiag = 4
-	diagByFamily    = 20
-	familyIPv4      = 2
-	familyIPv6      = 10
-	protocolTCP     = 6
-	stateListen     = 10
+	netlinkSockDiag  = 4
+	diagByFamily     = 20
+	familyIPv4       = 2
+	familyIPv6       = 10
+	protocolTCP      = 6
+	stateEstablished = 1
+	stateListen      = 10
 )
 
 // diagRequest is struct inet_diag_req_v2.
@@ -55,20 +68,29 @@ type diagRequest struct {
 	_                [48]byte
 }
 
-// diagSocket is the beginning of struct inet_diag_msg.
+// diagSocket is struct inet_diag_msg.
 type diagSocket struct {
 	Family  uint8
-	_       [3]byte
+	State   uint8
+	_       [2]byte
 	Port    [2]byte // big-endian
 	_       [2]byte
 	Address [16]byte
 	_       [32]byte
 	Backlog uint32
+	_       [8]byte
+	Inode   uint32 // 0 for a connection that waits to be accepted
 }
 
-// queryListeners asks the kernel for the listeners in the network namespace with a file descriptor; 0 is that of the
-// caller. Reading /proc/net/tcp takes 10 ms instead, because the kernel then walks all connections of the machine.
-func queryListeners(namespace int) (listeners []listener, err error) {
+// querySockets asks the kernel for the TCP sockets in the network namespace with a file descriptor; 0 is that of the
+// caller. With other states than stateListen it takes 10 ms, like reading /proc/net/tcp, because the kernel then
+// walks all connections of the machine.
+func querySockets(namespace int, states ...uint8) (sockets []diagSocket, err error) {
+	var mask uint32
+	for _, state := range states {
+		mask |= 1 << state
+	}
+
 	conn, err := netlink.Dial(netlinkSockDiag, &netlink.Config{NetNS: namespace})
 	if err != nil {
 		return nil, err
@@ -76,7 +98,7 @@ func queryListeners(namespace int) (listeners []listener, err error) {
 	defer conn.Close()
 
 	for _, family := range []uint8{familyIPv4, familyIPv6} {
-		request := diagRequest{Family: family, Protocol: protocolTCP, States: 1 << stateListen}
+		request := diagRequest{Family: family, Protocol: protocolTCP, States: mask}
 		data, _ := binary.Append(nil, binary.NativeEndian, request) // it has a fixed size
 
 		replies, err := conn.Execute(netlink.Message{
@@ -84,20 +106,20 @@ func queryListeners(namespace int) (listeners []listener, err error) {
 			Data:   data,
 		})
 		if err != nil {
-			return listeners, err
+			return sockets, err
 		}
 
 		for _, reply := range replies {
 			var socket diagSocket
 			if _, err := binary.Decode(reply.Data, binary.NativeEndian, &socket); err != nil {
-				return listeners, err
+				return sockets, err
 			}
 
-			listeners = append(listeners, socket.listener())
+			sockets = append(sockets, socket)
 		}
 	}
 
-	return listeners, nil
+	return sockets, nil
 }
 
 func (s diagSocket) listener() listener {

@@ -58,6 +58,8 @@ type Prober interface {
 	Probe(ctx context.Context, t Target) error
 	// HasBacklog reports whether TCP connections wait to be accepted in the network namespace of a process.
 	HasBacklog(pid int) bool
+	// ReadQueue returns the listen queue of a TCP port in the network namespace of a process.
+	ReadQueue(pid, port int) Queue
 }
 
 // RejectedError is the error of a check that will not succeed only because the program gets

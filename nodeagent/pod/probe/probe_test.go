@@ -208,12 +208,12 @@ func TestQueryListeners(t *testing.T) {
 				t.Helper()
 
 				testkit.Eventually(t, fmt.Sprintf("%s listens with a backlog of %d", at, backlog), func() bool {
-					listeners, err := queryListeners(0)
+					sockets, err := querySockets(0, stateListen)
 					if err != nil {
 						t.Fatal(err)
 					}
 
-					return slices.Contains(listeners, listener{AddrPort: at.AddrPort(), backlog: backlog})
+					return slices.Contains(toListeners(sockets), listener{AddrPort: at.AddrPort(), backlog: backlog})
 				})
 			}
 
