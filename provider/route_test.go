@@ -48,6 +48,7 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 	}
 
 	c.grantHosts(t, namespace, "*.walk.test")
+	c.changePowers(t, namespace, func(p *api.Powers) { p.URLs = []string{"*.walk.test"} })
 	app := &api.App{Meta: api.Meta{Namespace: namespace, Name: "web"}}
 	app.Spec.Image = "nginx:1"
 	app.Spec.Ports = map[string]api.Port{"http": "80"}

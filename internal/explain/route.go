@@ -192,6 +192,12 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
 		}
 
+		if page := api.Deref(rules[key].Errors); page.Service != "" {
+			ref := api.Services.Ref(x.Ref.Namespace, page.Service)
+			rule := api.RoutePath{RouteSettings: api.RouteSettings{Port: page.Port}}
+			x.addWarning(checkService(ref, s.Services[page.Service], rule))
+		}
+
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			service := s.Services[name]

@@ -81,7 +81,7 @@ func FuzzPath(f *testing.F) {
 
 	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop",
 		`"service": "web", "paths": {`+guardedPaths+`}`)
-	shop := &route{rules: compileRules(objectName{}, source.Effective)}
+	shop := &route{rules: compileRules(&route{source: source})}
 	parameters := regexp.MustCompile(`;[^/]*`)
 	f.Fuzz(func(t *testing.T, target string) {
 		u, err := url.ParseRequestURI(target)

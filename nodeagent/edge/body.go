@@ -98,7 +98,7 @@ func (x *exchange) bufferBody(ctx context.Context, out *http.Request) error {
 	}
 
 	// An HTTP/2 pod that renews its connection refuses the requests that are on their way (RFC 9113, 8.7).
-	if x.isH2C() {
+	if x.isHTTP2() {
 		x.buffer.Record(maxRecorded)
 	}
 
@@ -128,7 +128,7 @@ func (x *exchange) fillBuffer(ctx context.Context) (err error) {
 		err = x.buffer.Fill(ctx, maxBufferedStart)
 	case hasLength, isDocument(x.in):
 		err = x.buffer.Fill(ctx, maxBuffered)
-	case x.isH2C(): // it may be a stream, and HTTP/2 servers need neither a length nor protection
+	case x.isHTTP2(): // it may be a stream, and HTTP/2 servers need neither a length nor protection
 	default:
 		err = fillUntilPause(ctx, x.buffer, x.proxy.streamPause)
 	}

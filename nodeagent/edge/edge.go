@@ -6,11 +6,14 @@
 // Update compiles the cluster's objects into an immutable table, so a change touches no open
 // connection. A request passes through these files:
 //
-//	serve.go    listeners, TLS, connection limits, shutdown
+//	serve.go    listeners, connection limits, shutdown
+//	tls.go      handshakes, and what a route requires of them
 //	overload.go load shedding
 //	request.go  client address, host and path
 //	handler.go  route, rule, address lists, rate limit, redirect
 //	forward.go  service, pod, retries
+//	outside.go  targets outside the cluster
+//	page.go     fixed responses and error pages
 //	budget.go   slots for open requests and websockets
 //	body.go     limit and buffers of bodies
 //	stream.go   bodies on their way
@@ -35,6 +38,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -58,6 +62,8 @@ type Config struct {
 	// BufferDir is the directory for the unnamed files of large bodies, which take up to BufferDisk bytes.
 	BufferDir  string
 	BufferDisk int64
+	// Resolver is the DNS server for the names of targets outside the cluster.
+	Resolver netip.AddrPort
 	// IsOnLoopback is set if the node has a loopback address. Only then may pods have one.
 	IsOnLoopback bool
 }
@@ -73,6 +79,11 @@ type State struct {
 	Access    *netpolicy.Gate // nil allows all clients
 	// ProbeAddresses are those of the other nodes, by name. The proxy takes no node without one for dead.
 	ProbeAddresses map[string]netip.Addr
+	// Cluster has the addresses to which no url of a rule may lead. Without any, all are refused.
+	Cluster   []netip.Prefix
+	ResetKeys api.ResetKeys
+	// IsDraining makes the health checks of load balancers fail. Routes are still served.
+	IsDraining bool
 }
 
 // Proxy serves routes.
@@ -95,6 +106,8 @@ type Proxy struct {
 	stallTimeout  time.Duration // for each read or write of a client's body
 	closeNotice   time.Duration // for clients to close their connections to a stopping edge
 	podTimeouts   upstream.Timeouts
+	pageTimeout   time.Duration          // for an error page
+	checkOutside  func(netip.Addr) error // for each connection to the url of a rule
 
 	bodies         *spool.Store
 	encoders       *limit.Shares[string] // of compressed responses, by namespace
@@ -104,7 +117,11 @@ type Proxy struct {
 	clients limit.Connections
 	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
 
-	altSvc     []string       // value of the header that announces HTTP/3
+	altSvc      []string // value of the header that announces HTTP/3
+	quicOverlap time.Duration
+	resetKeys   atomic.Pointer[api.ResetKeys]
+	keysChanged wait.Signal
+
 	open       sync.WaitGroup // TCP connections of clients
 	isStopping atomic.Bool
 }
@@ -128,12 +145,16 @@ func New(config Config) *Proxy {
 		stallTimeout:   time.Minute,
 		closeNotice:    closeNotice,
 		podTimeouts:    upstream.DefaultTimeouts,
+		pageTimeout:    5 * time.Second,
+		quicOverlap:    quicOverlap,
+		keysChanged:    wait.NewSignal(),
 		bodies:         newBodyStore(config, tenth),
 		encoders:       limit.NewShares[string](tenth/16 + 1),
 		streamPause:    5 * time.Second,
 		readAheadDelay: time.Second,
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
+	p.checkOutside = func(a netip.Addr) error { return p.table.Load().checkOutside(a) }
 	p.table.Store(&table{})
 
 	return p
@@ -164,6 +185,7 @@ func (p *Proxy) Update(state State) {
 	defer p.updateMu.Unlock()
 
 	p.nodes.Set(state.ProbeAddresses)
+	p.setResetKeys(state.ResetKeys)
 
 	previous := p.table.Load()
 	next := buildTable(state, previous, p.config.Log)
@@ -173,8 +195,7 @@ func (p *Proxy) Update(state State) {
 	services := indexServices(state)
 	for key, b := range next.backends {
 		if previous.backends[key] == nil {
-			b.pods.Timeouts = p.podTimeouts
-			b.pods.Nodes = p.nodes
+			p.openBackend(b)
 			b.update(services[key.service], p.config.IsOnLoopback)
 		}
 	}
@@ -196,5 +217,16 @@ func (p *Proxy) Update(state State) {
 		if next.routes[name] == nil {
 			p.metrics.removeRoute(name)
 		}
+	}
+}
+
+// openBackend sets how a new backend connects.
+func (p *Proxy) openBackend(b *backend) {
+	b.pods.Timeouts = p.podTimeouts
+	b.pods.Nodes = p.nodes
+	b.pods.TLS = b.tls.newConfig()
+
+	if b.outside != "" {
+		p.connectOutside(b)
 	}
 }

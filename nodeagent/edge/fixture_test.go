@@ -61,6 +61,7 @@ func newProxy(config Config) *Proxy {
 	p := New(config)
 	p.streamPause = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
+	p.pageTimeout = testkit.Timeout
 	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}
 	p.nodes.ProbeTimeout = testkit.Timeout
 

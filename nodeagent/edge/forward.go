@@ -5,6 +5,7 @@ package edge
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -22,6 +24,10 @@ const cookiePrefix = "clusterd-sticky-"
 
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
+	if failed := x.markOutbound(); failed != nil {
+		return failed
+	}
+
 	client := limit.ClientKey(x.client)
 	slots := x.selectBudget()
 
@@ -66,6 +72,11 @@ func (x *exchange) forward() *failure {
 
 	if !isUpgraded && !isFinal {
 		return errPodFailed
+	}
+
+	hasPage := x.tryErrorPage(resp.StatusCode, resp.Header)
+	if hasPage {
+		return nil
 	}
 
 	x.copyHeaders(resp)
@@ -146,6 +157,10 @@ func (x *exchange) setStickyCookie() {
 
 // pickPod returns a pod whose access rules allow the client.
 func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
+	if b.outside != "" {
+		return b.pods.Pick("", nil), nil
+	}
+
 	app := b.app.Load()
 	if app == nil {
 		return nil, errServiceMissing
@@ -170,7 +185,12 @@ func (x *exchange) buildRequest() *http.Request {
 	rewrite := api.Deref(x.rule.Rewrite)
 	x.rule.replacePath(&x.url, rewrite.Path, rewrite.Prefix)
 
-	out := &http.Request{Method: x.in.Method, URL: &x.url, Host: cmp.Or(rewrite.Host, x.in.Host), Header: x.in.Header}
+	out := &http.Request{
+		Method: x.in.Method,
+		URL:    &x.url,
+		Host:   cmp.Or(rewrite.Host, x.rule.outsideHost, x.in.Host),
+		Header: x.in.Header,
+	}
 	if rewrite.Prefix == "/" && x.rule.prefix != "" {
 		out.Header.Set("X-Forwarded-Prefix", x.rule.prefix)
 	}
@@ -197,12 +217,12 @@ func (x *exchange) hasBody() bool {
 	return x.in.ProtoMajor < 3 || !isSafeMethod(x.in.Method) || x.body.peek()
 }
 
-// isH2C reports whether the pod gets the request with HTTP/2.
-func (x *exchange) isH2C() bool {
+// isHTTP2 reports whether the pod gets the request with HTTP/2.
+func (x *exchange) isHTTP2() bool {
 	switch {
 	case x.isUpgrade:
 		return false
-	case x.rule.Protocol == "":
+	case x.rule.Protocol == "", x.rule.Protocol == api.ProtocolHTTPS, x.rule.URL != "":
 		return isGRPC(x.in)
 	}
 
@@ -254,7 +274,7 @@ func shouldPickAgain(ctx context.Context, err error) bool {
 // send makes one try.
 func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response, error) {
 	ctx, stopTimeout := withTimeout(ctx, x.rule.tryTimeout)
-	resp, err := x.pod.RoundTrip(ctx, out, x.isH2C(), x)
+	resp, err := x.pod.RoundTrip(ctx, out, x.isHTTP2(), x)
 
 	isInTime := stopTimeout()
 	if isInTime {
@@ -298,8 +318,24 @@ func (x *exchange) classify(ctx context.Context, err error) *failure {
 
 	x.cause = err
 	if errors.Is(err, upstream.ErrConnect) {
-		return errPodUnreachable
+		return x.classifyConnect(err)
 	}
 
 	return errPodFailed
+}
+
+// classifyConnect returns the failure for an error that came before the request was sent.
+func (x *exchange) classifyConnect(err error) *failure {
+	switch {
+	case x.backend.tls.roots == noAuthorities:
+		return errTrustMissing
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return errCertificateInvalid
+	case errors.As(err, new(*egress.RefusedError)):
+		return errURLForbidden
+	case x.backend.outside != "":
+		return errURLUnreachable
+	}
+
+	return errPodUnreachable
 }

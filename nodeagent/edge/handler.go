@@ -30,6 +30,7 @@ type exchange struct {
 	w       http.ResponseWriter
 	control *http.ResponseController
 	start   time.Time
+	id      [1]string // as the value of a header
 
 	client             netip.Addr
 	scheme, host, port string
@@ -75,6 +76,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
 	x.host, x.port = parseHost(r.Host)
+	x.id[0] = selectRequestID(r.Header)
 
 	if r.ContentLength != 0 {
 		x.body = newRequestBody(x)
@@ -84,9 +86,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	failed := x.serve()
 	isTruncated := failed != nil && x.status != 0
 	if failed != nil && !isTruncated {
-		w.Header().Set(errorHeader, failed.reason)
-		w.Header().Set("Cache-Control", "no-store")
-		x.respond(failed.status, failed.Error()+"\n")
+		x.respondWithFailure(failed)
 	}
 
 	p.observe(x, failed)
@@ -114,16 +114,15 @@ func (p *Proxy) logPanic() {
 func (x *exchange) serve() *failure {
 	x.route = x.table.findRoute(x.host)
 	if x.route == nil {
-		return errNoRoute
+		return x.serveWithoutRoute()
 	}
 
 	if !hasValidRequestLine(x.in) {
 		return errBadRequest
 	}
 
-	// Browsers reuse a connection for all hosts of its certificate.
-	if x.in.TLS != nil && x.table.findTLSRoute(x.in.TLS.ServerName) != x.route {
-		return errMisdirected
+	if failed := x.checkConnection(); failed != nil {
+		return failed
 	}
 
 	if token, ok := strings.CutPrefix(x.url.Path, challengePath); ok {
@@ -139,6 +138,10 @@ func (x *exchange) serve() *failure {
 	}
 
 	x.sanitizeHeaders()
+
+	if failed := x.passClientCertificate(); failed != nil {
+		return failed
+	}
 
 	if hasAmbiguousParameter(&x.url, x.findRule) {
 		return errBadRequest
@@ -163,6 +166,8 @@ func (x *exchange) serve() *failure {
 		x.respond(http.StatusNoContent, "")
 	case x.rule.Redirect != nil:
 		x.redirect(*x.rule.Redirect.Status, x.rule.buildLocation(x))
+	case x.rule.Respond != nil:
+		x.respondAsDeclared(x.rule.Respond)
 	default:
 		return x.forward()
 	}
@@ -229,10 +234,27 @@ func (x *exchange) redirect(status int, location string) {
 	x.respond(status, "")
 }
 
+// respondWithFailure sends the error page of the rule, or else the text of the failure.
+func (x *exchange) respondWithFailure(failed *failure) {
+	header := x.w.Header()
+	header.Set(errorHeader, failed.reason)
+	header.Set("Cache-Control", "no-store")
+	header[requestIDHeader] = x.id[:]
+
+	hasPage := x.tryErrorPage(failed.status, nil)
+	if !hasPage {
+		x.respond(failed.status, failed.Error()+"\n")
+	}
+}
+
+const plainText = "text/plain; charset=utf-8"
+
 // respond sends a response of the edge itself.
-func (x *exchange) respond(status int, text string) {
+func (x *exchange) respond(status int, text string) { x.respondWith(status, plainText, text) }
+
+func (x *exchange) respondWith(status int, contentType, text string) {
 	if text != "" {
-		x.w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		x.w.Header().Set("Content-Type", contentType)
 	}
 
 	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
@@ -249,7 +271,11 @@ func (x *exchange) writeHeader(status int) {
 		header["Alt-Svc"] = x.proxy.altSvc
 	}
 
+	x.setHSTS(header)
+
 	if x.rule != nil {
+		x.preventCaching(header)
+
 		if x.rule.CORS != nil {
 			x.setCORSHeaders(x.rule.CORS)
 		}

@@ -55,7 +55,7 @@ func (x *exchange) startMirror(b *backend, out *http.Request) {
 
 	req := out.Clone(context.Background())
 	_ = openBody(req) // the buffer is complete
-	isH2C := x.isH2C()
+	isHTTP2 := x.isHTTP2()
 
 	if x.buffer != nil {
 		x.buffer.Hold()
@@ -68,15 +68,15 @@ func (x *exchange) startMirror(b *backend, out *http.Request) {
 			defer x.buffer.Close()
 		}
 
-		sendMirror(pod, req, isH2C)
+		sendMirror(pod, req, isHTTP2)
 	}()
 }
 
-func sendMirror(pod *upstream.Pod, req *http.Request, isH2C bool) {
+func sendMirror(pod *upstream.Pod, req *http.Request, isHTTP2 bool) {
 	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
 	defer cancel()
 
-	if resp, err := pod.RoundTrip(ctx, req, isH2C, nil); err == nil {
+	if resp, err := pod.RoundTrip(ctx, req, isHTTP2, nil); err == nil {
 		_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
 		resp.Body.Close()
 	}

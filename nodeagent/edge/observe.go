@@ -107,6 +107,7 @@ func (m *metrics) removeRoute(route objectName) {
 // logEntry is a line of the access log. It omits the query, which often contains tokens.
 type logEntry struct {
 	Time      string     `json:"time"`
+	RequestID string     `json:"request_id"`
 	Client    netip.Addr `json:"client"`
 	Protocol  string     `json:"protocol"`
 	Method    string     `json:"method"`
@@ -177,6 +178,7 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 	if x.table.hasAccessLog && p.config.AccessLog != nil {
 		entry.Time = x.start.UTC().Format(time.RFC3339Nano)
 		entry.Path = clip(x.in.URL.EscapedPath())
+		entry.RequestID = clip(x.id[0])
 		entry.UserAgent = clip(x.in.UserAgent())
 		p.accessLog.add(entry)
 	}

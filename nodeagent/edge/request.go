@@ -206,7 +206,7 @@ func isReservedHeader(name string) bool {
 	name = foldHeaderName(name)
 	switch name {
 	case "Forwarded", "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
-		"Proxy", "Content-Length", "Transfer-Encoding":
+		clientCertHeader, "Client-Cert-Chain", "Proxy", "Content-Length", "Transfer-Encoding":
 		return true
 	}
 
@@ -216,6 +216,7 @@ func isReservedHeader(name string) bool {
 // sanitizeHeaders turns the client's headers into those for the pod.
 func (x *exchange) sanitizeHeaders() {
 	header := x.in.Header
+	host, port := x.selectForwardedHost()
 	upgrade := findUpgrade(x.in)
 	x.isUpgrade = upgrade != nil
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
@@ -238,9 +239,28 @@ func (x *exchange) sanitizeHeaders() {
 	client := []string{x.client.String()}
 	header["X-Forwarded-For"] = client
 	header["X-Real-Ip"] = client
-	header["X-Forwarded-Host"] = []string{x.in.Host}
-	header["X-Forwarded-Port"] = []string{cmp.Or(x.port, defaultPorts[x.scheme])}
+	header["X-Forwarded-Host"] = []string{host}
+	header["X-Forwarded-Port"] = []string{cmp.Or(port, defaultPorts[x.scheme])}
 	header["X-Forwarded-Proto"] = []string{x.scheme}
+	header[requestIDHeader] = x.id[:]
+}
+
+// selectForwardedHost returns the Host header that the client has sent, and its port. A trusted proxy
+// may have replaced it.
+func (x *exchange) selectForwardedHost() (host, port string) {
+	sent := x.in.Header["X-Forwarded-Host"]
+	if sent == nil || !x.table.trustedProxies.contains(parseAddress(x.in.RemoteAddr)) {
+		return x.in.Host, x.port
+	}
+
+	hosts := splitList(sent)
+	last := hosts[len(hosts)-1]
+
+	if name, port := parseHost(last); name != "" {
+		return last, port
+	}
+
+	return x.in.Host, x.port
 }
 
 // isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.

@@ -27,11 +27,13 @@ type rule struct {
 	key    string
 	prefix string // the path without a slash at its end
 
-	services, mirrors []share
-	cookie            string // name of the cookie; empty if the rule is not sticky
-	allow, deny       networks
-	rate              limit.Rate
-	maxBody           int64 // bytes, or 0 for no limit
+	services, mirrors   []share
+	errorPage           []share // none or one
+	outsideHost, loopID string  // empty without url
+	cookie              string  // name of the cookie; empty if the rule is not sticky
+	allow, deny         networks
+	rate                limit.Rate
+	maxBody             int64 // bytes, or 0 for no limit
 
 	retries                      int
 	timeout, tryTimeout, backoff time.Duration
@@ -44,9 +46,9 @@ type share struct {
 }
 
 // compileRules returns the rules of a route by precedence.
-func compileRules(route objectName, spec api.RouteSpec) []*rule {
+func compileRules(route *route) []*rule {
 	var rules []*rule
-	for key, path := range spec.Rules() {
+	for key, path := range route.source.Effective.Rules() {
 		rules = append(rules, compileRule(route, key, path))
 	}
 
@@ -58,11 +60,15 @@ func compileRules(route objectName, spec api.RouteSpec) []*rule {
 }
 
 // compileRule converts the entry with the given key in the paths of a route.
-func compileRule(route objectName, key string, path api.RoutePath) *rule {
+func compileRule(route *route, key string, path api.RoutePath) *rule {
 	listShares := func(weights map[string]int) (shares []share) {
 		for service, weight := range weights {
 			if weight > 0 {
 				backend := backendKey{service: objectName{route.namespace, service}, port: path.Port}
+				if path.Protocol == api.ProtocolHTTPS {
+					backend.tls = compileTargetTLS(service, path.Verify, route.trust)
+				}
+
 				shares = append(shares, share{backend: backend, weight: weight})
 			}
 		}
@@ -93,6 +99,15 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 		// Rules with the same services share their cookie, and other rules do not overwrite it.
 		names := strings.Join(slices.Sorted(maps.Keys(path.Weights())), ",")
 		r.cookie = fmt.Sprintf("%s%08x", cookiePrefix, crc32.ChecksumIEEE([]byte(names)))
+	}
+
+	if page := api.Deref(path.Errors); page.Service != "" {
+		backend := backendKey{service: objectName{route.namespace, page.Service}, port: page.Port}
+		r.errorPage = []share{{backend: backend, weight: 1}}
+	}
+
+	if path.URL != "" {
+		r.compileURL(route)
 	}
 
 	return r

@@ -5,22 +5,17 @@ package edge
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/pires/go-proxyproto"
-	"github.com/quic-go/quic-go"
-	"github.com/quic-go/quic-go/http3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
@@ -37,20 +32,12 @@ const (
 	// closeNotice is how long a stopping edge asks clients to close their connections. If it
 	// closed them at once, it would lose the requests that are on their way.
 	closeNotice = 3 * time.Second
-	// quicShutdownTimeout is short because the next process needs the UDP socket for itself.
-	quicShutdownTimeout = time.Second
-	// quicKeepAlive is shorter than the time after which NAT devices forget a UDP flow.
-	quicKeepAlive = 15 * time.Second
 )
-
-// unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
-// clients need one more round trip.
-var unverifiedHandshakes = limit.Rate{Name: "quic", Count: 20, Period: time.Second}
 
 // Listeners are the sockets of a proxy. Each is optional.
 type Listeners struct {
 	HTTP, HTTPS net.Listener
-	QUIC        net.PacketConn
+	QUIC        net.PacketConn // must be a UDP socket
 }
 
 // Serve answers requests until ctx ends or a listener fails. Then it closes the listeners and
@@ -73,7 +60,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	if listeners.QUIC != nil {
 		_, port, _ := net.SplitHostPort(listeners.QUIC.LocalAddr().String())
 		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
-		group.Go(func() error { return p.serveQUIC(ctx, listeners.QUIC) })
+		group.Go(func() error { return p.serveQUIC(ctx, listeners.QUIC.(*net.UDPConn)) })
 	}
 
 	if listeners.HTTP != nil {
@@ -153,104 +140,6 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	}
 
 	server.Close()
-}
-
-// serveQUIC serves HTTP/3 until ctx ends or the socket fails. It closes the socket.
-func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
-	defer socket.Close()
-
-	transport := &quic.Transport{
-		Conn:                socket,
-		VerifySourceAddress: func(net.Addr) bool { return p.buckets.Take(unverifiedHandshakes, netip.Addr{}) > 0 },
-		ConnContext:         p.admitQUIC,
-	}
-	defer transport.Close()
-
-	// There is no 0-RTT, because an attacker could replay its requests.
-	listener, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
-		HandshakeIdleTimeout:       p.headerTimeout / 2, // a whole handshake may take twice as long
-		KeepAlivePeriod:            quicKeepAlive,
-		InitialStreamReceiveWindow: streamWindow,
-		MaxStreamReceiveWindow:     streamWindow,
-		MaxConnectionReceiveWindow: connectionWindow,
-	})
-	if err != nil {
-		return fmt.Errorf("listen for HTTP/3: %w", err)
-	}
-
-	server := &http3.Server{
-		Handler:           http.HandlerFunc(p.serveHTTP),
-		ConnContext:       p.withQUICConnection,
-		ReadHeaderTimeout: p.headerTimeout,
-		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
-	}
-
-	failed := make(chan error, 1)
-	go func() { failed <- server.ServeListener(listener) }()
-
-	select {
-	case err := <-failed:
-		return fmt.Errorf("serve HTTP/3: %w", err)
-	case <-ctx.Done():
-	}
-
-	listener.Close()
-
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
-	defer cancel()
-
-	_ = server.Shutdown(ctx)
-
-	return nil
-}
-
-// admitQUIC takes a slot for a connection until ctx ends, or returns why the connection is refused.
-func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
-	t := p.table.Load()
-	peer := parseAddress(client.RemoteAddr.String())
-	// A load balancer that needs the PROXY protocol would pass on forged X-Forwarded-For headers.
-	if !t.hasHTTP3 || t.expectsProxyHeader(peer) {
-		return nil, errors.New("HTTP/3 is disabled")
-	}
-
-	if p.pause.Load() != nil {
-		return nil, errors.New("out of memory")
-	}
-
-	release := p.admitConnection(peer)
-	if release == nil {
-		return nil, errors.New("too many connections")
-	}
-
-	context.AfterFunc(ctx, release)
-
-	return ctx, nil
-}
-
-func (p *Proxy) newTLSConfig(protocols ...string) *tls.Config {
-	return &tls.Config{
-		MinVersion: tls.VersionTLS12,
-		NextProtos: protocols,
-		// Without a certificate, the client gets the alert "unrecognized name".
-		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return api.Deref(p.table.Load().findTLSRoute(hello.ServerName)).certificate, nil
-		},
-	}
-}
-
-// findTLSRoute returns the route that serves HTTPS for a server name, or nil.
-func (t *table) findTLSRoute(serverName string) *route {
-	const maxNameLength = 253
-	if len(serverName) > maxNameLength {
-		return nil
-	}
-
-	if r := t.findRoute(strings.ToLower(serverName)); r != nil && r.source.Effective.HTTP != api.HTTPOnly {
-		return r
-	}
-
-	return nil
 }
 
 func (t *table) expectsProxyHeader(peer netip.Addr) bool {

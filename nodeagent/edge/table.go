@@ -33,6 +33,12 @@ type table struct {
 	hasProxyProtocol bool
 	hasHTTP3         bool
 	hasAccessLog     bool
+	defaultHost      string
+	isDraining       bool
+
+	cluster           []netip.Prefix
+	externalPool      api.Pool
+	externalAddresses []netip.Addr // of the edge
 }
 
 // route is a compiled api.Route.
@@ -43,6 +49,7 @@ type route struct {
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust
+	tls         tlsPolicy
 }
 
 // buildTable compiles the routes and key pairs that have changed since the previous table.
@@ -57,26 +64,36 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
 		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
 		hasAccessLog:     settings.AccessLog == nil || *settings.AccessLog,
+		defaultHost:      settings.DefaultHost,
+		isDraining:       state.IsDraining,
+
+		cluster:           state.Cluster,
+		externalPool:      state.Network.Pool(),
+		externalAddresses: settings.ExternalAddresses(),
 	}
 	for _, source := range state.Routes {
 		name := objectName{source.Meta.Namespace, source.Meta.Name}
 		r := new(api.Deref(previous.routes[name]))
-		if !isSameRevision(r.source, source) {
+		trusted := r.trust.update(state.Trust[name.String()])
+
+		if !isSameRevision(r.source, source) || trusted.source.Version != r.trust.source.Version {
 			r.objectName = name
 			r.source = source
-			r.rules = compileRules(name, source.Effective)
+			r.trust = trusted
+			r.rules = compileRules(r)
+			r.tls = compileTLSPolicy(r)
 		}
 
 		if err := r.setKeyPair(state.KeyPairs[name.String()]); err != nil {
 			log.Error("certificate is invalid", "namespace", name.namespace, "route", name.name, "error", err)
 		}
 
-		r.trust = r.trust.update(state.Trust[name.String()])
 		t.addRoute(r)
 
 		for _, rule := range r.rules {
 			t.addBackends(rule.services, previous)
 			t.addBackends(rule.mirrors, previous)
+			t.addBackends(rule.errorPage, previous)
 		}
 	}
 
@@ -184,6 +201,8 @@ func indexServices(state State) map[objectName]serviceState {
 type backendKey struct {
 	service objectName
 	port    string // as in the rule, so it may be empty
+	outside string // host:port of a url; the service then has only a namespace
+	tls     targetTLS
 }
 
 // backend is one port of a service. It outlives tables, and so do its connections.

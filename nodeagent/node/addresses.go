@@ -31,7 +31,7 @@ func (a *clusterAddresses) setNetwork(settings networkSettings) {
 	a.ipv6 = api.Deref(specOf(settings)).IPv6Prefix()
 }
 
-// listAddresses returns the addresses of the cluster, to which a team's registry must not lead the node.
+// listAddresses returns the addresses of the cluster, to which a team's registry or route must not lead the node.
 func (n *Node) listAddresses() egress.Cluster {
 	n.addresses.mu.Lock()
 	defer n.addresses.mu.Unlock()

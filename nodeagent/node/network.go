@@ -79,10 +79,12 @@ func (n *Node) openEdge() error {
 	cfg.LogDir = n.cfg.dataPath("logs")
 	cfg.Nodes = n.nodes.Saved()
 	cfg.ReportPending = n.servers.ReportPending
+	cfg.Cluster = n.listAddresses
 	cfg.StatusChanged = n.statusChanged.Notify
 	cfg.Log = n.log.Named("edge")
 	cfg.Settings = process.Settings{
 		IsOnLoopback: net.ParseIP(n.cfg.Address).IsLoopback(),
+		Resolver:     ResolverAddress,
 		Cgroup:       filepath.Join(n.cfg.Cgroup, "edge"),
 		Memory:       n.status.Capacity.Memory.Bytes() / 4,
 		Log:          n.cfg.Log,

@@ -139,7 +139,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("edge", n.edge),
 		daemon.WithName("pods", daemon.Func(n.runAgent)),
 		daemon.WithName("credentials", daemon.Func(n.keepCredentials)),
-		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.log)),
+		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge.SetNodeShutdown, n.log)),
 		daemon.Func(n.reportMissingAppArmor),
 		daemon.Func(n.reportMissingUserNamespaces),
 	)

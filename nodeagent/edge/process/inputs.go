@@ -26,6 +26,8 @@ type inputs struct {
 	revision  int64             // up to which all changes of endpoints are known
 	listedAt  time.Time         // when a server first sent the endpoints
 
+	hasDrain, isShuttingDown bool // of this node
+
 	hasLabels, hasNetwork, hasRoutes, hasKeys bool // a server has sent them
 }
 
@@ -82,7 +84,7 @@ func (m *Manager) SetAccess(gate *netpolicy.Gate) {
 	m.change(func(in *inputs) { in.Access = gate })
 }
 
-// SetNodes takes the labels of this node, and the probe addresses of the others.
+// SetNodes takes the labels and the drain of this node, and the probe addresses of the others.
 func (m *Manager) SetNodes(all []*api.Node) {
 	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })
 	if i < 0 {
@@ -90,16 +92,19 @@ func (m *Manager) SetNodes(all []*api.Node) {
 	}
 
 	labels := all[i].Meta.Labels
+	hasDrain := all[i].Spec.Drain != nil
 	addresses := listProbeAddresses(all, m.cfg.Node)
 
 	m.mu.Lock()
-	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, labels) && maps.Equal(m.in.ProbeAddresses, addresses)
+	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, labels) && m.in.hasDrain == hasDrain &&
+		maps.Equal(m.in.ProbeAddresses, addresses)
 	m.mu.Unlock()
 
 	if !isUnchanged {
 		m.change(func(in *inputs) {
 			in.labels = labels
 			in.hasLabels = true
+			in.hasDrain = hasDrain
 			in.ProbeAddresses = addresses
 		})
 		m.wakeKeys.Notify()

@@ -19,7 +19,7 @@ const fetchTimeout = 5 * time.Second
 
 // keyPair is the certificate of a route with its private key.
 type keyPair struct {
-	api.KeyPair
+	api.EdgeKeys
 	RouteUID    string `json:"route_uid"`
 	Fingerprint string `json:"fingerprint"` // in the route's status when the pair was fetched
 }
@@ -43,7 +43,7 @@ func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair
 	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
 	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
 
-	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair)
+	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.EdgeKeys)
 }
 
 // routeSecret is a pointer to something of a route that only edges may read. Its methods accept nil.

@@ -4,11 +4,13 @@ package process
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/signal"
 	"runtime/debug"
@@ -51,7 +53,8 @@ type Settings struct {
 	// Root becomes the root directory, for the unnamed files of large bodies. The Manager sets it.
 	Root string `json:"root,omitempty"`
 
-	IsOnLoopback bool `json:"on_loopback,omitempty"` // see edge.Config
+	IsOnLoopback bool           `json:"on_loopback,omitempty"` // see edge.Config
+	Resolver     netip.AddrPort `json:"resolver"`              // likewise
 }
 
 // Main runs the edge until it gets SIGTERM. argument has the Settings that the Manager has appended.
@@ -107,6 +110,7 @@ func Main(argument string) error {
 			BufferDir:       "/",
 			BufferDisk:      bufferDisk,
 			IsOnLoopback:    settings.IsOnLoopback,
+			Resolver:        settings.Resolver,
 		}),
 		ready: make(chan struct{}),
 	}
@@ -154,6 +158,7 @@ func (s Settings) limitResources() error {
 func dropPrivileges(root string) error {
 	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
 	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
+	_, _ = x509.SystemCertPool()                                     // reads the authorities, for targets with TLS
 
 	if err := os.MkdirAll(root, 0o555); err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
@@ -37,6 +38,8 @@ type Config struct {
 	// ReportPending gets the value for api.AppliedReport.Pending after each update of the edge, before HoldBack
 	// passes on its revision. May be nil.
 	ReportPending func(uids []string)
+	// Cluster returns the addresses to which no url of a rule may lead. If it is nil, every url is refused.
+	Cluster func() egress.Cluster
 	// StatusChanged is called when FillStatus has something new. May be nil.
 	StatusChanged func()
 	Log           hclog.Logger
@@ -49,6 +52,7 @@ type Manager struct {
 	trust          secretFile[*trust]
 	group          *group
 	wake, wakeKeys wait.Signal
+	clusterAt      time.Time   // of the last call of cfg.Cluster
 	askAgain       *time.Timer // for pending requests; nil before the first
 
 	mu      sync.Mutex
@@ -170,6 +174,8 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	in := m.in
 	m.mu.Unlock()
 
+	m.updateCluster(ctx, in)
+
 	if !in.hasLabels || !in.hasNetwork || !in.hasRoutes {
 		return false, nil
 	}
@@ -240,6 +246,7 @@ func (m *Manager) selectWanted() *objects {
 	m.wanted = &objects{}
 	if len(m.in.routesToServe()) > 0 {
 		*m.wanted = m.in.selectUsed(m.result.served.Routes)
+		m.wanted.IsDraining = new(m.in.hasDrain || m.in.isShuttingDown)
 	}
 
 	return m.wanted

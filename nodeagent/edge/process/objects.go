@@ -25,6 +25,9 @@ type objects struct {
 	Endpoints map[string]*api.Endpoints `json:"endpoints"`
 	// ProbeAddresses are those of the other nodes, by name. The map is replaced, never changed.
 	ProbeAddresses map[string]netip.Addr `json:"probe_addresses"`
+	// Cluster has the addresses of the cluster, once a rule has a url. The slice is replaced, never changed.
+	Cluster    []netip.Prefix `json:"cluster"`
+	IsDraining *bool          `json:"draining"`
 }
 
 func keyOf(o api.Any) string { return o.GetMeta().Namespace + "/" + o.GetMeta().Name }
@@ -51,6 +54,7 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 		Endpoints: map[string]*api.Endpoints{},
 
 		ProbeAddresses: o.ProbeAddresses,
+		Cluster:        o.Cluster,
 	}
 
 	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
@@ -74,6 +78,10 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 // listServiceKeys returns the keys of the services and mirrors of a route.
 func listServiceKeys(r *api.Route) (keys []string) {
 	for _, rule := range r.Effective.Rules() {
+		if page := api.Deref(rule.Errors); page.Service != "" {
+			keys = append(keys, r.Meta.Namespace+"/"+page.Service)
+		}
+
 		for _, services := range []map[string]int{rule.Weights(), rule.Mirror} {
 			for name := range services {
 				keys = append(keys, r.Meta.Namespace+"/"+name)
@@ -102,6 +110,14 @@ func (o objects) diffFrom(old objects) objects {
 		patch.ProbeAddresses = o.ProbeAddresses
 	}
 
+	if !slices.Equal(o.Cluster, old.Cluster) {
+		patch.Cluster = o.Cluster
+	}
+
+	if api.Deref(o.IsDraining) != api.Deref(old.IsDraining) {
+		patch.IsDraining = o.IsDraining
+	}
+
 	return patch
 }
 
@@ -109,6 +125,10 @@ func (o objects) diffFrom(old objects) objects {
 func (o objects) withPatch(p objects) objects {
 	if p.ProbeAddresses == nil {
 		p.ProbeAddresses = o.ProbeAddresses
+	}
+
+	if p.Cluster == nil {
+		p.Cluster = o.Cluster
 	}
 
 	return objects{
@@ -121,6 +141,8 @@ func (o objects) withPatch(p objects) objects {
 		Endpoints: merge(o.Endpoints, p.Endpoints),
 
 		ProbeAddresses: p.ProbeAddresses,
+		Cluster:        p.Cluster,
+		IsDraining:     cmp.Or(p.IsDraining, o.IsDraining),
 	}
 }
 
@@ -164,9 +186,16 @@ func (o objects) toState() edge.State {
 		Endpoints: sortByKey(o.Endpoints),
 
 		ProbeAddresses: o.ProbeAddresses,
+		Cluster:        o.Cluster,
+		IsDraining:     api.Deref(o.IsDraining),
 	}
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair
+
+		// They differ only after a restore. A change ends all HTTP/3 connections, so the order must not matter.
+		if pair.Reset.Node > s.ResetKeys.Node {
+			s.ResetKeys = pair.Reset
+		}
 	}
 
 	for key, t := range o.Trust {

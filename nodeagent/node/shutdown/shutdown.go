@@ -87,14 +87,15 @@ type Agent interface {
 
 // Responder answers requests in the agent's process.
 type Responder struct {
-	runDir string
-	agent  Agent
-	log    hclog.Logger
+	runDir  string
+	agent   Agent
+	changed func(isStopping bool)
+	log     hclog.Logger
 }
 
-// NewResponder returns a Responder. Nothing happens until Run.
-func NewResponder(runDir string, agent Agent, log hclog.Logger) *Responder {
-	return &Responder{runDir: runDir, agent: agent, log: log}
+// NewResponder returns a Responder, which calls changed before it tells the agent. Nothing happens until Run.
+func NewResponder(runDir string, agent Agent, changed func(isStopping bool), log hclog.Logger) *Responder {
+	return &Responder{runDir: runDir, agent: agent, changed: changed, log: log}
 }
 
 // Run keeps all pods stopped while there is a request, until ctx ends.
@@ -104,6 +105,7 @@ func (r *Responder) Run(ctx context.Context) error {
 	for {
 		if isRequested := IsRequested(r.runDir); isRequested != isStopping {
 			isStopping = isRequested
+			r.changed(isStopping)
 			r.agent.SetNodeShutdown(isStopping)
 		}
 

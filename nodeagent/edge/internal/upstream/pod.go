@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"slices"
 	"sync"
@@ -44,19 +43,20 @@ type Pod struct {
 	mu     sync.Mutex
 	idle   []*http1Conn // oldest first
 	expiry *time.Timer  // nil if no idle connection is due to expire
-	h2c    *http.Transport
+
+	transports map[bool]*http.Transport // by whether they use HTTP/2
 }
 
-// RoundTrip sends a request with HTTP/1.1 or h2c. Canceling ctx also ends the body of the
+// RoundTrip sends a request with HTTP/1.1 or HTTP/2. Canceling ctx also ends the body of the
 // response. The body of a response with status 101 is an io.ReadWriteCloser. Callers must
 // end the upload of the request's body. informer may be nil.
 func (p *Pod) RoundTrip(
-	ctx context.Context, req *http.Request, isH2C bool, informer Informer,
+	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
 ) (*http.Response, error) {
 	defer p.pending.Add(-1)
 
 	for {
-		resp, err := p.send(ctx, req, isH2C, informer)
+		resp, err := p.send(ctx, req, isHTTP2, informer)
 		if !p.shouldKeepWaiting(ctx, err) {
 			return resp, err
 		}
@@ -73,18 +73,10 @@ func (p *Pod) RoundTrip(
 
 // send makes one attempt to send a request.
 func (p *Pod) send(
-	ctx context.Context, req *http.Request, isH2C bool, informer Informer,
+	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
 ) (resp *http.Response, err error) {
-	if isH2C {
-		traced, stopInforming := withInformer(ctx, informer)
-		defer stopInforming()
-
-		req = req.Clone(traced)
-		req.URL.Scheme = "http"
-		req.URL.Host = p.Address.String()
-		pipeBody(req)
-
-		resp, err = p.ensureH2C().RoundTrip(req)
+	if isHTTP2 || p.pool.needsTransport() {
+		resp, err = p.roundTripTransport(ctx, req, isHTTP2, informer)
 	} else {
 		resp, err = p.roundTripHTTP1(ctx, req, informer)
 	}
@@ -122,26 +114,6 @@ func (p *Pod) eject() {
 func (p *Pod) isEjected() bool {
 	at := p.ejectedAt.Load()
 	return at != nil && time.Since(*at) < p.timeouts.Ejection
-}
-
-// ensureH2C returns the transport for HTTP/2, which is created on its first use.
-func (p *Pod) ensureH2C() *http.Transport {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	if p.h2c == nil {
-		p.h2c = &http.Transport{
-			DialContext:            func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dial(ctx) },
-			Protocols:              new(http.Protocols),
-			HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReadFrameSize: 16 << 10},
-			DisableCompression:     true,
-			IdleConnTimeout:        idleTimeout,
-			MaxResponseHeaderBytes: maxHeaderBytes,
-		}
-		p.h2c.Protocols.SetUnencryptedHTTP2(true)
-	}
-
-	return p.h2c
 }
 
 // pipeBody makes the body of a request a pipedBody, also when it is sent again.
@@ -247,7 +219,7 @@ func (p *Pod) closeIdle() {
 	}
 
 	p.idle = nil
-	if p.h2c != nil {
-		p.h2c.CloseIdleConnections()
+	for _, transport := range p.transports {
+		transport.CloseIdleConnections()
 	}
 }

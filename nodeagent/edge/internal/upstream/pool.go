@@ -5,10 +5,13 @@
 package upstream
 
 import (
+	"context"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/hex"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -43,6 +46,10 @@ type Pool struct {
 	// Timeouts and Nodes apply to all pods. Assign them before the first call of Set. Nodes may be nil.
 	Timeouts Timeouts
 	Nodes    *Nodes
+	// TLS encrypts the connections, unless it is nil. Assign it before the first call of Set.
+	TLS *tls.Config
+	// Dial replaces the connections to pods, unless it is nil. Assign it before the first call of Set.
+	Dial func(context.Context) (net.Conn, error)
 
 	mu   sync.Mutex
 	pods []*Pod

@@ -1,0 +1,125 @@
+//go:build linux
+
+package edge
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// clientCertHeader has the verified certificate of the client (RFC 9440).
+const clientCertHeader = "Client-Cert"
+
+var errCertificateRequired = &failure{
+	status:  http.StatusForbidden,
+	reason:  "certificate_required",
+	message: "The route requires a client certificate. Connect to it with HTTPS.",
+}
+
+// clientPolicy verifies the client certificates of one route.
+type clientPolicy struct {
+	pool        *x509.CertPool  // nil if the authorities are missing
+	authorities map[string]bool // those in pool, as DER
+	isOptional  bool
+	// tickets only has the keys of session tickets, and rotates them. So a session is resumed
+	// neither at another route, nor after the authorities have changed.
+	tickets *tls.Config
+}
+
+// compileClientPolicy returns the policy of a route, which is the previous one unless it has changed.
+func compileClientPolicy(spec api.RouteClients, trusted trust, previous *clientPolicy) *clientPolicy {
+	policy := &clientPolicy{
+		pool:        trusted.cas[spec.CA],
+		authorities: map[string]bool{},
+		isOptional:  api.Deref(spec.Optional),
+		tickets:     &tls.Config{},
+	}
+	if previous != nil && previous.pool == policy.pool && previous.isOptional == policy.isOptional {
+		return previous
+	}
+
+	for block, rest := pem.Decode([]byte(trusted.source.CAs[spec.CA])); block != nil; block, rest = pem.Decode(rest) {
+		policy.authorities[string(block.Bytes)] = true
+	}
+
+	return policy
+}
+
+// configure makes a handshake ask for a certificate. Without authorities it does not, so that the
+// client gets a response that says why it is refused.
+func (c *clientPolicy) configure(config *tls.Config) {
+	if c.pool == nil {
+		return
+	}
+
+	config.ClientCAs = c.pool
+	config.WrapSession = c.tickets.EncryptTicket
+	config.UnwrapSession = c.tickets.DecryptTicket
+
+	config.ClientAuth = tls.RequireAndVerifyClientCert
+	if c.isOptional {
+		config.ClientAuth = tls.VerifyClientCertIfGiven
+	}
+}
+
+// isOutdated reports whether the handshake of a connection would fail now. c may be nil.
+func (c *clientPolicy) isOutdated(state *tls.ConnectionState, now time.Time) bool {
+	switch {
+	case c == nil || c.pool == nil:
+		return false
+	case len(state.PeerCertificates) == 0:
+		return !c.isOptional
+	}
+
+	hasExpired := func(certificate *x509.Certificate) bool { return now.After(certificate.NotAfter) }
+
+	return !slices.ContainsFunc(state.VerifiedChains, func(chain []*x509.Certificate) bool {
+		return c.authorities[string(chain[len(chain)-1].Raw)] && !slices.ContainsFunc(chain, hasExpired)
+	})
+}
+
+// passClientCertificate gives the pod the certificate that checkConnection has accepted, or refuses a
+// request that lacks one. Call it after sanitizeHeaders.
+func (x *exchange) passClientCertificate() *failure {
+	policy := x.route.tls.clients
+	if policy == nil {
+		return nil
+	}
+
+	if policy.pool == nil {
+		return errTrustMissing
+	}
+
+	// Programs that come from ingress-nginx trust these.
+	maps.DeleteFunc(x.in.Header, func(name string, _ []string) bool {
+		return strings.HasPrefix(foldHeaderName(name), "Ssl-Client-")
+	})
+
+	switch certificates := api.Deref(x.in.TLS).PeerCertificates; {
+	case len(certificates) > 0:
+		x.in.Header.Set(clientCertHeader, ":"+base64.StdEncoding.EncodeToString(certificates[0].Raw)+":")
+	case !policy.isOptional:
+		return errCertificateRequired
+	}
+
+	return nil
+}
+
+// preventCaching keeps a response that depends on the certificate out of the caches of clients, which
+// never see that header (RFC 9440, 2.4).
+func (x *exchange) preventCaching(h http.Header) {
+	if x.route.tls.clients != nil && httpguts.HeaderValuesContainsToken(h["Vary"], clientCertHeader) {
+		h.Set("Vary", "*")
+	}
+}

@@ -1,0 +1,158 @@
+//go:build linux
+
+package edge
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/quicsocket"
+)
+
+const (
+	// quicShutdownTimeout is short because the next process needs the UDP socket for itself.
+	quicShutdownTimeout = time.Second
+	// quicOverlap is how long the previous process may still have connections on the socket.
+	quicOverlap = 2 * quicShutdownTimeout
+	// quicKeepAlive is shorter than the time after which NAT devices forget a UDP flow.
+	quicKeepAlive = 15 * time.Second
+)
+
+// unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
+// clients need one more round trip.
+var unverifiedHandshakes = limit.Rate{Name: "quic", Count: 20, Period: time.Second}
+
+// setResetKeys makes HTTP/3 start again if the keys are new. They arrive with the first certificate,
+// so that ends no connection.
+func (p *Proxy) setResetKeys(keys api.ResetKeys) {
+	if keys != (api.ResetKeys{}) && keys != api.Deref(p.resetKeys.Load()) {
+		p.resetKeys.Store(&keys)
+		p.keysChanged.Notify()
+	}
+}
+
+// serveQUIC serves HTTP/3 until ctx ends or the socket fails. It closes the socket.
+func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
+	defer socket.Close()
+
+	start := time.Now()
+	cfg := quicsocket.Config{
+		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
+		IsShared:   func() bool { return time.Since(start) < p.quicOverlap || p.isStopping.Load() },
+	}
+
+	for ctx.Err() == nil {
+		select {
+		case <-p.keysChanged: // they are read below
+		default:
+		}
+
+		if keys := p.resetKeys.Load(); keys != nil {
+			cfg.NodeKey = new(quic.StatelessResetKey(sha256.Sum256([]byte(keys.Node))))
+			cfg.ExternalKey = new(quic.StatelessResetKey(sha256.Sum256([]byte(keys.External))))
+		}
+
+		if err := p.serveTransports(ctx, quicsocket.NewTransports(socket, cfg)); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// serveTransports serves HTTP/3 until ctx ends or the reset keys change. It closes the transports.
+func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transport) error {
+	server := &http3.Server{
+		Handler:           http.HandlerFunc(p.serveHTTP),
+		ConnContext:       p.withQUICConnection,
+		ReadHeaderTimeout: p.headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+	}
+
+	for _, transport := range transports {
+		defer transport.Close()
+	}
+
+	var listeners []*quic.Listener
+	failed := make(chan error, len(transports))
+
+	for _, transport := range transports {
+		listener, err := p.listenQUIC(transport)
+		if err != nil {
+			return fmt.Errorf("listen for HTTP/3: %w", err)
+		}
+
+		listeners = append(listeners, listener)
+		go func() { failed <- server.ServeListener(listener) }()
+	}
+
+	select {
+	case err := <-failed:
+		return fmt.Errorf("serve HTTP/3: %w", err)
+	case <-ctx.Done():
+	case <-p.keysChanged:
+	}
+
+	for _, listener := range listeners {
+		listener.Close()
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
+	defer cancel()
+
+	_ = server.Shutdown(ctx)
+
+	return nil
+}
+
+func (p *Proxy) listenQUIC(transport *quic.Transport) (*quic.Listener, error) {
+	transport.ConnContext = p.admitQUIC
+	transport.VerifySourceAddress = func(net.Addr) bool {
+		return p.buckets.Take(unverifiedHandshakes, netip.Addr{}) > 0
+	}
+
+	// There is no 0-RTT, because an attacker could replay its requests.
+	return transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
+		HandshakeIdleTimeout:       p.headerTimeout / 2, // a whole handshake may take twice as long
+		KeepAlivePeriod:            quicKeepAlive,
+		InitialStreamReceiveWindow: streamWindow,
+		MaxStreamReceiveWindow:     streamWindow,
+		MaxConnectionReceiveWindow: 4 * streamWindow,
+	})
+}
+
+// admitQUIC takes a slot for a connection until ctx ends, or returns why the connection is refused.
+func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
+	t := p.table.Load()
+	peer := parseAddress(client.RemoteAddr.String())
+	// A load balancer that needs the PROXY protocol would pass on forged X-Forwarded-For headers.
+	if !t.hasHTTP3 || t.expectsProxyHeader(peer) {
+		return nil, errors.New("HTTP/3 is disabled")
+	}
+
+	if p.pause.Load() != nil {
+		return nil, errors.New("out of memory")
+	}
+
+	release := p.admitConnection(peer)
+	if release == nil {
+		return nil, errors.New("too many connections")
+	}
+
+	context.AfterFunc(ctx, release)
+
+	return ctx, nil
+}

@@ -1,0 +1,148 @@
+//go:build linux
+
+package upstream
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+)
+
+// needsTransport reports whether the connections of a pool are more than a socket to a pod, which is all
+// that roundTripHTTP1 can use.
+func (p *Pool) needsTransport() bool { return p.TLS != nil || p.Dial != nil }
+
+// roundTripTransport sends a request with http.Transport.
+func (p *Pod) roundTripTransport(
+	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
+) (*http.Response, error) {
+	traced, stopInforming := withInformer(ctx, informer)
+	defer stopInforming()
+
+	req = req.Clone(traced)
+	req.URL.Host = "pod" // the transport has only one target
+	pipeBody(req)
+
+	req.URL.Scheme = "http"
+	if p.pool.TLS != nil {
+		req.URL.Scheme = "https"
+	}
+
+	if isHTTP2 {
+		return p.ensureTransport(isHTTP2).RoundTrip(req)
+	}
+
+	return roundTripExclusive(p.ensureTransport(isHTTP2), req)
+}
+
+// roundTripExclusive sends a request with HTTP/1.1, and treats its connection as roundTripHTTP1 does.
+func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Response, error) {
+	var used atomic.Pointer[socket]
+
+	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) {
+			if encrypted, ok := info.Conn.(*tls.Conn); ok {
+				s, _ := encrypted.NetConn().(*socket)
+				used.Store(s)
+			}
+		},
+	})
+	req.Close = slices.ContainsFunc(req.Header["Authorization"], isConnectionAuth)
+
+	resp, err := transport.RoundTrip(req.WithContext(ctx))
+	if err != nil {
+		return nil, err
+	}
+
+	isUpgraded := resp.StatusCode == http.StatusSwitchingProtocols
+	if isUpgraded { // the transport no longer watches the context
+		body := resp.Body
+		context.AfterFunc(ctx, func() { body.Close() })
+	}
+
+	isLongLived := isUpgraded || strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
+	if s := used.Load(); s != nil && isLongLived {
+		s.relax()
+	}
+
+	return resp, nil
+}
+
+// ensureTransport returns the transport for one version of HTTP, which is created on its first use.
+func (p *Pod) ensureTransport(isHTTP2 bool) *http.Transport {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if transport := p.transports[isHTTP2]; transport != nil {
+		return transport
+	}
+
+	transport := &http.Transport{
+		DialContext:            func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dialPlain(ctx) },
+		DialTLSContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dialTLS(ctx, isHTTP2) },
+		Protocols:              new(http.Protocols),
+		HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReadFrameSize: 16 << 10},
+		DisableCompression:     true,
+		IdleConnTimeout:        idleTimeout,
+		MaxIdleConnsPerHost:    maxIdle,
+		MaxResponseHeaderBytes: maxHeaderBytes,
+	}
+	transport.Protocols.SetHTTP1(!isHTTP2)
+	transport.Protocols.SetHTTP2(isHTTP2 && p.pool.TLS != nil)
+	transport.Protocols.SetUnencryptedHTTP2(isHTTP2 && p.pool.TLS == nil)
+
+	if p.transports == nil {
+		p.transports = map[bool]*http.Transport{}
+	}
+
+	p.transports[isHTTP2] = transport
+
+	return transport
+}
+
+func (p *Pod) dialPlain(ctx context.Context) (net.Conn, error) {
+	if p.pool.Dial == nil {
+		return p.dial(ctx)
+	}
+
+	c, err := p.pool.Dial(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
+	}
+
+	return c, nil
+}
+
+// dialTLS makes the handshake itself, so that its errors are known to have lost no request.
+func (p *Pod) dialTLS(ctx context.Context, isHTTP2 bool) (net.Conn, error) {
+	plain, err := p.dialPlain(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	config := p.pool.TLS
+	if isHTTP2 {
+		config = config.Clone()
+		config.NextProtos = []string{"h2"}
+	}
+
+	// The handshake of a busy pod waits in its listen queue.
+	ctx, cancel := stall.WithTimeout(ctx, p.timeouts.Accept)
+	defer cancel()
+
+	encrypted := tls.Client(plain, config)
+	if err := encrypted.HandshakeContext(ctx); err != nil {
+		plain.Close()
+		return nil, fmt.Errorf("%w: TLS handshake: %w", ErrConnect, err)
+	}
+
+	return encrypted, nil
+}

@@ -1,0 +1,150 @@
+//go:build linux
+
+package edge
+
+import (
+	"cmp"
+	"crypto/tls"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+// aeadSuites are the cipher suites of TLS 1.2 with forward secrecy and without CBC. TLS 1.3 has no others.
+var aeadSuites = []uint16{
+	tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+	tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+	tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+	tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+	tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+	tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+}
+
+// tlsPolicy is what a route requires of the connections of its clients.
+type tlsPolicy struct {
+	minVersion uint16
+	clients    *clientPolicy // nil if the route asks for no certificate
+	hsts       string        // value of Strict-Transport-Security; empty for none
+}
+
+// compileTLSPolicy converts the settings of a route, which still has its previous policy.
+func compileTLSPolicy(r *route) tlsPolicy {
+	spec := api.Deref(r.source.Effective.TLS)
+
+	policy := tlsPolicy{minVersion: tls.VersionTLS12}
+	if spec.MinVersion == api.TLS13 {
+		policy.minVersion = tls.VersionTLS13
+	}
+
+	if spec.HSTS != "" {
+		policy.hsts = "max-age=" + strconv.Itoa(int(spec.HSTS.D().Seconds()))
+	}
+
+	if spec.Clients != nil {
+		policy.clients = compileClientPolicy(*spec.Clients, r.trust, r.tls.clients)
+	}
+
+	return policy
+}
+
+// newTLSConfig returns the configuration of a listener.
+func (p *Proxy) newTLSConfig(protocols ...string) *tls.Config {
+	config := p.newDefaultTLSConfig(protocols)
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		policy := api.Deref(p.table.Load().findTLSRoute(hello.ServerName)).tls
+		if policy.minVersion <= config.MinVersion && policy.clients == nil {
+			return nil, nil
+		}
+
+		strict := p.newDefaultTLSConfig(protocols)
+		strict.MinVersion = policy.minVersion
+
+		if policy.clients != nil {
+			policy.clients.configure(strict)
+		}
+
+		return strict, nil
+	}
+
+	return config
+}
+
+// newDefaultTLSConfig returns the configuration for routes without requirements.
+func (p *Proxy) newDefaultTLSConfig(protocols []string) *tls.Config {
+	return &tls.Config{
+		MinVersion:   tls.VersionTLS12,
+		CipherSuites: aeadSuites,
+		NextProtos:   protocols,
+		// Without a certificate, the client gets the alert "unrecognized name".
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			t := p.table.Load()
+			return api.Deref(t.findTLSRoute(cmp.Or(hello.ServerName, t.defaultHost))).certificate, nil
+		},
+	}
+}
+
+// findTLSRoute returns the route that serves HTTPS for a server name, or nil.
+func (t *table) findTLSRoute(serverName string) *route {
+	const maxNameLength = 253
+	if len(serverName) > maxNameLength {
+		return nil
+	}
+
+	if r := t.findRoute(strings.ToLower(serverName)); r != nil && r.source.Effective.HTTP != api.HTTPOnly {
+		return r
+	}
+
+	return nil
+}
+
+// checkConnection refuses a request on a TLS connection that was opened for another route, or before the
+// route got its requirements. The handshake is not enough, because connections outlive tables.
+func (x *exchange) checkConnection() *failure {
+	state := x.in.TLS
+	if state == nil {
+		return nil
+	}
+
+	policy := x.route.tls
+
+	// A client without a server name can be asked for no route's client certificate.
+	serverName := state.ServerName
+	if serverName == "" && x.table.defaultHost != "" && policy.clients == nil {
+		serverName = x.host
+	}
+
+	// Browsers reuse a connection for all hosts of its certificate.
+	if x.table.findTLSRoute(serverName) != x.route {
+		return errMisdirected
+	}
+
+	if state.Version < policy.minVersion || policy.clients.isOutdated(state, x.start) {
+		x.closeConnection()
+		return errMisdirected
+	}
+
+	return nil
+}
+
+// closeConnection makes the client use a new connection for its next request.
+func (x *exchange) closeConnection() {
+	if x.in.ProtoMajor < 3 {
+		x.w.Header().Set("Connection", "close") // GOAWAY in HTTP/2
+		return
+	}
+
+	// quic-go cannot send GOAWAY on one connection. The delay lets the response arrive.
+	connection := x.in.Context().Value(connectionKey{}).(*limit.Connection)
+	time.AfterFunc(quicShutdownTimeout, connection.Abort)
+}
+
+// setHSTS tells browsers to use only HTTPS for the host, if the route says so.
+func (x *exchange) setHSTS(h http.Header) {
+	if x.route != nil && x.route.tls.hsts != "" && x.scheme == "https" {
+		h["Strict-Transport-Security"] = []string{x.route.tls.hsts}
+	}
+}
