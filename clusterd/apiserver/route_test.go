@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -115,6 +116,7 @@ func TestRouteKeys(t *testing.T) {
 		const path = "/v1/namespaces/default/routes/shop"
 		put(t, s, path, formatRoute("shop.test"), 201)
 		put(t, s, "/v1/nodes/edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)
+		put(t, s, "/v1/nodes/other-edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)
 		put(t, s, "/v1/nodes/inner", `{}`, 201)
 		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
 		route := must(client.Of(c, api.Routes).Get(t.Context(), "default", "shop"))(t)
@@ -152,6 +154,21 @@ func TestRouteKeys(t *testing.T) {
 			if code != want || strings.Contains(got, "PRIVATE KEY") != (want == 200) {
 				t.Errorf("%s gets %d %s, want %d", id, code, got, want)
 			}
+		}
+
+		readResetKeys := func(node string) api.ResetKeys {
+			var keys api.EdgeKeys
+
+			_, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "GET", path+"/certificate", "")
+			mustSucceed(t, json.Unmarshal([]byte(got), &keys))
+
+			return keys.Reset
+		}
+
+		own := readResetKeys("edge")
+		other := readResetKeys("other-edge")
+		if own != readResetKeys("edge") || own.Node == other.Node || own.External != other.External {
+			t.Errorf("got the reset keys %v and %v, want lasting ones that share only the external key", own, other)
 		}
 
 		for _, e := range must(s.store.List(t.Context(), store.Range{Prefix: state.Root}))(t).Entries {

@@ -40,6 +40,7 @@ type fixture struct {
 	state     State
 	listeners Listeners
 	client    *http.Client
+	major     int // version of HTTP
 	stop      func()
 }
 
@@ -110,18 +111,24 @@ func (f *fixture) dial(_ context.Context, _, address string) (net.Conn, error) {
 
 // useProtocol sets the major HTTP version of the client.
 func (f *fixture) useProtocol(major int) {
-	config := &tls.Config{InsecureSkipVerify: true}
+	f.major = major
+	f.useTLS(&tls.Config{})
+}
+
+// useTLS replaces the client. The new one accepts every certificate.
+func (f *fixture) useTLS(config *tls.Config) {
+	config.InsecureSkipVerify = true
 	f.client = &http.Client{
 		Timeout:       testkit.Timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
 			DialContext:         f.dial,
 			TLSClientConfig:     config,
-			ForceAttemptHTTP2:   major == 2,
+			ForceAttemptHTTP2:   f.major == 2,
 			MaxIdleConnsPerHost: 16,
 		},
 	}
-	if major == 3 {
+	if f.major == 3 {
 		transport := &http3.Transport{
 			TLSClientConfig: config,
 			Dial: func(ctx context.Context, _ string, t *tls.Config, q *quic.Config) (*quic.Conn, error) {

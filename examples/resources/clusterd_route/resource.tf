@@ -23,6 +23,7 @@ resource "clusterd_route" "blog" {
     "/media" = { body = { max = "50Mi", buffer = true } }
     "/posts" = { compress = true }
     "/rss"   = { redirect = { path = "/feed.xml", status = 301 } }
+    "/shop"  = { respond = { status = 503, body = "The shop opens in May." } }
   }
 }
 

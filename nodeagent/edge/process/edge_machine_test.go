@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"strings"
 	"sync"
@@ -326,4 +327,34 @@ func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 
 		return err == nil && readFile(path) == ""
 	})
+}
+
+func TestHealthCheckFailsWhileTheNodeDrainsOrShutsDown(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+
+	waitForStatus := func(want int) {
+		t.Helper()
+		testkit.Eventually(t, fmt.Sprint("the health check gets ", want), func() bool {
+			c := http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+
+			resp, err := c.Get("http://127.0.0.1/healthz")
+			if err != nil {
+				return false
+			}
+			defer resp.Body.Close()
+
+			return resp.StatusCode == want
+		})
+		wantAnswer(t, "a")
+	}
+
+	waitForStatus(http.StatusOK)
+	n.SetNodes([]*api.Node{{Meta: api.Meta{Name: "w1"}, Spec: api.NodeSpec{Drain: &api.Drain{}}}})
+	waitForStatus(http.StatusServiceUnavailable)
+	n.SetNodes([]*api.Node{{Meta: api.Meta{Name: "w1"}, Spec: api.NodeSpec{Cordoned: true}}})
+	waitForStatus(http.StatusOK)
+	n.SetNodeShutdown(true)
+	waitForStatus(http.StatusServiceUnavailable)
 }

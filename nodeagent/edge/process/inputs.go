@@ -84,6 +84,11 @@ func (m *Manager) SetAccess(gate *netpolicy.Gate) {
 	m.change(func(in *inputs) { in.Access = gate })
 }
 
+// SetNodeShutdown sets whether the machine is about to shut down. Load balancers are then told to avoid it.
+func (m *Manager) SetNodeShutdown(isShuttingDown bool) {
+	m.change(func(in *inputs) { in.isShuttingDown = isShuttingDown })
+}
+
 // SetNodes takes the labels and the drain of this node, and the probe addresses of the others.
 func (m *Manager) SetNodes(all []*api.Node) {
 	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })

@@ -16,11 +16,6 @@ import (
 // clusterInterval is the time between two lookups of the cluster's addresses.
 const clusterInterval = 5 * time.Second
 
-// SetNodeShutdown sets whether the machine is about to shut down. Load balancers are then told to avoid it.
-func (m *Manager) SetNodeShutdown(isShuttingDown bool) {
-	m.change(func(in *inputs) { in.isShuttingDown = isShuttingDown })
-}
-
 // updateCluster lists the addresses to which no url of a rule may lead, if there is such a rule.
 func (m *Manager) updateCluster(ctx context.Context, in inputs) {
 	if m.cfg.Cluster == nil || time.Since(m.clusterAt) < clusterInterval || !hasURL(in.routesToServe()) {

@@ -1,0 +1,142 @@
+//go:build linux
+
+package edge
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// startQUICEdge starts the edge of a node, whose external address is 127.0.0.2. It returns the port.
+func startQUICEdge(t *testing.T, node string) int {
+	state := State{
+		KeyPairs:  map[string]api.KeyPair{},
+		ResetKeys: api.ResetKeys{Node: node, External: "shared"},
+		Network:   api.NetworkSpec{Edge: &api.Edge{ExternalSpec: api.ExternalSpec{ExternalIP: "127.0.0.2"}}},
+	}
+	putRoute(&state, "shop", `"paths": {"/": {"respond": {}}}`)
+
+	p := newProxy(Config{})
+	p.quicOverlap = 0
+	p.Update(state)
+
+	socket := must(net.ListenPacket("udp", ":0"))
+	serve(t, p, Listeners{QUIC: socket})
+
+	return socket.LocalAddr().(*net.UDPAddr).Port
+}
+
+// movingSocket is the socket of a client whose packets reach another machine after a failover.
+type movingSocket struct {
+	net.PacketConn
+	port atomic.Int64
+}
+
+func (s *movingSocket) WriteTo(p []byte, to net.Addr) (int, error) {
+	return s.PacketConn.WriteTo(p, &net.UDPAddr{IP: to.(*net.UDPAddr).IP, Port: int(s.port.Load())})
+}
+
+// ReadFrom drops the packets of the previous machine.
+func (s *movingSocket) ReadFrom(p []byte) (int, net.Addr, error) {
+	for {
+		n, from, err := s.PacketConn.ReadFrom(p)
+		if err != nil || from.(*net.UDPAddr).Port == int(s.port.Load()) {
+			return n, from, err
+		}
+	}
+}
+
+func TestLostHTTP3ConnectionsAreReset(t *testing.T) {
+	t.Parallel()
+
+	for name, test := range map[string]struct{ address, successor string }{
+		"the external address moves": {address: "127.0.0.2", successor: "b"},
+		"the edge restarts":          {address: "127.0.0.1", successor: "a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			socket := &movingSocket{PacketConn: must(net.ListenPacket("udp", "127.0.0.1:0"))}
+			defer socket.Close()
+
+			socket.port.Store(int64(startQUICEdge(t, "a")))
+
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+			defer cancel()
+
+			transport := &quic.Transport{Conn: socket}
+			defer transport.Close()
+
+			conn := must(transport.Dial(ctx, &net.UDPAddr{IP: net.ParseIP(test.address), Port: 443},
+				&tls.Config{ServerName: "shop.test", InsecureSkipVerify: true, NextProtos: []string{http3.NextProtoH3}},
+				&quic.Config{HandshakeIdleTimeout: testkit.Timeout}))
+			client := new(http3.Transport).NewClientConn(conn)
+			req := must(http.NewRequestWithContext(ctx, http.MethodGet, "https://shop.test/", nil))
+
+			if got := flatten(client.RoundTrip(req)); got.Get("Status") != "200" {
+				t.Fatalf("got %v, want the status 200", got)
+			}
+
+			socket.port.Store(int64(startQUICEdge(t, test.successor)))
+			flatten(client.RoundTrip(req))
+			testkit.Receive(t, "the connection ends", conn.Context().Done())
+
+			if err := context.Cause(conn.Context()); !errors.As(err, new(*quic.StatelessResetError)) {
+				t.Errorf("the connection ended with %v, want a stateless reset", err)
+			}
+		})
+	}
+}
+
+func TestResetTokensOfANodeAreNotToldElsewhere(t *testing.T) {
+	t.Parallel()
+
+	askForToken := func(address string, port int) string {
+		c := must(net.DialUDP("udp", nil, &net.UDPAddr{IP: net.ParseIP(address), Port: port}))
+		defer c.Close()
+
+		packet := make([]byte, 100)
+		packet[0] = 0x40 // a short header
+		reset := make([]byte, 100)
+
+		testkit.EventuallyNoError(t, "the edge sends a reset", func() error {
+			_, _ = c.Write(packet)
+			_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+
+			n, err := c.Read(reset)
+			if err == nil {
+				reset = reset[n-16 : n]
+			}
+
+			return err
+		})
+
+		return string(reset)
+	}
+
+	a := startQUICEdge(t, "a")
+	b := startQUICEdge(t, "b")
+
+	own := askForToken("127.0.0.1", a)
+	if own == askForToken("127.0.0.1", b) || own == askForToken("127.0.0.2", a) || own == askForToken("127.0.0.2", b) {
+		t.Error("the token for the address of a node is also told at another address")
+	}
+}
+
+func TestHTTP3ContinuesWhenItsKeysArrive(t *testing.T) {
+	f := start(t)
+	f.state.ResetKeys = api.ResetKeys{Node: "a", External: "shared"}
+	f.setPaths(`"/": {"respond": {}}`)
+	f.useProtocol(3)
+	testkit.Eventually(t, "a request is answered", func() bool { return f.send("GET /").Get("Status") == "200" })
+}
