@@ -132,6 +132,8 @@ func listInputs(w api.PlanWarning) []string {
 		return append([]string{"placement", "ports", "host_network"}, sizeAttributes...)
 	case api.WarnOutage, api.WarnLostVolume, api.WarnSecondWriter:
 		return sizeAttributes
+	case api.WarnNoRoute:
+		return []string{"name", "scale"}
 	case api.WarnMissingImage, api.WarnUnknownImage:
 		return []string{"pull", "pull_auth"}
 	}
@@ -149,6 +151,8 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 		detail += "\n\nThis is an error because the provider has strict_plans = true."
 	case w.Blocker != nil:
 		detail += "\n\nIf this apply makes that change, this resource waits for it. " + orderAdvice
+	case w.Reason == api.WarnNoRoute:
+		detail += " " + noRouteAdvice
 	case w.Reason == api.WarnMissingObject:
 		detail += " If this configuration creates it, a reference to clusterd_" + strings.ToLower(w.Requires.Kind) +
 			".NAME.name makes Terraform create it first."
@@ -199,7 +203,10 @@ func isPermanentRejection(code api.Code) bool {
 	return code == api.Invalid || code == api.Denied || code == api.Unauthenticated || code == api.BadRequest
 }
 
-const orderAdvice = "A reference or depends_on makes Terraform apply it first."
+const (
+	orderAdvice   = "A reference or depends_on makes Terraform apply it first."
+	noRouteAdvice = "If this apply creates the route, there is nothing to do."
+)
 
 // addBlockedError adds the error of an apply that has waited in vain for another object.
 func (r *kindResource[O]) addBlockedError(diags *diag.Diagnostics, summary string, err *blocked.Error) {

@@ -132,6 +132,9 @@ func findRolloutProblem(a *api.App) *failure {
 			summary: app + " refers to a missing config or secret",
 			detail:  toSentence(a.Status.Missing.Message),
 		}
+	case a.Status.Unrouted:
+		warning := api.NewNoRouteWarning(a)
+		return &failure{summary: warning.Summary, detail: warning.Message + " " + noRouteAdvice}
 	}
 
 	return nil

@@ -43,7 +43,7 @@ func findVolumeProblem(v *api.Volume) *failure {
 func findOrdinalVolumeProblem(ctx context.Context, c *cluster, a *api.App) *failure {
 	named := a.Effective.VolumeNames(0)
 
-	for _, name := range a.Effective.VolumeNames(api.Desired(a)) {
+	for _, name := range a.Effective.VolumeNames(api.DesiredAwake(a)) {
 		if slices.Contains(named, name) {
 			continue
 		}

@@ -85,6 +85,7 @@ func (s *Server) routes() []route {
 		s.edgeRoutes(),
 		s.seriesRoutes(),
 		s.nodeRoutes(),
+		s.demandRoutes(),
 		s.objectRoutes(),
 		s.volumeRoutes(),
 		s.imageRoutes(),
@@ -416,6 +417,36 @@ func (s *Server) nodeRoutes() []route {
 			doc: doc{
 				summary: "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel",
 				status:  http.StatusSwitchingProtocols,
+			},
+		},
+	}
+}
+
+// demandRoutes returns the routes for apps that scale by requests.
+func (s *Server) demandRoutes() []route {
+	return []route{
+		{
+			method:     "GET",
+			path:       "/v1/demand",
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeDemand,
+			doc: doc{
+				summary: "Ask all edges for the open requests of apps that scale by them. " +
+					"It requires the permission to read the apps of all namespaces",
+				out: reflect.TypeFor[api.DemandAnswer](),
+			},
+		},
+		{
+			method:     "POST",
+			path:       "/v1/nodes/{name}/wake",
+			kind:       state.Nodes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.nodes.ServeWake,
+			doc: doc{
+				summary: "Wake the sleeping apps for which the edge of a node holds requests",
+				in:      reflect.TypeFor[api.WakeRequest](),
+				status:  http.StatusNoContent,
 			},
 		},
 	}

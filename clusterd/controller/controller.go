@@ -52,7 +52,6 @@ func Run(ctx context.Context, cfg Config) error {
 	log := cfg.Log
 
 	loops := []reconcile.Loop{
-		app.NewLoop(c, caches, cfg.Scheduler, log),
 		job.NewLoop(c, caches, cfg.Now, log),
 		service.NewLoop(c, caches, log),
 		service.NewHeadlessLoop(c, caches, log),
@@ -65,6 +64,7 @@ func Run(ctx context.Context, cfg Config) error {
 		node.NewLoop(node.Config{Client: c, Caches: caches, Signals: cfg.Signals, Leases: cfg.Leases, Log: log}),
 		node.NewDrainLoop(c, caches, log),
 	}
+	loops = append(loops, app.NewLoops(c, caches, cfg.Scheduler, log)...)
 	loops = append(loops, route.NewLoops(c, caches, cfg.Vault, log)...)
 
 	var wg sync.WaitGroup

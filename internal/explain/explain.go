@@ -78,6 +78,10 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		wanted = st.Replicas
 	}
 
+	if a.Effective.CanSleep() { // the pod of its last sleep may still stop
+		wanted = st.Desired
+	}
+
 	ready := fmt.Sprintf("%d of %d pods are ready", st.Ready, wanted)
 	addRollout := func(r *api.Rollout) {
 		if r.Cause != nil {
@@ -106,9 +110,13 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	case ro.Phase == api.RolloutInProgress:
 		x.State = api.StateProgressing
 		x.Summary = fmt.Sprintf("rolling out generation %d: %s", ro.Generation, cmp.Or(st.Message, ready))
+	case st.IsSleeping():
+		x.Summary = st.Message
 	case st.Ready < wanted:
 		x.State = api.StateProgressing
 		x.Summary = cmp.Or(st.Message, ready)
+	case st.Reason == "" && st.Message != "":
+		x.Summary = ready + "; " + st.Message
 	default:
 		x.Summary = ready
 	}
@@ -122,6 +130,10 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addCanary(a)
 	x.addRefused(st.Refused)
 	x.addPods(pods)
+
+	if st.Unrouted {
+		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
+	}
 
 	return x.Explanation
 }
@@ -191,6 +203,8 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 		x.Summary = "the service is being deleted"
 
 		return x.Explanation
+	case s.Status.Reason == api.ReasonSleeping:
+		x.Summary = s.Status.Message + "; other connections are refused until then"
 	case s.Status.Endpoints == 0:
 		x.State = api.StateWaiting
 		x.Summary = cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")

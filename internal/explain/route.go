@@ -47,6 +47,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	x.addEdges(s.Edges)
 
+	if sleeping := DescribeSleep(r, s.Services); sleeping != "" && x.State == api.StateHealthy {
+		x.Summary += "; " + sleeping
+	}
+
 	for _, problem := range FindServiceProblems(r, s.Services) {
 		state := api.StateWaiting
 		isPodOfService := func(p *api.Pod) bool { return p.Spec.App == s.Services[problem.Ref.Name].Spec.App }
@@ -260,6 +264,17 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 	return problems
 }
 
+// DescribeSleep returns the first app behind a route that sleeps, as a sentence. It is "" if there is none.
+func DescribeSleep(r *api.Route, services map[string]*api.Service) string {
+	for _, name := range r.Effective.ServiceNames() {
+		if s := services[name]; s != nil && s.Status.Reason == api.ReasonSleeping && r.Effective.LeadsTo(name) {
+			return "app " + s.Spec.App + " is sleeping until the next request"
+		}
+	}
+
+	return ""
+}
+
 // checkService returns why a service cannot answer the requests of a rule, or the zero value.
 func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.ObjectCause {
 	if service == nil {
@@ -278,7 +293,7 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 	reason := cmp.Or(status.Reason, api.ReasonPodsNotReady)
 
 	switch {
-	case status.Endpoints > 0:
+	case status.Endpoints > 0, reason == api.ReasonSleeping:
 		return api.ObjectCause{}
 	case reason == api.ReasonPodsNotReady:
 		return newCause(ref, reason, "service "+ref.Name+" has no ready pod", details)

@@ -49,6 +49,11 @@ type Source struct {
 // Signal returns a Source that enqueues ref for every token received from c. It must be the
 // only reader of c.
 func Signal(c <-chan struct{}, ref api.Ref) Source {
+	return SignalRefs(c, func() []api.Ref { return []api.Ref{ref} })
+}
+
+// SignalRefs is like Signal, and enqueues all objects that refs returns.
+func SignalRefs(c <-chan struct{}, refs func() []api.Ref) Source {
 	return Source{
 		synced: func(context.Context) error { return nil },
 		subscribe: func(enqueue func(api.Ref)) func() {
@@ -63,7 +68,9 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 					case <-end:
 						return
 					case <-c:
-						enqueue(ref)
+						for _, ref := range refs() {
+							enqueue(ref)
+						}
 					}
 				}
 			}()

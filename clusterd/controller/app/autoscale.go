@@ -33,6 +33,7 @@ type load struct {
 	ready []podUsage
 	// hasStarting is true if more pods are about to become ready. Pods that fit no node or cannot run are not.
 	hasStarting bool
+	demand      *workload.Demand // nil if it is unknown
 }
 
 // computeLoad returns the load of an app. used has the usage of pods by UID.
@@ -85,7 +86,7 @@ func planScale(
 	estimates []estimate,
 	now time.Time,
 ) (replicas int, next []estimate) {
-	replicas = min(max(desired, api.Deref(s.Min)), s.Max)
+	replicas = min(max(desired, s.MinAwake()), s.Max)
 
 	longest := max(s.UpWindow.D(), s.DownWindow.D())
 	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool {
@@ -98,7 +99,7 @@ func planScale(
 	}
 
 	if down := selectWindow(next, s.DownWindow.D(), now); len(down) > 0 && slices.Max(down) < replicas {
-		return max(slices.Max(down), api.Deref(s.Min)), next
+		return max(slices.Max(down), s.MinAwake()), next
 	}
 
 	return replicas, next
@@ -122,15 +123,51 @@ func selectWindow(estimates []estimate, window time.Duration, now time.Time) (re
 	return replicas
 }
 
-// estimateReplicas returns how many replicas the load requires.
+// estimateReplicas returns how many replicas the load requires: the larger number of those for resources and for
+// requests.
+func estimateReplicas(s api.Scale, current int, l load) int {
+	required := s.MinAwake()
+	if s.UsesResources() {
+		required = max(required, estimateForResources(s, current, l))
+	}
+
+	if s.Requests != nil {
+		required = max(required, estimateForRequests(*s.Requests, current, l))
+	}
+
+	return min(required, s.Max)
+}
+
+// estimateForRequests returns how many replicas have the target number of open requests each. While an edge does
+// not answer, it never returns less than the current number. Requests that pile up because no pod is ready say
+// nothing about the load.
+func estimateForRequests(target, current int, l load) int {
+	if l.demand == nil || len(l.ready) == 0 {
+		return current
+	}
+
+	pods := l.demand.Average / float64(target)
+	if math.Abs(pods/float64(current)-1) <= scaleTolerance {
+		return current
+	}
+
+	required := int(math.Ceil(pods))
+	if len(l.demand.Unreachable) > 0 {
+		return max(required, current)
+	}
+
+	return required
+}
+
+// estimateForResources returns how many replicas the use of CPU and memory requires.
 //
 // Pods that a rollout or an eviction adds never raise the number: a pod does not need less memory because there
 // are more pods, so each increase would cause the next. They do count for a decrease, because they take a share of
 // the load. While pods start or the usage of some is unknown, it never returns less than the current number.
-func estimateReplicas(s api.Scale, current int, l load) int {
+func estimateForResources(s api.Scale, current int, l load) int {
 	stable := slices.DeleteFunc(slices.Clone(l.ready), func(pod podUsage) bool { return pod.isCanary })
 	if required := countForUsage(s, stable, min(len(stable), current)); required > current {
-		return min(required, s.Max)
+		return required
 	}
 
 	hasUnknown := slices.ContainsFunc(l.ready, func(pod podUsage) bool { return pod.used == nil })
@@ -138,9 +175,7 @@ func estimateReplicas(s api.Scale, current int, l load) int {
 		return current
 	}
 
-	required := countForUsage(s, l.ready, len(l.ready))
-
-	return min(max(required, api.Deref(s.Min)), current)
+	return min(countForUsage(s, l.ready, len(l.ready)), current)
 }
 
 // countForUsage returns how many replicas are required if n pods have the average usage of these: the larger number
@@ -204,7 +239,7 @@ func (p *planner) dropUnplacedReplicas() {
 	exceedsQuota := api.Deref(p.app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
 	if lacksRoom && ro.HeldSince.IsZero() { // a canary that is held waits for no pod
-		st.Desired = max(ro.Placed, api.Deref(scale.Min))
+		st.Desired = max(ro.Placed, scale.MinAwake())
 	}
 }
 
@@ -246,7 +281,7 @@ func newAutoscaler(c *client.Client) *autoscaler {
 
 // countReplicas returns how many replicas an app should have, and when to call it again.
 func (s *autoscaler) countReplicas(
-	ctx context.Context, app *api.App, pods []*api.Pod,
+	ctx context.Context, app *api.App, pods []*api.Pod, demand *workload.Demand,
 ) (replicas int, requeueAfter time.Duration) {
 	scaled := s.getApp(app.Meta.UID)
 	scaled.mu.Lock()
@@ -259,7 +294,13 @@ func (s *autoscaler) countReplicas(
 
 	scaled.measuredAt = now
 
-	l := computeLoad(app, pods, s.getUsage(ctx, app.Meta.Namespace), now)
+	var used map[string]*api.PodUsage
+	if app.Effective.Scale.UsesResources() {
+		used = s.getUsage(ctx, app.Meta.Namespace)
+	}
+
+	l := computeLoad(app, pods, used, now)
+	l.demand = demand
 	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, l, scaled.estimates, now)
 
 	return replicas, scaleInterval

@@ -37,6 +37,7 @@ type controller struct {
 	caches     *reconcile.Caches
 	scheduler  Scheduler // may be nil
 	autoscaler *autoscaler
+	demand     *demandMonitor
 	log        hclog.Logger
 
 	wroteApp     reconcile.Written
@@ -50,14 +51,15 @@ type controller struct {
 	roomFreedAt sync.Map // api.Ref -> time.Time
 }
 
-// NewLoop returns the app controller. Without a scheduler, pods are created without nodes.
-func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) reconcile.Loop {
+// NewLoops returns the loops of the app controller. Without a scheduler, pods are created without nodes.
+func NewLoops(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) []reconcile.Loop {
 	ctrl := &controller{
 		client:     c,
 		apps:       client.Of(c, api.Apps),
 		caches:     caches,
 		scheduler:  scheduler,
 		autoscaler: newAutoscaler(c),
+		demand:     newDemandMonitor(c, caches),
 		log:        log.Named("app"),
 	}
 
@@ -65,7 +67,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, lo
 		return workload.ListRefusal(a.Status.Refused)
 	})
 
-	return reconcile.Loop{
+	apps := reconcile.Loop{
 		Name:    "app",
 		Workers: 4,
 		Watch: []reconcile.Source{
@@ -96,6 +98,9 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, lo
 		},
 		Reconcile: ctrl.reconcile,
 	}
+	apps.Watch = append(apps.Watch, ctrl.demand.sources()...)
+
+	return []reconcile.Loop{apps, ctrl.demand.newLoop()}
 }
 
 // listAppsOfNode returns the apps that a change of a node may affect: those that have pods there, and
@@ -167,10 +172,11 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
 	state.ListServed = c.listServed
 	state.RoomFreedAt = c.trackStoppingPods(ref, pods, state.Now)
+	c.demand.observe(app, &state)
 
 	var nextScale time.Duration
-	if app.Effective.Scale != nil && !app.Meta.IsDeleting() {
-		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, app, pods)
+	if app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsSleeping() {
+		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, app, pods, state.Demand)
 	}
 
 	for replans := 0; ; replans++ {

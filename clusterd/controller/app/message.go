@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// describeStatus returns what the app waits for, for programs and for people. Both are "" if all pods
-// are ready.
+// describeStatus returns what the app waits for, for programs and for people. The reason is "" if all
+// pods are ready.
 func (p *planner) describeStatus() (reason api.Reason, message string) {
 	st := p.Status
 	ro := p.Status.Rollout
@@ -30,6 +30,10 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 		return ro.Cause.Reason, "rollout " + string(ro.Phase) + ": " + ro.Cause.Message + p.describeQuotaWait()
 	case st.Refused != nil:
 		return st.Refused.Reason, batch.DescribeRefusal(st.Refused)
+	case st.IsSleeping():
+		return api.ReasonSleeping, p.describeSleep()
+	case st.Ready >= p.desired && len(p.evictions) == 0 && p.silentEdge != "":
+		return "", "stays awake, because the edge of node " + p.silentEdge + " does not answer"
 	case st.Ready >= p.desired:
 		return p.describeEvictions()
 	}

@@ -74,6 +74,10 @@ func (p Plan) String() string {
 			fmt.Fprintf(&b, " on %s", pod.Spec.Target)
 		}
 
+		if pod.Spec.Wake != nil {
+			fmt.Fprintf(&b, " (awaited, preferably on %s)", pod.Spec.Wake.Node)
+		}
+
 		b.WriteByte('\n')
 	}
 
@@ -103,6 +107,10 @@ func writeStatus(b *strings.Builder, st api.AppStatus) {
 
 	if st.Failures > 0 {
 		fmt.Fprintf(b, " failures=%d", st.Failures)
+	}
+
+	if st.Unrouted {
+		b.WriteString(" unrouted")
 	}
 
 	if st.Epoch > 0 {

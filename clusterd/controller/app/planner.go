@@ -28,6 +28,7 @@ type planner struct {
 	nodePods   *nodePods // nil unless the app is per_node
 	names      podNames
 	missing    *api.Cause // the config or secret that the rollout waits for
+	silentEdge string     // a node that keeps an idle app awake, because its edge does not answer
 	update     api.Update
 	healthyFor time.Duration // how long a pod must be ready to count as healthy
 	// stableFor replaces healthyFor for pods in which no container has exited.
@@ -107,6 +108,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 
 	p.startRollout()
 	p.dropUnplacedReplicas()
+	p.planSleep()
 	p.observe()
 	p.stopOverduePods()
 
@@ -120,6 +122,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 		p.countPods(newPodSets(s.Pods, p.Status.Rollout.Revision))
 	}
 
+	p.markAwaitedPods()
 	p.updateVolumeProtection(app, s)
 	p.Status.Reason, p.Status.Message = p.describeStatus()
 
@@ -163,7 +166,7 @@ func planDeletion(app *api.App, s workload.State) (p Plan) {
 	return p
 }
 
-// countDesired returns how many pods an app needs now. For a per_node app it also returns the
+// countDesired returns how many pods an app needs now, unless it sleeps. For a per_node app it also returns the
 // nodes.
 func countDesired(app *api.App, s workload.State) (n int, nodes []string) {
 	spec := app.Effective
@@ -172,7 +175,7 @@ func countDesired(app *api.App, s workload.State) (n int, nodes []string) {
 		nodes = selectNodes(app, s)
 		return len(nodes), nodes
 	case spec.Scale != nil:
-		return min(max(cmp.Or(s.Scaled, app.Status.Desired), api.Deref(spec.Scale.Min)), spec.Scale.Max), nil
+		return min(max(cmp.Or(s.Scaled, app.Status.Desired), spec.Scale.MinAwake()), spec.Scale.Max), nil
 	}
 
 	return api.Deref(spec.Replicas), nil

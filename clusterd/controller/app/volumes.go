@@ -122,7 +122,7 @@ func (p *Plan) updateVolumeProtection(app *api.App, s workload.State) {
 // isVolumeOfOrdinal reports whether one of the ordinals of an app has the volume for itself.
 func isVolumeOfOrdinal(app *api.App, name string) bool {
 	isShared := slices.Contains(app.Effective.VolumeNames(0), name)
-	return !isShared && slices.Contains(app.Effective.VolumeNames(api.Desired(app)), name)
+	return !isShared && slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), name)
 }
 
 // growVolumes enlarges the volumes of ordinals that have a pod.

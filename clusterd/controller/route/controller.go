@@ -292,6 +292,10 @@ func (u *update) findProblem() (api.Reason, string) {
 		return problems[0].Reason, problems[0].Message
 	}
 
+	if message := explain.DescribeSleep(u.Route, services); message != "" {
+		return api.ReasonSleeping, message
+	}
+
 	return "", ""
 }
 

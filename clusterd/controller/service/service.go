@@ -36,6 +36,8 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 		}
 	}
 
+	isSleeping := app != nil && app.Status.IsSleeping()
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
 		if !isEndpoint(pod, isListed[pod.Meta.UID]) {
@@ -52,6 +54,8 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 			continue
 		}
 
+		e.Draining = e.Draining || isSleeping // before the pods stop, so that edges can confirm it
+
 		wanted[pod.Meta.UID] = e
 		if !e.Draining {
 			p.status.Endpoints++
@@ -65,11 +69,37 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 	p.updateSlices(sliceTemplate{
 		owner:  api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name),
 		labels: svc.Meta.Labels,
-		spec:   api.EndpointsSpec{Service: svc.Meta.Name},
+		spec:   newSliceSpec(svc, app),
 		name:   func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
 	}, existing, wanted)
 
 	return p
+}
+
+// newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
+func newSliceSpec(svc *api.Service, app *api.App) api.EndpointsSpec {
+	spec := api.EndpointsSpec{Service: svc.Meta.Name}
+	if app == nil || app.Meta.IsDeleting() {
+		return spec
+	}
+
+	spec.ReportsDemand = app.Effective.FollowsDemand()
+	if !app.Effective.CanSleep() {
+		return spec
+	}
+
+	wakePorts := map[string]int{}
+	for name := range svc.Effective.Ports {
+		if port, err := svc.Effective.TargetPort(name, app.Effective.AllPorts()); err == nil {
+			wakePorts[name] = port
+		}
+	}
+
+	if len(wakePorts) > 0 { // the store returns an empty map as nil
+		spec.WakePorts = wakePorts
+	}
+
+	return spec
 }
 
 // isStopping reports whether a pod gets no new connections because it stops.
@@ -124,7 +154,9 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 		return api.ReasonAppMissing, fmt.Sprintf("there is no app %s in namespace %s", name, svc.Meta.Namespace)
 	case app.Meta.IsDeleting():
 		return api.ReasonDeleting, fmt.Sprintf("app %s is being deleted", name)
-	case api.Desired(app) == 0:
+	case app.Status.IsSleeping():
+		return api.ReasonSleeping, fmt.Sprintf("app %s is sleeping; the next request through a route wakes it", name)
+	case api.DesiredAwake(app) == 0:
 		return api.ReasonNoReplicas, fmt.Sprintf("app %s has replicas = 0", name)
 	case app.Status.Reason != "":
 		return api.ReasonPodsNotReady, fmt.Sprintf("no pod of app %s is ready: %s", name, app.Status.Message)

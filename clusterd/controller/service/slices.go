@@ -44,6 +44,10 @@ func (p plan) String() string {
 			}
 		}
 
+		for _, name := range slices.Sorted(maps.Keys(s.Spec.WakePorts)) {
+			fmt.Fprintf(&b, " wakes:%d", s.Spec.WakePorts[name])
+		}
+
 		b.WriteByte('\n')
 	}
 
@@ -102,14 +106,21 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	addresses, found := keepEndpoints(t, byName, wanted)
 	addresses = addEndpoints(addresses, wanted)
 
+	if len(addresses) == 0 {
+		addresses = append(addresses, nil)
+	}
+
 	for n, list := range addresses {
 		current := byName[t.name(n)]
+		next := t.newSlice(n, list)
+		wakesApp := n == 0 && len(t.spec.WakePorts) > 0 // edges need the slice even without a pod
+
 		switch {
-		case current == nil && len(list) == 0:
+		case current == nil && len(list) == 0 && !wakesApp:
 		case len(list) == 0 && n > 0:
 			p.remove = append(p.remove, current)
-		case current == nil || !reflect.DeepEqual(current.Spec.Addresses, list):
-			p.put = append(p.put, t.newSlice(n, list))
+		case current == nil || !reflect.DeepEqual(current.Spec, next.Spec):
+			p.put = append(p.put, next)
 		}
 	}
 

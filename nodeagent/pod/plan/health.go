@@ -305,6 +305,10 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			delay = state.startupDelay(delay)
 		}
 
+		if c.isAwaited(kind) && p.pod.Spec.Wake != nil {
+			delay = min(delay, state.wakeDelay())
+		}
+
 		dueAt := state.nextAt(r.StartedAt, delay)
 		if !p.hasReached(dueAt) {
 			p.requeueAt(dueAt)
@@ -341,4 +345,10 @@ func (s CheckState) startupDelay(interval time.Duration) time.Duration {
 	const firstDelay = 10 * time.Millisecond
 
 	return min(firstDelay+min(s.LastAt.Sub(s.FirstAt), interval), interval)
+}
+
+// wakeDelay limits startupDelay in a pod for which requests wait. They wait at most 25 ms, or 5%, longer than the
+// program needs to start. That takes about 100 checks for a start of 30 s.
+func (s CheckState) wakeDelay() time.Duration {
+	return max(25*time.Millisecond, s.LastAt.Sub(s.FirstAt)/20)
 }

@@ -157,6 +157,22 @@ func (m *Manager) AskEdges(
 // listEdges returns the sorted names of the nodes that must serve routes. Nodes that are known to have no agent are
 // left out, so that one broken machine does not block the changes of all routes.
 func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
+	all, err := listDeclaredEdges(snap)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, node := range all {
+		if _, err := m.Tunnels.Client(node.Meta.Name); err == nil || node.Status.Health.Schedulable() {
+			nodes = append(nodes, node.Meta.Name)
+		}
+	}
+
+	return nodes, nil
+}
+
+// listDeclaredEdges returns the nodes that edge.nodes of the network selects, sorted by name.
+func listDeclaredEdges(snap *state.Snapshot) (edges []*api.Node, err error) {
 	network, err := snap.Network()
 	if err != nil {
 		return nil, err
@@ -168,15 +184,12 @@ func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 	}
 
 	for _, node := range all {
-		_, tunnelErr := m.Tunnels.Client(node.Meta.Name)
-		mayHaveAgent := tunnelErr == nil || node.Status.Health.Schedulable()
-
-		if mayHaveAgent && network.Effective.IsEdge(node.Meta.Labels) {
-			nodes = append(nodes, node.Meta.Name)
+		if network.Effective.IsEdge(node.Meta.Labels) {
+			edges = append(edges, node)
 		}
 	}
 
-	return nodes, nil
+	return edges, nil
 }
 
 // waitForEdge asks a node until it serves the route, has a lasting problem, or the deadline has passed.

@@ -432,6 +432,7 @@ type dryRun struct {
 	missing []missingContent
 	binary  []api.ContentUse
 	volumes []api.PlanWarning
+	routes  []api.PlanWarning
 	quota   []api.QuotaEffect
 	powers  api.PodPowers // of the namespace
 }
@@ -469,6 +470,11 @@ func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
 	}
 
 	d.volumes, err = findVolumeWarnings(t, d.next)
+	if err != nil {
+		return err
+	}
+
+	d.routes, err = findRouteWarnings(t.Base(), d.old, d.next)
 	if err != nil {
 		return err
 	}
@@ -518,7 +524,7 @@ func (h *Handler) planEffects(r *httpapi.Request, run *dryRun, p *writePlan) err
 
 	p.warnMissingContents(run.next.Meta.Namespace, run.missing)
 	p.warnBinaryVariables(run.next.Meta.Namespace, run.binary)
-	p.Warnings = append(p.Warnings, run.volumes...)
+	p.Warnings = slices.Concat(p.Warnings, run.volumes, run.routes)
 
 	next, err := run.next.Typed()
 	if err != nil {

@@ -82,7 +82,7 @@ func findVolumeWarnings(t *admission.Txn, o *state.Object) ([]api.PlanWarning, e
 			return nil, err
 		}
 
-		replicas = api.Desired(app)
+		replicas = api.DesiredAwake(app)
 	}
 
 	if replicas == 0 {
@@ -156,7 +156,7 @@ func findOtherWriters(
 		}
 
 		app.Effective.EachWrittenVolume(func(_, volume string) {
-			if field, isShared := fields[volume]; isShared && api.Desired(app) > 0 {
+			if field, isShared := fields[volume]; isShared && api.DesiredAwake(app) > 0 {
 				warnings = append(warnings, api.NewSecondWriterWarning(field, volume, other.Ref()))
 			}
 		})

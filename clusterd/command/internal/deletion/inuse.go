@@ -130,7 +130,7 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 	}
 
 	for _, a := range apps {
-		if usesObject(a.Effective.PodTemplate, ref, api.Desired(a)) {
+		if usesObject(a.Effective.PodTemplate, ref, api.DesiredAwake(a)) {
 			users = append(users, "app/"+a.Meta.Name)
 		}
 	}

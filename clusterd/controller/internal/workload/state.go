@@ -29,6 +29,10 @@ type State struct {
 	ListServed func(node string) []*api.Pod
 	// Scaled is the number of replicas that the autoscaler has calculated, or 0.
 	Scaled int
+	// Demand has the requests of an app that scales by them, or nil if they are unknown.
+	Demand *Demand
+	// IsUnrouted is true for an app that scales by requests, although no route leads to it.
+	IsUnrouted bool
 	// Refused has the objects that the API refused when the previous plan was applied.
 	Refused batch.Refusals
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
@@ -38,6 +42,15 @@ type State struct {
 	// ResumedAt is when this server began to lead, or when its last stall has ended.
 	ResumedAt time.Time
 	Now       time.Time
+}
+
+// Demand is what all edges have reported about the requests of an app.
+type Demand struct {
+	At          time.Time // when they were asked
+	UsedAt      time.Time // when a request was last open; zero if no edge serves the app
+	Average     float64   // number of open requests
+	HasPods     bool      // an edge would send the next request to a pod
+	Unreachable []string  // nodes whose requests are missing
 }
 
 // catchUpTime is how long agents may need to report the statuses that have changed while no leader ran.

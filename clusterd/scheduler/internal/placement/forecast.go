@@ -30,7 +30,7 @@ func NewWorkload(o api.Any, powers api.PodPowers) (w Workload, err error) {
 			isPerNode: api.Deref(v.Effective.PerNode),
 		}
 		if v.Effective.Scale != nil {
-			w.pods = api.Deref(v.Effective.Scale.Min)
+			w.pods = v.Effective.Scale.MinAwake()
 		}
 	case *api.Job:
 		w = Workload{

@@ -122,7 +122,7 @@ type class struct {
 func (s *State) newClass(r *request) *class {
 	c := &class{request: r}
 	q := &query{State: s, request: r}
-	hasScores := len(r.prefer) > 0 || s.failures[r.revision] != nil
+	hasScores := len(r.prefer) > 0 || r.lastNode != "" || s.failures[r.revision] != nil
 	for i := range s.nodes {
 		if !r.isAllowed(s.nodes[i].name) || !q.mayFit(i) {
 			continue

@@ -34,6 +34,7 @@ type request struct {
 	revision string // key of the pods of the same revision: namespace/app@revision
 	priority int
 	target   string // the only node that is allowed, or ""
+	lastNode string // that had the images when the app fell asleep, or ""
 
 	needs []api.NodeCapability
 
@@ -80,6 +81,11 @@ func newRequest(pod *api.Pod) *request {
 	r.target = pod.Spec.Target
 	if r.target != "" {
 		r.key += " on " + r.target
+	}
+
+	r.lastNode = api.Deref(pod.Spec.Wake).Node
+	if r.lastNode != "" {
+		r.key += " last on " + r.lastNode
 	}
 
 	return r

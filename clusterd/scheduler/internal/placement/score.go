@@ -13,8 +13,10 @@ import (
 // so that neither is used up alone. Each pod of the same revision on the node outweighs that. Preferred labels,
 // recent failures and pods in the same domain weigh more, in this order, so an app is spread first. Pods of
 // other revisions count little, because they disappear after a rollout. Failures of other revisions do not
-// count, because a bad image says nothing about a node.
+// count, because a bad image says nothing about a node. The node on which an app fell asleep outweighs only the
+// free resources: requests would wait while another one pulls the images.
 const (
+	bonusLastNode      = 250
 	penaltyPodOnNode   = 300
 	penaltyOtherOnNode = 30 // other revisions of the app
 	bonusPreferred     = 10_000
@@ -72,6 +74,10 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 		if have, ok := s.nodes[i].labels[label]; api.Selects(value, have, ok) {
 			score += bonusPreferred
 		}
+	}
+
+	if s.nodes[i].name == r.lastNode {
+		score += bonusLastNode
 	}
 
 	return score - float32(min(s.failures[r.revision][i], maxScoredFailures))*penaltyFailure

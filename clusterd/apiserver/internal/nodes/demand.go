@@ -1,0 +1,173 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Apps that scale by requests depend on what edges report. A hostile edge can wake such an app, keep it awake, or
+// raise it to scale.max, for which its quota has room. It cannot hide the requests of other edges.
+
+// maxEdgeSilence is how long a node that is neither ready nor dead counts as unreachable. Its edge outlives the
+// agent, and may still serve. But one broken machine must not keep all apps awake for ever.
+const maxEdgeSilence = time.Hour
+
+// ServeDemand answers GET /v1/demand with the requests that all edges have open.
+func (m *Manager) ServeDemand(w http.ResponseWriter, r *httpapi.Request) error {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Apps}); err != nil {
+		return err
+	}
+
+	if m.Tunnels == nil {
+		return errNoTunnels()
+	}
+
+	snap, err := r.Latest(m.Cache)
+	if err != nil {
+		return err
+	}
+
+	edges, err := listDeclaredEdges(snap)
+	if err != nil {
+		return err
+	}
+
+	r.ReleaseSlots()
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.sumDemand(r.Context(), snap, edges)))
+
+	return nil
+}
+
+// sumDemand asks the nodes, and adds up their reports about the services that exist.
+func (m *Manager) sumDemand(ctx context.Context, snap *state.Snapshot, edges []*api.Node) (answer api.DemandAnswer) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+
+	byService := map[api.Ref]api.Demand{}
+	for _, node := range edges {
+		wg.Go(func() {
+			var report api.DemandAnswer
+			err := m.readFromAgent(ctx, node.Meta.Name, "/v1/demand", &report)
+
+			mu.Lock()
+			defer mu.Unlock()
+
+			switch {
+			case err == nil:
+				addDemand(byService, report.Items, snap)
+			case mayServe(node.Status.Health):
+				m.Log.Debug("request for the demand failed", "node", node.Meta.Name, "error", err)
+				answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
+			}
+		})
+	}
+
+	wg.Wait()
+
+	slices.Sort(answer.Unreachable)
+	answer.Items = slices.AppendSeq([]api.Demand{}, maps.Values(byService))
+	slices.SortFunc(answer.Items, func(a, b api.Demand) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Service, b.Service))
+	})
+
+	return answer
+}
+
+// addDemand adds the report of one node to the sums by service.
+func addDemand(sums map[api.Ref]api.Demand, report []api.Demand, snap *state.Snapshot) {
+	now := time.Now()
+
+	for _, d := range report {
+		reported.Bound(&d, now, now)
+
+		ref := api.Services.Ref(d.Namespace, d.Service)
+		if sum, exists := sums[ref]; exists {
+			sums[ref] = sum.Plus(d)
+		} else if service := snap.Get(state.Services.Key(ref.Namespace, ref.Name)); service != nil && service.Ref() == ref {
+			sums[ref] = d
+		}
+	}
+}
+
+// mayServe reports whether the edge of a node that does not answer counts as busy.
+func mayServe(health api.NodeHealth) bool {
+	switch health.Verdict {
+	case api.VerdictReady:
+		return true
+	case api.VerdictDead, api.VerdictLeft:
+		return false
+	default:
+		return time.Since(health.Since) < maxEdgeSilence
+	}
+}
+
+// ServeWake answers POST /v1/nodes/{name}/wake, with which an edge asks for the pods of sleeping apps.
+func (m *Manager) ServeWake(w http.ResponseWriter, r *httpapi.Request) error {
+	const maxBody = 32 << 10
+
+	node := r.PathValue("name")
+	if err := auth.AuthorizeNode(r.By, node); err != nil {
+		return err
+	}
+
+	request, err := httpapi.DecodeBody[api.WakeRequest](w, r, maxBody, httpapi.CheckerFor(r.By))
+	if err != nil {
+		return err
+	}
+
+	if n := len(request.Services); n > api.MaxWakes {
+		return api.Errorf(api.BadRequest, "services must have at most %d entries, got %d", api.MaxWakes, n)
+	}
+
+	_, err = m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
+		if err := checkEdge(t.Base(), node); err != nil {
+			return err
+		}
+
+		var errs []error
+		for _, service := range request.Services {
+			errs = append(errs, admission.WakeApp(t, service))
+		}
+
+		return errors.Join(errs...)
+	})
+	if err != nil {
+		return err
+	}
+
+	w.WriteHeader(http.StatusNoContent)
+
+	return nil
+}
+
+// checkEdge returns an error unless a node serves routes.
+func checkEdge(snap *state.Snapshot, name string) error {
+	network, err := snap.Network()
+	if err != nil {
+		return err
+	}
+
+	node := snap.Get(state.Nodes.Key("", name))
+	if node == nil {
+		return snap.Missing(state.Nodes.Ref("", name))
+	}
+
+	if !network.Effective.IsEdge(node.Meta.Labels) {
+		return api.Errorf(api.Denied, "node %s serves no routes, so it cannot wake apps", name)
+	}
+
+	return nil
+}

@@ -1,0 +1,175 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
+
+const (
+	// demandInterval is the time between two questions to the edges.
+	demandInterval = 5 * time.Second
+	// byTarget is the index of routes by the services that get their requests.
+	byTarget = "target"
+)
+
+// demandMonitor asks the edges for the requests of all apps at once. It has a loop of its own, so that a slow edge
+// delays no plan, least of all that of an app that wakes.
+type demandMonitor struct {
+	client   *client.Client
+	caches   *reconcile.Caches
+	measured wait.Signal
+
+	answeredAt time.Time
+	latest     atomic.Pointer[measurement] // nil after a failure
+}
+
+// measurement is one answer of all edges.
+type measurement struct {
+	at          time.Time
+	byService   map[api.Ref]api.Demand
+	unreachable []string
+}
+
+func newDemandMonitor(c *client.Client, caches *reconcile.Caches) *demandMonitor {
+	caches.Routes.AddIndex(byTarget, func(r *api.Route) []string {
+		return slices.DeleteFunc(
+			r.Effective.ServiceNames(),
+			func(name string) bool { return !r.Effective.LeadsTo(name) },
+		)
+	})
+
+	return &demandMonitor{client: c, caches: caches, measured: wait.NewSignal()}
+}
+
+// needsDemand reports whether the plan of an app depends on the next measurement. A sleeping app without pods
+// waits for a wake instead.
+func needsDemand(app *api.App) bool { return app.Effective.FollowsDemand() && app.Status.Desired > 0 }
+
+// newLoop returns the loop that measures while an app needs it.
+func (m *demandMonitor) newLoop() reconcile.Loop {
+	start := func(app *api.App) []api.Ref {
+		if !needsDemand(app) {
+			return nil
+		}
+
+		return []api.Ref{api.Apps.Ref("", "")} // stands for all apps
+	}
+
+	return reconcile.Loop{Name: "demand", Watch: []reconcile.Source{m.caches.Apps.Refs(start)}, Reconcile: m.measure}
+}
+
+func (m *demandMonitor) measure(ctx context.Context, _ api.Ref) (requeueAfter time.Duration, err error) {
+	if left := demandInterval - time.Since(m.answeredAt); left > 0 {
+		return left, nil
+	}
+
+	if !slices.ContainsFunc(m.caches.Apps.List(), needsDemand) {
+		m.latest.Store(nil)
+		return 0, nil
+	}
+
+	next := &measurement{at: api.Now(), byService: map[api.Ref]api.Demand{}}
+
+	var answer api.DemandAnswer
+	if err := m.client.Call(ctx, http.MethodGet, "/v1/demand", nil, nil, &answer); err != nil {
+		m.latest.Store(nil)
+		return 0, fmt.Errorf("ask the edges for their requests: %w", err)
+	}
+
+	next.unreachable = answer.Unreachable
+	for _, d := range answer.Items {
+		next.byService[api.Services.Ref(d.Namespace, d.Service)] = d
+	}
+
+	m.answeredAt = time.Now()
+	m.latest.Store(next)
+	m.measured.Notify()
+
+	return demandInterval, nil
+}
+
+// sources returns what enqueues apps when the results of observe may have changed.
+func (m *demandMonitor) sources() []reconcile.Source {
+	return []reconcile.Source{
+		reconcile.SignalRefs(m.measured, m.listMaySleep),
+		m.caches.Services.Refs(m.listAppOf),
+		m.caches.Routes.Refs(func(r *api.Route) (refs []api.Ref) {
+			for _, name := range r.Effective.ServiceNames() {
+				refs = append(refs, m.listAppOf(m.caches.Services.Get(r.Meta.Namespace, name))...)
+			}
+
+			return refs
+		}),
+	}
+}
+
+// listMaySleep returns the apps that a measurement can put to sleep.
+func (m *demandMonitor) listMaySleep() (refs []api.Ref) {
+	for _, app := range m.caches.Apps.List() {
+		if app.Effective.CanSleep() && needsDemand(app) {
+			refs = append(refs, batch.RefOf(api.Apps, app))
+		}
+	}
+
+	return refs
+}
+
+// listAppOf returns the app of a service if it follows the demand. The service may be nil.
+func (m *demandMonitor) listAppOf(service *api.Service) []api.Ref {
+	if service == nil {
+		return nil
+	}
+
+	app := m.caches.Apps.Get(service.Meta.Namespace, service.Effective.App)
+	if app == nil || !app.Effective.FollowsDemand() {
+		return nil
+	}
+
+	return []api.Ref{batch.RefOf(api.Apps, app)}
+}
+
+// observe adds the requests and the routes of an app to its state.
+func (m *demandMonitor) observe(app *api.App, state *workload.State) {
+	if !app.Effective.FollowsDemand() {
+		return
+	}
+
+	services := m.caches.Services.By("app", app.Meta.Namespace, app.Meta.Name)
+	state.IsUnrouted = !slices.ContainsFunc(services, func(s *api.Service) bool {
+		return len(m.caches.Routes.By(byTarget, s.Meta.Namespace, s.Meta.Name)) > 0
+	})
+
+	if latest := m.latest.Load(); latest != nil {
+		state.Demand = latest.sum(services)
+	}
+}
+
+// sum returns the demand of an app with these services.
+func (m *measurement) sum(services []*api.Service) *workload.Demand {
+	sum := &workload.Demand{At: m.at, Unreachable: m.unreachable}
+	for _, service := range services {
+		d, isServed := m.byService[batch.RefOf(api.Services, service)]
+		if !isServed {
+			continue
+		}
+
+		sum.UsedAt = selectLatest(sum.UsedAt, m.at.Add(-time.Duration(d.IdleSeconds)*time.Second))
+		sum.Average += float64(d.Average) / 1000
+		sum.HasPods = sum.HasPods || d.HasPods
+	}
+
+	return sum
+}
+
+func selectLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
