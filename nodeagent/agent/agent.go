@@ -20,6 +20,7 @@
 //	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
 //	GET    /v1/daemon/profile?type=cpu&duration=5s
 //	GET    /v1/usage
+//	GET    /v1/demand                                             open requests at the edge
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx:1&digest=sha256:…   returns an OCI layout tar
@@ -116,6 +117,8 @@ type Config struct {
 	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
 	// May be nil.
 	TakeTraffic func(context.Context) (*series.Counts, error)
+	// ReadDemand returns the requests that the edge has for apps that scale by them. May be nil.
+	ReadDemand func(context.Context) ([]api.Demand, error)
 	// FillStatus sets the parts of the node's status that others own. May be nil.
 	FillStatus func(*api.NodeStatus)
 	// StatusChanged is notified when Keys, FillStatus or NetworkStatus have something new. May be nil.

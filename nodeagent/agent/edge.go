@@ -96,3 +96,18 @@ func findTail(ctx context.Context, path string, q logfile.Query, isSelected func
 
 	return times[0]
 }
+
+// serveDemand answers GET /v1/demand. It fails if the edge does not answer, which servers take for requests.
+func (a *Agent) serveDemand(w http.ResponseWriter, r *http.Request) (err error) {
+	var answer api.DemandAnswer
+
+	if a.cfg.ReadDemand != nil {
+		if answer.Items, err = a.cfg.ReadDemand(r.Context()); err != nil {
+			return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", a.cfg.Name, err)
+		}
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(answer)
+}

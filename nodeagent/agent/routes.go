@@ -35,6 +35,7 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
 	handle("GET /v1/usage", a.usage.serve)
+	handle("GET /v1/demand", a.serveDemand)
 	handle("GET /v1/series", a.series.serve)
 	handle("GET /v1/images", a.serveImages)
 	handle("GET /v1/images/archive", a.serveArchive)

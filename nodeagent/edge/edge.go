@@ -16,6 +16,7 @@
 //	page.go     fixed responses and error pages
 //	budget.go   slots for open requests and websockets
 //	body.go     limit and buffers of bodies
+//	sleep.go    requests that wait for a sleeping app, and counts for scaling
 //	stream.go   bodies on their way
 //	upgrade.go  websockets and other protocols
 //	observe.go  metrics and access log
@@ -114,6 +115,9 @@ type Proxy struct {
 	streamPause    time.Duration         // after which a silent body of unknown length counts as a stream
 	readAheadDelay time.Duration         // for a client to take a response, before it is buffered
 
+	holdTimeout time.Duration // for a sleeping app to get a pod
+	held        wait.Signal   // notified when a request waits for one
+
 	clients limit.Connections
 	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
 
@@ -152,6 +156,8 @@ func New(config Config) *Proxy {
 		encoders:       limit.NewShares[string](tenth/16 + 1),
 		streamPause:    5 * time.Second,
 		readAheadDelay: time.Second,
+		holdTimeout:    defaultHold,
+		held:           wait.NewSignal(),
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.checkOutside = func(a netip.Addr) error { return p.table.Load().checkOutside(a) }

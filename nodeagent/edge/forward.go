@@ -46,6 +46,11 @@ func (x *exchange) forward() *failure {
 	}
 
 	defer slots.release(x.backend)
+	defer x.endDemand()
+
+	if failed := x.admitToSleepingApp(x.backend); failed != nil {
+		return failed
+	}
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
 	defer stopTimeout()
@@ -57,7 +62,7 @@ func (x *exchange) forward() *failure {
 
 	x.startMirrors(out)
 
-	resp, err := x.sendWithRetries(ctx, out, stickyID)
+	resp, err := x.sendWhenAwake(ctx, out, stickyID)
 	if err != nil {
 		return x.classify(ctx, err)
 	}
@@ -241,6 +246,8 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 		if x.pod, err = x.pickPod(x.backend, stickyID, failed); err != nil {
 			return nil, err
 		}
+
+		x.beginDemand()
 
 		resp, err := x.send(ctx, out)
 		if shouldPickAgain(ctx, err) {

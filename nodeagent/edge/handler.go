@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/demand"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -45,6 +46,7 @@ type exchange struct {
 	rule    *rule
 	backend *backend
 	pod     *upstream.Pod
+	meter   *demand.Meter // that counts the request; nil until the access rules have allowed it
 
 	status  int // 0 until the response has begun
 	bytes   int64

@@ -211,6 +211,8 @@ type backend struct {
 	source serviceState
 	app    atomic.Pointer[string] // nil if the service or its port does not exist
 	pods   upstream.Pool
+
+	scaling scaling
 }
 
 // update sets the ready pods, and returns those that it removed.
@@ -225,13 +227,18 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
 		b.app.Store(nil)
+		b.scaling.update(nil, "", false)
+
 		return b.pods.Set(nil)
 	}
 
 	targets := listReadyTargets(s.endpoints, port, isOnLoopback)
 	b.app.Store(&s.service.Effective.App)
 
-	return b.pods.Set(targets)
+	removed := b.pods.Set(targets)
+	b.scaling.update(s.endpoints, port, len(targets) > 0)
+
+	return removed
 }
 
 // listReadyTargets returns the pods that have the named port, and accept new requests.

@@ -54,9 +54,12 @@ func (g *group) adopt(ctx context.Context) {
 	}
 }
 
-// add adds a process, and notices when it starts to drain or exits.
+// add adds a process, relays its wakes, and notices when it starts to drain or exits.
 func (g *group) add(ctx context.Context, p *instance) {
 	g.instances = append(g.instances, p)
+
+	ctx, p.stopWatching = context.WithCancel(ctx)
+	go g.relayWakes(ctx, p)
 	go func() {
 		if _, err := p.call(ctx, requestDraining, nil); err == nil {
 			p.isDraining.Store(true)

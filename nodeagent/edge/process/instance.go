@@ -40,6 +40,8 @@ type instance struct {
 	socket string
 	client *http.Client
 
+	stopWatching func() // ends the requests that wait for the process
+
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
@@ -63,9 +65,10 @@ func newInstance(handle *detached.Process, socket string) *instance {
 	}
 
 	return &instance{
-		Process: handle,
-		socket:  socket,
-		client:  &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
+		Process:      handle,
+		socket:       socket,
+		stopWatching: func() {},
+		client:       &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
 	}
 }
 
@@ -239,6 +242,7 @@ func (p *instance) remove() {
 
 // release closes the handles of the process.
 func (p *instance) release() {
+	p.stopWatching()
 	p.client.CloseIdleConnections()
 	p.Release()
 }

@@ -33,6 +33,8 @@ const (
 	requestFallback = "PUT /fallback" // objects for an edge that has none yet
 	requestDraining = "GET /draining" // responds when the edge stops accepting connections
 	requestHealth   = "GET /health"
+	requestDemand   = "GET /demand"
+	requestWakes    = "POST /wakes" // responds when requests wait for sleeping apps
 	requestMetrics  = "GET /metrics"
 	requestTraffic  = "POST /traffic" // takes the counts of requests
 )
@@ -244,6 +246,8 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 	})
 	mux.HandleFunc(requestHealth, func(w http.ResponseWriter, _ *http.Request) { c.writeStatus(w) })
 	mux.HandleFunc(requestTraffic, c.serveTraffic)
+	mux.HandleFunc(requestDemand, c.serveDemand)
+	mux.HandleFunc(requestWakes, c.serveWakes)
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
 
 	return mux

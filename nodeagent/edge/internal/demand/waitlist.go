@@ -1,0 +1,80 @@
+package demand
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// WakeInterval is the time after which a wake is requested again while requests still wait. The first request may
+// have found no server, or an app that was not asleep yet.
+const WakeInterval = time.Second
+
+// Waitlist holds requests while a service has no pod. The zero value holds none.
+type Waitlist struct {
+	mu      sync.Mutex
+	release chan struct{} // nil while it holds no requests
+	waiting int
+	askedAt time.Time
+}
+
+// SetHolding starts to hold requests, or releases all of them.
+func (w *Waitlist) SetHolding(isHolding bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	switch {
+	case isHolding && w.release == nil:
+		w.release = make(chan struct{})
+		w.askedAt = time.Time{}
+	case !isHolding && w.release != nil:
+		close(w.release)
+		w.release = nil
+	}
+}
+
+// IsHolding reports whether Wait would block.
+func (w *Waitlist) IsHolding() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	return w.release != nil
+}
+
+// Wait blocks until the requests are released, or ctx ends. It calls notify if the caller is the first to wait.
+func (w *Waitlist) Wait(ctx context.Context, notify func()) {
+	w.mu.Lock()
+	release := w.release
+	w.waiting++
+	isFirst := w.waiting == 1
+	w.mu.Unlock()
+
+	if release != nil {
+		if isFirst {
+			notify()
+		}
+
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+	}
+
+	w.mu.Lock()
+	w.waiting--
+	w.mu.Unlock()
+}
+
+// TakeWake reports whether the caller must ask for a wake now. It returns true at most once in WakeInterval.
+func (w *Waitlist) TakeWake() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.release == nil || w.waiting == 0 || time.Since(w.askedAt) < WakeInterval {
+		return false
+	}
+
+	w.askedAt = time.Now()
+
+	return true
+}

@@ -1,0 +1,93 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
+
+const (
+	// maxDemandResponse is what servers accept. A compromised edge must not exhaust the agent's memory.
+	maxDemandResponse = 4 << 20
+	// wakePause is the time between two wakes, so that a compromised edge cannot flood the servers.
+	wakePause   = 50 * time.Millisecond
+	wakeTimeout = 3 * time.Second
+)
+
+func (c *controlServer) serveDemand(w http.ResponseWriter, _ *http.Request) {
+	_ = json.NewEncoder(w).Encode(c.proxy.ReadDemand()) // fails only if the agent has gone
+}
+
+func (c *controlServer) serveWakes(w http.ResponseWriter, r *http.Request) {
+	_ = json.NewEncoder(w).Encode(c.proxy.WaitForWakes(r.Context()))
+}
+
+// ReadDemand returns the requests that the edge has for apps that scale by them. It is empty if no edge runs.
+func (m *Manager) ReadDemand(ctx context.Context) (demand []api.Demand, err error) {
+	m.mu.Lock()
+	last := m.result
+	m.mu.Unlock()
+
+	switch {
+	case last.instance != nil:
+		err = last.instance.read(ctx, requestDemand, &demand)
+	case last.revision == 0:
+		err = errors.New("the agent has just started, and an edge of the previous one may run")
+	}
+
+	return demand, err
+}
+
+// read sends a request to the control socket, and decodes the response.
+func (p *instance) read(ctx context.Context, request string, out any) error {
+	text, err := p.call(ctx, request, nil)
+	if err != nil {
+		return err
+	}
+
+	if len(text) > maxDemandResponse {
+		return fmt.Errorf("%s: the response must have at most %d bytes, got %d", request, maxDemandResponse, len(text))
+	}
+
+	return json.Unmarshal(text, out)
+}
+
+// relayWakes asks a server to wake the apps for which a process holds requests, until ctx ends. The process names
+// them again while it does, so nothing is retried here.
+func (g *group) relayWakes(ctx context.Context, p *instance) {
+	hasFailed := false
+
+	for pause := time.Duration(0); wait.Sleep(ctx, pause) == nil; {
+		var services []api.Ref
+		if err := p.read(ctx, requestWakes, &services); err != nil {
+			pause = checkInterval // the updates find out whether it has crashed
+			continue
+		}
+
+		err := g.cfg.wakeApps(ctx, services[:min(len(services), api.MaxWakes)])
+		if err != nil && !hasFailed && ctx.Err() == nil {
+			g.cfg.Log.Warn("sleeping app not woken; its requests wait", "error", err)
+		}
+
+		hasFailed = err != nil
+		pause = wakePause
+	}
+}
+
+func (c Config) wakeApps(ctx context.Context, services []api.Ref) error {
+	ctx, cancel := context.WithTimeout(ctx, wakeTimeout)
+	defer cancel()
+
+	path := client.Path(api.Nodes.Info(), "", c.Node) + "/wake"
+
+	return c.Client.Call(ctx, http.MethodPost, path, nil, api.WakeRequest{Services: services}, nil)
+}
