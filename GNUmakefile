@@ -105,11 +105,12 @@ test-vm: deps build images-test ## Test the packages and the operator's guide in
 	@go run $(ASROOT) ./internal/test/vmtest
 
 .PHONY: bench
-bench: build images installed ## Run the benchmarks of API, scheduler, plans and pod starts
+bench: build images installed ## Run the benchmarks of API, scheduler, plans, pod starts and sleeping apps
 	go test -run '^$$' -bench . -benchtime 1s -timeout 10m ./clusterd/...
 	go test -run '^$$' -bench . -benchtime 3x -timeout 10m ./provider
 	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
 	go test -run '^$$' -bench 'PodStart/at-once=50' -benchtime 3x -timeout 10m $(ASROOT) ./nodeagent/runtime/containerd
+	go test -run '^$$' -bench Wake -benchtime 9x -timeout 10m $(ASROOT) ./internal/test/machinetest
 	@$(MAKE) --no-print-directory bench-edge
 
 .PHONY: bench-edge

@@ -121,6 +121,7 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", one+"/profile", "")
 				try(api.VerbStatus, "POST", one+"/applied", "{}")
+				try(api.VerbStatus, "POST", one+"/wake", "{}")
 				try(api.VerbStatus, "POST", one+"/lease", "{}")
 			case api.Servers.Name:
 				try(api.VerbRead, "GET", "/metrics", "")
@@ -147,6 +148,7 @@ func listAttempts(s *Server) (all []attempt) {
 
 	return append(all,
 		attempt{"pods", allNamespaces, api.VerbRead, "GET", "/v1/usage", ""},
+		attempt{"apps", allNamespaces, api.VerbRead, "GET", "/v1/demand", ""},
 		attempt{"pods", allNamespaces, api.VerbMove, "POST", "/v1/rebalance", ""})
 }
 

@@ -123,6 +123,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		"version":   &api.ContentVersion{},
 		"usage":     &api.UsageAnswer{},
 		"series":    &api.Series{},
+		"demand":    &api.DemandAnswer{},
 		"images":    &api.NodeImages{},
 		"progress":  &api.ImageProgress{},
 		"why":       &api.Explanation{},

@@ -63,6 +63,7 @@ func newProxy(config Config) *Proxy {
 	p.streamPause = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
 	p.pageTimeout = testkit.Timeout
+	p.holdTimeout = testkit.Timeout
 	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}
 	p.nodes.ProbeTimeout = testkit.Timeout
 

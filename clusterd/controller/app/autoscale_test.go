@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -126,4 +127,35 @@ func TestPlanScaleKeepsInvariants(t *testing.T) {
 			now = now.Add(scaleInterval)
 		}
 	})
+}
+
+func TestEstimateReplicasForRequests(t *testing.T) {
+	requests := api.Scale{Min: new(0), Max: 10, Requests: new(20)}
+	withCPU := api.Scale{Min: new(0), Max: 10, Requests: new(20), CPU: new(50)}
+
+	for _, test := range []struct {
+		name   string
+		scale  api.Scale
+		pods   load
+		demand *workload.Demand
+		want   int // with 2 replicas now
+	}{
+		{"within the tolerance", requests, newUsages(-1, -1), &workload.Demand{Average: 43}, 2},
+		{"busy", requests, newUsages(-1, -1), &workload.Demand{Average: 81}, 5},
+		{"idle, which is not sleep", requests, newUsages(-1, -1), &workload.Demand{}, 1},
+		{"more than max can serve", requests, newUsages(-1, -1), &workload.Demand{Average: 1e9}, 10},
+		{"unknown", requests, newUsages(-1, -1), nil, 2},
+		{"silent edge, others idle", requests, newUsages(-1, -1), &workload.Demand{Unreachable: []string{"w1"}}, 2},
+		{"waiting for a pod", requests, load{}, &workload.Demand{Average: 200}, 2},
+		{"cpu needs more", withCPU, newUsages(100, 100), &workload.Demand{Average: 60}, 4},
+		{"requests need more", withCPU, newUsages(0, 0), &workload.Demand{Average: 60}, 3},
+		{"cpu unknown", withCPU, newUsages(-1, -1), &workload.Demand{}, 2},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			test.pods.demand = test.demand
+			if got := estimateReplicas(test.scale, 2, test.pods); got != test.want {
+				t.Errorf("replicas = %d, want %d", got, test.want)
+			}
+		})
+	}
 }

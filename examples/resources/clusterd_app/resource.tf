@@ -8,6 +8,27 @@ resource "clusterd_app" "web" {
   health   = { http = "/" }
 }
 
+# An app without pods while nobody uses it. Only a request through a route wakes it.
+resource "clusterd_app" "wiki" {
+  name   = "wiki"
+  image  = "nginx:1.27"
+  ports  = { http = 80 }
+  health = { http = "/" }
+  scale  = { min = 0, max = 5, requests = 20, idle = "15m" }
+}
+
+resource "clusterd_service" "wiki" {
+  name  = "wiki"
+  app   = clusterd_app.wiki.name
+  ports = { http = { port = 80 } }
+}
+
+resource "clusterd_route" "wiki" {
+  name    = "wiki"
+  hosts   = ["wiki.example.com"]
+  service = clusterd_service.wiki.name
+}
+
 # An app with most of its options.
 resource "clusterd_app" "api" {
   name      = "api"

@@ -42,7 +42,7 @@ var buildPrograms = sync.OnceValues(func() (string, error) {
 })
 
 // requirePrograms returns the directory of the programs, if this machine can run clusters.
-func requirePrograms(t *testing.T) string {
+func requirePrograms(t testing.TB) string {
 	t.Helper()
 
 	testkit.Require(t,
@@ -65,13 +65,13 @@ func startCluster(t *testing.T, name string) *cluster {
 }
 
 // startClusterWith is startCluster with other numbers of members, and more flags for `clusterd dev up`.
-func startClusterWith(t *testing.T, name string, nodes, servers int, flags ...string) *cluster {
+func startClusterWith(t testing.TB, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
 	return startClusterFrom(t, requirePrograms(t), name, nodes, servers, flags...)
 }
 
 // startClusterFrom is startClusterWith for the programs in a directory.
-func startClusterFrom(t *testing.T, bin, name string, nodes, servers int, flags ...string) *cluster {
+func startClusterFrom(t testing.TB, bin, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
 
 	c := &cluster{name: name, bin: bin}
@@ -92,7 +92,7 @@ func startClusterFrom(t *testing.T, bin, name string, nodes, servers int, flags 
 }
 
 // keepLogs saves the logs of all servers and nodes, and the state of the cluster, beside the results of the tests.
-func (c *cluster) keepLogs(t *testing.T) {
+func (c *cluster) keepLogs(t testing.TB) {
 	dir := testkit.Path(".cache/test-results/logs/" + c.name)
 	if err := os.RemoveAll(dir); err != nil {
 		t.Error(err)

@@ -14,7 +14,7 @@ import (
 )
 
 // loadImages loads example images on all nodes.
-func (c *cluster) loadImages(t *testing.T, names ...string) {
+func (c *cluster) loadImages(t testing.TB, names ...string) {
 	t.Helper()
 	testkit.Require(t, testkit.Image(names...))
 

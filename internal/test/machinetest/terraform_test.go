@@ -20,7 +20,7 @@ type module struct {
 }
 
 // terraform creates and initializes a module.
-func (c *cluster) terraform(t *testing.T, hcl string) *module {
+func (c *cluster) terraform(t testing.TB, hcl string) *module {
 	t.Helper()
 
 	m := &module{c, t.TempDir()}

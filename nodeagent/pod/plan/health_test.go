@@ -163,3 +163,19 @@ func TestOnlyAwaitedChecksAreEarly(t *testing.T) {
 		t.Error("the failure of a live check does not count")
 	}
 }
+
+// A pod for which requests wait is noticed soon after its program listens, with few checks.
+func TestChecksAfterAWake(t *testing.T) {
+	for _, takes := range []time.Duration{100 * time.Millisecond, 1600 * time.Millisecond, 30 * time.Second} {
+		state := CheckState{FirstAt: noon}
+
+		checks := 0
+		for ; state.LastAt.Sub(noon) < takes; checks++ {
+			state.LastAt = state.nextAt(noon, min(state.startupDelay(2*time.Second), state.wakeDelay()))
+		}
+
+		if late := state.LastAt.Sub(noon) - takes; late > max(25*time.Millisecond, takes/20) || checks > 110 {
+			t.Errorf("a start of %s is noticed %s late, after %d checks", takes, late, checks)
+		}
+	}
+}

@@ -129,6 +129,10 @@ function describe(app, why) {
   if (r.held_since) return ['The canary is healthy and waits to be promoted.']
   if (r.phase === 'in_progress') return [`Rolling out: ${updated} of ${plural(desired, 'pod')} ${are(updated)} new.`]
 
+  if (why?.state === 'healthy' && app.status.reason === 'sleeping') {
+    return ['Healthy: sleeping until the next request.', why.summary]
+  }
+
   if (why?.state === 'healthy') {
     return [
       `Healthy: ${ready} of ${plural(desired, 'pod')} ${are(ready)} ready.`,

@@ -261,8 +261,12 @@ export function Route({ namespace, name }) {
   const host = h =>
     h.startsWith('*') ? h : html`<a href=${`${scheme}://${h}/`} target="_blank" rel="noreferrer">${h}</a>`
 
-  const readyPods = service =>
-    service && html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
+  const readyPods = service => {
+    if (!service) return null
+    if (service.reason === 'sleeping') return html`<span class="soft">sleeping</span>`
+
+    return html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
+  }
 
   return html`
     <${Title} namespace=${namespace} name=${name} plural="routes" details=${splitSummary(why?.summary)[1]}>

@@ -7,8 +7,15 @@ const full = o => (o.namespace ? `${o.namespace}/${o.name}` : o.name)
 const name = o => full(o)
 const age = ['Age', o => html`<${Age} at=${o.created_at} />`, o => -Date.parse(o.created_at)]
 
-const state = o =>
-  o.reason ? html`<span class="wait">${words(o.reason)}</span>` : html`<span class="soft">ready</span>`
+const state = o => {
+  const isWaiting = o.reason && o.reason !== 'sleeping'
+  return html`<span class=${isWaiting ? 'wait' : 'soft'}>${words(o.reason || 'ready')}</span>`
+}
+
+const readyPods = service =>
+  service.reason === 'sleeping'
+    ? html`<span class="soft">sleeping</span>`
+    : html`<span class=${service.endpoints ? '' : 'bad'}>${service.endpoints}</span>`
 
 const page = (title, rows, empty, columns, link) => html`
   <h1>${title}</h1>
@@ -122,7 +129,7 @@ export const ServiceList = () =>
     [
       ['Name', name, full],
       ['App', s => html`<a href=${`/apps/${s.namespace}/${s.app}`}>${s.app}</a>`, s => s.app],
-      ['Ready pods', s => html`<span class=${s.endpoints ? '' : 'bad'}>${s.endpoints}</span>`, s => s.endpoints],
+      ['Ready pods', readyPods, s => s.endpoints],
       ['Address', s => html`<code>${s.ip}</code>`],
       ['Ports', ports],
       age,

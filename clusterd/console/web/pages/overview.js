@@ -19,7 +19,7 @@ import {
 } from '../lib/ui.js'
 
 // Reasons of an app that are no problem.
-const harmlessReasons = ['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted']
+const harmlessReasons = ['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted', 'sleeping']
 
 // An app also needs attention after a rollback, and while new pods fail during a rollout.
 function isBroken(app) {
@@ -35,7 +35,7 @@ function isBroken(app) {
 const isFailed = job =>
   ['run_failed', 'refused', 'quota', 'missing_config', 'missing_secret', 'run_blocked'].includes(job.reason)
 
-const hasProblem = route => !!route.reason && route.reason !== 'issuing'
+const hasProblem = route => !!route.reason && !['issuing', 'sleeping'].includes(route.reason)
 
 // listProblems returns the objects that need attention. Nodes come first, because they can be the cause of the others.
 export function listProblems() {
@@ -234,7 +234,7 @@ const Apps = ({ apps }) => html`
           <span class="squares">
             ${cluster.pods.of(`app/${a.namespace}/${a.name}`).map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}
           </span>
-          <span class="soft">${a.ready} of ${a.desired}</span>
+          <span class="soft">${a.reason === 'sleeping' ? 'sleeping' : `${a.ready} of ${a.desired}`}</span>
         </a>
       `,
     )}
