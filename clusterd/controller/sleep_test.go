@@ -258,6 +258,8 @@ func TestAppKnowsThatNoRouteLeadsToIt(t *testing.T) {
 		}{
 			{`{"service":"other","mirror":{"web":100}}`, true},
 			{`{"services":{"other":1,"web":1}}`, false},
+			{`{"service":"other","errors":{"service":"web","statuses":[503]}}`, true},
+			{`{"service":"other","auth":{"service":"default/web"}}`, false},
 			{`{"services":{"other":1,"web":0}}`, true},
 		} {
 			tc.putSpec(api.Routes.Info(), "web", `{"hosts":["web.test"],"http":"only","paths":{"/":`+c.rule+`}}`)

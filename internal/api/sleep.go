@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"slices"
+	"strings"
+	"time"
+)
 
 // Sleep is the state of an app with scale.min = 0.
 type Sleep struct {
@@ -61,15 +65,24 @@ type DemandAnswer struct {
 	Unreachable []string `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
 }
 
-// LeadsTo reports whether the route sends requests to a service of its namespace. Copies for a mirror do not count.
-func (s RouteSpec) LeadsTo(service string) bool {
-	for _, rule := range s.Rules() {
-		if rule.Weights()[service] > 0 {
-			return true
+// ListWokenServices returns the services whose apps the requests of a route wake and keep awake: its targets, and
+// those of forward auth. Mirrors and error pages are not among them.
+func ListWokenServices(r *Route) (services []Ref) {
+	for _, rule := range r.Effective.Rules() {
+		for name, weight := range rule.Weights() {
+			if weight > 0 {
+				services = append(services, Services.Ref(r.Meta.Namespace, name))
+			}
+		}
+
+		if auth := Deref(rule.Auth); auth.Service != "" {
+			services = append(services, auth.ServiceRef(r.Meta.Namespace))
 		}
 	}
 
-	return false
+	slices.SortFunc(services, func(a, b Ref) int { return strings.Compare(a.String(), b.String()) })
+
+	return slices.Compact(services)
 }
 
 // NewNoRouteWarning returns the warning for an app that follows the demand, although no route leads to it.

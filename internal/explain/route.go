@@ -266,8 +266,9 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 
 // DescribeSleep returns the first app behind a route that sleeps, as a sentence. It is "" if there is none.
 func DescribeSleep(r *api.Route, services map[string]*api.Service) string {
-	for _, name := range r.Effective.ServiceNames() {
-		if s := services[name]; s != nil && s.Status.Reason == api.ReasonSleeping && r.Effective.LeadsTo(name) {
+	for _, ref := range api.ListWokenServices(r) {
+		if s := services[ref.Name]; s != nil && ref.Namespace == s.Meta.Namespace &&
+			s.Status.Reason == api.ReasonSleeping {
 			return "app " + s.Spec.App + " is sleeping until the next request"
 		}
 	}

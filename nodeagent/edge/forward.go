@@ -48,8 +48,8 @@ func (x *exchange) forward() *failure {
 	defer slots.release(x.backend)
 	defer x.endDemand()
 
-	if failed := x.admitToSleepingApp(x.backend); failed != nil {
-		return failed
+	if x.body != nil && !x.mayReach(x.backend) {
+		return errAccessDenied // before its body takes a buffer
 	}
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
@@ -160,6 +160,17 @@ func (x *exchange) setStickyCookie() {
 	http.SetCookie(x.w, cookie)
 }
 
+// mayReach applies the access rules before a pod is picked. It is false if they refuse the client on the ports of
+// all pods.
+func (x *exchange) mayReach(b *backend) bool {
+	app := b.app.Load()
+	ports := api.Deref(b.ports.Load())
+
+	return app == nil || len(ports) == 0 || slices.ContainsFunc(ports, func(port uint16) bool {
+		return x.table.access.Allows(x.client, b.service.namespace, *app, port)
+	})
+}
+
 // pickPod returns a pod whose access rules allow the client.
 func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
 	if b.outside != "" {
@@ -247,7 +258,7 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 			return nil, err
 		}
 
-		x.beginDemand()
+		x.beginDemand(x.backend)
 
 		resp, err := x.send(ctx, out)
 		if shouldPickAgain(ctx, err) {

@@ -34,41 +34,20 @@ var errNotAwake = &failure{
 type scaling struct {
 	meter    demand.Meter
 	waitlist demand.Waitlist
-	wakePort atomic.Uint32 // that its pods will have; 0 unless the app can sleep
+	canSleep atomic.Bool
 }
 
-// update takes the settings for a port of the service from its endpoints. Call it after the pods were set.
-func (s *scaling) update(endpoints []*api.Endpoints, port string, hasPods bool) {
-	var spec api.EndpointsSpec
-	if len(endpoints) > 0 {
-		spec = endpoints[0].Spec // all slices have the same settings
-	}
-
-	s.meter.Enable(spec.ReportsDemand)
-	s.wakePort.Store(uint32(spec.WakePorts[port]))
-	s.waitlist.SetHolding(spec.WakePorts[port] != 0 && !hasPods)
+// update is called after the pods of the backend were set. wakePort is 0 unless the app can sleep.
+func (s *scaling) update(reportsDemand bool, wakePort uint16, hasPods bool) {
+	s.meter.Enable(reportsDemand)
+	s.canSleep.Store(wakePort != 0)
+	s.waitlist.SetHolding(wakePort != 0 && !hasPods)
 }
 
-func (s *scaling) canSleep() bool { return s.wakePort.Load() != 0 }
-
-// admitToSleepingApp applies the access rules of an app without pods, so that a refused client wakes nothing.
-func (x *exchange) admitToSleepingApp(b *backend) *failure {
-	if !b.scaling.canSleep() || !b.scaling.waitlist.IsHolding() {
-		return nil
-	}
-
-	app := api.Deref(b.app.Load())
-	if !x.table.access.Allows(x.client, b.service.namespace, app, uint16(b.scaling.wakePort.Load())) {
-		return errAccessDenied
-	}
-
-	return nil
-}
-
-// beginDemand counts the request for its backend, until endDemand. Call it when the access rules have allowed it.
-func (x *exchange) beginDemand() {
+// beginDemand counts the request for a backend, until endDemand. Call it when the access rules have allowed it.
+func (x *exchange) beginDemand(b *backend) {
 	if x.meter == nil {
-		x.meter = &x.backend.scaling.meter
+		x.meter = &b.scaling.meter
 		x.meter.Begin()
 	}
 }
@@ -76,70 +55,64 @@ func (x *exchange) beginDemand() {
 func (x *exchange) endDemand() {
 	if x.meter != nil {
 		x.meter.End()
+		x.meter = nil
 	}
 }
 
-// sendWhenAwake is sendWithRetries for a request that waits if its app can sleep, and no pod takes it.
-func (x *exchange) sendWhenAwake(ctx context.Context, out *http.Request, stickyID string) (*http.Response, error) {
-	resp, err := x.sendWithRetries(ctx, out, stickyID)
-	if !x.backend.shouldHold(err) {
-		return resp, err
-	}
-
-	hold := x.beginHold(ctx, x.backend)
-	defer hold.end()
-
-	for x.backend.shouldHold(err) {
-		if failed := x.admitToSleepingApp(x.backend); failed != nil {
-			return nil, failed
-		}
-
-		x.beginDemand()
-
-		if err := hold.wait(); err != nil {
-			return nil, err
-		}
-
+// sendWhenAwake is sendWithRetries for a request that waits for a sleeping app.
+func (x *exchange) sendWhenAwake(
+	ctx context.Context, out *http.Request, stickyID string,
+) (resp *http.Response, err error) {
+	err = x.tryWhenAwake(ctx, x.backend, func() (err error) {
 		resp, err = x.sendWithRetries(ctx, out, stickyID)
-	}
+		return err
+	})
 
 	return resp, err
+}
+
+// tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that can sleep, it
+// waits and calls it again. Callers must call endDemand.
+func (x *exchange) tryWhenAwake(ctx context.Context, b *backend, try func() error) error {
+	err := try()
+	if !b.shouldHold(err) {
+		return err
+	}
+
+	began := time.Now()
+
+	ctx, cancel := context.WithTimeoutCause(ctx, min(max(x.proxy.holdTimeout, x.rule.timeout), maxHold), errNotAwake)
+	defer cancel()
+
+	for ; b.shouldHold(err); err = try() {
+		if !x.mayReach(b) {
+			return errAccessDenied
+		}
+
+		x.beginDemand(b)
+
+		if b.scaling.waitlist.IsHolding() {
+			b.scaling.waitlist.Wait(ctx, x.proxy.held.Notify)
+		} else {
+			_ = wait.Sleep(ctx, minConnectDelay+time.Since(began)/10) // fails only with ctx
+		}
+
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+
+	return err
 }
 
 // shouldHold reports whether a request that has failed with err waits for the app. No pod has received it then.
 // A pod without a health check is ready before it listens, so a refused connection counts, too.
 func (b *backend) shouldHold(err error) bool {
-	if err == nil || !b.scaling.canSleep() {
+	if err == nil || !b.scaling.canSleep.Load() {
 		return false
 	}
 
 	return errors.Is(err, errNoReadyPods) || errors.Is(err, upstream.ErrConnect)
-}
-
-// hold is the time in which one request waits for an app.
-type hold struct {
-	// wait blocks until the next try may succeed. It fails when the time is over, or the request has ended.
-	wait func() error
-	end  func()
-}
-
-func (x *exchange) beginHold(ctx context.Context, b *backend) hold {
-	began := time.Now()
-	limit := min(max(x.proxy.holdTimeout, x.rule.timeout), maxHold)
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, errNotAwake)
-
-	return hold{
-		end: cancel,
-		wait: func() error {
-			if waitlist := &b.scaling.waitlist; waitlist.IsHolding() {
-				waitlist.Wait(ctx, x.proxy.held.Notify)
-			} else {
-				_ = wait.Sleep(ctx, minConnectDelay+time.Since(began)/10) // fails only with ctx
-			}
-
-			return context.Cause(ctx)
-		},
-	}
 }
 
 // WaitForWakes returns the services for which requests are held, as soon as there is one. It names a service again
@@ -149,7 +122,7 @@ func (p *Proxy) WaitForWakes(ctx context.Context) (services []api.Ref) {
 		hasSleeping := false
 
 		for _, b := range p.table.Load().backends {
-			hasSleeping = hasSleeping || b.scaling.canSleep()
+			hasSleeping = hasSleeping || b.scaling.canSleep.Load()
 
 			if len(services) < api.MaxWakes && b.scaling.waitlist.TakeWake() {
 				services = append(services, api.Services.Ref(b.service.namespace, b.service.name))

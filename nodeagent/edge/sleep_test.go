@@ -172,3 +172,15 @@ func TestWebSocketIsOpenUntilItCloses(t *testing.T) {
 		t.Errorf("got %+v while the app falls asleep, want one open request and no pod", got)
 	}
 }
+
+func TestRefusedClientTakesNoBuffer(t *testing.T) {
+	f := start(t)
+	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
+		"team": {"web": netpolicy.Parse(api.Apps.Ref("team", "web"), []string{})},
+	}}
+	f.setRoute("shop", `"service": "web"`)
+	f.startService("web", echo)
+
+	got := f.sendRaw("POST / HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 1000\r\n\r\n")
+	f.check("a body that never comes", got, "403 | Clusterd-Error: access_denied")
+}

@@ -211,6 +211,7 @@ type backend struct {
 	source serviceState
 	app    atomic.Pointer[string] // nil if the service or its port does not exist
 	pods   upstream.Pool
+	ports  atomic.Pointer[[]uint16] // that its pods have, or will have after a wake
 
 	scaling scaling
 }
@@ -227,7 +228,7 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
 		b.app.Store(nil)
-		b.scaling.update(nil, "", false)
+		b.scaling.update(false, 0, false)
 
 		return b.pods.Set(nil)
 	}
@@ -235,10 +236,33 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 	targets := listReadyTargets(s.endpoints, port, isOnLoopback)
 	b.app.Store(&s.service.Effective.App)
 
+	var settings api.EndpointsSpec
+	if len(s.endpoints) > 0 {
+		settings = s.endpoints[0].Spec // all slices have the same
+	}
+
+	wakePort := uint16(settings.WakePorts[port])
+	b.ports.Store(new(listPorts(targets, wakePort)))
+
 	removed := b.pods.Set(targets)
-	b.scaling.update(s.endpoints, port, len(targets) > 0)
+	b.scaling.update(settings.ReportsDemand, wakePort, len(targets) > 0)
 
 	return removed
+}
+
+// listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.
+func listPorts(targets []upstream.Target, wakePort uint16) (ports []uint16) {
+	if len(targets) == 0 && wakePort != 0 {
+		return []uint16{wakePort}
+	}
+
+	for _, target := range targets {
+		if port := target.Address.Port(); !slices.Contains(ports, port) {
+			ports = append(ports, port)
+		}
+	}
+
+	return ports
 }
 
 // listReadyTargets returns the pods that have the named port, and accept new requests.

@@ -19,8 +19,8 @@ import (
 const (
 	// demandInterval is the time between two questions to the edges.
 	demandInterval = 5 * time.Second
-	// byTarget is the index of routes by the services that get their requests.
-	byTarget = "target"
+	// byWoken is the index of routes by the references of the services that they wake.
+	byWoken = "woken"
 )
 
 // demandMonitor asks the edges for the requests of all apps at once. It has a loop of its own, so that a slow edge
@@ -42,11 +42,12 @@ type measurement struct {
 }
 
 func newDemandMonitor(c *client.Client, caches *reconcile.Caches) *demandMonitor {
-	caches.Routes.AddIndex(byTarget, func(r *api.Route) []string {
-		return slices.DeleteFunc(
-			r.Effective.ServiceNames(),
-			func(name string) bool { return !r.Effective.LeadsTo(name) },
-		)
+	caches.Routes.AddIndex(byWoken, func(r *api.Route) (services []string) {
+		for _, ref := range api.ListWokenServices(r) {
+			services = append(services, ref.String())
+		}
+
+		return services
 	})
 
 	return &demandMonitor{client: c, caches: caches, measured: wait.NewSignal()}
@@ -105,8 +106,8 @@ func (m *demandMonitor) sources() []reconcile.Source {
 		reconcile.SignalRefs(m.measured, m.listMaySleep),
 		m.caches.Services.Refs(m.listAppOf),
 		m.caches.Routes.Refs(func(r *api.Route) (refs []api.Ref) {
-			for _, name := range r.Effective.ServiceNames() {
-				refs = append(refs, m.listAppOf(m.caches.Services.Get(r.Meta.Namespace, name))...)
+			for _, service := range api.ListWokenServices(r) {
+				refs = append(refs, m.listAppOf(m.caches.Services.Get(service.Namespace, service.Name))...)
 			}
 
 			return refs
@@ -147,7 +148,7 @@ func (m *demandMonitor) observe(app *api.App, state *workload.State) {
 
 	services := m.caches.Services.By("app", app.Meta.Namespace, app.Meta.Name)
 	state.IsUnrouted = !slices.ContainsFunc(services, func(s *api.Service) bool {
-		return len(m.caches.Routes.By(byTarget, s.Meta.Namespace, s.Meta.Name)) > 0
+		return len(m.caches.Routes.By(byWoken, "", batch.RefOf(api.Services, s).String())) > 0
 	})
 
 	if latest := m.latest.Load(); latest != nil {

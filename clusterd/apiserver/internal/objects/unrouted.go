@@ -28,25 +28,20 @@ func findRouteWarnings(snap *state.Snapshot, old, next *state.Object) ([]api.Pla
 }
 
 // hasRoute reports whether a route leads to a service of an app.
-func hasRoute(snap *state.Snapshot, app *api.App) (found bool, err error) {
-	var services []string
+func hasRoute(snap *state.Snapshot, app *api.App) (bool, error) {
+	isOwn := map[api.Ref]bool{}
 
 	snap.EachWhere(state.Services, "app", app.Meta.Name, func(o *state.Object) bool {
-		if o.Meta.Namespace == app.Meta.Namespace {
-			services = append(services, o.Meta.Name)
-		}
-
+		isOwn[o.Ref()] = o.Meta.Namespace == app.Meta.Namespace
 		return true
 	})
 
-	snap.Each(state.Routes.Prefix(app.Meta.Namespace), "", func(o *state.Object) bool {
-		var route *api.Route
+	routes, err := state.ViewAll(snap, api.Routes) // those of other namespaces may use it for forward auth
+	if err != nil {
+		return false, err
+	}
 
-		route, err = state.View[*api.Route](o)
-		found = err == nil && slices.ContainsFunc(services, route.Effective.LeadsTo)
-
-		return err == nil && !found
-	})
-
-	return found, err
+	return slices.ContainsFunc(routes, func(r *api.Route) bool {
+		return slices.ContainsFunc(api.ListWokenServices(r), func(service api.Ref) bool { return isOwn[service] })
+	}), nil
 }
