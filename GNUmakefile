@@ -33,9 +33,10 @@ ASROOT := $(if $(SUDO),-exec '$(SUDO)')
 # Tools are installed below .cache when a target needs them.
 GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
 GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
+OAUTH2    := .cache/tools/github.com/oauth2-proxy/oauth2-proxy/v7@v7.15.6/oauth2-proxy
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
 
-$(GOTESTSUM) $(GOLANGCI):
+$(GOTESTSUM) $(GOLANGCI) $(OAUTH2):
 	GOGC=400 GOBIN=$(CURDIR)/$(@D) go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
 
 .DEFAULT_GOAL := help
@@ -137,9 +138,10 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: soak
-soak: build images-test installed ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
+soak: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
+soak: build images-test installed $(OAUTH2) ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
 	@go run ./examples/images -out $(IMAGES) wsgi
-	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestOAuth2Proxy$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 	@$(MAKE) --no-print-directory soak-containerd
 	@$(MAKE) --no-print-directory soak-containerd SUITE=trixie
 

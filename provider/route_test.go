@@ -71,6 +71,10 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 		Meta: api.Meta{Namespace: namespace, Name: "tls"},
 		Spec: spec,
 	}))
+	check(client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{
+		Meta: api.Meta{Namespace: namespace, Name: "users"},
+		Spec: api.SecretSpec{Data: map[string]string{"ann": "$2y$05$" + strings.Repeat("a", 53)}},
+	}))
 }
 
 // checkWords checks that an output contains the texts, whatever its line breaks are.

@@ -3,6 +3,7 @@ package controller
 import (
 	"encoding/base64"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -100,5 +101,58 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 
 		check(nil, namespaces.Delete(tc.ctx, "", meta.Namespace, ""))
 		tc.waitFor("the key is removed", 2*time.Minute, isRemoved)
+	})
+}
+
+// TestRouteFollowsItsUsers checks that each change of a secret with users changes the status that edges watch.
+func TestRouteFollowsItsUsers(t *testing.T) {
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		check := func(_ any, err error) {
+			t.Helper()
+
+			if err != nil {
+				tc.t.Fatal(err)
+			}
+		}
+
+		meta := api.Meta{Namespace: api.DefaultNamespace, Name: "shop"}
+		routes := client.Of(tc.client, api.Routes)
+		secrets := client.Of(tc.client, api.Secrets)
+
+		putUser := func(name string) {
+			data := map[string]string{name: "$2y$05$" + strings.Repeat("a", 53)}
+			check(secrets.Put(tc.ctx, &api.Secret{Meta: meta, Spec: api.SecretSpec{Data: data}}))
+		}
+
+		last := ""
+		expect := func(reason api.Reason) {
+			t.Helper()
+			time.Sleep(time.Second)
+
+			r, err := routes.Get(tc.ctx, meta.Namespace, meta.Name)
+			check(nil, err)
+
+			if r.Status.Reason != reason || r.Status.Trust.Version == last {
+				t.Errorf("status is %+v, want the reason %s and another version than %q", r.Status, reason, last)
+			}
+
+			last = r.Status.Trust.Version
+		}
+
+		defaults := &api.RouteSettings{Auth: &api.RouteAuth{Basic: meta.Name}}
+		check(routes.Create(tc.ctx, &api.Route{
+			Meta: meta,
+			Spec: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web", Defaults: defaults},
+		}))
+		expect(api.MissingSecret)
+
+		putUser("ann")
+		expect(api.ReasonServiceMissing)
+
+		putUser("bob")
+		expect(api.ReasonServiceMissing)
+
+		check(nil, secrets.Delete(tc.ctx, meta.Namespace, meta.Name, ""))
+		expect(api.MissingSecret)
 	})
 }

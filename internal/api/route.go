@@ -139,6 +139,9 @@ func (s RouteSpec) validateTLS() error {
 	return errs.Err()
 }
 
+// HasCertificate reports whether an effective spec needs a certificate of its own.
+func (s RouteSpec) HasCertificate() bool { return s.HTTP != HTTPOnly && s.DelegatedBy == "" }
+
 func isWildcard(host string) bool { return strings.HasPrefix(host, "*") }
 
 // URL returns the address of the first host that is not a wildcard, or else of the first one. It

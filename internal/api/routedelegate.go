@@ -47,3 +47,19 @@ func (s RouteSpec) ValidateDelegated() error {
 
 	return errs.Err()
 }
+
+// HasDelegation reports whether the route delegates paths, or serves those of another one.
+func (s RouteSpec) HasDelegation() bool {
+	for _, p := range s.Paths {
+		if p.Delegate != "" {
+			return true
+		}
+	}
+
+	return s.DelegatedBy != ""
+}
+
+// CanMatchBelow reports whether a rule of an effective spec can match a path with the prefix.
+func (p RoutePath) CanMatchBelow(prefix string) bool {
+	return newPathSet(p).overlaps(newPathSet(RoutePath{Path: prefix}))
+}

@@ -55,6 +55,9 @@ func (m PathMatcher) Matches(path string) bool {
 	return isBelow && (m.Pattern == nil || m.Pattern.MatchString(path))
 }
 
+// MatchesAll reports whether the rule matches every path.
+func (m PathMatcher) MatchesAll() bool { return m == PathMatcher{} }
+
 // computeStart returns the text with which all paths of a rule start, if a slash is appended to them.
 func (p RoutePath) computeStart() string {
 	start := strings.TrimSuffix(p.Path, "/") + "/"

@@ -53,6 +53,20 @@ func TestRoutePathViolations(t *testing.T) {
 		`"respond": {"status": 101}`:                           "respond.status",
 		`"errors": {"statuses": [200]}`:                        "errors.statuses[0] errors.service",
 		`"allow": [], "deny": ["fd00::1", "10.0.0.0/33"]`:      "allow deny[1]",
+		`"auth": {}`:              "auth",
+		`"auth": {"none": false}`: "auth",
+		`"auth": {"basic": "users", "headers": ["X-User"]}`:       "auth",
+		`"auth": {"basic": "ann:secret"}`:                         "auth.basic",
+		`"auth": {"service": "a.b", "path": "auth"}`:              "auth.service auth.path",
+		`"auth": {"service": "a/b", "sign_in": "https://$host/"}`: "auth.sign_in",
+		`"auth": {"service": "a", "headers": ["Host"]}`:           "auth.headers[0]",
+		`"pattern": "^/(?!admin)"`:                                "pattern",
+		`"pattern": "/u/[0-9]+"`:                                  "pattern",
+		`"pattern": "^/(a)", "rewrite": {"path": "/$2"}`:          "rewrite.path",
+		`"pattern": "^/a", "redirect": {"prefix": "/b"}`:          "redirect.prefix",
+		`"pattern": "^/a", "delegate": "b"`:                       "pattern",
+		`"rewrite": {"path": "/$1"}`:                              "rewrite.path",
+		`"delegate": "b", "rewrite": {"prefix": "/"}`:             "delegate",
 	} {
 		t.Run(fields, func(t *testing.T) {
 			checkPathViolations(t, `"/": {`+fields+`}`, `paths["/"].`, want)

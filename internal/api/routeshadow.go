@@ -174,7 +174,9 @@ func (r ruleScope) findRewriteTarget(all []ruleScope, isProtected func(RouteSett
 		sharesService := slices.ContainsFunc(slices.Collect(maps.Keys(r.Weights())), func(name string) bool {
 			return other.Weights()[name] > 0
 		})
-		if isProtected(other.RouteSettings) && sharesService && r.served.overlaps(other.served) {
+
+		sharesTarget := sharesService || (r.URL != "" && r.URL == other.URL)
+		if isProtected(other.RouteSettings) && sharesTarget && r.served.overlaps(other.served) {
 			return other.key
 		}
 	}

@@ -16,7 +16,7 @@ type RouteState struct {
 	Services map[string]*api.Service // by name; nil if one does not exist
 	Backends map[string]Backend      // by name of the service
 	Pods     []*api.Pod              // of the services without endpoints
-	Trust    []api.TrustProblem
+	Guards   RouteGuards
 	Edges    api.RouteEdges
 	Network  api.Network
 	Revoked  error // why the namespace could not claim the hosts again, or nil
@@ -34,6 +34,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 			c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
 	}
 
+	if by := r.Effective.DelegatedBy; by != "" {
+		x.Summary += ", below the paths that namespace " + by + " delegates to it"
+	}
+
 	if !api.IsRouteObserved(r) {
 		x.State = api.StateProgressing
 		x.Summary = "the leader has not processed the last change yet"
@@ -41,8 +45,8 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addIssuance(r.Status, addresses)
 	}
 
-	for _, problem := range s.Trust {
-		x.addProblem(api.StateWaiting, api.ObjectCause{Ref: problem.Source, Cause: problem.Cause, Fix: problem.Fix})
+	for _, problem := range s.Guards.FindProblems(r) {
+		x.addProblem(problem.state, problem.ObjectCause)
 	}
 
 	x.addEdges(s.Edges)

@@ -105,9 +105,12 @@ func (p *printer) linkRoute(r *api.Route, spec object) object {
 	spec.replace("service", linkService)
 	spec.get("tls").replace("secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
 
+	p.linkAuth(namespace, spec.get("defaults").get("auth"))
+
 	var dependencies list
 	for _, rule := range spec.get("paths") {
 		rule.value.(object).replace("service", linkService)
+		p.linkAuth(namespace, rule.value.(object).get("auth"))
 
 		for _, weight := range rule.value.(object).get("services") {
 			address := expression(p.addresses[api.Services.Ref(namespace, weight.name)])
@@ -122,6 +125,18 @@ func (p *printer) linkRoute(r *api.Route, spec object) object {
 	}
 
 	return spec
+}
+
+// linkAuth replaces the names of the service and of the secret of a login by references.
+func (p *printer) linkAuth(namespace string, auth object) {
+	auth.replace("service", func(name string) any { return p.linkName(api.Services.Ref(namespace, name)) })
+	auth.replace("basic", func(ref string) any {
+		if strings.Contains(ref, "/") {
+			return p.linkKey(api.Secrets.Name, namespace, ref)
+		}
+
+		return p.linkName(api.Secrets.Ref(namespace, ref))
+	})
 }
 
 // linkPod replaces the names of other objects in a pod template by references.

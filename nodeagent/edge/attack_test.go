@@ -11,9 +11,6 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
-	"path"
-	"regexp"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -26,95 +23,6 @@ import (
 const rawGet = "GET / HTTP/1.1\r\nHost: shop.test\r\n"
 
 var trustLoopback = api.Edge{TrustedProxies: []string{"127.0.0.1", "10.89.0.0/16"}}
-
-var hostilePaths = map[string]string{
-	"//admin":                "403",
-	"/%61dmin":               "403",
-	"/a/../admin":            "403",
-	"/a/%2e%2E/admin":        "403",
-	"/a%2F..%2Fadmin":        "403",
-	"/./admin":               "403",
-	"/admin;x/y":             "403",
-	"/a/..;/admin":           "403",
-	`/a\..\admin`:            "403",
-	"/admin%2Fx":             "403",
-	"/../admin":              "403",
-	"/admin/open/..":         "403",
-	"http://shop.test/admin": "403",
-	"/admin%00":              "400",
-	"/;x%2Fy/admin":          "400",
-	"*":                      "400",
-	"/admin/../a/":           "200 | Got-Uri: /a/",
-	"/admin//open":           "200 | Got-Uri: /admin/open",
-	"/admin#":                "200 | Got-Uri: /admin%23",
-	"/a/b%2Fc//d":            "200 | Got-Uri: /a/b%2Fc//d",
-	"/a;session=1":           "200 | Got-Uri: /a;session=1",
-	"/a/%252e%252e":          "200 | Got-Uri: /a/%252e%252e",
-
-	"/a;x%2F..%2Fadmin":    "400",
-	"/;x%2Fadmin":          "400",
-	"/admin/;x%2Fopen":     "400",
-	"/;|%2Fy/admin":        "400",
-	"/admin%2F|":           "403",
-	"/login;next=%2Fadmin": "200 | Got-Uri: /login;next=%2Fadmin",
-	"/a%2Fb|[ü]\xff":       "200 | Got-Uri: /a%2Fb%7C[%C3%BC]%FF",
-}
-
-const guardedPaths = `"/admin": {"allow": ["10.99.0.0/16"]}, "/admin/open": {}`
-
-func TestPathsCannotBypassRules(t *testing.T) {
-	f := start(t)
-	f.setPaths(guardedPaths)
-	f.startService("web", echo)
-
-	for target, want := range hostilePaths {
-		f.check(target, f.sendRaw("GET "+target+" HTTP/1.1\r\nHost: shop.test\r\n\r\n"), want)
-	}
-}
-
-// FuzzPath requires that each kind of server reads the forwarded path as one of the rule that
-// the edge applied.
-func FuzzPath(f *testing.F) {
-	for target := range hostilePaths {
-		f.Add(target)
-	}
-
-	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop",
-		`"service": "web", "paths": {`+guardedPaths+`}`)
-	shop := &route{rules: compileRules(&route{source: source})}
-	parameters := regexp.MustCompile(`;[^/]*`)
-	f.Fuzz(func(t *testing.T, target string) {
-		u, err := url.ParseRequestURI(target)
-		in := &http.Request{Method: http.MethodGet, URL: u}
-		if err != nil || !hasValidRequestLine(in) {
-			return
-		}
-
-		x := &exchange{in: in, url: copyTarget(u), route: shop}
-		if hasAmbiguousParameter(&x.url, x.findRule) {
-			return
-		}
-
-		x.selectRule()
-
-		sent := x.url.EscapedPath()
-		decoded := must(url.PathUnescape(sent))
-		for _, read := range []string{
-			decoded, path.Clean(decoded), path.Clean(strings.ReplaceAll(decoded, `\`, "/")),
-			path.Clean(must(url.PathUnescape(parameters.ReplaceAllString(sent, "")))),
-		} {
-			if x.findRule(read) != x.rule {
-				t.Errorf("%q matched the rule %s, but a pod can read it as %q", target, x.rule.key, read)
-			}
-		}
-
-		x.rule.replacePath(&x.url, "", "/inner")
-
-		if !strings.HasPrefix(path.Clean(x.url.Path)+"/", "/inner/") {
-			t.Errorf("%q was rewritten to %q", target, x.url.Path)
-		}
-	})
-}
 
 // FuzzHost requires that an accepted host cannot redirect to another one.
 func FuzzHost(f *testing.F) {

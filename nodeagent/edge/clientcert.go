@@ -119,7 +119,8 @@ func (x *exchange) passClientCertificate() *failure {
 // preventCaching keeps a response that depends on the certificate out of the caches of clients, which
 // never see that header (RFC 9440, 2.4).
 func (x *exchange) preventCaching(h http.Header) {
-	if x.route.tls.clients != nil && httpguts.HeaderValuesContainsToken(h["Vary"], clientCertHeader) {
+	r := x.findHostRoute()
+	if r != nil && r.tls.clients != nil && httpguts.HeaderValuesContainsToken(h["Vary"], clientCertHeader) {
 		h.Set("Vary", "*")
 	}
 }

@@ -11,6 +11,9 @@
 //	overload.go load shedding
 //	request.go  client address, host and path
 //	handler.go  route, rule, address lists, rate limit, redirect
+//	path.go     readings of a path
+//	auth.go     basic and forward auth
+//	delegate.go rules of another namespace
 //	forward.go  service, pod, retries
 //	outside.go  targets outside the cluster
 //	page.go     fixed responses and error pages
@@ -27,6 +30,7 @@ import (
 	"cmp"
 	"io"
 	"net/netip"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -40,6 +44,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -99,6 +104,8 @@ type Proxy struct {
 	nodes    *upstream.Nodes
 	removed  []*upstream.Pod // that may have pending requests
 
+	passwords     *basicauth.Checker
+	authTimeout   time.Duration
 	buckets       *limit.Buckets
 	connections   *limit.Shares[netip.Addr]
 	requests      *budget
@@ -141,6 +148,8 @@ func New(config Config) *Proxy {
 		metrics:        newMetrics(config.Metrics),
 		traffic:        series.NewCounter(),
 		buckets:        limit.NewBuckets(),
+		passwords:      basicauth.NewChecker(max(1, runtime.GOMAXPROCS(0)/4)),
+		authTimeout:    defaultAuthTimeout,
 		nodes:          upstream.NewNodes(config.Log),
 		connections:    limit.NewShares[netip.Addr](connectionTenths * tenth),
 		requests:       newBudget(requestTenths*tenth, namespaceShare, backendShare),

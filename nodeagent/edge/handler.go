@@ -48,6 +48,9 @@ type exchange struct {
 	pod     *upstream.Pod
 	meter   *demand.Meter // that counts the request; nil until the access rules have allowed it
 
+	delegator *delegator // nil unless route serves a path of another one
+	login     login
+
 	status  int // 0 until the response has begun
 	bytes   int64
 	retries int
@@ -135,7 +138,7 @@ func (x *exchange) serve() *failure {
 	}
 
 	if x.scheme == "http" && x.route.source.Effective.HTTP == api.HTTPRedirect {
-		x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
+		x.redirectToHTTPS()
 		return nil
 	}
 
@@ -145,18 +148,35 @@ func (x *exchange) serve() *failure {
 		return failed
 	}
 
-	if hasAmbiguousParameter(&x.url, x.findRule) {
-		return errBadRequest
+	return x.applyRules()
+}
+
+// applyRules finds the rule of the route for the request, and follows it.
+func (x *exchange) applyRules() *failure {
+	if x.route.isUnknown {
+		return errUnknownProtection
 	}
 
-	x.selectRule()
+	x.removeIdentityHeaders()
 
-	if x.rule == nil {
-		return errNoRule
+	if failed := x.selectRule(); failed != nil {
+		return failed
 	}
 
 	if failed := x.admitClient(); failed != nil {
 		return failed
+	}
+
+	// Browsers send a preflight without credentials. It reaches no pod.
+	if x.rule.CORS != nil && isPreflight(x.in) {
+		x.respond(http.StatusNoContent, "")
+		return nil
+	}
+
+	if x.rule.Auth.IsRequired() {
+		if failed := x.authenticate(); failed != nil || x.status != 0 {
+			return failed
+		}
 	}
 
 	if failed := x.limitBody(); failed != nil {
@@ -164,39 +184,14 @@ func (x *exchange) serve() *failure {
 	}
 
 	switch {
-	case x.rule.CORS != nil && isPreflight(x.in):
-		x.respond(http.StatusNoContent, "")
+	case x.rule.Delegate != "":
+		return x.delegate()
 	case x.rule.Redirect != nil:
 		x.redirect(*x.rule.Redirect.Status, x.rule.buildLocation(x))
 	case x.rule.Respond != nil:
 		x.respondAsDeclared(x.rule.Respond)
 	default:
 		return x.forward()
-	}
-
-	return nil
-}
-
-// selectRule finds the rule for the normalized path. If a pod could read the original as a
-// path of another rule, it gets the normalized one. Otherwise the path stays as it is,
-// because // and %2F have a meaning for some programs.
-func (x *exchange) selectRule() {
-	normalized, hasDotSegments := normalizePath(x.url.Path)
-	x.rule = x.findRule(normalized)
-
-	strict := decodeSegments(&x.url)
-	hasOtherRule := strict != normalized && x.findRule(strict) != x.rule
-	if hasDotSegments || hasOtherRule {
-		x.url.Path = normalized
-		x.url.RawPath = ""
-	}
-}
-
-func (x *exchange) findRule(path string) *rule {
-	for _, r := range x.route.rules {
-		if r.matchesPath(path) && r.matchesConditions(x) {
-			return r
-		}
 	}
 
 	return nil
@@ -229,6 +224,10 @@ func (x *exchange) admitClient() *failure {
 	}
 
 	return nil
+}
+
+func (x *exchange) redirectToHTTPS() {
+	x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
 }
 
 func (x *exchange) redirect(status int, location string) {
@@ -269,20 +268,13 @@ func (x *exchange) respondWith(status int, contentType, text string) {
 // writeHeader adds the headers of the edge and the rule, and begins the response.
 func (x *exchange) writeHeader(status int) {
 	header := x.w.Header()
-	if x.in.TLS != nil && x.table.hasHTTP3 {
-		header["Alt-Svc"] = x.proxy.altSvc
-	}
+	x.setHostHeaders(header)
+	x.preventCaching(header)
+	x.addLoginCookies(header)
+	x.applyResponseSettings(x.rule)
 
-	x.setHSTS(header)
-
-	if x.rule != nil {
-		x.preventCaching(header)
-
-		if x.rule.CORS != nil {
-			x.setCORSHeaders(x.rule.CORS)
-		}
-
-		changeHeaders(header, x.rule.ResponseHeaders)
+	if x.delegator != nil {
+		x.restrictDelegate(header)
 	}
 
 	switch {
@@ -297,4 +289,26 @@ func (x *exchange) writeHeader(status int) {
 
 	x.status = status
 	x.w.WriteHeader(status)
+}
+
+// setHostHeaders sets the headers that apply to all paths of the host.
+func (x *exchange) setHostHeaders(header http.Header) {
+	if x.in.TLS != nil && x.table.hasHTTP3 {
+		header["Alt-Svc"] = x.proxy.altSvc
+	}
+
+	x.setHSTS(header)
+}
+
+// applyResponseSettings changes the headers of the response as a rule says, which may be nil.
+func (x *exchange) applyResponseSettings(r *rule) {
+	if r == nil {
+		return
+	}
+
+	if r.CORS != nil {
+		x.setCORSHeaders(r.CORS)
+	}
+
+	changeHeaders(x.w.Header(), r.ResponseHeaders)
 }

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"path"
 	"regexp"
 	"slices"
 	"strconv"
@@ -103,10 +102,7 @@ func hasValidRequestLine(r *http.Request) bool {
 	return isToken && r.Method != http.MethodConnect && isValidPath && isValidQuery
 }
 
-var (
-	illegalInPath = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@\[\]%/-]+`)
-	pathParameter = regexp.MustCompile(`;[^/]*`)
-)
+var illegalInPath = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@\[\]%/-]+`)
 
 // copyTarget returns the path and the query of u. It encodes characters such as |, which clients
 // send as they are. Otherwise net/url would ignore the client's encoding, and turn %2F into /.
@@ -117,68 +113,6 @@ func copyTarget(u *url.URL) url.URL {
 	}
 
 	return target
-}
-
-var keepEncodedSlashes = strings.NewReplacer("%2F", "%252F", "%2f", "%252F")
-
-// decodeSegments returns the path as the strictest server reads it: only / separates segments.
-func decodeSegments(u *url.URL) string {
-	if u.RawPath == "" {
-		return u.Path
-	}
-
-	decoded, _ := url.PathUnescape(keepEncodedSlashes.Replace(u.EscapedPath())) // the encoding is valid
-
-	return decoded
-}
-
-// normalizePath returns a decoded path as the most lenient server reads it. Backslashes
-// separate segments, and parameters, empty segments and dot segments are removed.
-func normalizePath(decoded string) (normalized string, hasDotSegments bool) {
-	if !strings.ContainsAny(decoded, `;\`) && !strings.Contains(decoded, "//") && !strings.Contains(decoded, "/.") {
-		return decoded, false
-	}
-
-	segments := strings.Split(strings.ReplaceAll(decoded, `\`, "/"), "/")
-	isDirectory := false
-	for i := range segments {
-		segments[i], _, _ = strings.Cut(segments[i], ";")
-		isDot := segments[i] == "." || segments[i] == ".."
-		hasDotSegments = hasDotSegments || isDot
-		isDirectory = isDot || segments[i] == ""
-	}
-
-	normalized = path.Clean(strings.Join(segments, "/"))
-	if isDirectory && normalized != "/" {
-		normalized += "/"
-	}
-
-	return normalized, hasDotSegments
-}
-
-// hasAmbiguousParameter reports whether the rule of a path can depend on where a parameter ends.
-// Servers disagree about whether an encoded slash ends it, as in /login;next=%2Fcart.
-func hasAmbiguousParameter(u *url.URL, findRule func(path string) *rule) bool {
-	if !strings.Contains(u.Path, ";") {
-		return false
-	}
-
-	if strings.Contains(u.Path, `\`) {
-		return true
-	}
-
-	strict := decodeSegments(u)
-	if strict == u.Path {
-		return false
-	}
-
-	stripped, _ := url.PathUnescape(pathParameter.ReplaceAllString(u.EscapedPath(), "")) // the encoding is valid
-	want := findRule(strict)
-
-	return slices.ContainsFunc([]string{u.Path, strict, stripped}, func(read string) bool {
-		normalized, hasDotSegments := normalizePath(read)
-		return hasDotSegments || findRule(read) != want || findRule(normalized) != want
-	})
 }
 
 // removeHopHeaders removes the headers that apply to one connection (RFC 9110, 7.6.1).

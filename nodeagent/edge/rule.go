@@ -9,7 +9,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,11 +23,13 @@ const defaultRetries = 3
 // rule is a compiled api.RoutePath.
 type rule struct {
 	api.RoutePath
-	key    string
-	prefix string // the path without a slash at its end
+	key     string
+	prefix  string // the path without a slash at its end
+	matcher api.PathMatcher
 
 	services, mirrors   []share
 	errorPage           []share // none or one
+	authService         []share // likewise
 	outsideHost, loopID string  // empty without url
 	cookie              string  // name of the cookie; empty if the rule is not sticky
 	allow, deny         networks
@@ -48,13 +49,11 @@ type share struct {
 // compileRules returns the rules of a route by precedence.
 func compileRules(route *route) []*rule {
 	var rules []*rule
-	for key, path := range route.source.Effective.Rules() {
-		rules = append(rules, compileRule(route, key, path))
-	}
 
-	slices.SortFunc(rules, func(a, b *rule) int {
-		return cmp.Or(slices.Compare(b.computeRank(), a.computeRank()), cmp.Compare(a.key, b.key))
-	})
+	paths := route.source.Effective.Rules()
+	for _, key := range api.RankRules(paths) {
+		rules = append(rules, compileRule(route, key, paths[key]))
+	}
 
 	return rules
 }
@@ -78,18 +77,20 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 
 	retry := api.Deref(path.Retry)
 	r := &rule{
-		RoutePath:  path,
-		key:        key,
-		prefix:     strings.TrimSuffix(path.Path, "/"),
-		services:   listShares(path.Weights()),
-		mirrors:    listShares(path.Mirror),
-		allow:      parseNetworks(path.Allow),
-		deny:       parseNetworks(path.Deny),
-		maxBody:    api.Deref(path.Body).Max.Bytes(),
-		retries:    *cmp.Or(retry.Attempts, new(defaultRetries)),
-		timeout:    path.Timeout.D(),
-		tryTimeout: retry.Timeout.D(),
-		backoff:    retry.Backoff.D(),
+		RoutePath:   path,
+		key:         key,
+		prefix:      strings.TrimSuffix(path.Path, "/"),
+		matcher:     path.CompileMatcher(),
+		services:    listShares(path.Weights()),
+		mirrors:     listShares(path.Mirror),
+		authService: compileAuthBackend(route.namespace, api.Deref(path.Auth)),
+		allow:       parseNetworks(path.Allow),
+		deny:        parseNetworks(path.Deny),
+		maxBody:     api.Deref(path.Body).Max.Bytes(),
+		retries:     *cmp.Or(retry.Attempts, new(defaultRetries)),
+		timeout:     path.Timeout.D(),
+		tryTimeout:  retry.Timeout.D(),
+		backoff:     retry.Backoff.D(),
 	}
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
 		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
@@ -111,28 +112,6 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 	}
 
 	return r
-}
-
-// computeRank returns the criteria of precedence, in the order of the Gateway API.
-func (r *rule) computeRank() []int {
-	exact := 0
-	if api.Deref(r.Exact) {
-		exact = 1
-	}
-
-	when := api.Deref(r.When)
-
-	return []int{exact, len(r.prefix), min(len(when.Methods), 1), len(when.Headers), len(when.Query)}
-}
-
-func (r *rule) matchesPath(path string) bool {
-	if api.Deref(r.Exact) {
-		return path == r.Path
-	}
-
-	rest, ok := strings.CutPrefix(path, r.prefix)
-
-	return ok && (rest == "" || rest[0] == '/')
 }
 
 // matchesConditions reports whether a request has the method, headers and query that the rule requires.
@@ -181,22 +160,6 @@ func (r *rule) pickService() (picked backendKey) {
 	}
 
 	return picked
-}
-
-// replacePath replaces the whole path of u, or the prefix that the rule matched. The rest
-// keeps its percent-encoding.
-func (r *rule) replacePath(u *url.URL, whole, prefix string) {
-	switch {
-	case whole != "":
-		u.Path = whole
-		u.RawPath = ""
-	case prefix != "":
-		matched := strings.Count(r.prefix, "/")
-		segments := strings.Split(u.EscapedPath(), "/")[matched:]
-		segments[0] = (&url.URL{Path: strings.TrimSuffix(prefix, "/")}).EscapedPath()
-		u.RawPath = cmp.Or(strings.Join(segments, "/"), "/")
-		u.Path, _ = url.PathUnescape(u.RawPath) // both parts are valid encodings
-	}
 }
 
 var defaultPorts = map[string]string{"http": "80", "https": "443"}
@@ -251,8 +214,17 @@ func removeHeader(h http.Header, name string) {
 	})
 }
 
-// foldHeaderName returns the same name for X-User and X_user, which are the same variable in
+// foldHeaderName returns the same name for X-User, X_user and X.user, which are the same variable in
 // CGI, PHP and WSGI.
 func foldHeaderName(name string) string {
-	return http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+	for i := range len(name) {
+		c := name[i]
+
+		isAlphanumeric := ('a' <= c|0x20 && c|0x20 <= 'z') || ('0' <= c && c <= '9')
+		if !isAlphanumeric && c != '-' {
+			name = strings.ReplaceAll(name, name[i:i+1], "-")
+		}
+	}
+
+	return http.CanonicalHeaderKey(name)
 }

@@ -25,9 +25,12 @@ func (n objectName) String() string { return n.namespace + "/" + n.name }
 // table is a compiled State. Only the pods of its backends change.
 type table struct {
 	routes   map[objectName]*route
-	hosts    map[string]*route // *.example.com has the key .example.com
+	hosts    hostIndex
 	backends map[backendKey]*backend
 	access   *netpolicy.Gate
+
+	delegated  map[delegation]hostIndex
+	sharedAuth map[objectName]*api.Service
 
 	trustedProxies   proxies
 	hasProxyProtocol bool
@@ -41,11 +44,17 @@ type table struct {
 	externalAddresses []netip.Addr // of the edge
 }
 
+// hostIndex has routes by host. *.example.com has the key .example.com.
+type hostIndex map[string]*route
+
 // route is a compiled api.Route.
 type route struct {
 	objectName
 	source      *api.Route
 	rules       []*rule // by precedence
+	hasPatterns bool
+	isUnknown   bool      // it has a protection that this version does not know
+	identity    headerSet // headers that clients must not send
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust
@@ -57,7 +66,9 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 	settings := api.Deref(state.Network.Edge)
 	t := &table{
 		routes:           make(map[objectName]*route, len(state.Routes)),
-		hosts:            make(map[string]*route, len(previous.hosts)),
+		hosts:            make(hostIndex, len(previous.hosts)),
+		delegated:        map[delegation]hostIndex{},
+		sharedAuth:       indexSharedAuth(state.Services),
 		backends:         make(map[backendKey]*backend, len(previous.backends)),
 		access:           state.Access,
 		trustedProxies:   proxies{listed: parseNetworks(settings.TrustedProxies), cluster: api.Deref(state.Access)},
@@ -82,6 +93,8 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 			r.trust = trusted
 			r.rules = compileRules(r)
 			r.tls = compileTLSPolicy(r)
+			r.hasPatterns = slices.ContainsFunc(r.rules, func(r *rule) bool { return r.Pattern != "" })
+			r.isUnknown = source.Effective.FindUnknownProtection() != ""
 		}
 
 		if err := r.setKeyPair(state.KeyPairs[name.String()]); err != nil {
@@ -94,8 +107,11 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 			t.addBackends(rule.services, previous)
 			t.addBackends(rule.mirrors, previous)
 			t.addBackends(rule.errorPage, previous)
+			t.addBackends(rule.authService, previous)
 		}
 	}
+
+	t.assignIdentityHeaders()
 
 	return t
 }
@@ -114,13 +130,15 @@ func isSameRevision[T any, O interface {
 
 func (t *table) addRoute(r *route) {
 	t.routes[r.objectName] = r
+
+	hosts := t.selectHosts(r)
 	for _, host := range r.source.Effective.Hosts {
 		host = strings.TrimPrefix(host, "*")
 
 		// Admission gives a host to one route. If two have it anyway, all edges choose the older.
-		other := t.hosts[host]
+		other := hosts[host]
 		if other == nil || r.isOlderThan(other) {
-			t.hosts[host] = r
+			hosts[host] = r
 		}
 	}
 }
@@ -142,11 +160,14 @@ func (t *table) addBackends(shares []share, previous *table) {
 	}
 }
 
-// findRoute returns the route with the host itself, or with the longest wildcard, or nil.
-func (t *table) findRoute(host string) *route {
+// findRoute returns the route that has a host, or nil.
+func (t *table) findRoute(host string) *route { return t.hosts.find(host) }
+
+// find returns the route with the host itself, or with the longest wildcard, or nil.
+func (h hostIndex) find(host string) *route {
 	for i := range len(host) {
 		if i == 0 || host[i] == '.' {
-			if r := t.hosts[host[i:]]; r != nil {
+			if r := h[host[i:]]; r != nil {
 				return r
 			}
 		}

@@ -144,7 +144,7 @@ func (x *exchange) closeConnection() {
 
 // setHSTS tells browsers to use only HTTPS for the host, if the route says so.
 func (x *exchange) setHSTS(h http.Header) {
-	if x.route != nil && x.route.tls.hsts != "" && x.scheme == "https" {
-		h["Strict-Transport-Security"] = []string{x.route.tls.hsts}
+	if r := x.findHostRoute(); r != nil && r.tls.hsts != "" && x.scheme == "https" {
+		h["Strict-Transport-Security"] = []string{r.tls.hsts}
 	}
 }

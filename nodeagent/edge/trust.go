@@ -4,9 +4,11 @@ package edge
 
 import (
 	"crypto/x509"
+	"maps"
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 )
 
 var errTrustMissing = &failure{
@@ -20,6 +22,7 @@ var errTrustMissing = &failure{
 type trust struct {
 	source api.Trust
 	cas    map[string]*x509.CertPool // a pool keeps its pointer until its certificates change
+	users  map[string]*basicauth.Users
 }
 
 // update returns the compiled form of next. It reuses the parts of t that have not changed.
@@ -28,7 +31,7 @@ func (t trust) update(next api.Trust) trust {
 		return t
 	}
 
-	updated := trust{source: next, cas: map[string]*x509.CertPool{}}
+	updated := trust{source: next, cas: map[string]*x509.CertPool{}, users: map[string]*basicauth.Users{}}
 	for ref, certificates := range next.CAs {
 		pool := t.cas[ref]
 		if pool == nil || certificates != t.source.CAs[ref] {
@@ -37,6 +40,15 @@ func (t trust) update(next api.Trust) trust {
 		}
 
 		updated.cas[ref] = pool
+	}
+
+	for ref, hashes := range next.Users {
+		users := t.users[ref]
+		if users == nil || !maps.Equal(hashes, t.source.Users[ref]) {
+			users = basicauth.NewUsers(hashes)
+		}
+
+		updated.users[ref] = users
 	}
 
 	return updated

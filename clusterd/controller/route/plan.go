@@ -24,7 +24,7 @@ type state struct {
 func (s state) selectIssuer() string {
 	spec := s.Route.Effective
 	switch tls := api.Deref(spec.TLS); {
-	case spec.HTTP == api.HTTPOnly:
+	case !spec.HasCertificate():
 		return ""
 	case tls.Secret != "":
 		return api.IssuerSecret

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"net/http/httptest"
@@ -29,6 +30,8 @@ const (
 	BrowserClient = "browser"
 	DeviceClient  = "device"
 	DeviceSecret  = "public"
+	WebClient     = "web"
+	WebSecret     = "confidential"
 
 	User  = "alice"
 	Email = "alice@acme.com"
@@ -41,8 +44,9 @@ const (
 type Provider struct {
 	Issuer string
 
-	t      testing.TB
-	polled chan struct{} // has an element after a device has asked for its token
+	t        testing.TB
+	callback string        // of WebClient
+	polled   chan struct{} // has an element after a device has asked for its token
 
 	mu      sync.Mutex // held during requests: the example's storage is not safe for concurrent use
 	storage *storage.Storage
@@ -51,10 +55,17 @@ type Provider struct {
 }
 
 // Start starts a provider that stops at the end of the test.
-func Start(t testing.TB) *Provider {
-	p := &Provider{t: t, polled: make(chan struct{}, 1)}
+func Start(t testing.TB) *Provider { return StartAt(t, "127.0.0.1", "") }
 
-	server := httptest.NewServer(http.HandlerFunc(p.serve))
+// StartAt is Start on another IP address. callback is the URL to which WebClient may be redirected.
+func StartAt(t testing.TB, ip, callback string) *Provider {
+	p := &Provider{t: t, callback: callback, polled: make(chan struct{}, 1)}
+
+	listener, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
+	p.check(err)
+
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(p.serve)}}
+	server.Start()
 	t.Cleanup(server.Close)
 
 	p.Issuer = server.URL + "/"
@@ -71,6 +82,7 @@ func (p *Provider) RotateKey() {
 	p.storage = storage.NewStorageWithClients(users{}, map[string]*storage.Client{
 		BrowserClient: storage.NativeClient(BrowserClient, "http://127.0.0.1/callback"),
 		DeviceClient:  storage.DeviceClient(DeviceClient, DeviceSecret),
+		WebClient:     storage.WebClient(WebClient, WebSecret, p.callback),
 	})
 	p.handler = exampleop.SetupServer(p.Issuer, withGroups{p.storage}, slog.New(slog.DiscardHandler), false)
 }
@@ -144,8 +156,13 @@ var requestIDRE = regexp.MustCompile(`name="id" value="([^"]+)"`)
 // LogIn opens a link like a browser, and fills in the login form.
 func (p *Provider) LogIn(link string) {
 	p.t.Helper()
+	p.LogInWith(p.newBrowser(), link)
+}
 
-	browser := p.newBrowser()
+// LogInWith is LogIn with a browser that keeps cookies. It returns the last page.
+func (p *Provider) LogInWith(browser *http.Client, link string) string {
+	p.t.Helper()
+
 	page := p.read(browser.Get(link))
 
 	id := requestIDRE.FindSubmatch(page)
@@ -154,7 +171,8 @@ func (p *Provider) LogIn(link string) {
 	}
 
 	form := url.Values{"id": {string(id[1])}, "username": {User}, "password": {password}}
-	p.read(browser.PostForm(p.Issuer+"login/username", form))
+
+	return string(p.read(browser.PostForm(p.Issuer+"login/username", form)))
 }
 
 // ApproveDevice enters the code of a device, after that has been told once to wait.

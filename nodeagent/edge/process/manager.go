@@ -345,6 +345,11 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 			Reason:  api.EdgeOutdated,
 			Message: "the edge has not received the last change of the route yet",
 		}
+	case route.Effective.FindUnknownProtection() != "":
+		return api.EdgeProblem{
+			Reason:  api.EdgeOutdated,
+			Message: "its version does not know " + route.Effective.FindUnknownProtection() + "; upgrade the node",
+		}
 	case r.served.KeyPairs[key].isCurrent(route) && r.served.Trust[key].isCurrent(route):
 		return api.EdgeProblem{}
 	case keyErr != nil:

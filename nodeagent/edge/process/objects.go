@@ -89,6 +89,11 @@ func listServiceKeys(r *api.Route) (keys []string) {
 		}
 	}
 
+	for _, auth := range r.Effective.ListForwardAuth() {
+		ref := auth.ServiceRef(r.Meta.Namespace)
+		keys = append(keys, ref.Namespace+"/"+ref.Name)
+	}
+
 	return keys
 }
 

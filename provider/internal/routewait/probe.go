@@ -35,6 +35,10 @@ func probeRoute(ctx context.Context, c *client.Client, explanation api.Explanati
 		return fmt.Sprintf("DNS for the hosts was not checked: %s.", err)
 	}
 
+	if route.Effective.DelegatedBy != "" {
+		return "" // the hosts belong to another route
+	}
+
 	port := "443"
 	if route.Status.Certificate == nil {
 		port = "80"

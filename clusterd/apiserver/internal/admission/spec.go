@@ -273,6 +273,10 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 }
 
 func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
+	if err := hosts.SetDelegator(t.Txn, old, route); err != nil {
+		return err
+	}
+
 	grants, err := hosts.ReadStagedGrants(t.Txn, route.Meta.Namespace)
 	if err != nil {
 		return err

@@ -154,10 +154,12 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 	}
 
 	for _, host := range route.Spec.Hosts {
-		observed.Revoked = cmp.Or(observed.Revoked, grants.Check(namespace, host))
+		if route.Effective.DelegatedBy == "" {
+			observed.Revoked = cmp.Or(observed.Revoked, grants.Check(namespace, host))
+		}
 	}
 
-	_, observed.Trust, err = h.ResolveTrust(snap.Get, route)
+	observed.Guards, err = h.observeGuards(snap, route)
 	if err != nil {
 		return observed, err
 	}

@@ -401,6 +401,10 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		err = h.planEffects(r, &run, &p)
 	}
 
+	if in.Kind == state.Routes {
+		err = h.planGuards(run.base, run.next, &p)
+	}
+
 	return p, revision, err
 }
 
@@ -425,7 +429,8 @@ func (h *Handler) planInvalid(r *httpapi.Request, invalid error) (p writePlan, r
 
 // dryRun is what the transaction of a planned write has found.
 type dryRun struct {
-	old     *state.Object // nil if the write creates the object
+	base    *state.Snapshot // before the write
+	old     *state.Object   // nil if the write creates the object
 	next    *state.Object
 	blocked []*api.Error // rejections that other objects can resolve
 	images  admission.ImageDigests
@@ -440,6 +445,7 @@ type dryRun struct {
 // stage stages a write, and records what it would do.
 func (d *dryRun) stage(t *admission.Txn, in *admission.Write) (err error) {
 	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	d.base = t.Base()
 	writeErr := d.stageSpec(t, in)
 	d.blocked = t.Blocked
 

@@ -81,11 +81,25 @@ func (p *Pod) send(
 		resp, err = p.roundTripHTTP1(ctx, req, informer)
 	}
 
+	p.ejectIfUnreachable(ctx, err)
+
+	return resp, err
+}
+
+// Ask is RoundTrip for a request of the edge itself, which has no body. It makes one attempt.
+func (p *Pod) Ask(req *http.Request) (*http.Response, error) {
+	defer p.pending.Add(-1)
+
+	resp, err := p.roundTripTransport(req.Context(), req, false, nil)
+	p.ejectIfUnreachable(req.Context(), err)
+
+	return resp, err
+}
+
+func (p *Pod) ejectIfUnreachable(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
 		p.eject()
 	}
-
-	return resp, err
 }
 
 // isUnreachable reports whether an error shows that a pod is down. Other errors must not eject it,

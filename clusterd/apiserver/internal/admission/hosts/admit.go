@@ -28,6 +28,10 @@ func ReadStagedGrants(t *state.Txn, namespace string) (Grants, error) {
 
 // CheckRoute refuses the hosts of a route that its namespace may not claim.
 func (g Grants) CheckRoute(route *api.Route) error {
+	if route.Effective.DelegatedBy != "" {
+		return nil // it claims none
+	}
+
 	namespace := route.Meta.Namespace
 
 	var errs api.Errors
@@ -53,7 +57,7 @@ func CheckIssuer(t *state.Txn, route *api.Route) error {
 	tls := api.Deref(spec.TLS)
 	account := network.Effective.ACME
 
-	usesDefaultIssuer := spec.HTTP != api.HTTPOnly && tls.Issuer == "" && tls.Secret == ""
+	usesDefaultIssuer := spec.HasCertificate() && tls.Issuer == "" && tls.Secret == ""
 	usesACME := tls.Issuer == api.IssuerACME || (usesDefaultIssuer && account != nil)
 
 	if err := api.Deref(account).CheckHosts(spec.Hosts); usesACME && err != nil {
@@ -77,7 +81,10 @@ func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) err
 		return err
 	}
 
-	held := api.Deref(previous).Spec.Hosts
+	var held []string
+	if previous != nil && areRivals(previous, route) {
+		held = previous.Spec.Hosts
+	}
 
 	isNew := func(host string) bool { return !slices.Contains(held, host) }
 	if !slices.ContainsFunc(route.Spec.Hosts, isNew) {
@@ -102,7 +109,7 @@ func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) err
 		}
 
 		holder := slices.IndexFunc(routes, func(other *api.Route) bool {
-			return slices.ContainsFunc(other.Spec.Hosts, func(taken string) bool {
+			return areRivals(other, route) && slices.ContainsFunc(other.Spec.Hosts, func(taken string) bool {
 				return grants.hasConflict(claim{route.Meta.Namespace, host}, claim{other.Meta.Namespace, taken})
 			})
 		})

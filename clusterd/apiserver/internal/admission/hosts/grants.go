@@ -1,7 +1,7 @@
 // Package hosts decides which route may claim a host.
 //
 // Invariants:
-//   - No two routes have the same host.
+//   - No two routes have the same host, unless one only serves paths that are delegated to it.
 //   - A route takes no requests from a route of another namespace, unless the platform team has
 //     given the host to its namespace with a more specific entry in powers.hosts.
 package hosts

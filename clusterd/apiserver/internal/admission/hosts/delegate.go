@@ -1,0 +1,71 @@
+package hosts
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// SetDelegator sets the default of delegated_by in the effective spec of a route. old is its previous version, or
+// nil. A route stays delegated when the route with its hosts is gone: if it took them over, it would serve without
+// the protections of that route.
+func SetDelegator(t *state.Txn, old *state.Object, route *api.Route) error {
+	if route.Spec.DelegatedBy != "" {
+		return nil
+	}
+
+	previous, err := state.View[*api.Route](old)
+	if err != nil {
+		return err
+	}
+
+	was := api.Deref(previous)
+	keepsHost := slices.ContainsFunc(
+		route.Spec.Hosts,
+		func(host string) bool { return slices.Contains(was.Spec.Hosts, host) },
+	)
+
+	if keepsHost && was.Spec.DelegatedBy == "" {
+		route.Effective.DelegatedBy = was.Effective.DelegatedBy
+	} else if route.Effective.DelegatedBy, err = findDelegator(t, route); err != nil {
+		return err
+	}
+
+	var errs api.Errors
+	errs.Add("spec", route.Effective.ValidateDelegated())
+
+	if errs != nil {
+		return state.Invalid(route.Ref(), errs)
+	}
+
+	return nil
+}
+
+// findDelegator returns the namespace of another route that has all hosts of a route, and delegates to it, or "".
+// A wildcard does not count: a namespace with a host below it may want that host for itself.
+func findDelegator(t *state.Txn, route *api.Route) (string, error) {
+	routes, err := state.ViewStaged(t, api.Routes)
+	if err != nil {
+		return "", err
+	}
+
+	for _, other := range routes {
+		lacksHost := func(host string) bool {
+			return !slices.Contains(other.Spec.Hosts, host) ||
+				other.Spec.ListDelegatedPaths(route.Meta.Namespace, host) == nil
+		}
+		if other.Ref() != route.Ref() && !slices.ContainsFunc(route.Spec.Hosts, lacksHost) {
+			return other.Meta.Namespace, nil
+		}
+	}
+
+	return "", nil
+}
+
+// areRivals reports whether two routes compete for their hosts. A delegated route competes only with those that
+// get the same requests.
+func areRivals(a, b *api.Route) bool {
+	by := a.Effective.DelegatedBy
+	return by == b.Effective.DelegatedBy && (by == "" || a.Meta.Namespace == b.Meta.Namespace)
+}

@@ -1,0 +1,66 @@
+package objects
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+// observeGuards collects what the logins and the delegations of a route depend on.
+func (h *Handler) observeGuards(snap *state.Snapshot, route *api.Route) (guards explain.RouteGuards, err error) {
+	_, guards.Trust, err = h.ResolveTrust(snap.Get, route)
+	if err != nil {
+		return guards, err
+	}
+
+	guards.AuthServices = map[api.Ref]*api.Service{}
+	for _, auth := range route.Effective.ListForwardAuth() {
+		ref := auth.ServiceRef(route.Meta.Namespace)
+
+		guards.AuthServices[ref], err = state.View[*api.Service](snap.Get(state.Services.Key(ref.Namespace, ref.Name)))
+		if err != nil {
+			return guards, err
+		}
+	}
+
+	if route.Effective.HasDelegation() {
+		guards.Routes, err = state.ViewAll(snap, api.Routes)
+	}
+
+	return guards, err
+}
+
+// planGuards warns of the rules of a route that would bypass a protection, and of what its protections lack.
+func (h *Handler) planGuards(snap *state.Snapshot, o *state.Object, p *writePlan) error {
+	route, err := state.View[*api.Route](o)
+	if err != nil {
+		return err
+	}
+
+	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
+
+	guards, err := h.observeGuards(snap, route)
+	if err != nil {
+		return err
+	}
+
+	for _, problem := range guards.FindProblems(route) {
+		if problem.Reason == api.ReasonPodsNotReady {
+			continue // the app reports its pods
+		}
+
+		w := api.PlanWarning{
+			Reason:  api.WarnUnserved,
+			Path:    "spec." + problem.At,
+			Summary: "The route would not serve some requests",
+			Message: problem.Message + ". " + problem.Fix,
+		}
+		if problem.Ref != route.Ref() {
+			w.Requires = problem.Ref
+		}
+
+		p.warn(w)
+	}
+
+	return nil
+}

@@ -1,0 +1,141 @@
+package apiserver
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// wantProblem requires that the plan of a route and its explanation both have a text, or for "" that the plan has no
+// warning.
+func wantProblem(t *testing.T, s *Server, path, spec, want string) {
+	t.Helper()
+
+	_, plan := call(s, system, "POST", path+"/plan", spec)
+	_, why := call(s, system, "GET", path+"/why", "")
+
+	if !strings.Contains(plan, want) || !strings.Contains(why, want) ||
+		(want == "" && strings.Contains(plan, "warnings")) {
+		t.Errorf("got the plan %s and the explanation %s, want %q in both", plan, why, want)
+	}
+}
+
+// TestRouteTrust checks that only edges get the users and CAs of a route, and nothing else of its secrets.
+func TestRouteTrust(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const base = "/v1/namespaces/default/"
+		const path = base + "routes/shop"
+		const spec = `{"spec":{"hosts":["shop.test"],"service":"web","defaults":{"auth":{"basic":"users"}},
+			"tls":{"clients":{"ca":"partners/ca.crt"}}}}`
+
+		hash := "$2y$05$" + strings.Repeat("a", 53)
+		authority := must(routecert.NewAuthority(api.Now()))(t)
+		edge := state.Identity{Role: state.RoleNode, Name: "edge"}
+
+		put(t, s, "/v1/nodes/edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)
+		put(t, s, "/v1/nodes/inner", `{}`, 201)
+		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
+		put(t, s, path, spec, 201)
+		wantProblem(t, s, path, spec, "secret users does not exist")
+
+		put(t, s, base+"configs/partners", `{"spec":{"data":{"other":"text"}}}`, 201)
+		wantProblem(t, s, path, spec, "config partners has no key ca.crt")
+
+		put(t, s, base+"secrets/users", `{"spec":{"data":{"ann":"`+hash+`","db":"root:hunter2"}}}`, 201)
+		put(
+			t,
+			s,
+			base+"secrets/partners",
+			fmt.Sprintf(`{"spec":{"data":{"ca.crt":%q}}}`, authority.Key+authority.Chain),
+			201,
+		)
+		wantProblem(t, s, path, spec, "line 1 of a value of secret users")
+
+		_, got := call(s, edge, "GET", path+"/trust", "")
+		if !strings.Contains(got, hash) || !strings.Contains(got, "BEGIN CERTIFICATE") {
+			t.Errorf("the edge gets %s, want the user and the certificate", got)
+		}
+
+		_, why := call(s, system, "GET", path+"/why", "")
+		for _, private := range []string{"hunter2", "root", "PRIVATE"} {
+			if strings.Contains(got+why, private) {
+				t.Errorf("%q is in %s or in %s", private, got, why)
+			}
+		}
+
+		for _, id := range []state.Identity{{Role: state.RoleNode, Name: "inner"}, {Role: state.RoleUser, Name: "edge"}, system} {
+			if code, got := call(s, id, "GET", path+"/trust", ""); code != 403 {
+				t.Errorf("%s gets %d %s, want 403", id, code, got)
+			}
+		}
+
+		put(t, s, base+"secrets/users", `{"spec":{"data":{"bob":"`+hash+`"}}}`, 200)
+		wantProblem(t, s, path, spec, "")
+	})
+}
+
+func TestPlanOfForwardAuth(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const path = "/v1/namespaces/default/routes/shop"
+		const route = `{"spec":{"hosts":["shop.test"],"service":"web","paths":{%s},
+			"defaults":{"auth":{"service":"sso/proxy","sign_in":"/oauth2/start"}}}}`
+		const service = `{"spec":{"app":"proxy","ports":{"http":{"port":80}},"auth_for":[%q]}}`
+
+		spec := fmt.Sprintf(route, `"/oauth2":{"auth":{"none":true}}`)
+		put(t, s, path, spec, 201)
+		wantProblem(t, s, path, spec, "sso/proxy does not exist")
+
+		put(t, s, "/v1/namespaces/sso", `{}`, 201)
+		put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "shop"), 201)
+		wantProblem(t, s, path, spec, "does not permit namespace default")
+
+		put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "default"), 200)
+		wantProblem(t, s, path, spec, "")
+
+		spec = fmt.Sprintf(route, `"/a":{"allow":["10.0.0.1"]},"/a/b":{}`)
+		put(t, s, path, spec, 200)
+		wantProblem(t, s, path, spec, "requires the same login")
+		wantResponse(t, s, system, "POST", path+"/plan", spec, 200, string(api.WarnUnprotected))
+	})
+}
+
+func TestDelegatedRoutesClaimNoHost(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const owner = "/v1/namespaces/default/routes/shop"
+		const delegate = "/v1/namespaces/billing/routes/shop"
+		const delegating = `{"spec":{"hosts":["shop.test"],"service":"web","paths":{"/billing":{"delegate":"billing"}}}}`
+		const plain = `{"spec":{"hosts":["shop.test"],"service":"web"}}`
+		const outside = `{"spec":{"hosts":["shop.test"],"paths":{"/cart":{"service":"web"}}}}`
+
+		put(t, s, "/v1/namespaces/billing", `{}`, 201)
+		put(t, s, "/v1/namespaces/other", `{}`, 201)
+		put(t, s, delegate, plain, 422)
+		put(t, s, owner, delegating, 201)
+		wantProblem(t, s, owner, delegating, "namespace billing has no route")
+
+		put(t, s, "/v1/namespaces/other/routes/shop", plain, 422)
+		put(t, s, delegate, `{"spec":{"hosts":["shop.test","more.test"],"service":"web"}}`, 422)
+		put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"service":"web","tls":{"hsts":"1h"}}}`, 422)
+		put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"paths":{"/billing":{"delegate":"other"}}}}`, 422)
+		put(t, s, delegate, outside, 201)
+		put(t, s, delegate+"2", plain, 409)
+		wantProblem(t, s, owner, delegating, "")
+		wantProblem(t, s, delegate, outside, "only /billing is delegated")
+
+		// Without the owner, the route does not take over the host, and does not keep others from it.
+		mustSucceed(t, client.Of(c, api.Routes).Delete(t.Context(), "default", "shop", ""))
+		put(t, s, delegate, plain, 200)
+		wantProblem(t, s, delegate, plain, "no route of namespace default delegates")
+		put(t, s, owner, delegating, 201)
+		wantProblem(t, s, delegate, plain, "")
+
+		const explicit = `{"spec":{"hosts":["free.test"],"service":"web","delegated_by":"default"}}`
+		put(t, s, delegate, explicit, 200)
+		put(t, s, delegate, formatRoute("free.test"), 422)
+	})
+}

@@ -1,0 +1,150 @@
+package api
+
+import (
+	"encoding/json"
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// parseRoute returns a route to the service web, with further fields in JSON.
+func parseRoute(t *testing.T, fields string) RouteSpec {
+	t.Helper()
+
+	spec := RouteSpec{Hosts: []string{"a.test", "b.test"}, Service: "web"}
+	if err := json.Unmarshal([]byte("{"+fields+"}"), &spec); err != nil {
+		t.Fatalf("%s: %v", fields, err)
+	}
+
+	return spec
+}
+
+// TestRulesDropNoProtectionInSilence tries each case with auth, allow and deny. ON stands for the protection, OTHER
+// for another one, and OFF for the value that turns it off.
+func TestRulesDropNoProtectionInSilence(t *testing.T) {
+	protections := map[string]*strings.Replacer{
+		"auth": strings.NewReplacer("ON", `"auth": {"basic": "a"}`, "OTHER", `"auth": {"basic": "b"}`,
+			"OFF", `"auth": {"none": true}`),
+		"allow": strings.NewReplacer("ON", `"allow": ["10.0.0.1"]`, "OTHER", `"allow": ["10.0.0.2"]`,
+			"OFF", `"allow": ["0.0.0.0/0", "::/0"]`),
+		"deny": strings.NewReplacer("ON", `"deny": ["10.0.0.1"]`, "OTHER", `"deny": ["10.0.0.2"]`, "OFF", `"deny": []`),
+	}
+
+	for _, c := range []struct{ name, defaults, paths, want string }{
+		{"longer prefix", "", `"/": {ON}, "x": {"path": "/api"}`, "x"},
+		{"explicit exception", "", `"/": {ON}, "x": {"path": "/api", OFF}`, ""},
+		{"own protection", "", `"/": {ON}, "x": {"path": "/api", OTHER}`, ""},
+		{"inherited", "ON", `"/": {ON}, "x": {"path": "/api"}`, ""},
+		{"weaker default", "OTHER", `"/a": {ON}, "x": {"path": "/a/b"}`, "x"},
+		{"below an exception", "", `"/": {ON}, "/a": {OFF}, "x": {"path": "/a/b"}`, ""},
+		{"below a partial exception", "", `"/": {ON}, "/a": {OFF, "when": {"methods": ["GET"]}}, "x": {"path": "/a/b"}`, "x"},
+		{"neighbour", "", `"/a": {ON}, "x": {"path": "/ab"}, "/": {}`, ""},
+		{"exact", "", `"/a/": {ON}, "x": {"path": "/a", "exact": true}`, "x"},
+		{"below exact", "", `"/a": {ON, "exact": true}, "x": {"path": "/a/b"}`, ""},
+		{"redirect", "", `"/": {ON}, "x": {"path": "/a", "redirect": {"path": "/b"}}`, "x"},
+		{"delegate", "", `"/": {ON}, "x": {"path": "/a", "delegate": "b"}`, "x"},
+		{"header", "", `"/a": {ON}, "x": {"path": "/a", "when": {"headers": {"Beta": "1"}}}`, "x"},
+		{"preflight", "", `"/a": {ON}, "x": {"path": "/a", "when": {"methods": ["OPTIONS"]}}`, "x"},
+		{"other method", "", `"/": {ON, "when": {"methods": ["PUT"]}}, "x": {"path": "/a", "when": {"methods": ["GET"]}}`, ""},
+		{"other host", "", `"/": {ON, "when": {"headers": {"Host": "a.test"}}}, "x": {"path": "/a", "when": {"headers": {"host": "b.test"}}}`, ""},
+		{"repeated parameter", "", `"/": {ON, "when": {"query": {"v": "1"}}}, "x": {"path": "/a", "when": {"query": {"v": "2"}}}`, "x"},
+		{"pattern below", "", `"/a": {ON}, "x": {"pattern": "^/a/.*\\.png$"}`, "x"},
+		{"pattern at the prefix", "", `"/a": {ON}, "x": {"pattern": "^/a.*"}`, "x"},
+		{"pattern that loses", "", `"/a": {ON}, "x": {"pattern": "\\.png$"}`, ""},
+		{"protected pattern", "", `"p": {"pattern": "\\.php$", ON}, "x": {"path": "/static"}`, "x"},
+		{"exact beside a pattern", "", `"p": {"pattern": "\\.php$", ON}, "x": {"path": "/a.txt", "exact": true}`, ""},
+		{"removed prefix", "", `"/admin": {ON}, "x": {"path": "/api", "rewrite": {"prefix": "/"}}`, "x"},
+		{"rewritten group", "", `"/admin": {ON}, "x": {"pattern": "^/v1/(.*)", "rewrite": {"path": "/$1"}}`, "x"},
+		{"rewrite to other pods", "", `"/admin": {ON}, "x": {"path": "/api", "service": "api", "rewrite": {"prefix": "/"}}`, ""},
+		{"rewrite to another path", "", `"/admin": {ON}, "x": {"path": "/api", "rewrite": {"prefix": "/v2"}}`, ""},
+	} {
+		for name, values := range protections {
+			spec := parseRoute(t, values.Replace(`"defaults": {`+c.defaults+`}, "paths": {`+c.paths+`}`))
+			errs, _ := errors.AsType[Errors](spec.Validate())
+
+			var got []string
+			for _, e := range errs {
+				got = append(got, "error "+strings.TrimPrefix(e.Path, "paths."))
+			}
+
+			for _, w := range spec.WarnBypasses() {
+				got = append(got, "warning "+strings.TrimPrefix(w.Path, "spec.paths."))
+			}
+
+			var want []string
+			if c.want != "" && name == "auth" {
+				want = []string{"error " + c.want}
+			} else if c.want != "" {
+				want = []string{"warning " + c.want}
+			}
+
+			if !slices.Equal(got, want) {
+				t.Errorf("%s with %s: got %v (%v), want %v", c.name, name, got, errs, want)
+			}
+		}
+	}
+}
+
+func TestRulesInheritDefaults(t *testing.T) {
+	spec := parseRoute(
+		t,
+		`"defaults": {"auth": {"service": "sso", "headers": ["A"]}, "allow": ["10.0.0.1"], "deny": ["10.0.0.2"],
+			"sticky": true, "response_headers": {"set": {"A": "1", "B": "1", "C": "1"}, "remove": ["D"]}},
+		"paths": {"/a": {"timeout": "1s"}, "/b": {"auth": {"basic": "users"}, "deny": [], "sticky": false,
+			"response_headers": {"set": {"b": "2"}, "remove": ["c"]}}}`,
+	)
+
+	// The edges get the effective spec as JSON, in which an empty list must stay.
+	encoded, err := json.Marshal(Clone(spec).WithDefaults())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	effective := parseRoute(t, strings.TrimSuffix(string(encoded[1:]), "}"))
+
+	withTimeout := *spec.Defaults
+	withTimeout.Timeout = "1s"
+
+	for key, want := range map[string]RouteSettings{
+		"/":  *spec.Defaults,
+		"/a": withTimeout,
+		"/b": {
+			Auth:   &RouteAuth{Basic: "users"},
+			Allow:  []string{"10.0.0.1"},
+			Deny:   []string{},
+			Sticky: new(false),
+			ResponseHeaders: &RouteHeaders{
+				Set:    map[string]string{"A": "1", "b": "2"},
+				Add:    map[string]string{},
+				Remove: []string{"D", "c"},
+			},
+		},
+	} {
+		if got := effective.Rules()[key].RouteSettings; !reflect.DeepEqual(got, want) {
+			t.Errorf("rule %s: got %+v, want %+v", key, got, want)
+		}
+	}
+
+	if want := []string{"auth", "defaults"}; !slices.Equal(effective.Requires, want) {
+		t.Errorf("got the protections %v, want %v", effective.Requires, want)
+	}
+}
+
+func TestRegularExpressionsGetAdvice(t *testing.T) {
+	const prefix = `"/api" = { rewrite = { prefix = "/" } }`
+
+	for paths, want := range map[string]string{
+		`"/api(/|$)(.*)": {"rewrite": {"path": "/$2"}}`: prefix,
+		`"a": {"path": "/api/(.*)"}`:                    prefix,
+		`"a": {"pattern": "/api(/|$)(.*)"}`:             prefix,
+		`"^/u/[0-9]+$": {}`:                             "user = { pattern =",
+		`"/(de|en)/shop": {}`:                           "user = { pattern =",
+		`"a": {"pattern": "^/a{1000}b{1000}c{1000}"}`:   "too large",
+	} {
+		if err := parseRoute(t, `"paths": {`+paths+`}`).Validate(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want an error with %s", paths, err, want)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+//go:build linux
+
+package edge
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+// defaultAuthTimeout limits the check of one request, including its retries and its wait for the CPU.
+const defaultAuthTimeout = 15 * time.Second
+
+var (
+	errUnauthorized = &failure{
+		status:  http.StatusUnauthorized,
+		reason:  "unauthorized",
+		message: "The route requires a valid user and password.",
+	}
+	errAuthUnavailable = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "auth_unavailable",
+		message: "The route requires a login, which cannot be checked now. Try again later.",
+	}
+	errUnknownProtection = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "edge_outdated",
+		message: "The route has a protection that the version of this edge does not know.",
+	}
+)
+
+// login is the state of a request for the auth of its rule.
+type login struct {
+	credentials []string // the Authorization header of the client, which the pod may not get
+	cookies     []string // that auth services have set
+}
+
+// authenticate checks the login of a client. If it is refused, authenticate returns a failure or responds.
+func (x *exchange) authenticate() *failure {
+	client := limit.ClientKey(x.client)
+
+	hasSlot := x.proxy.requests.clients.Acquire(client, x.table.selectClientShare(x.client))
+	if !hasSlot {
+		return errTooManyOpen
+	}
+
+	defer x.proxy.requests.clients.Release(client)
+
+	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.authTimeout)
+	defer cancel()
+
+	if x.rule.Auth.Basic != "" {
+		return x.checkPassword(ctx)
+	}
+
+	return x.askAuthService(ctx)
+}
+
+// checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.
+func (x *exchange) checkPassword(ctx context.Context) *failure {
+	users := x.route.trust.users[x.rule.Auth.Basic]
+	if users == nil {
+		return errTrustMissing
+	}
+
+	credentials := http.Request{Header: http.Header{"Authorization": x.login.credentials}}
+
+	user, password, isValid := credentials.BasicAuth()
+	if isValid {
+		var err error
+
+		isValid, err = x.proxy.passwords.Check(ctx, users, user, password, x.route.namespace, limit.ClientKey(x.client))
+		if err != nil {
+			return x.failAuth(err)
+		}
+	}
+
+	if !isValid {
+		x.w.Header().Set("WWW-Authenticate", `Basic realm="`+x.host+`", charset="UTF-8"`)
+		return errUnauthorized
+	}
+
+	removeHeader(x.in.Header, "Authorization")
+	x.in.Header.Set("X-Forwarded-User", user)
+
+	return nil
+}
+
+// failAuth returns the failure for a login that could not be checked.
+func (x *exchange) failAuth(cause error) *failure {
+	if x.in.Context().Err() != nil {
+		return errClientClosed
+	}
+
+	x.cause = cause
+
+	return errAuthUnavailable
+}

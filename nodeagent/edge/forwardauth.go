@@ -1,0 +1,220 @@
+//go:build linux
+
+package edge
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+const (
+	authTries = 3
+	// maxAuthBody is how much of the auth service's response is read. A longer refusal is sent without its body.
+	maxAuthBody = 64 << 10
+)
+
+// compileAuthBackend returns the service that a rule asks about its requests. It has no share without forward auth.
+func compileAuthBackend(namespace string, auth api.RouteAuth) []share {
+	if auth.Service == "" {
+		return nil
+	}
+
+	ref := auth.ServiceRef(namespace)
+
+	return []share{{backend: backendKey{service: objectName{ref.Namespace, ref.Name}, port: auth.Port}, weight: 1}}
+}
+
+// indexSharedAuth returns the services that permit other namespaces to use them for forward auth.
+func indexSharedAuth(services []*api.Service) map[objectName]*api.Service {
+	shared := map[objectName]*api.Service{}
+	for _, s := range services {
+		if len(s.Effective.AuthFor) > 0 {
+			shared[objectName{s.Meta.Namespace, s.Meta.Name}] = s
+		}
+	}
+
+	return shared
+}
+
+// canAsk reports whether routes of a namespace may use a service for forward auth. The edge decides that, and not
+// admission, so that taking back a permission has an effect.
+func (t *table) canAsk(namespace string, service objectName) bool {
+	shared := t.sharedAuth[service]
+	return service.namespace == namespace || (shared != nil && api.IsAuthFor(shared, namespace))
+}
+
+// askAuthService is forward auth. Only a status from 200 to 299 lets the request pass.
+func (x *exchange) askAuthService(ctx context.Context) *failure {
+	resp, body, err := x.fetchVerdict(ctx)
+	if errors.Is(err, errAccessDenied) {
+		return errAccessDenied
+	}
+
+	if err != nil {
+		return x.failAuth(fmt.Errorf("ask the auth service %s: %w", x.rule.Auth.Service, err))
+	}
+
+	x.login.cookies = append(x.login.cookies, resp.Header["Set-Cookie"]...)
+
+	// Other requests would lose their body, or cannot follow a redirect.
+	isNavigation := (x.in.Method == http.MethodGet || x.in.Method == http.MethodHead) && !x.isUpgrade
+
+	switch status := resp.StatusCode; {
+	case status/100 == 2:
+		x.copyIdentity(resp.Header)
+	case status == http.StatusUnauthorized && x.rule.Auth.SignIn != "" && isNavigation:
+		x.w.Header().Set("Cache-Control", "no-store")
+		x.redirect(http.StatusFound, x.buildSignInURL())
+	case isRefusal(status):
+		x.passRefusal(resp, body)
+	default:
+		return x.failAuth(fmt.Errorf("the auth service %s answered with the status %d", x.rule.Auth.Service, status))
+	}
+
+	return nil
+}
+
+// isRefusal reports whether a status of an auth service is meant for the client.
+func isRefusal(status int) bool {
+	switch status {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusTooManyRequests:
+		return true
+	}
+
+	return status/100 == 3 && status != http.StatusNotModified
+}
+
+// fetchVerdict returns the response of the auth service, and its body. It tries other pods if one fails.
+func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body []byte, err error) {
+	if len(x.rule.authService) == 0 {
+		return nil, nil, errUnknownProtection
+	}
+
+	b := x.table.backends[x.rule.authService[0].backend]
+	if !x.table.canAsk(x.route.namespace, b.service) {
+		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", x.route.namespace)
+	}
+
+	hasSlot := x.proxy.requests.tryAcquire(b, backendShare)
+	if !hasSlot {
+		return nil, nil, errOverloaded
+	}
+
+	defer x.proxy.requests.release(b)
+
+	req, err := x.buildAuthRequest(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	var failed []*upstream.Pod
+	for {
+		pod, err := x.pickPod(b, "", failed)
+		if err != nil {
+			return nil, nil, err
+		}
+
+		if resp, err = pod.Ask(req); err == nil {
+			body, err = io.ReadAll(io.LimitReader(resp.Body, maxAuthBody+1))
+			resp.Body.Close()
+		}
+
+		failed = append(failed, pod)
+		if err == nil || len(failed) == authTries || ctx.Err() != nil {
+			return resp, body, err
+		}
+	}
+}
+
+// buildAuthRequest returns a GET with the headers of the request. It describes the request in the headers that
+// Traefik and ingress-nginx send.
+func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, cmp.Or(x.rule.Auth.Path, "/"), nil)
+	if err != nil {
+		return nil, err
+	}
+
+	req.Host = x.in.Host
+	req.Header = x.in.Header.Clone()
+
+	maps.DeleteFunc(req.Header, func(name string, _ []string) bool {
+		switch foldHeaderName(name) {
+		case "Connection", "Upgrade", "Te", "Range", "Accept-Encoding", "X-Original-Method", "X-Original-Uri":
+			return true
+		}
+
+		return strings.HasPrefix(name, "If-") || strings.HasPrefix(name, "Content-")
+	})
+
+	req.Header["Authorization"] = x.login.credentials
+	req.Header["User-Agent"] = x.in.Header["User-Agent"] // or net/http would add its own
+	req.Header.Set("X-Forwarded-Method", x.in.Method)
+	req.Header.Set("X-Forwarded-Uri", x.url.RequestURI())
+	req.Header.Set("X-Original-Method", x.in.Method)
+	req.Header.Set("X-Original-Uri", x.url.RequestURI())
+	req.Header.Set("X-Original-Url", x.formatURL())
+
+	return req, nil
+}
+
+// formatURL returns the URL that the client has requested.
+func (x *exchange) formatURL() string { return x.scheme + "://" + x.in.Host + x.url.RequestURI() }
+
+// copyIdentity gives the pod the headers of the auth service that the rule lists.
+func (x *exchange) copyIdentity(from http.Header) {
+	for _, name := range x.rule.Auth.Headers {
+		if values := from.Values(name); len(values) > 0 {
+			x.in.Header[http.CanonicalHeaderKey(name)] = values
+		}
+	}
+}
+
+// addLoginCookies passes on the cookies of auth services, with which they renew sessions.
+func (x *exchange) addLoginCookies(header http.Header) {
+	for _, cookie := range x.login.cookies {
+		header.Add("Set-Cookie", cookie)
+	}
+}
+
+// buildSignInURL returns sign_in with the parameter rd, which leads back. For a path it is a path, too, which login
+// pages accept without a list of domains.
+func (x *exchange) buildSignInURL() string {
+	signIn, err := url.Parse(x.rule.Auth.SignIn)
+	if err != nil || signIn.Query().Has("rd") {
+		return x.rule.Auth.SignIn
+	}
+
+	back := x.url.RequestURI()
+	if signIn.IsAbs() || strings.HasPrefix(back, "//") {
+		back = x.formatURL()
+	}
+
+	signIn.RawQuery = strings.TrimPrefix(signIn.RawQuery+"&rd="+url.QueryEscape(back), "&")
+
+	return signIn.String()
+}
+
+// passRefusal sends the response of the auth service to the client.
+func (x *exchange) passRefusal(resp *http.Response, body []byte) {
+	header := x.w.Header()
+	for _, name := range []string{"Location", "Www-Authenticate", "Retry-After"} {
+		header[name] = resp.Header[name]
+	}
+
+	if len(body) > maxAuthBody {
+		body = nil
+	}
+
+	header.Set("Cache-Control", "no-store")
+	x.respondWith(resp.StatusCode, resp.Header.Get("Content-Type"), string(body))
+}
