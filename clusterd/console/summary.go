@@ -176,7 +176,7 @@ func listURLs(route api.RouteSpec) map[string]string {
 	urls := map[string]string{}
 
 	for _, rule := range route.Rules() {
-		if rule.When != nil || !strings.HasPrefix(rule.Path, "/") {
+		if rule.When != nil || rule.Pattern != "" || !strings.HasPrefix(rule.Path, "/") {
 			continue
 		}
 

@@ -223,7 +223,7 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	rule := spec.Paths[key]
 	to := rule.Redirect
-	if to == nil || rule.When != nil || to.Port != nil {
+	if to == nil || rule.When != nil || rule.Pattern != "" || to.Port != nil {
 		return false
 	}
 
@@ -232,13 +232,11 @@ func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	}
 
 	target := cmp.Or(to.Path, to.Prefix, rule.Path)
-	matches := func(p api.RoutePath) bool {
-		isBelow := strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
-		return target == p.Path || (isBelow && !api.Deref(p.Exact))
-	}
+	matches := func(p api.RoutePath) bool { return p.CompileMatcher().Matches(target) }
 
 	for otherKey, other := range spec.Paths {
-		if otherKey != key && matches(other) && len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/")) {
+		canWin := other.Pattern != "" || len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/"))
+		if otherKey != key && matches(other) && canWin {
 			return false
 		}
 	}

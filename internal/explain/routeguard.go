@@ -88,7 +88,7 @@ func (g RouteGuards) checkAuthService(namespace, at string, auth api.RouteAuth) 
 		)
 	}
 
-	if service.Status.Endpoints > 0 {
+	if service.Status.Endpoints > 0 || service.Status.Reason == api.ReasonSleeping {
 		return GuardProblem{}
 	}
 

@@ -5,13 +5,12 @@ package edge
 import (
 	"context"
 	"net/http"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
-// defaultAuthTimeout limits the check of one request, including its retries and its wait for the CPU.
-const defaultAuthTimeout = 15 * time.Second
+// defaultAuthTimeout limits the check of one request, including its wait for the CPU or for a sleeping service.
+const defaultAuthTimeout = defaultHold
 
 var (
 	errUnauthorized = &failure{
@@ -51,11 +50,14 @@ func (x *exchange) authenticate() *failure {
 	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.authTimeout)
 	defer cancel()
 
-	if x.rule.Auth.Basic != "" {
+	switch auth := x.rule.Auth; {
+	case auth.Basic != "":
 		return x.checkPassword(ctx)
+	case auth.Service != "":
+		return x.askAuthService(ctx)
 	}
 
-	return x.askAuthService(ctx)
+	return errUnknownProtection // a kind of auth that a later version has added
 }
 
 // checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.

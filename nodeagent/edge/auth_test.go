@@ -219,6 +219,24 @@ func TestSilentAuthServiceTimesOut(t *testing.T) {
 	f.expect("GET / -> 503 | Clusterd-Error: auth_unavailable")
 }
 
+func TestOnlyUsersWakeAnApp(t *testing.T) {
+	f := startSleeping(t, newProxy(Config{}))
+	f.setSleepingService("sso")
+	f.setPaths(`"/": {` + forwardAuth + `}`)
+
+	refused := make(chan http.Header)
+	go func() { refused <- f.send("GET /") }()
+
+	f.expectWake("sso")
+	f.setSleepingService("sso", f.startPod("sso", serveLogin))
+	f.check("without a login", <-refused, "401")
+	f.waitForOpen("sso", 0)
+
+	if got := f.readDemand("web"); got.Open != 0 || got.Average != 0 {
+		t.Errorf("got the demand %+v for the app, want none", got)
+	}
+}
+
 func TestBasicAuth(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)

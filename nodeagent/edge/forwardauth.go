@@ -94,12 +94,8 @@ func isRefusal(status int) bool {
 	return status/100 == 3 && status != http.StatusNotModified
 }
 
-// fetchVerdict returns the response of the auth service, and its body. It tries other pods if one fails.
+// fetchVerdict returns the response of the auth service, and its body. It wakes a sleeping service.
 func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body []byte, err error) {
-	if len(x.rule.authService) == 0 {
-		return nil, nil, errUnknownProtection
-	}
-
 	b := x.table.backends[x.rule.authService[0].backend]
 	if !x.table.canAsk(x.route.namespace, b.service) {
 		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", x.route.namespace)
@@ -117,6 +113,18 @@ func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body 
 		return nil, nil, err
 	}
 
+	defer x.endDemand()
+
+	err = x.tryWhenAwake(ctx, b, func() (err error) {
+		resp, body, err = x.askPods(b, req)
+		return err
+	})
+
+	return resp, body, err
+}
+
+// askPods returns the first response of a pod, and its body.
+func (x *exchange) askPods(b *backend, req *http.Request) (resp *http.Response, body []byte, _ error) {
 	var failed []*upstream.Pod
 	for {
 		pod, err := x.pickPod(b, "", failed)
@@ -124,13 +132,15 @@ func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body 
 			return nil, nil, err
 		}
 
+		x.beginDemand(b)
+
 		if resp, err = pod.Ask(req); err == nil {
 			body, err = io.ReadAll(io.LimitReader(resp.Body, maxAuthBody+1))
 			resp.Body.Close()
 		}
 
 		failed = append(failed, pod)
-		if err == nil || len(failed) == authTries || ctx.Err() != nil {
+		if err == nil || len(failed) == authTries || req.Context().Err() != nil {
 			return resp, body, err
 		}
 	}

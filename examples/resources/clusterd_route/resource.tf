@@ -17,6 +17,8 @@ resource "clusterd_route" "blog" {
   hosts   = ["blog.example.com"]
   service = clusterd_service.blog.name
 
+  defaults = { response_headers = { set = { X-Frame-Options = "deny" } } }
+
   paths = {
     "/admin" = { allow = ["10.0.0.0/8"] }
     "/login" = { rate_limit = "10/m" }
@@ -24,6 +26,8 @@ resource "clusterd_route" "blog" {
     "/posts" = { compress = true }
     "/rss"   = { redirect = { path = "/feed.xml", status = 301 } }
     "/shop"  = { respond = { status = 503, body = "The shop opens in May." } }
+
+    archive = { pattern = "^/([0-9]{4})/([a-z-]+)$", redirect = { path = "/posts/$2" } }
   }
 }
 
