@@ -72,6 +72,10 @@ installed: .cache/installed/default .cache/installed/$(or $(SUITE),default) ## U
 	@$< $@ $(filter-out default,$*)
 	@touch $@
 
+.cache/bind: internal/test/installed/unpack | deps
+	@PACKAGES=bind9 $< $@
+	@touch $@
+
 .PHONY: demo
 demo: deps build images ## Start a three-node cluster on this machine and apply examples/nginx (TERRAFORM=tofu)
 	@examples/nginx/demo.sh up
@@ -139,7 +143,7 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 
 .PHONY: soak
 soak: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
-soak: build images-test installed $(OAUTH2) ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
+soak: build images-test installed $(OAUTH2) .cache/bind ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
 	@go run ./examples/images -out $(IMAGES) wsgi
 	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestOAuth2Proxy$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 	@$(MAKE) --no-print-directory soak-containerd

@@ -230,6 +230,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 
 	guides = append(guides,
 		testkit.Path("docs/guides/access.md"),
+		testkit.Path("docs/guides/dns-challenges.md"),
 		testkit.Path("docs/guides/external-addresses.md"),
 		testkit.Path("docs/guides/login.md"),
 		testkit.Path("docs/guides/names.md"),

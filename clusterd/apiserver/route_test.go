@@ -79,6 +79,48 @@ func TestHostClaims(t *testing.T) {
 	})
 }
 
+// TestPlansOfDNSChallenges plans the zones of the ACME account, and routes with wildcards.
+func TestPlansOfDNSChallenges(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const (
+			networkPath = "/v1/networks/cluster"
+			routePath   = "/v1/namespaces/default/routes/shop"
+			network     = `{"spec":{"acme":{"email":"ops@example.com",` +
+				`"dns":{"shop.test":{"provider":"rfc2136","secret":"default/dns"}}}}}`
+			explicit = `{"spec":{"service":"web","hosts":["*.shop.test"],"tls":{"issuer":"acme"}}}`
+		)
+
+		expect := func(path, body, want string) {
+			t.Helper()
+
+			code, got := call(s, system, "POST", path+"/plan", body)
+			if code != 200 || strings.Contains(got, "warnings") != (want != "") || !strings.Contains(got, want) {
+				t.Errorf("the plan of %s is %d %s, want the warning %q", body, code, got, want)
+			}
+		}
+
+		expect(routePath, explicit, "acme.dns of the network does not have shop.test")
+		expect(networkPath, network, "Secret default/dns does not exist yet")
+
+		put(t, s, "/v1/namespaces/default/secrets/dns", `{"spec":{"data":{"key_name":"acme"}}}`, 201)
+		expect(networkPath, network, "Secret default/dns needs key_secret")
+
+		put(
+			t,
+			s,
+			"/v1/namespaces/default/secrets/dns",
+			`{"spec":{"data":{"key_name":"acme","key_secret":"a2V5"}}}`,
+			200,
+		)
+		expect(networkPath, network, "")
+
+		put(t, s, networkPath, network, 201)
+		expect(routePath, explicit, "")
+		expect(routePath, formatRoute("*.eu.shop.test"), "")
+		expect(routePath, formatRoute("*.workshop.test"), "acme.dns of the network does not have workshop.test")
+	})
+}
+
 // TestConcurrentHostClaims plans two claims of one host on the same state, as two servers would.
 func TestConcurrentHostClaims(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {

@@ -12,6 +12,34 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
+// TestLeaderCleansUpDNSRecords leaves the record of a former leader, whose credentials have been gone for a week.
+func TestLeaderCleansUpDNSRecords(t *testing.T) {
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		vault := tc.server.Vault(0)
+		isStored := func() bool {
+			records, err := vault.ListDNSRecords(tc.ctx)
+			return err != nil || len(records) > 0
+		}
+
+		err := vault.WriteDNSRecord(tc.ctx, routecert.DNSRecord{
+			Name:      "_acme-challenge.shop.test",
+			Zone:      api.ACMEZone{Provider: api.DNSProviderCloudflare, Secret: "default/gone"},
+			CreatedAt: api.Now().Add(-7 * 24 * time.Hour),
+		})
+		if err != nil {
+			tc.t.Fatal(err)
+		}
+
+		time.Sleep(30 * time.Second)
+
+		if !isStored() {
+			tc.t.Error("the record was removed before its order could continue")
+		}
+
+		tc.waitFor("the record is given up", 2*time.Minute, func() bool { return !isStored() })
+	})
+}
+
 // TestRouteFollowsItsSecret rotates, breaks and expires the certificate in a secret. Then it deletes
 // the namespace.
 func TestRouteFollowsItsSecret(t *testing.T) {

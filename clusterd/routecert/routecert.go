@@ -41,6 +41,8 @@ type Record struct {
 type Order struct {
 	URL string `json:"url"`
 	Key string `json:"key"` // private key of the ordered certificate as PEM
+	// Hosts are those of the route, sorted, or some of them if others have failed.
+	Hosts []string `json:"hosts"`
 }
 
 // NewKey returns a new P-256 key as PEM.

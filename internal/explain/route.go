@@ -20,6 +20,7 @@ type RouteState struct {
 	Edges    api.RouteEdges
 	Network  api.Network
 	Revoked  error // why the namespace could not claim the hosts again, or nil
+	Now      time.Time
 }
 
 // Route explains whether a route answers. A healthy route can have causes that need attention, such
@@ -30,8 +31,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	x.Summary = "serves " + r.Effective.URL() + " at " + addresses
 	if c := r.Status.Certificate; c != nil {
-		x.Summary += fmt.Sprintf("; its certificate (%s) is valid until %s",
-			c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
+		x.Summary += fmt.Sprintf("; its certificate (%s) %s", c.Issuer, describeValidity(c, s.Now, time.DateOnly))
 	}
 
 	if by := r.Effective.DelegatedBy; by != "" {
@@ -42,7 +42,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.State = api.StateProgressing
 		x.Summary = "the leader has not processed the last change yet"
 	} else if r.Status.Issuance != nil {
-		x.addIssuance(r.Status, addresses)
+		x.addIssuance(r.Status, addresses, s.Now)
 	}
 
 	for _, problem := range s.Guards.FindProblems(r) {
@@ -125,7 +125,7 @@ func describeAddresses(s RouteState, deps Dependencies) string {
 }
 
 // addIssuance adds why a route does not have the certificate that it needs.
-func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
+func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now time.Time) {
 	state := api.StateFailing
 	fix := ""
 	target := addresses + ", or to a load balancer in front of the edge"
@@ -149,6 +149,11 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 		fix = "Wait, or bring a certificate with tls.secret."
 	case api.ReasonACMEFailed:
 		fix = "Check acme in clusterd_network, and that the servers can reach its directory."
+	case api.ReasonNoDNSZone, api.ReasonDNSCredentialsInvalid: // the same apply may still provide them
+		state = api.StateWaiting
+		fix = dnsFixes[status.Issuance.Reason]
+	default:
+		fix = dnsFixes[status.Issuance.Reason]
 	}
 
 	if at := status.Issuance.RetryAt; !at.IsZero() {
@@ -161,8 +166,7 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 
 	message := status.Issuance.Message
 	if c := status.Certificate; c != nil {
-		message += "; the edges keep the previous certificate, which is valid until " +
-			c.NotAfter.UTC().Format(time.RFC3339)
+		message += "; " + describeServed(c, now)
 	}
 
 	x.addProblem(state, newCause(x.Ref, status.Issuance.Reason, message, fix))

@@ -4,6 +4,7 @@
 //   - A route keeps its certificate until the next one is stored.
 //   - An ACME order and its key are stored before the authority can issue the certificate. The next
 //     leader continues that order, so no certificate is issued twice.
+//   - A host that fails its validation does not let the certificate of the other hosts expire.
 //   - The backoff after failed orders is stored, so restarts do not shorten it.
 package route
 
@@ -17,6 +18,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route/dns01"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -28,10 +30,10 @@ import (
 
 // Vault stores private keys. It is not part of the API, so that no token can be allowed to use it.
 type Vault interface {
+	dns01.Store
+
 	ReadAuthority(ctx context.Context) (api.KeyPair, error)
 	ReadAccountKey(ctx context.Context, id string) (string, error)
-	// ReadSecret returns nil if the secret does not exist.
-	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
 	ReadTrustStatus(ctx context.Context, route *api.Route) (api.TrustStatus, error)
 	ReadRecord(ctx context.Context, namespace, id string) (routecert.Record, error)
 	// Write stores the status of a route with a record, if the route still has its revision. It
@@ -54,6 +56,7 @@ type controller struct {
 	caches   *reconcile.Caches
 	vault    Vault
 	accounts *accounts
+	dns      *dns01.Solver
 	orders   ratelimit.Limiter // by namespace
 	log      hclog.Logger
 }
@@ -67,6 +70,7 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 		caches:   caches,
 		vault:    vault,
 		accounts: &accounts{vault: vault},
+		dns:      dns01.NewSolver(vault, log.Named("dns01")),
 		log:      log.Named("route"),
 	}
 
@@ -80,6 +84,10 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 			return listRefs(caches.Routes.By(byService, s.Meta.Namespace, s.Meta.Name))
 		}),
 		caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
+			if isDNSSecret(caches.Networks.Get("", api.NetworkName), s) {
+				return listRefs(caches.Routes.List())
+			}
+
 			return listRefs(caches.Routes.By(workload.ByContent, s.Meta.Namespace, "secret/"+s.Meta.Name))
 		}),
 	}
@@ -98,6 +106,7 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 				return cleanupInterval, vault.RemoveUnused(ctx)
 			},
 		},
+		newDNSCleanupLoop(c.dns),
 	}
 }
 
@@ -148,7 +157,7 @@ func (c *controller) reconcile(ctx context.Context, s state) (requeueAfter time.
 	case stepSign:
 		err = u.sign(ctx)
 	case stepCopy:
-		err = u.install(toKeyPair(s.Secret))
+		err = u.install(toKeyPair(s.Secret), s.listHosts())
 	}
 
 	if err != nil {
@@ -172,6 +181,7 @@ func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err err
 	}
 
 	s.ACME = api.Deref(network).Effective.ACME
+	s.DNSSecrets = c.listDNSSecretVersions(s.ACME)
 
 	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {
 		s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name)
@@ -209,20 +219,21 @@ func (u *update) sign(ctx context.Context) error {
 		return fmt.Errorf("sign a certificate: %w", err)
 	}
 
-	return u.install(pair)
+	return u.install(pair, u.listHosts())
 }
 
-// install makes pair the certificate of the route.
-func (u *update) install(pair api.KeyPair) error {
+// install makes pair the certificate of the route. It must be valid for hosts.
+func (u *update) install(pair api.KeyPair, hosts []string) error {
 	now := api.Now()
 
-	c, err := routecert.Check(pair, u.listHosts(), now)
+	c, err := routecert.Check(pair, hosts, now)
 	if err != nil {
 		return err
 	}
 
 	c.ID = u.computeID()
 	c.Issuer = u.selectIssuer()
+	c.Missing = listOthers(u.listHosts(), hosts)
 
 	halfway := now.Add(c.NotAfter.Sub(now) / 2)
 	if c.Issuer == api.IssuerSecret {

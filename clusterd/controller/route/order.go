@@ -12,6 +12,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route/dns01"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
@@ -19,7 +20,7 @@ import (
 )
 
 const (
-	// orderTimeout limits one attempt. The next attempt continues the order.
+	// orderTimeout limits one attempt, besides its wait for name servers. The next attempt continues the order.
 	orderTimeout = 3 * time.Minute
 	// edgeWait is how long an order waits for all edges. Then it continues with those that have
 	// the route, so that one broken node cannot let certificates expire.
@@ -47,11 +48,8 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	a := newACMEClient(u.ACME)
 	defer a.Close()
 
-	limited, cancel := context.WithTimeout(ctx, orderTimeout)
-	defer cancel()
-
 	issuance := *u.Route.Status.Issuance
-	err = u.orderCertificate(limited, a)
+	err = u.orderValidHosts(ctx, a)
 	_, isAPIError := errors.AsType[*api.Error](err)
 
 	switch {
@@ -70,7 +68,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	default:
 		issuance.Reason, issuance.Message = explainFailure(err)
 		issuance.Failures++
-		issuance.RetryAt = api.Now().Add(computeBackoff(issuance.Failures))
+		issuance.RetryAt = computeRetryTime(u.Route.Status.Certificate, issuance.Failures, api.Now())
 
 		u.Record.LimitedUntil = a.limitedUntil
 		if a.limitedUntil.After(issuance.RetryAt) {
@@ -88,8 +86,19 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 }
 
 // orderCertificate takes an order from any of its states (RFC 8555, section 7.1.6) to its certificate.
-func (u *update) orderCertificate(ctx context.Context, a *acmeClient) error {
-	if err := u.awaitEdges(ctx); err != nil {
+func (u *update) orderCertificate(ctx context.Context, a *acmeClient, hosts []string) error {
+	records := u.dns.Begin(*u.ACME, u.Route.Meta.Namespace)
+	defer records.Close(ctx) // also after the timeout
+
+	var propagation time.Duration
+	for _, zone := range u.ACME.DNS {
+		propagation = max(propagation, zone.PropagationTimeout.D())
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout+propagation)
+	defer cancel()
+
+	if err := u.prepareHosts(ctx, records, hosts); err != nil {
 		return err
 	}
 
@@ -101,13 +110,13 @@ func (u *update) orderCertificate(ctx context.Context, a *acmeClient) error {
 		return err
 	}
 
-	order, err := u.openOrder(ctx, a)
+	order, err := u.openOrder(ctx, a, hosts)
 	if err != nil {
 		return err
 	}
 
 	for order.Status != acme.StatusValid {
-		order, err = u.advanceOrder(ctx, a, order)
+		order, err = u.advanceOrder(ctx, a, records, order)
 		if err != nil {
 			return err
 		}
@@ -118,10 +127,12 @@ func (u *update) orderCertificate(ctx context.Context, a *acmeClient) error {
 
 // advanceOrder takes the next step of an order that is not valid yet, and returns its new state. It pauses if the
 // status has not changed.
-func (u *update) advanceOrder(ctx context.Context, a *acmeClient, order acme.Order) (next acme.Order, err error) {
+func (u *update) advanceOrder(
+	ctx context.Context, a *acmeClient, records *dns01.Attempt, order acme.Order,
+) (next acme.Order, err error) {
 	switch order.Status {
 	case acme.StatusPending:
-		err = u.solveChallenges(ctx, a, order)
+		err = u.solveChallenges(ctx, a, records, order)
 	case acme.StatusReady:
 		err = u.finalize(ctx, a, order)
 	case acme.StatusProcessing:
@@ -155,9 +166,10 @@ func (u *update) awaitEdges(ctx context.Context) error {
 	return err
 }
 
-// openOrder returns the stored order if it can still succeed. Otherwise it creates and stores one.
-func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order, err error) {
-	if url := u.Record.Order.URL; url != "" {
+// openOrder returns the stored order if it is for the hosts and can still succeed. Otherwise it creates and
+// stores one.
+func (u *update) openOrder(ctx context.Context, a *acmeClient, hosts []string) (order acme.Order, err error) {
+	if url := u.Record.Order.URL; url != "" && slices.Equal(u.Record.Order.Hosts, hosts) {
 		stored, err := a.GetOrder(ctx, a.account, acme.Order{Location: url})
 		if !isRejection(err) && stored.Status != acme.StatusInvalid {
 			return stored, err
@@ -168,7 +180,7 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order
 		return order, errTooManyOrders
 	}
 
-	for _, host := range u.listHosts() {
+	for _, host := range hosts {
 		order.Identifiers = append(order.Identifiers, acme.Identifier{Type: "dns", Value: host})
 	}
 
@@ -189,7 +201,7 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order
 		return created, err
 	}
 
-	u.Record.Order = routecert.Order{URL: created.Location, Key: key}
+	u.Record.Order = routecert.Order{URL: created.Location, Key: key, Hosts: hosts}
 
 	return created, u.save(ctx)
 }
@@ -211,61 +223,6 @@ func (u *update) findReplaced(ctx context.Context, a *acmeClient) string {
 	return id
 }
 
-// solveChallenges publishes the responses to the HTTP-01 challenges, and asks for their validation
-// once the edges have them.
-func (u *update) solveChallenges(ctx context.Context, a *acmeClient, order acme.Order) error {
-	var open []acme.Authorization
-	var unstarted []acme.Challenge
-	responses := map[string]string{}
-	for _, url := range order.Authorizations {
-		authz, err := a.GetAuthorization(ctx, a.account, url)
-		if err != nil {
-			return err
-		}
-
-		if authz.Status == acme.StatusValid {
-			continue
-		}
-
-		i := slices.IndexFunc(authz.Challenges, func(c acme.Challenge) bool {
-			return c.Type == acme.ChallengeTypeHTTP01
-		})
-		if i < 0 {
-			return fmt.Errorf("the authority offers no HTTP-01 challenge for %s", authz.Identifier.Value)
-		}
-
-		challenge := authz.Challenges[i]
-		open = append(open, authz)
-		responses[challenge.Token] = challenge.KeyAuthorization
-		if challenge.Status == acme.StatusPending {
-			unstarted = append(unstarted, challenge)
-		}
-	}
-
-	u.Route.Status.Challenges = responses
-	if err := u.save(ctx); err != nil {
-		return err
-	}
-
-	if err := u.awaitEdges(ctx); err != nil {
-		return err
-	}
-
-	for _, challenge := range unstarted {
-		if _, err := a.InitiateChallenge(ctx, a.account, challenge); err != nil {
-			return err
-		}
-	}
-
-	for _, authz := range open {
-		if _, err := a.PollAuthorization(ctx, a.account, authz); err != nil {
-			return err
-		}
-	}
-
-	return nil
-}
-
 // finalize requests the certificate for the stored key.
 func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) error {
 	key, err := routecert.ParseKey(u.Record.Order.Key)
@@ -273,7 +230,9 @@ func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) 
 		return fmt.Errorf("parse the stored key of the order: %w", err)
 	}
 
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: u.listHosts()}, key)
+	template := &x509.CertificateRequest{DNSNames: u.Record.Order.Hosts}
+
+	request, err := x509.CreateCertificateRequest(rand.Reader, template, key)
 	if err != nil {
 		return fmt.Errorf("create the certificate request: %w", err)
 	}
@@ -287,7 +246,7 @@ func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) 
 func (u *update) download(ctx context.Context, a *acmeClient, order acme.Order) error {
 	chains, err := a.GetCertificateChain(ctx, a.account, order.Certificate)
 	if err == nil {
-		err = u.install(api.KeyPair{Chain: string(chains[0].ChainPEM), Key: u.Record.Order.Key})
+		err = u.install(api.KeyPair{Chain: string(chains[0].ChainPEM), Key: u.Record.Order.Key}, u.Record.Order.Hosts)
 	} else if !isRejection(err) {
 		return err // the next attempt downloads it again
 	}
@@ -351,27 +310,4 @@ func findACMEProblem(err error) acme.Problem {
 func isRejection(err error) bool {
 	status := findACMEProblem(err).Status
 	return status/100 == 4 && status != http.StatusTooManyRequests
-}
-
-// explainFailure returns why an order failed. The authority's own text has the address that it tried.
-func explainFailure(err error) (api.Reason, string) {
-	problem := findACMEProblem(err)
-	authz, isValidation := problem.Resource.(acme.Authorization)
-	host := authz.Identifier.Value
-	detail := fmt.Sprintf(" (%.500s)", problem.Detail)
-	wrongServer := []string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}
-
-	switch {
-	case problem.Type == acme.ProblemTypeRateLimited:
-		return api.ReasonRateLimited, rateLimited + detail
-	case !isValidation:
-	case problem.Type == acme.ProblemTypeDNS:
-		return api.ReasonHostUnresolved, "the certificate authority finds no address for " + host + detail
-	case problem.Type == acme.ProblemTypeConnection:
-		return api.ReasonHostUnreachable, "the certificate authority cannot connect to port 80 of " + host + detail
-	case slices.Contains(wrongServer, problem.Type):
-		return api.ReasonHostElsewhere, "DNS for " + host + " points to a server that is not this cluster" + detail
-	}
-
-	return api.ReasonACMEFailed, fmt.Sprintf("cannot order a certificate: %.700s", err)
 }

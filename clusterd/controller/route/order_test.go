@@ -32,7 +32,7 @@ func TestOrdersAreLimitedPerNamespace(t *testing.T) {
 			Effective: api.RouteSpec{Hosts: []string{fmt.Sprint("h", i, ".test")}},
 		}}}
 
-		_, err := u.openOrder(t.Context(), a)
+		_, err := u.openOrder(t.Context(), a, u.listHosts())
 
 		return requests.Load() > before && !errors.Is(err, errTooManyOrders)
 	}

@@ -18,6 +18,8 @@ type state struct {
 	ACME   *api.ACME         // nil if the network has no account
 	Record routecert.Record  // of the certificate that the route needs
 	Secret map[string]string // values of tls.secret; nil if it does not exist
+
+	DNSSecrets []string // versions of the secrets in acme.dns, sorted
 }
 
 // selectIssuer returns the source of the route's certificate, or "" if it needs none.
@@ -67,6 +69,11 @@ func hash(parts ...string) string {
 }
 
 func hashAccount(a *api.ACME) string { return hash(a.Directory, a.Email, a.CA, a.ExternalAccount) }
+
+// hashSettings returns a hash of everything with which the platform team can mend a failed order.
+func (s state) hashSettings() string {
+	return hash(hashAccount(s.ACME), fmt.Sprint(s.ACME.DNS, s.ACME.Resolvers, s.DNSSecrets))
+}
 
 // step is work that needs keys, random numbers or the network.
 type step string
@@ -120,8 +127,9 @@ func computePlan(s state, now time.Time) plan {
 func hasOutlivedAccount(s state, now time.Time) bool {
 	c := api.Deref(s.Route.Status.Certificate)
 	hadDefaultIssuer := api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME
+	isForTheseHosts := slices.Equal(c.Hosts, listOthers(s.listHosts(), c.Missing))
 
-	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c)) && slices.Equal(c.Hosts, s.listHosts())
+	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c)) && isForTheseHosts
 }
 
 func toKeyPair(secret map[string]string) api.KeyPair {
@@ -163,11 +171,20 @@ func planACME(p plan, s state, now time.Time) plan {
 		return p
 	}
 
+	if err := s.ACME.CheckHosts(s.listHosts()); err != nil {
+		p.issuance = &api.Issuance{Reason: api.ReasonNoDNSZone, Message: err.Error()}
+		return p
+	}
+
 	status := s.Route.Status
+
 	renewAt := s.getRenewalTime(s.Record.Certificate)
+	if len(api.Deref(s.Record.Certificate).Missing) > 0 {
+		renewAt = time.Time{}
+	}
 
 	last := api.Deref(status.Issuance)
-	account := hashAccount(s.ACME)
+	account := s.hashSettings()
 	if !api.IsRouteObserved(s.Route) || last.Account != account {
 		last = api.Issuance{} // a user may have fixed the cause
 	}
@@ -204,3 +221,18 @@ func planACME(p plan, s state, now time.Time) plan {
 // computeBackoff returns the delay after consecutive failed orders: 1, 4, 16, 64, and then 256
 // minutes. Let's Encrypt allows five failed validations per host and hour.
 func computeBackoff(failures int) time.Duration { return time.Minute << (2 * min(failures-1, 4)) }
+
+// computeRetryTime returns the end of the backoff. It is early enough for a partial certificate to replace the served
+// one, which may be nil.
+func computeRetryTime(served *api.Certificate, failures int, now time.Time) time.Time {
+	retryAt := now.Add(computeBackoff(failures))
+	if served == nil {
+		return retryAt
+	}
+
+	if partialAt := computePartialTime(served); now.Before(partialAt) && partialAt.Before(retryAt) {
+		return partialAt
+	}
+
+	return retryAt
+}

@@ -10,19 +10,26 @@ import (
 
 // TestPlan starts each case with a certificate from ACME that is due in 60 days.
 func TestPlan(t *testing.T) {
-	const day = 24 * time.Hour
 	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 
 	type change func(*state)
 
 	failed := func(s *state) {
-		s.Route.Status.Issuance = &api.Issuance{Failures: 1, RetryAt: start.Add(61 * day), Account: hashAccount(s.ACME)}
+		s.Route.Status.Issuance = &api.Issuance{Failures: 1, RetryAt: start.Add(61 * day), Account: s.hashSettings()}
 	}
 	retried := func(s *state) { s.Route.Status.Intent.Retry = start }
 	reissue := func(s *state) { s.Route.Status.Intent.Reissue = start }
 	reissued := func(s *state) { s.Route.Status.ObservedReissue = start }
 	limited := func(s *state) { s.Record.LimitedUntil = start.Add(62 * day) }
 	newEmail := func(s *state) { s.ACME.Email = "new@example.com" }
+	newDNSSecret := func(s *state) { s.DNSSecrets = []string{"2"} }
+	partial := func(s *state) {
+		s.Route.Effective.Hosts = []string{"shop.test", "dead.test"}
+		s.Record.Certificate.Missing = []string{"dead.test"}
+	}
+	wildcardWithoutZone := func(s *state) {
+		s.Route.Effective = api.RouteSpec{Hosts: []string{"*.shop.test"}, TLS: &api.RouteTLS{Issuer: api.IssuerACME}}
+	}
 	noAccount := func(s *state) {
 		s.ACME = nil
 		s.Record = routecert.Record{}
@@ -34,24 +41,29 @@ func TestPlan(t *testing.T) {
 		at, wakeAt time.Duration
 		want       step
 	}{
-		"valid":                        {nil, 0, checkInterval, ""},
-		"renewal information is old":   {nil, day, 0, stepCheck},
-		"due":                          {nil, 60 * day, 0, stepOrder},
-		"expired":                      {nil, 100 * day, 0, stepOrder},
-		"in the backoff":               {[]change{failed}, 60 * day, 61 * day, ""},
-		"after the backoff":            {[]change{failed}, 61 * day, 0, stepOrder},
-		"retry ends the backoff":       {[]change{failed, retried}, 60 * day, 0, stepOrder},
-		"new settings end the backoff": {[]change{failed, newEmail}, 60 * day, 0, stepOrder},
-		"retry respects a rate limit":  {[]change{failed, limited, retried}, 60 * day, 62 * day, ""},
-		"account removed":              {[]change{noAccount}, day, 60 * day, ""},
-		"account removed and due":      {[]change{noAccount}, 60 * day, 0, stepSign},
-		"cluster valid":                {[]change{ownIssuer}, day, 60 * day, ""},
-		"reissue":                      {[]change{reissue}, 0, 0, stepOrder},
-		"reissue in the backoff":       {[]change{reissue, failed}, 0, 61 * day, ""},
-		"reissued":                     {[]change{reissue, reissued}, 0, checkInterval, ""},
-		"reissue without the account":  {[]change{reissue, noAccount}, day, 0, stepSign},
-		"reissue by the cluster":       {[]change{reissue, ownIssuer}, day, 0, stepSign},
-		"cluster due":                  {[]change{ownIssuer}, 60 * day, 0, stepSign},
+		"valid":                           {nil, 0, checkInterval, ""},
+		"renewal information is old":      {nil, day, 0, stepCheck},
+		"due":                             {nil, 60 * day, 0, stepOrder},
+		"expired":                         {nil, 100 * day, 0, stepOrder},
+		"in the backoff":                  {[]change{failed}, 60 * day, 61 * day, ""},
+		"after the backoff":               {[]change{failed}, 61 * day, 0, stepOrder},
+		"retry ends the backoff":          {[]change{failed, retried}, 60 * day, 0, stepOrder},
+		"new settings end the backoff":    {[]change{failed, newEmail}, 60 * day, 0, stepOrder},
+		"retry respects a rate limit":     {[]change{failed, limited, retried}, 60 * day, 62 * day, ""},
+		"new DNS secret ends the backoff": {[]change{failed, newDNSSecret}, 60 * day, 0, stepOrder},
+		"partial":                         {[]change{partial}, 0, 0, stepOrder},
+		"partial in the backoff":          {[]change{partial, failed}, 0, 61 * day, ""},
+		"partial without the account":     {[]change{partial, noAccount}, day, 60 * day, ""},
+		"zone removed":                    {[]change{wildcardWithoutZone}, 60 * day, 0, ""},
+		"account removed":                 {[]change{noAccount}, day, 60 * day, ""},
+		"account removed and due":         {[]change{noAccount}, 60 * day, 0, stepSign},
+		"cluster valid":                   {[]change{ownIssuer}, day, 60 * day, ""},
+		"reissue":                         {[]change{reissue}, 0, 0, stepOrder},
+		"reissue in the backoff":          {[]change{reissue, failed}, 0, 61 * day, ""},
+		"reissued":                        {[]change{reissue, reissued}, 0, checkInterval, ""},
+		"reissue without the account":     {[]change{reissue, noAccount}, day, 0, stepSign},
+		"reissue by the cluster":          {[]change{reissue, ownIssuer}, day, 0, stepSign},
+		"cluster due":                     {[]change{ownIssuer}, 60 * day, 0, stepSign},
 	} {
 		t.Run(name, func(t *testing.T) {
 			current := &api.Certificate{
@@ -90,6 +102,22 @@ func TestBackoffStaysBelowFiveFailuresPerHour(t *testing.T) {
 	if longest := computeBackoff(1000); fifth < time.Hour || longest != 256*time.Minute {
 		t.Errorf("the fifth attempt is after %s and the longest backoff is %s, want at least 1h and 256m",
 			fifth, longest)
+	}
+}
+
+func TestBackoffEndsBeforeTheCertificateExpires(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+
+	for name, c := range map[string]struct{ renewal, expiry, want time.Duration }{
+		"far from the expiry":     {0, 30 * day, 256 * time.Minute},
+		"a week before it":        {-23 * day, 7*day + time.Hour, time.Hour},
+		"lifetime of two minutes": {0, 40 * time.Second, 20 * time.Second},
+		"in the last week":        {-29 * day, day, 256 * time.Minute},
+	} {
+		served := &api.Certificate{RenewAt: now.Add(c.renewal), NotAfter: now.Add(c.expiry)}
+		if got := computeRetryTime(served, 9, now).Sub(now); got != c.want {
+			t.Errorf("%s: the next order is after %s, want %s", name, got, c.want)
+		}
 	}
 }
 

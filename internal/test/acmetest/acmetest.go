@@ -49,6 +49,7 @@ type Config struct {
 	Address         string // IP address on which it listens
 	HTTPPort        int    // port at which it validates challenges
 	RequiresBinding bool   // accounts need KeyID and HMACKey
+	NameServer      string // ip:port of the server that it asks for TXT records
 }
 
 // Authority is a running ACME authority.
@@ -57,13 +58,15 @@ type Authority struct {
 	CA        string         // certificate of the directory as PEM
 	Roots     *x509.CertPool // verify the certificates that it issues
 
-	store  *db.MemoryStore
-	pebble http.Handler
+	store      *db.MemoryStore
+	pebble     http.Handler
+	nameServer string
 
-	mu         sync.Mutex
-	addresses  map[string][]string // by fully qualified host
-	counts     map[Endpoint]int
-	intercepts map[Endpoint]http.HandlerFunc // each for the next request
+	mu             sync.Mutex
+	addresses      map[string][]string // by fully qualified host
+	counts         map[Endpoint]int
+	intercepts     map[Endpoint]http.HandlerFunc // each for the next request
+	authorizations map[string]bool               // set of the IDs that clients have read
 }
 
 // Start runs an authority until the end of the test.
@@ -76,11 +79,13 @@ func Start(t testing.TB, cfg Config) *Authority {
 	os.Setenv("PEBBLE_AUTHZREUSE", "0")      //nolint:usetesting // parallel tests cannot call t.Setenv
 
 	a := &Authority{
-		Roots:      x509.NewCertPool(),
-		store:      db.NewMemoryStore(),
-		addresses:  map[string][]string{},
-		counts:     map[Endpoint]int{},
-		intercepts: map[Endpoint]http.HandlerFunc{},
+		Roots:          x509.NewCertPool(),
+		store:          db.NewMemoryStore(),
+		nameServer:     cfg.NameServer,
+		authorizations: map[string]bool{},
+		addresses:      map[string][]string{},
+		counts:         map[Endpoint]int{},
+		intercepts:     map[Endpoint]http.HandlerFunc{},
 	}
 	if err := a.store.AddExternalAccountKeyByID(KeyID, HMACKey); err != nil {
 		t.Fatal(err)
@@ -159,13 +164,19 @@ func (a *Authority) SetAddresses(host string, addresses ...string) {
 	a.addresses[dns.Fqdn(host)] = addresses
 }
 
-// serveDNS answers a query with the next address of the host, see SetAddresses.
+// serveDNS answers a query with the next address of the host, see SetAddresses, or with the TXT records of the name
+// server.
 func (a *Authority) serveDNS(w dns.ResponseWriter, query *dns.Msg) {
+	reply := new(dns.Msg).SetReply(query)
+
+	q := query.Question[0]
+	if q.Qtype == dns.TypeTXT {
+		reply.Answer, _ = LookUpTXT(a.nameServer, q.Name) // Pebble reports missing records
+	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	reply := new(dns.Msg).SetReply(query)
-	q := query.Question[0]
 	if all := a.addresses[q.Name]; q.Qtype == dns.TypeA && len(all) > 0 {
 		reply.Answer = []dns.RR{
 			&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(all[0])},
@@ -184,6 +195,11 @@ func (a *Authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.counts[endpoint]++
 	serve := a.intercepts[endpoint]
 	delete(a.intercepts, endpoint)
+
+	if id, ok := strings.CutPrefix(r.URL.Path, "/authZ/"); ok {
+		a.authorizations[id] = true
+	}
+
 	a.mu.Unlock()
 
 	if serve == nil {
@@ -199,6 +215,20 @@ func (a *Authority) Count(e Endpoint) int {
 	defer a.mu.Unlock()
 
 	return a.counts[e]
+}
+
+// ExpireValidations makes the next order validate all its hosts. Otherwise Pebble skips one in a hundred that
+// were valid before. No order may be in progress.
+func (a *Authority) ExpireValidations() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	for id := range a.authorizations {
+		authz := a.store.GetAuthorizationByID(id)
+		authz.Lock()
+		authz.ExpiresDate = time.Time{}
+		authz.Unlock()
+	}
 }
 
 // intercept lets serve handle the next request to an endpoint.

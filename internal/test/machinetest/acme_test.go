@@ -3,6 +3,7 @@
 package machinetest
 
 import (
+	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
@@ -31,13 +32,7 @@ resource "clusterd_route" "public" {
 // testACME orders certificates from an authority outside the cluster, which validates them at port 80
 // of both nodes. make soak checks the time from the start of terraform apply to the responses.
 func (s *shop) testACME(t *testing.T) {
-	conn, err := net.Dial("udp", netip.AddrPortFrom(s.w1, 80).String()) // only picks the own address
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	conn.Close()
-	authority := acmetest.Start(t, acmetest.Config{Address: conn.LocalAddr().(*net.UDPAddr).IP.String(), HTTPPort: 80})
+	authority := acmetest.Start(t, acmetest.Config{Address: s.findOwnAddress(t), HTTPPort: 80})
 
 	times := make([]time.Duration, 1)
 	if isSoak() {
@@ -53,18 +48,8 @@ func (s *shop) testACME(t *testing.T) {
 		m.apply(t)
 
 		for _, node := range []netip.Addr{s.w1, s.w2} {
-			transport := s.newTransport(node)
-			transport.TLSClientConfig.RootCAs = authority.Roots
-
-			resp, err := (&http.Client{Transport: transport, Timeout: testkit.Timeout}).Get("https://" + host)
-			if err != nil {
+			if _, err := s.fetchCertificate(authority, node, host); err != nil {
 				t.Fatal(err)
-			}
-
-			resp.Body.Close()
-
-			if resp.StatusCode != http.StatusOK {
-				t.Errorf("%s answers %s, want 200", node, resp.Status)
 			}
 		}
 
@@ -85,4 +70,33 @@ func (s *shop) testACME(t *testing.T) {
 	if isSoak() && median > 5*time.Second {
 		t.Errorf("HTTPS answered after a median of %s, want at most 5s", median)
 	}
+}
+
+// findOwnAddress returns the address at which the cluster reaches the test.
+func (s *shop) findOwnAddress(t *testing.T) string {
+	conn, err := net.Dial("udp", netip.AddrPortFrom(s.w1, 80).String()) // sends nothing
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	return conn.LocalAddr().(*net.UDPAddr).IP.String()
+}
+
+// fetchCertificate returns the certificate from an authority with which a node serves a host.
+func (s *shop) fetchCertificate(from *acmetest.Authority, node netip.Addr, host string) (*x509.Certificate, error) {
+	transport := s.newTransport(node)
+	transport.TLSClientConfig.RootCAs = from.Roots
+
+	resp, err := (&http.Client{Transport: transport, Timeout: testkit.Timeout}).Get("https://" + host)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s answers %s, want 200", node, resp.Status)
+	}
+
+	return resp.TLS.PeerCertificates[0], nil
 }

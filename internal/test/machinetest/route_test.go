@@ -101,6 +101,7 @@ func TestRoutes(t *testing.T) {
 	_ = t.Run("HTTPS", s.testHTTPS) &&
 		t.Run("ACME", s.testACME) &&
 		t.Run("sleep", s.testSleep) &&
+		t.Run("wildcard", s.testWildcard) &&
 		t.Run("rollouts", func(t *testing.T) { s.testRollouts(t, rollouts) }) &&
 		t.Run("restarts", func(t *testing.T) { s.testRestarts(t, restarts) }) &&
 		t.Run("upgrade", func(t *testing.T) { s.testUpgrade(t, nextBuild) }) &&

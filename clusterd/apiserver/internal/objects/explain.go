@@ -118,6 +118,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 	observed := explain.RouteState{
 		Services: map[string]*api.Service{},
 		Backends: map[string]explain.Backend{},
+		Now:      api.Now(),
 	}
 
 	for _, name := range route.Effective.ServiceNames() {

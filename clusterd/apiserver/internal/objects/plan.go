@@ -387,6 +387,8 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		p.Warnings = append(p.Warnings, rejection.Warnings()...)
 	}
 
+	p.Warnings = append(p.Warnings, run.acme...)
+
 	p.Quota = run.quota
 	if auth.CanRead(r.By, in.Ref()) { // even the paths would tell whether a guessed value is right
 		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")
@@ -438,6 +440,7 @@ type dryRun struct {
 	binary  []api.ContentUse
 	volumes []api.PlanWarning
 	routes  []api.PlanWarning
+	acme    []api.PlanWarning
 	quota   []api.QuotaEffect
 	powers  api.PodPowers // of the namespace
 }
@@ -464,7 +467,12 @@ func (d *dryRun) stage(t *admission.Txn, in *admission.Write) (err error) {
 
 func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
 	d.next, _, err = admission.PutSpec(t, in, admission.Precondition{})
-	if err != nil || !isWorkload(in.Kind) {
+	if err != nil {
+		return err
+	}
+
+	if !isWorkload(in.Kind) {
+		d.acme, err = findACMEWarnings(t, in.Typed)
 		return err
 	}
 

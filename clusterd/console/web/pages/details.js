@@ -230,8 +230,13 @@ export function Service({ namespace, name }) {
 
 const issuers = { acme: 'ACME', cluster: "the cluster's authority", secret: 'a secret' }
 
-const describeCertificate = ({ issuer, not_after }) =>
-  `from ${issuers[issuer]}, valid until ${new Date(not_after).toLocaleDateString()}`
+function describeCertificate({ issuer, not_after, missing }) {
+  const end = new Date(not_after)
+  const validity = end < Date.now() ? 'expired on' : 'valid until'
+  const without = missing ? `, without ${missing.join(', ')}` : ''
+
+  return `from ${issuers[issuer]}, ${validity} ${end.toLocaleDateString()}${without}`
+}
 
 // useAppsBehind returns the apps of a route's services, as far as the user may read them.
 function useAppsBehind(route) {

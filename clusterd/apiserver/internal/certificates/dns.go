@@ -1,0 +1,60 @@
+package certificates
+
+import (
+	"context"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+)
+
+// dnsRecordPrefix is the prefix of the records of DNS-01 challenges that may be in DNS.
+const dnsRecordPrefix = keyring.SealedPrefix + ".dns-records/"
+
+// CanClaim reports whether a new route of a namespace could have a host, as far as powers.hosts decides it.
+func (v *Vault) CanClaim(ctx context.Context, namespace, host string) (bool, error) {
+	snap, err := v.Cache.Latest(ctx)
+	if err != nil {
+		return false, err
+	}
+
+	grants, err := hosts.ReadGrants(snap)
+
+	return err == nil && grants.Check(namespace, host) == nil, err
+}
+
+// WriteDNSRecord stores a record that is about to be published.
+func (v *Vault) WriteDNSRecord(ctx context.Context, record routecert.DNSRecord) error {
+	_, err := v.commit(ctx, func(t *state.Txn) error { return v.seal(t, dnsRecordPrefix+record.ID(), record) })
+	return err
+}
+
+// RemoveDNSRecord forgets a record, if it is stored.
+func (v *Vault) RemoveDNSRecord(ctx context.Context, record routecert.DNSRecord) error {
+	_, err := v.commit(ctx, func(t *state.Txn) error {
+		t.RemoveIfExists(dnsRecordPrefix + record.ID())
+		return nil
+	})
+
+	return err
+}
+
+// ListDNSRecords returns the stored records.
+func (v *Vault) ListDNSRecords(ctx context.Context) (records []routecert.DNSRecord, err error) {
+	snap, err := v.Cache.Latest(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	snap.Each(dnsRecordPrefix, "", func(o *state.Object) bool {
+		var record routecert.DNSRecord
+
+		err = v.open(snap.Get, o.Key, &record)
+		records = append(records, record)
+
+		return err == nil
+	})
+
+	return records, err
+}

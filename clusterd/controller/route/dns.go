@@ -1,0 +1,65 @@
+package route
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route/dns01"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
+
+// dnsCleanupBackoff is the delay after a provider has not removed a record.
+const dnsCleanupBackoff = 10 * time.Minute
+
+// newDNSCleanupLoop returns the loop that removes the TXT records that no order has removed. Its first run waits for
+// the orders of the former leader to continue, because the authority may be validating their records.
+func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
+	firstRun := time.Now().Add(cleanupInterval)
+	start := wait.NewSignal()
+	start.Notify()
+
+	return reconcile.Loop{
+		Name:  "dns-cleanup",
+		Watch: []reconcile.Source{reconcile.Signal(start, api.NetworkRef)},
+		Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
+			if delay := time.Until(firstRun); delay > 0 {
+				return delay, nil
+			}
+
+			if isDone, err := solver.RemoveLeftovers(ctx); !isDone {
+				return dnsCleanupBackoff, err
+			}
+
+			return cleanupInterval, nil
+		},
+	}
+}
+
+// isDNSSecret reports whether a secret has the credentials of a zone. network may be nil.
+func isDNSSecret(network *api.Network, secret *api.Secret) bool {
+	for _, zone := range api.Deref(api.Deref(network).Effective.ACME).DNS {
+		if zone.Secret == secret.Meta.Namespace+"/"+secret.Meta.Name {
+			return true
+		}
+	}
+
+	return false
+}
+
+// listDNSSecretVersions returns strings that change with the credentials of the zones, and reveal nothing about them.
+func (c *controller) listDNSSecretVersions(settings *api.ACME) (versions []string) {
+	for _, zone := range api.Deref(settings).DNS {
+		ref := zone.SecretRef()
+		if secret := c.caches.Secrets.Get(ref.Namespace, ref.Name); secret != nil {
+			versions = append(versions, fmt.Sprint(secret.Meta.UID, "/", secret.Meta.Generation))
+		}
+	}
+
+	slices.Sort(versions)
+
+	return versions
+}

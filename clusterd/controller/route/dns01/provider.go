@@ -1,0 +1,192 @@
+package dns01
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/libdns/cloudflare"
+	"github.com/libdns/libdns"
+	"github.com/libdns/route53"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// recordTTL is the shortest that Cloudflare accepts.
+const recordTTL = time.Minute
+
+// provider changes a zone. Both methods are idempotent, and keep the other values of the name.
+type provider interface {
+	add(ctx context.Context, record routecert.DNSRecord) error
+	remove(ctx context.Context, record routecert.DNSRecord) error
+}
+
+// credentials has the values of the secret of a zone.
+type credentials map[string]string
+
+// redact returns the text of a provider's error without the credentials. An API may quote the request.
+func (c credentials) redact(err error) string {
+	var pairs []string
+	for _, key := range []string{"key_secret", "api_token", "access_key_id", "secret_access_key", "session_token"} {
+		if c[key] != "" {
+			pairs = append(pairs, c[key], "(redacted)")
+		}
+	}
+
+	return strings.NewReplacer(pairs...).Replace(err.Error())
+}
+
+// readCredentials returns the current credentials of a zone. They are empty if it has no secret.
+func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (credentials, error) {
+	secret := zone.SecretRef()
+	if secret.Name == "" {
+		return nil, nil
+	}
+
+	values, err := s.store.ReadSecret(ctx, secret.Namespace, secret.Name)
+	if err != nil {
+		return nil, fmt.Errorf("read secret %s: %w", zone.Secret, err)
+	}
+
+	if values == nil {
+		return nil, newError(api.ReasonDNSCredentialsInvalid, "secret %s for zone %s does not exist",
+			zone.Secret, zone.Zone)
+	}
+
+	c := credentials{}
+	for key, value := range values {
+		c[key] = strings.TrimSpace(value) // values from files end with a newline
+	}
+
+	for _, key := range zone.ListSecretKeys() {
+		if c[key] == "" {
+			return nil, newError(api.ReasonDNSCredentialsInvalid, "secret %s for zone %s lacks the key %s",
+				zone.Secret, zone.Zone, key)
+		}
+	}
+
+	return c, nil
+}
+
+// openProvider returns the provider of a zone, without contacting it.
+func (s *Solver) openProvider(ctx context.Context, zone api.ACMEZone) (p provider, c credentials, err error) {
+	c, err = s.readCredentials(ctx, zone)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	switch zone.Provider {
+	case api.DNSProviderRFC2136:
+		p, err = newRFC2136(c)
+	case api.DNSProviderCloudflare:
+		p = libdnsProvider{&cloudflare.Provider{APIToken: c["api_token"], HTTPClient: s.http}}
+	case api.DNSProviderRoute53:
+		p, err = newRoute53(ctx, zone, c)
+	default:
+		err = fmt.Errorf("this server does not know the provider %s", zone.Provider)
+	}
+
+	if err != nil {
+		return nil, nil, newError(api.ReasonDNSCredentialsInvalid, "the credentials for zone %s cannot be used: %.300s",
+			zone.Zone, c.redact(err))
+	}
+
+	return p, c, nil
+}
+
+// change calls a method of the provider of a record. verb names it in errors.
+func (s *Solver) change(
+	ctx context.Context,
+	record routecert.DNSRecord,
+	verb string,
+	method func(provider, context.Context, routecert.DNSRecord) error,
+) error {
+	p, c, err := s.openProvider(ctx, record.Zone)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
+	defer cancel()
+
+	if err := method(p, ctx, record); err != nil {
+		return newError(api.ReasonDNSUpdateFailed, "cannot %s the TXT record %s in zone %s with %s: %.500s",
+			verb, record.Name, record.Zone.Zone, record.Zone.Provider, c.redact(err))
+	}
+
+	return nil
+}
+
+func newRoute53(ctx context.Context, zone api.ACMEZone, c credentials) (provider, error) {
+	// libdns loads these settings again, and would end the process if they were invalid.
+	settings, err := config.LoadDefaultConfig(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("load the AWS settings of the server's machine: %w", err)
+	}
+
+	return libdnsProvider{&route53.Provider{
+		Region:          cmp.Or(settings.Region, "us-east-1"), // Route 53 is global, but the SDK needs a region
+		HostedZoneID:    strings.TrimPrefix(zone.ZoneID, "/hostedzone/"),
+		AccessKeyId:     c["access_key_id"],
+		SecretAccessKey: c["secret_access_key"],
+		SessionToken:    c["session_token"],
+	}}, nil
+}
+
+// libdnsProvider makes a provider of libdns idempotent.
+type libdnsProvider struct {
+	api interface {
+		libdns.RecordGetter
+		libdns.RecordAppender
+		libdns.RecordDeleter
+	}
+}
+
+func toLibdns(record routecert.DNSRecord) libdns.TXT {
+	return libdns.TXT{Name: libdns.RelativeName(record.Name, record.Zone.Zone), Text: record.Value, TTL: recordTTL}
+}
+
+func (p libdnsProvider) add(ctx context.Context, record routecert.DNSRecord) error {
+	_, err := p.api.AppendRecords(ctx, record.Zone.Zone+".", []libdns.Record{toLibdns(record)})
+	if err == nil {
+		return nil
+	}
+
+	// Both APIs refuse a record that they have already.
+	if exists, _ := p.has(ctx, record); exists {
+		return nil
+	}
+
+	return err
+}
+
+func (p libdnsProvider) remove(ctx context.Context, record routecert.DNSRecord) error {
+	deleted, err := p.api.DeleteRecords(ctx, record.Zone.Zone+".", []libdns.Record{toLibdns(record)})
+	if err != nil || len(deleted) > 0 {
+		return err
+	}
+
+	// The client of Cloudflare takes a failed search for a missing record.
+	exists, err := p.has(ctx, record)
+	if exists {
+		return errors.New("the zone still has it")
+	}
+
+	return err
+}
+
+func (p libdnsProvider) has(ctx context.Context, record routecert.DNSRecord) (bool, error) {
+	all, err := p.api.GetRecords(ctx, record.Zone.Zone+".")
+	want := toLibdns(record).RR()
+
+	return slices.ContainsFunc(all, func(r libdns.Record) bool {
+		got := r.RR()
+		return got.Type == want.Type && got.Name == want.Name && got.Data == want.Data
+	}), err
+}

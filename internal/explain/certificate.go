@@ -1,0 +1,47 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// dnsFixes has the way out of each failure of a DNS-01 challenge.
+var dnsFixes = map[api.Reason]string{
+	api.ReasonNoDNSZone: `Add the domain to acme.dns in clusterd_network, or set tls = { issuer = "cluster" }.`,
+	api.ReasonDNSCredentialsInvalid: "Put the credentials into the secret that acme.dns in clusterd_network names. " +
+		"The order then starts by itself.",
+	api.ReasonDNSLookupFailed: "Check the zone in acme.dns of clusterd_network, and that the servers can reach its " +
+		"name servers at TCP port 53. With split DNS, set acme.resolvers.",
+	api.ReasonDNSNotDelegated: "Point the CNAME to a name in the zone that acme.dns of clusterd_network has for the " +
+		"host, or set that zone to the one with the CNAME's target.",
+	api.ReasonDNSUpdateFailed: "Check the zone in acme.dns of clusterd_network, and that its credentials may change " +
+		"TXT records.",
+	api.ReasonDNSNotPropagated: "Check that the name servers get the changes of the zone. If they are slow, raise " +
+		"propagation_timeout in acme.dns of clusterd_network.",
+	api.ReasonDNSRecordUnseen: "Check that the domain is delegated to the name servers of this zone. With split DNS, " +
+		"acme.dns of clusterd_network must write the view that the authority sees.",
+	api.ReasonHostRevoked: "Remove the host from the route, or add it to powers.hosts of the namespace.",
+}
+
+// describeValidity says until when a certificate is valid, or when it expired. layout is that of the time.
+func describeValidity(c *api.Certificate, now time.Time, layout string) string {
+	if now.Before(c.NotAfter) {
+		return "is valid until " + c.NotAfter.UTC().Format(layout)
+	}
+
+	return "expired at " + c.NotAfter.UTC().Format(time.RFC3339)
+}
+
+// describeServed says what clients get while a route waits for its next certificate.
+func describeServed(c *api.Certificate, now time.Time) string {
+	validity := describeValidity(c, now, time.RFC3339)
+	if len(c.Missing) > 0 {
+		return fmt.Sprintf("the edges serve a certificate without %.300s, which %s",
+			strings.Join(c.Missing, ", "), validity)
+	}
+
+	return "the edges keep the previous certificate, which " + validity
+}

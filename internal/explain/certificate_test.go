@@ -1,0 +1,39 @@
+package explain
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestRouteSaysWhetherItsCertificateIsValid(t *testing.T) {
+	now := time.Date(2030, 1, 2, 0, 0, 0, 0, time.UTC)
+	valid := api.Certificate{NotAfter: now.Add(time.Hour)}
+	expired := api.Certificate{NotAfter: now.Add(-time.Hour)}
+	partial := api.Certificate{NotAfter: valid.NotAfter, Missing: []string{"old.test"}}
+	failed := &api.Issuance{Reason: api.ReasonDNSUpdateFailed}
+
+	for name, c := range map[string]struct {
+		certificate api.Certificate
+		issuance    *api.Issuance
+		want        string
+	}{
+		"valid":                  {valid, nil, "is valid until 2030-01-02"},
+		"valid after a failure":  {valid, failed, "which is valid until 2030-01-02T01:00:00Z"},
+		"expired":                {expired, failed, "which expired at 2030-01-01T23:00:00Z"},
+		"expired, and no leader": {expired, nil, "expired at 2030-01-01T23:00:00Z"},
+		"partial":                {partial, failed, "a certificate without old.test, which is valid until"},
+	} {
+		route := &api.Route{
+			Effective: api.RouteSpec{Hosts: []string{"shop.test", "old.test"}},
+			Status:    api.RouteStatus{Certificate: &c.certificate, Issuance: c.issuance},
+		}
+
+		x := Route(route, RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Now: now}, noDependencies)
+		if !strings.Contains(x.Summary, c.want) {
+			t.Errorf("%s: got %q, want %q", name, x.Summary, c.want)
+		}
+	}
+}

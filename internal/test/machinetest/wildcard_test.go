@@ -1,0 +1,128 @@
+//go:build linux
+
+package machinetest
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/acmetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// wildcardConfig names no server of the zone, so the leader must find it in the records SOA and NS.
+const wildcardConfig = `
+resource "clusterd_secret" "dns" {
+  name    = "dns"
+  data_wo = { key_name = %q, key_secret = %q }
+}
+
+resource "clusterd_network" "cluster" {
+  acme = {
+    email     = "ops@example.com"
+    directory = %q
+    ca        = %q
+    resolvers = [%q]
+    dns       = { "wild.test" = { provider = "rfc2136", secret = clusterd_secret.dns.id } }
+  }
+}
+
+resource "clusterd_route" "wild" {
+  name       = "wild"
+  hosts      = ["wild.test", "*.wild.test"]
+  service    = "shop"
+  depends_on = [clusterd_network.cluster]
+}
+`
+
+// wildcardZone is the configuration of BIND from the guide.
+const wildcardZone = `
+key "acme" { algorithm hmac-sha256; secret "` + acmetest.TSIGSecret + `"; };
+zone "wild.test" {
+	type primary;
+	file "wild.test";
+	update-policy { grant acme zonesub TXT; };
+};
+`
+
+// startNameServer serves the zone wild.test at port 53 of an address. make soak uses Debian's BIND.
+func startNameServer(t *testing.T, address string) {
+	records := []string{
+		"wild.test. 60 IN SOA ns.wild.test. ops.wild.test. 1 3600 600 86400 60",
+		"wild.test. 60 IN NS ns.wild.test.",
+		"ns.wild.test. 60 IN A " + address,
+		"*.wild.test. 60 IN CNAME ns.wild.test.",
+	}
+
+	if isSoak() {
+		installed.StartBIND(
+			t,
+			address,
+			wildcardZone,
+			map[string]string{"wild.test": strings.Join(records, "\n") + "\n"},
+		)
+	} else {
+		acmetest.StartNameServer(t, address+":53", records...)
+	}
+}
+
+// testWildcard orders and renews the certificate for a host and its wildcard by DNS-01. The authority has no address
+// for them.
+func (s *shop) testWildcard(t *testing.T) {
+	address := s.findOwnAddress(t)
+	startNameServer(t, address)
+
+	authority := acmetest.Start(t, acmetest.Config{Address: address, NameServer: address + ":53"})
+	m := s.terraform(t, "")
+	declare := func(key string) {
+		m.write(t, fmt.Sprintf(wildcardConfig, acmetest.TSIGName, key, authority.Directory, authority.CA, address))
+	}
+
+	if isSoak() {
+		const wrongKey = "YSB3cm9uZyBrZXk="
+
+		declare(wrongKey)
+
+		out, code := m.run(t, "apply", "-auto-approve", "-no-color")
+		if code != 1 || !strings.Contains(out, "(BADSIG)") || strings.Contains(out, wrongKey) {
+			t.Errorf("with a wrong key, apply exits with %d, want 1 and the cause without the key:\n%s", code, out)
+		}
+	}
+
+	declare(acmetest.TSIGSecret)
+	m.apply(t)
+
+	first, err := s.fetchCertificate(authority, s.w1, "wild.test")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := authority.SuggestRenewal(first, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+
+	s.must(t, "route", "retry", "wild")
+
+	for _, node := range []netip.Addr{s.w1, s.w2} {
+		testkit.EventuallyNoError(t, "the edge serves the renewed certificate", func() error {
+			got, err := s.fetchCertificate(authority, node, "any.wild.test")
+			if err == nil && got.Equal(first) {
+				return errors.New("it serves the first one")
+			}
+
+			return err
+		})
+	}
+
+	if left, err := acmetest.LookUpTXT(address+":53", "_acme-challenge.wild.test"); len(left) > 0 || err != nil {
+		t.Errorf("the zone still has %v (%v)", left, err)
+	}
+
+	m.mustBeEmpty(t)
+	m.destroy(t)
+}
