@@ -21,44 +21,51 @@ func parseRoute(t *testing.T, fields string) RouteSpec {
 	return spec
 }
 
-// TestRulesDropNoProtectionInSilence tries each case with auth, allow and deny. ON stands for the protection, OTHER
+// TestRulesDropNoProtectionInSilence tries each case with auth, allow and deny. GUARD stands for the protection, OTHER
 // for another one, and OFF for the value that turns it off.
 func TestRulesDropNoProtectionInSilence(t *testing.T) {
 	protections := map[string]*strings.Replacer{
-		"auth": strings.NewReplacer("ON", `"auth": {"basic": "a"}`, "OTHER", `"auth": {"basic": "b"}`,
+		"auth": strings.NewReplacer("GUARD", `"auth": {"basic": "a"}`, "OTHER", `"auth": {"basic": "b"}`,
 			"OFF", `"auth": {"none": true}`),
-		"allow": strings.NewReplacer("ON", `"allow": ["10.0.0.1"]`, "OTHER", `"allow": ["10.0.0.2"]`,
+		"allow": strings.NewReplacer("GUARD", `"allow": ["10.0.0.1"]`, "OTHER", `"allow": ["10.0.0.2"]`,
 			"OFF", `"allow": ["0.0.0.0/0", "::/0"]`),
-		"deny": strings.NewReplacer("ON", `"deny": ["10.0.0.1"]`, "OTHER", `"deny": ["10.0.0.2"]`, "OFF", `"deny": []`),
+		"deny": strings.NewReplacer(
+			"GUARD",
+			`"deny": ["10.0.0.1"]`,
+			"OTHER",
+			`"deny": ["10.0.0.2"]`,
+			"OFF",
+			`"deny": []`,
+		),
 	}
 
 	for _, c := range []struct{ name, defaults, paths, want string }{
-		{"longer prefix", "", `"/": {ON}, "x": {"path": "/api"}`, "x"},
-		{"explicit exception", "", `"/": {ON}, "x": {"path": "/api", OFF}`, ""},
-		{"own protection", "", `"/": {ON}, "x": {"path": "/api", OTHER}`, ""},
-		{"inherited", "ON", `"/": {ON}, "x": {"path": "/api"}`, ""},
-		{"weaker default", "OTHER", `"/a": {ON}, "x": {"path": "/a/b"}`, "x"},
-		{"below an exception", "", `"/": {ON}, "/a": {OFF}, "x": {"path": "/a/b"}`, ""},
-		{"below a partial exception", "", `"/": {ON}, "/a": {OFF, "when": {"methods": ["GET"]}}, "x": {"path": "/a/b"}`, "x"},
-		{"neighbour", "", `"/a": {ON}, "x": {"path": "/ab"}, "/": {}`, ""},
-		{"exact", "", `"/a/": {ON}, "x": {"path": "/a", "exact": true}`, "x"},
-		{"below exact", "", `"/a": {ON, "exact": true}, "x": {"path": "/a/b"}`, ""},
-		{"redirect", "", `"/": {ON}, "x": {"path": "/a", "redirect": {"path": "/b"}}`, "x"},
-		{"delegate", "", `"/": {ON}, "x": {"path": "/a", "delegate": "b"}`, "x"},
-		{"header", "", `"/a": {ON}, "x": {"path": "/a", "when": {"headers": {"Beta": "1"}}}`, "x"},
-		{"preflight", "", `"/a": {ON}, "x": {"path": "/a", "when": {"methods": ["OPTIONS"]}}`, "x"},
-		{"other method", "", `"/": {ON, "when": {"methods": ["PUT"]}}, "x": {"path": "/a", "when": {"methods": ["GET"]}}`, ""},
-		{"other host", "", `"/": {ON, "when": {"headers": {"Host": "a.test"}}}, "x": {"path": "/a", "when": {"headers": {"host": "b.test"}}}`, ""},
-		{"repeated parameter", "", `"/": {ON, "when": {"query": {"v": "1"}}}, "x": {"path": "/a", "when": {"query": {"v": "2"}}}`, "x"},
-		{"pattern below", "", `"/a": {ON}, "x": {"pattern": "^/a/.*\\.png$"}`, "x"},
-		{"pattern at the prefix", "", `"/a": {ON}, "x": {"pattern": "^/a.*"}`, "x"},
-		{"pattern that loses", "", `"/a": {ON}, "x": {"pattern": "\\.png$"}`, ""},
-		{"protected pattern", "", `"p": {"pattern": "\\.php$", ON}, "x": {"path": "/static"}`, "x"},
-		{"exact beside a pattern", "", `"p": {"pattern": "\\.php$", ON}, "x": {"path": "/a.txt", "exact": true}`, ""},
-		{"removed prefix", "", `"/admin": {ON}, "x": {"path": "/api", "rewrite": {"prefix": "/"}}`, "x"},
-		{"rewritten group", "", `"/admin": {ON}, "x": {"pattern": "^/v1/(.*)", "rewrite": {"path": "/$1"}}`, "x"},
-		{"rewrite to other pods", "", `"/admin": {ON}, "x": {"path": "/api", "service": "api", "rewrite": {"prefix": "/"}}`, ""},
-		{"rewrite to another path", "", `"/admin": {ON}, "x": {"path": "/api", "rewrite": {"prefix": "/v2"}}`, ""},
+		{"longer prefix", "", `"/": {GUARD}, "x": {"path": "/api"}`, "x"},
+		{"explicit exception", "", `"/": {GUARD}, "x": {"path": "/api", OFF}`, ""},
+		{"own protection", "", `"/": {GUARD}, "x": {"path": "/api", OTHER}`, ""},
+		{"inherited", "GUARD", `"/": {GUARD}, "x": {"path": "/api"}`, ""},
+		{"weaker default", "OTHER", `"/a": {GUARD}, "x": {"path": "/a/b"}`, "x"},
+		{"below an exception", "", `"/": {GUARD}, "/a": {OFF}, "x": {"path": "/a/b"}`, ""},
+		{"below a partial exception", "", `"/": {GUARD}, "/a": {OFF, "when": {"methods": ["GET"]}}, "x": {"path": "/a/b"}`, "x"},
+		{"neighbour", "", `"/a": {GUARD}, "x": {"path": "/ab"}, "/": {}`, ""},
+		{"exact", "", `"/a/": {GUARD}, "x": {"path": "/a", "exact": true}`, "x"},
+		{"below exact", "", `"/a": {GUARD, "exact": true}, "x": {"path": "/a/b"}`, ""},
+		{"redirect", "", `"/": {GUARD}, "x": {"path": "/a", "redirect": {"path": "/b"}}`, "x"},
+		{"delegate", "", `"/": {GUARD}, "x": {"path": "/a", "delegate": "b"}`, "x"},
+		{"header", "", `"/a": {GUARD}, "x": {"path": "/a", "when": {"headers": {"Beta": "1"}}}`, "x"},
+		{"preflight", "", `"/a": {GUARD}, "x": {"path": "/a", "when": {"methods": ["OPTIONS"]}}`, "x"},
+		{"other method", "", `"/": {GUARD, "when": {"methods": ["PUT"]}}, "x": {"path": "/a", "when": {"methods": ["GET"]}}`, ""},
+		{"other host", "", `"/": {GUARD, "when": {"headers": {"Host": "a.test"}}}, "x": {"path": "/a", "when": {"headers": {"host": "b.test"}}}`, ""},
+		{"repeated parameter", "", `"/": {GUARD, "when": {"query": {"v": "1"}}}, "x": {"path": "/a", "when": {"query": {"v": "2"}}}`, "x"},
+		{"pattern below", "", `"/a": {GUARD}, "x": {"pattern": "^/a/.*\\.png$"}`, "x"},
+		{"pattern at the prefix", "", `"/a": {GUARD}, "x": {"pattern": "^/a.*"}`, "x"},
+		{"pattern that loses", "", `"/a": {GUARD}, "x": {"pattern": "\\.png$"}`, ""},
+		{"protected pattern", "", `"p": {"pattern": "\\.php$", GUARD}, "x": {"path": "/static"}`, "x"},
+		{"exact beside a pattern", "", `"p": {"pattern": "\\.php$", GUARD}, "x": {"path": "/a.txt", "exact": true}`, ""},
+		{"removed prefix", "", `"/admin": {GUARD}, "x": {"path": "/api", "rewrite": {"prefix": "/"}}`, "x"},
+		{"rewritten group", "", `"/admin": {GUARD}, "x": {"pattern": "^/v1/(.*)", "rewrite": {"path": "/$1"}}`, "x"},
+		{"rewrite to other pods", "", `"/admin": {GUARD}, "x": {"path": "/api", "service": "api", "rewrite": {"prefix": "/"}}`, ""},
+		{"rewrite to another path", "", `"/admin": {GUARD}, "x": {"path": "/api", "rewrite": {"prefix": "/v2"}}`, ""},
 	} {
 		for name, values := range protections {
 			spec := parseRoute(t, values.Replace(`"defaults": {`+c.defaults+`}, "paths": {`+c.paths+`}`))
