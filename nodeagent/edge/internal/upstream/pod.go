@@ -86,14 +86,18 @@ func (p *Pod) send(
 	return resp, err
 }
 
-// Ask is RoundTrip for a request of the edge itself, which has no body. It makes one attempt.
+// Ask is RoundTrip for a request of the edge itself, which has no body.
 func (p *Pod) Ask(req *http.Request) (*http.Response, error) {
 	defer p.pending.Add(-1)
 
-	resp, err := p.roundTripTransport(req.Context(), req, false, nil)
-	p.ejectIfUnreachable(req.Context(), err)
+	for {
+		resp, err := p.roundTripTransport(req.Context(), req, false, nil)
+		p.ejectIfUnreachable(req.Context(), err)
 
-	return resp, err
+		if !p.shouldKeepWaiting(req.Context(), err) {
+			return resp, err
+		}
+	}
 }
 
 func (p *Pod) ejectIfUnreachable(ctx context.Context, err error) {
