@@ -191,6 +191,37 @@ func TestSilentSocketOnALiveNode(t *testing.T) {
 	f.expect("POST / | Body: text -> 200")
 }
 
+// TestPodThatClosesWithoutNotice has a pod that closes each connection as late as possible: when the next request
+// arrives on it.
+func TestPodThatClosesWithoutNotice(t *testing.T) {
+	p := newProxy(Config{})
+	p.podTimeouts.KeepAlive = testkit.Timeout
+
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+		c, rest, _ := http.NewResponseController(w).Hijack()
+		defer c.Close()
+
+		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+		_, _ = rest.ReadByte()
+	})
+
+	defer f.setService("web") // closes the idle connections
+
+	f.expect("DELETE / -> 200", "DELETE / -> 200", "DELETE / -> 200")
+}
+
+func TestConnectionsThatStayOpenAreReused(t *testing.T) {
+	p := newProxy(Config{})
+	p.podTimeouts.KeepAlive = 10 * time.Millisecond
+
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Peer", r.RemoteAddr) })
+	testkit.Eventually(t, "requests share a connection", func() bool { return len(f.count(5, "POST /", "Peer")) == 1 })
+}
+
 func TestRemovedPodsArePendingUntilTheyAnswer(t *testing.T) {
 	t.Parallel()
 

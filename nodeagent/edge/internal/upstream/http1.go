@@ -28,17 +28,8 @@ type http1Conn struct {
 
 // connect returns an idle connection that is still usable, or else a new one.
 func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
-	for {
-		c := p.takeIdle()
-		if c == nil {
-			break
-		}
-
-		if c.isQuiet() {
-			return c, nil
-		}
-
-		c.Close()
+	if c := p.reuse(); c != nil {
+		return c, nil
 	}
 
 	s, err := p.dial(ctx)

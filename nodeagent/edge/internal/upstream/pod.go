@@ -42,6 +42,7 @@ type Pod struct {
 
 	mu     sync.Mutex
 	idle   []*http1Conn // oldest first
+	doubts int          // idle connections that must stay open until any is reused
 	expiry *time.Timer  // nil if no idle connection is due to expire
 
 	transports map[bool]*http.Transport // by whether they use HTTP/2
@@ -176,22 +177,6 @@ func newPipedBody(body io.Reader) pipedBody {
 func (b pipedBody) Read(p []byte) (int, error) {
 	b.start()
 	return b.PipeReader.Read(p)
-}
-
-// takeIdle returns the connection that was used last, or nil.
-func (p *Pod) takeIdle() *http1Conn {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	last := len(p.idle) - 1
-	if last < 0 {
-		return nil
-	}
-
-	c := p.idle[last]
-	p.idle = slices.Delete(p.idle, last, last+1)
-
-	return c
 }
 
 func (p *Pod) putIdle(c *http1Conn) {

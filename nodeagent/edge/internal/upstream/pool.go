@@ -32,13 +32,16 @@ type Timeouts struct {
 	Accept time.Duration
 	// Ejection is how long an unreachable pod gets requests only if there is no other.
 	Ejection time.Duration
+	// KeepAlive is how long a pod must leave an idle connection open before its connections are reused.
+	KeepAlive time.Duration
 }
 
 // DefaultTimeouts are the timeouts for pods in the network of a cluster.
 var DefaultTimeouts = Timeouts{
-	Connect:  500 * time.Millisecond,
-	Accept:   time.Minute,
-	Ejection: 5 * time.Second,
+	Connect:   500 * time.Millisecond,
+	Accept:    time.Minute,
+	Ejection:  5 * time.Second,
+	KeepAlive: idleTimeout / 2,
 }
 
 // Pool has the ready pods behind one port of a service. The zero value has none.
@@ -68,7 +71,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		id := hex.EncodeToString(sum[:12])
 		pod := p.byID[id]
 		if pod == nil || pod.Target != target {
-			pod = &Pod{Target: target, ID: id, pool: p, timeouts: p.Timeouts}
+			pod = &Pod{Target: target, ID: id, pool: p, timeouts: p.Timeouts, doubts: 1}
 		}
 
 		byID[id] = pod

@@ -1,0 +1,76 @@
+//go:build linux
+
+package upstream
+
+import (
+	"slices"
+	"time"
+)
+
+// uWSGI closes each connection after its response, and does not say so. A request that is sent before the close
+// arrives is lost. So the connections of a pod are reused only after it has left one open for Timeouts.KeepAlive.
+
+// maxDoubts is the most connections that a pod must leave open to make up for those that it has closed.
+const maxDoubts = 10
+
+// reuse returns an idle connection that the pod is unlikely to close, or nil.
+func (p *Pod) reuse() *http1Conn {
+	for {
+		c, isTrusted := p.takeIdle()
+		if c == nil {
+			return nil
+		}
+
+		isOpen := c.isQuiet()
+		if !isOpen || !isTrusted {
+			isTrusted = p.recordIdle(isOpen)
+		}
+
+		if isTrusted {
+			return c
+		}
+
+		c.Close()
+	}
+}
+
+// takeIdle returns the connection that was used last if the pod is trusted to keep it open. Otherwise it returns
+// one that has been idle for long enough to tell, or nil.
+func (p *Pod) takeIdle() (_ *http1Conn, isTrusted bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if len(p.idle) == 0 {
+		return nil, false
+	}
+
+	isTrusted = p.doubts == 0
+
+	i := len(p.idle) - 1
+	if !isTrusted {
+		i = 0
+	}
+
+	c := p.idle[i]
+	if !isTrusted && time.Since(c.idleSince) < p.timeouts.KeepAlive {
+		return nil, false
+	}
+
+	p.idle = slices.Delete(p.idle, i, i+1)
+
+	return c, isTrusted
+}
+
+// recordIdle records whether the pod has left an idle connection open, and reports whether it is trusted now.
+func (p *Pod) recordIdle(isOpen bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if isOpen {
+		p.doubts = max(p.doubts-1, 0)
+	} else {
+		p.doubts = min(p.doubts+1, maxDoubts)
+	}
+
+	return p.doubts == 0
+}
