@@ -127,8 +127,6 @@ func TestIdleAppSleepsAndWakes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := new(faults)
 			runSleepyCluster(t, s, fmt.Sprintf(sleepySpec, "good:1", 3, more), func(tc *testCluster, edges *fakeEdges) {
-				first := tc.listPods()[0]
-
 				edges.setOpen(1) // a websocket
 				time.Sleep(15 * time.Minute)
 				edges.setOpen(0)
@@ -152,13 +150,8 @@ func TestIdleAppSleepsAndWakes(t *testing.T) {
 				tc.waitFor("the app has a pod", 100*time.Millisecond, func() bool { return len(tc.listPods()) == 1 })
 				tc.waitFor("the pod is ready", 10*time.Second, func() bool { return tc.countReady("") == 1 })
 
-				if pod := tc.listPods()[0]; pod.Spec.Wake == nil || pod.Spec.Node != first.Spec.Node {
-					t.Errorf(
-						"the pod has %+v on %s, want it awaited on %s",
-						pod.Spec.Wake,
-						pod.Spec.Node,
-						first.Spec.Node,
-					)
+				if tc.listPods()[0].Spec.Wake == nil {
+					t.Error("the pod is not marked as awaited")
 				}
 
 				time.Sleep(9 * time.Minute) // no edge has had a request, as after a forged wake
@@ -202,6 +195,24 @@ func TestPodStaysUntilEdgesConfirmTheSleep(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWokenPodPrefersTheNodeWithItsImage(t *testing.T) {
+	runSleepyCluster(t, &faults{}, fmt.Sprintf(sleepySpec, "good:1", 3, ""), func(tc *testCluster, _ *fakeEdges) {
+		node := tc.listPods()[0].Spec.Node
+		tc.waitForSleep(11 * time.Minute)
+
+		filler := fmt.Sprintf(`{"image":"good:1","cpu":"1500m","placement":{"require":{"zone":"z%s"}}}`, node[1:])
+		tc.rollOut("filler", filler, time.Minute)
+		tc.wakeWeb()
+		tc.waitFor("both apps are ready", 10*time.Second, func() bool { return tc.countReady("") == 2 })
+
+		for _, pod := range tc.listPods() {
+			if pod.Spec.Node != node {
+				t.Errorf("pod %s is on %s, want %s", pod.Meta.Name, pod.Spec.Node, node)
+			}
+		}
+	})
 }
 
 func TestSilentEdgeKeepsAppAwake(t *testing.T) {
