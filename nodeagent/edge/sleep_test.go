@@ -107,6 +107,7 @@ func TestHeldRequestsKeepTheirSlots(t *testing.T) {
 
 	f := startSleeping(t, newProxy(Config{MaxSockets: 100}))
 	f.useProtocol(2)
+	f.expect("GET / | Host: other.test -> 404") // opens the connection that all requests share
 
 	responses := make(chan http.Header, requests)
 	for range requests {
