@@ -15,7 +15,7 @@ import (
 )
 
 // sleepySpec is an app that sleeps after ten minutes. Its verbs take the image, scale.max and more attributes.
-const sleepySpec = `{"image":%q,"ports":{"http":8080},"scale":{"min":0,"max":%d,"requests":20,"idle":"10m"}%s}`
+const sleepySpec = `{"image":%q,"ports":{"http":"8080"},"scale":{"min":0,"max":%d,"requests":20,"idle":"10m"}%s}`
 
 // fakeEdges answers for all edges about the service web. They follow its endpoints at once.
 type fakeEdges struct {
