@@ -198,7 +198,7 @@ func fillUntilPause(ctx context.Context, buffer *spool.Buffer, pause time.Durati
 // service may be gone, and the edge no longer follows its pods.
 func (x *exchange) followRoute() error {
 	current := x.proxy.table.Load()
-	if current.backends[x.backend.backendKey] == x.backend {
+	if current == x.table || current.backends[x.backend.backendKey] == x.backend {
 		return nil
 	}
 

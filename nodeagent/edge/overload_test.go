@@ -49,7 +49,7 @@ func TestStalledUploadsAreShed(t *testing.T) {
 
 			f.client.Timeout = 0
 			for range uploads {
-				go func() { _, _ = f.client.Post("https://shop.test/", "", strings.NewReader(large)) }()
+				go func() { flatten(f.client.Post("https://shop.test/", "", strings.NewReader(large))) }()
 			}
 
 			testkit.Receive(t, "a request ends", logged)
