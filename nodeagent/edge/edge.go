@@ -119,6 +119,7 @@ type Proxy struct {
 
 	bodies         *spool.Store
 	encoders       *limit.Shares[string] // of compressed responses, by namespace
+	mirrorTimeout  time.Duration         // for a mirror to take a copy and answer it
 	streamPause    time.Duration         // after which a silent body of unknown length counts as a stream
 	readAheadDelay time.Duration         // for a client to take a response, before it is buffered
 
@@ -163,6 +164,7 @@ func New(config Config) *Proxy {
 		keysChanged:    wait.NewSignal(),
 		bodies:         newBodyStore(config, tenth),
 		encoders:       limit.NewShares[string](tenth/16 + 1),
+		mirrorTimeout:  10 * time.Second,
 		streamPause:    5 * time.Second,
 		readAheadDelay: time.Second,
 		holdTimeout:    defaultHold,

@@ -60,6 +60,7 @@ func newProxy(config Config) *Proxy {
 	config.BufferDir = os.TempDir() // the files have no names
 	config.BufferDisk = 1 << 30
 	p := New(config)
+	p.mirrorTimeout = testkit.Timeout
 	p.streamPause = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
 	p.pageTimeout = testkit.Timeout

@@ -7,7 +7,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
@@ -15,7 +14,6 @@ import (
 const (
 	// maxMirrorBody keeps slow mirrors from holding the buffers that requests need.
 	maxMirrorBody = 1 << 20
-	mirrorTimeout = 10 * time.Second
 	// maxMirrorResponse is how much of a response is read, so that its connection can be reused.
 	maxMirrorResponse = 1 << 20
 )
@@ -68,12 +66,12 @@ func (x *exchange) startMirror(b *backend, out *http.Request) {
 			defer x.buffer.Close()
 		}
 
-		sendMirror(pod, req, isHTTP2)
+		x.proxy.sendMirror(pod, req, isHTTP2)
 	}()
 }
 
-func sendMirror(pod *upstream.Pod, req *http.Request, isHTTP2 bool) {
-	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
+func (p *Proxy) sendMirror(pod *upstream.Pod, req *http.Request, isHTTP2 bool) {
+	ctx, cancel := context.WithTimeout(req.Context(), p.mirrorTimeout)
 	defer cancel()
 
 	if resp, err := pod.RoundTrip(ctx, req, isHTTP2, nil); err == nil {
