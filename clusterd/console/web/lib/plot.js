@@ -86,6 +86,8 @@ export function Plot({ metric, points, step, scale, marks, selected, onSelect })
     return value === undefined ? null : [scale.position(point.time), 100 * (1 - value / top)].map(n => n.toFixed(2))
   }
 
+  const partial = points.filter(p => p.partial && lines.some(line => locate(line, p))).map(p => p.time)
+
   const span = (from, to) => ({
     left: `${scale.position(from)}%`,
     width: `${scale.position(to) - scale.position(from)}%`,
@@ -136,9 +138,7 @@ export function Plot({ metric, points, step, scale, marks, selected, onSelect })
         onBlur=${() => onSelect(undefined)}
         onKeyDown=${press}
       >
-        ${points
-          .filter(p => p.partial && lines.some(line => locate(line, p)))
-          .map(p => html`<div key=${p.time} class="partial" style=${span(p.time - step / 2, p.time + step / 2)}></div>`)}
+        ${partial.map(time => html`<div class="partial" style=${span(time - step / 2, time + step / 2)}></div>`)}
         ${marks.map(
           mark => html`
             <div key=${mark.key} class=${`mark ${mark.style}`} style=${span(mark.from, mark.to)}>
@@ -174,7 +174,7 @@ export function Plot({ metric, points, step, scale, marks, selected, onSelect })
         }
       </div>
       <div class="x" aria-hidden="true">
-        ${ticks.map(time => html`<span key=${time} style=${{ left: `${scale.position(time)}%` }}>${clock(time)}</span>`)}
+        ${ticks.map(time => html`<span style=${{ left: `${scale.position(time)}%` }}>${clock(time)}</span>`)}
       </div>
     </figure>
   `

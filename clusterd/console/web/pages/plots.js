@@ -46,7 +46,7 @@ const trafficMetrics = [
 const usageMetrics = [
   {
     title: 'CPU',
-    format: milli => (milli < 1000 ? `${digits(milli)}m` : `${digits(milli / 1000)} ${milli > 1000 ? 'cores' : 'core'}`),
+    format: milli => (milli < 1000 ? `${digits(milli)}m` : `${digits(milli / 1000)} CPU`),
     least: 2,
     empty: 'No pods measured',
     lines: [{ name: 'all pods', colour: 'teal', hasArea: true, value: p => p.usage?.cpu }],
