@@ -166,7 +166,7 @@ func summarizeRoute(r *api.Route) any {
 }
 
 // listURLs returns the shortest URL at which each service of a route answers a browser. Wildcard hosts and rules
-// with conditions have none.
+// with conditions or a pattern have none.
 func listURLs(route api.RouteSpec) map[string]string {
 	base := route.URL()
 	if strings.Contains(base, "*") {
@@ -176,7 +176,7 @@ func listURLs(route api.RouteSpec) map[string]string {
 	urls := map[string]string{}
 
 	for _, rule := range route.Rules() {
-		if rule.When != nil || rule.Pattern != "" || !strings.HasPrefix(rule.Path, "/") {
+		if rule.When != nil || rule.Pattern != "" {
 			continue
 		}
 

@@ -17,6 +17,7 @@ func TestListURLs(t *testing.T) {
 				Hosts:   []string{"*.shop.test", "shop.test"},
 				Service: "web",
 				Paths: map[string]api.RoutePath{
+					"images":   {Service: "resize", Pattern: `.*\.png`},
 					"/about":   {},
 					"/api":     {Service: "api"},
 					"/graphql": {Service: "api"},
