@@ -91,12 +91,12 @@ func testPlots(t *testing.T, r *runningConsole) {
 
 	r.await(t, `(e => e.dispatchEvent(new PointerEvent('pointermove', { clientX: e.getBoundingClientRect().x })))(`+
 		requests+`)`)
-	r.awaitCaption(t, "Requests", "all 3/s")
+	r.awaitCaption(t, "Requests", "total 3/s")
 	r.await(t, `document.querySelectorAll('.cursor').length === 5`)
 
 	r.await(t, `(`+requests+`.focus(), true)`)
 	r.press(t, kb.ArrowRight)
-	r.awaitCaption(t, "Requests", "all 2/s")
+	r.awaitCaption(t, "Requests", "total 2/s")
 
 	r.click(t, "15m")
 	r.click(t, "Table")

@@ -18,7 +18,7 @@ const trafficMetrics = [
     format: n => `${digits(n)}/s`,
     least: 1,
     empty: 'Not counted yet',
-    lines: [{ name: 'all', colour: 'blue', hasArea: true, value: p => p.traffic && p.traffic.requests / p.seconds }],
+    lines: [{ name: 'total', colour: 'blue', hasArea: true, value: p => p.traffic && p.traffic.requests / p.seconds }],
   },
   {
     title: 'Errors',
