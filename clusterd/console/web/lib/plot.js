@@ -79,7 +79,8 @@ export function Plot({ metric, points, step, scale, marks, selected, onSelect })
   const values = lines.flatMap(line => points.map(line.value)).filter(value => value !== undefined)
   const top = roundUp(Math.max(metric.least, ...values), metric.base)
   const shown = selected ?? points.at(-1)
-  const ticks = scale.ticks(scale.to - scale.from > 20 * 60e3 ? 15 * 60e3 : 5 * 60e3)
+  const isUnderCursor = time => selected && Math.abs(scale.position(time) - scale.position(selected.time)) < 18
+  const ticks = scale.ticks(scale.to - scale.from > 20 * 60e3 ? 15 * 60e3 : 5 * 60e3).filter(t => !isUnderCursor(t))
 
   const locate = (line, point) => {
     const value = line.value(point)

@@ -7,8 +7,8 @@ const pollInterval = 15e3
 const maxListedRollouts = 10
 const maxListedNodes = 3
 
-// digits returns a number with up to three significant digits.
-const digits = n => n.toLocaleString('en', { maximumSignificantDigits: n < 1 ? 2 : 3, notation: 'compact' })
+// digits returns a number with two significant digits, or with three from 100 on: 0.25, 47, 163, 1.25K.
+const digits = n => n.toLocaleString('en', { maximumSignificantDigits: n < 100 ? 2 : 3, notation: 'compact' })
 
 const share = (part, traffic) => (traffic?.requests ? (100 * traffic[part]) / traffic.requests : undefined)
 
