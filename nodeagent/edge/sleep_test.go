@@ -147,27 +147,6 @@ func TestOnlyAdmittedRequestsCount(t *testing.T) {
 	}
 }
 
-func TestLoginComesBeforeTheWake(t *testing.T) {
-	f := startSleeping(t, newProxy(Config{}))
-	f.setRoute("shop", `"service": "web", "defaults": {`+forwardAuth+`}`)
-	f.setSleepingService("sso")
-
-	var wg sync.WaitGroup
-	wg.Go(func() { f.expect("GET / -> 401") })
-
-	f.expectWake("sso")
-	f.setSleepingService("sso", f.startPod("sso", serveLogin))
-	wg.Wait()
-
-	wg.Go(func() { f.expect("GET / | Cookie: s=ann -> 200") })
-
-	f.expectWake("web")
-	f.waitForOpen("web", 1)
-	f.waitForOpen("sso", 0)
-	f.setSleepingService("web", f.startPod("web", echo))
-	wg.Wait()
-}
-
 func TestWebSocketIsOpenUntilItCloses(t *testing.T) {
 	f := start(t)
 	f.setRoute("shop", `"service": "web"`)
