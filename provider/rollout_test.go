@@ -226,10 +226,14 @@ func TestRolloutProblem(t *testing.T) {
 		return a
 	}
 
+	unrouted := app(2, api.RolloutComplete)
+	unrouted.Status.Unrouted = true
+
 	for name, test := range map[string]struct {
 		app  *api.App
 		want string
 	}{
+		"no route":          {unrouted, "No route leads to app web"},
 		"contents restored": {back(earlier), ""},
 		"contents unchanged": {
 			back(later),

@@ -9,24 +9,24 @@ resource "clusterd_app" "web" {
 }
 
 # An app without pods while nobody uses it. Only a request through a route wakes it.
-resource "clusterd_app" "wiki" {
-  name   = "wiki"
+resource "clusterd_app" "handbook" {
+  name   = "handbook"
   image  = "nginx:1.27"
   ports  = { http = 80 }
   health = { http = "/" }
   scale  = { min = 0, max = 5, requests = 20, idle = "15m" }
 }
 
-resource "clusterd_service" "wiki" {
-  name  = "wiki"
-  app   = clusterd_app.wiki.name
+resource "clusterd_service" "handbook" {
+  name  = "handbook"
+  app   = clusterd_app.handbook.name
   ports = { http = { port = 80 } }
 }
 
-resource "clusterd_route" "wiki" {
-  name    = "wiki"
-  hosts   = ["wiki.example.com"]
-  service = clusterd_service.wiki.name
+resource "clusterd_route" "handbook" {
+  name    = "handbook"
+  hosts   = ["handbook.example.com"]
+  service = clusterd_service.handbook.name
 }
 
 # An app with most of its options.
