@@ -80,8 +80,8 @@ func (v *Vault) ResolveTrust(
 			return trust, nil, err
 		}
 
-		// The hash of a config would confirm a guess of its texts.
-		fmt.Fprintln(version, use.Ref, use.IsCA, from.meta.UID, from.meta.Generation)
+		// The hash of a config would confirm a guess of its texts. Generations repeat after a restore.
+		fmt.Fprintln(version, use.Ref, use.IsCA, from.meta.UID, from.meta.Generation, from.meta.WrittenAt.UnixNano())
 
 		if problem := b.add(use, from); problem.Reason != "" {
 			problem.At = use.At

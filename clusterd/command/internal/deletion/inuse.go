@@ -115,12 +115,25 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 }
 
 // listUsers returns the apps, jobs and routes that use a config, secret or volume, and the namespace if
-// its pods use a secret by default.
+// its pods use a secret by default. It leaves out the routes and the namespace if the user may not read them.
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
-		users, err = listSecretUsers(ctx, cl, ref)
-		if err != nil {
+		namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)
+		if err == nil && api.Deref(namespace.Effective.Defaults).PullAuth == ref.Name {
+			users = append(users, "namespace/"+ref.Namespace)
+		}
+	}
+
+	if ref.Kind != api.Volumes.Name {
+		routes, _, err := client.Of(cl, api.Routes).List(ctx, ref.Namespace, nil)
+		if err != nil && !api.Is(err, api.Denied) {
 			return nil, err
+		}
+
+		for _, route := range routes {
+			if isUsedByRoute(route.Effective, ref) {
+				users = append(users, "route/"+route.Meta.Name)
+			}
 		}
 	}
 
@@ -149,26 +162,17 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 	return users, nil
 }
 
-// listSecretUsers returns the users that only secrets have: the namespace and routes.
-// It leaves out what the user may not read.
-func listSecretUsers(ctx context.Context, cl *client.Client, secret api.Ref) (users []string, err error) {
-	namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", secret.Namespace)
-	if err == nil && api.Deref(namespace.Effective.Defaults).PullAuth == secret.Name {
-		users = append(users, "namespace/"+secret.Namespace)
-	}
-
-	routes, _, err := client.Of(cl, api.Routes).List(ctx, secret.Namespace, nil)
-	if err != nil && !api.Is(err, api.Denied) {
-		return nil, err
-	}
-
-	for _, route := range routes {
-		if api.Deref(route.Spec.TLS).Secret == secret.Name {
-			users = append(users, "route/"+route.Meta.Name)
+// isUsedByRoute reports whether a route names a config or secret for its certificate, users or authorities.
+func isUsedByRoute(route api.RouteSpec, ref api.Ref) bool {
+	for _, use := range route.TrustUses() {
+		for _, of := range use.Sources() {
+			if api.ContentRef(ref.Namespace, of) == ref {
+				return true
+			}
 		}
 	}
 
-	return users, nil
+	return ref == api.Secrets.Ref(ref.Namespace, api.Deref(route.TLS).Secret)
 }
 
 // usesObject reports whether a template uses a config, secret or volume. A stateful app
