@@ -56,6 +56,10 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 		return nil
 	}
 
+	if slices.ContainsFunc(users, func(user string) bool { return strings.HasPrefix(user, "route/") }) {
+		consequence += ". Routes keep only a certificate: without their users or authorities, they refuse requests"
+	}
+
 	return fmt.Errorf("%s is used by %s. %s. Remove it from them first, or use --force",
 		ref, strings.Join(users, ", "), consequence)
 }
