@@ -45,6 +45,8 @@ export class NodeMap {
   }
 
   #draw() {
+    if (!this.#canvas.clientWidth) return // its cells would have a negative size
+
     const names = cluster.pods.touched
     if (this.#isComplete || this.#cells.length !== cluster.nodes.size) {
       this.#isComplete = false
