@@ -12,24 +12,6 @@ import (
 // defaultAuthTimeout limits the check of one request, including its wait for the CPU or for a sleeping service.
 const defaultAuthTimeout = defaultHold
 
-var (
-	errUnauthorized = &failure{
-		status:  http.StatusUnauthorized,
-		reason:  "unauthorized",
-		message: "The route requires a valid user and password.",
-	}
-	errAuthUnavailable = &failure{
-		status:  http.StatusServiceUnavailable,
-		reason:  "auth_unavailable",
-		message: "The route requires a login, which cannot be checked now. Try again later.",
-	}
-	errUnknownProtection = &failure{
-		status:  http.StatusServiceUnavailable,
-		reason:  "edge_outdated",
-		message: "The route has a protection that the version of this edge does not know.",
-	}
-)
-
 // login is the state of a request for the auth of its rule.
 type login struct {
 	credentials []string // the Authorization header of the client, which the pod may not get
@@ -38,14 +20,12 @@ type login struct {
 
 // authenticate checks the login of a client. If it is refused, authenticate returns a failure or responds.
 func (x *exchange) authenticate() *failure {
-	client := limit.ClientKey(x.client)
-
-	hasSlot := x.proxy.requests.clients.Acquire(client, x.table.selectClientShare(x.client))
+	hasSlot := x.proxy.requests.tryAcquireClient(x)
 	if !hasSlot {
 		return errTooManyOpen
 	}
 
-	defer x.proxy.requests.clients.Release(client)
+	defer x.proxy.requests.releaseClient(x)
 
 	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.authTimeout)
 	defer cancel()

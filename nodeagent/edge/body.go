@@ -29,19 +29,6 @@ const (
 	minReadAhead = 64 << 10
 )
 
-var (
-	errBodyTooLarge = &failure{
-		status:  http.StatusRequestEntityTooLarge,
-		reason:  "body_too_large",
-		message: "The request body is larger than the route allows.",
-	}
-	errBufferFull = &failure{
-		status:  http.StatusServiceUnavailable,
-		reason:  "buffer_full",
-		message: "There is no room to buffer the request body. Try again later.",
-	}
-)
-
 // newBodyStore returns the store for an edge that can open the given number of files. That number grows
 // with the memory of the edge, of which the buffers take about a twelfth.
 func newBodyStore(config Config, files int) *spool.Store {

@@ -59,6 +59,13 @@ func (x *exchange) selectBudget() *budget {
 	return x.proxy.requests
 }
 
+// tryAcquireClient takes a slot for a request of a client. If it returns true, callers must call releaseClient.
+func (s *budget) tryAcquireClient(x *exchange) bool {
+	return s.clients.Acquire(limit.ClientKey(x.client), x.table.selectClientShare(x.client))
+}
+
+func (s *budget) releaseClient(x *exchange) { s.clients.Release(limit.ClientKey(x.client)) }
+
 // tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
 func (s *budget) tryAcquire(b *backend, percent int) bool {
 	if !s.namespaces.Acquire(b.service.namespace, s.namespaceShare) {

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/pem"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -20,12 +19,6 @@ import (
 
 // clientCertHeader has the verified certificate of the client (RFC 9440).
 const clientCertHeader = "Client-Cert"
-
-var errCertificateRequired = &failure{
-	status:  http.StatusForbidden,
-	reason:  "certificate_required",
-	message: "The route requires a client certificate. Connect to it with HTTPS.",
-}
 
 // clientPolicy verifies the client certificates of one route.
 type clientPolicy struct {
@@ -102,9 +95,7 @@ func (x *exchange) passClientCertificate() *failure {
 	}
 
 	// Programs that come from ingress-nginx trust these.
-	maps.DeleteFunc(x.in.Header, func(name string, _ []string) bool {
-		return strings.HasPrefix(foldHeaderName(name), "Ssl-Client-")
-	})
+	removeHeadersFunc(x.in.Header, func(name string) bool { return strings.HasPrefix(name, "Ssl-Client-") })
 
 	switch certificates := api.Deref(x.in.TLS).PeerCertificates; {
 	case len(certificates) > 0:

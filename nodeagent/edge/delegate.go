@@ -9,12 +9,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var errNoDelegate = &failure{
-	status:  http.StatusNotFound,
-	reason:  "no_delegate",
-	message: "The path is delegated to a namespace that has no route for this host.",
-}
-
 // delegation has the namespace of a route with hosts, and that of a route which serves some of their paths.
 type delegation struct{ from, to string }
 

@@ -4,26 +4,21 @@
 // pods.
 //
 // Update compiles the cluster's objects into an immutable table, so a change touches no open
-// connection. A request passes through these files:
+// connection:
 //
-//	serve.go    listeners, connection limits, shutdown
-//	tls.go      handshakes, and what a route requires of them
-//	overload.go load shedding
-//	request.go  client address, host and path
-//	handler.go  route, rule, address lists, rate limit, redirect
-//	path.go     readings of a path
-//	auth.go     basic and forward auth
-//	delegate.go rules of another namespace
-//	forward.go  service, pod, retries
-//	outside.go  targets outside the cluster
-//	page.go     fixed responses and error pages
-//	budget.go   slots for open requests and websockets
-//	body.go     limit and buffers of bodies
-//	sleep.go    requests that wait for a sleeping app, and counts for scaling
-//	stream.go   bodies on their way
-//	upgrade.go  websockets and other protocols
-//	observe.go  metrics and access log
-//	traffic.go  counts for the console
+//	table.go, rule.go  routes and their rules
+//	backend.go         the pods behind a port of a service
+//	trust.go           users and certificate authorities
+//	targettls.go       TLS to pods and urls
+//
+// A request is an exchange, which handler.go leads through these steps:
+//
+//	connect  serve.go, http3.go, tls.go, clientcert.go; overload.go sheds connections
+//	match    request.go for client and host, path.go for the rule
+//	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
+//	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go and outside.go
+//	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
+//	record   observe.go
 package edge
 
 import (
@@ -234,16 +229,5 @@ func (p *Proxy) Update(state State) {
 		if next.routes[name] == nil {
 			p.metrics.removeRoute(name)
 		}
-	}
-}
-
-// openBackend sets how a new backend connects.
-func (p *Proxy) openBackend(b *backend) {
-	b.pods.Timeouts = p.podTimeouts
-	b.pods.Nodes = p.nodes
-	b.pods.TLS = b.tls.newConfig()
-
-	if b.outside != "" {
-		p.connectOutside(b)
 	}
 }

@@ -20,7 +20,13 @@ func (f *failure) Error() string { return f.reason + ": " + f.message }
 // statusClientClosed is the status that nginx logs if the client did not wait.
 const statusClientClosed = 499
 
+// All failures, by status.
 var (
+	errAmbiguousPath = &failure{
+		status:  http.StatusBadRequest,
+		reason:  "ambiguous_path",
+		message: "Servers can read this path in several ways, which the route treats differently.",
+	}
 	errBadRequest = &failure{
 		status:  http.StatusBadRequest,
 		reason:  "bad_request",
@@ -30,6 +36,16 @@ var (
 		status:  http.StatusBadRequest,
 		reason:  "bad_body",
 		message: "The request body is malformed, incomplete or too slow.",
+	}
+	errUnauthorized = &failure{
+		status:  http.StatusUnauthorized,
+		reason:  "unauthorized",
+		message: "The route requires a valid user and password.",
+	}
+	errCertificateRequired = &failure{
+		status:  http.StatusForbidden,
+		reason:  "certificate_required",
+		message: "The route requires a client certificate. Connect to it with HTTPS.",
 	}
 	errAddressDenied = &failure{
 		status:  http.StatusForbidden,
@@ -41,6 +57,11 @@ var (
 		reason:  "access_denied",
 		message: "The access rules of the app do not allow your address.",
 	}
+	errNoDelegate = &failure{
+		status:  http.StatusNotFound,
+		reason:  "no_delegate",
+		message: "The path is delegated to a namespace that has no route for this host.",
+	}
 	errNoRoute = &failure{
 		status:  http.StatusNotFound,
 		reason:  "no_route",
@@ -50,6 +71,16 @@ var (
 		status:  http.StatusNotFound,
 		reason:  "no_rule",
 		message: "No rule of the route matches this request.",
+	}
+	errBodyTooLarge = &failure{
+		status:  http.StatusRequestEntityTooLarge,
+		reason:  "body_too_large",
+		message: "The request body is larger than the route allows.",
+	}
+	errPathTooLong = &failure{
+		status:  http.StatusRequestURITooLong,
+		reason:  "path_too_long",
+		message: "The path is too long for the patterns of the route.",
 	}
 	errMisdirected = &failure{
 		status:  http.StatusMisdirectedRequest,
@@ -76,6 +107,21 @@ var (
 		reason:  "service_missing",
 		message: "The service of the route, or its port, does not exist.",
 	}
+	errURLForbidden = &failure{
+		status:  http.StatusBadGateway,
+		reason:  "url_forbidden",
+		message: "The target of the route is not outside the cluster.",
+	}
+	errURLUnreachable = &failure{
+		status:  http.StatusBadGateway,
+		reason:  "url_unreachable",
+		message: "The target of the route was not found, or did not accept the connection.",
+	}
+	errCertificateInvalid = &failure{
+		status:  http.StatusBadGateway,
+		reason:  "certificate_invalid",
+		message: "The certificate of the route's target is not trusted, has expired, or has another name.",
+	}
 	errPodUnreachable = &failure{
 		status:  http.StatusBadGateway,
 		reason:  "pod_unreachable",
@@ -85,6 +131,26 @@ var (
 		status:  http.StatusBadGateway,
 		reason:  "pod_failed",
 		message: "The connection to the pod broke, or its response was invalid.",
+	}
+	errBufferFull = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "buffer_full",
+		message: "There is no room to buffer the request body. Try again later.",
+	}
+	errTrustMissing = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "trust_missing",
+		message: "The users or certificate authorities that the route requires are not available.",
+	}
+	errDraining = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "draining",
+		message: "This node is being drained or stopped. Use another one.",
+	}
+	errNotAwake = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "not_awake",
+		message: "The service has not started in time. Try again later.",
 	}
 	errNoReadyPods = &failure{
 		status:  http.StatusServiceUnavailable,
@@ -96,9 +162,24 @@ var (
 		reason:  "overloaded",
 		message: "The service has too many open requests. Try again later.",
 	}
+	errAuthUnavailable = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "auth_unavailable",
+		message: "The route requires a login, which cannot be checked now. Try again later.",
+	}
+	errUnknownProtection = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "edge_outdated",
+		message: "The route has a protection that the version of this edge does not know.",
+	}
 	errTimeout = &failure{
 		status:  http.StatusGatewayTimeout,
 		reason:  "timeout",
 		message: "The service did not answer within the timeout of the route.",
+	}
+	errLoop = &failure{
+		status:  http.StatusLoopDetected,
+		reason:  "loop",
+		message: "The target of the route leads back to the same rule.",
 	}
 )

@@ -16,7 +16,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -28,15 +27,14 @@ func (x *exchange) forward() *failure {
 		return failed
 	}
 
-	client := limit.ClientKey(x.client)
 	slots := x.selectBudget()
 
-	hasSlot := slots.clients.Acquire(client, x.table.selectClientShare(x.client))
+	hasSlot := slots.tryAcquireClient(x)
 	if !hasSlot {
 		return errTooManyOpen
 	}
 
-	defer slots.clients.Release(client)
+	defer slots.releaseClient(x)
 
 	stickyID := x.selectBackend()
 

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -22,17 +21,6 @@ const (
 	// maxAuthBody is how much of the auth service's response is read. A longer refusal is sent without its body.
 	maxAuthBody = 64 << 10
 )
-
-// compileAuthBackend returns the service that a rule asks about its requests. It has no share without forward auth.
-func compileAuthBackend(namespace string, auth api.RouteAuth) []share {
-	if auth.Service == "" {
-		return nil
-	}
-
-	ref := auth.ServiceRef(namespace)
-
-	return []share{{backend: backendKey{service: objectName{ref.Namespace, ref.Name}, port: auth.Port}, weight: 1}}
-}
 
 // indexSharedAuth returns the services that permit other namespaces to use them for forward auth.
 func indexSharedAuth(services []*api.Service) map[objectName]*api.Service {
@@ -96,7 +84,7 @@ func isRefusal(status int) bool {
 
 // fetchVerdict returns the response of the auth service, and its body. It wakes a sleeping service.
 func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body []byte, err error) {
-	b := x.table.backends[x.rule.authService[0].backend]
+	b := x.table.backends[x.rule.authService]
 	if !x.table.canAsk(x.route.namespace, b.service) {
 		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", x.route.namespace)
 	}
@@ -157,8 +145,8 @@ func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) 
 	req.Host = x.in.Host
 	req.Header = x.in.Header.Clone()
 
-	maps.DeleteFunc(req.Header, func(name string, _ []string) bool {
-		switch foldHeaderName(name) {
+	removeHeadersFunc(req.Header, func(name string) bool {
+		switch name {
 		case "Connection", "Upgrade", "Te", "Range", "Accept-Encoding", "X-Original-Method", "X-Original-Uri":
 			return true
 		}

@@ -4,7 +4,6 @@ package edge
 
 import (
 	"errors"
-	"io"
 	"math"
 	"net/http"
 	"net/netip"
@@ -33,6 +32,7 @@ type exchange struct {
 	start   time.Time
 	id      [1]string // as the value of a header
 
+	// The request, as the rules see it.
 	client             netip.Addr
 	scheme, host, port string
 	url                url.URL       // path and query
@@ -42,15 +42,18 @@ type exchange struct {
 	buffer             *spool.Buffer // of body; nil until the request is forwarded
 	isUpgrade          bool          // to websocket or another protocol
 
-	route   *route
-	rule    *rule
+	// What applyRules has found.
+	route     *route
+	rule      *rule
+	delegator *delegator // nil unless route serves a path of another one
+	login     login
+
+	// Where forward sends the request.
 	backend *backend
 	pod     *upstream.Pod
 	meter   *demand.Meter // that counts the request; nil until the access rules have allowed it
 
-	delegator *delegator // nil unless route serves a path of another one
-	login     login
-
+	// The result, for observe.
 	status  int // 0 until the response has begun
 	bytes   int64
 	retries int
@@ -224,91 +227,4 @@ func (x *exchange) admitClient() *failure {
 	}
 
 	return nil
-}
-
-func (x *exchange) redirectToHTTPS() {
-	x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
-}
-
-func (x *exchange) redirect(status int, location string) {
-	x.w.Header().Set("Location", location)
-	x.respond(status, "")
-}
-
-// respondWithFailure sends the error page of the rule, or else the text of the failure.
-func (x *exchange) respondWithFailure(failed *failure) {
-	header := x.w.Header()
-	header.Set(errorHeader, failed.reason)
-	header.Set("Cache-Control", "no-store")
-	header[requestIDHeader] = x.id[:]
-
-	hasPage := x.tryErrorPage(failed.status, nil)
-	if !hasPage {
-		x.respond(failed.status, failed.Error()+"\n")
-	}
-}
-
-const plainText = "text/plain; charset=utf-8"
-
-// respond sends a response of the edge itself.
-func (x *exchange) respond(status int, text string) { x.respondWith(status, plainText, text) }
-
-func (x *exchange) respondWith(status int, contentType, text string) {
-	if text != "" {
-		x.w.Header().Set("Content-Type", contentType)
-	}
-
-	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
-	x.writeHeader(status)
-
-	n, _ := io.WriteString(x.w, text)
-	x.bytes = int64(n)
-}
-
-// writeHeader adds the headers of the edge and the rule, and begins the response.
-func (x *exchange) writeHeader(status int) {
-	header := x.w.Header()
-	x.setHostHeaders(header)
-	x.preventCaching(header)
-	x.addLoginCookies(header)
-	x.applyResponseSettings(x.rule)
-
-	if x.delegator != nil {
-		x.restrictDelegate(header)
-	}
-
-	switch {
-	case status == http.StatusSwitchingProtocols:
-		respellWebSocketHeaders(header)
-	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
-		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
-		header.Set("Connection", "close")
-	case hasDoubtfulFraming(x.in), x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
-		header.Set("Connection", "close") // GOAWAY in HTTP/2
-	}
-
-	x.status = status
-	x.w.WriteHeader(status)
-}
-
-// setHostHeaders sets the headers that apply to all paths of the host.
-func (x *exchange) setHostHeaders(header http.Header) {
-	if x.in.TLS != nil && x.table.hasHTTP3 {
-		header["Alt-Svc"] = x.proxy.altSvc
-	}
-
-	x.setHSTS(header)
-}
-
-// applyResponseSettings changes the headers of the response as a rule says, which may be nil.
-func (x *exchange) applyResponseSettings(r *rule) {
-	if r == nil {
-		return
-	}
-
-	if r.CORS != nil {
-		x.setCORSHeaders(r.CORS)
-	}
-
-	changeHeaders(x.w.Header(), r.ResponseHeaders)
 }

@@ -3,7 +3,6 @@
 package edge
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -67,9 +66,6 @@ func (x *exchange) removeIdentityHeaders() {
 	x.login.credentials = x.in.Header["Authorization"]
 
 	if len(x.route.identity) > 0 {
-		maps.DeleteFunc(
-			x.in.Header,
-			func(name string, _ []string) bool { return x.route.identity[foldHeaderName(name)] },
-		)
+		removeHeadersFunc(x.in.Header, func(name string) bool { return x.route.identity[name] })
 	}
 }

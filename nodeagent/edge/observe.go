@@ -17,6 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
@@ -182,6 +184,29 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 		entry.UserAgent = clip(x.in.UserAgent())
 		p.accessLog.add(entry)
 	}
+}
+
+// TakeTraffic returns the requests of each route and app since the previous call, for the plots of the console.
+func (p *Proxy) TakeTraffic() series.Counts { return p.traffic.Take() }
+
+// countTraffic counts a request of a route that has ended after some seconds.
+func (x *exchange) countTraffic(failed *failure, seconds float64) {
+	if x.route == nil {
+		return
+	}
+
+	target := series.Target{Namespace: x.route.namespace, Route: x.route.name}
+	if x.backend != nil {
+		target.App = api.Deref(x.backend.app.Load())
+	}
+
+	// A response that breaks off has begun with another status.
+	status := x.status
+	if failed != nil {
+		status = failed.status
+	}
+
+	x.proxy.traffic.Add(target, status, seconds, x.status != http.StatusSwitchingProtocols)
 }
 
 const (

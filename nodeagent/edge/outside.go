@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -20,24 +19,6 @@ import (
 
 // loopHeader lists the proxies that a request has passed (RFC 8586).
 const loopHeader = "Cdn-Loop"
-
-var (
-	errURLForbidden = &failure{
-		status:  http.StatusBadGateway,
-		reason:  "url_forbidden",
-		message: "The target of the route is not outside the cluster.",
-	}
-	errURLUnreachable = &failure{
-		status:  http.StatusBadGateway,
-		reason:  "url_unreachable",
-		message: "The target of the route was not found, or did not accept the connection.",
-	}
-	errLoop = &failure{
-		status:  http.StatusLoopDetected,
-		reason:  "loop",
-		message: "The target of the route leads back to the same rule.",
-	}
-)
 
 // compileURL makes the server of a rule's url its only backend.
 func (r *rule) compileURL(owner *route) {

@@ -10,9 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // maxErrorPage is the size of the largest page. It is read completely, so that one that breaks off is not shown.
@@ -24,26 +21,6 @@ var (
 	keptHeaders = []string{"Allow", "Retry-After", "Set-Cookie", "Www-Authenticate"}
 	pageHeaders = []string{"Content-Encoding", "Content-Language", "Content-Security-Policy"}
 )
-
-// respondAsDeclared sends the response of a rule with respond.
-func (x *exchange) respondAsDeclared(r *api.RouteResponse) {
-	if *r.Status >= http.StatusInternalServerError { // maintenance must end with the rule
-		x.w.Header().Set("Cache-Control", "no-store")
-	}
-
-	x.respondWith(*r.Status, cmp.Or(r.ContentType, detectTextType(r.Body)), r.Body)
-}
-
-func detectTextType(text string) string {
-	const sniffLength = 512
-
-	detected := http.DetectContentType([]byte(text[:min(len(text), sniffLength)]))
-	if strings.HasPrefix(detected, "text/html") {
-		return detected
-	}
-
-	return plainText
-}
 
 // tryErrorPage answers with the rule's page for a status, and reports whether it did. original has the headers of the
 // pod's response, if there is one. Without a page, the client must get the original error.
@@ -67,17 +44,9 @@ func (x *exchange) tryErrorPage(status int, original http.Header) bool {
 	return true
 }
 
-func addHeaders(to, from http.Header, names []string) {
-	for _, name := range names {
-		for _, value := range from[name] {
-			to.Add(name, value)
-		}
-	}
-}
-
 // fetchErrorPage makes one try, which does not wake a sleeping app.
 func (x *exchange) fetchErrorPage(status int) (_ http.Header, body string, _ error) {
-	b := x.table.backends[x.rule.errorPage[0].backend]
+	b := x.table.backends[x.rule.errorPage]
 
 	hasSlot := x.proxy.requests.tryAcquire(b, backendShare)
 	if !hasSlot {

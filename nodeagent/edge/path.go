@@ -3,7 +3,6 @@
 package edge
 
 import (
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -18,19 +17,6 @@ const (
 	maxReadings = 32
 	// maxPatternInput limits the bytes of all readings of a path that are compared with patterns.
 	maxPatternInput = 8 << 10
-)
-
-var (
-	errAmbiguousPath = &failure{
-		status:  http.StatusBadRequest,
-		reason:  "ambiguous_path",
-		message: "Servers can read this path in several ways, which the route treats differently.",
-	}
-	errPathTooLong = &failure{
-		status:  http.StatusRequestURITooLong,
-		reason:  "path_too_long",
-		message: "The path is too long for the patterns of the route.",
-	}
 )
 
 // selectRule finds the rule of the request. It changes the path only by resolving its literal dot segments.

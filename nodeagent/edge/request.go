@@ -4,6 +4,9 @@ package edge
 
 import (
 	"cmp"
+	"encoding/binary"
+	"encoding/hex"
+	"math/rand/v2"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -56,16 +59,6 @@ func identifyClient(r *http.Request, trusted proxies) (client netip.Addr, scheme
 	return client, scheme
 }
 
-// splitList returns the elements of a header with a comma-separated list, at least one.
-func splitList(values []string) []string {
-	list := strings.Split(strings.Join(values, ","), ",")
-	for i := range list {
-		list[i] = strings.TrimSpace(list[i])
-	}
-
-	return list
-}
-
 // parseHost splits a Host header. The name is empty unless it is a DNS name, so that it is
 // safe in a redirect even if a wildcard matched it.
 func parseHost(header string) (name, port string) {
@@ -113,25 +106,6 @@ func copyTarget(u *url.URL) url.URL {
 	}
 
 	return target
-}
-
-// removeHopHeaders removes the headers that apply to one connection (RFC 9110, 7.6.1).
-func removeHopHeaders(h http.Header) {
-	for _, list := range h["Connection"] {
-		for name := range strings.SplitSeq(list, ",") {
-			if name != "keep-alive" {
-				h.Del(strings.TrimSpace(name))
-			}
-		}
-	}
-
-	for name := range h {
-		switch name {
-		case "Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization", "Te",
-			"Trailer", "Transfer-Encoding", "Upgrade":
-			delete(h, name)
-		}
-	}
 }
 
 // isReservedHeader reports whether programs trust a request header because they expect that
@@ -205,4 +179,24 @@ func isGRPC(r *http.Request) bool {
 
 func isSafeMethod(method string) bool {
 	return method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions
+}
+
+// requestIDHeader connects the access log with the logs of pods.
+const requestIDHeader = "X-Request-Id"
+
+// selectRequestID returns the ID that a client or a load balancer has sent. Otherwise it returns 32
+// random hexadecimal digits, like nginx.
+func selectRequestID(h http.Header) string {
+	if sent := h[requestIDHeader]; len(sent) > 0 && sent[0] != "" {
+		return sent[0]
+	}
+
+	var random [16]byte
+	binary.LittleEndian.PutUint64(random[:8], rand.Uint64())
+	binary.LittleEndian.PutUint64(random[8:], rand.Uint64())
+
+	var digits [32]byte
+	hex.Encode(digits[:], random[:])
+
+	return string(digits[:])
 }

@@ -8,7 +8,6 @@ import (
 	"hash/crc32"
 	"maps"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,10 +27,10 @@ type rule struct {
 	matcher api.PathMatcher
 
 	services, mirrors   []share
-	errorPage           []share // none or one
-	authService         []share // likewise
-	outsideHost, loopID string  // empty without url
-	cookie              string  // name of the cookie; empty if the rule is not sticky
+	errorPage           backendKey // zero if the rule has none
+	authService         backendKey // likewise
+	outsideHost, loopID string     // empty without url
+	cookie              string     // name of the cookie; empty if the rule is not sticky
 	allow, deny         networks
 	rate                limit.Rate
 	maxBody             int64 // bytes, or 0 for no limit
@@ -77,20 +76,19 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 
 	retry := api.Deref(path.Retry)
 	r := &rule{
-		RoutePath:   path,
-		key:         key,
-		prefix:      strings.TrimSuffix(path.Path, "/"),
-		matcher:     path.CompileMatcher(),
-		services:    listShares(path.Weights()),
-		mirrors:     listShares(path.Mirror),
-		authService: compileAuthBackend(route.namespace, api.Deref(path.Auth)),
-		allow:       parseNetworks(path.Allow),
-		deny:        parseNetworks(path.Deny),
-		maxBody:     api.Deref(path.Body).Max.Bytes(),
-		retries:     *cmp.Or(retry.Attempts, new(defaultRetries)),
-		timeout:     path.Timeout.D(),
-		tryTimeout:  retry.Timeout.D(),
-		backoff:     retry.Backoff.D(),
+		RoutePath:  path,
+		key:        key,
+		prefix:     strings.TrimSuffix(path.Path, "/"),
+		matcher:    path.CompileMatcher(),
+		services:   listShares(path.Weights()),
+		mirrors:    listShares(path.Mirror),
+		allow:      parseNetworks(path.Allow),
+		deny:       parseNetworks(path.Deny),
+		maxBody:    api.Deref(path.Body).Max.Bytes(),
+		retries:    *cmp.Or(retry.Attempts, new(defaultRetries)),
+		timeout:    path.Timeout.D(),
+		tryTimeout: retry.Timeout.D(),
+		backoff:    retry.Backoff.D(),
 	}
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
 		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
@@ -103,8 +101,12 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 	}
 
 	if page := api.Deref(path.Errors); page.Service != "" {
-		backend := backendKey{service: objectName{route.namespace, page.Service}, port: page.Port}
-		r.errorPage = []share{{backend: backend, weight: 1}}
+		r.errorPage = backendKey{service: objectName{route.namespace, page.Service}, port: page.Port}
+	}
+
+	if auth := api.Deref(path.Auth); auth.Service != "" {
+		ref := auth.ServiceRef(route.namespace)
+		r.authService = backendKey{service: objectName{ref.Namespace, ref.Name}, port: auth.Port}
 	}
 
 	if path.URL != "" {
@@ -186,45 +188,4 @@ func (r *rule) buildLocation(x *exchange) string {
 	r.replacePath(&location, to.Path, to.Prefix)
 
 	return location.String()
-}
-
-func changeHeaders(h http.Header, changes *api.RouteHeaders) {
-	if changes == nil {
-		return
-	}
-
-	for _, name := range changes.Remove {
-		removeHeader(h, name)
-	}
-
-	for name, value := range changes.Set {
-		removeHeader(h, name)
-		h.Set(name, value)
-	}
-
-	for name, value := range changes.Add {
-		h.Add(name, value)
-	}
-}
-
-// removeHeader removes a header in all its spellings.
-func removeHeader(h http.Header, name string) {
-	maps.DeleteFunc(h, func(other string, _ []string) bool {
-		return len(other) == len(name) && foldHeaderName(other) == foldHeaderName(name)
-	})
-}
-
-// foldHeaderName returns the same name for X-User, X_user and X.user, which are the same variable in
-// CGI, PHP and WSGI.
-func foldHeaderName(name string) string {
-	for i := range len(name) {
-		c := name[i]
-
-		isAlphanumeric := ('a' <= c|0x20 && c|0x20 <= 'z') || ('0' <= c && c <= '9')
-		if !isAlphanumeric && c != '-' {
-			name = strings.ReplaceAll(name, name[i:i+1], "-")
-		}
-	}
-
-	return http.CanonicalHeaderKey(name)
 }

@@ -24,12 +24,6 @@ const (
 	minConnectDelay = 20 * time.Millisecond
 )
 
-var errNotAwake = &failure{
-	status:  http.StatusServiceUnavailable,
-	reason:  "not_awake",
-	message: "The service has not started in time. Try again later.",
-}
-
 // scaling is the part of a backend for apps that scale by requests.
 type scaling struct {
 	meter    demand.Meter

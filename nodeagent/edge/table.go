@@ -8,14 +8,11 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 type objectName struct{ namespace, name string }
@@ -104,10 +101,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		t.addRoute(r)
 
 		for _, rule := range r.rules {
-			t.addBackends(rule.services, previous)
-			t.addBackends(rule.mirrors, previous)
-			t.addBackends(rule.errorPage, previous)
-			t.addBackends(rule.authService, previous)
+			t.addBackends(rule, previous)
 		}
 	}
 
@@ -149,14 +143,26 @@ func (r *route) isOlderThan(other *route) bool {
 	return cmp.Or(byAge, cmp.Compare(r.String(), other.String())) < 0
 }
 
-func (t *table) addBackends(shares []share, previous *table) {
-	for _, s := range shares {
-		b := cmp.Or(t.backends[s.backend], previous.backends[s.backend])
-		if b == nil {
-			b = &backend{backendKey: s.backend}
+// addBackends adds all backends that a rule uses, and keeps those of the previous table.
+func (t *table) addBackends(r *rule, previous *table) {
+	add := func(key backendKey) {
+		if key == (backendKey{}) || t.backends[key] != nil {
+			return
 		}
 
-		t.backends[s.backend] = b
+		b := previous.backends[key]
+		if b == nil {
+			b = &backend{backendKey: key}
+		}
+
+		t.backends[key] = b
+	}
+
+	add(r.errorPage)
+	add(r.authService)
+
+	for _, s := range slices.Concat(r.services, r.mirrors) {
+		add(s.backend)
 	}
 }
 
@@ -194,127 +200,6 @@ func (r *route) setKeyPair(pair api.KeyPair) error {
 	}
 
 	return err
-}
-
-// serviceState has the objects of one service.
-type serviceState struct {
-	service   *api.Service // nil if it does not exist
-	endpoints []*api.Endpoints
-}
-
-func indexServices(state State) map[objectName]serviceState {
-	index := make(map[objectName]serviceState, len(state.Services))
-	for _, s := range state.Services {
-		index[objectName{s.Meta.Namespace, s.Meta.Name}] = serviceState{service: s}
-	}
-
-	for _, e := range state.Endpoints {
-		name := objectName{e.Meta.Namespace, e.Spec.Service}
-		if s, ok := index[name]; ok {
-			s.endpoints = append(s.endpoints, e)
-			index[name] = s
-		}
-	}
-
-	return index
-}
-
-type backendKey struct {
-	service objectName
-	port    string // as in the rule, so it may be empty
-	outside string // host:port of a url; the service then has only a namespace
-	tls     targetTLS
-}
-
-// backend is one port of a service. It outlives tables, and so do its connections.
-type backend struct {
-	backendKey
-	source serviceState
-	app    atomic.Pointer[string] // nil if the service or its port does not exist
-	pods   upstream.Pool
-	ports  atomic.Pointer[[]uint16] // that its pods have, or will have after a wake
-
-	scaling scaling
-}
-
-// update sets the ready pods, and returns those that it removed.
-func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
-	isSameService := isSameRevision(s.service, b.source.service)
-	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
-		return nil
-	}
-
-	b.source = s
-
-	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
-	if err != nil {
-		b.app.Store(nil)
-		b.scaling.update(false, 0, false)
-
-		return b.pods.Set(nil)
-	}
-
-	targets := listReadyTargets(s.endpoints, port, isOnLoopback)
-	b.app.Store(&s.service.Effective.App)
-
-	var settings api.EndpointsSpec
-	if len(s.endpoints) > 0 {
-		settings = s.endpoints[0].Spec // all slices have the same
-	}
-
-	wakePort := uint16(settings.WakePorts[port])
-	b.ports.Store(new(listPorts(targets, wakePort)))
-
-	removed := b.pods.Set(targets)
-	b.scaling.update(settings.ReportsDemand, wakePort, len(targets) > 0)
-
-	return removed
-}
-
-// listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.
-func listPorts(targets []upstream.Target, wakePort uint16) (ports []uint16) {
-	if len(targets) == 0 && wakePort != 0 {
-		return []uint16{wakePort}
-	}
-
-	for _, target := range targets {
-		if port := target.Address.Port(); !slices.Contains(ports, port) {
-			ports = append(ports, port)
-		}
-	}
-
-	return ports
-}
-
-// listReadyTargets returns the pods that have the named port, and accept new requests.
-func listReadyTargets(endpoints []*api.Endpoints, port string, isOnLoopback bool) (targets []upstream.Target) {
-	for _, slice := range endpoints {
-		for _, e := range slice.Spec.Addresses {
-			ip, err := netip.ParseAddr(e.IP)
-			if err != nil || !canBePod(ip, isOnLoopback) || e.Ports[port] == 0 || e.Draining {
-				continue
-			}
-
-			targets = append(targets, upstream.Target{
-				Name:    e.Pod,
-				UID:     e.UID,
-				Node:    e.Node,
-				Address: netip.AddrPortFrom(ip, uint16(e.Ports[port])),
-			})
-		}
-	}
-
-	return targets
-}
-
-// canBePod reports whether a pod can have an address. The servers check that too, but with a wrong one the edge
-// would publish the services of its own machine, or its credentials in the cloud.
-func canBePod(address netip.Addr, isOnLoopback bool) bool {
-	if address.IsLoopback() {
-		return isOnLoopback
-	}
-
-	return address.Is4() && address.IsGlobalUnicast() && !cloudmetadata.Contains(address)
 }
 
 // networks is an address list.

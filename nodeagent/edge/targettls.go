@@ -6,16 +6,9 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
-
-var errCertificateInvalid = &failure{
-	status:  http.StatusBadGateway,
-	reason:  "certificate_invalid",
-	message: "The certificate of the route's target is not trusted, has expired, or has another name.",
-}
 
 // targetTLS says how the connections of a backend are encrypted. It is a part of the backend's key, so no
 // request gets a connection that was verified for another rule, or with previous authorities.

@@ -5,17 +5,10 @@ package edge
 import (
 	"crypto/x509"
 	"maps"
-	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 )
-
-var errTrustMissing = &failure{
-	status:  http.StatusServiceUnavailable,
-	reason:  "trust_missing",
-	message: "The users or certificate authorities that the route requires are not available.",
-}
 
 // trust is a compiled api.Trust. A reference that is missing in one of its maps cannot be used, and the requests
 // that depend on it must fail.

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"time"
 
@@ -16,8 +15,6 @@ import (
 )
 
 const (
-	// maxDemandResponse is what servers accept. A compromised edge must not exhaust the agent's memory.
-	maxDemandResponse = 4 << 20
 	// wakePause is the time between two wakes, so that a compromised edge cannot flood the servers.
 	wakePause   = 50 * time.Millisecond
 	wakeTimeout = 3 * time.Second
@@ -45,20 +42,6 @@ func (m *Manager) ReadDemand(ctx context.Context) (demand []api.Demand, err erro
 	}
 
 	return demand, err
-}
-
-// read sends a request to the control socket, and decodes the response.
-func (p *instance) read(ctx context.Context, request string, out any) error {
-	text, err := p.call(ctx, request, nil)
-	if err != nil {
-		return err
-	}
-
-	if len(text) > maxDemandResponse {
-		return fmt.Errorf("%s: the response must have at most %d bytes, got %d", request, maxDemandResponse, len(text))
-	}
-
-	return json.Unmarshal(text, out)
 }
 
 // relayWakes asks a server to wake the apps for which a process holds requests, until ctx ends. The process names

@@ -246,3 +246,20 @@ func (p *instance) release() {
 	p.client.CloseIdleConnections()
 	p.Release()
 }
+
+// maxCountsResponse is what servers accept, and enough for 15,000 routes and apps.
+const maxCountsResponse = 4 << 20
+
+// read sends a request for counts to the control socket, and decodes the response.
+func (p *instance) read(ctx context.Context, request string, out any) error {
+	text, err := p.call(ctx, request, nil)
+	if err != nil {
+		return err
+	}
+
+	if len(text) > maxCountsResponse {
+		return fmt.Errorf("%s: the response must have at most %d bytes, got %d", request, maxCountsResponse, len(text))
+	}
+
+	return json.Unmarshal(text, out)
+}

@@ -11,9 +11,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 )
 
-// maxTrafficResponse is enough for 15,000 routes and apps. A compromised edge must not exhaust the agent's memory.
-const maxTrafficResponse = 4 << 20
-
 // TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
 func (m *Manager) TakeTraffic(ctx context.Context) (*series.Counts, error) {
 	m.mu.Lock()
@@ -24,21 +21,8 @@ func (m *Manager) TakeTraffic(ctx context.Context) (*series.Counts, error) {
 		return nil, nil
 	}
 
-	text, err := edge.call(ctx, requestTraffic, nil)
-	if err != nil {
-		return nil, err
-	}
-
-	if len(text) > maxTrafficResponse {
-		return nil, fmt.Errorf(
-			"the counts of the edge must have at most %d bytes, got %d",
-			maxTrafficResponse,
-			len(text),
-		)
-	}
-
 	var counts series.Counts
-	if err := json.Unmarshal(text, &counts); err != nil {
+	if err := edge.read(ctx, requestTraffic, &counts); err != nil {
 		return nil, fmt.Errorf("read the counts of the edge: %w", err)
 	}
 

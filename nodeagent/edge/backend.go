@@ -1,0 +1,168 @@
+//go:build linux
+
+package edge
+
+import (
+	"net/netip"
+	"slices"
+	"sync/atomic"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+type backendKey struct {
+	service objectName
+	port    string // as in the rule, so it may be empty
+	outside string // host:port of a url; the service then has only a namespace
+	tls     targetTLS
+}
+
+// backend is one port of a service. It outlives tables, and so do its connections.
+type backend struct {
+	backendKey
+	source serviceState
+	app    atomic.Pointer[string] // nil if the service or its port does not exist
+	pods   upstream.Pool
+	ports  atomic.Pointer[[]uint16] // that its pods have, or will have after a wake
+
+	scaling scaling
+}
+
+// openBackend sets how a new backend connects.
+func (p *Proxy) openBackend(b *backend) {
+	b.pods.Timeouts = p.podTimeouts
+	b.pods.Nodes = p.nodes
+	b.pods.TLS = b.tls.newConfig()
+
+	if b.outside != "" {
+		p.connectOutside(b)
+	}
+}
+
+// serviceState has the objects of one service.
+type serviceState struct {
+	service   *api.Service // nil if it does not exist
+	endpoints []*api.Endpoints
+}
+
+func indexServices(state State) map[objectName]serviceState {
+	index := make(map[objectName]serviceState, len(state.Services))
+	for _, s := range state.Services {
+		index[objectName{s.Meta.Namespace, s.Meta.Name}] = serviceState{service: s}
+	}
+
+	for _, e := range state.Endpoints {
+		name := objectName{e.Meta.Namespace, e.Spec.Service}
+		if s, ok := index[name]; ok {
+			s.endpoints = append(s.endpoints, e)
+			index[name] = s
+		}
+	}
+
+	return index
+}
+
+// update sets the ready pods, and returns those that it removed.
+func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
+	isSameService := isSameRevision(s.service, b.source.service)
+	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
+		return nil
+	}
+
+	b.source = s
+
+	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
+	if err != nil {
+		b.app.Store(nil)
+		b.scaling.update(false, 0, false)
+
+		return b.pods.Set(nil)
+	}
+
+	targets := listReadyTargets(s.endpoints, port, isOnLoopback)
+	b.app.Store(&s.service.Effective.App)
+
+	var settings api.EndpointsSpec
+	if len(s.endpoints) > 0 {
+		settings = s.endpoints[0].Spec // all slices have the same
+	}
+
+	wakePort := uint16(settings.WakePorts[port])
+	b.ports.Store(new(listPorts(targets, wakePort)))
+
+	removed := b.pods.Set(targets)
+	b.scaling.update(settings.ReportsDemand, wakePort, len(targets) > 0)
+
+	return removed
+}
+
+// listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.
+func listPorts(targets []upstream.Target, wakePort uint16) (ports []uint16) {
+	if len(targets) == 0 && wakePort != 0 {
+		return []uint16{wakePort}
+	}
+
+	for _, target := range targets {
+		if port := target.Address.Port(); !slices.Contains(ports, port) {
+			ports = append(ports, port)
+		}
+	}
+
+	return ports
+}
+
+// listReadyTargets returns the pods that have the named port, and accept new requests.
+func listReadyTargets(endpoints []*api.Endpoints, port string, isOnLoopback bool) (targets []upstream.Target) {
+	for _, slice := range endpoints {
+		for _, e := range slice.Spec.Addresses {
+			ip, err := netip.ParseAddr(e.IP)
+			if err != nil || !canBePod(ip, isOnLoopback) || e.Ports[port] == 0 || e.Draining {
+				continue
+			}
+
+			targets = append(targets, upstream.Target{
+				Name:    e.Pod,
+				UID:     e.UID,
+				Node:    e.Node,
+				Address: netip.AddrPortFrom(ip, uint16(e.Ports[port])),
+			})
+		}
+	}
+
+	return targets
+}
+
+// canBePod reports whether a pod can have an address. The servers check that too, but with a wrong one the edge
+// would publish the services of its own machine, or its credentials in the cloud.
+func canBePod(address netip.Addr, isOnLoopback bool) bool {
+	if address.IsLoopback() {
+		return isOnLoopback
+	}
+
+	return address.Is4() && address.IsGlobalUnicast() && !cloudmetadata.Contains(address)
+}
+
+// ListPending returns the sorted UIDs of the pods that get no new requests, but have not begun to answer all
+// earlier ones. Those may wait in the pod's listen queue, which its stop signal would close.
+func (p *Proxy) ListPending() (uids []string) {
+	p.updateMu.Lock()
+	defer p.updateMu.Unlock()
+
+	p.addRemoved(nil)
+
+	for _, pod := range p.removed {
+		uids = append(uids, pod.UID)
+	}
+
+	slices.Sort(uids)
+
+	return slices.Compact(uids)
+}
+
+// addRemoved remembers pods that get no new requests, and forgets those without pending ones. The caller holds
+// updateMu.
+func (p *Proxy) addRemoved(pods []*upstream.Pod) {
+	p.removed = slices.DeleteFunc(append(p.removed, pods...), func(pod *upstream.Pod) bool { return !pod.HasPending() })
+}
