@@ -30,6 +30,10 @@ type backend struct {
 	scaling scaling
 }
 
+// findBackend returns a backend of the current table, or nil. The table of a request that has waited may have one
+// whose pods are no longer updated, and other pods may have their addresses by now.
+func (p *Proxy) findBackend(key backendKey) *backend { return p.table.Load().backends[key] }
+
 // openBackend sets how a new backend connects.
 func (p *Proxy) openBackend(b *backend) {
 	b.pods.Timeouts = p.podTimeouts

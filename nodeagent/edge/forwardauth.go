@@ -84,8 +84,8 @@ func isRefusal(status int) bool {
 
 // fetchVerdict returns the response of the auth service, and its body. It wakes a sleeping service.
 func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body []byte, err error) {
-	b := x.table.backends[x.rule.authService]
-	if !x.table.canAsk(x.route.namespace, b.service) {
+	b := x.proxy.findBackend(x.rule.authService)
+	if b == nil || !x.table.canAsk(x.route.namespace, b.service) {
 		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", x.route.namespace)
 	}
 
@@ -122,7 +122,7 @@ func (x *exchange) askPods(b *backend, req *http.Request) (resp *http.Response, 
 
 		x.beginDemand(b)
 
-		if resp, err = pod.Ask(req); err == nil {
+		if resp, err = pod.RoundTrip(req.Context(), req, false, nil); err == nil {
 			body, err = io.ReadAll(io.LimitReader(resp.Body, maxAuthBody+1))
 			resp.Body.Close()
 		}

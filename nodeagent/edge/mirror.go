@@ -31,9 +31,8 @@ func (x *exchange) startMirrors(out *http.Request) {
 		}
 	}
 
-	backends := x.proxy.table.Load().backends // they may have changed during the upload
 	for _, mirror := range x.rule.mirrors {
-		if b := backends[mirror.backend]; b != nil && rand.N(100) < mirror.weight {
+		if b := x.proxy.findBackend(mirror.backend); b != nil && rand.N(100) < mirror.weight {
 			x.startMirror(b, out)
 		}
 	}

@@ -46,7 +46,10 @@ func (x *exchange) tryErrorPage(status int, original http.Header) bool {
 
 // fetchErrorPage makes one try, which does not wake a sleeping app.
 func (x *exchange) fetchErrorPage(status int) (_ http.Header, body string, _ error) {
-	b := x.table.backends[x.rule.errorPage]
+	b := x.proxy.findBackend(x.rule.errorPage)
+	if b == nil {
+		return nil, "", errServiceMissing
+	}
 
 	hasSlot := x.proxy.requests.tryAcquire(b, backendShare)
 	if !hasSlot {

@@ -3,10 +3,13 @@
 package edge
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"strconv"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestRespond(t *testing.T) {
@@ -76,4 +79,26 @@ func TestErrorPages(t *testing.T) {
 			"GET /none -> 503 | Content-Type: text/plain; charset=utf-8 | Clusterd-Error: no_ready_pods",
 		)
 	})
+}
+
+func TestErrorPageOfAServiceThatTheRouteHasLeftIsNotFetched(t *testing.T) {
+	f := start(t)
+	f.startService("sorry", serveSorry)
+	f.setPaths(`"/": {"errors": {"service": "sorry"}}`)
+
+	arrived := make(chan bool, 1)
+	busy, resume := context.WithCancel(t.Context())
+	f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+		arrived <- true
+
+		<-busy.Done()
+		w.WriteHeader(http.StatusServiceUnavailable)
+	})
+
+	defer f.expectLater(1, "POST / -> 503 | Pod: web | Body:")()
+	defer resume()
+
+	testkit.Receive(t, "the request arrives", arrived)
+	f.setPaths("")
+	f.setService("sorry")
 }

@@ -5,9 +5,7 @@ package upstream
 import (
 	"context"
 	"errors"
-	"io"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -82,29 +80,11 @@ func (p *Pod) send(
 		resp, err = p.roundTripHTTP1(ctx, req, informer)
 	}
 
-	p.ejectIfUnreachable(ctx, err)
-
-	return resp, err
-}
-
-// Ask is RoundTrip for a request of the edge itself, which has no body.
-func (p *Pod) Ask(req *http.Request) (*http.Response, error) {
-	defer p.pending.Add(-1)
-
-	for {
-		resp, err := p.roundTripTransport(req.Context(), req, false, nil)
-		p.ejectIfUnreachable(req.Context(), err)
-
-		if !p.shouldKeepWaiting(req.Context(), err) {
-			return resp, err
-		}
-	}
-}
-
-func (p *Pod) ejectIfUnreachable(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
 		p.eject()
 	}
+
+	return resp, err
 }
 
 // isUnreachable reports whether an error shows that a pod is down. Other errors must not eject it,
@@ -133,96 +113,4 @@ func (p *Pod) eject() {
 func (p *Pod) isEjected() bool {
 	at := p.ejectedAt.Load()
 	return at != nil && time.Since(*at) < p.timeouts.Ejection
-}
-
-// pipeBody makes the body of a request a pipedBody, also when it is sent again.
-func pipeBody(req *http.Request) {
-	if req.Body == nil {
-		return
-	}
-
-	req.Body = newPipedBody(req.Body)
-
-	if open := req.GetBody; open != nil {
-		req.GetBody = func() (io.ReadCloser, error) {
-			body, err := open()
-			if err != nil {
-				return nil, err
-			}
-
-			return newPipedBody(body), nil
-		}
-	}
-}
-
-// pipedBody is a body whose read http.Transport can interrupt by closing it. Interrupting the read of
-// the client's body would end the upload, which another try may need.
-type pipedBody struct {
-	*io.PipeReader
-	start func()
-}
-
-func newPipedBody(body io.Reader) pipedBody {
-	reader, writer := io.Pipe()
-	start := sync.OnceFunc(func() {
-		go func() {
-			_, err := io.CopyBuffer(writer, body, make([]byte, 8<<10))
-			writer.CloseWithError(err)
-		}()
-	})
-
-	return pipedBody{PipeReader: reader, start: start}
-}
-
-func (b pipedBody) Read(p []byte) (int, error) {
-	b.start()
-	return b.PipeReader.Read(p)
-}
-
-func (p *Pod) putIdle(c *http1Conn) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	if p.isRemoved.Load() || len(p.idle) >= maxIdle {
-		c.Close()
-		return
-	}
-
-	c.idleSince = time.Now()
-	p.idle = append(p.idle, c)
-
-	if p.expiry == nil {
-		p.expiry = time.AfterFunc(idleTimeout, p.expireIdle)
-	}
-}
-
-func (p *Pod) expireIdle() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	for len(p.idle) > 0 {
-		if left := idleTimeout - time.Since(p.idle[0].idleSince); left > 0 {
-			p.expiry.Reset(left)
-			return
-		}
-
-		p.idle[0].Close()
-		p.idle = slices.Delete(p.idle, 0, 1)
-	}
-
-	p.expiry = nil
-}
-
-func (p *Pod) closeIdle() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	for _, c := range p.idle {
-		c.Close()
-	}
-
-	p.idle = nil
-	for _, transport := range p.transports {
-		transport.CloseIdleConnections()
-	}
 }

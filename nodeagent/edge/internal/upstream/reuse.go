@@ -74,3 +74,51 @@ func (p *Pod) recordIdle(isOpen bool) bool {
 
 	return p.doubts == 0
 }
+
+func (p *Pod) putIdle(c *http1Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.isRemoved.Load() || len(p.idle) >= maxIdle {
+		c.Close()
+		return
+	}
+
+	c.idleSince = time.Now()
+	p.idle = append(p.idle, c)
+
+	if p.expiry == nil {
+		p.expiry = time.AfterFunc(idleTimeout, p.expireIdle)
+	}
+}
+
+func (p *Pod) expireIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for len(p.idle) > 0 {
+		if left := idleTimeout - time.Since(p.idle[0].idleSince); left > 0 {
+			p.expiry.Reset(left)
+			return
+		}
+
+		p.idle[0].Close()
+		p.idle = slices.Delete(p.idle, 0, 1)
+	}
+
+	p.expiry = nil
+}
+
+func (p *Pod) closeIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, c := range p.idle {
+		c.Close()
+	}
+
+	p.idle = nil
+	for _, transport := range p.transports {
+		transport.CloseIdleConnections()
+	}
+}

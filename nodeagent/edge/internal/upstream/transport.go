@@ -6,11 +6,13 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptrace"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
@@ -145,4 +147,48 @@ func (p *Pod) dialTLS(ctx context.Context, isHTTP2 bool) (net.Conn, error) {
 	}
 
 	return encrypted, nil
+}
+
+// pipeBody makes the body of a request a pipedBody, also when it is sent again.
+func pipeBody(req *http.Request) {
+	if req.Body == nil {
+		return
+	}
+
+	req.Body = newPipedBody(req.Body)
+
+	if open := req.GetBody; open != nil {
+		req.GetBody = func() (io.ReadCloser, error) {
+			body, err := open()
+			if err != nil {
+				return nil, err
+			}
+
+			return newPipedBody(body), nil
+		}
+	}
+}
+
+// pipedBody is a body whose read http.Transport can interrupt by closing it. Interrupting the read of
+// the client's body would end the upload, which another try may need.
+type pipedBody struct {
+	*io.PipeReader
+	start func()
+}
+
+func newPipedBody(body io.Reader) pipedBody {
+	reader, writer := io.Pipe()
+	start := sync.OnceFunc(func() {
+		go func() {
+			_, err := io.CopyBuffer(writer, body, make([]byte, 8<<10))
+			writer.CloseWithError(err)
+		}()
+	})
+
+	return pipedBody{PipeReader: reader, start: start}
+}
+
+func (b pipedBody) Read(p []byte) (int, error) {
+	b.start()
+	return b.PipeReader.Read(p)
 }
