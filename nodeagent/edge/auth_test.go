@@ -100,7 +100,7 @@ func TestForwardAuth(t *testing.T) {
 func TestAuthServiceGetsTheRequestWithoutForgeries(t *testing.T) {
 	f := start(t)
 	asked := make(chan *http.Request, 1)
-	f.startService("sso", func(_ http.ResponseWriter, r *http.Request) { asked <- r })
+	f.startService("sso", func(_ http.ResponseWriter, r *http.Request) { asked <- r.Clone(t.Context()) })
 	f.startService("web", echo)
 	f.setPaths(`"/": {"auth": {"service": "sso", "path": "/check?a", "headers": ["X-User", "Authorization"]}}`)
 

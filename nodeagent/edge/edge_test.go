@@ -424,6 +424,7 @@ func TestDeadNode(t *testing.T) {
 			p := newProxy(Config{})
 			p.podTimeouts = upstream.DefaultTimeouts
 			p.podTimeouts.Ejection = testkit.Timeout
+			p.podTimeouts.KeepAlive = 0 // or no idle connection would be used
 			dying := listenOnNode(t)
 			p.nodes.ProbeTimeout = time.Second
 			p.nodes.ProbePorts = []int{dying.Addr().(*net.TCPAddr).Port}

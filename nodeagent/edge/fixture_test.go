@@ -65,6 +65,7 @@ func newProxy(config Config) *Proxy {
 	p.headerTimeout = testkit.Timeout
 	p.pageTimeout = testkit.Timeout
 	p.holdTimeout = testkit.Timeout
+	p.authTimeout = testkit.Timeout
 	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}
 	p.nodes.ProbeTimeout = testkit.Timeout
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -98,45 +99,57 @@ func TestLostHTTP3ConnectionsAreReset(t *testing.T) {
 	}
 }
 
+// askForToken waits until an edge resets an unknown connection, and returns the token.
+func askForToken(t *testing.T, address string, port int) string {
+	c := must(net.DialUDP("udp", nil, &net.UDPAddr{IP: net.ParseIP(address), Port: port}))
+	defer c.Close()
+
+	packet := make([]byte, 100)
+	packet[0] = 0x40 // a short header
+	reset := make([]byte, 100)
+
+	testkit.EventuallyNoError(t, "the edge sends a reset", func() error {
+		_, _ = c.Write(packet)
+		_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+
+		n, err := c.Read(reset)
+		if err == nil {
+			reset = reset[n-16 : n]
+		}
+
+		return err
+	})
+
+	return string(reset)
+}
+
 func TestResetTokensOfANodeAreNotToldElsewhere(t *testing.T) {
 	t.Parallel()
-
-	askForToken := func(address string, port int) string {
-		c := must(net.DialUDP("udp", nil, &net.UDPAddr{IP: net.ParseIP(address), Port: port}))
-		defer c.Close()
-
-		packet := make([]byte, 100)
-		packet[0] = 0x40 // a short header
-		reset := make([]byte, 100)
-
-		testkit.EventuallyNoError(t, "the edge sends a reset", func() error {
-			_, _ = c.Write(packet)
-			_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
-
-			n, err := c.Read(reset)
-			if err == nil {
-				reset = reset[n-16 : n]
-			}
-
-			return err
-		})
-
-		return string(reset)
-	}
 
 	a := startQUICEdge(t, "a")
 	b := startQUICEdge(t, "b")
 
-	own := askForToken("127.0.0.1", a)
-	if own == askForToken("127.0.0.1", b) || own == askForToken("127.0.0.2", a) || own == askForToken("127.0.0.2", b) {
+	own := askForToken(t, "127.0.0.1", a)
+	others := []string{askForToken(t, "127.0.0.1", b), askForToken(t, "127.0.0.2", a), askForToken(t, "127.0.0.2", b)}
+
+	if slices.Contains(others, own) {
 		t.Error("the token for the address of a node is also told at another address")
 	}
 }
 
 func TestHTTP3ContinuesWhenItsKeysArrive(t *testing.T) {
-	f := start(t)
-	f.state.ResetKeys = api.ResetKeys{Node: "a", External: "shared"}
+	p := newProxy(Config{})
+	p.quicOverlap = 0
+
+	f := startProxy(t, p)
 	f.setPaths(`"/": {"respond": {}}`)
 	f.useProtocol(3)
-	testkit.Eventually(t, "a request is answered", func() bool { return f.send("GET /").Get("Status") == "200" })
+	f.expect("GET / -> 200")
+
+	f.state.ResetKeys = api.ResetKeys{Node: "a", External: "shared"}
+	f.proxy.Update(f.state)
+	askForToken(t, "127.0.0.1", f.listeners.QUIC.LocalAddr().(*net.UDPAddr).Port) // the restart is complete
+
+	f.useProtocol(3)
+	f.expect("GET / -> 200")
 }

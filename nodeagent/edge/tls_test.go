@@ -191,6 +191,8 @@ func (c anySession) Get(string) (*tls.ClientSessionState, bool) { return c.Clien
 func (c anySession) Put(_ string, s *tls.ClientSessionState)    { c.ClientSessionCache.Put("", s) }
 
 func TestSessionsAreResumedOnlyAtTheirRouteWithItsAuthorities(t *testing.T) {
+	t.Parallel()
+
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		t.Run(tls.VersionName(version), func(t *testing.T) {
 			f := start(t)

@@ -37,15 +37,8 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 		users := NewUsers(map[string]string{"ann": "secret"})
 
 		check := func(user, password string, want bool) {
-			if got, err := c.Check(
-				t.Context(),
-				users,
-				user,
-				password,
-				"shop",
-				netip.Addr{},
-			); got != want ||
-				err != nil {
+			got, err := c.Check(t.Context(), users, user, password, "shop", netip.Addr{})
+			if got != want || err != nil {
 				t.Errorf("%s with %s: got %v (%v), want %v", user, password, got, err, want)
 			}
 		}
