@@ -200,3 +200,10 @@ func selectRequestID(h http.Header) string {
 
 	return string(digits[:])
 }
+
+// hasDoubtfulFraming reports whether a proxy in front could see the end of an HTTP/1 request elsewhere, so that
+// its connection must be closed (RFC 9112, 6.1). net/http hides the evidence: a Content-Length beside chunks,
+// and a Transfer-Encoding in HTTP/1.0.
+func hasDoubtfulFraming(r *http.Request) bool {
+	return r.ProtoMajor == 1 && (r.ProtoMinor == 0 || r.ContentLength < 0)
+}

@@ -3,133 +3,18 @@
 package edge
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"maps"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 )
 
-// discardTimeout is how long the server reads the rest of an upload that is no longer needed.
-const discardTimeout = time.Second
-
-// requestBody is the body of a client's request. Another goroutine sends it to the pod, and
-// must not touch the client's connection after the handler has returned.
-type requestBody struct {
-	reader  io.Reader
-	control *http.ResponseController
-	timeout time.Duration // of each read, or 0
-
-	isComplete atomic.Bool
-	failure    atomic.Pointer[failure] // why a read has failed
-
-	mu        sync.Mutex
-	isClosed  bool
-	reads     sync.WaitGroup
-	closeOnce sync.Once
-}
-
-func newRequestBody(x *exchange) *requestBody {
-	b := &requestBody{reader: x.in.Body, control: x.control, timeout: x.proxy.stallTimeout}
-	if x.in.ProtoMajor > 1 && isGRPC(x.in) {
-		b.timeout = 0 // a stream may be silent for hours
-	}
-
-	return b
-}
-
-func (b *requestBody) Read(p []byte) (int, error) {
-	if b.isComplete.Load() {
-		return 0, io.EOF
-	}
-
-	isOpen := b.beginRead()
-	if !isOpen {
-		return 0, http.ErrBodyReadAfterClose
-	}
-
-	n, err := b.reader.Read(p)
-	b.endRead(err)
-
-	return n, err
-}
-
-func (b *requestBody) beginRead() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-
-	if b.isClosed {
-		return false
-	}
-
-	b.reads.Add(1)
-
-	if b.timeout > 0 {
-		_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
-	}
-
-	return true
-}
-
-func (b *requestBody) endRead(err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	defer b.reads.Done()
-
-	switch _, isTooLarge := errors.AsType[*http.MaxBytesError](err); {
-	case errors.Is(err, io.EOF):
-		b.isComplete.Store(true)
-	case isTooLarge:
-		b.failure.Store(errBodyTooLarge)
-	case err != nil && !b.isClosed:
-		b.failure.Store(errBadBody)
-	}
-
-	if b.timeout > 0 {
-		_ = b.control.SetReadDeadline(time.Time{}) // the time that the pod takes does not count
-	}
-}
-
-// peek reports whether the body has any data, and consumes none.
-func (b *requestBody) peek() bool {
-	first, err := io.ReadAll(io.LimitReader(b, 1))
-	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)
-	b.isComplete.Store(false)
-
-	return len(first) > 0 || err != nil
-}
-
-// Close interrupts the current read, waits for it, and makes further reads fail.
-func (b *requestBody) Close() error {
-	b.closeOnce.Do(func() {
-		b.mu.Lock()
-		b.isClosed = true
-		isComplete := b.isComplete.Load()
-		b.mu.Unlock()
-
-		if isComplete {
-			return
-		}
-
-		_ = b.control.SetReadDeadline(time.Unix(1, 0))
-		b.reads.Wait()
-
-		// The server discards some of the rest, so that no TCP reset destroys the response.
-		_ = b.control.SetReadDeadline(time.Now().Add(discardTimeout))
-	})
-
-	return nil
-}
-
-// hasDoubtfulFraming reports whether a proxy in front could see the end of an HTTP/1 request elsewhere, so that
-// its connection must be closed (RFC 9112, 6.1). net/http hides the evidence: a Content-Length beside chunks,
-// and a Transfer-Encoding in HTTP/1.0.
-func hasDoubtfulFraming(r *http.Request) bool {
-	return r.ProtoMajor == 1 && (r.ProtoMinor == 0 || r.ContentLength < 0)
-}
+// minReadAhead is the size of responses that fit into the buffers of the kernel.
+const minReadAhead = 64 << 10
 
 // Inform passes on an informational response of the pod. The server sends 100 Continue itself.
 func (x *exchange) Inform(status int, interim http.Header) {
@@ -175,9 +60,10 @@ func (x *exchange) copyHeaders(resp *http.Response) {
 	}
 }
 
-type buffer [32 << 10]byte
+// chunk has room for one read of a response.
+type chunk [32 << 10]byte
 
-var buffers = sync.Pool{New: func() any { return new(buffer) }}
+var chunks = sync.Pool{New: func() any { return new(chunk) }}
 
 // copyResponse passes on each part of the response as soon as it arrives.
 func (x *exchange) copyResponse(resp *http.Response) error {
@@ -197,8 +83,8 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 		body = buffered
 	}
 
-	buf := buffers.Get().(*buffer)
-	defer buffers.Put(buf)
+	buf := chunks.Get().(*chunk)
+	defer chunks.Put(buf)
 
 	for {
 		n, readErr := body.Read(buf[:])
@@ -268,4 +154,28 @@ func (x *exchange) writeAndFlush(part []byte) error {
 	}
 
 	return x.control.SetWriteDeadline(time.Time{})
+}
+
+// shouldReadAhead reports whether a slow client could occupy the pod, and a buffer can prevent that.
+func (x *exchange) shouldReadAhead(resp *http.Response) bool {
+	return minReadAhead < resp.ContentLength && resp.ContentLength <= maxBuffered && !x.rule.isUnbuffered()
+}
+
+// readAhead returns the body of a response. If the client has not taken it after a moment, the rest is
+// buffered, so that the pod is free for other requests. Callers must call stop.
+func (x *exchange) readAhead(resp *http.Response) (body io.Reader, stop func()) {
+	buffer := x.proxy.bodies.NewBuffer(resp.Body, resp.ContentLength, x.selectOwner(responseShare))
+	body, _ = buffer.Open() // nothing is consumed yet
+
+	ctx := x.in.Context()
+	timer := time.AfterFunc(x.proxy.readAheadDelay, func() {
+		if err := buffer.Fill(ctx, maxBuffered); errors.Is(err, spool.ErrFull) {
+			x.proxy.metrics.unbuffered.Inc()
+		}
+	})
+
+	return body, func() {
+		timer.Stop()
+		buffer.Close()
+	}
 }
