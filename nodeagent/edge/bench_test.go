@@ -39,6 +39,8 @@ func TestMain(m *testing.M) {
 		return
 	}
 
+	PaceGC()
+
 	config := Config{Metrics: prometheus.NewRegistry(), MaxSockets: 20_000}
 	if file := flag.Arg(5); file != "" {
 		config.AccessLog = must(os.Create(file))

@@ -152,6 +152,7 @@ func (s Settings) limitResources() error {
 
 	// The proxy derives its limit of connections from this. The rest is for the buffers of sockets.
 	debug.SetMemoryLimit(s.Memory * 3 / 4)
+	edge.PaceGC()
 
 	return nil
 }
