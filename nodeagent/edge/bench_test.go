@@ -6,8 +6,11 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"flag"
 	"fmt"
+	"io"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -19,6 +22,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/procfs"
@@ -27,18 +31,58 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestMain is also the edge that the benchmarks measure as a process:
+// TestMain is also the proxies that the benchmarks measure as processes:
 //
+//	edge.test bare HTTP-PORT TLS-PORT POD-PORT
 //	edge.test edge HTTP-PORT TLS-PORT POD-PORT ROUTES [ACCESS-LOG]
 func TestMain(m *testing.M) {
 	_ = flag.Set("test.parallel", "8") // most tests wait for timeouts
 	flag.Parse()
 
-	if flag.Arg(0) != "edge" {
+	switch flag.Arg(0) {
+	case "bare":
+		runBareProxy()
+	case "edge":
+		runEdge()
+	default:
 		testkit.Main(m)
-		return
 	}
+}
 
+// runBareProxy is the floor of the edge: what net/http needs to pass a request on, without routes, checks, limits
+// or logs.
+func runBareProxy() {
+	PaceGC()
+
+	idle := make(chan *bufio.ReadWriter, 1000)
+	server := &http.Server{ReadHeaderTimeout: time.Minute, IdleTimeout: time.Minute}
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var pod *bufio.ReadWriter
+		select {
+		case pod = <-idle:
+		default:
+			c := must(net.Dial("tcp", "127.0.0.1:"+flag.Arg(3)))
+			pod = bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c))
+		}
+
+		must(0, errors.Join(r.Write(pod.Writer), pod.Flush()))
+
+		resp := must(http.ReadResponse(pod.Reader, r))
+		maps.Copy(w.Header(), resp.Header)
+		_, _ = w.Write(must(io.ReadAll(resp.Body)))
+		resp.Body.Close()
+
+		idle <- pod
+	})
+
+	go func() {
+		must(0, server.ServeTLS(must(net.Listen("tcp", "127.0.0.1:"+flag.Arg(2))), "pair.pem", "pair.pem"))
+	}()
+
+	must(0, server.Serve(must(net.Listen("tcp", "127.0.0.1:"+flag.Arg(1)))))
+}
+
+func runEdge() {
 	PaceGC()
 
 	config := Config{Metrics: prometheus.NewRegistry(), MaxSockets: 20_000}
@@ -180,6 +224,7 @@ func BenchmarkProxyCPU(b *testing.B) {
 		startProcess(b, "haproxy", "/usr/sbin/haproxy -f conf", backend),
 		startProcess(b, "nginx", nginxCommand, backend),
 		startProcess(b, "caddy", "caddy run --adapter caddyfile --config conf", backend),
+		startProcess(b, "bare", "@SELF bare @HTTP @TLS @POD", backend),
 		startProcess(b, "edge", edgeCommand+"1", backend),
 		startProcess(b, "edge+log", edgeCommand+"1 access.log", backend),
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -108,7 +109,7 @@ func (m *metrics) removeRoute(route objectName) {
 
 // logEntry is a line of the access log. It omits the query, which often contains tokens.
 type logEntry struct {
-	Time      string     `json:"time"`
+	Time      time.Time  `json:"time"`
 	RequestID string     `json:"request_id"`
 	Client    netip.Addr `json:"client"`
 	Protocol  string     `json:"protocol"`
@@ -178,7 +179,7 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 	x.countTraffic(failed, entry.Seconds)
 
 	if x.table.hasAccessLog && p.config.AccessLog != nil {
-		entry.Time = x.start.UTC().Format(time.RFC3339Nano)
+		entry.Time = x.start.UTC()
 		entry.Path = clip(x.in.URL.EscapedPath())
 		entry.RequestID = clip(x.id[0])
 		entry.UserAgent = clip(x.in.UserAgent())
@@ -212,6 +213,9 @@ func (x *exchange) countTraffic(failed *failure, seconds float64) {
 const (
 	logInterval   = 50 * time.Millisecond
 	maxLogBacklog = 4 << 20
+	// logBatch is how many entries are encoded at once. That takes half the time of encoding each one between
+	// the system calls of its request.
+	logBatch = 64
 )
 
 // accessLog writes lines in batches, so that no request waits for a disk.
@@ -222,6 +226,7 @@ type accessLog struct {
 	added   wait.Signal
 
 	mu      sync.Mutex
+	entries []logEntry // not yet encoded
 	backlog []byte
 }
 
@@ -229,22 +234,36 @@ func newAccessLog(config Config, dropped prometheus.Counter) *accessLog {
 	return &accessLog{out: config.AccessLog, log: config.Log, dropped: dropped, added: wait.NewSignal()}
 }
 
-func (l *accessLog) add(entry *logEntry) { _ = json.NewEncoder(l).Encode(entry) }
-
-// Write queues one line.
-func (l *accessLog) Write(line []byte) (int, error) {
+// add queues one line.
+func (l *accessLog) add(entry *logEntry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if len(l.backlog) < maxLogBacklog {
-		l.backlog = append(l.backlog, line...)
-	} else {
-		l.dropped.Inc()
+	l.entries = append(l.entries, *entry)
+
+	switch len(l.entries) {
+	case 1:
+		l.added.Notify()
+	case logBatch:
+		l.encodeLocked()
+	}
+}
+
+// encodeLocked moves the entries to the backlog, or drops them if it is full.
+func (l *accessLog) encodeLocked() {
+	lines := bytes.NewBuffer(l.backlog)
+	encoder := json.NewEncoder(lines)
+
+	for i := range l.entries {
+		if lines.Len() < maxLogBacklog {
+			_ = encoder.Encode(&l.entries[i]) // all its fields can be encoded
+		} else {
+			l.dropped.Inc()
+		}
 	}
 
-	l.added.Notify()
-
-	return len(line), nil
+	l.backlog = lines.Bytes()
+	l.entries = slices.Delete(l.entries, 0, len(l.entries))
 }
 
 // run writes the backlog until ctx ends, and then flushes it.
@@ -280,6 +299,8 @@ func (l *accessLog) run(ctx context.Context) {
 func (l *accessLog) takeBacklog(spare []byte) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	l.encodeLocked()
 
 	lines := l.backlog
 	l.backlog = spare[:0]
