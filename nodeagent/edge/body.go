@@ -10,7 +10,6 @@ import (
 	"math"
 	"mime"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -180,26 +179,6 @@ func fillUntilPause(ctx context.Context, buffer *spool.Buffer, pause time.Durati
 			ticks = 0
 		}
 	}
-
-	return nil
-}
-
-// followRoute chooses another service if the rule has left the chosen one during a long upload. That
-// service may be gone, and the edge no longer follows its pods.
-func (x *exchange) followRoute() error {
-	current := x.proxy.table.Load()
-	if current == x.table || current.backends[x.backend.backendKey] == x.backend {
-		return nil
-	}
-
-	rules := api.Deref(current.routes[x.route.objectName]).rules
-
-	i := slices.IndexFunc(rules, func(r *rule) bool { return r.key == x.rule.key && len(r.services) > 0 })
-	if i < 0 {
-		return errNoRule
-	}
-
-	x.backend = current.backends[rules[i].pickService()]
 
 	return nil
 }

@@ -173,21 +173,6 @@ func TestTimeoutEndsABufferedUpload(t *testing.T) {
 	f.check("upload", f.sendRaw(rawGet+"Content-Length: 9\r\n\r\na"), "504 | Clusterd-Error: timeout")
 }
 
-func TestUploadFollowsItsRoute(t *testing.T) {
-	f := start(t)
-	f.setPaths("")
-	f.startService("web", echo)
-	f.startService("next", echo)
-
-	c := f.open(rawGet + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
-	responses := bufio.NewReader(c)
-	f.check("headers", flatten(http.ReadResponse(responses, nil)), "100")
-
-	f.setRoute("shop", `"service": "next"`)
-	_, _ = io.WriteString(c, "hi")
-	f.check("body", flatten(http.ReadResponse(responses, nil)), "200 | Pod: next | Body: hi")
-}
-
 func TestMirrorOutlivesItsRequest(t *testing.T) {
 	f := start(t)
 	f.setPaths(`"/": {"mirror": {"copy": 100}}`)

@@ -16,7 +16,7 @@
 //	connect  serve.go, http3.go, tls.go, clientcert.go; overload.go sheds connections
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
-//	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go and outside.go
+//	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go, follow.go and outside.go
 //	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
 //	record   observe.go
 package edge
@@ -220,6 +220,7 @@ func (p *Proxy) Update(state State) {
 
 		if next.backends[key] == nil {
 			removed = append(removed, b.pods.List()...)
+			b.scaling.update(false, 0, false) // its held requests follow their routes
 		}
 	}
 

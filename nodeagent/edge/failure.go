@@ -152,6 +152,11 @@ var (
 		reason:  "not_awake",
 		message: "The service has not started in time. Try again later.",
 	}
+	errRouteChanged = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "route_changed",
+		message: "The route has changed while the request waited. Send it again.",
+	}
 	errNoReadyPods = &failure{
 		status:  http.StatusServiceUnavailable,
 		reason:  "no_ready_pods",

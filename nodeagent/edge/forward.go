@@ -165,8 +165,13 @@ func (x *exchange) mayReach(b *backend) bool {
 	ports := api.Deref(b.ports.Load())
 
 	return app == nil || len(ports) == 0 || slices.ContainsFunc(ports, func(port uint16) bool {
-		return x.table.access.Allows(x.client, b.service.namespace, *app, port)
+		return x.hasAccess(b, *app, port)
 	})
+}
+
+// hasAccess applies the current access rules. Those of x.table may not know the app of a request that has waited.
+func (x *exchange) hasAccess(b *backend, app string, port uint16) bool {
+	return x.proxy.table.Load().access.Allows(x.client, b.service.namespace, app, port)
 }
 
 // pickPod returns a pod whose access rules allow the client.
@@ -185,7 +190,7 @@ func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) 
 		return nil, errNoReadyPods
 	}
 
-	if !x.table.access.Allows(x.client, b.service.namespace, *app, pod.Address.Port()) {
+	if !x.hasAccess(b, *app, pod.Address.Port()) {
 		pod.Skip()
 		return nil, errAccessDenied
 	}

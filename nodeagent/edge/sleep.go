@@ -57,12 +57,25 @@ func (x *exchange) endDemand() {
 func (x *exchange) sendWhenAwake(
 	ctx context.Context, out *http.Request, stickyID string,
 ) (resp *http.Response, err error) {
-	err = x.tryWhenAwake(ctx, x.backend, func() (err error) {
-		resp, err = x.sendWithRetries(ctx, out, stickyID)
-		return err
-	})
+	for {
+		tried := x.backend
 
-	return resp, err
+		err = x.tryWhenAwake(ctx, tried, func() (err error) {
+			resp, err = x.sendWithRetries(ctx, out, stickyID)
+			return err
+		})
+		if !hasFoundNoPod(err) && !errors.Is(err, errServiceMissing) {
+			return resp, err
+		}
+
+		if err := x.followRoute(); err != nil {
+			return nil, err
+		}
+
+		if x.backend == tried {
+			return nil, err
+		}
+	}
 }
 
 // tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that can sleep, it
@@ -99,13 +112,12 @@ func (x *exchange) tryWhenAwake(ctx context.Context, b *backend, try func() erro
 	return err
 }
 
-// shouldHold reports whether a request that has failed with err waits for the app. No pod has received it then.
-// A pod without a health check is ready before it listens, so a refused connection counts, too.
-func (b *backend) shouldHold(err error) bool {
-	if err == nil || !b.scaling.canSleep.Load() {
-		return false
-	}
+// shouldHold reports whether a request that has failed with err waits for the app.
+func (b *backend) shouldHold(err error) bool { return hasFoundNoPod(err) && b.scaling.canSleep.Load() }
 
+// hasFoundNoPod reports whether a request has failed before any pod received it. A pod without a health check is
+// ready before it listens, so a refused connection counts, too.
+func hasFoundNoPod(err error) bool {
 	return errors.Is(err, errNoReadyPods) || errors.Is(err, upstream.ErrConnect)
 }
 

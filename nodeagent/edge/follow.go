@@ -1,0 +1,66 @@
+//go:build linux
+
+package edge
+
+import (
+	"reflect"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// followRoute chooses another service if the rule has left the chosen one while the request waited, for its body or
+// for a sleeping app. That service may be gone, and the edge no longer follows its pods.
+//
+// Only the previous route has admitted the request. So it is refused if the new service may have other protections.
+func (x *exchange) followRoute() error {
+	current := x.proxy.table.Load()
+	if current == x.table || current.backends[x.backend.backendKey] == x.backend {
+		return nil
+	}
+
+	next := current.routes[x.route.objectName]
+	if next == nil || !x.route.hasSameProtections(next) {
+		return errRouteChanged
+	}
+
+	i := slices.IndexFunc(next.rules, func(r *rule) bool { return r.key == x.rule.key && len(r.services) > 0 })
+	if i < 0 {
+		return errRouteChanged
+	}
+
+	x.endDemand()
+	x.backend = current.backends[next.rules[i].pickService()]
+
+	return nil
+}
+
+// hasSameProtections reports whether a route differs from r only in its services and their ports, and needs no
+// further identity header removed. Any other setting counts as a protection, so that a new one cannot be forgotten.
+func (r *route) hasSameProtections(next *route) bool {
+	for name := range next.identity {
+		if !r.identity[name] {
+			return false
+		}
+	}
+
+	return reflect.DeepEqual(omitServices(r.source.Effective), omitServices(next.source.Effective))
+}
+
+// omitServices returns a spec whose rules have neither services nor ports.
+func omitServices(spec api.RouteSpec) api.RouteSpec {
+	rules := map[string]api.RoutePath{}
+
+	for key, rule := range spec.Rules() {
+		rule.Service = ""
+		rule.Services = nil
+		rule.Port = ""
+		rules[key] = rule
+	}
+
+	spec.Service = ""
+	spec.Defaults = nil // the rules have them
+	spec.Paths = rules
+
+	return spec
+}
