@@ -118,24 +118,79 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 // addUnusableVolumes adds the volumes that a pod without a node cannot mount.
 func (x *explanation) addUnusableVolumes(p *api.Pod) {
 	for _, u := range p.Spec.Uses() {
-		v := x.deps.Volume(p.Meta.Namespace, u.Name)
+		if c := checkMount(x.deps.Volume(p.Meta.Namespace, u.Name), u.Name); c.Reason != "" {
+			x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), c, p.Meta.CreatedAt)
+		}
+	}
+}
 
-		problem := mountProblem(v, u.Name)
-		if problem == "" {
+// addWakeProblems adds the volumes that keep a sleeping app from waking. It has no pod that would show them. The app
+// may be nil.
+func (x *explanation) addWakeProblems(a *api.App) {
+	if a == nil || !a.Status.IsSleeping() || a.Status.Desired > 0 {
+		return
+	}
+
+	for _, name := range a.Effective.VolumeNames(a.Effective.Scale.MinAwake()) {
+		c := x.checkVolumeForWake(a.Meta.Namespace, name)
+		if c.Reason == "" {
 			continue
 		}
 
-		c := api.Cause{Reason: api.ReasonVolume, Message: problem}
-		if v != nil && !v.Meta.IsDeleting() {
-			c.Node = v.Status.Node
-		}
+		x.add(api.Volumes.Ref(a.Meta.Namespace, name), c, time.Time{})
 
-		if v != nil && v.Status.IsHeld() {
-			c.Reason = v.Status.Reason
+		if x.State == api.StateHealthy {
+			x.State = api.StateWaiting
+			x.Summary = "app " + a.Meta.Name + " is sleeping and cannot wake: " + c.Message
 		}
-
-		x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), c, p.Meta.CreatedAt)
 	}
+}
+
+// checkVolumeForWake returns why no new pod can start with a volume, or the zero value.
+func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
+	v := x.deps.Volume(namespace, name)
+	if c := checkMount(v, name); c.Reason != "" || v.Status.Node == "" {
+		return c
+	}
+
+	n := x.deps.Node(v.Status.Node)
+	if n == nil {
+		return api.Cause{}
+	}
+
+	closed := n.Spec.Closed()
+	if !n.Status.Health.Schedulable() {
+		closed = "not ready"
+	}
+
+	if closed == "" {
+		return api.Cause{}
+	}
+
+	return api.Cause{
+		Reason:  api.ReasonVolume,
+		Node:    n.Meta.Name,
+		Message: fmt.Sprintf("volume %s is on node %s, which is %s", name, n.Meta.Name, closed),
+	}
+}
+
+// checkMount returns why no pod can mount a volume now, or the zero value. The volume may be nil.
+func checkMount(v *api.Volume, name string) api.Cause {
+	problem := mountProblem(v, name)
+	if problem == "" {
+		return api.Cause{}
+	}
+
+	c := api.Cause{Reason: api.ReasonVolume, Message: problem}
+	if v != nil && !v.Meta.IsDeleting() {
+		c.Node = v.Status.Node
+	}
+
+	if v != nil && v.Status.IsHeld() {
+		c.Reason = v.Status.Reason
+	}
+
+	return c
 }
 
 // mountProblem returns why no pod can mount a volume now, or "".

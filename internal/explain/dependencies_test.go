@@ -3,6 +3,7 @@ package explain
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -20,8 +21,11 @@ var noDependencies = Dependencies{
 var unhealthyDependencies = Dependencies{
 	Node: func(name string) *api.Node {
 		n := &api.Node{Meta: api.Meta{Name: name}}
+		n.Status.Health.Verdict = api.VerdictReady
+
 		switch name {
 		case "w1":
+			n.Spec.Drain = &api.Drain{}
 			n.Effective.Drain = &api.Drain{}
 		case "w3":
 			n.Status.Health = api.NodeHealth{Verdict: api.VerdictLeft, Message: "it left the cluster"}
@@ -32,7 +36,7 @@ var unhealthyDependencies = Dependencies{
 	Volume: func(_, name string) *api.Volume {
 		switch name {
 		case "fine":
-			return &api.Volume{}
+			return &api.Volume{Status: api.VolumeStatus{Node: "w2"}}
 		case "lost":
 			return &api.Volume{Status: api.VolumeStatus{Phase: api.VolumeLost, Node: "w9"}}
 		case "small":
@@ -163,5 +167,46 @@ func TestDependencies(t *testing.T) {
 				t.Errorf("causes = %q, want %q", causes, test.causes)
 			}
 		})
+	}
+}
+
+func TestSleepingAppThatCannotWakeIsNotHealthy(t *testing.T) {
+	for volume, want := range map[string]string{
+		"fine":  "",
+		"gone":  "cannot wake: volume gone does not exist",
+		"lost":  "cannot wake: volume lost is unavailable",
+		"small": "cannot wake: volume small is on node w1, which is draining",
+	} {
+		app := &api.App{Status: api.AppStatus{Sleep: api.Sleep{Since: time.Unix(1, 0)}}}
+		app.Effective.Scale = &api.Scale{Min: new(0), Max: 1}
+		app.Effective.Mounts = map[string]api.Mount{"/data": {Volume: volume}}
+
+		service := &api.Service{
+			Effective: api.ServiceSpec{Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+			Status:    api.ServiceStatus{Reason: api.ReasonSleeping},
+		}
+		route := &api.Route{Effective: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web"}}
+		state := RouteState{
+			Services: map[string]*api.Service{"web": service},
+			Backends: map[string]Backend{"web": {App: app}},
+			Edges:    api.RouteEdges{Serving: []string{"w2"}},
+		}
+
+		for _, got := range []api.Explanation{
+			App(app, nil, unhealthyDependencies),
+			Service(service, Backend{App: app}, nil, unhealthyDependencies),
+			Route(route, state, unhealthyDependencies),
+		} {
+			if (got.State == api.StateHealthy) != (want == "") || !strings.Contains(got.Summary, want) {
+				t.Errorf(
+					"%s with the volume %s: got %s: %s, want %q",
+					got.Ref.Kind,
+					volume,
+					got.State,
+					got.Summary,
+					want,
+				)
+			}
+		}
 	}
 }

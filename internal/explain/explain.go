@@ -130,6 +130,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addCanary(a)
 	x.addRefused(st.Refused)
 	x.addPods(pods)
+	x.addWakeProblems(a)
 
 	if st.Unrouted {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
@@ -219,6 +220,7 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	}
 
 	x.addPods(pods)
+	x.addWakeProblems(backend.App)
 
 	for _, problem := range FindAccessProblems(s, backend) {
 		x.addWarning(problem)

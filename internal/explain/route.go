@@ -68,6 +68,12 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(state, problem)
 	}
 
+	for _, ref := range api.ListWokenServices(r) {
+		if ref.Namespace == r.Meta.Namespace {
+			x.addWakeProblems(s.Backends[ref.Name].App)
+		}
+	}
+
 	x.addPods(s.Pods)
 	x.addRuleWarnings(r.Effective, s)
 
