@@ -53,7 +53,7 @@ func (c *Counter) Add(target Target, status int, seconds float64, isTimed bool) 
 type Counts struct {
 	Period  time.Duration       `json:"period"`
 	Traffic map[Subject]Traffic `json:"traffic"` // only subjects with requests
-	IsLost  bool                `json:"-"`       // the edge did not answer
+	IsLost  bool                `json:"-"`       // requests may be missing: the edge did not answer, or was replaced
 }
 
 // Take returns the requests since the previous call. Each counts for its route and for its app.

@@ -59,6 +59,9 @@ func TestUnknownStepsAreNotZeros(t *testing.T) {
 	late := countRequests(9000, 1)
 	late.Period = 10 * time.Minute
 
+	restarted := countRequests(1, 1)
+	restarted.IsLost = true
+
 	for name, tc := range map[string]struct {
 		counts                *Counts
 		hasTraffic, isPartial bool
@@ -66,6 +69,7 @@ func TestUnknownStepsAreNotZeros(t *testing.T) {
 		"no requests":                      {counts: countRequests(0, 0), hasTraffic: true},
 		"no edge":                          {},
 		"an edge that does not answer":     {counts: &Counts{IsLost: true}, isPartial: true},
+		"an edge that has restarted":       {counts: restarted, hasTraffic: true, isPartial: true},
 		"counts of the agent's time off":   {counts: late, isPartial: true},
 		"too many other apps have traffic": {counts: countBusyApps(maxSubjects + 1), isPartial: true},
 	} {

@@ -32,6 +32,7 @@ type recordedStep struct {
 
 	hasEdge      bool
 	lacksTraffic bool // subjects without an entry may have had requests
+	isLost       bool // those with an entry may have had more
 }
 
 type entry[T any] struct {
@@ -48,6 +49,7 @@ func (s *Store) Record(end time.Time, usage map[Subject]Usage, counts *Counts) {
 		step.hasEdge = true
 		step.traffic = listEntries(counts.Traffic, subjects)
 		step.lacksTraffic = len(subjects) < len(counts.Traffic) || counts.Period > maxPeriod || counts.IsLost
+		step.isLost = counts.IsLost
 	}
 
 	s.mu.Lock()
@@ -126,6 +128,7 @@ func (r recordedStep) read(subject unique.Handle[Subject], apps map[unique.Handl
 	switch i := slices.IndexFunc(r.traffic, func(e entry[Traffic]) bool { return e.subject == subject }); {
 	case i >= 0:
 		sample.Traffic = new(r.traffic[i].value)
+		sample.Partial = r.isLost
 	case r.lacksTraffic:
 		sample.Partial = true
 	case r.hasEdge:

@@ -268,6 +268,28 @@ func TestTakenPortIsReportedAndRetried(t *testing.T) {
 	wantAnswer(t, "a")
 }
 
+func TestCountsOfAKilledEdgeAreLost(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+
+	wantLost := func(want bool) {
+		t.Helper()
+
+		counts, err := n.TakeTraffic(t.Context())
+		if err != nil || counts == nil || counts.IsLost != want {
+			t.Errorf("got the counts %+v (%v), want lost: %t", counts, err, want)
+		}
+	}
+
+	pid := n.waitForEdge(0)
+	wantLost(false)
+
+	check(t, syscall.Kill(pid, syscall.SIGKILL))
+	n.waitForEdge(pid)
+	wantLost(true)
+	wantLost(false)
+}
+
 func TestCrashLoopIsReported(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)

@@ -59,6 +59,7 @@ type Manager struct {
 	in      inputs
 	wanted  *objects // objects that the edge must serve; nil if the inputs have changed
 	result  result
+	counted *instance     // that TakeTraffic has asked last
 	updated chan struct{} // closed and replaced with each result
 }
 

@@ -12,16 +12,23 @@ import (
 )
 
 // TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
+// The counts of a process end with it.
 func (m *Manager) TakeTraffic(ctx context.Context) (*series.Counts, error) {
 	m.mu.Lock()
 	edge := m.result.instance
+	isReplaced := m.counted != nil && m.counted != edge
+	m.counted = edge
 	m.mu.Unlock()
 
-	if edge == nil {
+	counts := series.Counts{IsLost: isReplaced}
+
+	switch {
+	case edge == nil && isReplaced:
+		return &counts, nil
+	case edge == nil:
 		return nil, nil
 	}
 
-	var counts series.Counts
 	if err := edge.read(ctx, requestTraffic, &counts); err != nil {
 		return nil, fmt.Errorf("read the counts of the edge: %w", err)
 	}
