@@ -100,6 +100,7 @@ func TestNewerMachines(t *testing.T) {
 				204,
 				422,
 			},
+			{"POST", "/v1/nodes/{name}/wake", "/v1/nodes/w1/wake", addUnknownFields(t, `{"services":[]}`), 204, 422},
 			{
 				"PUT",
 				"/v1/nodes/{name}/status",
