@@ -64,18 +64,14 @@ func (v *Vault) readRouteForEdge(r *httpapi.Request) (*state.Snapshot, *api.Rout
 
 // authorizeEdge returns an error unless the caller is a node that serves routes.
 func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
-	network, err := snap.Network()
+	isEdge, err := snap.IsEdge(id.Name)
 	if err != nil {
 		return err
 	}
 
-	node := snap.Get(state.Nodes.Key("", id.Name))
-	if id.Role != state.RoleNode || node == nil || !network.Effective.IsEdge(node.Meta.Labels) {
-		return api.Errorf(
-			api.Denied,
-			"%s may not read the keys and users of routes: only nodes that match edge.nodes of the network may read them",
-			id,
-		)
+	if id.Role != state.RoleNode || !isEdge {
+		return api.Errorf(api.Denied, "%s may not read the keys and users of routes: "+
+			"only nodes that match edge.nodes of the network may read them", id)
 	}
 
 	return nil

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -53,31 +52,20 @@ func (m *Manager) ServeDemand(w http.ResponseWriter, r *httpapi.Request) error {
 
 // sumDemand asks the nodes, and adds up their reports about the services that exist.
 func (m *Manager) sumDemand(ctx context.Context, snap *state.Snapshot, edges []*api.Node) (answer api.DemandAnswer) {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-
-	byService := map[api.Ref]api.Demand{}
-	for _, node := range edges {
-		wg.Go(func() {
-			var report api.DemandAnswer
-			err := m.readFromAgent(ctx, node.Meta.Name, "/v1/demand", &report)
-
-			mu.Lock()
-			defer mu.Unlock()
-
-			switch {
-			case err == nil:
-				addDemand(byService, report.Items, snap)
-			case mayServe(node.Status.Health):
-				m.Log.Debug("request for the demand failed", "node", node.Meta.Name, "error", err)
-				answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
-			}
-		})
+	ask := func(node *api.Node) (report api.DemandAnswer, err error) {
+		err = m.readFromAgent(ctx, node.Meta.Name, "/v1/demand", &report)
+		return report, err
 	}
 
-	wg.Wait()
+	byService := map[api.Ref]api.Demand{}
+	add := func(_ *api.Node, report api.DemandAnswer) { addDemand(byService, report.Items, snap) }
 
-	slices.Sort(answer.Unreachable)
+	for _, node := range askAll(edges, ask, add) {
+		if mayServe(node.Status.Health) {
+			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
+		}
+	}
+
 	answer.Items = slices.AppendSeq([]api.Demand{}, maps.Values(byService))
 	slices.SortFunc(answer.Items, func(a, b api.Demand) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Service, b.Service))
@@ -96,7 +84,11 @@ func addDemand(sums map[api.Ref]api.Demand, report []api.Demand, snap *state.Sna
 		ref := api.Services.Ref(d.Namespace, d.Service)
 		if sum, exists := sums[ref]; exists {
 			sums[ref] = sum.Plus(d)
-		} else if service := snap.Get(state.Services.Key(ref.Namespace, ref.Name)); service != nil && service.Ref() == ref {
+			continue
+		}
+
+		// A name with a slash could have the key of another service.
+		if service := snap.Get(state.Services.Key(ref.Namespace, ref.Name)); service != nil && service.Ref() == ref {
 			sums[ref] = d
 		}
 	}
@@ -155,19 +147,13 @@ func (m *Manager) ServeWake(w http.ResponseWriter, r *httpapi.Request) error {
 
 // checkEdge returns an error unless a node serves routes.
 func checkEdge(snap *state.Snapshot, name string) error {
-	network, err := snap.Network()
-	if err != nil {
-		return err
-	}
-
-	node := snap.Get(state.Nodes.Key("", name))
-	if node == nil {
+	if snap.Get(state.Nodes.Key("", name)) == nil {
 		return snap.Missing(state.Nodes.Ref("", name))
 	}
 
-	if !network.Effective.IsEdge(node.Meta.Labels) {
-		return api.Errorf(api.Denied, "node %s serves no routes, so it cannot wake apps", name)
+	if isEdge, err := snap.IsEdge(name); err != nil || isEdge {
+		return err
 	}
 
-	return nil
+	return api.Errorf(api.Denied, "node %s serves no routes, so it cannot wake apps", name)
 }

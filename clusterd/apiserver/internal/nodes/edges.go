@@ -215,8 +215,6 @@ func (m *Manager) askEdge(
 		routePathAtAgent(route), route.Meta.Revision, timeout.Milliseconds())
 
 	if err := m.readFromAgent(ctx, node, path, &problem); err != nil {
-		m.Log.Debug("request for the state of a route failed", "node", node, "error", err)
-
 		return api.EdgeProblem{
 			Reason:  api.EdgeUnreachable,
 			Message: "the agent does not answer: check that the machine and its nodeagent are running",

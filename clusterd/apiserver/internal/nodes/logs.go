@@ -2,12 +2,10 @@ package nodes
 
 import (
 	"cmp"
-	"context"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -139,41 +137,30 @@ func (m *Manager) listLogs(
 
 	filter.Set("namespace", name)
 
-	var mu sync.Mutex
-	var wg sync.WaitGroup
+	var nodes []string
 
-	ask := func(ctx context.Context, node string) {
-		var found api.PodLogs
-		err := m.readFromAgent(ctx, node, "/v1/logs?"+filter.Encode(), &found)
-
-		mu.Lock()
-		defer mu.Unlock()
-
-		if err != nil {
-			m.Log.Debug("request for the list of logs failed", "node", node, "error", err)
-			out.Unreachable = append(out.Unreachable, node)
-
-			return
+	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
+		if only == "" || only == o.Meta.Name {
+			nodes = append(nodes, o.Meta.Name)
 		}
 
+		return true
+	})
+
+	ask := func(node string) (found api.PodLogs, err error) {
+		err = m.readFromAgent(r.Context(), node, "/v1/logs?"+filter.Encode(), &found)
+		return found, err
+	}
+
+	out.Unreachable = askAll(nodes, ask, func(node string, found api.PodLogs) {
 		for _, log := range found.Items {
 			log.Node = node
 			if log.Namespace == name && !log.CreatedAt.Before(namespace.Meta.CreatedAt) {
 				out.Items = append(out.Items, log)
 			}
 		}
-	}
-
-	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
-		if only == "" || only == o.Meta.Name {
-			wg.Go(func() { ask(r.Context(), o.Meta.Name) })
-		}
-
-		return true
 	})
-	wg.Wait()
 
-	slices.Sort(out.Unreachable)
 	slices.SortFunc(out.Items, func(a, b api.PodLog) int {
 		return cmp.Or(b.CreatedAt.Compare(a.CreatedAt), strings.Compare(a.UID, b.UID))
 	})

@@ -4,8 +4,6 @@ import (
 	"context"
 	"net/http"
 	"net/url"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -128,29 +126,17 @@ func (m *Manager) sumSeries(
 	query.Set("age", time.Since(sum.End).String())
 	path := "/v1/series?" + query.Encode()
 
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-
-	for _, node := range nodes {
-		wg.Go(func() {
-			var report series.Report
-			err := m.readFromAgent(ctx, node.Meta.Name, path, &report)
-
-			mu.Lock()
-			defer mu.Unlock()
-
-			switch {
-			case err == nil:
-				sum.Add(&report, describeSource(node, network))
-			case mayHaveServed(node):
-				m.Log.Debug("request for a series failed", "node", node.Meta.Name, "error", err)
-				unreachable = append(unreachable, node.Meta.Name)
-			}
-		})
+	ask := func(node *api.Node) (*series.Report, error) {
+		report := new(series.Report)
+		return report, m.readFromAgent(ctx, node.Meta.Name, path, report)
 	}
+	add := func(node *api.Node, report *series.Report) { sum.Add(report, describeSource(node, network)) }
 
-	wg.Wait()
-	slices.Sort(unreachable)
+	for _, node := range askAll(nodes, ask, add) {
+		if mayHaveServed(node) {
+			unreachable = append(unreachable, node.Meta.Name)
+		}
+	}
 
 	return sum, unreachable, ctx.Err()
 }

@@ -3,8 +3,7 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"sync"
@@ -19,11 +18,7 @@ import (
 
 // The resource usage of pods is not in the store. The server requests it from their nodes when a client reads
 // it, and caches it for a few seconds.
-const (
-	usageTTL         = 5 * time.Second
-	agentTimeout     = 4 * time.Second
-	maxAgentResponse = 4 << 20
-)
+const usageTTL = 5 * time.Second
 
 // usageCache has the latest usage of each node.
 type usageCache struct {
@@ -108,40 +103,23 @@ func (m *Manager) serveUsage(
 		return true
 	})
 
-	var mu sync.Mutex
-	var wg sync.WaitGroup
 	out := api.UsageAnswer{Items: []api.PodUsage{}}
-	for node := range nodes {
-		wg.Go(func() {
-			items, err := m.fetchUsage(r.Context(), node)
+	ask := func(node string) ([]api.PodUsage, error) { return m.fetchUsage(r.Context(), node) }
 
-			mu.Lock()
-			defer mu.Unlock()
+	out.Unreachable = askAll(slices.Sorted(maps.Keys(nodes)), ask, func(node string, items []api.PodUsage) {
+		for _, usage := range items {
+			// Nodes can report only their own pods, and each once.
+			if o := pods[usage.UID]; o != nil && state.BoundNode(o) == node {
+				usage.Namespace = o.Meta.Namespace
+				usage.Pod = o.Meta.Name
+				usage.Node = node
+				out.Items = append(out.Items, usage)
 
-			if err != nil {
-				m.Log.Debug("resource usage request failed", "node", node, "error", err)
-				out.Unreachable = append(out.Unreachable, node)
-
-				return
+				delete(pods, usage.UID)
 			}
+		}
+	})
 
-			for _, usage := range items {
-				// Nodes can report only their own pods, and each once.
-				if o := pods[usage.UID]; o != nil && state.BoundNode(o) == node {
-					usage.Namespace = o.Meta.Namespace
-					usage.Pod = o.Meta.Name
-					usage.Node = node
-					out.Items = append(out.Items, usage)
-
-					delete(pods, usage.UID)
-				}
-			}
-		})
-	}
-
-	wg.Wait()
-
-	slices.Sort(out.Unreachable)
 	slices.SortFunc(out.Items, func(a, b api.PodUsage) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
@@ -177,36 +155,4 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 	cached.items = usage.Items
 
 	return cached.items, nil
-}
-
-// readFromAgent reads a JSON response of a node's agent into out.
-func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) error {
-	client, err := m.getAgentClient(state.Nodes.Ref("", node), node)
-	if err != nil {
-		return err
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
-	defer cancel()
-
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+path, nil)
-	if err != nil {
-		return err
-	}
-
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-
-	if resp.StatusCode != http.StatusOK {
-		return api.Errorf(api.Unready, "node %s: %s", node, readProblem(resp))
-	}
-
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAgentResponse)).Decode(out); err != nil {
-		return api.Errorf(api.Unready, "invalid response of node %s: %s", node, err)
-	}
-
-	return nil
 }

@@ -260,3 +260,11 @@ func (s *Snapshot) Network() (api.Network, error) {
 	network, err := View[*api.Network](s.Get(Networks.Key("", api.NetworkName)))
 	return api.Deref(network), err
 }
+
+// IsEdge reports whether a node exists, and matches edge.nodes of the network.
+func (s *Snapshot) IsEdge(name string) (bool, error) {
+	network, err := s.Network()
+	node := s.Get(Nodes.Key("", name))
+
+	return err == nil && node != nil && network.Effective.IsEdge(node.Meta.Labels), err
+}

@@ -1,0 +1,90 @@
+package nodes
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	agentTimeout     = 4 * time.Second
+	maxAgentResponse = 4 << 20
+)
+
+// askAll calls ask for all nodes at once, and passes the answers to add, one at a time. It returns the nodes that
+// have not answered, in the order of nodes.
+func askAll[Node, Answer any](nodes []Node, ask func(Node) (Answer, error), add func(Node, Answer)) (silent []Node) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+
+	hasAnswered := make([]bool, len(nodes))
+	for i, node := range nodes {
+		wg.Go(func() {
+			answer, err := ask(node)
+			if err != nil {
+				return
+			}
+
+			mu.Lock()
+			defer mu.Unlock()
+
+			hasAnswered[i] = true
+
+			add(node, answer)
+		})
+	}
+
+	wg.Wait()
+
+	for i, node := range nodes {
+		if !hasAnswered[i] {
+			silent = append(silent, node)
+		}
+	}
+
+	return silent
+}
+
+// readFromAgent reads a JSON response of a node's agent into out.
+func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) (err error) {
+	defer func() {
+		if err != nil {
+			m.Log.Debug("request to an agent failed", "node", node, "path", path, "error", err)
+		}
+	}()
+
+	client, err := m.getAgentClient(state.Nodes.Ref("", node), node)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
+	defer cancel()
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+path, nil)
+	if err != nil {
+		return err
+	}
+
+	resp, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	if resp.StatusCode != http.StatusOK {
+		return api.Errorf(api.Unready, "node %s: %s", node, readProblem(resp))
+	}
+
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAgentResponse)).Decode(out); err != nil {
+		return api.Errorf(api.Unready, "invalid response of node %s: %s", node, err)
+	}
+
+	return nil
+}
