@@ -13,14 +13,14 @@ import (
 
 // RouteState has what a route depends on.
 type RouteState struct {
-	Services map[string]*api.Service // by name; nil if one does not exist
-	Backends map[string]Backend      // by name of the service
-	Pods     []*api.Pod              // of the services without endpoints
-	Guards   RouteGuards
-	Edges    api.RouteEdges
-	Network  api.Network
-	Revoked  error // why the namespace could not claim the hosts again, or nil
-	Now      time.Time
+	Services    map[string]*api.Service // by name; nil if one does not exist
+	Backends    map[string]Backend      // by name of the service
+	Pods        []*api.Pod              // of the services without endpoints
+	Protections Protections
+	Edges       api.RouteEdges
+	Network     api.Network
+	Revoked     error // why the namespace could not claim the hosts again, or nil
+	Now         time.Time
 }
 
 // Route explains whether a route answers. A healthy route can have causes that need attention, such
@@ -45,7 +45,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addIssuance(r.Status, addresses, s.Now)
 	}
 
-	for _, problem := range s.Guards.FindProblems(r) {
+	for _, problem := range s.Protections.FindProblems(r) {
 		x.addProblem(problem.state, problem.ObjectCause)
 	}
 
@@ -279,8 +279,8 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 // DescribeSleep returns the first app behind a route that sleeps, as a sentence. It is "" if there is none.
 func DescribeSleep(r *api.Route, services map[string]*api.Service) string {
 	for _, ref := range api.ListWokenServices(r) {
-		if s := services[ref.Name]; s != nil && ref.Namespace == s.Meta.Namespace &&
-			s.Status.Reason == api.ReasonSleeping {
+		s := services[ref.Name]
+		if s != nil && ref.Namespace == r.Meta.Namespace && s.Status.Reason == api.ReasonSleeping {
 			return "app " + s.Spec.App + " is sleeping until the next request"
 		}
 	}

@@ -160,7 +160,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		}
 	}
 
-	observed.Guards, err = h.observeGuards(snap, route)
+	observed.Protections, err = h.observeProtections(snap, route)
 	if err != nil {
 		return observed, err
 	}

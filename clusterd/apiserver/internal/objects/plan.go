@@ -387,8 +387,6 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		p.Warnings = append(p.Warnings, rejection.Warnings()...)
 	}
 
-	p.Warnings = append(p.Warnings, run.acme...)
-
 	p.Quota = run.quota
 	if auth.CanRead(r.By, in.Ref()) { // even the paths would tell whether a guessed value is right
 		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")
@@ -399,12 +397,13 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		return p, cmp.Or(revision, h.Cache.Revision()), err
 	}
 
-	if isWorkload(in.Kind) {
+	switch {
+	case isWorkload(in.Kind):
 		err = h.planEffects(r, &run, &p)
-	}
-
-	if in.Kind == state.Routes {
-		err = h.planGuards(run.base, run.next, &p)
+	case in.Kind == state.Routes:
+		err = h.planProtections(run.base, run.next, &p)
+	case in.Kind == state.Networks:
+		err = p.warnDNSSecrets(run.base, r.By, run.next)
 	}
 
 	return p, revision, err
@@ -439,8 +438,6 @@ type dryRun struct {
 	missing []missingContent
 	binary  []api.ContentUse
 	volumes []api.PlanWarning
-	routes  []api.PlanWarning
-	acme    []api.PlanWarning
 	quota   []api.QuotaEffect
 	powers  api.PodPowers // of the namespace
 }
@@ -467,12 +464,7 @@ func (d *dryRun) stage(t *admission.Txn, in *admission.Write) (err error) {
 
 func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
 	d.next, _, err = admission.PutSpec(t, in, admission.Precondition{})
-	if err != nil {
-		return err
-	}
-
-	if !isWorkload(in.Kind) {
-		d.acme, err = findACMEWarnings(t, in.Typed)
+	if err != nil || !isWorkload(in.Kind) {
 		return err
 	}
 
@@ -484,11 +476,6 @@ func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
 	}
 
 	d.volumes, err = findVolumeWarnings(t, d.next)
-	if err != nil {
-		return err
-	}
-
-	d.routes, err = findRouteWarnings(t.Base(), d.old, d.next)
 	if err != nil {
 		return err
 	}
@@ -538,7 +525,11 @@ func (h *Handler) planEffects(r *httpapi.Request, run *dryRun, p *writePlan) err
 
 	p.warnMissingContents(run.next.Meta.Namespace, run.missing)
 	p.warnBinaryVariables(run.next.Meta.Namespace, run.binary)
-	p.Warnings = slices.Concat(p.Warnings, run.volumes, run.routes)
+	p.Warnings = append(p.Warnings, run.volumes...)
+
+	if err := p.warnUnrouted(run.base, run.old, run.next); err != nil {
+		return err
+	}
 
 	next, err := run.next.Typed()
 	if err != nil {

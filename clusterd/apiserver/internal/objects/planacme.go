@@ -5,29 +5,32 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// findACMEWarnings returns the secrets in acme.dns of a network that are missing, or lack a key. It leaves out
-// those that the caller may not read, and returns nothing for other kinds.
-func findACMEWarnings(t *admission.Txn, o api.Any) (warnings []api.PlanWarning, err error) {
-	network, _ := o.(*api.Network)
-	zones := api.Deref(api.Deref(network).Spec.ACME).DNS
+// warnDNSSecrets warns of the secrets in acme.dns of a network that are missing, or lack a key. It leaves out
+// those that the caller may not read.
+func (p *writePlan) warnDNSSecrets(snap *state.Snapshot, by state.Caller, o *state.Object) error {
+	network, err := state.View[*api.Network](o)
+	if err != nil {
+		return err
+	}
+
+	zones := api.Deref(network.Spec.ACME).DNS
 
 	for _, domain := range slices.Sorted(maps.Keys(zones)) {
 		zone := zones[domain]
 
 		ref := zone.SecretRef()
-		if ref.Name == "" || !auth.CanRead(t.By, ref) {
+		if ref.Name == "" || !auth.CanRead(by, ref) {
 			continue
 		}
 
-		secret, err := state.View[*api.Secret](t.Peek(state.Secrets.Key(ref.Namespace, ref.Name)))
+		secret, err := state.View[*api.Secret](snap.Get(state.Secrets.Key(ref.Namespace, ref.Name)))
 		if err != nil {
-			return nil, err
+			return err
 		}
 
 		missing := slices.DeleteFunc(zone.ListSecretKeys(), func(key string) bool {
@@ -50,8 +53,8 @@ func findACMEWarnings(t *admission.Txn, o api.Any) (warnings []api.PlanWarning, 
 			continue
 		}
 
-		warnings = append(warnings, w)
+		p.warn(w)
 	}
 
-	return warnings, nil
+	return nil
 }

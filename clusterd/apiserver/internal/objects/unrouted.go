@@ -7,24 +7,24 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// findRouteWarnings returns a warning if a changed app scales by requests, and no route leads to it. A new app gets
-// none: its route refers to it, so the same plan creates that route afterwards. Parameter old may be nil.
-func findRouteWarnings(snap *state.Snapshot, old, next *state.Object) ([]api.PlanWarning, error) {
+// warnUnrouted warns if a changed app scales by requests, and no route leads to it. A new app gets no warning: its
+// route refers to it, so the same plan creates that route afterwards. Parameter old may be nil.
+func (p *writePlan) warnUnrouted(snap *state.Snapshot, old, next *state.Object) error {
 	if old == nil || next.Kind != state.Apps {
-		return nil, nil
+		return nil
 	}
 
 	app, err := state.View[*api.App](next)
 	if err != nil || !app.Effective.FollowsDemand() {
-		return nil, err
+		return err
 	}
 
 	isRouted, err := hasRoute(snap, app)
-	if err != nil || isRouted {
-		return nil, err
+	if err == nil && !isRouted {
+		p.warn(api.NewNoRouteWarning(app))
 	}
 
-	return []api.PlanWarning{api.NewNoRouteWarning(app)}, nil
+	return err
 }
 
 // hasRoute reports whether a route leads to a service of an app.

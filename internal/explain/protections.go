@@ -10,15 +10,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// RouteGuards has what the logins and the delegations of a route depend on.
-type RouteGuards struct {
+// Protections has what the logins and the delegations of a route depend on.
+type Protections struct {
 	Trust        []api.TrustProblem
 	AuthServices map[api.Ref]*api.Service // nil if one does not exist
 	Routes       []*api.Route             // of all namespaces; only needed with delegation
 }
 
-// GuardProblem is why a route refuses requests that it should serve.
-type GuardProblem struct {
+// RouteProblem is why a route refuses requests that it should serve.
+type RouteProblem struct {
 	api.ObjectCause
 	At string // field of the route
 
@@ -27,16 +27,16 @@ type GuardProblem struct {
 
 // FindProblems returns the problems of the users, certificate authorities, auth services and delegations of a
 // route. They name only what the route itself names, so callers need no permission for other objects.
-func (g RouteGuards) FindProblems(r *api.Route) (problems []GuardProblem) {
+func (g Protections) FindProblems(r *api.Route) (problems []RouteProblem) {
 	for _, p := range g.Trust {
-		problems = append(problems, newGuardProblem(p.At, newCause(p.Source, p.Reason, p.Message, p.Fix)))
+		problems = append(problems, newRouteProblem(p.At, newCause(p.Source, p.Reason, p.Message, p.Fix)))
 	}
 
 	auths := r.Effective.ListForwardAuth()
 	for _, at := range slices.Sorted(maps.Keys(auths)) {
 		problem := g.checkAuthService(r.Meta.Namespace, at, auths[at])
 
-		isReported := slices.ContainsFunc(problems, func(p GuardProblem) bool { return p.Message == problem.Message })
+		isReported := slices.ContainsFunc(problems, func(p RouteProblem) bool { return p.Message == problem.Message })
 		if problem.Reason != "" && !isReported {
 			problems = append(problems, problem)
 		}
@@ -44,33 +44,31 @@ func (g RouteGuards) FindProblems(r *api.Route) (problems []GuardProblem) {
 		if key := findSignInLoop(r.Effective, auths[at]); key != "" {
 			message := fmt.Sprintf("sign_in leads to the rule %q, which requires the same login", key)
 			fix := "Add a rule for the paths of the login page with auth = { none = true }."
-			problems = append(
-				problems,
-				newGuardWarning(at+".sign_in", newCause(r.Ref(), api.ReasonRedirectLoop, message, fix)),
-			)
+			cause := newCause(r.Ref(), api.ReasonRedirectLoop, message, fix)
+			problems = append(problems, newRouteWarning(at+".sign_in", cause))
 		}
 	}
 
 	return slices.Concat(problems, g.checkDelegates(r), g.checkDelegator(r))
 }
 
-func newGuardProblem(at string, cause api.ObjectCause) GuardProblem {
-	return GuardProblem{ObjectCause: cause, At: at, state: api.StateWaiting}
+func newRouteProblem(at string, cause api.ObjectCause) RouteProblem {
+	return RouteProblem{ObjectCause: cause, At: at, state: api.StateWaiting}
 }
 
-// newGuardWarning returns a problem for which an apply does not wait.
-func newGuardWarning(at string, cause api.ObjectCause) GuardProblem {
-	return GuardProblem{ObjectCause: cause, At: at, state: api.StateHealthy}
+// newRouteWarning returns a problem for which an apply does not wait.
+func newRouteWarning(at string, cause api.ObjectCause) RouteProblem {
+	return RouteProblem{ObjectCause: cause, At: at, state: api.StateHealthy}
 }
 
 // checkAuthService returns why the edges cannot ask the service of forward auth, or the zero value.
-func (g RouteGuards) checkAuthService(namespace, at string, auth api.RouteAuth) GuardProblem {
+func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) RouteProblem {
 	ref := auth.ServiceRef(namespace)
 	service := g.AuthServices[ref]
 
-	describe := func(reason api.Reason, problem, fix string) GuardProblem {
+	describe := func(reason api.Reason, problem, fix string) RouteProblem {
 		message := "the auth service " + auth.Service + " " + problem + ", so the route refuses requests"
-		return newGuardProblem(at+".service", newCause(ref, reason, message, fix))
+		return newRouteProblem(at+".service", newCause(ref, reason, message, fix))
 	}
 
 	switch {
@@ -82,14 +80,12 @@ func (g RouteGuards) checkAuthService(namespace, at string, auth api.RouteAuth) 
 	}
 
 	if _, err := auth.SelectPort(service.Effective); err != nil {
-		return newGuardProblem(
-			at+".port",
-			newCause(ref, api.ReasonPortMissing, "the auth service "+auth.Service+" "+err.Error(), ""),
-		)
+		message := "the auth service " + auth.Service + " " + err.Error()
+		return newRouteProblem(at+".port", newCause(ref, api.ReasonPortMissing, message, ""))
 	}
 
 	if service.Status.Endpoints > 0 || service.Status.Reason == api.ReasonSleeping {
-		return GuardProblem{}
+		return RouteProblem{}
 	}
 
 	problem := describe(api.ReasonPodsNotReady, "has no ready pod",
@@ -126,7 +122,7 @@ func findSignInLoop(spec api.RouteSpec, auth api.RouteAuth) string {
 }
 
 // checkDelegates returns the rules with delegate whose namespace has no route.
-func (g RouteGuards) checkDelegates(r *api.Route) (problems []GuardProblem) {
+func (g Protections) checkDelegates(r *api.Route) (problems []RouteProblem) {
 	for _, key := range slices.Sorted(maps.Keys(r.Effective.Paths)) {
 		namespace := r.Effective.Paths[key].Delegate
 		isDelegate := func(other *api.Route) bool {
@@ -134,16 +130,11 @@ func (g RouteGuards) checkDelegates(r *api.Route) (problems []GuardProblem) {
 		}
 
 		if namespace != "" && !slices.ContainsFunc(g.Routes, isDelegate) {
-			message := fmt.Sprintf(
-				"namespace %s has no route for the rule %q, whose requests get the status 404",
-				namespace,
-				key,
-			)
-			fix := fmt.Sprintf(
-				"Its team must create a route with the same hosts, and delegated_by = %q.",
-				r.Meta.Namespace,
-			)
-			problems = append(problems, newGuardWarning(api.FieldPath("paths", key)+".delegate",
+			message := fmt.Sprintf("namespace %s has no route for the rule %q, whose requests get the status 404",
+				namespace, key)
+			fix := fmt.Sprintf("Its team must create a route with the same hosts, and delegated_by = %q.",
+				r.Meta.Namespace)
+			problems = append(problems, newRouteWarning(api.FieldPath("paths", key)+".delegate",
 				newCause(r.Ref(), api.ReasonDelegateMissing, message, fix)))
 		}
 	}
@@ -152,7 +143,7 @@ func (g RouteGuards) checkDelegates(r *api.Route) (problems []GuardProblem) {
 }
 
 // checkDelegator returns why a delegated route, or one of its rules, gets no requests.
-func (g RouteGuards) checkDelegator(r *api.Route) (problems []GuardProblem) {
+func (g Protections) checkDelegator(r *api.Route) (problems []RouteProblem) {
 	by := r.Effective.DelegatedBy
 	if by == "" {
 		return nil
@@ -164,30 +155,20 @@ func (g RouteGuards) checkDelegator(r *api.Route) (problems []GuardProblem) {
 	}
 
 	if len(prefixes) == 0 {
-		message := fmt.Sprintf(
-			"no route of namespace %s delegates a path of these hosts to namespace %s",
-			by,
-			r.Meta.Namespace,
-		)
-		fix := fmt.Sprintf(
-			"Its team must add a rule with delegate = %q. To claim the hosts instead, replace this route "+
-				"by one without delegated_by.",
-			r.Meta.Namespace,
-		)
+		own := r.Meta.Namespace
+		message := fmt.Sprintf("no route of namespace %s delegates a path of these hosts to namespace %s", by, own)
+		fix := fmt.Sprintf("Its team must add a rule with delegate = %q. ", own) +
+			"To claim the hosts instead, replace this route by one without delegated_by."
 
-		return []GuardProblem{newGuardProblem("hosts", newCause(r.Ref(), api.ReasonNotDelegated, message, fix))}
+		return []RouteProblem{newRouteProblem("hosts", newCause(r.Ref(), api.ReasonNotDelegated, message, fix))}
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(r.Effective.Paths)) {
-		canMatch := func(prefix string) bool { return r.Effective.Paths[key].CanMatchBelow(prefix) }
-		if !slices.ContainsFunc(prefixes, canMatch) {
-			message := fmt.Sprintf(
-				"the rule %q gets no requests, because only %s is delegated",
-				key,
-				strings.Join(prefixes, ", "),
-			)
+		if !slices.ContainsFunc(prefixes, r.Effective.Paths[key].CanMatchBelow) {
+			delegated := strings.Join(prefixes, ", ")
+			message := fmt.Sprintf("the rule %q gets no requests, because only %s is delegated", key, delegated)
 			fix := "Rules match the whole path, including the delegated prefix."
-			problems = append(problems, newGuardWarning(api.FieldPath("paths", key),
+			problems = append(problems, newRouteWarning(api.FieldPath("paths", key),
 				newCause(r.Ref(), api.ReasonNotDelegated, message, fix)))
 		}
 	}

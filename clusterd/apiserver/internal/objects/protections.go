@@ -6,32 +6,37 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// observeGuards collects what the logins and the delegations of a route depend on.
-func (h *Handler) observeGuards(snap *state.Snapshot, route *api.Route) (guards explain.RouteGuards, err error) {
-	_, guards.Trust, err = h.ResolveTrust(snap.Get, route)
+// observeProtections collects what the logins and the delegations of a route depend on.
+func (h *Handler) observeProtections(
+	snap *state.Snapshot,
+	route *api.Route,
+) (protections explain.Protections, err error) {
+	_, protections.Trust, err = h.ResolveTrust(snap.Get, route)
 	if err != nil {
-		return guards, err
+		return protections, err
 	}
 
-	guards.AuthServices = map[api.Ref]*api.Service{}
+	protections.AuthServices = map[api.Ref]*api.Service{}
 	for _, auth := range route.Effective.ListForwardAuth() {
 		ref := auth.ServiceRef(route.Meta.Namespace)
 
-		guards.AuthServices[ref], err = state.View[*api.Service](snap.Get(state.Services.Key(ref.Namespace, ref.Name)))
+		protections.AuthServices[ref], err = state.View[*api.Service](
+			snap.Get(state.Services.Key(ref.Namespace, ref.Name)),
+		)
 		if err != nil {
-			return guards, err
+			return protections, err
 		}
 	}
 
 	if route.Effective.HasDelegation() {
-		guards.Routes, err = state.ViewAll(snap, api.Routes)
+		protections.Routes, err = state.ViewAll(snap, api.Routes)
 	}
 
-	return guards, err
+	return protections, err
 }
 
-// planGuards warns of the rules of a route that would bypass a protection, and of what its protections lack.
-func (h *Handler) planGuards(snap *state.Snapshot, o *state.Object, p *writePlan) error {
+// planProtections warns of the rules of a route that would bypass a protection, and of what its protections lack.
+func (h *Handler) planProtections(snap *state.Snapshot, o *state.Object, p *writePlan) error {
 	route, err := state.View[*api.Route](o)
 	if err != nil {
 		return err
@@ -39,12 +44,12 @@ func (h *Handler) planGuards(snap *state.Snapshot, o *state.Object, p *writePlan
 
 	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
 
-	guards, err := h.observeGuards(snap, route)
+	protections, err := h.observeProtections(snap, route)
 	if err != nil {
 		return err
 	}
 
-	for _, problem := range guards.FindProblems(route) {
+	for _, problem := range protections.FindProblems(route) {
 		if problem.Reason == api.ReasonPodsNotReady {
 			continue // the app reports its pods
 		}
