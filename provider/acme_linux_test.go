@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/acmetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -33,6 +34,14 @@ type lazyEdge struct {
 }
 
 func (*lazyEdge) AccessLogPath() string { return "" }
+
+func (e *lazyEdge) ReadDemand(context.Context) ([]api.Demand, error) {
+	return e.proxy.ReadDemand(), nil
+}
+
+func (e *lazyEdge) TakeTraffic(context.Context) (*series.Counts, error) {
+	return new(e.proxy.TakeTraffic()), nil
+}
 
 func (e *lazyEdge) WaitForRoute(ctx context.Context, namespace, name string, _ int64) api.EdgeProblem {
 	// Questions without a timeout, such as those of apply, load no challenges.

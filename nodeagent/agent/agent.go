@@ -53,7 +53,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
@@ -112,13 +111,8 @@ type Config struct {
 	// Keys returns the IDs of the cluster keys that the node has, for its status. May be
 	// nil.
 	Keys func() api.KeyIDs
-	// Edge answers questions about routes. May be nil.
+	// Edge answers questions about routes and their requests. May be nil.
 	Edge Edge
-	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
-	// May be nil.
-	TakeTraffic func(context.Context) (*series.Counts, error)
-	// ReadDemand returns the requests that the edge has for apps that scale by them. May be nil.
-	ReadDemand func(context.Context) ([]api.Demand, error)
 	// FillStatus sets the parts of the node's status that others own. May be nil.
 	FillStatus func(*api.NodeStatus)
 	// StatusChanged is notified when Keys, FillStatus or NetworkStatus have something new. May be nil.
@@ -219,7 +213,7 @@ func New(cfg Config) *Agent {
 		Contents:    content.New(cfg.Contents, server.fetchVersion),
 		Log:         cfg.Log.Named("pod"),
 	})
-	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, takeTraffic: cfg.TakeTraffic, log: cfg.Log}
+	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, edge: cfg.Edge, log: cfg.Log}
 	a.mux = a.routes()
 
 	return a

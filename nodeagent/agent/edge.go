@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/logfile/logstream"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 )
 
 // Edge is the node's proxy for routes.
@@ -20,6 +21,10 @@ type Edge interface {
 	WaitForRoute(ctx context.Context, namespace, name string, revision int64) api.EdgeProblem
 	// AccessLogPath returns the file with the access log of all routes, or "" if there is none.
 	AccessLogPath() string
+	// ReadDemand returns the requests that the edge has for apps that scale by them.
+	ReadDemand(ctx context.Context) ([]api.Demand, error)
+	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
+	TakeTraffic(ctx context.Context) (*series.Counts, error)
 }
 
 // edgeHandler answers the requests of servers about routes.
@@ -97,17 +102,14 @@ func findTail(ctx context.Context, path string, q logfile.Query, isSelected func
 	return times[0]
 }
 
-// serveDemand answers GET /v1/demand. It fails if the edge does not answer, which servers take for requests.
-func (a *Agent) serveDemand(w http.ResponseWriter, r *http.Request) (err error) {
-	var answer api.DemandAnswer
-
-	if a.cfg.ReadDemand != nil {
-		if answer.Items, err = a.cfg.ReadDemand(r.Context()); err != nil {
-			return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", a.cfg.Name, err)
-		}
+// serveDemand answers GET /v1/demand. It fails if the edge does not answer, and servers then count it as busy.
+func (h edgeHandler) serveDemand(w http.ResponseWriter, r *http.Request) error {
+	demand, err := h.edge.ReadDemand(r.Context())
+	if err != nil {
+		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.node, err)
 	}
 
 	w.Header().Set("Content-Type", "application/json")
 
-	return json.NewEncoder(w).Encode(answer)
+	return json.NewEncoder(w).Encode(api.DemandAnswer{Items: demand})
 }

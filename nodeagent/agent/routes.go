@@ -35,7 +35,6 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
 	handle("GET /v1/usage", a.usage.serve)
-	handle("GET /v1/demand", a.serveDemand)
 	handle("GET /v1/series", a.series.serve)
 	handle("GET /v1/images", a.serveImages)
 	handle("GET /v1/images/archive", a.serveArchive)
@@ -50,6 +49,7 @@ func (a *Agent) routes() http.Handler {
 		edge := edgeHandler{a.cfg.Name, a.cfg.Edge}
 		handle("GET /v1/routes/{namespace}/{name}", edge.serveRoute)
 		handle("GET /v1/routes/{namespace}/{name}/logs", edge.serveAccessLog)
+		handle("GET /v1/demand", edge.serveDemand)
 	}
 
 	if a.cfg.Metrics != nil {

@@ -19,10 +19,10 @@ const recordTimeout = series.Step / 3
 
 // seriesRecorder keeps the last hour of the node's requests, and of the usage of its apps.
 type seriesRecorder struct {
-	runtime     runtime.Runtime
-	pods        func() map[string]pod.View
-	takeTraffic func(context.Context) (*series.Counts, error) // may be nil
-	log         hclog.Logger
+	runtime runtime.Runtime
+	pods    func() map[string]pod.View
+	edge    Edge // may be nil
+	log     hclog.Logger
 
 	store series.Store
 	cpu   map[string]cpuReading // the last one, by container ID
@@ -58,14 +58,14 @@ func (r *seriesRecorder) run(ctx context.Context) {
 
 // readTraffic returns the counts of the edge, or nil if the node has none.
 func (r *seriesRecorder) readTraffic(ctx context.Context) *series.Counts {
-	if r.takeTraffic == nil {
+	if r.edge == nil {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 
-	counts, err := r.takeTraffic(ctx)
+	counts, err := r.edge.TakeTraffic(ctx)
 	if err != nil {
 		r.log.Debug("requests of the edge not read", "error", err)
 		return &series.Counts{IsLost: true}

@@ -27,6 +27,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
@@ -180,7 +181,7 @@ func (n *Node) Reboot() {
 	n.Storage.reboot()
 }
 
-// edge simulates an edge that serves every route at once.
+// edge simulates an edge that serves every route at once, and gets no requests.
 type edge struct{}
 
 func (edge) WaitForRoute(context.Context, string, string, int64) api.EdgeProblem {
@@ -188,6 +189,10 @@ func (edge) WaitForRoute(context.Context, string, string, int64) api.EdgeProblem
 }
 
 func (edge) AccessLogPath() string { return "" }
+
+func (edge) ReadDemand(context.Context) ([]api.Demand, error) { return nil, nil }
+
+func (edge) TakeTraffic(context.Context) (*series.Counts, error) { return nil, nil }
 
 // prober checks the health of simulated containers.
 type prober struct{ node *Node }

@@ -50,8 +50,6 @@ func (n *Node) openAgent() error {
 		Checks:        n.newChecks(),
 		Metrics:       daemon.MetricsHandler(prometheus.Gatherers{n.metrics, n.edge}),
 		Edge:          n.edge,
-		TakeTraffic:   n.edge.TakeTraffic,
-		ReadDemand:    n.edge.ReadDemand,
 		DialLoopback:  n.network.DialLoopback,
 		DaemonLog:     diagnostics.LogPath(n.cfg.DataDir),
 
