@@ -59,7 +59,7 @@ func startCluster(t *testing.T, records ...string) *testCluster {
 		server.Close()
 	})
 
-	c := &testCluster{t: t, server: server, primary: acmetest.StartNameServer(t, "127.0.0.1:0", records...)}
+	c := &testCluster{t: t, server: server, primary: acmetest.StartNameServer(t, records...)}
 	c.client = client.InProcess(http.HandlerFunc(c.serveAPI))
 
 	edge := httptest.NewServer(http.HandlerFunc(c.serveChallenge))

@@ -81,7 +81,7 @@ func TestWildcardsAreIssuedAndRenewed(t *testing.T) {
 
 // startLagging orders a certificate, and returns when the order waits for a secondary name server.
 func (c *testCluster) startLagging() (secondary *acmetest.NameServer) {
-	secondary = acmetest.StartNameServer(c.t, "127.0.0.1:0")
+	secondary = acmetest.StartNameServer(c.t)
 
 	zone := c.newZone()
 	zone.NameServers = []string{c.primary.Address, secondary.Address}
@@ -151,7 +151,7 @@ func TestOrderGoesOnWithoutNameServers(t *testing.T) {
 	c := startCluster(t)
 
 	split := c.newZone()
-	split.NameServers = []string{acmetest.StartNameServer(t, "127.0.0.1:0").Address}
+	split.NameServers = []string{acmetest.StartNameServer(t).Address}
 	split.PropagationTimeout = "1s"
 
 	degraded := c.newZone()
@@ -172,7 +172,7 @@ func TestDNSFailuresHaveReasons(t *testing.T) {
 		"_acme-challenge.away.test. CNAME away.example.",
 		"_acme-challenge.loop.test. CNAME _acme-challenge.loop.test.",
 	)
-	hidden := acmetest.StartNameServer(t, "127.0.0.1:0") // the authority does not ask it
+	hidden := acmetest.StartNameServer(t) // the authority does not ask it
 	zones := map[string]api.ACMEZone{"bank.test": c.newZone()}
 
 	cases := map[string]struct {

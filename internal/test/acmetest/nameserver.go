@@ -26,12 +26,11 @@ type NameServer struct {
 	primary *NameServer // see Follow
 }
 
-// StartNameServer runs a name server at ip:port until the end of the test. With the port 0, it takes a free one.
-// records are lines of a zone file.
-func StartNameServer(t testing.TB, address string, records ...string) *NameServer {
+// StartNameServer runs a name server on loopback until the end of the test. records are lines of a zone file.
+func StartNameServer(t testing.TB, records ...string) *NameServer {
 	t.Helper()
 
-	listener, err := net.Listen("tcp", address)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ resource "clusterd_route" "public" {
 // testACME orders certificates from an authority outside the cluster, which validates them at port 80
 // of both nodes. make soak checks the time from the start of terraform apply to the responses.
 func (s *shop) testACME(t *testing.T) {
-	authority := acmetest.Start(t, acmetest.Config{Address: s.findOwnAddress(t), HTTPPort: 80})
+	authority := acmetest.Start(t, acmetest.Config{Address: findOwnAddress(t, s.w1.String()), HTTPPort: 80})
 
 	times := make([]time.Duration, 1)
 	if isSoak() {
@@ -72,9 +72,9 @@ func (s *shop) testACME(t *testing.T) {
 	}
 }
 
-// findOwnAddress returns the address at which the cluster reaches the test.
-func (s *shop) findOwnAddress(t *testing.T) string {
-	conn, err := net.Dial("udp", netip.AddrPortFrom(s.w1, 80).String()) // sends nothing
+// findOwnAddress returns the address at which a node and its pods reach the test.
+func findOwnAddress(t *testing.T, node string) string {
+	conn, err := net.Dial("udp", net.JoinHostPort(node, "80")) // sends nothing
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -290,14 +290,3 @@ func waitForPage(t *testing.T, browser *http.Client, password, path, want string
 		func() error { return checkPage(browser, password, path, want) },
 	)
 }
-
-// findOwnAddress returns the address at which a node and its pods reach the test.
-func findOwnAddress(t *testing.T, node string) string {
-	conn, err := net.Dial("udp", net.JoinHostPort(node, "80")) // sends nothing
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-
-	return conn.LocalAddr().(*net.UDPAddr).IP.String()
-}

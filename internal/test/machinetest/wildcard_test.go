@@ -50,32 +50,22 @@ zone "wild.test" {
 };
 `
 
-// startNameServer serves the zone wild.test at port 53 of an address. make soak uses Debian's BIND.
-func startNameServer(t *testing.T, address string) {
-	records := []string{
-		"wild.test. 60 IN SOA ns.wild.test. ops.wild.test. 1 3600 600 86400 60",
-		"wild.test. 60 IN NS ns.wild.test.",
-		"ns.wild.test. 60 IN A " + address,
-		"*.wild.test. 60 IN CNAME ns.wild.test.",
-	}
+// wildcardRecords takes the address of the name server.
+const wildcardRecords = `wild.test. 60 IN SOA ns.wild.test. ops.wild.test. 1 3600 600 86400 60
+wild.test. 60 IN NS ns.wild.test.
+ns.wild.test. 60 IN A %s
+*.wild.test. 60 IN CNAME ns.wild.test.
+`
 
-	if isSoak() {
-		installed.StartBIND(
-			t,
-			address,
-			wildcardZone,
-			map[string]string{"wild.test": strings.Join(records, "\n") + "\n"},
-		)
-	} else {
-		acmetest.StartNameServer(t, address+":53", records...)
-	}
-}
-
-// testWildcard orders and renews the certificate for a host and its wildcard by DNS-01. The authority has no address
-// for them.
+// testWildcard orders and renews the certificate for a host and its wildcard by DNS-01, with Debian's BIND. The
+// authority has no address for them. In make test, the route controller does that with a name server in memory.
 func (s *shop) testWildcard(t *testing.T) {
-	address := s.findOwnAddress(t)
-	startNameServer(t, address)
+	const wrongKey = "YSB3cm9uZyBrZXk="
+
+	skipUnlessSoak(t)
+
+	address := findOwnAddress(t, s.w1.String())
+	installed.StartBIND(t, address, wildcardZone, map[string]string{"wild.test": fmt.Sprintf(wildcardRecords, address)})
 
 	authority := acmetest.Start(t, acmetest.Config{Address: address, NameServer: address + ":53"})
 	m := s.terraform(t, "")
@@ -83,15 +73,11 @@ func (s *shop) testWildcard(t *testing.T) {
 		m.write(t, fmt.Sprintf(wildcardConfig, acmetest.TSIGName, key, authority.Directory, authority.CA, address))
 	}
 
-	if isSoak() {
-		const wrongKey = "YSB3cm9uZyBrZXk="
+	declare(wrongKey)
 
-		declare(wrongKey)
-
-		out, code := m.run(t, "apply", "-auto-approve", "-no-color")
-		if code != 1 || !strings.Contains(out, "(BADSIG)") || strings.Contains(out, wrongKey) {
-			t.Errorf("with a wrong key, apply exits with %d, want 1 and the cause without the key:\n%s", code, out)
-		}
+	out, code := m.run(t, "apply", "-auto-approve", "-no-color")
+	if code != 1 || !strings.Contains(out, "(BADSIG)") || strings.Contains(out, wrongKey) {
+		t.Errorf("with a wrong key, apply exits with %d, want 1 and the cause without the key:\n%s", code, out)
 	}
 
 	declare(acmetest.TSIGSecret)

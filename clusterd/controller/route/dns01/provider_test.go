@@ -112,7 +112,7 @@ func testProvider(t *testing.T, zone api.ACMEZone, client *http.Client, list fun
 }
 
 func TestRFC2136(t *testing.T) {
-	server := acmetest.StartNameServer(t, "127.0.0.1:0")
+	server := acmetest.StartNameServer(t)
 	testProvider(t, api.ACMEZone{Provider: api.DNSProviderRFC2136, Server: server.Address}, nil, server.ListTXT)
 }
 
