@@ -16,6 +16,7 @@ const defaultAuthTimeout = defaultHold
 type login struct {
 	credentials []string // the Authorization header of the client, which the pod may not get
 	cookies     []string // that auth services have set
+	isChecked   bool     // by the rule, or by the one that has delegated the request
 }
 
 // authenticate checks the login of a client. If it is refused, authenticate returns a failure or responds.
@@ -29,6 +30,8 @@ func (x *exchange) authenticate() *failure {
 
 	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.authTimeout)
 	defer cancel()
+
+	x.login.isChecked = true
 
 	switch auth := x.rule.Auth; {
 	case auth.Basic != "":

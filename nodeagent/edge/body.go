@@ -91,7 +91,7 @@ func (x *exchange) bufferBody(ctx context.Context, out *http.Request) error {
 		x.buffer.Record(maxRecorded)
 	}
 
-	return x.followRoute()
+	return nil
 }
 
 // selectOwner returns who is charged for a buffer, with the given percentage for the namespace.

@@ -13,7 +13,7 @@
 //
 // A request is an exchange, which handler.go leads through these steps:
 //
-//	connect  serve.go, http3.go, tls.go, clientcert.go; overload.go sheds connections
+//	connect  serve.go, http3.go, tls.go, clientcert.go; overload.go and gc.go watch the memory
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go, follow.go and outside.go

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// followRoute chooses another service if the rule has left the chosen one while the request waited, for its body or
-// for a sleeping app. That service may be gone, and the edge no longer follows its pods.
+// followRoute chooses another service if the rule has left the chosen one while the request waited, for its
+// login, its body or a sleeping app. That service may be gone, and the edge no longer follows its pods.
 //
 // Only the previous route has admitted the request. So it is refused if the new service may have other protections.
 func (x *exchange) followRoute() error {

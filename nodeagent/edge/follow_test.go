@@ -4,12 +4,14 @@ package edge
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"net/http"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // waitingRequests begin a POST to the service web that has not picked a pod yet, and return how to get its response.
@@ -88,4 +90,27 @@ func TestWaitingRequestFollowsItsRouteUnlessProtectionsChange(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestRequestFollowsItsRouteAfterItsLogin(t *testing.T) {
+	const auth = `, "defaults": {"auth": {"service": "sso"}}`
+
+	f := start(t)
+	f.startService("web", echo)
+	f.startService("next", echo)
+	f.setRoute("shop", `"service": "web"`+auth)
+
+	asked := make(chan bool, 1)
+	busy, resume := context.WithCancel(t.Context())
+	f.startService("sso", func(http.ResponseWriter, *http.Request) {
+		asked <- true
+
+		<-busy.Done()
+	})
+
+	defer f.expectLater(1, "GET / -> 200 | Pod: next")()
+	defer resume()
+
+	testkit.Receive(t, "the auth service is asked", asked)
+	f.setRoute("shop", `"service": "next"`+auth)
 }

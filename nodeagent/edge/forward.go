@@ -5,7 +5,6 @@ package edge
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -56,6 +55,12 @@ func (x *exchange) forward() *failure {
 	out := x.buildRequest()
 	if err := x.bufferBody(ctx, out); err != nil {
 		return x.classify(ctx, err)
+	}
+
+	if hasWaited := x.buffer != nil || x.login.isChecked; hasWaited {
+		if err := x.followRoute(); err != nil {
+			return x.classify(ctx, err)
+		}
 	}
 
 	x.startMirrors(out)
@@ -350,7 +355,7 @@ func (x *exchange) classifyConnect(err error) *failure {
 	switch {
 	case x.backend.tls.roots == noAuthorities:
 		return errTrustMissing
-	case errors.As(err, new(*tls.CertificateVerificationError)):
+	case isCertificateError(err):
 		return errCertificateInvalid
 	case errors.As(err, new(*egress.RefusedError)):
 		return errURLForbidden

@@ -112,8 +112,11 @@ func (x *exchange) tryWhenAwake(ctx context.Context, b *backend, try func() erro
 	return err
 }
 
-// shouldHold reports whether a request that has failed with err waits for the app.
-func (b *backend) shouldHold(err error) bool { return hasFoundNoPod(err) && b.scaling.canSleep.Load() }
+// shouldHold reports whether a request that has failed with err waits for the app. A pod that shows a wrong
+// certificate has started already.
+func (b *backend) shouldHold(err error) bool {
+	return hasFoundNoPod(err) && b.scaling.canSleep.Load() && !isCertificateError(err)
+}
 
 // hasFoundNoPod reports whether a request has failed before any pod received it. A pod without a health check is
 // ready before it listens, so a refused connection counts, too.

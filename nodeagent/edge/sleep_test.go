@@ -91,6 +91,16 @@ func TestRequestsWaitForPodThatDoesNotListen(t *testing.T) {
 	wg.Wait()
 }
 
+func TestWrongCertificateIsNotWaitedFor(t *testing.T) {
+	f := startSleeping(t, newProxy(Config{}))
+	f.setSleepingService("web", f.startTLSPod("web", newAuthority().issue("web")))
+	f.setPaths(`"/": {"protocol": "https", "verify": {"ca": "trust/ca.crt"}}`)
+	f.expect("GET / -> 503 | Clusterd-Error: trust_missing")
+
+	f.trust("shop", newAuthority())
+	f.expect("GET / -> 502 | Clusterd-Error: certificate_invalid")
+}
+
 func TestHoldEndsInTime(t *testing.T) {
 	p := newProxy(Config{})
 	p.holdTimeout = time.Millisecond

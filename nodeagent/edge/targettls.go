@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -52,4 +53,8 @@ func (t targetTLS) newConfig() *tls.Config {
 		InsecureSkipVerify: !t.isVerified, //nolint:gosec // the address identifies a pod, as it does without TLS
 		ClientSessionCache: tls.NewLRUClientSessionCache(8),
 	}
+}
+
+func isCertificateError(err error) bool {
+	return errors.As(err, new(*tls.CertificateVerificationError))
 }
