@@ -153,6 +153,8 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 		detail += "\n\nIf this apply makes that change, this resource waits for it. " + orderAdvice
 	case w.Reason == api.WarnNoRoute:
 		detail += " " + noRouteAdvice
+	case w.Reason == api.WarnUnserved && w.Requires != api.Ref{}:
+		detail += " If this apply makes that change, there is nothing to do."
 	case w.Reason == api.WarnMissingObject && !r.isNamespaced(): // it names the object as namespace/name
 		detail += " If this configuration creates it, a reference to its id makes Terraform create it first."
 	case w.Reason == api.WarnMissingObject:

@@ -3,9 +3,13 @@ package provider
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // quotingServer fails each apply with the message of a hostile node.
@@ -60,5 +64,31 @@ func TestActionsPrintNoControlCharacters(t *testing.T) {
 
 	if got, want := progress.Message+result.Diagnostics[0].Detail, "a·b·"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// The first plan of a correct configuration warns about objects that it creates itself.
+func TestWarningsSayThatTheApplyMayResolveThem(t *testing.T) {
+	secret := api.Secrets.Ref("shop", "users")
+
+	for name, test := range map[string]struct {
+		warning api.PlanWarning
+		want    bool
+	}{
+		"missing object":       {api.PlanWarning{Reason: api.WarnMissingObject, Requires: secret}, true},
+		"no route":             {api.PlanWarning{Reason: api.WarnNoRoute}, true},
+		"secret of a login":    {api.PlanWarning{Reason: api.WarnUnserved, Requires: secret}, true},
+		"mistake in the route": {api.PlanWarning{Reason: api.WarnUnserved}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var diags diag.Diagnostics
+
+			test.warning.Message = "something is missing"
+			newRoute().(*routeResource).addPlanWarning(&diags, test.warning)
+
+			if got := strings.Contains(diags[0].Detail(), "If this "); got != test.want {
+				t.Errorf("%q has such advice: got %t, want %t", diags[0].Detail(), got, test.want)
+			}
+		})
 	}
 }

@@ -42,7 +42,7 @@ func (g Protections) FindProblems(r *api.Route) (problems []RouteProblem) {
 		}
 
 		if key := findSignInLoop(r.Effective, auths[at]); key != "" {
-			message := fmt.Sprintf("sign_in leads to the rule %q, which requires the same login", key)
+			message := fmt.Sprintf("the page of sign_in has the rule %q, which requires the same login", key)
 			fix := "Add a rule for the paths of the login page with auth = { none = true }."
 			cause := newCause(r.Ref(), api.ReasonRedirectLoop, message, fix)
 			problems = append(problems, newRouteWarning(at+".sign_in", cause))
