@@ -65,6 +65,7 @@ func (f *fixture) moveTo(namespace, name string) {
 func TestForwardAuth(t *testing.T) {
 	forEachProtocol(t, func(_ *testing.T, f *fixture) {
 		f.setService("sso", refusingPod, f.startPod("sso", serveLogin))
+		f.startService("sorry", serveSorry)
 		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Set-Cookie", "app=1")
 			echo(w, r)
@@ -73,6 +74,7 @@ func TestForwardAuth(t *testing.T) {
 			"/app": {"auth": {"service": "sso", "sign_in": "https://sso.test/start?a=b"}},
 			"/local": {"auth": {"service": "sso", "sign_in": "/start"}},
 			"/old": {"redirect": {"path": "/secret"}},
+			"/page": {"errors": {"statuses": [401, 403], "service": "sorry"}},
 			"/api": {"cors": {"origins": ["https://app.test"]}},
 			"/open": {"auth": {"none": true}}}`)
 
@@ -88,6 +90,12 @@ func TestForwardAuth(t *testing.T) {
 			"GET /app/x?y=1&z -> 302 | Location: https://sso.test/start?a=b&rd=https%3A%2F%2Fshop.test%2Fapp%2Fx%3Fy%3D1%26z",
 			"GET /local -> 302 | Location: /start?rd=%2Flocal",
 			"POST /app | Body: order -> 401",
+			"GET /app | Sec-Fetch-Mode: navigate -> 302",
+			"GET /app | Sec-Fetch-Mode: same-origin | Accept: text/html,*/* -> 302",
+			"GET /app | Sec-Fetch-Mode: no-cors | Accept: image/* -> 401",
+			"GET /app | Accept: application/json -> 401",
+			"GET /page -> 401 | Body: sorry 401 /page | Www-Authenticate: Bearer",
+			"GET /page | Cookie: s=403 -> 403 | Body: sorry 403 /page | Set-Cookie: s=renewed",
 			"GET /old -> 401 | Location:",
 			"GET /open -> 200",
 			"OPTIONS /api"+preflight+" -> 204 | Pod:",

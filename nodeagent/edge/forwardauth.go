@@ -54,13 +54,10 @@ func (x *exchange) askAuthService(ctx context.Context) *failure {
 
 	x.login.cookies = append(x.login.cookies, resp.Header["Set-Cookie"]...)
 
-	// Other requests would lose their body, or cannot follow a redirect.
-	isNavigation := (x.in.Method == http.MethodGet || x.in.Method == http.MethodHead) && !x.isUpgrade
-
 	switch status := resp.StatusCode; {
 	case status/100 == 2:
 		x.copyIdentity(resp.Header)
-	case status == http.StatusUnauthorized && x.rule.Auth.SignIn != "" && isNavigation:
+	case status == http.StatusUnauthorized && x.rule.Auth.SignIn != "" && x.canSignIn():
 		x.w.Header().Set("Cache-Control", "no-store")
 		x.redirect(http.StatusFound, x.buildSignInURL())
 	case isRefusal(status):
@@ -70,6 +67,21 @@ func (x *exchange) askAuthService(ctx context.Context) *failure {
 	}
 
 	return nil
+}
+
+// canSignIn reports whether a request can lead its user through a login. Others would lose their body, or are made
+// by a page for its images and scripts. Each of those would begin a login, and replace the CSRF cookie of the one
+// that the user sees.
+func (x *exchange) canSignIn() bool {
+	isRead := x.in.Method == http.MethodGet || x.in.Method == http.MethodHead
+	mode := x.in.Header.Get("Sec-Fetch-Mode")
+	accept := x.in.Header.Get("Accept")
+
+	// A service worker may fetch a page with another mode.
+	isPage := mode == "navigate" || strings.Contains(accept, "text/html")
+	isBackground := mode != "" || strings.Contains(accept, "application/json")
+
+	return isRead && !x.isUpgrade && (isPage || !isBackground)
 }
 
 // isRefusal reports whether a status of an auth service is meant for the client.
@@ -202,11 +214,16 @@ func (x *exchange) buildSignInURL() string {
 	return signIn.String()
 }
 
-// passRefusal sends the response of the auth service to the client.
+// passRefusal sends the response of the auth service to the client, or the rule's error page for its status.
 func (x *exchange) passRefusal(resp *http.Response, body []byte) {
 	header := x.w.Header()
 	for _, name := range []string{"Location", "Www-Authenticate", "Retry-After"} {
 		header[name] = resp.Header[name]
+	}
+
+	hasPage := x.tryErrorPage(resp.StatusCode, nil)
+	if hasPage {
+		return
 	}
 
 	if len(body) > maxAuthBody {
