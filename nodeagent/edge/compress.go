@@ -5,6 +5,7 @@ package edge
 import (
 	"mime"
 	"net/http"
+	"regexp"
 	"strings"
 	"sync"
 
@@ -13,6 +14,12 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
+
+// tagSuffix marks the entity tags that the edge has made weak, so that it can restore them. Tags that a pod has made
+// weak itself must reach it as they are.
+const tagSuffix = `-clusterd"`
+
+var weakenedTagRE = regexp.MustCompile(`(?:W/)?("[^"]*)` + tagSuffix)
 
 // loadCompressor returns the middleware for gzip and zstd. shouldCompress has chosen the types already.
 var loadCompressor = sync.OnceValue(func() func(http.Handler) http.HandlerFunc {
@@ -67,7 +74,9 @@ func (x *exchange) compressResponse(resp *http.Response) (err error) {
 	defer x.proxy.encoders.Release(x.route.namespace)
 
 	wire := &encodedWriter{ResponseWriter: x.w, control: x.control}
+	vary := x.w.Header()["Vary"]
 	copyResponse := func(w http.ResponseWriter, _ *http.Request) {
+		w.Header()["Vary"] = vary // gzhttp adds Accept-Encoding even if it is there
 		x.w = w
 		x.control = http.NewResponseController(w)
 		err = x.copyResponse(resp)
@@ -83,6 +92,40 @@ func (x *exchange) compressResponse(resp *http.Response) (err error) {
 	return err
 }
 
+func varyByEncoding(header http.Header) {
+	if !httpguts.HeaderValuesContainsToken(header["Vary"], "Accept-Encoding") {
+		header.Add("Vary", "Accept-Encoding")
+	}
+}
+
+// weakenTag changes the entity tag of a compressed response, because a strong one promises the same bytes.
+func weakenTag(header http.Header) {
+	tag := header.Get("Etag")
+	if len(tag) > 1 && strings.HasPrefix(tag, `"`) && strings.HasSuffix(tag, `"`) {
+		header.Set("Etag", "W/"+tag[:len(tag)-1]+tagSuffix)
+	}
+}
+
+// restoreTags gives the conditions of a request the pod's own entity tags, and reports whether it has changed
+// any. A weak tag fails each If-Match, and the If-None-Match of pods that compare strings. If-Range must fail,
+// because ranges are not compressed.
+func (x *exchange) restoreTags() (isChanged bool) {
+	if !api.Deref(x.rule.Compress) {
+		return false
+	}
+
+	for _, name := range []string{"If-Match", "If-None-Match"} {
+		for i, tags := range x.in.Header[name] {
+			if strings.Contains(tags, tagSuffix) {
+				x.in.Header[name][i] = weakenedTagRE.ReplaceAllString(tags, `$1"`)
+				isChanged = true
+			}
+		}
+	}
+
+	return isChanged
+}
+
 // encodedWriter is below the encoder. It sees the final headers, and counts the bytes that are sent.
 type encodedWriter struct {
 	http.ResponseWriter
@@ -94,14 +137,10 @@ type encodedWriter struct {
 func (w *encodedWriter) WriteHeader(status int) {
 	header := w.Header()
 
-	// The rule's response_headers may have replaced it.
-	if !httpguts.HeaderValuesContainsToken(header["Vary"], "Accept-Encoding") {
-		header.Add("Vary", "Accept-Encoding")
-	}
+	varyByEncoding(header)
 
-	// A strong tag promises the same bytes. A weak one still matches the pod's If-None-Match.
-	if tag := header.Get("Etag"); header["Content-Encoding"] != nil && strings.HasPrefix(tag, `"`) {
-		header.Set("Etag", "W/"+tag)
+	if header["Content-Encoding"] != nil {
+		weakenTag(header)
 	}
 
 	w.ResponseWriter.WriteHeader(status)

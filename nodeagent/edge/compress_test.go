@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
@@ -40,7 +41,8 @@ func TestCompression(t *testing.T) {
 		const get = "GET /on?2000 | Accept-Encoding: gzip"
 		const plain = ` -> 200 | Content-Encoding: | Etag: "1"`
 		f.expect(
-			get+` -> 200 | Content-Encoding: gzip | Etag: W/"1" | Vary: Accept-Encoding`,
+			get+` -> 200 | Content-Encoding: gzip | Etag: W/"1-clusterd" | Vary: Accept-Encoding`,
+			get+` | Set-Etag: W/"1" | Set-Vary: Accept-Encoding -> 200 | Etag: W/"1" | Vary: Accept-Encoding`,
 			get+", zstd | Set-Content-Type: application/problem+json -> 200 | Content-Encoding: zstd",
 			get+" | Set-Content-Encoding: br -> 200 | Content-Encoding: br",
 			get+" | Set-Content-Type: text/event-stream"+plain,
@@ -59,6 +61,28 @@ func TestCompression(t *testing.T) {
 			t.Errorf("got %d bytes (%v), want the pod's 300000", len(got), err)
 		}
 	})
+}
+
+func TestTagsOfCompressedResponsesWorkInConditions(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/": {"compress": true}`)
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Etag", `"1"`)
+		w.Header().Set("Got-If-Match", r.Header.Get("If-Match"))
+		http.ServeContent(w, r, "a.html", time.Time{}, strings.NewReader(large[:2000]))
+	})
+
+	const get = "GET / | Accept-Encoding: gzip"
+
+	tag := f.send(get).Get("Etag")
+	f.expect(
+		get+" | If-None-Match: "+tag+" -> 304 | Vary: Accept-Encoding | Etag: "+tag,
+		`GET / | If-None-Match: "1" -> 304 | Etag: "1"`,
+		get+" | Range: bytes=10- | If-Range: "+tag+" -> 200",
+		"PUT / | If-Match: "+tag+" -> 200",
+		`PUT / | If-Match: W/"0", `+tag+` -> 200 | Got-If-Match: W/"0", "1"`,
+		`PUT / | If-Match: W/"1" -> 412`,
+	)
 }
 
 func TestCompressedStreamIsNeitherHeldNorCompleted(t *testing.T) {

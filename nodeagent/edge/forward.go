@@ -52,6 +52,8 @@ func (x *exchange) forward() *failure {
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
 	defer stopTimeout()
 
+	hasCompressedCopy := x.restoreTags()
+
 	out := x.buildRequest()
 	if err := x.bufferBody(ctx, out); err != nil {
 		return x.classify(ctx, err)
@@ -93,6 +95,11 @@ func (x *exchange) forward() *failure {
 	case isUpgraded:
 		stopTimeout()
 		err = x.tunnel(resp.Body.(io.ReadWriteCloser))
+	case hasCompressedCopy && resp.StatusCode == http.StatusNotModified:
+		// Caches update their copy with these headers.
+		weakenTag(x.w.Header())
+		varyByEncoding(x.w.Header())
+		err = x.copyResponse(resp)
 	case x.shouldCompress(resp):
 		err = x.compressResponse(resp)
 	default:
