@@ -3,6 +3,7 @@
 package edge
 
 import (
+	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -19,8 +20,29 @@ const (
 	maxPatternInput = 8 << 10
 )
 
-// selectRule finds the rule of the request. It changes the path only by resolving its literal dot segments.
+// selectRule finds the rule of the request. Clients often join a base URL and a path with two slashes, which nginx
+// accepts. So slashes are merged if that settles the rule.
 func (x *exchange) selectRule() *failure {
+	failed := x.matchPath()
+	if failed != errAmbiguousPath || !x.canMergeSlashes() {
+		return failed
+	}
+
+	setEscapedPath(&x.url, mergeSlashes(x.url.EscapedPath()))
+
+	return x.matchPath()
+}
+
+// canMergeSlashes reports whether a request may get another path. One that replaces or deletes could hit another
+// file, and a delegated one was admitted with the path that it has.
+func (x *exchange) canMergeSlashes() bool {
+	isHarmless := isSafeMethod(x.in.Method) || x.in.Method == http.MethodPost
+	return isHarmless && x.delegator == nil && strings.Contains(x.url.Path, "//")
+}
+
+// matchPath finds the one rule that all readings of the path select. It changes the path only by resolving its
+// literal dot segments.
+func (x *exchange) matchPath() *failure {
 	readings := []string{x.url.Path}
 	if !isPlainPath(&x.url) {
 		setEscapedPath(&x.url, removeDotSegments(x.url.EscapedPath()))

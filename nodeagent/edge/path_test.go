@@ -81,6 +81,20 @@ func TestPathsCannotBypassRules(t *testing.T) {
 	}
 }
 
+func TestSlashesAreMergedOnlyToSettleTheRule(t *testing.T) {
+	f := start(t)
+	f.setPaths(guardedPaths)
+	f.startService("web", echo)
+	f.expect(
+		"GET //api/a?b=// -> 200 | Got-Uri: /v1/a?b=//",
+		"POST /admin//open -> 200 | Got-Uri: /admin/open",
+		"GET //admin -> 403",
+		"GET /api/https://a.test -> 200 | Got-Uri: /v1/https://a.test",
+		"GET //admin%2Fx -> "+ambiguous,
+		"PUT //api/a -> "+ambiguous,
+	)
+}
+
 func TestPathsWithoutRulesStayAsTheyAre(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
@@ -116,7 +130,7 @@ func TestPatterns(t *testing.T) {
 }
 
 // FuzzPath requires that each kind of server reads the forwarded path as one of the rule that the edge applied,
-// that only dot segments are changed, and that no rewritten path leaves its directory.
+// that only dot segments and slashes are changed, and that no rewritten path leaves its directory.
 func FuzzPath(f *testing.F) {
 	for target := range hostilePaths {
 		f.Add(target)
@@ -160,7 +174,9 @@ func FuzzPath(f *testing.F) {
 		}
 
 		sent := x.url.EscapedPath()
-		if sent != original && !strings.Contains(original+"/", "/./") && !strings.Contains(original+"/", "/../") {
+		hasDotSegments := strings.Contains(original+"/", "/./") || strings.Contains(original+"/", "/../")
+
+		if sent != original && sent != mergeSlashes(original) && !hasDotSegments {
 			t.Errorf("%q was changed to %q", original, sent)
 		}
 
