@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 )
@@ -57,6 +58,22 @@ func (x *exchange) limitBody() *failure {
 	x.body.reader = http.MaxBytesReader(nil, io.NopCloser(x.body.reader), x.rule.maxBody)
 
 	return nil
+}
+
+// outlastUploader returns the context of the request. That of a chunked upload ends closeGrace later, because ffmpeg
+// closes its connection after the last chunk, while the body is still in the buffer.
+func (x *exchange) outlastUploader() (context.Context, context.CancelFunc) {
+	if x.in.ProtoMajor > 1 || x.in.ContentLength >= 0 {
+		return x.in.Context(), func() {}
+	}
+
+	ctx, cancel := context.WithCancel(context.WithoutCancel(x.in.Context()))
+	context.AfterFunc(x.in.Context(), func() {
+		_ = wait.Sleep(ctx, x.proxy.closeGrace) // ends early with the request
+		cancel()
+	})
+
+	return ctx, cancel
 }
 
 // bufferBody reads as much of the body as the rule wants before a pod is picked, and gives it to out. A

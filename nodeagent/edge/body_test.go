@@ -87,6 +87,37 @@ func TestSlowUploadsOccupyNoWorker(t *testing.T) {
 	})
 }
 
+// uploadAndLeave sends a chunked body, and closes its side of the connection.
+func (f *fixture) uploadAndLeave(body string) http.Header {
+	const request = "PUT / HTTP/1.1\r\nHost: shop.test\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n"
+
+	c := f.open(fmt.Sprintf(request, len(body), body))
+	_ = c.(*net.TCPConn).CloseWrite()
+
+	return flatten(http.ReadResponse(bufio.NewReader(c), nil))
+}
+
+func TestChunkedUploadOutlastsItsClient(t *testing.T) {
+	p := newProxy(Config{})
+	p.closeGrace = 2 * testkit.Timeout
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", newSynchronousPod())
+	f.check("the upload", f.uploadAndLeave(large[:100_000]), "200 | Body: "+large[:100_000])
+}
+
+func TestChunkedUploadEndsAfterItsGrace(t *testing.T) {
+	p := newProxy(Config{})
+	p.closeGrace = time.Millisecond
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		hang(w, r)
+	})
+	f.check("the upload", f.uploadAndLeave("a"), "499")
+}
+
 func TestOnlyPossibleStreamsEndTheBufferWithAPause(t *testing.T) {
 	p := newProxy(Config{})
 	p.streamPause = time.Millisecond

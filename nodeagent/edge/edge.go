@@ -116,6 +116,7 @@ type Proxy struct {
 	encoders       *limit.Shares[string] // of compressed responses, by namespace
 	mirrorTimeout  time.Duration         // for a mirror to take a copy and answer it
 	streamPause    time.Duration         // after which a silent body of unknown length counts as a stream
+	closeGrace     time.Duration         // for a pod to take a chunked upload whose client has left
 	readAheadDelay time.Duration         // for a client to take a response, before it is buffered
 
 	holdTimeout time.Duration // for a sleeping app to get a pod
@@ -161,6 +162,7 @@ func New(config Config) *Proxy {
 		encoders:       limit.NewShares[string](tenth/16 + 1),
 		mirrorTimeout:  10 * time.Second,
 		streamPause:    5 * time.Second,
+		closeGrace:     5 * time.Second,
 		readAheadDelay: time.Second,
 		holdTimeout:    defaultHold,
 		held:           wait.NewSignal(),

@@ -49,7 +49,10 @@ func (x *exchange) forward() *failure {
 		return errAccessDenied // before its body takes a buffer
 	}
 
-	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
+	ctx, cancel := x.outlastUploader()
+	defer cancel()
+
+	ctx, stopTimeout := withTimeout(ctx, x.rule.timeout)
 	defer stopTimeout()
 
 	hasCompressedCopy := x.restoreTags()
