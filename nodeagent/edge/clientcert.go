@@ -9,7 +9,6 @@ import (
 	"encoding/pem"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/net/http/httpguts"
@@ -93,9 +92,6 @@ func (x *exchange) passClientCertificate() *failure {
 	if policy.pool == nil {
 		return errTrustMissing
 	}
-
-	// Programs that come from ingress-nginx trust these.
-	removeHeadersFunc(x.in.Header, func(name string) bool { return strings.HasPrefix(name, "Ssl-Client-") })
 
 	switch certificates := api.Deref(x.in.TLS).PeerCertificates; {
 	case len(certificates) > 0:

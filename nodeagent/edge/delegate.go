@@ -72,10 +72,14 @@ func (x *exchange) delegate() *failure {
 // restrictDelegate removes the headers of a delegated response that would affect the whole host, and applies the
 // rule that has delegated the request.
 func (x *exchange) restrictDelegate(header http.Header) {
+	removeHostHeaders(header)
+	x.setHostHeaders(header)
+	x.applyResponseSettings(x.delegator.rule)
+}
+
+// removeHostHeaders removes the headers of a response that browsers apply to all paths of its host.
+func removeHostHeaders(header http.Header) {
 	for _, name := range []string{"Service-Worker-Allowed", "Strict-Transport-Security", "Clear-Site-Data", "Alt-Svc"} {
 		delete(header, name)
 	}
-
-	x.setHostHeaders(header)
-	x.applyResponseSettings(x.delegator.rule)
 }

@@ -145,7 +145,7 @@ func New(config Config) *Proxy {
 		metrics:        newMetrics(config.Metrics),
 		traffic:        series.NewCounter(),
 		buckets:        limit.NewBuckets(),
-		passwords:      basicauth.NewChecker(max(1, runtime.GOMAXPROCS(0)/4)),
+		passwords:      basicauth.NewChecker(max(1, runtime.GOMAXPROCS(0)/4), tenth),
 		authTimeout:    defaultAuthTimeout,
 		nodes:          upstream.NewNodes(config.Log),
 		connections:    limit.NewShares[netip.Addr](connectionTenths * tenth),

@@ -80,7 +80,7 @@ var (
 	errPathTooLong = &failure{
 		status:  http.StatusRequestURITooLong,
 		reason:  "path_too_long",
-		message: "The path is too long for the patterns of the route.",
+		message: "The path is too long for the rules of the route.",
 	}
 	errMisdirected = &failure{
 		status:  http.StatusMisdirectedRequest,

@@ -20,7 +20,7 @@ func (x *exchange) followRoute() error {
 	}
 
 	next := current.routes[x.route.objectName]
-	if next == nil || !x.route.hasSameProtections(next) {
+	if next == nil || !x.route.hasSameProtections(next) || x.hasNewIdentityHeader(current, next) {
 		return errRouteChanged
 	}
 
@@ -35,16 +35,21 @@ func (x *exchange) followRoute() error {
 	return nil
 }
 
-// hasSameProtections reports whether a route differs from r only in its services and their ports, and needs no
-// further identity header removed. Any other setting counts as a protection, so that a new one cannot be forgotten.
+// hasSameProtections reports whether a route differs from r only in its services and their ports. Any other
+// setting counts as a protection, so that a new one cannot be forgotten.
 func (r *route) hasSameProtections(next *route) bool {
-	for name := range next.identity {
-		if !r.identity[name] {
-			return false
+	return reflect.DeepEqual(omitServices(r.source.Effective), omitServices(next.source.Effective))
+}
+
+// hasNewIdentityHeader reports whether next would remove a header that the route of the request has let pass.
+func (x *exchange) hasNewIdentityHeader(current *table, next *route) bool {
+	for header := range current.identity {
+		if current.isIdentityHeader(next, header.name) && !x.table.isIdentityHeader(x.route, header.name) {
+			return true
 		}
 	}
 
-	return reflect.DeepEqual(omitServices(r.source.Effective), omitServices(next.source.Effective))
+	return false
 }
 
 // omitServices returns a spec whose rules have neither services nor ports.

@@ -154,7 +154,7 @@ func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) 
 		return nil, err
 	}
 
-	req.Host = x.in.Host
+	req.Host = x.formatHost()
 	req.Header = x.in.Header.Clone()
 
 	removeHeadersFunc(req.Header, func(name string) bool {
@@ -168,6 +168,7 @@ func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) 
 
 	req.Header["Authorization"] = x.login.credentials
 	req.Header["User-Agent"] = x.in.Header["User-Agent"] // or net/http would add its own
+	req.Header.Set("X-Forwarded-Host", req.Host)         // many load balancers pass on that of the client
 	req.Header.Set("X-Forwarded-Method", x.in.Method)
 	req.Header.Set("X-Forwarded-Uri", x.url.RequestURI())
 	req.Header.Set("X-Original-Method", x.in.Method)
@@ -177,8 +178,12 @@ func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) 
 	return req, nil
 }
 
+// formatHost returns the host that has selected the route, with its port. An auth service may have no rule for
+// another spelling, such as SHOP.example.com.
+func (x *exchange) formatHost() string { return strings.TrimSuffix(x.host+":"+x.port, ":") }
+
 // formatURL returns the URL that the client has requested.
-func (x *exchange) formatURL() string { return x.scheme + "://" + x.in.Host + x.url.RequestURI() }
+func (x *exchange) formatURL() string { return x.scheme + "://" + x.formatHost() + x.url.RequestURI() }
 
 // copyIdentity gives the pod the headers of the auth service that the rule lists.
 func (x *exchange) copyIdentity(from http.Header) {

@@ -3,69 +3,85 @@
 package edge
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// headerSet has names of headers as foldHeaderName returns them.
-type headerSet map[string]bool
+// A pod cannot see which rule has admitted a request. So the headers in auth.headers of a rule are removed in all
+// rules of its route, and in all other routes to the same apps.
 
-// assignIdentityHeaders tells each route which headers its pods take for the result of a login: those in
-// auth.headers of any of its rules, and those of other routes to the same services. A pod cannot see which rule
-// has admitted a request.
-func (t *table) assignIdentityHeaders() {
-	byService := map[objectName]headerSet{}
+// identityIndex has the apps that take a header for the result of a login. The key is their namespace, and the
+// header as foldHeaderName returns it. Sets of headers for each route would grow with the square of a team's rules,
+// and delay the updates of all routes.
+type identityIndex map[objectName]map[string]bool
+
+// indexIdentityHeaders sets identity of the table, and identity and apps of its routes.
+func (t *table) indexIdentityHeaders(services []*api.Service) {
+	appOf := make(map[objectName]string, len(services))
+	for _, s := range services {
+		appOf[objectName{s.Meta.Namespace, s.Meta.Name}] = s.Effective.App
+	}
+
+	t.identity = identityIndex{}
+
 	for _, r := range t.routes {
 		r.identity = nil
+		r.apps = nil
 
 		for _, rule := range r.rules {
+			var apps []string
+			for _, s := range slices.Concat(rule.services, rule.mirrors) {
+				apps = append(apps, cmp.Or(appOf[s.backend.service], s.backend.outside))
+			}
+
+			r.apps = append(r.apps, apps...)
+
 			for _, name := range api.Deref(rule.Auth).Headers {
 				name = foldHeaderName(name)
-				r.identity = r.identity.with(name)
+				r.identity = addToSet(r.identity, name)
 
-				if name == "Authorization" {
-					continue // pods verify it, and clients of other routes need it
-				}
-
-				for _, s := range slices.Concat(rule.services, rule.mirrors) {
-					byService[s.backend.service] = byService[s.backend.service].with(name)
+				if name != "Authorization" { // pods verify it, and clients of other routes need it
+					key := objectName{r.namespace, name}
+					t.identity[key] = addToSet(t.identity[key], apps...)
 				}
 			}
 		}
-	}
 
-	if len(byService) == 0 {
-		return
-	}
-
-	for _, r := range t.routes {
-		for _, rule := range r.rules {
-			for _, s := range slices.Concat(rule.services, rule.mirrors) {
-				for name := range byService[s.backend.service] {
-					r.identity = r.identity.with(name)
-				}
-			}
-		}
+		slices.Sort(r.apps)
+		r.apps = slices.Compact(r.apps)
 	}
 }
 
-// with adds a name to the set, which may be nil, and returns the set.
-func (s headerSet) with(name string) headerSet {
-	if s == nil {
-		s = headerSet{}
+// addToSet adds names to a set, which may be nil, and returns the set.
+func addToSet(set map[string]bool, names ...string) map[string]bool {
+	if set == nil {
+		set = map[string]bool{}
 	}
 
-	s[name] = true
+	for _, name := range names {
+		set[name] = true
+	}
 
-	return s
+	return set
 }
 
 // removeIdentityHeaders removes the headers with which a client could pose as a user, in all their spellings.
 func (x *exchange) removeIdentityHeaders() {
 	x.login.credentials = x.in.Header["Authorization"]
 
-	if len(x.route.identity) > 0 {
-		removeHeadersFunc(x.in.Header, func(name string) bool { return x.route.identity[name] })
+	if len(x.route.identity) == 0 && len(x.table.identity) == 0 {
+		return
 	}
+
+	removeHeadersFunc(x.in.Header, func(name string) bool { return x.table.isIdentityHeader(x.route, name) })
+}
+
+// isIdentityHeader reports whether pods of a route take a header with a folded name for the result of a login.
+func (t *table) isIdentityHeader(r *route, name string) bool {
+	apps := t.identity[objectName{r.namespace, name}]
+	isTrusting := func(app string) bool { return app != "" && apps[app] }
+
+	return r.identity[name] || (apps != nil && slices.ContainsFunc(r.apps, isTrusting))
 }

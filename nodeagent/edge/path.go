@@ -8,6 +8,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Servers disagree about what //, %2F, %5C, %2E and ; mean in a path. For some they are part of a file name, so the
@@ -16,6 +19,8 @@ import (
 
 const (
 	maxReadings = 32
+	// maxReadingBytes limits the bytes of all readings of a path. Any client can make the edge compute them.
+	maxReadingBytes = 32 << 10
 	// maxPatternInput limits the bytes of all readings of a path that are compared with patterns.
 	maxPatternInput = 8 << 10
 )
@@ -55,6 +60,8 @@ func (x *exchange) matchPath() *failure {
 	switch {
 	case len(readings) > maxReadings:
 		return errAmbiguousPath
+	case len(readings) > 1 && len(readings)*len(x.url.EscapedPath()) > maxReadingBytes:
+		return errPathTooLong
 	case x.route.hasPatterns && len(readings)*len(readings[0]) > maxPatternInput:
 		return errPathTooLong
 	}
@@ -70,13 +77,62 @@ func (x *exchange) matchPath() *failure {
 		return errNoRule
 	}
 
-	if selected.escapesNewPath(&x.url) {
+	if selected.escapesNewPath(&x.url) || x.missesProtection(selected, readings) {
+		return errAmbiguousPath
+	}
+
+	// An auth service has rules of its own, for which /public/%2e%2e/admin would be public.
+	if selected.authService != (backendKey{}) && hasDotSegment(x.url.Path) {
 		return errAmbiguousPath
 	}
 
 	x.rule = selected
 
 	return nil
+}
+
+// missesProtection reports whether a rule with more protections would apply if the letter case and a slash at the end
+// did not count. Express and ASP.NET serve /admin for /ADMIN/.
+func (x *exchange) missesProtection(selected *rule, readings []string) bool {
+	for _, r := range x.route.rules {
+		if r == selected {
+			break
+		}
+
+		if r.folded == nil {
+			continue
+		}
+
+		matches := func(path string) bool {
+			path = foldCase(path)
+			return r.folded.Matches(path) || r.folded.Matches(strings.TrimSuffix(path, "/"))
+		}
+		if slices.ContainsFunc(readings, matches) && r.matchesConditions(x) && r.isStricterThan(selected) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// compileFoldedMatcher returns the matcher of a rule for the results of foldCase.
+func compileFoldedMatcher(p api.RoutePath) *api.PathMatcher {
+	p.Path = foldCase(p.Path)
+	if p.Pattern != "" {
+		p.Pattern = "(?i)" + p.Pattern
+	}
+
+	return new(p.CompileMatcher())
+}
+
+// foldCase returns a path in lower case. It also converts letters such as ſ, whose upper case is S.
+func foldCase(path string) string {
+	return strings.Map(func(c rune) rune { return unicode.ToLower(unicode.ToUpper(c)) }, path)
+}
+
+// hasDotSegment reports whether any server reads . or .. in a decoded path.
+func hasDotSegment(path string) bool {
+	return strings.Contains(path, ".") && dotSegmentRE.MatchString(path)
 }
 
 func (x *exchange) findRule(path string) *rule {
@@ -122,12 +178,18 @@ var leniencies = []func(string) string{
 }
 
 // listReadings returns the decoded paths that servers can read into an encoded one, the strictest first. It
-// stops when there are more than maxReadings.
+// stops when they exceed maxReadings or maxReadingBytes.
 func listReadings(escaped string) []string {
+	limit := min(maxReadings, max(1, maxReadingBytes/len(escaped)))
+
 	readings := []string{escaped}
 	for _, apply := range leniencies {
 		for _, reading := range readings { // without those that this step adds
-			if next := apply(reading); len(readings) <= maxReadings && !slices.Contains(readings, next) {
+			if len(readings) > limit {
+				break
+			}
+
+			if next := apply(reading); !slices.Contains(readings, next) {
 				readings = append(readings, next)
 			}
 		}
@@ -141,20 +203,39 @@ func listReadings(escaped string) []string {
 }
 
 var (
-	parameterRE        = regexp.MustCompile(`;[^/]*`)
-	encodedParameterRE = regexp.MustCompile(`%3[Bb][^/]*`)
-	slashesRE          = regexp.MustCompile(`//+`)
 	// dotSegmentRE matches what any server reads as a dot segment in a decoded path.
 	dotSegmentRE = regexp.MustCompile(`[/\\]\.\.?([/\\;]|$)`)
 
 	keepEncodedSlashes = strings.NewReplacer("%2F", "%252F", "%2f", "%252F")
 )
 
-func removeParameters(path string) string { return parameterRE.ReplaceAllString(path, "") }
+func removeParameters(path string) string { return cutSegmentsAt(path, ";") }
+
 func removeEncodedParameters(path string) string {
-	return encodedParameterRE.ReplaceAllString(path, "")
+	return cutSegmentsAt(cutSegmentsAt(path, "%3B"), "%3b")
 }
-func mergeSlashes(path string) string { return slashesRE.ReplaceAllString(path, "/") }
+
+// cutSegmentsAt ends each segment of a path before its first separator.
+func cutSegmentsAt(path, separator string) string {
+	if !strings.Contains(path, separator) {
+		return path
+	}
+
+	segments := strings.Split(path, "/")
+	for i, segment := range segments {
+		segments[i], _, _ = strings.Cut(segment, separator)
+	}
+
+	return strings.Join(segments, "/")
+}
+
+func mergeSlashes(path string) string {
+	for strings.Contains(path, "//") {
+		path = strings.ReplaceAll(path, "//", "/")
+	}
+
+	return path
+}
 
 // removeDotSegments resolves the segments . and .. (RFC 3986, 5.2.4). Unlike path.Clean, it keeps empty ones.
 func removeDotSegments(path string) string {

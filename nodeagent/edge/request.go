@@ -118,7 +118,7 @@ func isReservedHeader(name string) bool {
 		return true
 	}
 
-	return strings.HasPrefix(name, "X-Forwarded-")
+	return strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, "Ssl-Client-") // of ingress-nginx
 }
 
 // sanitizeHeaders turns the client's headers into those for the pod.

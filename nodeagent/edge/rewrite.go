@@ -66,12 +66,12 @@ func (r *rule) escapesNewPath(u *url.URL) bool {
 
 	switch {
 	case to.Prefix != "":
-		return strings.Contains(u.Path, ".") && dotSegmentRE.MatchString(u.Path)
+		return hasDotSegment(u.Path)
 	case to.Path == "" || r.matcher.Pattern == nil:
 		return false
 	}
 
 	rewritten, err := url.PathUnescape(r.expandGroups(to.Path, u.EscapedPath()))
 
-	return err != nil || dotSegmentRE.MatchString(rewritten)
+	return err != nil || hasDotSegment(rewritten)
 }

@@ -8,6 +8,8 @@ import (
 	"hash/crc32"
 	"maps"
 	"math/rand/v2"
+	"net/http"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +27,7 @@ type rule struct {
 	key     string
 	prefix  string // the path without a slash at its end
 	matcher api.PathMatcher
+	folded  *api.PathMatcher // ignores the letter case; nil if the rule refuses no client
 
 	services, mirrors   []share
 	errorPage           backendKey // zero if the rule has none
@@ -113,7 +116,24 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		r.compileURL(route)
 	}
 
+	if r.isStricterThan(&rule{}) {
+		r.folded = compileFoldedMatcher(path)
+	}
+
 	return r
+}
+
+// isStricterThan reports whether r may refuse a client that the other rule serves.
+func (r *rule) isStricterThan(other *rule) bool {
+	switch {
+	case r.Auth.IsRequired() && !reflect.DeepEqual(r.Auth, other.Auth),
+		len(r.allow) > 0 && !slices.Equal(r.allow, other.allow),
+		len(r.deny) > 0 && !slices.Equal(r.deny, other.deny),
+		r.RateLimit != "" && r.RateLimit != other.RateLimit:
+		return true
+	}
+
+	return r.Respond != nil && *r.Respond.Status >= http.StatusBadRequest
 }
 
 // matchesConditions reports whether a request has the method, headers and query that the rule requires.

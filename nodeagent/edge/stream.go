@@ -27,6 +27,11 @@ func (x *exchange) Inform(status int, interim http.Header) {
 	removeHopHeaders(interim)
 	changeHeaders(interim, x.rule.ResponseHeaders)
 
+	if x.delegator != nil {
+		removeHostHeaders(interim)
+		changeHeaders(interim, x.delegator.rule.ResponseHeaders)
+	}
+
 	// With this key, the HTTP/2 server copies the headers. It may still read them after the client's reset.
 	interim["Content-Length"] = nil
 

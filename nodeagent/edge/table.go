@@ -28,6 +28,7 @@ type table struct {
 
 	delegated  map[delegation]hostIndex
 	sharedAuth map[objectName]*api.Service
+	identity   identityIndex
 
 	trustedProxies   proxies
 	hasProxyProtocol bool
@@ -50,8 +51,9 @@ type route struct {
 	source      *api.Route
 	rules       []*rule // by precedence
 	hasPatterns bool
-	isUnknown   bool      // it has a protection that this version does not know
-	identity    headerSet // headers that clients must not send
+	isUnknown   bool            // it has a protection that this version does not know
+	identity    map[string]bool // auth.headers of its rules, as foldHeaderName returns them
+	apps        []string        // behind its services and mirrors, and the servers of its urls
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust
@@ -101,11 +103,11 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		t.addRoute(r)
 
 		for _, rule := range r.rules {
-			t.addBackends(rule, previous)
+			t.addBackends(name.namespace, rule, previous)
 		}
 	}
 
-	t.assignIdentityHeaders()
+	t.indexIdentityHeaders(state.Services)
 
 	return t
 }
@@ -144,7 +146,7 @@ func (r *route) isOlderThan(other *route) bool {
 }
 
 // addBackends adds all backends that a rule uses, and keeps those of the previous table.
-func (t *table) addBackends(r *rule, previous *table) {
+func (t *table) addBackends(namespace string, r *rule, previous *table) {
 	add := func(key backendKey) {
 		if key == (backendKey{}) || t.backends[key] != nil {
 			return
@@ -159,7 +161,11 @@ func (t *table) addBackends(r *rule, previous *table) {
 	}
 
 	add(r.errorPage)
-	add(r.authService)
+
+	// A backend reports demand, and would keep the app of another team awake.
+	if t.canAsk(namespace, r.authService.service) {
+		add(r.authService)
+	}
 
 	for _, s := range slices.Concat(r.services, r.mirrors) {
 		add(s.backend)

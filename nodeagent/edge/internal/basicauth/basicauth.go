@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/subtle"
+	"errors"
 	"fmt"
 	"net/netip"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
 // Users are the accounts of one secret.
@@ -46,19 +48,37 @@ func (a *account) hasAccepted(digest [sha256.Size]byte) bool {
 	return accepted != nil && subtle.ConstantTimeCompare(accepted[:], digest[:]) == 1
 }
 
+// Percentages of the free places for waiting requests that one party can take.
+const (
+	clientShare    = 20
+	namespaceShare = 50
+)
+
+var errQueueFull = errors.New("too many logins wait already")
+
 // Checker checks the passwords of all routes.
 type Checker struct {
+	waitingClients    *limit.Shares[netip.Addr]
+	waitingNamespaces *limit.Shares[string]
+
 	clients, namespaces slots.Pool // one slot for each
 	workers             chan struct{}
 	compare             func(hash, password []byte) error
 }
 
-// NewChecker returns a Checker that computes at most the given number of hashes at a time.
-func NewChecker(workers int) *Checker {
-	return &Checker{workers: make(chan struct{}, workers), compare: bcrypt.CompareHashAndPassword}
+// NewChecker returns a Checker that computes at most the given number of hashes at a time, and lets at most
+// maxWaiting requests wait for one. Waiting requests hold slots of the edge that all routes need.
+func NewChecker(workers, maxWaiting int) *Checker {
+	return &Checker{
+		waitingClients:    limit.NewShares[netip.Addr](maxWaiting),
+		waitingNamespaces: limit.NewShares[string](maxWaiting),
+		workers:           make(chan struct{}, workers),
+		compare:           bcrypt.CompareHashAndPassword,
+	}
 }
 
-// Check reports whether a user has the password. It fails if ctx ends before it is the client's turn.
+// Check reports whether a user has the password. It fails if the queue is full, or ctx ends before it is the
+// client's turn.
 func (c *Checker) Check(
 	ctx context.Context, users *Users, user, password, namespace string, client netip.Addr,
 ) (bool, error) {
@@ -92,6 +112,20 @@ func (c *Checker) Check(
 
 // acquire waits for a worker. Callers must call release unless there is an error.
 func (c *Checker) acquire(ctx context.Context, namespace string, client netip.Addr) (release func(), _ error) {
+	hasPlace := c.waitingClients.Acquire(client, clientShare)
+	if !hasPlace {
+		return nil, errQueueFull
+	}
+
+	defer c.waitingClients.Release(client)
+
+	hasPlace = c.waitingNamespaces.Acquire(namespace, namespaceShare)
+	if !hasPlace {
+		return nil, errQueueFull
+	}
+
+	defer c.waitingNamespaces.Release(namespace)
+
 	releaseClient, err := c.clients.Acquire(ctx, namespace+"/"+client.String(), nil)
 	if err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 func newSlowChecker() (_ *Checker, hashes *atomic.Int64) {
 	hashes = new(atomic.Int64)
 
-	c := NewChecker(1)
+	c := NewChecker(1, 200)
 	c.compare = func(hash, password []byte) error {
 		hashes.Add(1)
 		time.Sleep(time.Second)
@@ -89,4 +89,38 @@ func TestFloodDelaysOtherNamespacesByOneHash(t *testing.T) {
 			t.Errorf("got %d hashes in the time of 10, want one at a time", got)
 		}
 	})
+}
+
+func TestFloodCannotMakeAllRequestsWait(t *testing.T) {
+	for name, c := range map[string]struct{ clients, want int }{"one client": {1, 40}, "many clients": {250, 100}} {
+		synctest.Test(t, func(t *testing.T) {
+			checker, _ := newSlowChecker()
+			users := NewUsers(map[string]string{"ann": "secret"})
+
+			var flood sync.WaitGroup
+			var open atomic.Int64
+
+			for i := range 250 {
+				open.Add(1)
+				flood.Go(func() {
+					defer open.Add(-1)
+
+					client := netip.AddrFrom4([4]byte{3: byte(i % c.clients)})
+					_, _ = checker.Check(t.Context(), users, "ann", "guess", "blog", client)
+				})
+				synctest.Wait()
+			}
+
+			if got := int(open.Load()) - 1; got != c.want {
+				t.Errorf("%s: got %d waiting requests, want %d", name, got, c.want)
+			}
+
+			isCorrect, err := checker.Check(t.Context(), users, "ann", "secret", "shop", netip.Addr{})
+			if !isCorrect {
+				t.Errorf("%s: got %v in another namespace, want a login", name, err)
+			}
+
+			flood.Wait()
+		})
+	}
 }
