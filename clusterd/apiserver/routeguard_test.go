@@ -104,6 +104,19 @@ func TestPlanOfForwardAuth(t *testing.T) {
 	})
 }
 
+func TestPlanWarnsOfVerifyWithoutTLS(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const route = `{"spec":{"hosts":["shop.test"],"service":"web","defaults":{"verify":{},"protocol":%q}}}`
+
+		for protocol, want := range map[string]bool{"": true, "h2c": true, "https": false} {
+			_, plan := call(s, system, "POST", "/v1/namespaces/default/routes/shop/plan", fmt.Sprintf(route, protocol))
+			if got := strings.Contains(plan, "verifies no certificate"); got != want {
+				t.Errorf("protocol %q: got the plan %s, want a warning: %v", protocol, plan, want)
+			}
+		}
+	})
+}
+
 func TestDelegatedRoutesClaimNoHost(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const owner = "/v1/namespaces/default/routes/shop"

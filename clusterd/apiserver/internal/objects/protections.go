@@ -1,6 +1,8 @@
 package objects
 
 import (
+	"strings"
+
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
@@ -44,6 +46,16 @@ func (h *Handler) planProtections(snap *state.Snapshot, o *state.Object, p *writ
 
 	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
 
+	if hasUnusedVerify(route.Effective) {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnUnprotected,
+			Path:    "spec.defaults.verify",
+			Summary: "The route verifies no certificate",
+			Message: `No rule uses TLS, so requests would reach the pods unencrypted. Set protocol = "https", ` +
+				"or remove verify.",
+		})
+	}
+
 	protections, err := h.observeProtections(snap, route)
 	if err != nil {
 		return err
@@ -68,4 +80,19 @@ func (h *Handler) planProtections(snap *state.Snapshot, o *state.Object, p *writ
 	}
 
 	return nil
+}
+
+// hasUnusedVerify reports whether the defaults of a route have verify, although none of its rules uses TLS.
+func hasUnusedVerify(spec api.RouteSpec) bool {
+	if api.Deref(spec.Defaults).Verify == nil {
+		return false
+	}
+
+	for _, rule := range spec.Rules() {
+		if rule.Protocol == api.ProtocolHTTPS || strings.HasPrefix(rule.URL, "https:") {
+			return false
+		}
+	}
+
+	return true
 }
