@@ -231,6 +231,10 @@ func (s *Server) podRoutes() []route {
 				query: []param{
 					{"timeout", "Maximum time to wait. Defaults to 2s."},
 					{"answered", "true: also wait until the pod has begun to answer all requests of edges."},
+					{
+						"pending",
+						"A node of the previous answer. It stays pending until it reports or dies. Repeatable.",
+					},
 				},
 			},
 		},

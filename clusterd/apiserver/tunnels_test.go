@@ -387,6 +387,37 @@ func TestWaitUntilAnswered(t *testing.T) {
 	})
 }
 
+func TestPendingRequestsOutliveAgentsAndServers(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"answered": nil, "unreported": nil}}
+		nodes := []string{"answered", "dead", "disconnected", "unreported"}
+
+		for _, name := range nodes {
+			node := makeNode(t, c, name, "1", "1Gi")
+			node.Status.Health.Verdict = api.VerdictReady
+
+			if name == "dead" {
+				node.Status.Health.Verdict = api.VerdictDead
+			}
+
+			must(client.Of(c, api.Nodes).PutPart(t.Context(), node, "health"))(t)
+		}
+
+		makePod(t, c, "busy", "10m", "16Mi")
+		call(s, state.Identity{Role: state.RoleNode, Name: "answered"}, "POST",
+			"/v1/nodes/answered/applied", `{"revision":1}`)
+
+		var got api.DrainedAnswer
+
+		query := map[string][]string{"answered": {"true"}, "pending": append(nodes, "deleted")}
+		err := c.Call(t.Context(), "GET", "/v1/namespaces/default/pods/busy/drained", query, nil, &got)
+
+		if want := []string{"disconnected", "unreported"}; err != nil || !slices.Equal(got.Pending, want) {
+			t.Errorf("got %+v (%v), want %v pending", got, err, want)
+		}
+	})
+}
+
 // TestWaitUntilDrained checks that the request returns as soon as the endpoints mark the pod as draining
 // and all connected nodes have applied them.
 func TestWaitUntilDrained(t *testing.T) {

@@ -46,12 +46,12 @@ func (c control) WaitDrained(ctx context.Context, p *api.Pod) (edges []string, e
 	return answer.Pending, err
 }
 
-func (c control) WaitAnswered(ctx context.Context, p *api.Pod) (edges []string, err error) {
+func (c control) WaitAnswered(ctx context.Context, p *api.Pod, previous []string) (edges []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	// The server's default timeout is short, so an edge whose node has died soon no longer counts.
-	answer, err := c.askDrained(ctx, p, url.Values{"answered": {"true"}})
+	answer, err := c.askDrained(ctx, p, url.Values{"answered": {"true"}, "pending": previous})
 
 	return answer.Pending, err
 }

@@ -26,8 +26,9 @@ type API interface {
 	// WaitDrained returns once no proxy sends new connections to the pod. It fails at the deadline of ctx.
 	// In both cases it returns the nodes whose edges have requests that the pod has not begun to answer.
 	WaitDrained(ctx context.Context, p *api.Pod) (edges []string, err error)
-	// WaitAnswered returns those nodes as soon as there are none, or after a few seconds.
-	WaitAnswered(ctx context.Context, p *api.Pod) (edges []string, err error)
+	// WaitAnswered returns those nodes as soon as there are none, or after a few seconds. A node of the
+	// previous result stays while its agent or the server restarts.
+	WaitAnswered(ctx context.Context, p *api.Pod, previous []string) (edges []string, err error)
 	// FetchIdentity returns new tokens for the identities of a pod.
 	FetchIdentity(ctx context.Context, p *api.Pod) (api.PodIdentity, error)
 	// Record reports an event. Events may be lost.

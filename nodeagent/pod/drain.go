@@ -59,15 +59,19 @@ func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []st
 	defer cancel()
 
 	for len(edges) > 0 && limited.Err() == nil {
-		current, err := w.cfg.API.WaitAnswered(limited, pod)
+		previous := edges
+		w.enqueue(func() { w.observed.Drain.Edges = previous })
+
+		current, err := w.cfg.API.WaitAnswered(limited, pod, previous)
 		if err != nil {
 			_ = wait.Sleep(limited, answeredRetry) // the loop ends with the context
 			continue
 		}
 
 		edges = current
-		w.enqueue(func() { w.observed.Drain.Edges = current })
 	}
+
+	w.enqueue(func() { w.observed.Drain.Edges = nil })
 
 	if len(edges) > 0 && ctx.Err() == nil {
 		w.log.Warn("requests are not answered within stop.grace_period; stopping the pod anyway", "edges", edges)

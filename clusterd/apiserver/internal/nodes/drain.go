@@ -79,6 +79,19 @@ func (p *proxyReports) checkDrained(
 	return answer, p.changed
 }
 
+// listUnreported returns the nodes whose agent has not reported to this server, or is not connected now. Their
+// edges outlive agents and servers, so their requests count as pending until the node is dead.
+func (m *Manager) listUnreported(snap *state.Snapshot, nodes []string) []string {
+	connected := m.Connected()
+
+	return slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
+		hasReported := slices.Contains(connected, name) && m.AppliedRevision(name) > 0
+		node, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
+
+		return hasReported || err != nil || node == nil || !mayServe(node.Status.Health)
+	})
+}
+
 // ServeApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
 func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error {
 	node := r.PathValue("name")
@@ -124,6 +137,7 @@ func parseTimeout(r *httpapi.Request) (time.Duration, error) {
 
 // ServeDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
 // pod, or after the timeout. With answered=true, it also waits until no edge has pending requests for the pod.
+// The parameter pending repeats the nodes of the previous answer, which may have been that of another server.
 func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error {
 	timeout, err := parseTimeout(r)
 	if err != nil {
@@ -154,6 +168,7 @@ func (m *Manager) waitUntilDrained(
 	defer timer.Stop()
 
 	waitsForRequests := r.URL.Query().Get("answered") == "true"
+	wasPending := slices.Compact(slices.Sorted(slices.Values(r.URL.Query()["pending"])))
 
 	removedAt := int64(0) // revision of the endpoints without the pod
 	for {
@@ -171,9 +186,11 @@ func (m *Manager) waitUntilDrained(
 
 		var proxiesChanged <-chan struct{}
 		if removedAt != 0 {
+			unreported := m.listUnreported(snap, wasPending) // first, or a report could fall between the two
 			answer, proxiesChanged = m.applied.checkDrained(m.Connected(), pod.Meta.UID, removedAt)
+			answer.Pending = slices.Compact(slices.Sorted(slices.Values(append(unreported, answer.Pending...))))
 
-			isHeld := waitsForRequests && answer.Pending != nil
+			isHeld := waitsForRequests && len(answer.Pending) > 0
 			if answer.Drained && !isHeld {
 				return answer, nil
 			}
