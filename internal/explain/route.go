@@ -18,6 +18,7 @@ type RouteState struct {
 	Pods        []*api.Pod              // of the services without endpoints
 	Protections Protections
 	Edges       api.RouteEdges
+	Nodes       []*api.Node
 	Network     api.Network
 	Revoked     error // why the namespace could not claim the hosts again, or nil
 	Now         time.Time
@@ -50,6 +51,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	}
 
 	x.addEdges(s.Edges)
+	x.addEdgesWithoutAgent(s)
 
 	if sleeping := DescribeSleep(r, s.Services); sleeping != "" && x.State == api.StateHealthy {
 		x.Summary += "; " + sleeping
@@ -198,6 +200,23 @@ func (x *explanation) addEdges(edges api.RouteEdges) {
 	default:
 		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes",
 			"Start a node, or give one the labels in edge.nodes of clusterd_network."))
+	}
+}
+
+// addEdgesWithoutAgent warns of edges that get no changes. No apply waits for them, but they keep serving.
+func (x *explanation) addEdgesWithoutAgent(s RouteState) {
+	const fix = "Repair its nodeagent or its connection to the servers, or keep clients away from the node. " +
+		"Details: clusterd describe node "
+
+	for _, n := range s.Nodes {
+		if n.Status.Health.Verdict != api.VerdictAgentDown || !s.Network.Effective.IsEdge(n.Meta.Labels) {
+			continue
+		}
+
+		name := n.Meta.Name
+		message := "the agent of node " + name + " is down, so its edge may serve the route with previous " +
+			"rules, users and pods"
+		x.addWarning(newCause(api.Nodes.Ref("", name), api.EdgeUnreachable, message, fix+name))
 	}
 }
 

@@ -113,3 +113,20 @@ func TestRedirectLoops(t *testing.T) {
 		})
 	}
 }
+
+func TestRouteWarnsOfAnEdgeThatGetsNoChanges(t *testing.T) {
+	for verdict, want := range map[api.Verdict]string{
+		api.VerdictReady:     "",
+		api.VerdictDead:      "",
+		api.VerdictAgentDown: "may serve the route with previous rules",
+	} {
+		t.Run(string(verdict), func(t *testing.T) {
+			node := &api.Node{Meta: api.Meta{Name: "w2"}}
+			node.Status.Health.Verdict = verdict
+
+			route := &api.Route{Effective: api.RouteSpec{Hosts: []string{"shop.test"}}}
+			state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Nodes: []*api.Node{node}}
+			checkWarning(t, Route(route, state, noDependencies), want)
+		})
+	}
+}

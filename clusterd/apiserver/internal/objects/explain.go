@@ -170,6 +170,11 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		return observed, err
 	}
 
+	observed.Nodes, err = state.ViewAll(snap, api.Nodes)
+	if err != nil {
+		return observed, err
+	}
+
 	r.ReleaseSlots()
 	observed.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
 
