@@ -22,11 +22,9 @@ import (
 )
 
 const (
-	fixedPorts       = "routes answer on ports 80 and 443; other ports belong to services"
-	filtersPerRule   = "filters belong to a rule, not to one of its weighted services; use rules with when"
-	noGatewayObject  = "there is no Gateway object: routes have the hosts and certificates, and the network has the addresses"
-	plainToPods      = "pods get requests without TLS; encrypt of the network protects them between nodes"
-	noClientIdentity = "the edge does not ask for client certificates; a service with external = true lets the pods check them"
+	fixedPorts      = "routes answer on ports 80 and 443; other ports belong to services"
+	filtersPerRule  = "filters belong to a rule, not to one of its weighted services; use rules with when"
+	noGatewayObject = "there is no Gateway object: routes have the hosts and certificates, and the network has the addresses"
 )
 
 // gatewayFeatures has the features of the Kubernetes Gateway API for HTTP, by their names in
@@ -335,11 +333,29 @@ var gatewayFeatures = []struct {
 	{name: "GatewayAddressEmpty", unsupported: noGatewayObject},
 	{name: "GatewayInfrastructurePropagation", unsupported: noGatewayObject},
 	{name: "ListenerSet", unsupported: noGatewayObject},
-	{name: "GatewayFrontendClientCertificateValidation", unsupported: noClientIdentity},
-	{name: "GatewayFrontendClientCertificateValidationInsecureFallback", unsupported: noClientIdentity},
-	{name: "GatewayBackendClientCertificate", unsupported: plainToPods},
-	{name: "BackendTLSPolicy", unsupported: plainToPods},
-	{name: "BackendTLSPolicySANValidation", unsupported: plainToPods},
+	{
+		name: "GatewayFrontendClientCertificateValidation",
+		test: func(f *fixture) {
+			partners := newAuthority()
+			f.trust("shop", partners)
+			f.setRoute("shop", requiresClients)
+			f.expect("GET / -> none")
+			f.useCertificate(new(partners.issue("ann")))
+			f.expect("GET / -> 200")
+		},
+	},
+	{
+		name:        "GatewayFrontendClientCertificateValidationInsecureFallback",
+		unsupported: "a client certificate can be optional, but an invalid one is refused",
+	},
+	{name: "GatewayBackendClientCertificate", unsupported: "the edge shows no certificate to pods"},
+	{
+		name:      "BackendTLSPolicy",
+		paths:     `"/": {"protocol": "https", "verify": {"ca": "trust/ca.crt"}}`,
+		prepare:   useTLSPod,
+		exchanges: []string{"GET / -> 200 | Got-Name: web"},
+	},
+	{name: "BackendTLSPolicySANValidation", unsupported: "verify has one name, which is also the server name"},
 }
 
 func TestGatewayAPI(t *testing.T) {
@@ -379,6 +395,12 @@ func addBadPod(handler http.HandlerFunc) func(*fixture) {
 }
 
 func addWildcardRoute(f *fixture) { f.setRoute("all", `"hosts": ["*.test"], "service": "api"`) }
+
+func useTLSPod(f *fixture) {
+	inner := newAuthority()
+	f.trust("shop", inner)
+	f.setService("web", f.startTLSPod("web", inner.issue("web")))
+}
 
 // checkMirrors uses mirrors that never answer.
 func checkMirrors(f *fixture, services ...string) {
