@@ -23,7 +23,7 @@ const redacted = "(redacted)"
 var privateFields = []string{
 	"env", "command", "args", "exec", "pre_stop", "content", "triggers", // of apps, jobs and pods
 	"data", "binary_data", "hash", // of configs, secrets and tokens
-	"request_headers", "response_headers", "headers", "query", "challenges", // of routes
+	"request_headers", "response_headers", "headers", "query", "respond", "challenges", // of routes
 	"public_client_secret", // of logins
 	"old", "new",           // of changes
 }
@@ -33,7 +33,7 @@ var privateFields = []string{
 const outputField = "log"
 
 // urlFields may have secrets in their query.
-var urlFields = []string{"http", "path", "url"}
+var urlFields = []string{"http", "path", "url", "sign_in"}
 
 // textFields have text for people, which may quote private values.
 var textFields = []string{"message"}
