@@ -342,6 +342,7 @@ func TestLoadImage(t *testing.T) {
 func TestWaitUntilAnswered(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"w1": nil, "w2": nil}}
+
 		for _, node := range []string{"w1", "w2", "dead"} {
 			makeNode(t, c, node, "1", "1Gi")
 		}

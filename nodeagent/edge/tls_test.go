@@ -37,14 +37,15 @@ func (a authority) sign(template *x509.Certificate) authority {
 	template.NotAfter = time.Now().Add(time.Hour)
 	template.BasicConstraintsValid = true
 
-	if a.Leaf == nil {
-		a.Certificate = tls.Certificate{Leaf: template, PrivateKey: key}
+	signer := a.Certificate
+	if signer.Leaf == nil {
+		signer = tls.Certificate{Leaf: template, PrivateKey: key}
 	}
 
-	der := must(x509.CreateCertificate(rand.Reader, template, a.Leaf, key.Public(), a.PrivateKey))
+	der := must(x509.CreateCertificate(rand.Reader, template, signer.Leaf, key.Public(), signer.PrivateKey))
 
 	return authority{tls.Certificate{
-		Certificate: append([][]byte{der}, a.Certificate.Certificate...),
+		Certificate: append([][]byte{der}, signer.Certificate...),
 		PrivateKey:  key,
 		Leaf:        must(x509.ParseCertificate(der)),
 	}}

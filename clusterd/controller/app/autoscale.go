@@ -238,6 +238,7 @@ func (p *planner) dropUnplacedReplicas() {
 
 	exceedsQuota := api.Deref(p.app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
+
 	if lacksRoom && ro.HeldSince.IsZero() { // a canary that is held waits for no pod
 		st.Desired = max(ro.Placed, scale.MinAwake())
 	}

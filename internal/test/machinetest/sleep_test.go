@@ -159,6 +159,7 @@ func BenchmarkWake(b *testing.B) {
 		time.Sleep(time.Second)
 
 		began = time.Now()
+
 		if err := askEchoApp(node, "cold", http.MethodGet, ""); err != nil {
 			b.Fatal(err)
 		}

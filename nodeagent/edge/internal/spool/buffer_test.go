@@ -127,11 +127,11 @@ func TestOwnersGetAShareOfTheDisk(t *testing.T) {
 	}
 
 	b, _, err := fill(t, store, everything)
-	defer b.Close()
-
 	if err != nil {
 		t.Errorf("the disk was not returned: %v", err)
 	}
+
+	b.Close()
 }
 
 func TestMemoryAndFilesAreBounded(t *testing.T) {
