@@ -117,7 +117,7 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	w.write("cluster.tf", c.runCommand(t, "export hcl --import "+strings.Join(clusterScoped, " ")))
 	w.run(0, "fmt", "-check", "-diff")
 	// also the namespace, and the objects that were prepared in it
-	check(w, count+7, []string{"namespace.tf", "cluster.tf"})
+	check(w, count+8, []string{"namespace.tf", "cluster.tf"})
 	w.run(0, "apply", "-auto-approve")
 	w.run(0, "plan", "-detailed-exitcode")
 }

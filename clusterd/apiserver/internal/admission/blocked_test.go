@@ -32,6 +32,7 @@ var finalRejections = map[string]int{
 	"checkDerivedWrite":       1,
 	"checkNodePorts":          1, // the daemons of every machine listen on the same ports
 	"checkPool":               1,
+	"SetDelegator":            1,
 	"refuse":                  1, // of the network's own settings
 	"allocateIP":              1,
 	"AllocateSubnet":          1,
