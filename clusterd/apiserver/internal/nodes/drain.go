@@ -81,9 +81,7 @@ func (p *proxyReports) checkDrained(
 
 // listUnreported returns the nodes whose agent has not reported to this server, or is not connected now. Their
 // edges outlive agents and servers, so their requests count as pending until the node is dead.
-func (m *Manager) listUnreported(snap *state.Snapshot, nodes []string) []string {
-	connected := m.Connected()
-
+func (m *Manager) listUnreported(snap *state.Snapshot, nodes, connected []string) []string {
 	return slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
 		hasReported := slices.Contains(connected, name) && m.AppliedRevision(name) > 0
 		node, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
@@ -186,8 +184,9 @@ func (m *Manager) waitUntilDrained(
 
 		var proxiesChanged <-chan struct{}
 		if removedAt != 0 {
-			unreported := m.listUnreported(snap, wasPending) // first, or a report could fall between the two
-			answer, proxiesChanged = m.applied.checkDrained(m.Connected(), pod.Meta.UID, removedAt)
+			connected := m.Connected()
+			unreported := m.listUnreported(snap, wasPending, connected) // first, or a report could fall between the two
+			answer, proxiesChanged = m.applied.checkDrained(connected, pod.Meta.UID, removedAt)
 			answer.Pending = slices.Compact(slices.Sorted(slices.Values(append(unreported, answer.Pending...))))
 
 			isHeld := waitsForRequests && len(answer.Pending) > 0
