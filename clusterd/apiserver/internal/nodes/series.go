@@ -38,6 +38,8 @@ func (m *Manager) ServeSeries(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	r.ReleaseSlots()
+
 	sum, unreachable, err := m.sumSeries(r.Context(), snap, query)
 	if err != nil {
 		return err
