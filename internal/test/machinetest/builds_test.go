@@ -58,14 +58,8 @@ func TestTwoBuilds(t *testing.T) {
 		w.waitForWrites(t, 200)
 
 		c.bin = step.bin
-		for _, pid := range c.supervisors(t, step.node) {
-			// A graceful stop takes seconds, but a restart by the package does not wait for it.
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		c.waitForSupervisorExit(t, step.node)
+		// A graceful stop takes seconds, but a restart by the package does not wait for it.
+		endProcesses(t, syscall.SIGKILL, c.supervisors(t, step.node)...)
 		c.must(t, "dev", "up", "--name", c.name, "--nodes", "3", "--servers", "3")
 		c.waitForServers(t, 3)
 		c.waitForVersion(t, "node "+step.node, step.bin, func() string {

@@ -34,12 +34,7 @@ func TestLocalClusters(t *testing.T) {
 	a.must(t, "dev", "link", "w2", "up", "--name", a.name)
 	a.waitForVerdict(t, "w2", api.VerdictReady)
 
-	for _, pid := range processes(t, "nodeagent run ", "/side-a/w3") {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
-	}
-
+	endProcesses(t, syscall.SIGKILL, a.supervisors(t, "w3")...)
 	a.waitForOutput(t, "ended", "dev", "status", "--name", a.name)
 	a.must(t, "dev", "up", "--name", a.name, "--nodes", "3")
 

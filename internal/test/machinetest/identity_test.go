@@ -45,7 +45,7 @@ func TestRunbooksOfIdentity(t *testing.T) {
 		fmt.Sprintf("cp -a %[1]s/w1/identity %[1]s/w1/cluster.json %[1]s/w2; systemctl restart nodeagent", dir),
 	)
 	c.waitForOutput(t, string(api.ReasonMachineRefused), "events", "node/w1")
-	c.waitForSupervisorExit(t, "w2")
+	testkit.Eventually(t, "the clone has exited", func() bool { return len(c.supervisors(t, "w2")) == 0 })
 
 	if health := c.getHealth(t, "w1"); health.Verdict != api.VerdictReady {
 		t.Errorf("after the refusal, w1 is %+v, want ready", health)
@@ -173,11 +173,5 @@ func (m spareMachine) follow(t *testing.T, section string) {
 func (c *cluster) stopSupervisor(t *testing.T, node string) {
 	t.Helper()
 
-	for _, pid := range c.supervisors(t, node) {
-		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	c.waitForSupervisorExit(t, node)
+	endProcesses(t, syscall.SIGTERM, c.supervisors(t, node)...)
 }

@@ -143,9 +143,7 @@ func (c *cluster) kill(t *testing.T, rng *rand.Rand) string {
 	}
 
 	pid := kind.pids[rng.IntN(len(kind.pids))]
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Errorf("kill %s, process %d: %v", kind.name, pid, err)
-	}
+	endProcesses(t, syscall.SIGKILL, pid)
 
 	return fmt.Sprintf("%s, process %d", kind.name, pid)
 }

@@ -4,6 +4,7 @@ package machinetest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -250,6 +252,33 @@ func signal(t testing.TB, pid int, signal syscall.Signal) {
 	}
 }
 
+// endProcesses sends a signal to the processes that still run, and waits until all their threads have ended. Until
+// then `clusterd dev` starts no successor, although a process may have lost its command line already.
+func endProcesses(t testing.TB, signal syscall.Signal, pids ...int) {
+	t.Helper()
+
+	var ending []*detached.Process
+
+	for _, pid := range pids {
+		process, err := detached.Open(pid)
+		if errors.Is(err, detached.ErrExited) {
+			continue // it may exit because of another one
+		}
+
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		t.Cleanup(process.Release)
+		process.Signal(signal)
+		ending = append(ending, process)
+	}
+
+	for _, process := range ending {
+		testkit.Eventually(t, fmt.Sprintf("process %d has exited", process.PID), process.HasExited)
+	}
+}
+
 // pids returns the process ID of the main container and its restarts for each ready pod.
 func (c *cluster) pids(t testing.TB, app string) map[string][2]int {
 	out := map[string][2]int{}
@@ -290,9 +319,7 @@ func testAgentKilled(t *testing.T, c *cluster) {
 	}
 
 	for i, pid := range killed {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
+		endProcesses(t, syscall.SIGKILL, pid)
 
 		if i > 0 {
 			continue
@@ -312,10 +339,6 @@ func testAgentKilled(t *testing.T, c *cluster) {
 	}
 
 	time.Sleep(2 * time.Second) // time for requests without agents
-
-	for _, n := range c.nodes(t) {
-		c.waitForSupervisorExit(t, n.Meta.Name)
-	}
 
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	c.waitForReadyNodes(t)

@@ -56,13 +56,7 @@ func TestNetworks(t *testing.T) {
 	check("encryption", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
 
 	l := startLoad(c.nodeURLs(t, webPort)...)
-	for _, pid := range c.supervisors(t, "w1") {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	c.waitForSupervisorExit(t, "w1")
+	endProcesses(t, syscall.SIGKILL, c.supervisors(t, "w1")...)
 	c.must(t, "dev", "node", "start", "1", "--name", c.name)
 	testkit.Eventually(t, "the new agent answers", func() bool {
 		return !slices.ContainsFunc(c.pods(t, "web"), func(p *api.Pod) bool {

@@ -185,15 +185,6 @@ func (c *cluster) supervisors(t testing.TB, node string) []int {
 	return processes(t, "nodeagent run ", "/"+c.name+"/"+node+" ")
 }
 
-// waitForSupervisorExit waits until the supervisor of a node has exited. Until then `clusterd dev` starts no other.
-func (c *cluster) waitForSupervisorExit(t testing.TB, node string) {
-	t.Helper()
-
-	testkit.Eventually(t, "the supervisor of "+node+" has exited", func() bool {
-		return len(c.supervisors(t, node)) == 0
-	})
-}
-
 // killAgent kills a node's agent with SIGKILL.
 func (c *cluster) killAgent(t testing.TB, node string) {
 	t.Helper()

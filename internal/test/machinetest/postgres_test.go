@@ -3,7 +3,6 @@
 package machinetest
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -171,12 +170,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 			t.Fatal("found no process to kill")
 		}
 
-		for _, pid := range pids {
-			err := syscall.Kill(pid, syscall.SIGKILL)
-			if err != nil && !errors.Is(err, syscall.ESRCH) { // it may exit because of another one
-				t.Fatalf("kill %d: %v", pid, err)
-			}
-		}
+		endProcesses(t, syscall.SIGKILL, pids...)
 	}
 
 	pod := c.pods(t, "db")[0]
@@ -208,7 +202,6 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	}
 
 	kill(slices.Concat(supervisor, agent, containerd))
-	c.waitForSupervisorExit(t, pod.Spec.Node)
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	c.waitForRows(t, "agent and containerd killed", "one two")
 

@@ -222,8 +222,7 @@ func (s *shop) testUpgrade(t *testing.T, dir string) {
 	next := &cluster{bin: dir}
 	l := s.startLoad(t, s.w1)
 	s.replaceEdge(t, func(int) {
-		signal(t, s.supervisors(t, "w1")[0], syscall.SIGTERM)
-		s.waitForSupervisorExit(t, "w1")
+		endProcesses(t, syscall.SIGTERM, s.supervisors(t, "w1")...)
 		next.must(t, "dev", "node", "start", "w1", "--name", s.name)
 	})
 	l.mustBeClean(t, "upgrade of nodeagent")
