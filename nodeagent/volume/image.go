@@ -22,6 +22,8 @@ import (
 // and e2fsck requires lost+found, which it cannot create again in a full file system.
 const contentDir = "data"
 
+const mountFlags = unix.MS_NODEV | unix.MS_NOSUID | unix.MS_NOATIME
+
 // create creates a file with an empty file system of size bytes. commit gives the file its name
 // last, so an existing file is always complete. The flags are for mkfs.
 func create(image string, size int64, commit func(*atomicfile.File) error, flags ...string) error {
@@ -214,7 +216,7 @@ func mountImage(image, point string) error {
 	}
 	defer release()
 
-	if err := unix.Mount(device, point, "ext4", unix.MS_NODEV|unix.MS_NOSUID|unix.MS_NOATIME, ""); err != nil {
+	if err := unix.Mount(device, point, "ext4", mountFlags, ""); err != nil {
 		return fmt.Errorf("mount %s: %w", device, err)
 	}
 

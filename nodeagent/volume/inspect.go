@@ -42,7 +42,8 @@ func (s *Store) Inspect(uid string) (State, error) {
 
 	image := s.image(uid)
 	point := s.point(uid)
-	st := State{Label: s.readLabel(uid), Path: image, IsMounted: mounts.IsPoint(point)}
+	isOnlyCopied := s.copyState(uid).open > 0 && !s.isClaimed(uid)
+	st := State{Label: s.readLabel(uid), Path: image, IsMounted: mounts.IsPoint(point) && !isOnlyCopied}
 
 	file, err := os.Stat(image)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -22,7 +22,7 @@ type State struct {
 	Label     Label  // zero if it is missing or unreadable
 	Path      string // of the data, for messages
 	Exists    bool
-	IsMounted bool
+	IsMounted bool   // for pods; a mount for a copy alone does not count
 	Size      int64  // of the file system in bytes; 0 if it is unreadable
 	Damage    string // what is wrong with the file system, and how to repair it
 

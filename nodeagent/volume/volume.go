@@ -31,6 +31,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sys/unix"
@@ -57,6 +58,10 @@ type Store struct {
 	locks sync.Map
 	// failedRepairs has a failedRepair for each volume that e2fsck could not repair, by UID.
 	failedRepairs sync.Map
+
+	copies     sync.Map     // a *copyState for each volume, by UID
+	faults     atomic.Int32 // copies in a row that failed their checks
+	trackersMu sync.Mutex   // for mounting the file system of trackers
 }
 
 // Open creates the directories and adopts existing mounts.
@@ -70,6 +75,10 @@ func Open(cfg Config) (*Store, error) {
 		if err := os.MkdirAll(dir, 0o700); err != nil { // the files of pods are not for the users of the node
 			return nil, fmt.Errorf("create the directories for volumes: %w", err)
 		}
+	}
+
+	if err := s.undoCopies(); err != nil {
+		return nil, fmt.Errorf("clean up after copies of volumes: %w", err)
 	}
 
 	return s, nil
@@ -133,22 +142,37 @@ func (s *Store) mountVolume(dir, uid string) (string, error) {
 		return "", err
 	}
 
-	point := s.point(uid)
-	if !mounts.IsPoint(point) {
-		if err := s.checkImage(uid); err != nil {
-			return "", err
-		}
-
-		if err := s.repairVolume(uid); err != nil {
-			return "", err
-		}
-
-		if err := mountImage(s.image(uid), point); err != nil {
-			return "", err
-		}
+	if err := s.mountChecked(uid); err != nil {
+		return "", err
 	}
 
-	return findContent(point)
+	return findContent(s.point(uid))
+}
+
+// mountChecked checks the file system of a volume and mounts it, unless it is mounted. The caller has locked the
+// volume.
+func (s *Store) mountChecked(uid string) error {
+	state := s.copyState(uid)
+
+	switch {
+	case state.isSealed:
+		return errors.New("is read-only, because it moves to another node")
+	case mounts.IsPoint(s.point(uid)):
+		return nil
+	}
+
+	s.releaseStaleDevice(uid)
+	defer state.releaseDevice() // the mount keeps it
+
+	if err := s.checkImage(uid); err != nil {
+		return err
+	}
+
+	if err := s.repairVolume(uid); err != nil {
+		return err
+	}
+
+	return mountImage(s.image(uid), s.point(uid))
 }
 
 // Create creates an empty volume of size bytes durably. It never replaces one.
@@ -191,7 +215,7 @@ func checkUID(uid string) error {
 
 // Resize grows the file system of a volume to its declared size, and allocates blocks that its file has
 // lost. It returns the actual size, or 0 if the volume is not on this node. A file system that cannot
-// grow while it is mounted grows once no pod uses it.
+// grow while it is mounted grows once no pod uses it, and one that is being copied after that.
 func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error) {
 	uid := api.VolumeDataID(v)
 	if err := checkUID(uid); err != nil {
@@ -203,6 +227,8 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 	image := s.image(uid)
 	point := s.point(uid)
 	want := v.Effective.Size.Bytes()
+
+	s.releaseStaleDevice(uid)
 
 	if err := s.checkImage(uid); err != nil {
 		return 0, err
@@ -217,7 +243,7 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 		return 0, err
 	}
 
-	if want <= before {
+	if want <= before || s.copyState(uid).open > 0 {
 		return before, fillHoles(image)
 	}
 
@@ -245,7 +271,11 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 
 	defer s.lock(uid)()
 
-	if err := unmountImage(s.point(uid), 0); err != nil {
+	if s.copyState(uid).open > 0 {
+		return fmt.Errorf("volume %s is still being copied", uid)
+	}
+
+	if err := errors.Join(unmountImage(s.point(uid), 0), s.removeShadow(uid)); err != nil {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
@@ -409,13 +439,19 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 func (s *Store) unmountUnused(uid string) {
 	defer s.lock(uid)()
 
-	if claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claimPrefix+uid)); len(claims) > 0 {
+	if s.isClaimed(uid) || s.copyState(uid).open > 0 {
 		return
 	}
 
-	if err := unmountImage(s.point(uid), 0); err != nil {
+	if err := s.unmountKeepingMarks(uid); err != nil {
 		s.log.Debug("unused volume not unmounted", "uid", uid, "error", err)
 	}
+}
+
+// isClaimed reports whether a pod uses a volume.
+func (s *Store) isClaimed(uid string) bool {
+	claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claimPrefix+uid))
+	return len(claims) > 0
 }
 
 // List returns the UIDs of the pods that have mounts or scratch space.

@@ -1,0 +1,352 @@
+//go:build linux
+
+// Package blockcopy makes a second file equal to the image of a mounted file system at one point in time.
+//
+// Rounds copy what has changed while the file system is in use. A last round runs while it is frozen or
+// read-only, and ends with an audit. Only after that is the target a copy. After any error, the next round
+// compares everything.
+package blockcopy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
+)
+
+// Target is a file with the size of the source.
+type Target interface {
+	// Compare returns the offsets of the chunks that differ from those of the source, in ascending order.
+	Compare(ctx context.Context, source Extent) ([]int64, error)
+	// Write writes whole chunks, at most MaxData bytes. It must not keep data.
+	Write(ctx context.Context, offset int64, data []byte) error
+	// Sync makes all writes durable.
+	Sync(ctx context.Context) error
+}
+
+// Source is a file system on a loop device.
+type Source struct {
+	Image   *os.File // of the device; it must not grow during the copy
+	Device  changes.Device
+	Point   string           // mount point
+	Tracker *changes.Tracker // without one, each round compares everything
+}
+
+// Fault is a failed check of a copy.
+type Fault struct {
+	// IsUnmarked is set if a scrub has found chunks that differed without a mark. Earlier copies in the same
+	// target may then have been wrong.
+	IsUnmarked bool
+	Cause      error
+}
+
+func (f *Fault) Error() string { return "the copy failed its check: " + f.Cause.Error() }
+
+// Round is the result of one pass.
+type Round struct {
+	Bytes  int64 // written to the target
+	Took   time.Duration
+	IsFull bool // everything was compared
+}
+
+// Copier copies one source to one target. It is not safe for concurrent use.
+type Copier struct {
+	// Progress is called with the bytes that the current pass has handled, and those that it has to. It may be nil.
+	Progress func(done, total int64)
+
+	source Source
+	image  reader
+	size   int64
+	target Target
+
+	isPrimed  bool           // the target lacks only the chunks that are marked or unsettled
+	unsettled []int64        // chunks that were read while a write to them may have been in flight
+	suspects  map[int64]bool // chunks that differed in a scrub, and have had no mark since
+	written   int64          // bytes
+}
+
+// New returns a Copier. isPrimed says that the target lacks only the chunks that the tracker has marked.
+func New(source Source, target Target, isPrimed bool) (*Copier, error) {
+	info, err := source.Image.Stat()
+	if err != nil {
+		return nil, err
+	}
+
+	return &Copier{
+		source:   source,
+		image:    newReader(source.Image),
+		size:     info.Size(),
+		target:   target,
+		isPrimed: isPrimed,
+		suspects: map[int64]bool{},
+	}, nil
+}
+
+// Size returns the size of the source in bytes.
+func (c *Copier) Size() int64 { return c.size }
+
+// Written returns the bytes that were written to the target.
+func (c *Copier) Written() int64 { return c.written }
+
+// IsTracked reports whether rounds copy only what has changed. Otherwise the last one compares everything.
+func (c *Copier) IsTracked() bool { return c.source.Tracker != nil }
+
+// Round copies what has changed while the file system is in use, and syncs the target.
+func (c *Copier) Round(ctx context.Context) (round Round, err error) {
+	defer c.voidOnError(&err)
+
+	startedAt := time.Now()
+	before := c.written
+	round.IsFull = !c.isPrimed || !c.IsTracked()
+
+	if err := c.flush(); err != nil {
+		return round, err
+	}
+
+	if round.IsFull {
+		err = c.prime(ctx)
+	} else {
+		err = c.copyMarked(ctx)
+	}
+
+	if err == nil {
+		err = c.target.Sync(ctx)
+	}
+
+	round.Bytes = c.written - before
+	round.Took = time.Since(startedAt)
+
+	return round, err
+}
+
+// Scrub compares everything while the file system is in use. A chunk that differs, and has no mark by the last
+// round, is a Fault then.
+func (c *Copier) Scrub(ctx context.Context) (err error) {
+	defer c.voidOnError(&err)
+
+	if !c.isPrimed || !c.IsTracked() {
+		return c.prime(ctx)
+	}
+
+	return c.compareAll(ctx, func(offset int64) { c.suspects[offset] = true })
+}
+
+// FinishFrozen runs the last round while the file system is frozen, for at most limit. It returns how long writes
+// had to wait. The errors include ErrFreezeLimit and *Fault.
+func (c *Copier) FinishFrozen(ctx context.Context, limit time.Duration) (frozen time.Duration, err error) {
+	defer c.voidOnError(&err)
+
+	if err := c.flush(); err != nil {
+		return 0, err
+	}
+
+	if frozen, err = runFrozen(ctx, c.source.Point, limit, c.copyIdle); err != nil {
+		return frozen, err
+	}
+
+	return frozen, c.target.Sync(ctx)
+}
+
+// FinishIdle runs the last round for a file system that nothing can write to. The errors include *Fault.
+func (c *Copier) FinishIdle(ctx context.Context) (err error) {
+	defer c.voidOnError(&err)
+
+	if err := c.copyIdle(ctx); err != nil {
+		return err
+	}
+
+	return c.target.Sync(ctx)
+}
+
+// voidOnError forgets what is known of the target, if a step has failed.
+func (c *Copier) voidOnError(err *error) {
+	if *err != nil {
+		c.isPrimed = false
+	}
+}
+
+// flush writes the cached changes of the file system to its image.
+func (c *Copier) flush() error {
+	if err := control(c.source.Point, unix.Syncfs); err != nil {
+		return fmt.Errorf("flush the file system: %w", err)
+	}
+
+	return nil
+}
+
+// prime starts tracking anew, and compares everything.
+func (c *Copier) prime(ctx context.Context) error {
+	c.unsettled = nil
+	clear(c.suspects)
+
+	if c.IsTracked() {
+		reset := func(context.Context) error { return c.source.Tracker.Reset() }
+		if _, err := runFrozen(ctx, c.source.Point, DefaultFreezeLimit, reset); err != nil {
+			return err
+		}
+	}
+
+	c.isPrimed = true
+
+	return c.compareAll(ctx, func(int64) {})
+}
+
+// copyIdle copies the rest, and checks that nothing was missed.
+func (c *Copier) copyIdle(ctx context.Context) error {
+	before, err := c.source.Device.CountWritten()
+	if err != nil {
+		return err
+	}
+
+	if c.isPrimed && c.IsTracked() {
+		err = c.copyAudited(ctx)
+	} else {
+		err = c.compareAll(ctx, func(int64) {})
+	}
+
+	if err != nil {
+		return err
+	}
+
+	after, err := c.source.Device.CountWritten()
+	if err == nil && after != before {
+		return &Fault{Cause: fmt.Errorf("%d sectors were written during the last round", after-before)}
+	}
+
+	return err
+}
+
+// copyAudited copies the marked chunks of an idle device, if the marks are complete.
+func (c *Copier) copyAudited(ctx context.Context) error {
+	if err := c.source.Tracker.Audit(); err != nil {
+		return &Fault{Cause: err}
+	}
+
+	if err := c.copyMarked(ctx); err != nil {
+		return err
+	}
+
+	if len(c.suspects) > 0 {
+		return &Fault{IsUnmarked: true, Cause: fmt.Errorf("%d chunks differed without a mark", len(c.suspects))}
+	}
+
+	return nil
+}
+
+// copyMarked copies the chunks that are marked or unsettled.
+func (c *Copier) copyMarked(ctx context.Context) error {
+	offsets := append(c.source.Tracker.Take(), c.unsettled...)
+	slices.Sort(offsets)
+	offsets = slices.Compact(offsets)
+
+	c.unsettled = nil
+	if !c.source.Tracker.Settle() {
+		c.unsettled = offsets
+	}
+
+	for _, offset := range offsets {
+		delete(c.suspects, offset)
+	}
+
+	var done int64
+
+	return c.eachRun(ctx, offsets, func(start, end int64) error {
+		e, err := c.image.read(start, end)
+		if err != nil {
+			return err
+		}
+
+		done += e.Length
+		c.reportProgress(done, int64(len(offsets))*ChunkSize)
+
+		return c.write(ctx, start, e.Data)
+	})
+}
+
+// compareAll copies the chunks that differ, and calls found for each of them.
+func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error {
+	return c.image.walk(0, c.size, func(e Extent) error {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+
+		differing, err := c.target.Compare(ctx, e)
+		if err != nil {
+			return err
+		}
+
+		for _, offset := range differing {
+			found(offset)
+		}
+
+		c.reportProgress(e.Offset+e.Length, c.size)
+
+		return c.eachRun(ctx, differing, func(start, end int64) error {
+			if e.Data == nil {
+				return c.write(ctx, start, make([]byte, end-start))
+			}
+
+			return c.write(ctx, start, e.Data[start-e.Offset:end-e.Offset])
+		})
+	})
+}
+
+// eachRun calls visit for each range of adjacent chunks, of at most MaxData bytes. offsets must ascend.
+func (c *Copier) eachRun(ctx context.Context, offsets []int64, visit func(start, end int64) error) error {
+	for len(offsets) > 0 {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+
+		start := offsets[0]
+		end := start
+
+		for len(offsets) > 0 && offsets[0] == end && end-start < MaxData {
+			end += ChunkSize
+			offsets = offsets[1:]
+		}
+
+		if err := visit(start, min(end, c.size)); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func (c *Copier) write(ctx context.Context, offset int64, data []byte) error {
+	c.written += int64(len(data))
+	return c.target.Write(ctx, offset, data)
+}
+
+func (c *Copier) reportProgress(done, total int64) {
+	if c.Progress != nil {
+		c.Progress(done, total)
+	}
+}
+
+// ErrMismatch is returned by Verify for a target that differs from its source.
+var ErrMismatch = errors.New("the copy differs from its source")
+
+// Verify compares a whole image that is not in use with a target. It uses no marks, and writes nothing.
+func Verify(ctx context.Context, image *os.File, target Target) error {
+	info, err := image.Stat()
+	if err != nil {
+		return err
+	}
+
+	return newReader(image).walk(0, info.Size(), func(e Extent) error {
+		differing, err := target.Compare(ctx, e)
+		if err == nil && len(differing) > 0 {
+			return fmt.Errorf("%w at byte %d", ErrMismatch, differing[0])
+		}
+
+		return errors.Join(err, ctx.Err())
+	})
+}

@@ -1,0 +1,70 @@
+//go:build linux
+
+package blockcopy
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"hash/fnv"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// File is a Target on this machine. It is not safe for concurrent use.
+type File struct{ reader }
+
+// NewFile returns a file as a Target. The file must have the size of the source. The caller closes it.
+func NewFile(file *os.File) File { return File{newReader(file)} }
+
+// Compare implements Target.
+func (f File) Compare(_ context.Context, source Extent) (differing []int64, err error) {
+	err = f.walk(source.Offset, source.Offset+source.Length, func(own Extent) error {
+		if own.Data == nil && source.Data == nil {
+			return nil
+		}
+
+		for offset, chunk := range own.chunks() {
+			if !bytes.Equal(chunk, source.chunk(offset)) {
+				differing = append(differing, offset)
+			}
+		}
+
+		return nil
+	})
+
+	return differing, err
+}
+
+// Write implements Target.
+func (f File) Write(_ context.Context, offset int64, data []byte) error {
+	_, err := f.file.WriteAt(data, offset)
+	return err
+}
+
+// Sync implements Target.
+func (f File) Sync(context.Context) error { return f.file.Sync() }
+
+// Hashes reads whole chunks within the file, and returns their hashes for Extent.Compare on another machine.
+func (f File) Hashes(offset, length int64) (hashes []Hash, err error) {
+	err = f.walk(offset, offset+length, func(e Extent) error {
+		hashes = append(hashes, e.Hashes()...)
+		return nil
+	})
+
+	return hashes, err
+}
+
+// Stamp returns a number other than 0 that changes when the file is written or replaced.
+func (f File) Stamp() (uint64, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(int(f.file.Fd()), &st); err != nil {
+		return 0, err
+	}
+
+	hash := fnv.New64a()
+	fmt.Fprintln(hash, st.Dev, st.Ino, st.Size, st.Ctim.Nano())
+
+	return hash.Sum64() | 1, nil
+}

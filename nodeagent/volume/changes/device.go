@@ -1,0 +1,70 @@
+//go:build linux
+
+package changes
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// Device is the path of a block device, such as /dev/loop3.
+type Device string
+
+// CountWritten returns the kernel's count of the sectors whose writes and discards have completed.
+func (d Device) CountWritten() (uint64, error) {
+	const written, discarded = 6, 13 // see block/stat.rst of the kernel
+
+	counts, err := d.readNumbers("stat", discarded+1)
+	if err != nil {
+		return 0, err
+	}
+
+	return counts[written] + counts[discarded], nil
+}
+
+// identity changes when a device gets another file or size.
+type identity struct {
+	DiskSeq uint64
+	Sectors uint64
+}
+
+func (d Device) identify() (identity, error) {
+	sequence, err := d.readNumbers("diskseq", 1)
+	if err != nil {
+		return identity{}, err
+	}
+
+	size, err := d.readNumbers("size", 1)
+	if err != nil {
+		return identity{}, err
+	}
+
+	return identity{DiskSeq: sequence[0], Sectors: size[0]}, nil
+}
+
+// readNumbers returns the first count numbers of an attribute in sysfs.
+func (d Device) readNumbers(attribute string, count int) ([]uint64, error) {
+	path := filepath.Join("/sys/block", filepath.Base(string(d)), attribute)
+
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	words := strings.Fields(string(text))
+	if len(words) < count {
+		return nil, fmt.Errorf("%s has %d numbers, want at least %d", path, len(words), count)
+	}
+
+	numbers := make([]uint64, count)
+	for i := range numbers {
+		if numbers[i], err = strconv.ParseUint(words[i], 10, 64); err != nil {
+			return nil, fmt.Errorf("read %s: %w", path, err)
+		}
+	}
+
+	return numbers, nil
+}

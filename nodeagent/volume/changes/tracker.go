@@ -1,0 +1,313 @@
+//go:build linux
+
+// Package changes tracks which chunks of a block device are written.
+//
+// An eBPF program marks the chunks of each request. The kernel may skip such a program, so it also counts the
+// sectors that it has seen. Audit compares that count with the kernel's own.
+package changes
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
+)
+
+// ChunkSize is the number of bytes that one mark stands for.
+const ChunkSize = 64 << 10
+
+const (
+	chunkSectors = ChunkSize / 512
+	// maxMarks limits the loop of the program. Requests with more chunks mark regions.
+	maxMarks = 64
+	// regionChunks makes maxMarks regions cover the largest request, which has 4 GiB.
+	regionChunks = 1024
+)
+
+// header starts the value that the program and the Tracker share. A byte for each chunk and each region follows.
+// It outlives upgrades of the agent: a new format needs new names of the pins.
+type header struct {
+	Seen   atomic.Uint64 // sectors that the program has marked; it must come first
+	Base   uint64        // the kernel's count minus Seen, at the last Reset
+	Stamp  atomic.Uint64 // of the copy that lacks only the marked chunks, or 0
+	Device identity
+}
+
+const headerSize = int(unsafe.Sizeof(header{}))
+
+// Names of the pins.
+const (
+	marksPin = "marks"
+	linkPin  = "link"
+)
+
+// layout has the numbers of marks. They are multiples of 8, because marks are taken in words.
+type layout struct{ chunks, regions int }
+
+func computeLayout(device identity) layout {
+	chunks := int(device.Sectors/chunkSectors) + 1
+	regions := chunks/regionChunks + 1
+
+	return layout{chunks: (chunks + 7) &^ 7, regions: (regions + 7) &^ 7}
+}
+
+func (l layout) size() int { return headerSize + l.chunks + l.regions }
+
+// Tracker has the marks of one device for one copy. It is not safe for concurrent use.
+type Tracker struct {
+	device Device
+	marks  *ebpf.Map
+	link   link.Link
+
+	shared  []byte // the value of marks; the other fields are parts of it
+	header  *header
+	chunks  []byte
+	regions []byte
+}
+
+// CheckSupport returns an error if this process cannot track writes.
+var CheckSupport = sync.OnceValue(func() error {
+	t, err := start("", 0, identity{}) // no device has the number 0
+	if err == nil {
+		t.Close()
+	}
+
+	return err
+})
+
+// Start tracks the writes to a device until Close. Call Reset before the first Take.
+func Start(device Device) (*Tracker, error) {
+	var st unix.Stat_t
+	if err := unix.Stat(string(device), &st); err != nil {
+		return nil, fmt.Errorf("%s: %w", device, err)
+	}
+
+	id, err := device.identify()
+	if err != nil {
+		return nil, err
+	}
+
+	return start(device, st.Rdev, id)
+}
+
+func start(device Device, number uint64, id identity) (*Tracker, error) {
+	l := computeLayout(id)
+	if l.size() > math.MaxInt32 {
+		return nil, fmt.Errorf("%s is too large to be tracked", device)
+	}
+
+	marks, err := ebpf.NewMap(&ebpf.MapSpec{
+		Name:       "volume_changes",
+		Type:       ebpf.Array,
+		KeySize:    4,
+		ValueSize:  uint32(l.size()),
+		MaxEntries: 1,
+		Flags:      unix.BPF_F_MMAPABLE,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("create the eBPF map: %w", err)
+	}
+
+	t, err := open(device, marks, l)
+	if err != nil {
+		return nil, err
+	}
+
+	t.header.Device = id
+
+	if t.link, err = attach(number, marks, l); err != nil {
+		t.Close()
+		return nil, err
+	}
+
+	return t, nil
+}
+
+// open maps the marks into memory. It closes them if it fails.
+func open(device Device, marks *ebpf.Map, l layout) (*Tracker, error) {
+	if int(marks.ValueSize()) != l.size() {
+		marks.Close()
+		return nil, errors.New("the device has another size")
+	}
+
+	shared, err := unix.Mmap(marks.FD(), 0, l.size(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		marks.Close()
+		return nil, fmt.Errorf("map the marks into memory: %w", err)
+	}
+
+	return &Tracker{
+		device:  device,
+		marks:   marks,
+		shared:  shared,
+		header:  (*header)(unsafe.Pointer(&shared[0])),
+		chunks:  shared[headerSize:][:l.chunks],
+		regions: shared[headerSize+l.chunks:],
+	}, nil
+}
+
+// Resume returns the tracker of a device that is pinned in dir, a directory of a BPF file system. If there is
+// none, it starts one there. It continues after Close and after the end of this process, until dir is removed.
+func Resume(device Device, dir string) (*Tracker, error) {
+	if t, err := loadPinned(device, dir); err == nil {
+		return t, nil
+	}
+
+	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+		return nil, err
+	}
+
+	t, err := Start(device)
+	if err != nil {
+		return nil, err
+	}
+
+	err = errors.Join(t.marks.Pin(filepath.Join(dir, marksPin)), t.link.Pin(filepath.Join(dir, linkPin)))
+	if err != nil {
+		t.Close()
+		return nil, fmt.Errorf("pin the eBPF program: %w", err)
+	}
+
+	return t, nil
+}
+
+func loadPinned(device Device, dir string) (*Tracker, error) {
+	id, err := device.identify()
+	if err != nil {
+		return nil, err
+	}
+
+	if _, err := os.Stat(filepath.Join(dir, linkPin)); err != nil {
+		return nil, err
+	}
+
+	marks, err := ebpf.LoadPinnedMap(filepath.Join(dir, marksPin), nil)
+	if err != nil {
+		return nil, err
+	}
+
+	t, err := open(device, marks, computeLayout(id))
+	if err == nil && t.header.Device != id {
+		t.Close()
+		return nil, errors.New("the device has another file")
+	}
+
+	return t, err
+}
+
+// Close releases the tracker. It stops unless it is pinned.
+func (t *Tracker) Close() {
+	if t.link != nil {
+		t.link.Close()
+	}
+
+	_ = unix.Munmap(t.shared) // fails only for a wrong address
+	t.marks.Close()
+}
+
+// countUnseen returns the sectors that the kernel has counted since Reset and the program has not. Writes in
+// flight make it negative.
+func (t *Tracker) countUnseen() (int64, error) {
+	written, err := t.device.CountWritten()
+
+	return int64(written - t.header.Seen.Load() - t.header.Base), err
+}
+
+// Reset clears the marks and starts a new count. The device must be idle.
+func (t *Tracker) Reset() error {
+	unseen, err := t.countUnseen()
+	if err != nil {
+		return err
+	}
+
+	t.header.Base += uint64(unseen)
+	t.Take()
+
+	return nil
+}
+
+// Audit returns an error if a write since Reset may have no mark. The device must be idle.
+func (t *Tracker) Audit() error {
+	id, idErr := t.device.identify()
+	isCounting, countingErr := t.device.readNumbers("queue/iostats", 1)
+	unseen, countErr := t.countUnseen()
+
+	switch err := errors.Join(idErr, countingErr, countErr); {
+	case err != nil:
+		return err
+	case id != t.header.Device:
+		return fmt.Errorf("%s has got another file or size", t.device)
+	case isCounting[0] == 0:
+		return fmt.Errorf("the kernel does not count the writes to %s, because queue/iostats is 0", t.device)
+	case unseen != 0:
+		return fmt.Errorf("the counts of written sectors differ by %d", unseen)
+	}
+
+	return nil
+}
+
+// Take clears the marks, and returns the offsets of their chunks in ascending order. A mark is set before its
+// write has completed: call Settle before reading the chunks.
+func (t *Tracker) Take() (offsets []int64) {
+	takeEach(t.regions, func(region int) {
+		end := min((region+1)*regionChunks, len(t.chunks))
+		for chunk := region * regionChunks; chunk < end; chunk++ {
+			t.chunks[chunk] = 1
+		}
+	})
+
+	takeEach(t.chunks, func(chunk int) {
+		if uint64(chunk)*chunkSectors < t.header.Device.Sectors {
+			offsets = append(offsets, int64(chunk)*ChunkSize)
+		}
+	})
+
+	return offsets
+}
+
+// takeEach clears marks, and calls visit with the index of each one. The swap is atomic, so no mark is lost.
+func takeEach(marks []byte, visit func(int)) {
+	for i := 0; i < len(marks); i += 8 {
+		word := (*atomic.Uint64)(unsafe.Pointer(&marks[i]))
+		if word.Load() == 0 {
+			continue
+		}
+
+		taken := word.Swap(0)
+		for j, mark := range (*[8]byte)(unsafe.Pointer(&taken)) {
+			if mark != 0 {
+				visit(i + j)
+			}
+		}
+	}
+}
+
+// Settle waits briefly for a moment without writes in flight. If it returns false, chunks that were taken
+// before the call may still change without a new mark.
+func (t *Tracker) Settle() bool {
+	for range 200 {
+		if unseen, err := t.countUnseen(); err == nil && unseen == 0 {
+			return true
+		}
+
+		time.Sleep(time.Millisecond)
+	}
+
+	return false
+}
+
+// Begin returns the stamp of the last Commit, and forgets it: marks that a process takes are lost if it dies.
+// It returns 0 if there is none.
+func (t *Tracker) Begin() (stamp uint64) { return t.header.Stamp.Swap(0) }
+
+// Commit records that all chunks that were taken are durable in the copy, which the stamp identifies.
+func (t *Tracker) Commit(stamp uint64) { t.header.Stamp.Store(stamp) }

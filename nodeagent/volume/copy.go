@@ -1,0 +1,305 @@
+//go:build linux
+
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/blockcopy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
+)
+
+// maxFaults is the number of failed checks in a row after which the node no longer trusts change tracking.
+const maxFaults = 3
+
+// copyState is what copies have changed about a volume. The lock of the volume protects it.
+type copyState struct {
+	open     int  // copies, which keep the volume mounted and postpone its growth
+	isSealed bool // read-only for the last round of a copy
+
+	// device keeps the loop device of an unmounted volume with a shadow, because its marks are valid only for that
+	// device. image is the state of the file at the unmount.
+	device *os.File
+	image  os.FileInfo
+}
+
+func (s *Store) copyState(uid string) *copyState {
+	stored, _ := s.copies.LoadOrStore(uid, new(copyState))
+	return stored.(*copyState)
+}
+
+// TrackingProblem returns why this node does not track the writes to volumes, or "". Without tracking, the last
+// round of a copy compares the whole volume.
+func (s *Store) TrackingProblem() string {
+	if err := changes.CheckSupport(); err != nil {
+		return err.Error()
+	}
+
+	if s.faults.Load() >= maxFaults {
+		return fmt.Sprintf("%d copies in a row failed their checks; a restart of the agent tries again", maxFaults)
+	}
+
+	return ""
+}
+
+// countFault records the result of the last round of a tracked copy.
+func (s *Store) countFault(uid string, err error) {
+	if err == nil {
+		s.faults.Store(0)
+	}
+
+	if _, isFault := errors.AsType[*blockcopy.Fault](err); isFault {
+		s.faults.Add(1)
+		s.log.Error("copy of a volume failed its check", "uid", uid, "error", err)
+	}
+}
+
+// Copy is a copy of a volume in progress.
+type Copy struct {
+	*blockcopy.Copier
+	store    *Store
+	uid      string
+	source   blockcopy.Source
+	isSealed bool
+}
+
+// OpenCopy starts a copy of a volume, whose first round compares everything. Until Close, the volume stays
+// mounted and does not grow.
+func (s *Store) OpenCopy(uid string, target blockcopy.Target) (*Copy, error) {
+	c, err := s.openSource(uid, changes.Start)
+	if err != nil {
+		return nil, err
+	}
+
+	if c.Copier, err = blockcopy.New(c.source, target, false); err != nil {
+		c.Close()
+		return nil, err
+	}
+
+	return c, nil
+}
+
+// openSource returns a Copy that has no Copier yet.
+func (s *Store) openSource(uid string, track func(changes.Device) (*changes.Tracker, error)) (*Copy, error) {
+	if err := checkUID(uid); err != nil {
+		return nil, err
+	}
+
+	c := &Copy{store: s, uid: uid}
+	if err := c.mount(); err != nil {
+		c.Close()
+		return nil, err
+	}
+
+	if s.TrackingProblem() != "" {
+		return c, nil
+	}
+
+	var err error
+	if c.source.Tracker, err = track(c.source.Device); err != nil {
+		s.log.Warn("writes to a volume are not tracked; its copy compares everything", "uid", uid, "error", err)
+	}
+
+	return c, nil
+}
+
+// mount mounts the volume and opens its image. Close must follow, also after an error.
+func (c *Copy) mount() (err error) {
+	s := c.store
+	defer s.lock(c.uid)()
+
+	s.copyState(c.uid).open++
+	c.source.Point = s.point(c.uid)
+
+	if c.source.Image, err = os.Open(s.image(c.uid)); err != nil {
+		return err
+	}
+
+	if err := s.mountChecked(c.uid); err != nil {
+		return err
+	}
+
+	device, err := openMountedDevice(c.source.Point)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+
+	if !isBackedBy(device, c.source.Image) {
+		return fmt.Errorf("%s was replaced while it was mounted: restart the pods of the volume", s.image(c.uid))
+	}
+
+	c.source.Device = changes.Device(device.Name())
+
+	return nil
+}
+
+// Seal makes a volume that no pod uses read-only, and runs the last round. If that succeeds, the target equals
+// the image until Close, and no pod can mount the volume. The errors include *blockcopy.Fault.
+func (c *Copy) Seal(ctx context.Context) error {
+	if err := c.setSealed(true); err != nil {
+		return err
+	}
+
+	err := c.FinishIdle(ctx)
+	if c.IsTracked() {
+		c.store.countFault(c.uid, err)
+	}
+
+	if err != nil {
+		return errors.Join(err, c.setSealed(false))
+	}
+
+	return nil
+}
+
+func (c *Copy) setSealed(isSealed bool) error {
+	s := c.store
+	defer s.lock(c.uid)()
+
+	state := s.copyState(c.uid)
+
+	switch {
+	case isSealed && s.isClaimed(c.uid):
+		return errors.New("a pod still mounts the volume")
+	case isSealed && state.open > 1:
+		return errors.New("another copy still reads the volume")
+	}
+
+	// An unmount would flush nothing while another mount namespace has the file system.
+	if err := remount(c.source.Point, isSealed); err != nil {
+		return err
+	}
+
+	c.isSealed = isSealed
+	state.isSealed = isSealed
+
+	return nil
+}
+
+// Close ends the copy. A sealed volume becomes writable again, unless its image was renamed.
+func (c *Copy) Close() {
+	if c.source.Tracker != nil {
+		c.source.Tracker.Close()
+	}
+
+	c.source.Image.Close()
+
+	s := c.store
+	unlock := s.lock(c.uid)
+	state := s.copyState(c.uid)
+	state.open--
+
+	if c.isSealed {
+		state.isSealed = false
+		s.unseal(c.uid)
+	}
+
+	unlock()
+	s.unmountUnused(c.uid)
+}
+
+// unseal makes a mounted volume writable. One whose image was renamed has left this node, and must not change.
+func (s *Store) unseal(uid string) {
+	var st unix.Statfs_t
+
+	isReadOnly := unix.Statfs(s.point(uid), &st) == nil && st.Flags&unix.ST_RDONLY != 0
+	if _, err := os.Stat(s.image(uid)); err != nil || !isReadOnly {
+		return
+	}
+
+	if err := remount(s.point(uid), false); err != nil {
+		s.log.Error("volume stays read-only", "uid", uid, "error", err)
+	}
+}
+
+func remount(point string, isReadOnly bool) error {
+	flags := uintptr(unix.MS_REMOUNT | mountFlags)
+	if isReadOnly {
+		flags |= unix.MS_RDONLY
+	}
+
+	if err := unix.Mount("", point, "", flags, ""); err != nil {
+		return fmt.Errorf("remount %s: %w", point, err)
+	}
+
+	return nil
+}
+
+// undoCopies ends what the copies of a previous agent have left: volumes that are frozen, sealed or mounted for
+// them, and mounted shadows.
+func (s *Store) undoCopies() error {
+	entries, err := os.ReadDir(s.points())
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		if uid := entry.Name(); mounts.IsPoint(s.point(uid)) {
+			blockcopy.Thaw(s.point(uid))
+			s.unseal(uid)
+			s.unmountUnused(uid)
+		}
+	}
+
+	_, err = mounts.Unmount(s.shadowPoints())
+
+	return err
+}
+
+// unmountKeepingMarks unmounts a volume, but keeps the loop device of one with a shadow. Otherwise each restart of
+// its pod would make the next backup compare everything.
+func (s *Store) unmountKeepingMarks(uid string) error {
+	_, pinsErr := os.Stat(s.pins(uid))
+	if pinsErr != nil {
+		return unmountImage(s.point(uid), 0)
+	}
+
+	device, err := openMountedDevice(s.point(uid))
+	if err != nil {
+		return unmountImage(s.point(uid), 0)
+	}
+
+	state := s.copyState(uid)
+	state.releaseDevice()
+
+	if err := unmountImage(s.point(uid), 0); err != nil {
+		device.Close()
+		return err
+	}
+
+	state.device = device
+	state.image, _ = os.Stat(s.image(uid)) // without the file, releaseStaleDevice lets go
+	s.releaseStaleDevice(uid)
+
+	return nil
+}
+
+// releaseStaleDevice gives up the kept loop device and its marks if the image was changed or replaced.
+func (s *Store) releaseStaleDevice(uid string) {
+	state := s.copyState(uid)
+	if state.device == nil {
+		return
+	}
+
+	image, err := os.Stat(s.image(uid))
+	if err == nil && os.SameFile(image, state.image) && image.ModTime().Equal(state.image.ModTime()) {
+		return
+	}
+
+	// Another mount namespace may keep the device, so the marks must go, too.
+	if err := s.stopTracking(uid); err != nil {
+		s.log.Warn("marks of a volume not removed", "uid", uid, "error", err)
+	}
+}
+
+func (c *copyState) releaseDevice() {
+	c.device.Close()
+	c.device = nil
+}

@@ -1,0 +1,267 @@
+//go:build linux
+
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/blockcopy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
+)
+
+// A shadow is a second image that equals a volume at one point in time. Backups read it, so that they are
+// consistent however long they take.
+
+// The rounds before the freeze end when one is small, or when they are many.
+const (
+	smallRound = 16 << 20
+	maxRounds  = 8
+)
+
+func (s *Store) shadow(uid string) string      { return filepath.Join(s.volumes(), uid, "shadow") }
+func (s *Store) shadowPoints() string          { return filepath.Join(s.cfg.RunDir, "shadows") }
+func (s *Store) shadowPoint(uid string) string { return filepath.Join(s.shadowPoints(), uid) }
+func (s *Store) trackers() string              { return filepath.Join(s.cfg.RunDir, "trackers") }
+func (s *Store) pins(uid string) string        { return filepath.Join(s.trackers(), uid) }
+
+// ShadowOptions are the settings of RefreshShadow.
+type ShadowOptions struct {
+	MaxFreeze    time.Duration               // how long writes wait at most; default blockcopy.DefaultFreezeLimit
+	Scrub        bool                        // also compare the chunks without a mark
+	BeforeFreeze func(context.Context) error // runs when the bulk is copied; may be nil
+	Progress     func(done, total int64)     // bytes of the current pass; may be nil
+}
+
+// ShadowResult describes a call of RefreshShadow.
+type ShadowResult struct {
+	At         time.Time          // the shadow equals the volume at this time
+	Frozen     time.Duration      // how long writes had to wait
+	Copied     int64              // bytes
+	IsScrubbed bool               // everything was compared
+	Faults     []*blockcopy.Fault // failed checks, after each of which everything was compared again
+}
+
+// RefreshShadow makes the shadow of a volume equal to it. It allocates a missing one. After an error, which may be
+// blockcopy.ErrFreezeLimit, the shadow is no copy, and only Faults of the result is valid. Calls for the shadow of
+// one volume must not overlap.
+func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOptions) (result ShadowResult, err error) {
+	for {
+		err := s.tryRefreshShadow(ctx, uid, opts, &result)
+
+		fault, isFault := errors.AsType[*blockcopy.Fault](err)
+		if !isFault {
+			return result, err
+		}
+
+		result.Faults = append(result.Faults, fault)
+		if len(result.Faults) > maxFaults {
+			return result, err
+		}
+	}
+}
+
+func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOptions, result *ShadowResult) error {
+	c, err := s.openSource(uid, func(device changes.Device) (*changes.Tracker, error) {
+		return s.resumeTracking(uid, device)
+	})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+
+	file, err := s.openShadow(uid, c.source.Image)
+	if err != nil {
+		return fmt.Errorf("create the shadow of the volume: %w", err)
+	}
+	defer file.Close()
+
+	shadow := blockcopy.NewFile(file)
+	tracker := c.source.Tracker
+
+	stamp, err := shadow.Stamp()
+	if err != nil {
+		return err
+	}
+
+	isPrimed := tracker != nil && tracker.Begin() == stamp
+	if c.Copier, err = blockcopy.New(c.source, shadow, isPrimed); err != nil {
+		return err
+	}
+
+	c.Progress = opts.Progress
+	if err := c.prepareFreeze(ctx, opts, isPrimed); err != nil {
+		return err
+	}
+
+	result.At = time.Now()
+	result.Frozen, err = c.FinishFrozen(ctx, cmp.Or(opts.MaxFreeze, blockcopy.DefaultFreezeLimit))
+	result.Copied += c.Written()
+	result.IsScrubbed = opts.Scrub || !isPrimed
+
+	if tracker == nil {
+		return err
+	}
+
+	s.countFault(uid, err)
+
+	if err != nil {
+		return err
+	}
+
+	stamp, err = shadow.Stamp()
+	tracker.Commit(stamp)
+
+	return err
+}
+
+// prepareFreeze copies as much as possible while the volume is in use.
+func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed bool) error {
+	if _, err := c.Round(ctx); err != nil {
+		return err
+	}
+
+	if opts.Scrub && isPrimed {
+		if err := c.Scrub(ctx); err != nil {
+			return err
+		}
+	}
+
+	if opts.BeforeFreeze != nil {
+		if err := opts.BeforeFreeze(ctx); err != nil {
+			return err
+		}
+	}
+
+	for i := 0; i < maxRounds && c.IsTracked(); i++ {
+		if round, err := c.Round(ctx); err != nil || round.Bytes < smallRound {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// openShadow returns the shadow of a volume for writing, allocated with the size of its image.
+func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
+	if err := unmount(s.shadowPoint(uid), unix.MNT_DETACH); err != nil {
+		return nil, err
+	}
+
+	want, err := image.Stat()
+	if err != nil {
+		return nil, err
+	}
+
+	file, err := os.OpenFile(s.shadow(uid), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	got, err := file.Stat()
+
+	switch {
+	case err != nil:
+	case got.Size() < want.Size():
+		err = reserve(file.Name(), want.Size())
+	case got.Size() > want.Size():
+		err = file.Truncate(want.Size())
+	}
+
+	if err != nil {
+		file.Close()
+		return nil, err
+	}
+
+	return file, nil
+}
+
+// resumeTracking returns the tracker of a shadow, which outlives the agent.
+func (s *Store) resumeTracking(uid string, device changes.Device) (*changes.Tracker, error) {
+	s.trackersMu.Lock()
+	defer s.trackersMu.Unlock()
+
+	if !mounts.IsPoint(s.trackers()) {
+		if err := os.MkdirAll(s.trackers(), 0o700); err != nil {
+			return nil, err
+		}
+
+		if err := unix.Mount("bpf", s.trackers(), "bpf", 0, "mode=0700"); err != nil {
+			return nil, fmt.Errorf("mount a BPF file system: %w", err)
+		}
+	}
+
+	return changes.Resume(device, s.pins(uid))
+}
+
+// stopTracking ends the tracker of a shadow. The caller has locked the volume.
+func (s *Store) stopTracking(uid string) error {
+	s.copyState(uid).releaseDevice()
+	return os.RemoveAll(s.pins(uid))
+}
+
+// MountShadow mounts a shadow read-only after RefreshShadow has succeeded, and returns the directory with the
+// files of the volume. Callers must call release.
+func (s *Store) MountShadow(uid string) (dir string, release func() error, err error) {
+	if err := checkUID(uid); err != nil {
+		return "", nil, err
+	}
+
+	point := s.shadowPoint(uid)
+	release = func() error { return unmount(point, unix.MNT_DETACH) }
+
+	if err := mountReadOnly(s.shadow(uid), point); err != nil {
+		return "", nil, fmt.Errorf("mount the shadow of the volume: %w", errors.Join(err, release()))
+	}
+
+	if dir, err = findContent(point); err != nil {
+		return "", nil, errors.Join(err, release())
+	}
+
+	return dir, release, nil
+}
+
+// mountReadOnly mounts the copy of a frozen file system, which needs no replay of its journal. It gets a new loop
+// device, because an existing one may have cached an earlier content.
+func mountReadOnly(image, point string) error {
+	if err := os.MkdirAll(point, 0o700); err != nil {
+		return err
+	}
+
+	file, err := os.Open(image)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	device, err := createLoopDevice(file)
+	if err != nil {
+		return fmt.Errorf("loop device: %w", err)
+	}
+	defer device.Close()
+
+	return unix.Mount(device.Name(), point, "ext4", mountFlags|unix.MS_RDONLY|unix.MS_NOEXEC, "noload")
+}
+
+// RemoveShadow deletes the shadow of a volume, and stops tracking writes for it. A missing one is not an error.
+func (s *Store) RemoveShadow(uid string) error {
+	if err := checkUID(uid); err != nil {
+		return err
+	}
+
+	defer s.lock(uid)()
+
+	return s.removeShadow(uid)
+}
+
+func (s *Store) removeShadow(uid string) error {
+	return errors.Join(s.stopTracking(uid), unmount(s.shadowPoint(uid), unix.MNT_DETACH), removeFile(s.shadow(uid)))
+}
