@@ -38,11 +38,13 @@ const (
 	CapabilityLayerLimit NodeCapability = "layer_limit"
 	// CapabilityExitCodes keeps the exit codes of containers that end while the runtime is down.
 	CapabilityExitCodes NodeCapability = "exit_codes"
+	// CapabilityChangeTracking knows which blocks of a volume were written, so that copies freeze it only briefly.
+	CapabilityChangeTracking NodeCapability = "change_tracking"
 )
 
 // NodeCapabilities are all capabilities.
 var NodeCapabilities = []NodeCapability{
-	CapabilityLease, CapabilityUserNamespaces, CapabilityLayerLimit, CapabilityExitCodes,
+	CapabilityLease, CapabilityUserNamespaces, CapabilityLayerLimit, CapabilityExitCodes, CapabilityChangeTracking,
 }
 
 // Setting returns the setting because of which a pod needs the capability, or "" if no pod does.

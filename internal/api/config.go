@@ -90,7 +90,7 @@ type VersionedStatus struct {
 	Hash       string   `json:"hash,omitempty" doc:"Version that apps get."`
 	Keys       []string `json:"keys,omitempty" doc:"Keys of that version."`
 	BinaryKeys []string `json:"binary_keys,omitempty" doc:"Keys with binary data, which containers can only use in files."`
-	UsedBy     []string `json:"used_by,omitempty" doc:"Apps, jobs and routes that use it, such as app/web."`
+	UsedBy     []string `json:"used_by,omitempty" doc:"Apps, jobs, routes and volumes that use it, such as app/web."`
 	Reason     Reason   `json:"reason,omitempty" doc:"Why apps do not get the last declared version. rolled_back: its rollout failed."`
 	Message    string   `json:"message,omitempty" doc:"The reason for people."`
 }

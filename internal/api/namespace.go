@@ -61,6 +61,7 @@ type NamespaceSpec struct {
 	Defaults    *Defaults `json:"defaults,omitempty" doc:"Values for apps and jobs that do not declare them."`
 	Powers      *Powers   `json:"powers,omitempty" doc:"Privileges that pods of the namespace may use. By default they have none over their node or other teams. If you remove one, running pods stay, and new pods that need it are refused."`
 	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods."`
+	Backup      *Backup   `json:"backup,omitempty" doc:"Backups of all volumes that declare none, also of existing ones and of those that stateful apps create. Previews do not inherit it."`
 
 	Previews     *Previews `json:"previews,omitempty" doc:"Makes this namespace the template of previews, which are named <name>-*. Tokens with the role <name>-*/deployer can create and delete them. It requires a quota."`
 	PreviewOf    string    `json:"preview_of,omitempty" doc:"Name of the template of which this namespace is a preview. Each preview has the template's quota, defaults, powers and access, and follows their changes. Of powers.hosts it gets its own subdomain of each wildcard, such as pr-7.example.com and *.pr-7.example.com. It cannot be changed."`
@@ -144,6 +145,7 @@ func (s NamespaceSpec) Validate() error {
 	}
 
 	errs.Add("access", s.Access.validate(nil))
+	errs.Add("backup", s.Backup.validate())
 	errs.Add("expires_after", s.ExpiresAfter.Check(minExpiry, maxExpiry))
 	errs.Add("previews", Deref(s.Previews).validate())
 

@@ -15,7 +15,7 @@ var Volumes = &Kind[*Volume]{
 	Aliases: []string{"volume", "vol"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"data"},
+	Parts:   []string{"data", "backup", "restore_test", "intent"},
 	Doc:     "Persistent storage: a filesystem of a fixed size on the disk of one node.",
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
@@ -25,6 +25,7 @@ var Volumes = &Kind[*Volume]{
 		{Name: "PHASE", Of: volumePhaseColumn},
 		{Name: "NODE", Of: func(v *Volume) string { return dash(v.Status.Node) }},
 		{Name: "USED BY", Of: func(v *Volume) string { return dash(strings.Join(v.Status.UsedBy, ",")) }},
+		{Name: "BACKUP", Of: func(v *Volume) string { return dash(DescribeLastBackup(v)) }},
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
 		{Name: "FULL", Wide: true, Of: volumeUsageColumn},
 		{
@@ -43,6 +44,10 @@ type VolumeSpec struct {
 	Size               Memory `json:"size" doc:"Size of the filesystem, such as 10Gi, at least 16Mi. It can be increased while the volume is in use, but not decreased."`
 	Node               string `json:"node,omitempty" doc:"Node whose disk has the data. Defaults to the node of the first pod that mounts the volume. It cannot change after that."`
 	DeletionProtection *bool  `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the volume." default:"true"`
+
+	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a second copy on the node's disk, so its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
+	BeforeCopy []string    `json:"before_copy,omitempty" doc:"Command that runs in the writing container before a backup or a move takes its final state, such as a checkpoint of a database. It is skipped while no pod that writes is ready. If it fails, so does the backup."`
+	From       *VolumeFrom `json:"from,omitempty" doc:"Fills the new volume from a backup. Pods wait for that, and never start on an empty volume. With node, the restore begins at once, and otherwise with the first pod. Once the volume has data, it can only be removed."`
 }
 
 // minVolume is the minimum size of a useful filesystem with a journal.
@@ -66,11 +71,15 @@ func (s VolumeSpec) Validate() error {
 		errs.Add("node", CheckName(s.Node))
 	}
 
+	errs.Add("backup", s.Backup.validate())
+	errs.Add("from", s.From.Validate())
+
 	return errs.Err()
 }
 
 // WithDefaults returns the spec with its defaults.
 func (s VolumeSpec) WithDefaults() VolumeSpec {
+	s.Backup = s.Backup.withDefaults()
 	s.DeletionProtection = or(s.DeletionProtection, true)
 	return s
 }
@@ -90,13 +99,18 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes only when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin or node_error."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, node_error, restoring, restore_failed, backup_failed, backups_not_pruned or restore_test_failed."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
 	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
 	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes have."`
 	Unconfirmed  Reason `json:"unconfirmed,omitempty" doc:"Why no pod starts on the data after a restore, which may have undone a user's choice of other data. nodes_unreported ends when all nodes have reported. data_ambiguous ends when a user chooses."`
+
+	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
+	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`
+	RestoreTest RestoreTestStatus `json:"restore_test,omitzero" doc:"Written only by the controller of restore tests."`
+	Intent      VolumeIntent      `json:"intent,omitzero" doc:"Written by users, to request a backup or a restore test."`
 }
 
 // VolumeData is the state of a volume on its node.
@@ -104,6 +118,7 @@ type VolumeData struct {
 	ID      string `json:"id,omitempty" doc:"ID of the data that this report is about. Defaults to the UID of the volume."`
 	Size    Memory `json:"size,omitempty" doc:"Current size of the filesystem. Empty before it exists."`
 	New     bool   `json:"new,omitempty" doc:"The node has just created the empty filesystem. Pods get it after the server has accepted this report."`
+	Origin  string `json:"origin,omitempty" doc:"Only for restored data: ID of the first data from which it descends."`
 	Removed bool   `json:"removed,omitempty" doc:"The data of the deleted volume was removed."`
 	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem with the volume on the node: data_missing, volume_damaged or node_error."`
 	Message string `json:"message,omitempty" doc:"The problem for people."`
@@ -141,7 +156,7 @@ func volumePhaseColumn(v *Volume) string {
 	}
 
 	phase := string(cmp.Or(v.Status.Phase, VolumePending))
-	if v.Status.IsHeld() || v.Status.HasWarning() {
+	if v.Status.IsHeld() || v.Status.HasWarning() || v.Status.Reason == ReasonRestoring {
 		phase += " (" + string(v.Status.Reason) + ")"
 	}
 

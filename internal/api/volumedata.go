@@ -31,9 +31,12 @@ func (s VolumeStatus) IsHeld() bool {
 	return slices.Contains(holds, s.Reason)
 }
 
-// HasWarning reports whether the volume is damaged, nearly full, or has a twin.
+// HasWarning reports whether the volume is damaged or nearly full, has a twin, or has a problem with backups.
 func (s VolumeStatus) HasWarning() bool {
-	return s.Reason == ReasonVolumeDamaged || s.Reason == ReasonVolumeFull || s.Reason == ReasonVolumeTwin
+	return slices.Contains([]Reason{
+		ReasonVolumeDamaged, ReasonVolumeFull, ReasonVolumeTwin,
+		ReasonRestoreFailed, ReasonBackupFailed, ReasonBackupsNotPruned, ReasonRestoreTestFailed,
+	}, s.Reason)
 }
 
 // VolumeDataID returns the ID under which the node of a volume keeps its data.
@@ -96,7 +99,7 @@ func FindVolumeHold(v *Volume, nodes []*Node) *Cause {
 
 	// The loss of a disk or of a node does not decide for the user.
 	hadTwin := st.Reason == ReasonDataUnclaimed || st.Unconfirmed == ReasonDataAmbiguous
-	startEmpty := "to start with an empty volume, run " + VolumeCommand("accept-empty", v)
+	startEmpty := SuggestRestore(v) + "to start with an empty volume, run " + VolumeCommand("accept-empty", v)
 	twins := FindVolumeTwins(v, nodes)
 
 	switch {
@@ -174,6 +177,16 @@ func FindUnconfirmedReason(v *Volume, nodes []*Node) Reason {
 	}
 
 	return ""
+}
+
+// SuggestRestore returns how to replace the data of a volume by a backup, followed by a semicolon. It is "" for a
+// volume that knows of no backups.
+func SuggestRestore(v *Volume) string {
+	if v.Effective.Backup == nil && v.Effective.From == nil {
+		return ""
+	}
+
+	return "to restore a backup, run " + VolumeCommand("restore", v) + "; "
 }
 
 // VolumeCommand returns the command line of a subcommand of clusterd volume.
