@@ -1,0 +1,283 @@
+// Package restic runs the program restic, version 0.14 or later, on a repository in a directory or on S3.
+//
+// Invariants:
+//   - restic inherits no environment. It gets secrets as variables, and only those of SecretKeys.
+//   - No error contains a secret, and the output that is kept of restic is bounded.
+//   - A lock that may be in use is never removed. Reading takes no lock, so it needs no write access, and the
+//     locks of a lost machine do not delay a restore.
+package restic
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// PasswordKey is the key of Repository.Secret that holds the password.
+const PasswordKey = "RESTIC_PASSWORD"
+
+const regionKey = "AWS_DEFAULT_REGION"
+
+// SecretKeys are the keys of Repository.Secret that restic gets. Others, such as RESTIC_PASSWORD_COMMAND, would
+// run programs or read files of the machine.
+var SecretKeys = []string{PasswordKey, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", regionKey}
+
+// Repository is a restic repository, and how to run restic on it. Only Location and Secret are required.
+type Repository struct {
+	// Location is an absolute path, or s3:https://HOST/BUCKET/PREFIX.
+	Location string
+	// Secret holds the password and the credentials. Keys that are not in SecretKeys are ignored.
+	Secret map[string]string
+
+	// CacheDir is where restic caches the repository's metadata. Without it, nothing is cached.
+	CacheDir string
+	// Env holds more variables as KEY=VALUE, such as TMPDIR, HTTPS_PROXY or SSL_CERT_FILE. They are not checked,
+	// so they must come from the machine's administrator.
+	Env []string
+	// Start starts the process in place of cmd.Start, to confine it. It may change the command first: Path, Args,
+	// Dir, Env and SysProcAttr. All paths of this package are those that the confined process sees. The process
+	// gets SIGINT when it shall end, and on Linux SIGKILL when the calling thread ends.
+	Start func(cmd *exec.Cmd) error
+
+	// Patience is how long restic may retry one request before the call fails. The default is a minute.
+	Patience time.Duration
+	// OnRetry is called with the cause whenever restic retries a request.
+	OnRetry func(cause string)
+}
+
+// Snapshot is one backup in a repository.
+type Snapshot struct {
+	ID   string    `json:"id"` // 64 hexadecimal digits
+	Time time.Time `json:"time"`
+	Host string    `json:"hostname"`
+	Tags []string  `json:"tags"`
+}
+
+// ShortID returns the beginning of the ID, as restic prints it.
+func (s Snapshot) ShortID() string { return s.ID[:min(len(s.ID), shortIDLength)] }
+
+// Tag returns the value of the tag key=value, or "".
+func (s Snapshot) Tag(key string) string {
+	for _, tag := range s.Tags {
+		if value, ok := strings.CutPrefix(tag, key+"="); ok {
+			return value
+		}
+	}
+
+	return ""
+}
+
+// Progress is how far a backup or a restore has come. TotalBytes grows while restic scans the files.
+type Progress struct {
+	DoneBytes  int64
+	TotalBytes int64
+}
+
+// BackupOptions describes a backup.
+type BackupOptions struct {
+	// Dir is the directory whose content is saved. Unchanged files are skipped if Dir and Host are those of the
+	// previous backup.
+	Dir string
+	// Host names the series to which the backup belongs. Forget works on one series.
+	Host string
+	// Tags are stored with the snapshot, usually as key=value. They cannot contain commas.
+	Tags []string
+	// Time is when the data was current, in whole seconds. The default is now.
+	Time time.Time
+	// OnProgress, if set, is called about once a second.
+	OnProgress func(Progress)
+}
+
+// Summary is the result of a backup.
+type Summary struct {
+	ID         string // the first eight digits of the snapshot's ID
+	TotalBytes int64  // size of all files
+	AddedBytes int64  // of those, what was new to the repository, before compression
+}
+
+// Retention says which snapshots to keep: the Last ones, and the newest of each of so many hours, days, weeks,
+// months and years that have one. Periods are those of UTC.
+type Retention struct {
+	Last, Hourly, Daily, Weekly, Monthly, Yearly int
+}
+
+const (
+	shortIDLength = 8
+	// maxListBytes limits a list of snapshots. It is enough for 30,000.
+	maxListBytes = 32 << 20
+	// shortTimeout limits the commands that move little data.
+	shortTimeout = 2 * time.Minute
+	// backupTimeout is how long a backup may make no progress.
+	backupTimeout = 30 * time.Minute
+)
+
+// CheckLocation returns an error unless location is an absolute path or on S3. Other kinds of repositories make
+// restic run programs.
+func CheckLocation(location string) error {
+	isS3 := strings.HasPrefix(location, "s3:")
+
+	switch {
+	case isS3 && strings.Contains(location, "@"):
+		return errors.New("the address of a repository cannot contain credentials: " +
+			"set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+	case isS3 || filepath.IsAbs(location):
+		return nil
+	default:
+		return errors.New("a repository must be an absolute path, or s3:https://HOST/BUCKET/PREFIX")
+	}
+}
+
+// Prepare makes the repository ready for a backup: it creates it if it is missing, and otherwise calls Unlock.
+func (r *Repository) Prepare(ctx context.Context) (isNew bool, err error) {
+	if err := r.Unlock(ctx); !errors.Is(err, ErrNoRepository) {
+		return false, err
+	}
+
+	if err := r.run(ctx, command{args: []string{"init"}, timeout: shortTimeout}); err != nil {
+		return false, err
+	}
+
+	return true, nil
+}
+
+// Unlock removes stale locks: those older than 30 minutes, and those of ended processes with this host name.
+func (r *Repository) Unlock(ctx context.Context) error {
+	return r.run(ctx, command{args: []string{"unlock"}, timeout: shortTimeout})
+}
+
+// Backup saves a directory. If a file cannot be read, it removes the snapshot again and returns ErrIncomplete.
+func (r *Repository) Backup(ctx context.Context, opts BackupOptions) (Summary, error) {
+	args := []string{"backup", "--json", "--host=" + opts.Host}
+
+	for _, tag := range opts.Tags {
+		if strings.Contains(tag, ",") {
+			return Summary{}, fmt.Errorf("a tag cannot contain a comma, got %q", tag)
+		}
+
+		args = append(args, "--tag="+tag)
+	}
+
+	if !opts.Time.IsZero() {
+		args = append(args, "--time="+opts.Time.UTC().Format(time.DateTime))
+	}
+
+	report := &report{onProgress: opts.OnProgress}
+	err := r.run(ctx, command{
+		args:    append(args, "."),
+		dir:     opts.Dir,
+		report:  report,
+		timeout: backupTimeout,
+	})
+	id := report.summary.ID
+
+	if errors.Is(err, ErrIncomplete) && isID(id) {
+		if forgetErr := r.Remove(ctx, id); forgetErr != nil {
+			return Summary{}, fmt.Errorf("%w; remove the incomplete snapshot with `restic forget %s`", err, id)
+		}
+	}
+
+	if err != nil {
+		return Summary{}, err
+	}
+
+	if !isID(id) {
+		return Summary{}, errors.New("restic backup reported no snapshot")
+	}
+
+	return report.summary, nil
+}
+
+// Snapshots returns all snapshots, the oldest first.
+func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
+	out, err := r.read(ctx, "snapshots", "--json", "--no-lock")
+	if err != nil {
+		return nil, err
+	}
+
+	var snapshots []Snapshot
+	if err := json.Unmarshal(out, &snapshots); err != nil {
+		return nil, fmt.Errorf("read the output of restic snapshots: %w", err)
+	}
+
+	slices.SortStableFunc(snapshots, func(a, b Snapshot) int { return a.Time.Compare(b.Time) })
+
+	return snapshots, nil
+}
+
+// Forget removes the snapshots of one host that keep does not cover, and the data that only they use. It always
+// keeps the newest. It fails with ErrLocked while another process writes to the repository.
+func (r *Repository) Forget(ctx context.Context, host string, keep Retention) error {
+	if host == "" || keep == (Retention{}) {
+		return errors.New("removing old snapshots needs a host and a retention")
+	}
+
+	return r.run(ctx, command{args: []string{
+		"forget", "--prune", "--quiet", "--host=" + host, "--group-by=host",
+		"--keep-last=" + strconv.Itoa(max(keep.Last, 1)),
+		"--keep-hourly=" + strconv.Itoa(keep.Hourly),
+		"--keep-daily=" + strconv.Itoa(keep.Daily),
+		"--keep-weekly=" + strconv.Itoa(keep.Weekly),
+		"--keep-monthly=" + strconv.Itoa(keep.Monthly),
+		"--keep-yearly=" + strconv.Itoa(keep.Yearly),
+	}})
+}
+
+// Remove removes one snapshot. Its data stays until Forget next removes a snapshot.
+func (r *Repository) Remove(ctx context.Context, id string) error {
+	if !isID(id) {
+		return newIDError(id)
+	}
+
+	return r.run(ctx, command{args: []string{"forget", id}, timeout: shortTimeout})
+}
+
+// Restore writes the files of a snapshot into dir. After an error, dir holds a part of them. The owner and mode of
+// dir itself are not restored. Holes stay holes since restic 0.15, and onProgress, which may be nil, is called
+// since 0.16.
+func (r *Repository) Restore(ctx context.Context, id, dir string, onProgress func(Progress)) error {
+	if !isID(id) {
+		return newIDError(id)
+	}
+
+	help, err := r.read(ctx, "restore", "--help")
+	if err != nil {
+		return err
+	}
+
+	args := []string{"restore", "--json", "--no-lock", "--target=" + dir}
+	if bytes.Contains(help, []byte("--sparse")) {
+		args = append(args, "--sparse")
+	}
+
+	return r.run(ctx, command{args: append(args, id), report: &report{onProgress: onProgress}})
+}
+
+// read runs a short command, and returns its output.
+func (r *Repository) read(ctx context.Context, args ...string) ([]byte, error) {
+	out := &limitedBuffer{limit: maxListBytes}
+	if err := r.run(ctx, command{args: args, stdout: out, timeout: shortTimeout}); err != nil {
+		return nil, err
+	}
+
+	if out.isCut {
+		return nil, fmt.Errorf("the output of restic %s is longer than %d bytes", args[0], maxListBytes)
+	}
+
+	return out.data, nil
+}
+
+func isID(id string) bool {
+	return len(id) >= shortIDLength && strings.Trim(id, "0123456789abcdef") == ""
+}
+
+func newIDError(id string) error {
+	return fmt.Errorf("the ID of a snapshot has at least %d hexadecimal digits, got %q", shortIDLength, id)
+}

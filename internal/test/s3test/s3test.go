@@ -1,0 +1,184 @@
+// Package s3test runs an S3 server that keeps its objects in memory, and fails when a test says so.
+package s3test
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+)
+
+// The bucket that exists from the start, and the credentials. The server checks the ID, but no signatures.
+const (
+	Bucket          = "backups"
+	AccessKeyID     = "s3test-key-id"
+	SecretAccessKey = "s3test-secret-key"
+)
+
+// Fault answers a request in place of the server and returns true, or returns false to let it pass.
+type Fault func(w http.ResponseWriter, r *http.Request) bool
+
+// Server is a running S3 server.
+type Server struct {
+	URL string // http://IP:PORT
+
+	backend *s3mem.Backend
+	handler http.Handler
+	fault   atomic.Pointer[Fault]
+}
+
+// Start runs a server on loopback until the end of the test.
+func Start(t testing.TB) *Server {
+	t.Helper()
+
+	return StartAt(t, "127.0.0.1")
+}
+
+// StartAt runs a server at an IP address of this machine, such as one that the nodes of a local cluster reach.
+func StartAt(t testing.TB, ip string) *Server {
+	t.Helper()
+
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", net.JoinHostPort(ip, "0"))
+	if err != nil {
+		t.Fatalf("start the S3 server: %v", err)
+	}
+
+	return Serve(t, listener)
+}
+
+// Serve runs a server on a listener until the end of the test.
+func Serve(t testing.TB, listener net.Listener) *Server {
+	t.Helper()
+
+	s := &Server{backend: s3mem.New()}
+	s.handler = gofakes3.New(s.backend).Server()
+
+	if err := s.backend.CreateBucket(Bucket); err != nil {
+		t.Fatalf("create the bucket: %v", err)
+	}
+
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(s.serve)}}
+	server.Start()
+	s.URL = server.URL
+
+	t.Cleanup(func() {
+		server.CloseClientConnections()
+		server.Close()
+	})
+
+	return s
+}
+
+// Location returns restic's name for a prefix in the bucket.
+func (s *Server) Location(prefix string) string { return "s3:" + s.URL + "/" + Bucket + "/" + prefix }
+
+// Secret returns the variables with which restic opens a repository on the server.
+func Secret(password string) map[string]string {
+	return map[string]string{
+		"RESTIC_PASSWORD":       password,
+		"AWS_ACCESS_KEY_ID":     AccessKeyID,
+		"AWS_SECRET_ACCESS_KEY": SecretAccessKey,
+	}
+}
+
+// SetFault passes all further requests to fault first. nil ends that.
+func (s *Server) SetFault(fault Fault) { s.fault.Store(&fault) }
+
+// Down is the fault of a server that drops every connection.
+func Down(http.ResponseWriter, *http.Request) bool { panic(http.ErrAbortHandler) }
+
+// Full is the fault of a server without space. It answers like MinIO.
+func Full(w http.ResponseWriter, r *http.Request) bool {
+	if r.Method != http.MethodPut {
+		return false
+	}
+
+	refuse(w, r, http.StatusInsufficientStorage, "XMinioStorageFull",
+		"Storage backend has reached its minimum free drive threshold.")
+
+	return true
+}
+
+// Keys returns the sorted keys of the bucket's objects that start with prefix.
+func (s *Server) Keys(t testing.TB, prefix string) []string {
+	t.Helper()
+
+	list, err := s.backend.ListBucket(Bucket, &gofakes3.Prefix{HasPrefix: true, Prefix: prefix}, gofakes3.ListBucketPage{})
+	if err != nil {
+		t.Fatalf("list the objects in %s: %v", prefix, err)
+	}
+
+	var keys []string
+	for _, object := range list.Contents {
+		keys = append(keys, object.Key)
+	}
+
+	return keys
+}
+
+// Damage changes the byte in the middle of an object.
+func (s *Server) Damage(t testing.TB, key string) {
+	t.Helper()
+
+	object, err := s.backend.GetObject(Bucket, key, nil)
+	if err != nil {
+		t.Fatalf("get %s: %v", key, err)
+	}
+	defer object.Contents.Close()
+
+	data, err := io.ReadAll(object.Contents)
+	if err != nil {
+		t.Fatalf("read %s: %v", key, err)
+	}
+
+	data[len(data)/2] ^= 0xff
+
+	_, err = s.backend.PutObject(Bucket, key, object.Metadata, bytes.NewReader(data), int64(len(data)), nil)
+	if err != nil {
+		t.Fatalf("write %s: %v", key, err)
+	}
+}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	if fault := s.fault.Load(); fault != nil && *fault != nil && (*fault)(w, r) {
+		return
+	}
+
+	if !strings.Contains(r.Header.Get("Authorization"), "Credential="+AccessKeyID+"/") {
+		refuse(w, r, http.StatusForbidden, "InvalidAccessKeyId",
+			"The AWS Access Key Id you provided does not exist in our records.")
+
+		return
+	}
+
+	// Unlike S3, gofakes3 also wants the length of a request that is sent in chunks.
+	if r.Method == http.MethodPut && r.Header.Get("Content-Length") == "" {
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return
+		}
+
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		r.Header.Set("Content-Length", strconv.Itoa(len(body)))
+	}
+
+	s.handler.ServeHTTP(w, r)
+}
+
+func refuse(w http.ResponseWriter, r *http.Request, status int, code, message string) {
+	// A client that is still sending would see a broken connection instead of the answer.
+	_, _ = io.Copy(io.Discard, r.Body)
+
+	w.Header().Set("Content-Type", "application/xml")
+	w.WriteHeader(status)
+	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, message)
+}
