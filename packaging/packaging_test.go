@@ -52,9 +52,9 @@ func readFile(t *testing.T, path string) string {
 }
 
 func TestUnitsAreValid(t *testing.T) {
-	paths, err := filepath.Glob("systemd/*.[st]*") // services and timers
-	if err != nil || len(paths) < 4 {
-		t.Fatalf("got units %v, %v, want at least 4", paths, err)
+	paths, err := filepath.Glob("systemd/*.service")
+	if err != nil || len(paths) < 3 {
+		t.Fatalf("got units %v, %v, want at least 3", paths, err)
 	}
 
 	units := map[string]string{}
@@ -371,12 +371,10 @@ func (m *machine) checkRemoval() {
 
 	files := map[string]bool{ // whether a purge keeps the file
 		"etc/clusterd/snapshot.env":               false,
-		"etc/clusterd/snapshot.passphrase":        false,
 		"var/lib/clusterd/server/keys.json":       false,
 		"var/lib/clusterd/server/admin.token":     false,
 		"var/lib/clusterd/agent/identity/key.pem": false,
 		"var/lib/clusterd/agent/cluster.json":     false,
-		"var/lib/clusterd/snapshots/1.snap":       true,
 		"var/lib/clusterd/agent/volumes/u1/image": true,
 	}
 	for file := range files {
@@ -403,7 +401,7 @@ func (m *machine) checkRemoval() {
 		at = i
 	}
 
-	if !strings.Contains(calls, "disable --now clusterd.service clusterd-snapshot.timer") {
+	if !strings.Contains(calls, "disable --now clusterd.service") {
 		m.t.Errorf("the removal did not stop the server:\n%s", calls)
 	}
 

@@ -93,6 +93,7 @@ var calls = map[string]struct {
 	"token create":        {args: []string{"--role", "reader"}},
 	"version":             {},
 	"snapshot save":       {args: []string{"-"}},
+	"snapshot list":       {local: "files"},
 	"snapshot restore":    {local: "files"},
 	"snapshot inspect":    {local: "files"},
 	"server":              {local: "it is the server"},

@@ -74,6 +74,7 @@ func (f *feed) run(ctx context.Context) error {
 	}
 
 	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
+	start(newKindFollower(f, api.Servers, nil, nil, summarizeServer))
 	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
 	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
 	start(newKindFollower(f, api.Jobs, me.Namespaces, nil, summarizeJob))

@@ -42,6 +42,15 @@ func newSummary(m *api.Meta, reason api.Reason, text string) summary {
 	}
 }
 
+type serverSummary struct {
+	summary
+	Snapshots api.SnapshotStatus `json:"snapshots"`
+}
+
+func summarizeServer(s *api.Server) any {
+	return serverSummary{summary: newSummary(&s.Meta, "", s.Status.Message), Snapshots: s.Status.Snapshots}
+}
+
 type appSummary struct {
 	summary
 	Image    string         `json:"image"`

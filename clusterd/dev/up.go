@@ -172,6 +172,9 @@ func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, erro
 	return node.Status.BootID, nil
 }
 
+// serverConfigVariable is the environment variable with the absolute path of more settings for servers that start.
+const serverConfigVariable = "CLUSTERD_DEV_SERVER_CONFIG"
+
 func (c *Cluster) newServerArgs(ctx context.Context, p Plan, m Member) ([]string, error) {
 	args := []string{
 		"server",
@@ -180,6 +183,10 @@ func (c *Cluster) newServerArgs(ctx context.Context, p Plan, m Member) ([]string
 		"--data-dir", c.dataDir(m),
 		"--advertise", m.Addr.String(),
 	}
+	if file := os.Getenv(serverConfigVariable); file != "" {
+		args = append(args, "--config", file)
+	}
+
 	if m == p.servers()[0] {
 		return args, nil // the first server creates the cluster
 	}

@@ -63,6 +63,8 @@ type Config struct {
 	// disables it.
 	AuditLog string
 
+	Snapshots Snapshots
+
 	// RegistriesDir has the settings for registries, see registry.DefaultDir. Empty: there are
 	// none.
 	RegistriesDir string
@@ -123,6 +125,10 @@ func (c Config) withDefaults() (Config, error) {
 
 	c.Etcd.Prefix = cmp.Or(c.Etcd.Prefix, DefaultEtcdPrefix)
 	if err := c.Etcd.check(); err != nil {
+		return c, err
+	}
+
+	if err := c.Snapshots.check(c.Etcd); err != nil {
 		return c, err
 	}
 

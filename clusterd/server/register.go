@@ -70,6 +70,10 @@ func (s *Server) updateServers(ctx context.Context, self *api.Server, seen *serv
 	self.Status.Keys = s.creds.getKeyIDs()
 	self.Status.Message = ""
 
+	if s.snapshots != nil {
+		self.Status.Snapshots = s.snapshots.Status()
+	}
+
 	if self.Status.Role == api.ServerLearner {
 		self.Status.Message = "copying the store; becomes a voter automatically afterwards"
 	}

@@ -29,6 +29,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/login"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
@@ -58,6 +59,8 @@ type Server struct {
 	audit    *auditLog // nil if disabled
 	lock     *os.File  // of the data directory
 	ready    chan struct{}
+
+	snapshots *snapshots.Saver // nil if this server saves none
 
 	seedsWarning sync.Once // see listStoreSeeds
 }
@@ -128,6 +131,11 @@ func (s *Server) open(ctx context.Context) (err error) {
 	s.planner = newPlanner(func() *client.Client { return s.system }, s.log)
 	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
 
+	s.snapshots, err = s.newSnapshotSaver()
+	if err != nil {
+		return err
+	}
+
 	conf, err := s.newAPIConfig()
 	if err != nil {
 		return err
@@ -180,6 +188,10 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 	reg := daemon.NewMetrics()
 	s.metrics = newMetrics(reg)
 	s.registerDiagnostics(reg)
+
+	if s.snapshots != nil {
+		reg.MustRegister(s.snapshots)
+	}
 
 	conf := apiserver.Config{
 		Name:         s.cfg.Name,
@@ -413,6 +425,7 @@ func (s *Server) Run(ctx context.Context) error {
 		daemon.WithName("lead", daemon.Func(s.lead)),
 		daemon.WithName("keys", daemon.Func(s.followKeys)),
 		daemon.Func(s.renewCertificate),
+		daemon.Func(s.saveSnapshots),
 	)
 
 	s.transferLeadership()

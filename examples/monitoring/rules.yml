@@ -56,6 +56,18 @@ groups:
         annotations:
           summary: The certificate authority of the cluster expires within 180 days.
           fix: Run "clusterd keys rotate authorities", and give the new ca.crt to all clients.
+      - alert: SnapshotNotSaved
+        expr: time() - clusterd_snapshot_success_due_timestamp_seconds{to="disk"} > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} has stopped saving snapshots of the cluster.
+          fix: Run "clusterd get servers -o wide".
+      - alert: SnapshotNotUploaded
+        expr: time() - max(clusterd_snapshot_success_due_timestamp_seconds{to="repository"}) > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: The snapshots of the cluster no longer reach their repository.
+          fix: Run "clusterd get servers -o wide". Check that the leader has the setting snapshot_to.
       - alert: NodeNotReady
         expr: kube_node_status_condition{condition="Ready",status="true"} == 0
         for: 5m

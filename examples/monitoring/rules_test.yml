@@ -315,6 +315,34 @@ tests:
             exp_annotations:
               summary: The certificate authority of the cluster expires within 180 days.
               fix: Run "clusterd keys rotate authorities", and give the new ca.crt to all clients.
+  - name: SnapshotNotSaved
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_snapshot_success_due_timestamp_seconds{instance="s1",to="disk"}', values: '60x90' }
+      - { series: 'clusterd_snapshot_success_due_timestamp_seconds{instance="s2",to="disk"}', values: '3600x90' }
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: SnapshotNotSaved
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: s1, to: disk }
+            exp_annotations:
+              summary: Server s1 has stopped saving snapshots of the cluster.
+              fix: Run "clusterd get servers -o wide".
+  - name: SnapshotNotUploaded
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_snapshot_success_due_timestamp_seconds{instance="s1",to="repository"}', values: '0x90' }
+      - { series: 'clusterd_snapshot_success_due_timestamp_seconds{instance="s2",to="repository"}', values: '900x90' }
+    alert_rule_test:
+      - eval_time: 70m # only the leader uploads
+        alertname: SnapshotNotUploaded
+      - eval_time: 80m
+        alertname: SnapshotNotUploaded
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: The snapshots of the cluster no longer reach their repository.
+              fix: Run "clusterd get servers -o wide". Check that the leader has the setting snapshot_to.
   - name: VolumeOutOfInodes
     interval: 1m
     input_series:

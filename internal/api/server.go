@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"strconv"
@@ -28,11 +29,16 @@ var Servers = &Kind[*Server]{
 				return fmt.Sprintf("%d%%", s.Status.StoreUsed*10)
 			},
 		},
+		{Name: "SNAPSHOT", Of: func(s *Server) string { return s.Status.Snapshots.Summary() }},
 		{Name: "PEER", Wide: true, Of: func(s *Server) string { return s.Spec.Peer }},
 		{Name: "VERSION", Of: func(s *Server) string { return s.Status.Version }},
 		{Name: "LEVEL", Wide: true, Of: func(s *Server) string { return strconv.Itoa(s.Status.Level) }},
 		{Name: "AGE", Of: func(s *Server) string { return Age(s.Meta.CreatedAt) }},
-		{Name: "MESSAGE", Wide: true, Of: func(s *Server) string { return s.Status.Message }},
+		{
+			Name: "MESSAGE",
+			Wide: true,
+			Of:   func(s *Server) string { return cmp.Or(s.Status.Message, s.Status.Snapshots.Error) },
+		},
 	},
 }
 
@@ -90,4 +96,6 @@ type ServerStatus struct {
 	StoreUsed int        `json:"store_used,omitempty" doc:"Used share of its store in tenths, from 0 to 10. From 9 on, the store accepts only deletes and status updates."`
 	Level     int        `json:"level,omitempty" doc:"Highest data format that its version supports. The cluster uses the lowest level of its servers."`
 	Keys      KeyIDs     `json:"keys,omitzero" doc:"Shared keys that the server has."`
+
+	Snapshots SnapshotStatus `json:"snapshots,omitzero" doc:"Scheduled snapshots of the cluster that this server saves."`
 }

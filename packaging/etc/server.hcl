@@ -47,6 +47,16 @@
 # certs.d. Servers resolve tags with them. Copy them from the nodes.
 #registries_dir = "/etc/clusterd/registries"
 
+# Snapshots of the cluster, in the directory snapshots of data_dir; "off" saves none.
+#snapshot_schedule   = "@hourly"
+#snapshot_keep_last  = 6
+#snapshot_keep_daily = 7
+
+# A restic repository that gets them, too. Set the same on all servers. The file has
+# RESTIC_PASSWORD and the credentials. Keep a copy of it outside the cluster.
+#snapshot_to          = "s3:https://s3.example.com/backups/cluster"
+#snapshot_secret_file = "/etc/clusterd/snapshot.env"
+
 # Audit log with one JSON object per line; "off" disables it.
 #audit_log = "/var/lib/clusterd/server/audit.log"
 

@@ -24,8 +24,7 @@ func (s *suite) install() error {
 		return err
 	}
 
-	s.check("systemd accepts the units",
-		s.succeeds("systemd-analyze verify clusterd.service nodeagent.service clusterd-snapshot.timer"))
+	s.check("systemd accepts the units", s.succeeds("systemd-analyze verify clusterd.service nodeagent.service"))
 
 	if err := s.follow("Start the server"); err != nil {
 		return err

@@ -177,6 +177,16 @@ func (o *serverOptions) addFlags(cmd *cobra.Command) {
 		"file for the audit log, one JSON object per line (default: audit.log in the data directory); "+
 			server.AuditOff+" disables it")
 
+	f.StringVar(&cfg.Snapshots.Schedule, "snapshot-schedule", "@hourly",
+		"when to save a snapshot in the data directory, as a cron schedule in UTC; "+server.SnapshotsOff+" saves none")
+	f.IntVar(&cfg.Snapshots.Keep.Last, "snapshot-keep-last", 6, "how many of the newest snapshots to keep")
+	f.IntVar(&cfg.Snapshots.Keep.Daily, "snapshot-keep-daily", 7, "for how many days to keep the day's last snapshot")
+	f.StringVar(&cfg.Snapshots.To, "snapshot-to", "",
+		"restic repository that gets the snapshots, too: a directory, or s3:https://HOST/BUCKET/PREFIX; "+
+			"set the same on all servers")
+	f.StringVar(&cfg.Snapshots.SecretFile, "snapshot-secret-file", defaultSecretFile,
+		"file with RESTIC_PASSWORD and the credentials of the repository; changes take effect without a restart")
+
 	o.log.Register(f)
 }
 

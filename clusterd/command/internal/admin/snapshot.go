@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -26,8 +27,13 @@ import (
 const defaultDataDir = "/var/lib/clusterd/server"
 
 func (c commands) newSnapshotCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "snapshot", Short: "Save, inspect and restore snapshots of the cluster's state"}
-	cmd.AddCommand(c.newSnapshotSaveCommand(), c.newSnapshotInspectCommand(), c.newSnapshotRestoreCommand())
+	cmd := &cobra.Command{Use: "snapshot", Short: "Save, list, inspect and restore snapshots of the cluster's state"}
+	cmd.AddCommand(
+		c.newSnapshotSaveCommand(),
+		c.newSnapshotListCommand(),
+		c.newSnapshotInspectCommand(),
+		c.newSnapshotRestoreCommand(),
+	)
 
 	return cmd
 }
@@ -147,8 +153,12 @@ func formatSnapshot(s server.Snapshot) string {
 		keys = "with keys, encrypted by a passphrase"
 	}
 
-	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s, %s",
-		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339), keys)
+	return formatContent(s) + ", " + keys
+}
+
+func formatContent(s server.Snapshot) string {
+	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s",
+		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339))
 }
 
 func (c commands) newSnapshotInspectCommand() *cobra.Command {
@@ -174,15 +184,18 @@ func (c commands) newSnapshotRestoreCommand() *cobra.Command {
 	var (
 		cfg            server.RestoreConfig
 		log            daemon.LogConfig
+		repository     repositoryFlags
 		passphraseFile string
 		previousDir    string
 		isDryRun       bool
 	)
 
 	cmd := &cobra.Command{
-		Use:   "restore <file>",
+		Use:   "restore <file | id | latest>",
 		Short: "Restore a snapshot to the empty data directory of a server",
 		Long: `Restore a snapshot to the empty data directory of a server.
+
+The snapshot is a file, or with --from one in a repository, which also has its keys.
 
 The restored server starts as a single-member cluster. Join the other servers
 afterwards. Nodes connect if the server has the address of a previous one.
@@ -196,6 +209,7 @@ The data directory gets a new admin.token. The previous admin.token is revoked. 
 created by users are valid as at the time of the snapshot.`,
 		Example: `  clusterd snapshot restore nightly.snap --dry-run
   clusterd snapshot restore nightly.snap --passphrase-file /etc/clusterd/backup --advertise 10.0.0.1
+  clusterd snapshot restore latest --from s3:https://s3.example.com/backups/cluster --advertise 10.0.0.1
   clusterd server --advertise 10.0.0.1`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -208,6 +222,23 @@ created by users are valid as at the time of the snapshot.`,
 			}
 
 			cfg.Snapshot = args[0]
+
+			if repository.from != "" {
+				dir, err := os.MkdirTemp("", "clusterd-snapshot-")
+				if err != nil {
+					return err
+				}
+				defer os.RemoveAll(dir)
+
+				// restic may change the mode of its target, so that is not the private directory itself.
+				files := filepath.Join(dir, "files")
+				if err := c.downloadSnapshot(cmd.Context(), repository, args[0], files); err != nil {
+					return err
+				}
+
+				cfg.Snapshot = filepath.Join(files, snapshots.SnapshotName)
+				cfg.KeysFile = filepath.Join(files, snapshots.KeysName)
+			}
 
 			plan, err := c.printRestorePlan(cmd.Context(), cfg, previousDir)
 			if errors.Is(err, errNoPlan) && !isDryRun {
@@ -225,7 +256,7 @@ created by users are valid as at the time of the snapshot.`,
 			}
 
 			fmt.Fprintf(c.Out, "restored %s to %s: %s\n%s\n",
-				args[0], cfg.DataDir, formatSnapshot(snapshot), formatStartHint(cfg.Config))
+				args[0], cfg.DataDir, formatContent(snapshot), formatStartHint(cfg.Config))
 
 			return nil
 		},
@@ -238,6 +269,9 @@ created by users are valid as at the time of the snapshot.`,
 	cmd.Flags().StringVar(&previousDir, "previous-data-dir", "",
 		"data directory of a stopped server to compare with (default: the newest of <data-dir>.*)")
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the restore would stop and forget")
+	repository.add(cmd)
+	cmd.MarkFlagsMutuallyExclusive("from", "keys")
+	cmd.MarkFlagsMutuallyExclusive("from", "passphrase-file")
 
 	return cmd
 }

@@ -146,6 +146,7 @@ export const cluster = {
   apps: new Table(),
   jobs: new Table(),
   nodes: new Table(),
+  servers: new Table(),
   services: new Table(),
   routes: new Table(),
   volumes: new Table(),

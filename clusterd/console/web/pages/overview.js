@@ -46,6 +46,7 @@ export function listProblems() {
 
   return [
     ...select('Node', cluster.nodes, isNodeDown),
+    ...select('Server', cluster.servers, server => !!server.snapshots.error),
     ...select('App', cluster.apps, isBroken),
     ...select('Job', cluster.jobs, isFailed),
     ...select('Route', cluster.routes, hasProblem),
@@ -61,7 +62,7 @@ function describeProblems(problems) {
     return n && plural(n, kind.toLowerCase())
   }
 
-  const parts = ['App', 'Job', 'Route', 'Node'].map(count).filter(Boolean)
+  const parts = ['App', 'Job', 'Route', 'Node', 'Server'].map(count).filter(Boolean)
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
 
   return `${list} ${problems.length === 1 ? 'needs' : 'need'} attention.`
@@ -89,6 +90,7 @@ export function Overview() {
       ${apps.length === 1 ? 'is' : 'are'} healthy.<b> ${running.toLocaleString('en')}</b>${' '}
       ${running === 1 ? 'pod is' : 'pods are'} ready
       ${running ? ` on ${plural(nodesInUse.size, 'node')}` : ''}.
+      <${LastSnapshot} />
     </p>
     <div class="grid top">
       ${cluster.nodes.size || !cluster.synced.value ? html`<${Nodes} />` : html`<${Apps} apps=${apps} />`}
@@ -97,6 +99,22 @@ export function Overview() {
     ${rolling.length > 0 && html`<${Rollouts} apps=${rolling} />`}
     <${Timeline} />
   `
+}
+
+// LastSnapshot shows the age of the newest scheduled snapshot, and of the newest in the repository.
+function LastSnapshot() {
+  const findNewest = field => {
+    const times = cluster.servers.all().map(server => server.snapshots[field] ?? '')
+    return times.sort().at(-1)
+  }
+
+  const saved = findNewest('saved_at')
+  const uploaded = findNewest('uploaded_at')
+  if (!saved) return null
+
+  const copy = uploaded ? html`the last uploaded one <${Age} at=${uploaded} />` : 'and only on the servers'
+
+  return html`<span> The last snapshot is <${Age} at=${saved} /> old, ${copy}.</span>`
 }
 
 const modes = [
@@ -254,13 +272,12 @@ function describeOtherProblems(count) {
 
 const Problems = ({ problems }) => html`
   <${Panel} title="Why" more=${problems.length || ''} class="why">
-    ${problems
-      .slice(0, shownProblems)
-      .map(p =>
-        p.kind === 'Node'
-          ? html`<${NodeProblem} key=${p.object.uid} node=${p.object} />`
-          : html`<${Problem} key=${p.object.uid} ...${p} />`,
-      )}
+    ${problems.slice(0, shownProblems).map(p => {
+      if (p.kind === 'Node') return html`<${NodeProblem} key=${p.object.uid} node=${p.object} />`
+      if (p.kind === 'Server') return html`<${ServerProblem} key=${p.object.uid} server=${p.object} />`
+
+      return html`<${Problem} key=${p.object.uid} ...${p} />`
+    })}
     <p class="rest">${describeOtherProblems(problems.length)}</p>
   </${Panel}>
 `
@@ -345,6 +362,13 @@ function NodeProblem({ node }) {
     </article>
   `
 }
+
+const ServerProblem = ({ server }) => html`
+  <article>
+    <h3><i class="dot"></i>server ${server.name}</h3>
+    <p>Its scheduled snapshot failed: ${server.snapshots.error}</p>
+  </article>
+`
 
 function describeRollout(app) {
   if (app.rollout.held_since) return 'canary waits for its promotion'

@@ -1,0 +1,130 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+)
+
+// uploadIfDue makes the leader copy its newest snapshot to the repository. If all servers did, they would wait for
+// each other's locks.
+func (s *Saver) uploadIfDue(ctx context.Context) error {
+	s.mu.Lock()
+	newest := s.saved
+	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil
+	s.mu.Unlock()
+
+	if isComplete || s.cfg.Source.Role() != api.ServerLeader {
+		return nil
+	}
+
+	repository, err := OpenRepository(s.cfg.To, s.cfg.SecretFile)
+	if err != nil {
+		return err
+	}
+
+	// The store needs the processors more.
+	repository.Env = append(repository.Env, "GOMAXPROCS=1")
+	repository.OnRetry = func(cause string) { s.cfg.Log.Warn("snapshot upload retries", "error", cause) }
+
+	host := s.cfg.Server + "-" + newest.series
+	if err := s.upload(ctx, repository, host, newest); err != nil {
+		return fmt.Errorf("upload a snapshot to %s: %w", s.cfg.To, err)
+	}
+
+	s.update(func() { s.uploadedAt = newest.time })
+
+	err = repository.Forget(ctx, host, restic.Retention{Last: max(s.cfg.Keep.Last, 1), Daily: s.cfg.Keep.Daily})
+	if err != nil {
+		return fmt.Errorf("the snapshot is uploaded, but old ones are not removed from %s: %w", s.cfg.To, err)
+	}
+
+	return nil
+}
+
+// upload stores a snapshot with the keys that open it, unless the repository has it. The keys are not encrypted
+// with the password, which `restic key passwd` may change: restic encrypts both files.
+func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host string, snapshot file) error {
+	// restic would create a missing parent, which may be a disk that is not mounted.
+	if filepath.IsAbs(s.cfg.To) {
+		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil {
+			return err
+		}
+	}
+
+	if _, err := repository.Prepare(ctx); err != nil {
+		return err
+	}
+
+	existing, err := repository.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+
+	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }
+	if slices.ContainsFunc(existing, isSame) {
+		return nil
+	}
+
+	cluster, err := s.cfg.Source.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+
+	defer os.RemoveAll(s.cfg.StagingDir)
+
+	if err := s.stage(snapshot); err != nil {
+		return err
+	}
+
+	summary, err := repository.Backup(ctx, restic.BackupOptions{
+		Dir:  s.cfg.StagingDir,
+		Host: host,
+		Tags: []string{clusterTag + "=" + cluster, serverTag + "=" + s.cfg.Server},
+		Time: snapshot.time,
+	})
+	if err != nil {
+		return err
+	}
+
+	s.cfg.Log.Info("snapshot uploaded", "id", summary.ID, "repository", s.cfg.To)
+
+	return nil
+}
+
+// findExisting returns path if it exists, and otherwise its parent.
+func findExisting(path string) string {
+	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
+		return filepath.Dir(filepath.Clean(path))
+	}
+
+	return path
+}
+
+// stage fills the staging directory. Its links keep the files as they are, whatever the server does meanwhile.
+func (s *Saver) stage(snapshot file) error {
+	dir := s.cfg.StagingDir
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+
+	if err := os.Link(snapshot.path, filepath.Join(dir, SnapshotName)); err != nil {
+		return err
+	}
+
+	if err := os.Link(s.cfg.KeysFile, filepath.Join(dir, KeysName)); err != nil {
+		return err
+	}
+
+	return s.cfg.Source.VerifySnapshot(filepath.Join(dir, SnapshotName))
+}
