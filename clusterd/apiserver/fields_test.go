@@ -71,6 +71,8 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsPower("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
 	"Mount.memory":               bounded("its files count towards the pod's memory limit"),
+	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),
+	"Mount.from_image":           bounded("the size of the volume"),
 	"Mount.read_only owner mode": harmless("it changes only the team's own storage"),
 
 	"Security.user":                needsPower("root", "container", `"security": {"user": "00:7"}`),
@@ -133,6 +135,7 @@ var fieldClasses = map[string]fieldClass{
 
 	"VolumeSpec.size":                charged(api.QuotaStorage, "volume", `"size": "2Gi"`),
 	"VolumeSpec.node":                bounded("its size is charged"),
+	"VolumeSpec.writers":             harmless("it shares the volume only among the team's own pods"),
 	"VolumeSpec.deletion_protection": harmless("it keeps only the team's own object"),
 
 	"ServiceSpec.app": harmless("it names an app of the same namespace"),

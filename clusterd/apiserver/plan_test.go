@@ -17,7 +17,9 @@ import (
 // fakePlanner is a Planner for a cluster with room for this number of pods.
 type fakePlanner int
 
-func (n fakePlanner) Place(_ context.Context, o api.Any, _ api.PodPowers, nodes bool) (*api.PlanPlacement, error) {
+func (n fakePlanner) Place(
+	_ context.Context, o api.Any, _ api.PodPowers, _ []*api.Volume, nodes bool,
+) (*api.PlanPlacement, error) {
 	wanted := 0
 	switch v := o.(type) {
 	case *api.App:

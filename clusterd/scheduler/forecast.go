@@ -14,7 +14,7 @@ import (
 const maxMoves = 50
 
 // Forecast predicts where pods would be placed. It has its own state of the cluster, and uses the same filters and
-// scores as the scheduler. It ignores volumes.
+// scores as the scheduler. It ignores volumes, except the shared ones that Place gets.
 type Forecast struct {
 	nodes *reconcile.Cache[*api.Node]
 	pods  *reconcile.Cache[*api.Pod]
@@ -103,12 +103,14 @@ func (f *Forecast) awaitSync(ctx context.Context) error {
 // Place returns how many of the pods that an app, or a run of a job, needs would get a node. If perNode is true, it
 // also returns for each node whether one more pod would fit now, or why not.
 func (f *Forecast) Place(
-	ctx context.Context, o api.Any, powers api.PodPowers, perNode bool,
+	ctx context.Context, o api.Any, powers api.PodPowers, shared []*api.Volume, perNode bool,
 ) (*api.PlanPlacement, error) {
 	w, err := placement.NewWorkload(o, powers)
 	if err != nil {
 		return nil, err
 	}
+
+	w.Shared = shared
 
 	if err := f.awaitSync(ctx); err != nil {
 		return nil, err

@@ -78,6 +78,7 @@ func (s *Scheduler) Run(ctx context.Context) error {
 		return nil // ctx has ended
 	}
 
+	defer s.caches.Apps.OnChange(s.onApp)()
 	defer s.caches.Volumes.OnChange(s.onVolume)()
 	defer s.caches.Nodes.OnChange(s.onNode)()
 	defer s.caches.Pods.OnChange(s.onPod)()
@@ -155,6 +156,22 @@ func (s *Scheduler) onNode(previous, current *api.Node) {
 	} else {
 		s.activate(s.state.SetNode(current))
 	}
+}
+
+func (s *Scheduler) onApp(previous, current *api.App) {
+	if previous != nil && current != nil && !isRedeclared(&previous.Meta, &current.Meta) {
+		return
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.state.SetApp(previous, current)
+}
+
+// isRedeclared reports whether more than the status of an object has changed.
+func isRedeclared(previous, current *api.Meta) bool {
+	return previous.UID != current.UID || previous.Generation != current.Generation || current.IsDeleting()
 }
 
 func (s *Scheduler) onVolume(previous, current *api.Volume) {

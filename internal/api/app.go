@@ -116,26 +116,6 @@ func (s AppSpec) validateSharedVolumes() error {
 		}
 	}
 
-	volume := s.Writes()
-	if volume == "" {
-		return errs.Err()
-	}
-
-	const oneWriter = "only one pod at a time can write to volume %s: " +
-		"run one pod, mount the volume with read_only = true, or set stateful = {} to give each pod its own volume"
-
-	if Deref(s.Replicas) > 1 {
-		errs.Addf("replicas", oneWriter, volume)
-	}
-
-	if Deref(s.Scale).Max > 1 {
-		errs.Addf("scale", oneWriter, volume)
-	}
-
-	if Deref(s.PerNode) {
-		errs.Addf("per_node", oneWriter, volume)
-	}
-
 	return errs.Err()
 }
 
@@ -191,8 +171,9 @@ func (s AppSpec) WithDefaults() AppSpec {
 func (s AppSpec) hasFixedPods() bool { return s.Stateful != nil || Deref(s.PerNode) }
 
 // defaultSurge returns 0 where a second pod cannot run beside the first: pods of the same
-// ordinal or node, and pods that write to a volume. Otherwise all old pods may be stopping at once, so that a
-// program that is slow to stop delays no wave.
+// ordinal or node. It is also 0 for pods that write to a volume, even a shared one: two versions of a program must
+// not meet there by default. Otherwise all old pods may be stopping at once, so that a program that is slow to stop
+// delays no wave.
 func (s AppSpec) defaultSurge() Count {
 	if s.hasFixedPods() || s.Writes() != "" {
 		return "0"

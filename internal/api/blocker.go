@@ -9,7 +9,7 @@ import (
 // be right: the same Terraform apply may change the other object first. A rejection without a
 // Blocker needs a change of the request.
 type Blocker struct {
-	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,powers,quota,network,taken,exhausted,in_use,exists,not_empty,template"`
+	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,powers,quota,network,taken,exhausted,in_use,exists,not_empty,template,writers"`
 	Object Ref           `json:"object,omitzero" doc:"Object that must change. Empty if there is no single one, or the caller may not read it."`
 }
 
@@ -28,6 +28,7 @@ const (
 	BlockedInUse     BlockerReason = "in_use"    // the object uses what the request removes
 	BlockedExists    BlockerReason = "exists"    // the object has the name of the one to be created
 	BlockedNotEmpty  BlockerReason = "not_empty" // the namespace to be deleted has objects
+	BlockedWriters   BlockerReason = "writers"   // the volume allows too few writers
 	BlockedTemplate  BlockerReason = "template"  // the template of a preview does not allow it
 )
 
@@ -55,6 +56,8 @@ func (b Blocker) String() string {
 		return "an address becomes free"
 	case BlockedInUse:
 		return object + " stops using it"
+	case BlockedWriters:
+		return object + " allows more writers"
 	case BlockedTemplate:
 		return object + " or its previews change"
 	case BlockedExists:

@@ -2,12 +2,15 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"path"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // File is a file in a container.
@@ -20,14 +23,16 @@ type File struct {
 
 // Mount is storage in a container. Exactly one of volume, scratch and host must be set.
 type Mount struct {
-	Volume   string `json:"volume,omitempty" doc:"Name of a volume. If size is set, each ordinal of the stateful app gets a separate volume, named <volume>-<ordinal>."`
-	Size     Memory `json:"size,omitempty" doc:"Only for stateful apps: creates a volume of this size for each ordinal, such as 10Gi."`
-	Scratch  Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
-	Host     string `json:"host,omitempty" doc:"Absolute path of a directory on the node. The namespace must allow it."`
-	Memory   *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
-	ReadOnly *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
-	Owner    string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. The default applies until somebody changes the owner or mode of the directory."`
-	Mode     string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them."`
+	Volume    string `json:"volume,omitempty" doc:"Name of a volume. If size is set, each ordinal of the stateful app gets a separate volume, named <volume>-<ordinal>."`
+	Size      Memory `json:"size,omitempty" doc:"Only for stateful apps: creates a volume of this size for each ordinal, such as 10Gi."`
+	Path      string `json:"path,omitempty" doc:"Only with volume: directory in the volume to mount, such as uploads/images. It is created if it is missing, and must not lead through a symbolic link. Default: the whole volume."`
+	FromImage *bool  `json:"from_image,omitempty" doc:"Only with volume: before the pod first starts, the directory gets the files that the image has at the path of the mount, with their owners. This happens once, and not at all if the directory has files. Default: false."`
+	Scratch   Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
+	Host      string `json:"host,omitempty" doc:"Absolute path of a directory on the node. The namespace must allow it."`
+	Memory    *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
+	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
+	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`
+	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them."`
 }
 
 // contentRE matches <name>/<key> and <name>/<key>@<version>.
@@ -131,9 +136,47 @@ func (m Mount) validate() error {
 		errs.Addf("memory", "requires scratch, which sets the size")
 	}
 
+	errs.Add("path", m.checkPath())
+	errs.Add("from_image", m.checkFromImage())
 	errs.Add("", m.checkOwner())
 
 	return errs.Err()
+}
+
+// Limits of Mount.Path in bytes. That of a name is the kernel's.
+const (
+	maxMountPath = 1024
+	maxFileName  = 255
+)
+
+func (m Mount) checkPath() error {
+	isTooLong := func(name string) bool { return len(name) > maxFileName }
+
+	switch {
+	case m.Path == "":
+		return nil
+	case m.Volume == "":
+		return errors.New("requires volume")
+	case !fs.ValidPath(m.Path) || m.Path == "." || strings.ContainsFunc(m.Path, unicode.IsControl):
+		return fmt.Errorf("%q is not valid: use a relative path without . and .., such as uploads/images", m.Path)
+	case len(m.Path) > maxMountPath || slices.ContainsFunc(strings.Split(m.Path, "/"), isTooLong):
+		return fmt.Errorf("must have at most %d bytes, and %d in each name", maxMountPath, maxFileName)
+	}
+
+	return nil
+}
+
+func (m Mount) checkFromImage() error {
+	switch {
+	case !Deref(m.FromImage):
+		return nil
+	case m.Volume == "":
+		return errors.New("requires volume")
+	case Deref(m.ReadOnly):
+		return errors.New("cannot be set for a read-only mount, because it writes to the volume: remove one of them")
+	}
+
+	return nil
 }
 
 // checkOwner checks the owner and the mode.

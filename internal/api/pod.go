@@ -56,7 +56,8 @@ type PodSpec struct {
 	Target      string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
 	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
 
-	VolumeIDs map[string]string `json:"volume_ids,omitempty" doc:"IDs of the data of the pod's volumes, by name. They are set together with the node, and the pod never gets other data."`
+	VolumeIDs     map[string]string `json:"volume_ids,omitempty" doc:"IDs of the data of the pod's volumes, by name. They are set together with the node, and the pod never gets other data."`
+	SharedVolumes []string          `json:"shared_volumes,omitempty" doc:"Volumes of the pod that allowed several writers when it got its node. Their directories have no default owner."`
 
 	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`
 

@@ -14,6 +14,7 @@ func (r Reason) Words() string { return strings.ReplaceAll(string(r), "_", " ") 
 const (
 	ReasonInitializing     Reason = "initializing"      // other containers of the pod start first
 	ReasonPulling          Reason = "pulling"           // its node pulls the image
+	ReasonCopying          Reason = "copying"           // its node copies files of an image into a volume
 	ReasonStarting         Reason = "starting"          // its node has started it
 	ReasonRestarting       Reason = "restarting"        // it ended, and restarts after a delay
 	ReasonUnhealthy        Reason = "unhealthy"         // its health check fails
@@ -59,6 +60,7 @@ const (
 // Reasons that the agent reports about the life cycle of a pod.
 const (
 	ReasonInitDone      Reason = "init_done"       // an init container has succeeded
+	ReasonNotCopied     Reason = "not_copied"      // a directory with from_image already has files
 	ReasonHealthy       Reason = "healthy"         // a container passes its health check
 	ReasonRestarted     Reason = "restarted"       // a container starts again, although it has not failed
 	ReasonNodeRebooted  Reason = "node_rebooted"   // its node was rebooted, and no container runs yet

@@ -16,13 +16,12 @@ func TestValidateScale(t *testing.T) {
 		`"scale":{"min":0,"max":1}` + volume:                     "",
 		`"scale":{"min":0,"max":1},"update":{"min_available":1}`: "",
 
-		`"scale":{"min":0,"max":5}`:                       "scale.cpu",
-		`"scale":{"min":0,"max":0,"requests":20}`:         "scale.max",
-		`"scale":{"min":-1,"max":1}`:                      "scale.min",
-		`"scale":{"max":5,"requests":0}`:                  "scale.requests",
-		`"scale":{"max":5,"requests":20,"idle":"15m"}`:    "scale.idle",
-		`"scale":{"min":0,"max":1,"idle":"0s"}`:           "scale.idle",
-		`"scale":{"min":0,"max":2,"requests":1}` + volume: "scale",
+		`"scale":{"min":0,"max":5}`:                    "scale.cpu",
+		`"scale":{"min":0,"max":0,"requests":20}`:      "scale.max",
+		`"scale":{"min":-1,"max":1}`:                   "scale.min",
+		`"scale":{"max":5,"requests":0}`:               "scale.requests",
+		`"scale":{"max":5,"requests":20,"idle":"15m"}`: "scale.idle",
+		`"scale":{"min":0,"max":1,"idle":"0s"}`:        "scale.idle",
 	} {
 		var spec AppSpec
 		if err := json.Unmarshal([]byte(`{"image":"web:1",`+fields+`}`), &spec); err != nil {

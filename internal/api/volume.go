@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"path"
 	"slices"
 	"strings"
 )
@@ -43,6 +44,7 @@ type Volume = Declared[VolumeSpec, VolumeStatus]
 type VolumeSpec struct {
 	Size               Memory `json:"size" doc:"Size of the filesystem, such as 10Gi, at least 16Mi. It can be increased while the volume is in use, but not decreased."`
 	Node               string `json:"node,omitempty" doc:"Node whose disk has the data. Defaults to the node of the first pod that mounts the volume. It cannot change after that."`
+	Writers            string `json:"writers,omitempty" doc:"Who may write at the same time. pod: one pod, which protects databases. node: any number of pods, which all run on the node of the volume." enum:"pod,node" default:"pod"`
 	DeletionProtection *bool  `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the volume." default:"true"`
 
 	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a second copy on the node's disk, so its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
@@ -73,6 +75,7 @@ func (s VolumeSpec) Validate() error {
 
 	errs.Add("backup", s.Backup.validate())
 	errs.Add("from", s.From.Validate())
+	errs.Add("writers", checkOneOf(s.Writers, WritersPod, WritersNode))
 
 	return errs.Err()
 }
@@ -80,7 +83,9 @@ func (s VolumeSpec) Validate() error {
 // WithDefaults returns the spec with its defaults.
 func (s VolumeSpec) WithDefaults() VolumeSpec {
 	s.Backup = s.Backup.withDefaults()
+	s.Writers = cmp.Or(s.Writers, WritersPod)
 	s.DeletionProtection = or(s.DeletionProtection, true)
+
 	return s
 }
 
@@ -287,6 +292,11 @@ func (t PodTemplate) validateSharedMounts() error {
 			errs.Addf(at+".mode", "must be %s as in another container of the pod, which shares the storage", seen.Mode)
 		}
 
+		if Deref(m.FromImage) && Deref(seen.FromImage) {
+			errs.Addf(at+".from_image", "another mount of the pod sets it for the same directory: remove one of them")
+		}
+
+		seen.FromImage = new(Deref(seen.FromImage) || Deref(m.FromImage))
 		seen.Owner = cmp.Or(seen.Owner, m.Owner)
 		seen.Mode = cmp.Or(seen.Mode, m.Mode)
 		first[source] = seen
@@ -348,7 +358,7 @@ func haveSameUser(a, b Container) bool {
 func (m Mount) Source(target string) string {
 	switch {
 	case m.Volume != "":
-		return "volume:" + m.Volume
+		return "volume:" + path.Join(m.Volume, m.Path)
 	case m.Host != "":
 		return "host:" + m.Host
 	}

@@ -230,8 +230,8 @@ func NewSecondWriterWarning(field, volume string, other Ref) PlanWarning {
 		Reason:  WarnSecondWriter,
 		Path:    "spec." + field,
 		Summary: fmt.Sprintf("App %s also writes to volume %s", other.Name, volume),
-		Message: "Only one pod at a time can write to a volume, so one of them would wait. " +
-			"Set read_only = true for one of the mounts, use two volumes, or run both programs in one pod as sidecars.",
+		Message: `Unless the volume has writers = "node", only one pod at a time can write to it, and the other waits. ` +
+			"Set that, set read_only = true for one of the mounts, or use two volumes.",
 		Requires: other,
 	}
 }

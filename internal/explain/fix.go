@@ -51,7 +51,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Create it, or remove the reference to it."
 	case api.Unschedulable:
 		if c.VolumeProblem == api.ReasonVolumeInUse {
-			return "Stop the other writer, set read_only = true for one of the mounts, or use two volumes."
+			return `Stop the other writer, set read_only = true for one of the mounts, use two volumes, ` +
+				`or set writers = "node" for the volume.`
 		}
 
 		if c.VolumeProblem != "" {

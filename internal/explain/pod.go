@@ -121,7 +121,7 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	}
 
 	switch reason {
-	case "", api.ReasonPulling, api.ReasonStarting:
+	case "", api.ReasonPulling, api.ReasonCopying, api.ReasonStarting:
 		return nil, api.StateProgressing
 	}
 

@@ -112,6 +112,11 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 	return dirs, nil
 }
 
+// Fill lets write create the files, which simulated volumes do not keep.
+func (s *Storage) Fill(_ context.Context, _ *api.Pod, c api.ImageCopy, write func(dir string) error) (bool, error) {
+	return false, write("/hollow/" + c.Mount.Source(c.Target))
+}
+
 // IsFull reports whether Break was called with an error about a full disk.
 func (s *Storage) IsFull(string) bool {
 	s.mu.Lock()

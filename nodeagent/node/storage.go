@@ -29,14 +29,24 @@ func (n *Node) openStorage() (err error) {
 // podStorage adapts the node's storage to the interface of package pod.
 type podStorage struct{ *volume.Store }
 
-// Mount prepares the mounts of a pod. An unusable host path is a *runtime.SettingError.
+// Mount prepares the mounts of a pod. An unusable path is a *runtime.SettingError.
 func (s podStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
 	dirs, err := s.Store.Mount(ctx, p)
-	if missing, ok := errors.AsType[*volume.HostPathError](err); ok {
-		return nil, (*runtime.SettingError)(missing)
+	return dirs, toSettingError(err)
+}
+
+// Fill gives a directory of a volume its first files. An unusable one is a *runtime.SettingError.
+func (s podStorage) Fill(ctx context.Context, p *api.Pod, c api.ImageCopy, write func(string) error) (bool, error) {
+	isOccupied, err := s.Store.Fill(ctx, p, c, write)
+	return isOccupied, toSettingError(err)
+}
+
+func toSettingError(err error) error {
+	if unusable, ok := errors.AsType[*volume.PathError](err); ok {
+		return (*runtime.SettingError)(unusable)
 	}
 
-	return dirs, err
+	return err
 }
 
 // readDiskUsage returns the usage of the file system of a directory, in bytes.

@@ -52,8 +52,12 @@ type Network interface {
 type Storage interface {
 	// Mount prepares all mounts of a pod and returns their directories on the node, by
 	// api.Mount.Source. It is idempotent, and called again after a reboot. The error is a
-	// runtime.SettingError if the node has no such host path.
+	// runtime.SettingError if a host path or a path in a volume is unusable.
 	Mount(ctx context.Context, p *api.Pod) (map[string]string, error)
+	// Fill gives a mounted directory the files that write creates in an empty one, once in the life of its volume.
+	// isOccupied is true if it has just decided against that, because the directory has files. The error is
+	// a runtime.SettingError if somebody must change the volume.
+	Fill(ctx context.Context, p *api.Pod, c api.ImageCopy, write func(dir string) error) (isOccupied bool, err error)
 	// Unmount releases all mounts of a pod and removes its scratch space.
 	Unmount(ctx context.Context, uid string) error
 	// IsFull reports whether a directory that Mount returned has no space left.

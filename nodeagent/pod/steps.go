@@ -76,6 +76,8 @@ func (w *worker) applyStep(ctx context.Context, s plan.Step) error {
 		delete(w.observed.Runs, w.runID(s))
 	case plan.PullImage:
 		w.pullImage(ctx, s.Arg)
+	case plan.FillVolumes:
+		w.fillVolumes(ctx)
 	case plan.RunCheck:
 		w.runCheck(ctx, s)
 	case plan.DrainConnections:
@@ -166,6 +168,10 @@ func (w *worker) describeSandbox() runtime.Sandbox {
 }
 
 func (w *worker) removeSandbox(ctx context.Context) error {
+	if w.filler.stop != nil {
+		w.filler.stop()
+	}
+
 	if err := w.cfg.releaseSandbox(ctx, w.pod.Meta.UID); err != nil {
 		return err
 	}
@@ -200,6 +206,11 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 			w.setStartError(s, w.refusedSetting)
 			return nil
 		}
+	}
+
+	if w.filler.err != nil {
+		w.handleFillError(s)
+		return nil
 	}
 
 	identity, err := w.mountIdentity(ctx)

@@ -46,10 +46,11 @@ type worker struct {
 	// refusedSetting is why the sandbox could not be created as declared. The pod then has none.
 	refusedSetting error
 
+	filler      filler
 	identity    identityRenewal
 	status      statusReport
 	events      eventQueue
-	earlyEvents []api.Event // the newest events from before the API server reported the pod
+	earlyEvents []api.Event // not sent yet: from a copy, or from before the API server reported the pod
 	setView     func(View)
 
 	// These fields do not change after the start, so Manager reads them, too.

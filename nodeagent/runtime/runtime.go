@@ -244,6 +244,15 @@ type Fetch struct {
 	Waiting   func(isWaiting bool) // called when the wait for a pull slot starts and ends; may be nil
 }
 
+// FileCopy is a request for the files of an image.
+type FileCopy struct {
+	ID       string // like that of a container, and different from all that are in use
+	Image    string // reference of an image on the node
+	Dir      string // in the image
+	Into     string // empty directory of the node, to which nobody else can write
+	Progress func(copied DiskUsage)
+}
+
 // Credentials of a registry. The zero value is anonymous access.
 type Credentials struct{ Username, Password string }
 
@@ -336,6 +345,10 @@ type Images interface {
 	// RemoveImage deletes an image. Its containers keep running. A missing image is not
 	// an error.
 	RemoveImage(ctx context.Context, reference string) error
+	// CopyFiles copies a directory of an image, with owners, modes and times. It leaves out special files and
+	// extended attributes, and makes separate files of hard links. It returns ErrNotFound if the image is absent,
+	// and ErrCannotStart if that has no such directory.
+	CopyFiles(ctx context.Context, order FileCopy) error
 	// Import adds the named images of an OCI layout tar. An image that loses its name to
 	// an imported one can still be found by its digest. That also applies to Receive.
 	Import(ctx context.Context, tar io.Reader) ([]Image, error)

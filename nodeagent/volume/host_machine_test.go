@@ -72,7 +72,7 @@ func TestUnusableHostPaths(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(dir, name)
 			_, err := n.Mount(t.Context(), pod("exporter", map[string]api.Mount{"/data": {Host: path}}))
-			refused, ok := errors.AsType[*HostPathError](err)
+			refused, ok := errors.AsType[*PathError](err)
 			if !ok || refused.Field != `mounts["/data"].host` || refused.Message != path+" "+want ||
 				refused.Advice == "" {
 				t.Errorf("%s: got %#v, want that it %s", name, err, want)

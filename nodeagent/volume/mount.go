@@ -13,14 +13,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
-// HostPathError is a host path that cannot be mounted until somebody changes the node or the pod.
-type HostPathError struct {
+// PathError is a directory of the node or of a volume that is unusable until somebody changes it or the pod.
+type PathError struct {
 	Field   string // such as mounts["/data"].host
 	Message string
 	Advice  string // what the user can do
 }
 
-func (e *HostPathError) Error() string { return e.Field + ": " + e.Message }
+func (e *PathError) Error() string { return e.Field + ": " + e.Message }
 
 // mountHost mounts a directory of the node at point. No part of its path may be a
 // symbolic link. So the pod gets the directory that its namespace permits, even if
@@ -34,19 +34,19 @@ func mountHost(field, dir, point string) error {
 	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &how)
 	switch {
 	case errors.Is(err, unix.ELOOP):
-		return &HostPathError{
+		return &PathError{
 			Field:   field,
 			Message: dir + " contains a symbolic link on the node",
 			Advice:  "use the path that it points to",
 		}
 	case errors.Is(err, unix.ENOTDIR):
-		return &HostPathError{
+		return &PathError{
 			Field:   field,
 			Message: dir + " is not a directory on the node",
 			Advice:  "mount a directory",
 		}
 	case errors.Is(err, unix.ENOENT):
-		return &HostPathError{
+		return &PathError{
 			Field:   field,
 			Message: dir + " does not exist on the node",
 			Advice:  "create it there, or require a label of the nodes that have it",

@@ -15,7 +15,8 @@
 //   - Mount never creates a volume. Only Create does, and only Remove deletes one. The agent
 //     decides when.
 //   - Mount and Resize refuse a file that is truncated, or was created for another volume.
-//   - Host paths of pods never follow a symbolic link of the node.
+//   - Host paths of pods never follow a symbolic link of the node, and paths in a volume none of the volume.
+//   - Fill never replaces a file.
 package volume
 
 import (
@@ -58,6 +59,8 @@ type Store struct {
 	locks sync.Map
 	// failedRepairs has a failedRepair for each volume that e2fsck could not repair, by UID.
 	failedRepairs sync.Map
+	// fills has a channel with capacity 1 for each volume, by UID, which admits one Fill at a time.
+	fills sync.Map
 
 	copies     sync.Map     // a *copyState for each volume, by UID
 	faults     atomic.Int32 // copies in a row that failed their checks
@@ -289,8 +292,8 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 }
 
 // Mount prepares all mounts of a pod and returns their directories on the node, by
-// api.Mount.Source. It is idempotent. The error is a HostPathError if the node has no such host
-// path.
+// api.Mount.Source. It is idempotent. The error is a PathError if a host path or a path in a volume
+// is unusable.
 func (s *Store) Mount(_ context.Context, p *api.Pod) (map[string]string, error) {
 	if err := checkUID(p.Meta.UID); err != nil {
 		return nil, err
@@ -317,18 +320,22 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 		return "", err
 	}
 
+	sum := sha256.Sum256([]byte(m.Source(target)))
+	name := hex.EncodeToString(sum[:8])
+	point := filepath.Join(dir, name)
+
 	if m.Volume != "" {
 		content, err := s.mountVolume(dir, p.Spec.VolumeIDs[m.Volume])
 		if err != nil {
 			return "", fmt.Errorf("volume %s: %w", m.Volume, err)
 		}
 
-		return content, nil
-	}
+		if m.Path == "" {
+			return content, nil
+		}
 
-	sum := sha256.Sum256([]byte(m.Source(target)))
-	name := hex.EncodeToString(sum[:8])
-	point := filepath.Join(dir, name)
+		return point, mountSubdir(field, content, m, point)
+	}
 
 	isOnDisk := m.Host == "" && !api.Deref(m.Memory)
 

@@ -44,7 +44,7 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 }
 
 // mustStopFirst reports whether an evicted pod has to stop before its replacement can start: only one
-// pod at a time may write to a volume.
+// pod at a time may write to a volume, or only pods of one node.
 func (e evictions) mustStopFirst() bool {
 	for pod, eviction := range e {
 		if eviction.IsForced && pod.Spec.Writes() != "" {

@@ -124,6 +124,17 @@ func Copy(fd int, point string) error {
 		return ErrIsolated
 	}
 
+	return mountClone(fd, point, flags)
+}
+
+// Bind mounts the directory that fd refers to at point, without the mounts below it. Unlike Copy, it accepts
+// directories of isolated file systems. No path is resolved, so nobody can replace the directory meanwhile.
+func Bind(fd int, point string) error {
+	return mountClone(fd, point, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+}
+
+// mountClone mounts a slave of the directory that fd refers to at point. The flags are those of open_tree.
+func mountClone(fd int, point string, flags uint) error {
 	tree, err := unix.OpenTree(fd, "", flags)
 	if err != nil {
 		return fmt.Errorf("copy its mounts: %w", err)

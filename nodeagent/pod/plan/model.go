@@ -94,6 +94,8 @@ func (m *Model) carryOut(steps []Step, now time.Time) (progress bool) {
 			m.observed.SandboxReady = false
 		case PullImage:
 			m.observed.Images[s.Arg] = ImageState{Present: true}
+		case FillVolumes:
+			m.observed.Fill.Done = true
 		case CreateContainer:
 			r = runtime.Status{
 				ID:     id,

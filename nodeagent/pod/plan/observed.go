@@ -45,6 +45,7 @@ type Observed struct {
 	// resource that ran out is set.
 	DiskUsage map[string]runtime.DiskUsage
 	Checks    map[string]CheckState // by CheckKey
+	Fill      FillState
 	Drain     DrainState
 	PreStop   PreStopState
 	Lease     LeaseState

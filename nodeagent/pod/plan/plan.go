@@ -12,6 +12,7 @@
 //   - Containers start in order: each init container after the previous one has
 //     succeeded, then the sidecars, then the main container once the sidecars are
 //     healthy. An init container that succeeded runs again only in a new sandbox.
+//   - No container is created before the directories with from_image have their files.
 //   - The main container of a pod that runs once is started once.
 //   - A pod that may have clients is signalled only after all proxies have stopped
 //     sending connections to it and it has accepted those that arrived, or after a bounded wait.

@@ -112,6 +112,11 @@ func (p *planner) advanceContainer(name string) {
 			return
 		}
 
+		if copies := p.listDueCopies(); len(copies) > 0 {
+			p.fillVolumes(copies)
+			return
+		}
+
 		p.removeOlderRuns(name)
 		p.addSteps(
 			Step{Action: CreateContainer, Container: name, Attempt: c.Attempt, Arg: image},

@@ -209,7 +209,9 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		st.Message = c.Message
 	case !image.Present && image.Error != "":
 		st.Reason, st.Message = image.describeFailure(spec.Image)
-	case s.blockedBy(name) != "":
+	case s.observed.Fill.Running:
+		st.Reason, st.Message = s.observed.Fill.describe()
+	case s.blockedBy(name) != "" && !s.isCopiedFrom(name):
 		st.Reason = api.ReasonInitializing
 		st.Message = s.describeWait(name)
 	case !image.Present:

@@ -29,6 +29,7 @@ const (
 	RemoveSandbox    Action = "- sandbox"
 	ResetSandbox     Action = "~ sandbox" // the runtime forgets the pod; network and mounts stay
 	PullImage        Action = "+ image"
+	FillVolumes      Action = "+ files" // of mounts with from_image
 	CreateContainer  Action = "+"
 	StartContainer   Action = ">"
 	SignalContainer  Action = "!"
@@ -49,7 +50,7 @@ type Step struct {
 // IsAsync reports whether the step only begins something. Its result is observed later.
 func (s Step) IsAsync() bool {
 	switch s.Action {
-	case PullImage, RunCheck, DrainConnections, RunPreStop:
+	case PullImage, FillVolumes, RunCheck, DrainConnections, RunPreStop:
 		return true
 	}
 
@@ -63,7 +64,7 @@ func (s Step) IsRecorded() bool { return s.Action == SignalContainer }
 
 func (s Step) String() string {
 	switch s.Action {
-	case CreateSandbox, RemoveSandbox, ResetSandbox, DrainConnections, RunPreStop:
+	case CreateSandbox, RemoveSandbox, ResetSandbox, FillVolumes, DrainConnections, RunPreStop:
 		return string(s.Action)
 	case PullImage:
 		return string(s.Action) + " " + s.Arg

@@ -56,6 +56,32 @@ func (r *Runtime) ComputeSpec(ctx context.Context, c runtime.Container) (*specs.
 	return spec, nil
 }
 
+// CopyFiles copies a directory of an image from its layers.
+func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
+	ctx = namespaces.WithNamespace(ctx, namespace)
+
+	image, err := r.image(ctx, order.Image)
+	if err != nil {
+		return err
+	}
+
+	files, err := r.findFiles(ctx, order.ID, image)
+	if err != nil {
+		return err
+	}
+
+	view, copyErr := rootfs.Open(listLayers(files.mounts))
+	if copyErr == nil {
+		copyErr = view.CopyDir(ctx, order)
+	}
+
+	if err := r.checkUnchanged(ctx, files); err != nil { // otherwise the copy may have missed files
+		return fmt.Errorf("image %s: %w", order.Image, err)
+	}
+
+	return copyErr
+}
+
 // imageFiles is where an image is unpacked.
 type imageFiles struct {
 	mounts []mount.Mount  // of a removed snapshot; only the layers below it still exist

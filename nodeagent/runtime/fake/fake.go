@@ -60,7 +60,8 @@ type Image struct {
 	Users       []string // names in /etc/passwd; empty: all
 	StopSignal  string
 	Size        int64
-	Password    string // that the registry requires
+	CopyTime    time.Duration // of CopyFiles
+	Password    string        // that the registry requires
 
 	digest string // of an image that has lost its tag to another one
 }
@@ -503,6 +504,33 @@ func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, err
 	}
 
 	return got, nil
+}
+
+// CopyFiles copies nothing, but takes as long as the image's CopyTime. No image has the directory /missing.
+func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
+	r.mu.Lock()
+	_, image, ok := r.find(order.Image)
+	err := r.failure
+	r.mu.Unlock()
+
+	switch {
+	case err != nil:
+		return err
+	case !ok:
+		return fmt.Errorf("image %s: %w", order.Image, runtime.ErrNotFound)
+	case order.Dir == "/missing":
+		return &runtime.SettingError{Field: order.Dir, Message: "the image has no such directory"}
+	}
+
+	for second := range int64(image.CopyTime / time.Second) {
+		if err := wait.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
+
+		order.Progress(runtime.DiskUsage{Bytes: (second + 1) << 20, Files: second + 1})
+	}
+
+	return nil
 }
 
 // Export writes an image in the format of Import.

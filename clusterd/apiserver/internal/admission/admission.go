@@ -8,6 +8,7 @@
 //   - preview.go: namespaces that inherit their settings, and who may write them
 //   - rbac.go: nobody grants permissions that they do not have
 //   - bind.go and volume.go: free capacity, host ports and volumes of the pod's node
+//   - writers.go: apps need no more writers than their volumes allow
 //   - report.go and nodereport.go: statuses that nodes write for their pods and themselves
 //   - volumedata.go: which data on a node belongs to a volume
 //   - digest.go: tags of images become digests

@@ -238,6 +238,10 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	case *api.Namespace:
 		return admitNamespace(t, old, v)
 	case *api.App:
+		if err := t.postponeBlocked(checkAppWriters(t, v)); err != nil {
+			return err
+		}
+
 		return checkWorkloadPowers(t, v.Ref(), v.Effective.PodTemplate, v.Spec.Access)
 	case *api.Job:
 		return checkWorkloadPowers(t, v.Ref(), v.Effective.PodTemplate, v.Spec.Access)
@@ -246,6 +250,10 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	case *api.Volume:
 		if t.By.Role == state.RoleUser {
 			o.Meta.Owner = nil // the app that has created it no longer decides about its protection
+		}
+
+		if err := t.postponeBlocked(checkFewerWriters(t, old, v)); err != nil {
+			return err
 		}
 
 		return checkVolumeUpdate(old, v)

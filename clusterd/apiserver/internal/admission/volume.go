@@ -57,9 +57,11 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 }
 
 // bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
-// volume that has no node yet is bound to the same node. Only one pod may write to a volume. The
-// pod gets the IDs of the volumes' data.
+// volume that has no node yet is bound to the same node. Only one pod may write to a volume that is
+// not shared. The pod gets the IDs of the volumes' data.
 func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
+	var shared []string
+
 	ids := map[string]string{}
 	isOtherWriter := func(p *state.Object, use api.VolumeUse) bool { return p.Key != o.Key && !use.ReadOnly }
 
@@ -82,7 +84,9 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is on node %s", use.Name, node)
 		}
 
-		if writer := findVolumeUser(t, v, pod.Spec.Node, isOtherWriter); writer != "" && !use.ReadOnly {
+		if v.Effective.IsShared() {
+			shared = append(shared, use.Name)
+		} else if writer := findVolumeUser(t, v, pod.Spec.Node, isOtherWriter); writer != "" && !use.ReadOnly {
 			return state.Conflict(api.Conflict, o.Ref(),
 				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
 		}
@@ -106,6 +110,10 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 		t.Put(bound)
 	}
 
+	if err := setSharedVolumes(o, pod, shared); err != nil {
+		return err
+	}
+
 	return setVolumeIDs(o, pod, ids)
 }
 
@@ -125,6 +133,10 @@ func setVolumeIDs(o *state.Object, pod *api.Pod, ids map[string]string) (err err
 func keepVolumeIDs(old, o *state.Object, pod *api.Pod) error {
 	previous, err := state.View[*api.Pod](old)
 	if err != nil || previous.Spec.Node == "" {
+		return err
+	}
+
+	if err := setSharedVolumes(o, pod, previous.Spec.SharedVolumes); err != nil {
 		return err
 	}
 

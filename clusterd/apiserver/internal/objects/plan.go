@@ -22,7 +22,10 @@ import (
 type Planner interface {
 	// Place returns how many pods of an app, or of a run of a job, would find a node. With nodes it
 	// also reports for each node whether a pod could run there. powers are those of the namespace.
-	Place(ctx context.Context, o api.Any, powers api.PodPowers, nodes bool) (*api.PlanPlacement, error)
+	// shared are the volumes that keep all the pods on one node.
+	Place(
+		ctx context.Context, o api.Any, powers api.PodPowers, shared []*api.Volume, nodes bool,
+	) (*api.PlanPlacement, error)
 	// Rebalance returns which of the movable pods to move, to spread apps and to relieve the fullest
 	// nodes.
 	Rebalance(ctx context.Context, movable func(*api.Pod) bool) (*api.Rebalance, error)
@@ -102,8 +105,8 @@ func describeOutageAdvice(old, next *api.App) string {
 		return "An old pod always stops before its replacement starts. " +
 			"To keep other pods running, set max_parallel below the number of pods."
 	case volume != "":
-		return "Only one pod at a time can write to volume " + volume +
-			", so the old pod stops before the new one starts."
+		return "The old pod stops before the new one starts, because it writes to volume " + volume + ". " +
+			`If both may write at once, set writers = "node" for the volume, and surge = 1 with strategy = "rolling".`
 	}
 
 	return "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
@@ -438,6 +441,7 @@ type dryRun struct {
 	missing []missingContent
 	binary  []api.ContentUse
 	volumes []api.PlanWarning
+	shared  []*api.Volume
 	quota   []api.QuotaEffect
 	powers  api.PodPowers // of the namespace
 }
@@ -476,6 +480,11 @@ func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
 	}
 
 	d.volumes, err = findVolumeWarnings(t, d.next)
+	if err != nil {
+		return err
+	}
+
+	d.shared, err = listSharedVolumes(t, d.next)
 	if err != nil {
 		return err
 	}
@@ -544,7 +553,7 @@ func (h *Handler) planEffects(r *httpapi.Request, run *dryRun, p *writePlan) err
 		return nil
 	}
 
-	p.Placement, err = h.Planner.Place(r.Context(), next, run.powers, r.Flag("nodes"))
+	p.Placement, err = h.Planner.Place(r.Context(), next, run.powers, run.shared, r.Flag("nodes"))
 	if err != nil {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}

@@ -1,8 +1,10 @@
 package objects
 
 import (
-	"bytes"
+	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -135,34 +137,90 @@ func findLostVolumes(t *admission.Txn, namespace string, names []string) (warnin
 	return warnings, nil
 }
 
-// findOtherWriters returns a warning for each other app that writes to a volume to which the template writes.
+// findOtherWriters returns a warning for each other app that writes to a volume to which the template writes. If the
+// volume is shared, it only warns of apps that disagree about one of its directories.
 func findOtherWriters(
 	t *admission.Txn, o *state.Object, template api.PodTemplate,
 ) (warnings []api.PlanWarning, err error) {
 	fields := map[string]string{} // by volume
 	template.EachWrittenVolume(func(field, volume string) { fields[volume] = field })
 
-	t.Snapshot().Each(state.Apps.Prefix(o.Meta.Namespace), "", func(other *state.Object) bool {
-		hasVolumes := bytes.Contains(other.Spec, []byte(`"volume"`)) // much faster than decoding
-		if other.Key == o.Key || other.Meta.IsDeleting() || !hasVolumes {
-			return true
-		}
-
-		var app *api.App
-
-		app, err = state.View[*api.App](other)
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
 		if err != nil {
-			return false
+			return nil, err
 		}
 
-		app.Effective.EachWrittenVolume(func(_, volume string) {
-			if field, isShared := fields[volume]; isShared && api.DesiredAwake(app) > 0 {
-				warnings = append(warnings, api.NewSecondWriterWarning(field, volume, other.Ref()))
+		apps, err := admission.ListWritingApps(t, o.Meta.Namespace, name)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, app := range apps {
+			isSame := o.Kind == state.Apps && app.Meta.Name == o.Meta.Name
+
+			switch {
+			case isSame || api.DesiredAwake(app) == 0:
+			case v != nil && v.Effective.IsShared():
+				warnings = append(warnings, findDisagreements(template, app, name)...)
+			default:
+				warnings = append(warnings, api.NewSecondWriterWarning(fields[name], name, app.Ref()))
+			}
+		}
+	}
+
+	return warnings, nil
+}
+
+// findDisagreements returns a warning for each setting of a directory in a shared volume whose effect depends on
+// whether the pods of the template or those of another app start first.
+func findDisagreements(template api.PodTemplate, other *api.App, volume string) (warnings []api.PlanWarning) {
+	warn := func(field, setting, advice string) {
+		warnings = append(warnings, api.PlanWarning{
+			Reason:   api.WarnSecondWriter,
+			Path:     "spec." + field + "." + setting,
+			Summary:  fmt.Sprintf("App %s also sets %s for this directory of volume %s", other.Meta.Name, setting, volume),
+			Message:  "The result depends on which pod starts first. " + advice,
+			Requires: other.Ref(),
+		})
+	}
+
+	template.EachMount(func(field, _ string, m api.Mount) {
+		other.Effective.EachMount(func(_, _ string, theirs api.Mount) {
+			if m.Volume != volume || theirs.Volume != volume || m.Path != theirs.Path {
+				return
+			}
+
+			if m.Owner != "" && theirs.Owner != "" && m.Owner != theirs.Owner {
+				warn(field, "owner", "Set the same owner in both apps.")
+			}
+
+			if m.Mode != "" && theirs.Mode != "" && m.Permissions() != theirs.Permissions() {
+				warn(field, "mode", "Set the same mode in both apps.")
 			}
 		})
-
-		return true
 	})
 
-	return warnings, err
+	return warnings
+}
+
+// listSharedVolumes returns the usable volumes that keep all pods of an app or job on one node.
+func listSharedVolumes(t *admission.Txn, o *state.Object) (shared []*api.Volume, err error) {
+	_, template, err := admission.ReadPodTemplates(o)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, name := range template.VolumeNames(0) {
+		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
+		if err != nil {
+			return nil, err
+		}
+
+		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() {
+			shared = append(shared, v)
+		}
+	}
+
+	return shared, nil
 }

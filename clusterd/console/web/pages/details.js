@@ -323,6 +323,8 @@ export function Volume({ namespace, name }) {
           <dd>${row && bytes(row.size)}</dd>
           <dt>Node</dt>
           <dd>${st.node ? html`<a href=${`/nodes/${st.node}`}>${st.node}</a>` : 'none yet'}</dd>
+          <dt>Writers</dt>
+          <dd>${volume.effective?.writers ?? 'pod'}</dd>
           <dt>Used by</dt>
           <dd>${st.used_by?.map(p => html`<a key=${p} href=${`/pods/${namespace}/${p}`}>${p}</a> `) ?? 'no pod'}</dd>
         </dl>

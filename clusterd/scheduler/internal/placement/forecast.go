@@ -9,6 +9,8 @@ import (
 
 // Workload is an app or a job for which pods would be placed.
 type Workload struct {
+	Shared []*api.Volume // volumes that keep all its pods on one node
+
 	namespace string
 	owner     string // as in OwnerOf
 	template  api.PodTemplate
@@ -59,6 +61,8 @@ const forecastRevision = "plan"
 func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
+
+	defer s.assumeShared(w, r)()
 
 	wanted := w.pods
 	if w.isPerNode {

@@ -102,6 +102,7 @@ type class struct {
 	request      *request
 	candidates   []int32   // nodes that pass the filters that do not depend on the load
 	staticScores []float32 // by candidate; nil if all are 0
+	boundTo      string    // node of the data when the candidates were chosen, or ""
 	hasCandidate []bool    // by domain of the spread label
 	constraints  []constraint
 	searches     int // calls of findNode
@@ -120,9 +121,11 @@ type class struct {
 }
 
 func (s *State) newClass(r *request) *class {
-	c := &class{request: r}
+	c := &class{request: r, boundTo: s.findDataNode(r)}
 	q := &query{State: s, request: r}
-	hasScores := len(r.prefer) > 0 || r.lastNode != "" || s.failures[r.revision] != nil
+	followers := s.sumFollowers(r)
+	hasScores := len(r.prefer) > 0 || r.lastNode != "" || s.failures[r.revision] != nil || followers != nil
+
 	for i := range s.nodes {
 		if !r.isAllowed(s.nodes[i].name) || !q.mayFit(i) {
 			continue
@@ -130,7 +133,7 @@ func (s *State) newClass(r *request) *class {
 
 		c.candidates = append(c.candidates, int32(i))
 		if hasScores {
-			c.staticScores = append(c.staticScores, s.scoreStatic(r, i))
+			c.staticScores = append(c.staticScores, s.scoreStatic(r, i)+s.scoreRoom(followers, i))
 		}
 	}
 
@@ -151,6 +154,10 @@ func (s *State) newClass(r *request) *class {
 func (s *State) chooseNode(c *class) int {
 	if c.isFull {
 		return -1
+	}
+
+	if s.findDataNode(c.request) != c.boundTo { // an earlier pod has chosen the node of a volume
+		*c = *s.newClass(c.request)
 	}
 
 	if reason, problem := s.findVolumeProblem(c.request); reason != "" {

@@ -14,11 +14,13 @@ import (
 // recent failures and pods in the same domain weigh more, in this order, so an app is spread first. Pods of
 // other revisions count little, because they disappear after a rollout. Failures of other revisions do not
 // count, because a bad image says nothing about a node. The node on which an app fell asleep outweighs only the
-// free resources: requests would wait while another one pulls the images.
+// free resources: requests would wait while another one pulls the images. Room for all apps that share a new
+// volume outweighs everything but preferred labels and what weighs more.
 const (
 	bonusLastNode      = 250
 	penaltyPodOnNode   = 300
 	penaltyOtherOnNode = 30 // other revisions of the app
+	bonusRoomForAll    = 5_000
 	bonusPreferred     = 10_000
 	penaltyFailure     = 20_000
 	penaltyPodInDomain = 100_000 // more than in the emptiest domain
@@ -81,6 +83,15 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 	}
 
 	return score - float32(min(s.failures[r.revision][i], maxScoredFailures))*penaltyFailure
+}
+
+// scoreRoom returns the bonus of node i if it has room for the apps that would have to follow a pod. They may be nil.
+func (s *State) scoreRoom(followers *resources, i int) float32 {
+	if followers == nil || !s.loads[i].free.covers(followers) {
+		return 0
+	}
+
+	return bonusRoomForAll
 }
 
 // findNode returns the best node for the next pod of a class, or -1 if it fits none.

@@ -36,6 +36,8 @@ type State struct {
 	failures map[string]map[int]int
 	expiring []failure          // in the order of their end
 	volumes  map[string]*volume // by namespace/name; nil if volumes are ignored
+	// demands has what all pods of an app need, by the volumes that it names and by app.
+	demands map[string]map[string]resources
 }
 
 // node is what decisions depend on, apart from the load.
@@ -113,6 +115,7 @@ func NewStateWithoutVolumes() *State {
 		domains:  map[string]*domain{},
 		repelled: map[string]map[string]affinityTerm{},
 		failures: map[string]map[int]int{},
+		demands:  map[string]map[string]resources{},
 	}
 }
 

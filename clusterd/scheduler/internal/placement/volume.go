@@ -3,6 +3,8 @@ package placement
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -11,20 +13,36 @@ import (
 type volume struct {
 	node       string // node that has the data or is declared; "" allows any node
 	isDeleting bool
-	hold       api.Cause // why pods wait for its data; zero if they do not
-	writer     string    // name of the pod that mounts the volume for writing
-	planned    string    // node of the first pod that mounts the volume, until the API has stored that node
+	hold       api.Cause       // why pods wait for its data; zero if they do not
+	writers    string          // as declared
+	users      map[string]bool // whether they write, by name of the pods that mount the volume
+	planned    string          // node of the first pod that mounts the volume, until the API has stored that node
 }
 
 // dataNode returns the node that has or will get the data of the volume, or "" if none is chosen yet.
 func (v *volume) dataNode() string { return cmp.Or(v.node, v.planned) }
+
+// findBlockingWriter returns the name of the pod that keeps others from writing to the volume, or "".
+func (v *volume) findBlockingWriter() string {
+	if (api.VolumeSpec{Writers: v.writers}).IsShared() {
+		return ""
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(v.users)) {
+		if v.users[name] {
+			return name
+		}
+	}
+
+	return ""
+}
 
 // SetVolume adds or updates a volume. It returns the changes for which pending pods may have waited.
 func (s *State) SetVolume(o *api.Volume) Changes {
 	key := o.Meta.Namespace + "/" + o.Meta.Name
 	v := s.volumes[key]
 	if v == nil {
-		v = &volume{}
+		v = &volume{users: map[string]bool{}}
 		s.volumes[key] = v
 
 		for _, p := range s.placed {
@@ -32,6 +50,7 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 		}
 	}
 
+	v.writers = o.Effective.Writers
 	v.isDeleting = o.Meta.IsDeleting()
 	v.node = cmp.Or(o.Status.Node, o.Effective.Node)
 
@@ -61,16 +80,15 @@ func (s *State) countMounts(p placement, sign int32) {
 
 		if sign > 0 {
 			v.planned = s.nodes[p.node].name
-			if !m.ReadOnly {
-				v.writer = name
-			}
+			v.users[name] = !m.ReadOnly
 
 			continue
 		}
 
-		v.planned = ""
-		if v.writer == name {
-			v.writer = ""
+		delete(v.users, name)
+
+		if len(v.users) == 0 {
+			v.planned = ""
 		}
 	}
 }
@@ -102,9 +120,9 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 			return api.ReasonVolume, fmt.Sprintf("volume %s is being deleted", name)
 		case v.hold.Reason != "":
 			return v.hold.Reason, fmt.Sprintf("volume %s is unavailable: %s", name, v.hold.Message)
-		case !m.ReadOnly && v.writer != "":
-			return api.ReasonVolumeInUse,
-				fmt.Sprintf("volume %s is used by pod %s, and one pod at a time may write to it", name, v.writer)
+		case !m.ReadOnly && v.findBlockingWriter() != "":
+			return api.ReasonVolumeInUse, fmt.Sprintf(
+				"volume %s is used by pod %s, and one pod at a time may write to it", name, v.findBlockingWriter())
 		}
 	}
 

@@ -105,7 +105,7 @@ func isBelow(name, dir string) bool { return name == dir || strings.HasPrefix(na
 // is not regular or larger than 4 MiB.
 func (v *View) ReadFile(name string) ([]byte, error) {
 	file, size, err := v.openRegular(name)
-	if errors.Is(err, errNotRegular) {
+	if errors.Is(err, errWrongType) {
 		return nil, refuseFile(name)
 	}
 
@@ -143,7 +143,7 @@ func (v *View) HasPrefix(name, prefix string) bool {
 	return err == nil && string(start) == prefix
 }
 
-var errNotRegular = errors.New("not a regular file")
+var errWrongType = errors.New("wrong type of file")
 
 // openRegular opens a regular file for reading. Callers must read at most size bytes, because it may grow.
 func (v *View) openRegular(name string) (file *os.File, size int64, err error) {
@@ -156,27 +156,35 @@ func (v *View) openRegular(name string) (file *os.File, size int64, err error) {
 		return nil, 0, explain(name, os.ErrNotExist)
 	}
 
-	fd, err := f.places[0].open()
+	file, size, err = f.places[0].openAs(unix.S_IFREG)
 	if err != nil {
 		return nil, 0, explain(name, err)
+	}
+
+	return file, size, nil
+}
+
+// openAs opens a file for reading if it has the type, such as unix.S_IFREG. Otherwise it returns errWrongType.
+func (p place) openAs(kind uint32) (opened *os.File, size int64, err error) {
+	fd, err := p.open()
+	if err != nil {
+		return nil, 0, err
 	}
 	defer unix.Close(fd)
 
+	var f file
 	if err := unix.Fstat(fd, &f.stat); err != nil { // it may have been replaced
-		return nil, 0, explain(name, err)
+		return nil, 0, err
 	}
 
-	if !f.is(unix.S_IFREG) {
-		return nil, 0, errNotRegular
+	if !f.is(kind) {
+		return nil, 0, errWrongType
 	}
 
 	// Without O_NONBLOCK, a container that holds a lease on the file could delay this call.
-	opened, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, 0, explain(name, err)
-	}
+	opened, err = os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
 
-	return opened, f.stat.Size, nil
+	return opened, f.stat.Size, err
 }
 
 // explain adds the path to an error, and makes it a *runtime.SettingError if a retry cannot help.

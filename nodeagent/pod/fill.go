@@ -1,0 +1,131 @@
+package pod
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+const (
+	// fillReportInterval limits the reports of a copy's progress, because each is written to the pod's status.
+	fillReportInterval = 2 * time.Second
+	maxFillBackoff     = 30 * time.Second
+)
+
+// errNoMounts is the result of a copy that began while the pod had no sandbox.
+var errNoMounts = errors.New("the pod has no mounts")
+
+// filler is the goroutine that copies files of images into the pod's volumes.
+type filler struct {
+	stop func() // ends the goroutine, and waits for that; nil before the first copy
+	err  error  // of the last copy
+}
+
+// fillVolumes copies the files of all mounts with from_image in the background.
+func (w *worker) fillVolumes(ctx context.Context) {
+	if w.refusedSetting != nil {
+		w.finishFill(errNoMounts)
+		return
+	}
+
+	copyCtx, cancel := context.WithCancel(ctx)
+	ended := make(chan struct{})
+
+	w.observed.Fill = plan.FillState{Running: true}
+	w.filler.stop = func() {
+		cancel()
+		<-ended
+	}
+
+	pod := w.pod
+	w.async.Go(func() {
+		defer close(ended)
+		defer cancel()
+
+		var err error
+
+		for _, c := range pod.Spec.ListImageCopies() {
+			if err = w.fillWithRetries(copyCtx, &pod, c); err != nil {
+				break
+			}
+		}
+
+		w.enqueue(func() { w.finishFill(err) })
+	})
+}
+
+func (w *worker) finishFill(err error) {
+	w.observed.Fill = plan.FillState{Done: true}
+	w.filler.err = err
+	w.wake.Notify()
+}
+
+// fillWithRetries repeats a copy until it succeeds, or cannot as the pod and its images are. It runs in its own
+// goroutine and uses no state of the worker.
+func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCopy) error {
+	delay := wait.Backoff{Min: time.Second, Max: maxFillBackoff}
+	activity := fmt.Sprintf("copying %s from the image to volume %s", c.Target, c.Mount.Volume)
+
+	report := func(message string, isFailing bool) {
+		w.enqueue(func() { w.observed.Fill = plan.FillState{Running: true, Message: message, IsFailing: isFailing} })
+	}
+
+	reportedAt := time.Now()
+	order := runtime.FileCopy{ID: p.Meta.UID + ".files", Image: c.Image, Dir: c.Target}
+	order.Progress = func(copied runtime.DiskUsage) {
+		if time.Since(reportedAt) >= fillReportInterval {
+			reportedAt = time.Now()
+			report(fmt.Sprintf("%s: %d MiB in %d files", activity, copied.Bytes>>20, copied.Files), false)
+		}
+	}
+
+	report(activity, false)
+
+	for {
+		isOccupied, err := w.cfg.Storage.Fill(ctx, p, c, func(dir string) error {
+			order.Into = dir
+			return w.cfg.Runtime.CopyFiles(ctx, order)
+		})
+		if isOccupied {
+			w.enqueue(func() { w.earlyEvents = append(w.earlyEvents, newNotCopiedEvent(c)) })
+		}
+
+		if err == nil || errors.Is(err, runtime.ErrCannotStart) || errors.Is(err, runtime.ErrNotFound) {
+			return err
+		}
+
+		report(fmt.Sprintf("%s failed, and is retried: %v", activity, err), true)
+
+		if err := delay.Sleep(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func newNotCopiedEvent(c api.ImageCopy) api.Event {
+	return api.Event{
+		Reason:  api.ReasonNotCopied,
+		Message: fmt.Sprintf("%s is not copied from the image: volume %s already has files there", c.Target, c.Mount.Volume),
+		By:      "agent",
+	}
+}
+
+// handleFillError replaces the creation of a container after a failed copy. The next attempt copies again.
+func (w *worker) handleFillError(s plan.Step) {
+	w.observed.Fill = plan.FillState{}
+
+	switch err := w.filler.err; {
+	case errors.Is(err, runtime.ErrNotFound): // the image was removed meanwhile
+		for _, c := range w.pod.Spec.ListImageCopies() {
+			delete(w.observed.Images, c.Image)
+		}
+	case errors.Is(err, runtime.ErrCannotStart):
+		w.setStartError(s, err)
+	}
+}
