@@ -172,7 +172,7 @@ type ContainerStatus struct {
 	Restarts  int       `json:"restarts" doc:"Number of restarts."`
 	PID       int       `json:"pid,omitempty" doc:"Process ID on the node."`
 	StartedAt time.Time `json:"started_at,omitzero"`
-	Reason    Reason    `json:"reason,omitempty" doc:"Why the container waits or is not ready: initializing, pulling, restarting, unhealthy, crash_loop, out_of_memory, cannot_start or image_unavailable."`
+	Reason    Reason    `json:"reason,omitempty" doc:"Why the container waits or is not ready: initializing, pulling, copying, restarting, unhealthy, crash_loop, out_of_memory, cannot_start or image_unavailable."`
 	Message   string    `json:"message,omitempty" doc:"The reason for people."`
 	Image     string    `json:"image,omitempty" doc:"Digest of the running image."`
 	Last      *Exit     `json:"last,omitempty" doc:"How the previous run of the container ended."`

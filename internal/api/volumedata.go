@@ -230,8 +230,8 @@ func NewSecondWriterWarning(field, volume string, other Ref) PlanWarning {
 		Reason:  WarnSecondWriter,
 		Path:    "spec." + field,
 		Summary: fmt.Sprintf("App %s also writes to volume %s", other.Name, volume),
-		Message: `Unless the volume has writers = "node", only one pod at a time can write to it, and the other waits. ` +
-			"Set that, set read_only = true for one of the mounts, or use two volumes.",
+		Message: `Unless the volume has writers = "node", only one pod at a time can write to it. ` +
+			"The other would wait. Set that, set read_only = true for one of the mounts, or use two volumes.",
 		Requires: other,
 	}
 }

@@ -40,7 +40,7 @@ func newStorage() *Storage {
 	return &Storage{volumes: map[string]Volume{}, pods: map[string][]string{}}
 }
 
-// Break makes every Mount that mounts something fail with err. Nil repairs the storage.
+// Break makes every Fill, and every Mount that mounts something, fail with err. Nil repairs the storage.
 func (s *Storage) Break(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +114,14 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 
 // Fill lets write create the files, which simulated volumes do not keep.
 func (s *Storage) Fill(_ context.Context, _ *api.Pod, c api.ImageCopy, write func(dir string) error) (bool, error) {
-	return false, write("/hollow/" + c.Mount.Source(c.Target))
+	if err := write("/hollow/" + c.Mount.Source(c.Target)); err != nil {
+		return false, err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return false, s.broken
 }
 
 // IsFull reports whether Break was called with an error about a full disk.

@@ -111,7 +111,7 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 func newNotCopiedEvent(c api.ImageCopy) api.Event {
 	return api.Event{
 		Reason:  api.ReasonNotCopied,
-		Message: fmt.Sprintf("%s is not copied from the image: volume %s already has files there", c.Target, c.Mount.Volume),
+		Message: fmt.Sprintf("%s is not copied from the image: volume %s has files there", c.Target, c.Mount.Volume),
 		By:      "agent",
 	}
 }

@@ -101,7 +101,7 @@ func explainSubdir(field string, m api.Mount, err error) error {
 	case isNoDir(err):
 		return &PathError{
 			Field:   field,
-			Message: fmt.Sprintf("%s or a directory above it is a symbolic link or a file in volume %s", m.Path, m.Volume),
+			Message: m.Path + " or a directory above it is a symbolic link or a file in volume " + m.Volume,
 			Advice:  "choose another path, or remove the link or file with a pod that mounts the whole volume",
 		}
 	case errors.Is(err, unix.ENOSPC):

@@ -16,3 +16,21 @@ resource "clusterd_app" "db" {
     "/tmp"  = { scratch = "64Mi", memory = true } # in memory; without it, on the node's disk
   }
 }
+
+# Any number of pods can write to this one. They all run on its node.
+resource "clusterd_volume" "files" {
+  name                = "files"
+  size                = "64Mi"
+  writers             = "node"
+  deletion_protection = false
+}
+
+resource "clusterd_app" "web" {
+  name     = "web"
+  image    = "nginx:1.27"
+  replicas = 2
+  mounts = {
+    # One directory of the volume, which starts with the files that the image has here.
+    "/usr/share/nginx/html" = { volume = clusterd_volume.files.name, path = "html", from_image = true }
+  }
+}

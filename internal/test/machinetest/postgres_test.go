@@ -30,6 +30,7 @@ func TestState(t *testing.T) {
 	t.Run("config", func(t *testing.T) { testConfig(t, c) })
 	t.Run("secret", func(t *testing.T) { testSecret(t, c) })
 	t.Run("storage owner", func(t *testing.T) { testStorageOwner(t, c) })
+	t.Run("shared volume", func(t *testing.T) { testSharedVolume(t, c) })
 	db := c.terraform(t, formatDatabase(false))
 	t.Run("postgres", func(t *testing.T) { testPostgres(t, c, db) })
 	t.Run("partition", func(t *testing.T) { testPartition(t, c) })

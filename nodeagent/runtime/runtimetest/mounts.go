@@ -270,3 +270,25 @@ func (s *suite) readOwner(path string) uint32 {
 
 	return st.Uid
 }
+
+// copiesFiles requires that the files of an image can be copied without a container.
+func (s *suite) copiesFiles() {
+	var copied runtime.DiskUsage
+
+	order := runtime.FileCopy{ID: s.container().ID, Image: s.Image, Dir: "/", Into: s.TempDir()}
+	order.Progress = func(now runtime.DiskUsage) { copied = now }
+
+	if err := s.Runtime.CopyFiles(s.Context(), order); err != nil {
+		s.Fatal(err)
+	}
+
+	if fi, err := os.Stat(order.Into + "/toolbox"); err != nil || fi.Size() == 0 || fi.Size() > copied.Bytes {
+		s.Errorf("got %v (%v) and the progress %+v, want the program", fi, err, copied)
+	}
+
+	order.Dir = "/missing"
+	s.wantError("missing directory", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrCannotStart)
+
+	order.Image = "absent:1"
+	s.wantError("absent image", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrNotFound)
+}

@@ -22,6 +22,7 @@ var kernelParts = []part{
 	{"NodeSettings", (*suite).nodeSettings},
 	{"NestedMounts", (*suite).nestedMounts},
 	{"MountOwners", (*suite).mountOwners},
+	{"CopyFiles", (*suite).copiesFiles},
 	{"FilesInMemory", (*suite).filesInMemory},
 	{"Ulimits", (*suite).ulimits},
 	{"InitProcess", (*suite).initProcess},

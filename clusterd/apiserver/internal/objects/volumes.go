@@ -179,7 +179,7 @@ func findDisagreements(template api.PodTemplate, other *api.App, volume string) 
 		warnings = append(warnings, api.PlanWarning{
 			Reason:   api.WarnSecondWriter,
 			Path:     "spec." + field + "." + setting,
-			Summary:  fmt.Sprintf("App %s also sets %s for this directory of volume %s", other.Meta.Name, setting, volume),
+			Summary:  fmt.Sprintf("App %s also sets %s for this path in volume %s", other.Meta.Name, setting, volume),
 			Message:  "The result depends on which pod starts first. " + advice,
 			Requires: other.Ref(),
 		})

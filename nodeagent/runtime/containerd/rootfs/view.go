@@ -5,7 +5,8 @@
 //
 // Invariants:
 //   - The kernel follows no link of an image or a volume. This package resolves them inside the container.
-//   - Only regular files and directories are opened for reading: a FIFO would block, and a device would be one of the node.
+//   - Only regular files and directories are opened for reading: a FIFO would block, and a device would be one
+//     of the node.
 //   - The work for each path is bounded.
 package rootfs
 

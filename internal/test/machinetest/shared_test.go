@@ -1,0 +1,66 @@
+//go:build linux
+
+package machinetest
+
+import (
+	"strings"
+	"testing"
+)
+
+// sharing has two apps with different users that write to one volume. The replicas of site have one of its
+// directories, which starts with files of the image. admin has all of it.
+const sharing = `
+resource "clusterd_volume" "files" {
+  name                = "files"
+  size                = "32Mi"
+  writers             = "node"
+  deletion_protection = false
+}
+
+resource "clusterd_app" "site" {
+  name     = "site"
+  image    = "nginx:1.0"
+  replicas = 2
+  cpu      = "10m"
+  memory   = "32Mi"
+  command  = ["sh", "-c", "test -s /etc/nginx/nginx.conf && echo site >> /etc/nginx/log && exec sleep infinity"]
+  mounts   = { "/etc/nginx" = { volume = clusterd_volume.files.name, path = "site/conf", from_image = true } }
+  update   = { healthy_for = "0s" }
+}
+
+resource "clusterd_app" "admin" {
+  name     = "admin"
+  image    = "nginx:1.0"
+  cpu      = "10m"
+  memory   = "32Mi"
+  command  = ["sh", "-c", "echo admin > /files/note && exec sleep infinity"]
+  security = { user = "103:103" }
+  mounts   = { "/files" = { volume = clusterd_volume.files.name } }
+  update   = { healthy_for = "0s" }
+}
+`
+
+// testSharedVolume checks that two apps write to one volume, and that a link in place of a mounted directory leads
+// no pod to the node.
+func testSharedVolume(t *testing.T, c *cluster) {
+	m := c.terraform(t, sharing)
+	m.apply(t)
+	m.mustBeEmpty(t)
+
+	asAdmin := func(script string) []string { return []string{"exec", "app/admin", "--", "sh", "-c", script} }
+
+	c.waitForOutput(t, "admin\nsite\nsite\n", asAdmin("cat /files/note /files/site/conf/log")...)
+
+	if got := strings.TrimSpace(c.must(t, asAdmin("stat -c '%a %u' /files")...)); got != "777 0" {
+		t.Errorf("the volume has the mode and owner %s, want 777 0, whoever starts first", got)
+	}
+
+	c.must(t, asAdmin("mv /files/site /files/kept && ln -s /etc /files/site")...)
+	c.must(t, "delete", "pod/"+c.pods(t, "site")[0].Meta.Name)
+	c.waitForOutput(t, "is a symbolic link or a file in volume files", "why", "app/site")
+
+	c.must(t, asAdmin("rm /files/site && mv /files/kept /files/site")...)
+	c.waitForOutput(t, "site\nsite\nsite\n", asAdmin("cat /files/site/conf/log")...)
+
+	m.destroy(t)
+}
