@@ -117,6 +117,9 @@ func FindVolumeHold(v *Volume, nodes []*Node) *Cause {
 			twins[0].Node, VolumeCommand("adopt", v), startEmpty)
 
 		return &Cause{Reason: ReasonDataUnclaimed, Message: message}
+	case st.Unconfirmed == ReasonDataAmbiguous && v.Effective.Backup.IsEnabled():
+		message := "the cluster was restored to a time when it had no data, but it may have backups by now: "
+		return &Cause{Reason: ReasonDataUnclaimed, Message: message + startEmpty}
 	case hadTwin:
 		message := fmt.Sprintf("a node had the data of an earlier volume with this name, and none has it now: "+
 			"bring the data back and run %s; %s", VolumeCommand("adopt", v), startEmpty)

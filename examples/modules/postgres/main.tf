@@ -5,6 +5,18 @@ resource "clusterd_secret" "this" {
   generate  = { password = { length = 32, version = var.password_version } }
 }
 
+locals {
+  restore_test = {
+    restore_test = "0 4 * * 0"
+    check = {
+      image     = var.image
+      pull_auth = var.pull_auth
+      memory    = var.memory
+      command   = ["bash", "-c", file("${path.module}/check.sh"), "check", var.user, var.database]
+    }
+  }
+}
+
 # The app would create its volume by itself. Declared here, it is protected and deleted with
 # the module.
 resource "clusterd_volume" "this" {
@@ -13,6 +25,10 @@ resource "clusterd_volume" "this" {
   size                = var.storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
+  backup              = var.backup == null ? null : merge(local.restore_test, var.backup)
+  from                = var.from
+  # A copy is consistent without the checkpoint. With it, the database starts sooner.
+  before_copy = ["bash", "-c", "PGPASSWORD=$POSTGRES_PASSWORD psql -h 127.0.0.1 -U \"$POSTGRES_USER\" -d postgres -c CHECKPOINT"]
 }
 
 resource "clusterd_app" "this" {

@@ -98,6 +98,18 @@ variable "adopt" {
   nullable    = false
 }
 
+variable "backup" {
+  description = "The backup of the volume: to and secret, and any other of its attributes. The module adds a weekly restore test, which needs PostgreSQL 14. Default: the namespace's, without that test."
+  type        = any
+  default     = null
+}
+
+variable "from" {
+  description = "The backup with which a new database starts, as in from of a volume. database and user must be those of the backup. Default: an empty database."
+  type        = any
+  default     = null
+}
+
 variable "access" {
   description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
   type        = any

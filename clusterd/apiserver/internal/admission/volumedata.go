@@ -368,7 +368,7 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	unconfirmed := v.Status.Unconfirmed
 
 	switch {
-	case isReplaced:
+	case isReplaced, v.Effective.Backup.IsEnabled() && !v.Status.Data.HasExisted(): // it may have backups by now
 		unconfirmed = api.ReasonDataAmbiguous
 	case unconfirmed == "" && v.Status.Node != "": // without a node, all data with its name holds it anyway
 		unconfirmed = api.ReasonNodesUnreported

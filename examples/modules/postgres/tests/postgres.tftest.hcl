@@ -58,3 +58,15 @@ run "passes_on_access" {
     error_message = "The module changes the access rules."
   }
 }
+
+run "adds_a_restore_test_to_backups" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    backup  = { to = "s3:https://s3.example.com/backups", secret = "module-db", restore_test = "@daily" }
+  }
+  assert {
+    condition     = clusterd_volume.this.backup.restore_test == "@daily" && clusterd_volume.this.backup.check.image == var.image
+    error_message = "The backup lacks the check, or the schedule that was given."
+  }
+}

@@ -1,0 +1,272 @@
+package restic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+const password = "correct horse"
+
+// TestRepositoryOnS3 follows one repository, because each run of restic spends half a second on its password.
+func TestRepositoryOnS3(t *testing.T) {
+	testkit.Require(t, testkit.Program("restic"))
+	testkit.SkipIfRacing(t, "restic does the work")
+
+	ctx := t.Context()
+	s3 := s3test.Start(t)
+	repository := Repository{Location: s3.Location("db"), Secret: s3test.Secret(password), Patience: time.Nanosecond}
+
+	if _, err := repository.Snapshots(ctx); !errors.Is(err, ErrNoRepository) {
+		t.Fatalf("before the first backup: got %v, want %v", err, ErrNoRepository)
+	}
+
+	if isNew, err := repository.Prepare(ctx); err != nil || !isNew {
+		t.Fatalf("Prepare returned %t, %v, want a new repository", isNew, err)
+	}
+
+	dir := t.TempDir()
+	start := time.Now().UTC().Truncate(time.Second).Add(-time.Hour)
+	backUp := func(host, content string, at time.Time) (Summary, error) {
+		if err := os.WriteFile(filepath.Join(dir, "file"), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		return repository.Backup(ctx, BackupOptions{Dir: dir, Host: host, Tags: []string{"size=1Gi"}, Time: at})
+	}
+
+	var last Summary
+
+	for i, host := range []string{"lost", "own", "own"} {
+		var err error
+		if last, err = backUp(host, fmt.Sprint("version ", i), start.Add(time.Duration(i)*time.Minute)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if err := repository.Forget(ctx, "own", Retention{Last: 1}); err != nil {
+		t.Fatal(err)
+	}
+
+	s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+		return strings.Contains(r.URL.Path, "/data/") && s3test.Full(w, r)
+	})
+
+	if _, err := backUp("own", "does not fit", time.Time{}); !errors.Is(err, ErrNoSpace) {
+		t.Errorf("with a full server: got %v, want %v", err, ErrNoSpace)
+	}
+
+	s3.SetFault(nil)
+
+	kept, err := repository.Snapshots(ctx)
+	if err != nil || len(kept) != 2 || kept[0].Host != "lost" || kept[1].ShortID() != last.ID {
+		t.Fatalf("got the snapshots %+v, %v, want that of the other host and %s", kept, err, last.ID)
+	}
+
+	if !kept[0].Time.Equal(start) || kept[0].Tag("size") != "1Gi" {
+		t.Errorf("got the snapshot %+v, want the time %s and the tag size", kept[0], start)
+	}
+
+	target := t.TempDir()
+	if err := repository.Restore(ctx, last.ID, target, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	if got, err := os.ReadFile(filepath.Join(target, "file")); string(got) != "version 2" {
+		t.Errorf("restored %q, %v, want version 2", got, err)
+	}
+
+	t.Run("accidents", func(t *testing.T) { testAccidents(t, s3, repository, last.ID) })
+}
+
+func testAccidents(t *testing.T, s3 *s3test.Server, intact Repository, id string) {
+	setSecret := func(key, value string) func(*Repository) {
+		return func(r *Repository) { r.Secret[key] = value }
+	}
+
+	cases := []struct {
+		name  string
+		cause func(*Repository)
+		want  error
+	}{
+		{"wrong password", setSecret(PasswordKey, "wrong horse"), ErrWrongPassword},
+		{"wrong credentials", setSecret("AWS_ACCESS_KEY_ID", "stranger"), ErrDenied},
+		{"missing directory", func(r *Repository) { r.Location = filepath.Join(t.TempDir(), "none") }, ErrNoRepository},
+		{"server down", func(*Repository) { s3.SetFault(s3test.Down) }, ErrUnreachable},
+		{"damaged packs", func(*Repository) {
+			for _, key := range s3.Keys(t, "db/data/") {
+				s3.Damage(t, key)
+			}
+		}, ErrDamaged},
+	}
+
+	for _, test := range cases {
+		t.Run(test.name, func(t *testing.T) {
+			repository := intact
+			repository.Secret = s3test.Secret(password)
+
+			test.cause(&repository)
+			defer s3.SetFault(nil)
+
+			if err := repository.Restore(t.Context(), id, t.TempDir(), nil); !errors.Is(err, test.want) {
+				t.Errorf("got %v, want %v", err, test.want)
+			}
+		})
+	}
+}
+
+// runScript returns a repository whose restic is a shell script.
+func runScript(t *testing.T, script string) *Repository {
+	t.Helper()
+	testkit.Require(t, testkit.Program("sh"))
+
+	return &Repository{
+		Location: "/backups",
+		Secret:   map[string]string{PasswordKey: password},
+		Start: func(cmd *exec.Cmd) error {
+			cmd.Path, cmd.Err = exec.LookPath("sh")
+			cmd.Args = append([]string{"sh", "-c", script, "restic"}, cmd.Args[1:]...)
+
+			return cmd.Start()
+		},
+	}
+}
+
+func TestResticGetsOnlyKnownSecrets(t *testing.T) {
+	t.Setenv("RESTIC_PASSWORD_FILE", "/etc/shadow")
+
+	repository := runScript(t, `echo "$*"; export -p`)
+	repository.Secret["RESTIC_PASSWORD_COMMAND"] = "id"
+	repository.Secret["LD_PRELOAD"] = "/evil.so"
+
+	out, err := repository.read(t.Context(), "snapshots")
+	args, env, _ := strings.Cut(string(out), "\n")
+
+	if err != nil || strings.Contains(args, password) || !strings.Contains(env, password) {
+		t.Fatalf("restic got\n%s\n%v, want the password only in the environment", out, err)
+	}
+
+	for _, key := range []string{"RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND", "LD_PRELOAD"} {
+		if strings.Contains(env, key) {
+			t.Errorf("restic got %s", key)
+		}
+	}
+}
+
+func TestErrorsAreShortAndHaveNoSecrets(t *testing.T) {
+	repository := runScript(t, `i=0; while [ $i -lt 1000 ]; do
+		i=$((i+1)); printf '%s \033[2J %s %0999d\n' $i "$RESTIC_PASSWORD" 0 >&2
+	done; exit 1`)
+
+	err := repository.Unlock(t.Context())
+	if err == nil {
+		t.Fatal("got no error")
+	}
+
+	text := err.Error()
+	if len(text) > 1000 || strings.Contains(text, password) || strings.Contains(text, "\033") {
+		t.Errorf("got %q, want a short error without the password and control characters", text)
+	}
+}
+
+func TestIncompleteBackupIsRemoved(t *testing.T) {
+	dir := t.TempDir()
+	repository := runScript(t, `case $2 in
+		backup) echo '{"message_type":"summary","snapshot_id":"36313bca"}'; exit 3;;
+		forget) echo $3 >`+dir+`/forgotten;;
+	esac`)
+
+	_, err := repository.Backup(t.Context(), BackupOptions{Dir: dir, Host: "own"})
+	forgotten, _ := os.ReadFile(filepath.Join(dir, "forgotten"))
+
+	if !errors.Is(err, ErrIncomplete) || string(forgotten) != "36313bca\n" {
+		t.Errorf("got %v, and removed %q, want %v and the snapshot removed", err, forgotten, ErrIncomplete)
+	}
+}
+
+func TestSilentResticIsStopped(t *testing.T) {
+	repository := runScript(t, "exec sleep 1000")
+
+	err := repository.run(t.Context(), command{args: []string{"unlock"}, timeout: 50 * time.Millisecond})
+	if !errors.Is(err, ErrUnreachable) {
+		t.Errorf("got %v, want %v", err, ErrUnreachable)
+	}
+}
+
+func TestMissingProgram(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+
+	repository := Repository{Location: "s3:https://s3.example.com/b", Secret: s3test.Secret(password)}
+	if err := repository.Unlock(t.Context()); !errors.Is(err, ErrNotInstalled) {
+		t.Errorf("got %v, want %v", err, ErrNotInstalled)
+	}
+}
+
+func TestLocationsThatRunProgramsAreRefused(t *testing.T) {
+	for _, location := range []string{"", "backups", "rclone:x:y", "sftp:host:/b", "s3:https://id:key@host/b"} {
+		repository := runScript(t, "true")
+		repository.Location = location
+
+		if err := repository.Unlock(t.Context()); err == nil {
+			t.Errorf("restic ran with %q", location)
+		}
+	}
+}
+
+func TestOnlyRetriesOfOneRequestEndThePatience(t *testing.T) {
+	ctx, stop := context.WithCancelCause(t.Context())
+	defer stop(nil)
+
+	var reported []string
+
+	m := &messages{
+		repository: &Repository{OnRetry: func(cause string) { reported = append(reported, cause) }},
+		stop:       stop,
+	}
+	start := time.Now()
+
+	m.addRetry("Save(a)", "reset", start)
+	m.addRetry("Save(b)", "reset", start.Add(2*time.Minute))
+	m.addRetry("Save(a)", "reset", start.Add(time.Hour))
+
+	if ctx.Err() != nil || !slices.Equal(reported, []string{"reset", "reset", "reset"}) {
+		t.Fatalf("single failures: got %v and the reports %q, want three reports", context.Cause(ctx), reported)
+	}
+
+	m.addRetry("Save(a)", "reset", start.Add(time.Hour+defaultPatience))
+
+	if err := context.Cause(ctx); !errors.Is(err, ErrUnreachable) {
+		t.Errorf("after a minute of failures: got %v, want %v", err, ErrUnreachable)
+	}
+}
+
+func TestCausesOfMessages(t *testing.T) {
+	const noConfig = "Fatal: unable to open config file: Stat: "
+
+	cases := map[string]error{
+		noConfig + "The specified key does not exist.":                                 ErrNoRepository,
+		noConfig + "The specified bucket does not exist":                               ErrNoRepository,
+		noConfig + `Get "https://s3/b/?location=": dial tcp: lookup s3: no such host`:  ErrUnreachable,
+		noConfig + "stat /b/config: permission denied":                                 ErrDenied,
+		"unable to create lock in backend: repository is already locked by PID 7 on a": ErrLocked,
+		"write /b/data/1f/1f2e-tmp-1: no space left on device":                         ErrNoSpace,
+		"lstat file: no such file or directory":                                        nil,
+	}
+
+	for message, want := range cases {
+		if got := findCause(message); !errors.Is(got, want) {
+			t.Errorf("%s: got %v, want %v", message, got, want)
+		}
+	}
+}
