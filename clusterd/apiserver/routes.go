@@ -402,6 +402,24 @@ func (s *Server) nodeRoutes() []route {
 		},
 		{
 			method:     "POST",
+			path:       "/v1/namespaces/{namespace}/volumes/{name}/transfer/{operation}",
+			kind:       state.Volumes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.nodes.ServeTransfer,
+			doc: doc{
+				summary: "Send a request to the target of a volume's move. Only its source node may do that",
+				body:    "application/octet-stream",
+				media:   "application/octet-stream",
+				query: []param{
+					{"move", "ID of the attempt."},
+					{"session", "ID that the operation open has returned."},
+					{"sequence", "Number of the request within the session."},
+				},
+			},
+		},
+		{
+			method:     "POST",
 			path:       "/v1/renew",
 			public:     true, // the certificate may have expired, so the handler checks its key
 			permission: api.VerbJoin,

@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, content and token.
+// service, route, address, access, node, namespace, volume, move, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/job"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
@@ -33,11 +34,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
+// Scheduler chooses nodes for pods and for volumes that move.
+type Scheduler interface {
+	app.Scheduler
+	move.Scheduler
+}
+
 // Config has the dependencies of the controllers.
 type Config struct {
 	Client    *client.Client    // its writes must carry the fence of the leader
 	Caches    *reconcile.Caches // run by the caller, and shared with the scheduler
-	Scheduler app.Scheduler     // if nil, pods are created without nodes
+	Scheduler Scheduler         // if nil, pods are created without nodes, and no volume moves
 	Signals   health.Source
 	Leases    node.Leases
 	Vault     route.Vault      // its writes must carry the fence of the leader
@@ -66,6 +73,10 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	loops = append(loops, app.NewLoops(c, caches, cfg.Scheduler, log)...)
 	loops = append(loops, route.NewLoops(c, caches, cfg.Vault, log)...)
+
+	if cfg.Scheduler != nil {
+		loops = append(loops, move.NewLoop(c, caches, cfg.Scheduler, log))
+	}
 
 	var wg sync.WaitGroup
 	for _, loop := range loops {

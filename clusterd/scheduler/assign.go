@@ -75,6 +75,25 @@ func (s *Scheduler) releaseUnseen(pods []string) {
 	s.activate(changes)
 }
 
+// FindMoveTarget returns the best of the allowed nodes that has room for volumes and all their pods, or why there is
+// none. The answer is valid only if IsSynced.
+func (s *Scheduler) FindMoveTarget(
+	volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool,
+) (target, problem string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.state.FindMoveTarget(volumes, pods, isAllowed)
+}
+
+// IsSynced reports whether the scheduler knows all nodes, pods and volumes of the cluster.
+func (s *Scheduler) IsSynced() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.isSynced
+}
+
 // setSynced records whether the scheduler knows all nodes and pods of the cluster.
 func (s *Scheduler) setSynced(isSynced bool) {
 	s.mu.Lock()

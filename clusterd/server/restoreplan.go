@@ -14,7 +14,7 @@ type RestorePlan struct {
 	Forgotten []api.Ref // objects that are newer than the snapshot
 	Reverted  []api.Ref // objects whose spec has changed since
 	Revived   []api.Ref // objects that were deleted since
-	OtherData []api.Ref // volumes for which a user has chosen other data since
+	OtherData []api.Ref // volumes that have moved since, or for which a user has chosen other data
 
 	// Stopped are the pods that their nodes stop at once, because the snapshot does not have them.
 	Stopped []*api.Pod
@@ -50,7 +50,7 @@ func PlanRestore(savedObjects, currentObjects []api.Any) (p RestorePlan) {
 			p.Reverted = append(p.Reverted, o.Ref())
 		}
 
-		if v, isVolume := before.(*api.Volume); isVolume && api.VolumeDataID(v) != api.VolumeDataID(o.(*api.Volume)) {
+		if v, isVolume := before.(*api.Volume); isVolume && hasOtherData(v, o.(*api.Volume)) {
 			p.OtherData = append(p.OtherData, o.Ref())
 		}
 	}
@@ -64,6 +64,12 @@ func PlanRestore(savedObjects, currentObjects []api.Any) (p RestorePlan) {
 	p.planPods(saved, current)
 
 	return p
+}
+
+// hasOtherData reports whether a volume has got other data, or another node, since it was saved.
+func hasOtherData(saved, current *api.Volume) bool {
+	hasMoved := saved.Status.Node != "" && saved.Status.Node != current.Status.Node
+	return hasMoved || api.VolumeDataID(saved) != api.VolumeDataID(current)
 }
 
 // planPods decides which of the pods that are newer than the snapshot can keep running.

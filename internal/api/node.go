@@ -61,6 +61,7 @@ func (s NodeSpec) Validate() error {
 
 	if s.Drain != nil {
 		errs.Add("drain.deadline", s.Drain.Deadline.Check(time.Second, 7*24*time.Hour))
+		errs.Add("drain.volumes", checkOneOf(s.Drain.Volumes, DrainMovesVolumes, DrainKeepsVolumes))
 	}
 
 	return errs.Err()
@@ -84,7 +85,14 @@ func (s NodeSpec) Closed() string {
 // without replacement.
 type Drain struct {
 	Deadline Duration `json:"deadline,omitempty" doc:"Time after which pods without a ready replacement are stopped." default:"10m"`
+	Volumes  string   `json:"volumes,omitempty" doc:"move: volumes that declare no node move to other nodes, and their pods run until the copy is ready, also after the deadline. wait: volumes stay, and their pods stop until the node takes pods again." enum:"move,wait" default:"move"`
 }
+
+// What a drain does with volumes.
+const (
+	DrainMovesVolumes = "move"
+	DrainKeepsVolumes = "wait"
+)
 
 // Effects of a taint.
 const (
@@ -109,6 +117,7 @@ func (s NodeSpec) WithDefaults() NodeSpec {
 	if s.Drain != nil {
 		d := *s.Drain
 		d.Deadline = cmp.Or(d.Deadline, "10m")
+		d.Volumes = cmp.Or(d.Volumes, DrainMovesVolumes)
 		s.Drain = &d
 	}
 
@@ -143,7 +152,7 @@ type NodeStatus struct {
 	Runtime NodeRuntime         `json:"runtime,omitzero" doc:"Container runtime of the node."`
 	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, exit_codes. It gets no pods that need one of them."`
 
-	Volumes NodeVolumes `json:"volumes,omitzero" doc:"Data on its disk that belongs to no volume of the cluster."`
+	Volumes NodeVolumes `json:"volumes,omitzero" doc:"Free space on its disk, and data there that belongs to no volume of the cluster."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }
@@ -162,21 +171,29 @@ type DrainStatus struct {
 	StopsAt    time.Time `json:"stops_at,omitzero" doc:"Deadline, when the remaining pods are stopped."`
 	EndedAt    time.Time `json:"ended_at,omitzero" doc:"When the last pod had left."`
 	Remaining  int       `json:"remaining" doc:"Number of pods that have not ended."`
-	WaitingFor []string  `json:"waiting_for,omitempty" doc:"What the drain waits for, by pod, at most 10 lines."`
+	Volumes    int       `json:"volumes,omitempty" doc:"Number of volumes whose moves have not ended."`
+	WaitingFor []string  `json:"waiting_for,omitempty" doc:"What the drain waits for, by volume and pod, at most 10 lines."`
 }
 
 // Summary returns the progress in one line.
 func (d DrainStatus) Summary() string {
-	switch d.Phase {
-	case DrainDone:
+	left := countOf(d.Remaining, "pod")
+	if d.Volumes > 0 {
+		left += " and " + countOf(d.Volumes, "volume")
+	}
+
+	switch {
+	case d.Phase == DrainDone:
 		return "drained"
-	case DrainDeadline:
-		return "deadline passed: stopping the remaining " + countOf(d.Remaining, "pod")
+	case d.Phase == DrainDeadline && d.Volumes > 0:
+		return "deadline passed: " + left + " left"
+	case d.Phase == DrainDeadline:
+		return "deadline passed: stopping the remaining " + left
 	}
 
 	deadline := d.StopsAt.UTC().Format(time.TimeOnly + " MST")
 
-	return "draining: " + countOf(d.Remaining, "pod") + " left; deadline at " + deadline
+	return "draining: " + left + " left; deadline at " + deadline
 }
 
 // Resources are amounts that a node has or a pod reserves.

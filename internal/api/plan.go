@@ -31,7 +31,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -54,6 +54,7 @@ const (
 	WarnUnknownImage  WarningReason = "unknown_image"  // the digest of the image could not be determined
 	WarnNoRoom        WarningReason = "no_room"        // the pods would not fit on any node
 	WarnLostVolume    WarningReason = "lost_volume"    // pods would wait for the data of a volume
+	WarnVolumeMove    WarningReason = "volume_move"    // the data of a volume would be copied to another node
 	WarnUnprotected   WarningReason = "unprotected"    // a rule of a route drops the address lists of another
 	WarnUnserved      WarningReason = "unserved"       // a login or a delegation of a route lacks something
 	WarnSecondWriter  WarningReason = "second_writer"  // another app writes to the same volume

@@ -16,10 +16,12 @@ var Volumes = &Kind[*Volume]{
 	Aliases: []string{"volume", "vol"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"data", "backup", "restore_test", "intent"},
+	Parts:   []string{"data", "backup", "restore_test", "intent", "copy", "consent"},
 	Doc:     "Persistent storage: a filesystem of a fixed size on the disk of one node.",
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
+
+		"source": func(v *Volume) string { return v.Status.Move.ActiveSource() },
 	},
 	Columns: []Column[*Volume]{
 		{Name: "SIZE", Of: func(v *Volume) string { return dash(string(cmp.Or(v.Status.Data.Size, v.Spec.Size))) }},
@@ -43,7 +45,7 @@ type Volume = Declared[VolumeSpec, VolumeStatus]
 // VolumeSpec declares a volume.
 type VolumeSpec struct {
 	Size               Memory `json:"size" doc:"Size of the filesystem, such as 10Gi, at least 16Mi. It can be increased while the volume is in use, but not decreased."`
-	Node               string `json:"node,omitempty" doc:"Node whose disk has the data. Defaults to the node of the first pod that mounts the volume. It cannot change after that."`
+	Node               string `json:"node,omitempty" doc:"Node whose disk has the data. Defaults to the node of the first pod that mounts the volume. A change moves the volume while its pods run, and then restarts them there. A drain moves only volumes without this attribute."`
 	Writers            string `json:"writers,omitempty" doc:"Who may write at the same time. pod: one pod, which protects databases. node: any number of pods, which all run on the node of the volume." enum:"pod,node" default:"pod"`
 	DeletionProtection *bool  `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the volume." default:"true"`
 
@@ -102,11 +104,15 @@ const (
 // set in the transaction that assigns the first pod with the volume to a node.
 type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
-	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes only when a user adopts other data or accepts an empty volume."`
+	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, node_error, restoring, restore_failed, backup_failed, backups_not_pruned or restore_test_failed."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned or restore_test_failed."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
+
+	Move    VolumeMove  `json:"move,omitzero" doc:"Move to another node that is in progress, or waits. Written only by the move controller."`
+	Copy    VolumeCopy  `json:"copy,omitzero" doc:"Written only by the source node of the move."`
+	Consent MoveConsent `json:"consent,omitzero" doc:"Written when a user accepts the downtime of the move."`
 
 	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
 	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes have."`
@@ -127,6 +133,8 @@ type VolumeData struct {
 	Removed bool   `json:"removed,omitempty" doc:"The data of the deleted volume was removed."`
 	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem with the volume on the node: data_missing, volume_damaged or node_error."`
 	Message string `json:"message,omitempty" doc:"The problem for people."`
+
+	MoveID string `json:"move_id,omitempty" doc:"Move whose copy the node has taken over, until that move has ended."`
 
 	SpacePercent  int `json:"space_percent,omitempty" doc:"Used share of the space. Below 90, it follows in steps of 5."`
 	InodesPercent int `json:"inodes_percent,omitempty" doc:"Used share of the inodes, which limit the number of files. Below 90, it follows in steps of 5."`
@@ -158,6 +166,10 @@ func VolumeSizeProblem(v *Volume) string {
 func volumePhaseColumn(v *Volume) string {
 	if v.Meta.IsDeleting() {
 		return "deleting"
+	}
+
+	if v.Status.Reason == ReasonVolumeMoving {
+		return "moving (" + string(cmp.Or(v.Status.Move.Step, MoveVerifying)) + ")"
 	}
 
 	phase := string(cmp.Or(v.Status.Phase, VolumePending))

@@ -34,7 +34,7 @@ func (s VolumeStatus) IsHeld() bool {
 // HasWarning reports whether the volume is damaged or nearly full, has a twin, or has a problem with backups.
 func (s VolumeStatus) HasWarning() bool {
 	return slices.Contains([]Reason{
-		ReasonVolumeDamaged, ReasonVolumeFull, ReasonVolumeTwin,
+		ReasonVolumeDamaged, ReasonVolumeFull, ReasonVolumeTwin, ReasonMoveMismatch,
 		ReasonRestoreFailed, ReasonBackupFailed, ReasonBackupsNotPruned, ReasonRestoreTestFailed,
 	}, s.Reason)
 }
@@ -52,6 +52,9 @@ type NodeVolumes struct {
 	Unknown  []StoredVolume `json:"unknown,omitempty" doc:"Data that belongs to no volume of the cluster, at most 256. The agent sends all that it has, and the server leaves out what it knows."`
 	More     int            `json:"more,omitempty" doc:"Number of further unknown volumes."`
 	Outdated bool           `json:"outdated,omitempty" doc:"The cluster was restored, and the node has not reported all its volumes since. No pod starts on a volume meanwhile."`
+
+	Free      Memory `json:"free,omitempty" doc:"Space on the disk that further volumes can take. It follows in steps of 5 %. Empty if it is unknown."`
+	Untracked string `json:"untracked,omitempty" doc:"Why the node does not track the writes to volumes. The last round of a copy then compares the whole volume."`
 }
 
 // StoredVolume is the data of a volume on the disk of a node.
@@ -61,6 +64,7 @@ type StoredVolume struct {
 	Name      string `json:"name,omitempty" doc:"Name of the volume for which it was created. Empty if that is unknown."`
 	Size      Memory `json:"size,omitempty" doc:"Size of the filesystem."`
 	Freed     bool   `json:"freed,omitempty" doc:"A user has given up the data, and the node has yet to delete it."`
+	Sealed    bool   `json:"sealed,omitempty" doc:"The data was the source of a move, and has not been used since."`
 }
 
 // VolumeTwin is data that has the name of a volume, but does not belong to it.

@@ -86,6 +86,7 @@ func NewLoops(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, l
 
 				return []api.Ref{api.Apps.Ref(v.Meta.Namespace, api.AppOfVolume(&v.Meta))}
 			}),
+			caches.Volumes.Refs(ctrl.listAppsOfMove),
 			caches.Nodes.Refs(ctrl.listAppsOfNode),
 			caches.Namespaces.Refs(ctrl.listPerNodeApps),
 			caches.Configs.Refs(func(c *api.Config) []api.Ref {
@@ -115,6 +116,21 @@ func (c *controller) listAppsOfNode(n *api.Node) (refs []api.Ref) {
 	for _, pod := range c.caches.Pods.By("node", "", n.Meta.Name) {
 		if pod.Spec.App != "" {
 			refs = append(refs, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App))
+		}
+	}
+
+	return refs
+}
+
+// listAppsOfMove returns the apps with pods that may stay on a drained node until a volume has moved.
+func (c *controller) listAppsOfMove(v *api.Volume) (refs []api.Ref) {
+	if v.Status.Move.Step == "" {
+		return nil
+	}
+
+	for _, name := range v.Status.UsedBy {
+		if pod := c.caches.Pods.Get(v.Meta.Namespace, name); pod != nil && pod.Spec.App != "" {
+			refs = append(refs, api.Apps.Ref(v.Meta.Namespace, pod.Spec.App))
 		}
 	}
 

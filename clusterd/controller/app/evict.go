@@ -13,7 +13,7 @@ type evictions map[*api.Pod]workload.Eviction
 func findEvictions(s workload.State, pods []*api.Pod) evictions {
 	found := evictions{}
 	for _, pod := range pods {
-		if e, ok := s.EvictionOf(pod); ok {
+		if e, ok := s.EvictionOf(pod); ok && !s.StaysForMove(pod) {
 			found[pod] = e
 		}
 	}

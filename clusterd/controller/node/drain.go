@@ -20,6 +20,7 @@ import (
 
 // The app controller evicts the pods of apps from a node that is drained, each when its replacement is
 // ready. The drain controller reports the progress, and stops pods without an app at the deadline.
+// The move controller moves the volumes, and stops their pods.
 
 const (
 	// drainInterval is how often the progress of a drain is updated. It depends on pods on other nodes.
@@ -65,9 +66,11 @@ func (p drainPlan) String() string {
 // appFinder returns the app to which a pod belongs, or nil if it is unknown, and all pods of that app.
 type appFinder func(*api.Pod) (*api.App, []*api.Pod)
 
-// computeDrainPlan returns the next step for a node. pods are those on the node. The status stores when the drain
-// started, so that another leader can continue it.
-func computeDrainPlan(n *api.Node, pods []*api.Pod, appOf appFinder, now time.Time) (p drainPlan) {
+// computeDrainPlan returns the next step for a node. pods are those on the node, and volumes those that it has or
+// moves. The status stores when the drain started, so that another leader can continue it.
+func computeDrainPlan(
+	n *api.Node, pods []*api.Pod, volumes []*api.Volume, appOf appFinder, now time.Time,
+) (p drainPlan) {
 	drain := n.Effective.Drain
 	if drain == nil {
 		return p
@@ -84,8 +87,17 @@ func computeDrainPlan(n *api.Node, pods []*api.Pod, appOf appFinder, now time.Ti
 	remaining := workload.Filter(pods, func(pod *api.Pod) bool { return !pod.Status.Phase.HasEnded() })
 	slices.SortFunc(remaining, func(a, b *api.Pod) int { return strings.Compare(a.Ref().String(), b.Ref().String()) })
 
+	stopsAt := st.StartedAt.Add(drain.Deadline.D())
+	left := stopsAt.Sub(now)
+
+	for _, v := range volumes {
+		if holdsDrain(n, v, left > 0) {
+			st.Volumes++
+		}
+	}
+
 	st.Remaining = len(remaining)
-	if len(remaining) == 0 {
+	if st.Remaining+st.Volumes == 0 {
 		st.Phase = api.DrainDone
 		if st.EndedAt.IsZero() {
 			st.EndedAt = now
@@ -96,9 +108,9 @@ func computeDrainPlan(n *api.Node, pods []*api.Pod, appOf appFinder, now time.Ti
 
 	st.Phase = api.DrainRunning
 	st.EndedAt = time.Time{}
-	st.StopsAt = st.StartedAt.Add(drain.Deadline.D())
+	st.StopsAt = stopsAt
+	st.WaitingFor = describeMoves(n, volumes)
 
-	left := st.StopsAt.Sub(now)
 	if left <= 0 {
 		st.Phase = api.DrainDeadline
 	}
@@ -113,7 +125,7 @@ func computeDrainPlan(n *api.Node, pods []*api.Pod, appOf appFinder, now time.Ti
 		}
 
 		if len(st.WaitingFor) < maxDrainWaits {
-			why := describeWait(n, pod, appOf)
+			why := describeWait(n, pod, volumes, appOf)
 			st.WaitingFor = append(st.WaitingFor, fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, why))
 		}
 	}
@@ -123,8 +135,48 @@ func computeDrainPlan(n *api.Node, pods []*api.Pod, appOf appFinder, now time.Ti
 	return p
 }
 
+// holdsDrain reports whether the drain of a node waits for the move of a volume. A move that waits holds it until
+// the deadline. One that has never had a target does not, so the drain of the only node ends with its pods.
+func holdsDrain(n *api.Node, v *api.Volume, isInTime bool) bool {
+	move := v.Status.Move
+
+	switch {
+	case n.Status.Health.Verdict == api.VerdictDead || n.Status.Health.Verdict == api.VerdictLeft:
+		return false
+	case move.From == n.Meta.Name && (move.IsUnderway() || move.Step == api.MoveVerifying):
+		return true
+	case v.Status.Node != n.Meta.Name || !api.MustLeave(v, n):
+		return false
+	}
+
+	hasNoTarget := move.Reason == api.ReasonMoveNoTarget && move.To == ""
+
+	return isInTime && !hasNoTarget
+}
+
+// describeMoves returns a line for each volume that moves off a node.
+func describeMoves(n *api.Node, volumes []*api.Volume) (lines []string) {
+	for _, v := range volumes {
+		why := api.DescribeMove(v)
+		if why == "" && api.MustLeave(v, n) {
+			why = "waits for its move to start"
+		}
+
+		if why != "" && len(lines) < maxDrainWaits {
+			lines = append(lines, fmt.Sprintf("volume %s/%s %s", v.Meta.Namespace, v.Meta.Name, why))
+		}
+	}
+
+	return lines
+}
+
 // describeWait returns why a pod is still on a node that is drained.
-func describeWait(n *api.Node, pod *api.Pod, appOf appFinder) string {
+func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFinder) string {
+	names := pod.Spec.VolumeNames(0)
+	mounted := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
+		return v.Meta.Namespace != pod.Meta.Namespace || !slices.Contains(names, v.Meta.Name)
+	})
+
 	switch {
 	case pod.Meta.IsDeleting():
 		return "is stopping"
@@ -134,6 +186,8 @@ func describeWait(n *api.Node, pod *api.Pod, appOf appFinder) string {
 		return "runs until it ends or the deadline passes: it belongs to no app"
 	case pod.Spec.Target != "":
 		return "stops after the other pods of the node: it belongs to per_node app " + pod.Spec.App
+	case api.StaysForMove(n, mounted):
+		return "runs until its volume moves, or until the deadline if that cannot start"
 	}
 
 	app, pods := appOf(pod)
@@ -194,16 +248,33 @@ func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) 
 
 				return []api.Ref{n.Ref()}
 			}),
-			caches.Pods.Refs(func(pod *api.Pod) []api.Ref {
-				if n := caches.Nodes.Get("", pod.Spec.Node); n == nil || n.Effective.Drain == nil {
-					return nil
-				}
-
-				return []api.Ref{api.Nodes.Ref("", pod.Spec.Node)}
+			caches.Pods.Refs(func(pod *api.Pod) []api.Ref { return ctrl.listDrained(pod.Spec.Node) }),
+			caches.Volumes.Refs(func(v *api.Volume) []api.Ref {
+				return ctrl.listDrained(v.Status.Node, v.Status.Move.From)
 			}),
 		},
 		Reconcile: ctrl.reconcile,
 	}
+}
+
+// listDrained returns those of the nodes that are drained.
+func (c *drainController) listDrained(names ...string) (refs []api.Ref) {
+	for _, name := range names {
+		if n := c.caches.Nodes.Get("", name); n != nil && n.Effective.Drain != nil {
+			refs = append(refs, api.Nodes.Ref("", name))
+		}
+	}
+
+	return refs
+}
+
+// listVolumes returns the volumes that a node has, or has moved and not yet removed.
+func (c *drainController) listVolumes(node string) []*api.Volume {
+	moved := slices.DeleteFunc(c.caches.Volumes.By("source", "", node), func(v *api.Volume) bool {
+		return v.Status.Node == node
+	})
+
+	return append(c.caches.Volumes.By("node", "", node), moved...)
 }
 
 func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
@@ -217,7 +288,7 @@ func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAf
 		return 0, nil
 	}
 
-	p := computeDrainPlan(n, c.caches.Pods.By("node", "", ref.Name), c.findApp, api.Now())
+	p := computeDrainPlan(n, c.caches.Pods.By("node", "", ref.Name), c.listVolumes(ref.Name), c.findApp, api.Now())
 
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {

@@ -57,7 +57,7 @@ func TestDrainPlanGolden(t *testing.T) {
 			return nil, workload.Filter(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
 		}
 
-		return computeDrainPlan(n, onNode, appOf, plantest.Now)
+		return computeDrainPlan(n, onNode, nil, appOf, plantest.Now)
 	})
 }
 
@@ -93,7 +93,7 @@ func TestDescribeWait(t *testing.T) {
 
 			appOf := func(*api.Pod) (*api.App, []*api.Pod) { return nil, test.podsOfApp }
 
-			got := describeWait(n, test.pod.build(), appOf)
+			got := describeWait(n, test.pod.build(), nil, appOf)
 			if !strings.Contains(got, test.want) {
 				t.Errorf("got %q, want it to contain %q", got, test.want)
 			}
@@ -138,7 +138,7 @@ func TestDescribeWaitNamesTheReplacement(t *testing.T) {
 			evicted := newPod("web-0", test.revision, "w1")
 			evicted.Spec.Ordinal = test.ordinal
 
-			got := describeWait(&api.Node{Meta: api.Meta{Name: "w1"}}, evicted, appOf)
+			got := describeWait(&api.Node{Meta: api.Meta{Name: "w1"}}, evicted, nil, appOf)
 			if !strings.Contains(got, test.want) {
 				t.Errorf("got %q, want it to contain %q", got, test.want)
 			}

@@ -121,6 +121,14 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		p.addProblem(v, nodes)
 	}
 
+	if st.Reason == "" && st.Move.Step != "" {
+		st.Reason = api.ReasonVolumeMoving
+		st.Message = api.DescribeMove(v)
+	}
+
+	// Without the volume, the source of its move would keep its file.
+	p.finalizesVolume = p.finalizesVolume && st.Move.Step != api.MoveVerifying
+
 	return p
 }
 
@@ -173,6 +181,8 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 	switch {
 	case data.Reason == api.ReasonVolumeDamaged:
 		return &api.Cause{Reason: api.ReasonVolumeDamaged, Message: "has a problem: " + data.Message}
+	case v.Status.Move.Step == api.MoveMismatch:
+		return &api.Cause{Reason: api.ReasonMoveMismatch, Message: api.DescribeMove(v)}
 	case sizeProblem != "":
 		return &api.Cause{Reason: api.ReasonVolumeSize, Message: sizeProblem}
 	case max(data.SpacePercent, data.InodesPercent) >= api.VolumeFullPercent:

@@ -109,7 +109,12 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, verdict)
 	}
 
-	if why := node.Effective.Refuses(node.Meta.Labels, pod.Spec.Placement); why != "" {
+	why, err := findRefusal(t, node, pod)
+	if err != nil {
+		return err
+	}
+
+	if why != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, why)
 	}
 

@@ -72,6 +72,12 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		}
 	}
 
+	if in.Kind == state.Volumes && part == "" {
+		if err := checkMoveStatus(t, old, o); err != nil {
+			return nil, err
+		}
+	}
+
 	t.Put(o)
 
 	return o, nil
@@ -161,7 +167,7 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 // the rest of the status.
 func VerbOfPart(part string) api.Verb {
 	switch part {
-	case "intent", "off": // users write these
+	case "intent", "off", "consent": // users write these
 		return api.VerbWrite
 	case "move":
 		return api.VerbMove

@@ -26,7 +26,7 @@ func decodeVolume(o *state.Object) (*api.Volume, error) {
 	return typed.(*api.Volume), nil
 }
 
-// checkVolumeUpdate refuses to shrink a volume, and to move one that has data.
+// checkVolumeUpdate refuses to shrink a volume.
 func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 	if old == nil {
 		return nil
@@ -41,12 +41,6 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 	if v.Spec.Size.Bytes() < previous.Effective.Size.Bytes() {
 		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data",
 			previous.Effective.Size, v.Spec.Size)
-	}
-
-	if node := previous.Status.Node; node != "" && v.Spec.Node != "" && v.Spec.Node != node {
-		errs.Addf("spec.node",
-			"cannot be changed, because the data is on node %s: create a volume on node %s and copy the data",
-			node, v.Spec.Node)
 	}
 
 	if errs != nil {
@@ -78,6 +72,10 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 
 		if v.Meta.IsDeleting() {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is being deleted", use.Name)
+		}
+
+		if v.Status.Move.HoldsPods() {
+			return state.Conflict(api.Conflict, o.Ref(), "volume %s %s", use.Name, api.DescribeMove(v))
 		}
 
 		if node := cmp.Or(v.Status.Node, v.Effective.Node); node != "" && node != pod.Spec.Node {

@@ -61,7 +61,8 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 	}
 
 	data.Size = cmp.Or(cleanSize(data.Size), previous.Size)
-	data.Message = strings.ToValidUTF8(data.Message[:min(len(data.Message), maxVolumeMessage)], "")
+	data.Message = clip(data.Message, maxVolumeMessage)
+	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
 	data.SpacePercent = min(max(data.SpacePercent, 0), 100)
 	data.InodesPercent = min(max(data.InodesPercent, 0), 100)
 
@@ -70,6 +71,11 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 	}
 
 	return marshalWithUnknown(api.VolumeStatus{Data: data}, status), nil
+}
+
+// clip returns at most the first bytes of a text that a node has reported.
+func clip(text string, bytes int) string {
+	return strings.ToValidUTF8(text[:min(len(text), bytes)], "")
 }
 
 // cleanSize returns a size that a node has reported, or "" if it is none.
@@ -104,7 +110,16 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		isFreed[stored.ID] = stored.Freed
 	}
 
-	var next api.NodeVolumes
+	if node.Status.Volumes.Outdated {
+		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Unknown); err != nil {
+			return nil, err
+		}
+	}
+
+	next := api.NodeVolumes{
+		Free:      cleanSize(report.Volumes.Free),
+		Untracked: clip(report.Volumes.Untracked, maxVolumeMessage),
+	}
 
 	for _, stored := range report.Volumes.Unknown {
 		if seen[stored.ID] || !dataIDPattern.MatchString(stored.ID) {
@@ -148,7 +163,7 @@ func listDataIDs(t *Txn, node string) (ids map[string]bool, err error) {
 		return err == nil
 	})
 
-	return ids, err
+	return ids, cmp.Or(err, listMovedIDs(t, node, ids))
 }
 
 // AcceptEmptyVolume lets a volume whose pods wait for its data start empty. The data gets a new ID, so the
@@ -216,7 +231,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		return nil, state.Conflict(
 			api.Conflict,
 			old.Ref(),
-			"is declared on node %s, but the data is on node %s: remove node from the volume first",
+			"is declared on node %s, but the data is on node %s: change or remove node of the volume first",
 			declared,
 			twin.Node,
 		)
@@ -377,6 +392,13 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	status, err := setField(o.Status, unconfirmed, "unconfirmed")
 	if err != nil {
 		return nil, err
+	}
+
+	// The real attempt may have failed since, so a copy that the snapshot knows as complete may be outdated.
+	if v.Status.Move.Step != "" {
+		if status, err = clearMove(status); err != nil {
+			return nil, err
+		}
 	}
 
 	return setField(status, false, "accepts_empty")

@@ -181,10 +181,15 @@ func canNodeRead(node string, a Action) bool {
 	case state.Pods:
 		return a.ownOnly || state.BoundNode(a.Object) == node
 	case state.Volumes:
-		return a.ownOnly || state.DataNode(a.Object) == node
+		return a.ownOnly || state.DataNode(a.Object) == node || takesPartInMove(node, a.Object)
 	}
 
 	return slices.Contains(readableByNodes, a.Kind.Info.Name)
+}
+
+func takesPartInMove(node string, volume *state.Object) bool {
+	move := state.MoveOf(volume)
+	return move.ActiveSource() == node || move.To == node
 }
 
 func canNodeWriteStatus(node string, a Action) bool {
@@ -194,6 +199,10 @@ func canNodeWriteStatus(node string, a Action) bool {
 	case state.Pods:
 		return a.Part == "" && state.BoundNode(a.Object) == node
 	case state.Volumes:
+		if a.Part == "copy" {
+			return state.MoveOf(a.Object).ActiveSource() == node
+		}
+
 		return a.Part == "data" && state.DataNode(a.Object) == node
 	}
 
@@ -289,12 +298,14 @@ var readableByNodes = []string{
 // ReadAction returns the action of a list or watch. Nodes may list pods and volumes only with a
 // selector for their own.
 func ReadAction(s *state.Selector, id state.Identity) Action {
+	isOwn := s.Fields["node"] == id.Name || s.Fields["source"] == id.Name
+
 	return Action{
 		Verb:      api.VerbRead,
 		Kind:      s.Kind,
 		Namespace: s.Namespace,
 		Within:    s.Within,
-		ownOnly:   id.Role == state.RoleNode && s.Fields["node"] == id.Name,
+		ownOnly:   id.Role == state.RoleNode && isOwn,
 	}
 }
 

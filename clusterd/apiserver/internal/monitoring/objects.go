@@ -295,6 +295,11 @@ var volumeMetrics = []metric[*api.Volume]{
 			}
 		},
 	},
+	{"clusterd_volume_move_step", "1 for the step of the volume's move.", func(v *api.Volume, send sampler) {
+		if step := v.Status.Move.Step; step != "" {
+			send(1, "step", string(step))
+		}
+	}},
 }
 
 func identifyNode(n *api.Node) []string { return []string{"node", n.Meta.Name} }

@@ -405,6 +405,8 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		err = h.planEffects(r, &run, &p)
 	case in.Kind == state.Routes:
 		err = h.planProtections(run.base, run.next, &p)
+	case in.Kind == state.Volumes:
+		err = p.warnMove(run.base, run.old, run.next)
 	case in.Kind == state.Networks:
 		err = p.warnDNSSecrets(run.base, r.By, run.next)
 	}

@@ -39,3 +39,13 @@ func PhaseOf(o *Object) api.Phase {
 
 	return status.Phase
 }
+
+// MoveOf returns the move of a volume, or the zero value.
+func MoveOf(o *Object) api.VolumeMove {
+	var status struct{ Move api.VolumeMove }
+	if o == nil || len(o.Status) == 0 || json.Unmarshal(o.Status, &status) != nil {
+		return api.VolumeMove{}
+	}
+
+	return status.Move
+}

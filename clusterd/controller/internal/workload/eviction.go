@@ -80,6 +80,19 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	return Eviction{}, false
 }
 
+// StaysForMove reports whether a pod of the namespace runs on its drained node until its volumes move. The move
+// stops it then.
+func (s State) StaysForMove(pod *api.Pod) bool {
+	var volumes []*api.Volume
+	for _, use := range pod.Spec.Uses() {
+		volumes = append(volumes, s.Volumes[use.Name])
+	}
+
+	n := s.Nodes[pod.Spec.Node]
+
+	return n != nil && api.StaysForMove(n, volumes)
+}
+
 // EvictingTaints returns the taints of a node that evict running pods.
 func EvictingTaints(n *api.Node) map[string]string {
 	taints := maps.Clone(n.Spec.Taints)

@@ -45,6 +45,8 @@ type query struct {
 	*State
 	*request
 	constraints []constraint
+
+	promisedDisk map[string]int64 // see getPromisedDisk
 }
 
 // filter refuses nodes for one reason.
@@ -61,7 +63,7 @@ type filter struct {
 var filters = append([]filter{
 	{
 		waitsFor: NodeChanged,
-		fits:     func(q *query, i int) bool { return q.nodes[i].closed == "" },
+		fits:     (*query).isOpen,
 		describe: func(q *query, refused []int) string {
 			reasonOf := func(i int) string { return q.nodes[i].closed }
 
@@ -111,6 +113,7 @@ var filters = append([]filter{
 			})
 		},
 	},
+	diskFilter,
 	{
 		dependsOnLoad: true,
 		waitsFor:      PodsChanged,
@@ -151,7 +154,7 @@ func countReasons(refused []int, reasonOf func(int) string, describe func(int, s
 }
 
 // mayFit reports whether node i passes the filters that do not depend on the load.
-func (q *query) mayFit(i int) bool { return q.nodes[i].closed == "" && q.mayFitOpen(i) }
+func (q *query) mayFit(i int) bool { return q.isOpen(i) && q.mayFitOpen(i) }
 
 // mayFitOpen is like mayFit, but ignores whether the node is closed, which is the first filter.
 func (q *query) mayFitOpen(i int) bool {

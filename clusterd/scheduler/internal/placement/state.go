@@ -51,6 +51,8 @@ type node struct {
 	taints       map[string]string
 	capacity     resources
 	lacks        api.MissingCapabilities
+	freeDisk     int64     // bytes that further volumes can take; 0 if that is unknown
+	draining     *api.Node // set while the node is closed only because it is drained
 }
 
 // load is the part of a node that changes with its pods. It is small, because every decision reads it for
@@ -209,6 +211,18 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 		changes |= NodeChanged
 	}
 
+	var draining *api.Node
+	if o.Effective.Drain != nil && o.Status.Health.Schedulable() {
+		draining = o
+	}
+
+	freeDisk := o.Status.Volumes.Free.Bytes()
+	if freeDisk != n.freeDisk || (draining != nil && n.draining == nil) {
+		changes |= NodeChanged
+	}
+
+	n.draining = draining
+	n.freeDisk = freeDisk
 	n.closed = closed
 	n.isRecovering = isRecovering(o)
 	n.isDeleted = false
@@ -229,6 +243,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 func (s *State) DeleteNode(name string) Changes {
 	n := &s.nodes[s.indexOf(name)]
 	n.closed = closedDeleted
+	n.draining = nil
 	n.isRecovering = false
 	n.isDeleted = true
 

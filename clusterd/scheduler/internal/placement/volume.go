@@ -11,6 +11,7 @@ import (
 
 // volume is the state of one volume.
 type volume struct {
+	object     *api.Volume
 	node       string // node that has the data or is declared; "" allows any node
 	isDeleting bool
 	hold       api.Cause       // why pods wait for its data; zero if they do not
@@ -50,6 +51,15 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 		}
 	}
 
+	changes := NodeChanged
+	if v.object != nil && v.object.Status.Move.IsUnderway() && !o.Status.Move.IsUnderway() {
+		changes |= RoomFreed
+	}
+
+	s.reserveForMove(v.object, -1)
+	s.reserveForMove(o, +1)
+
+	v.object = o
 	v.writers = o.Effective.Writers
 	v.isDeleting = o.Meta.IsDeleting()
 	v.node = cmp.Or(o.Status.Node, o.Effective.Node)
@@ -57,13 +67,22 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 	v.hold = api.Cause{}
 	if o.Status.IsHeld() {
 		v.hold = api.Cause{Reason: o.Status.Reason, Message: o.Status.Message}
+	} else if move := o.Status.Move; move.HoldsPods() {
+		v.hold = api.Cause{Reason: api.ReasonVolumeMoving, Message: "it moves to node " + move.To}
 	}
 
-	return NodeChanged
+	return changes
 }
 
 // DeleteVolume removes a volume.
-func (s *State) DeleteVolume(o *api.Volume) { delete(s.volumes, o.Meta.Namespace+"/"+o.Meta.Name) }
+func (s *State) DeleteVolume(o *api.Volume) {
+	key := o.Meta.Namespace + "/" + o.Meta.Name
+	if v := s.volumes[key]; v != nil {
+		s.reserveForMove(v.object, -1)
+	}
+
+	delete(s.volumes, key)
+}
 
 // countMounts records that a pod mounts its volumes (sign +1), or does not any more (-1).
 func (s *State) countMounts(p placement, sign int32) {

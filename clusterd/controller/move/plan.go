@@ -1,0 +1,507 @@
+package move
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// eventSource is api.Event.By of the events that this package records.
+	eventSource = "move"
+	// maxDowntime is how long the last round may be expected to take without the consent of a user.
+	maxDowntime = 3 * time.Second
+	// The delay after a failed attempt doubles, because each one may restart the pods.
+	minRetryDelay = time.Second
+	maxRetryDelay = 10 * time.Minute
+	// targetInterval is how often a move looks for a target. Pods of other namespaces may have made room.
+	targetInterval = 5 * time.Second
+)
+
+// state is the observed state of one namespace. The lists are sorted by name.
+type state struct {
+	volumes []*api.Volume
+	pods    []*api.Pod
+	apps    []*api.App
+	jobs    []*api.Job
+	nodes   map[string]*api.Node
+
+	findTarget func([]*api.Volume, []*api.Pod, func(node string) bool) (target, problem string)
+	newID      string // for an attempt that this plan starts
+	now        time.Time
+}
+
+// plan has the next step of one group of volumes. One at a time, so that each decision knows of the previous ones.
+type plan struct {
+	changes      []change
+	stop         []workload.Stop
+	requeueAfter time.Duration
+}
+
+// change is the next node and move of a volume.
+type change struct {
+	volume *api.Volume
+	node   string
+	move   api.VolumeMove
+}
+
+// String returns the plan like a Terraform plan, for golden files and the debug log.
+func (p plan) String() string {
+	var b strings.Builder
+
+	for _, c := range p.changes {
+		fmt.Fprintf(&b, "~ %s on %s: %s", c.volume.Meta.Name, c.node, cmp.Or(c.move.Step, "no move"))
+
+		if c.move.To != "" {
+			fmt.Fprintf(&b, ", to %s", c.move.To)
+		}
+
+		if c.move.Reason != "" {
+			fmt.Fprintf(&b, " (%s)", c.move.Reason)
+		}
+
+		b.WriteByte('\n')
+
+		for _, e := range c.listEvents() {
+			fmt.Fprintf(&b, "! %s\n", e.Reason)
+		}
+	}
+
+	for _, stop := range p.stop {
+		fmt.Fprintln(&b, stop)
+	}
+
+	if p.requeueAfter > 0 {
+		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
+	}
+
+	return cmp.Or(b.String(), "no changes\n")
+}
+
+// listEvents returns an event if the step or the reason changes.
+func (c change) listEvents() []api.Event {
+	previous := c.volume.Status.Move
+	if c.move.Step == previous.Step && c.move.Reason == previous.Reason {
+		return nil
+	}
+
+	next := *c.volume
+	next.Status.Move = c.move
+
+	e := api.Event{
+		Reason:  cmp.Or(c.move.Reason, api.ReasonVolumeMoving),
+		Message: api.DescribeMove(&next),
+		Warning: c.move.Reason != "" && c.move.Reason != api.ReasonMoveAwaitsPods,
+		By:      eventSource,
+	}
+
+	switch {
+	case c.move.Step == api.MoveMismatch:
+		return nil // the volume controller raises the warning
+	case c.move.Step != "":
+	case !previous.IsCommitted():
+		e.Reason = api.ReasonMoveCancelled
+		e.Message = "stays on node " + c.node
+	case c.volume.Status.CurrentCopy().Phase == api.CopyRemoved:
+		e.Reason = api.ReasonVolumeMoved
+		e.Message = fmt.Sprintf("has moved to node %s, and node %s has removed its file", c.node, previous.From)
+	default:
+		e.Reason = api.ReasonVolumeMoved
+		e.Message = fmt.Sprintf("has moved to node %s, but node %s has not confirmed that its file was equal, "+
+			"and may still have it", c.node, previous.From)
+		e.Warning = true
+	}
+
+	return []api.Event{e}
+}
+
+// planner computes a plan.
+type planner struct {
+	plan
+	state
+}
+
+// computePlan returns the first step that a move of the namespace can take.
+func computePlan(s state) plan {
+	p := &planner{state: s}
+	users := s.listUsers()
+	isPlanned := map[*api.Volume]bool{}
+
+	for _, v := range s.volumes {
+		switch move := v.Status.Move; {
+		case isPlanned[v]:
+		case move.IsCommitted():
+			p.finish(v)
+		case !api.IsMovable(v):
+			p.set(v, v.Status.Node, api.VolumeMove{})
+		case move.Step != "" || s.mustLeave(v):
+			g := s.findGroup(v, users)
+			for _, member := range g.volumes {
+				isPlanned[member] = !member.Status.Move.IsCommitted()
+			}
+
+			p.planGroup(g)
+		}
+
+		if len(p.changes)+len(p.stop) > 0 {
+			break
+		}
+	}
+
+	return p.plan
+}
+
+func (s state) mustLeave(v *api.Volume) bool {
+	n := s.nodes[v.Status.Node]
+	return api.IsMisplaced(v) || (n != nil && api.MustLeave(v, n))
+}
+
+func (p *planner) set(v *api.Volume, node string, move api.VolumeMove) {
+	if move != v.Status.Move {
+		p.changes = append(p.changes, change{volume: v, node: node, move: move})
+	}
+}
+
+// setAll gives the volumes of a group a move. One whose previous move is being verified keeps that.
+func (p *planner) setAll(g group, move api.VolumeMove) {
+	for _, v := range g.volumes {
+		if !v.Status.Move.IsCommitted() {
+			p.set(v, v.Status.Node, move)
+		}
+
+		move.Reserves = api.Resources{}
+	}
+}
+
+func (p *planner) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
+
+func (p *planner) planGroup(g group) {
+	move := g.move()
+	declared := g.findDeclaredNode()
+	isOnCourse := g.isInOneAttempt() && cmp.Or(declared, move.To) == move.To
+
+	if !slices.ContainsFunc(g.volumes, p.mustLeave) {
+		p.setAll(g, api.VolumeMove{})
+		return
+	}
+
+	if conflict := describeConflict(g, declared); conflict != "" {
+		p.setAll(g, p.newWaiting(g, api.ReasonMoveBlocked, conflict))
+		return
+	}
+
+	failure := p.findFailure(g)
+	obstacle := p.findObstacle(g)
+
+	switch {
+	case isOnCourse && failure == "" && move.Step == api.MoveSwitching && g.hasReached(api.CopySealed):
+		p.commit(g) // the source is not needed for that
+	case obstacle != "":
+		p.setAll(g, p.newWaiting(g, api.ReasonMoveBlocked, obstacle))
+	case !isOnCourse:
+		p.start(g, declared)
+	case failure != "":
+		p.fail(g, failure)
+	case move.Step == api.MoveCopying:
+		p.stopWhenReady(g)
+	case move.Step == api.MoveStopping:
+		p.stopPods(g)
+	}
+}
+
+// newWaiting returns the move of a group without an attempt. It keeps the target, which keeps what it has received.
+func (p *planner) newWaiting(g group, reason api.Reason, message string) api.VolumeMove {
+	previous := g.move()
+
+	return api.VolumeMove{
+		Step:      api.MoveWaiting,
+		From:      g.volumes[0].Status.Node,
+		To:        previous.To,
+		Reason:    reason,
+		Message:   message,
+		StartedAt: cmp.Or(previous.StartedAt, p.now),
+		Failures:  previous.Failures,
+		RetryAt:   previous.RetryAt,
+	}
+}
+
+// describeConflict returns that the volumes of a group declare different nodes, or "".
+func describeConflict(g group, declared string) string {
+	for _, v := range g.volumes {
+		if node := v.Effective.Node; node != "" && (node != declared || node == v.Status.Node) {
+			return fmt.Sprintf("it moves together with the other volumes of its pods, and volume %s declares node %s: "+
+				"give them the same node, or none", v.Meta.Name, node)
+		}
+	}
+
+	return ""
+}
+
+// findObstacle returns why the source cannot copy the volumes of a group now, or "".
+func (p *planner) findObstacle(g group) string {
+	source := p.nodes[g.volumes[0].Status.Node]
+	if source == nil || source.Status.Health.Gone() {
+		return "only that node has the data, and it is not running: bring it back"
+	}
+
+	for _, v := range g.volumes {
+		switch st := v.Status; {
+		case st.Move.IsCommitted():
+			return fmt.Sprintf("the previous move of volume %s has not ended", v.Meta.Name)
+		case st.Unconfirmed != "":
+			return fmt.Sprintf("the data of volume %s is not confirmed since the cluster was restored", v.Meta.Name)
+		case !st.Data.HasExisted() || st.Data.New:
+			return fmt.Sprintf("volume %s has no data yet, and moves when its first pod has started", v.Meta.Name)
+		case st.Data.Reason == api.ReasonDataMissing || st.Data.Reason == api.ReasonVolumeDamaged:
+			return fmt.Sprintf("volume %s has a problem: %s", v.Meta.Name, st.Data.Message)
+		}
+	}
+
+	return ""
+}
+
+// findFailure returns why the attempt of a group cannot succeed, or "".
+func (p *planner) findFailure(g group) string {
+	for _, v := range g.volumes {
+		if report := v.Status.CurrentCopy(); report.Phase == api.CopyFailed {
+			return cmp.Or(report.Message, "the source has reported no reason")
+		}
+	}
+
+	switch target := p.nodes[g.move().To]; {
+	case target == nil || target.Status.Health.Gone():
+		return "the target is not running"
+	case target.Effective.Closed() != "":
+		return "the target is " + target.Effective.Closed()
+	}
+
+	return ""
+}
+
+// fail ends an attempt. The pods keep running on the source, or start there again.
+func (p *planner) fail(g group, failure string) {
+	move := p.newWaiting(g, api.ReasonMoveFailed, "")
+	move.RetryAt = p.now.Add(min(minRetryDelay<<min(move.Failures, 10), maxRetryDelay))
+	move.Failures++
+	move.Message = fmt.Sprintf("attempt %d, to node %s, has failed and is repeated at %s: %s",
+		move.Failures, move.To, move.RetryAt.Format(time.TimeOnly+" MST"), failure)
+
+	p.setAll(g, move)
+}
+
+// start starts an attempt if a node fits.
+func (p *planner) start(g group, declared string) {
+	previous := g.move()
+	isSameTarget := cmp.Or(declared, previous.To) == previous.To
+
+	if left := previous.RetryAt.Sub(p.now); left > 0 && previous.Step == api.MoveWaiting && isSameTarget {
+		p.requeue(left)
+		return
+	}
+
+	target, problem := p.chooseTarget(g, declared)
+	if target == "" {
+		p.setAll(g, p.newWaiting(g, api.ReasonMoveNoTarget, problem))
+		p.requeue(targetInterval)
+
+		return
+	}
+
+	move := p.newWaiting(g, "", "")
+	move.Step = api.MoveCopying
+	move.ID = p.newID
+	move.To = target
+	move.RetryAt = time.Time{}
+	move.Reserves = g.sumRequests()
+
+	p.setAll(g, move)
+}
+
+// chooseTarget returns a node for a group, or why there is none. The previous target has a part of the data, so it
+// is the first choice, except after every second failure.
+func (p *planner) chooseTarget(g group, declared string) (target, problem string) {
+	source := g.volumes[0].Status.Node
+	previous := g.move()
+
+	switch {
+	case declared != "" && p.nodes[declared] == nil:
+		return "", "node " + declared + " does not exist"
+	case declared != "":
+		return p.findTargetAmong(g, func(node string) bool { return node == declared })
+	case previous.To != "":
+		staysWithIt := previous.Failures == 0 || previous.Failures%2 == 1
+
+		target, _ = p.findTargetAmong(g, func(node string) bool {
+			return node != source && (node == previous.To) == staysWithIt
+		})
+		if target != "" {
+			return target, ""
+		}
+	}
+
+	target, problem = p.findTargetAmong(g, func(node string) bool { return node != source })
+
+	return target, problem + "; add a node, or drain with --volumes wait"
+}
+
+func (p *planner) findTargetAmong(g group, isAllowed func(node string) bool) (target, problem string) {
+	return p.findTarget(g.volumes, append(g.listFollowers(), g.absent...), isAllowed)
+}
+
+// stopWhenReady stops the pods of a group when its copies are ready, and nothing speaks against that.
+func (p *planner) stopWhenReady(g group) {
+	move := g.move()
+	move.Reason = ""
+	move.Message = ""
+	move.Reserves = g.sumRequests()
+
+	if !g.hasReached(api.CopyReady) {
+		p.setAll(g, move)
+		return
+	}
+
+	if !p.isUrgent(g) {
+		move.Reason, move.Message = p.findObjection(g)
+	}
+
+	if move.Reason != "" {
+		p.setAll(g, move)
+		return
+	}
+
+	if target, problem := p.findTargetAmong(g, func(node string) bool { return node == move.To }); target == "" {
+		p.fail(g, problem)
+		return
+	}
+
+	p.stopPods(g)
+}
+
+// isUrgent reports whether a user has accepted any downtime, or the deadline of a drain has passed.
+func (p *planner) isUrgent(g group) bool {
+	drain := api.Deref(p.nodes[g.move().From].Status.Drain)
+	hasConsent := func(v *api.Volume) bool { return v.Status.HasConsent() }
+
+	return drain.Phase == api.DrainDeadline || slices.ContainsFunc(g.volumes, hasConsent)
+}
+
+// findObjection returns why the pods of a group may not stop now. The reason is "" if they may.
+func (p *planner) findObjection(g group) (api.Reason, string) {
+	running := workload.Filter(g.listBound(), func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() })
+	wayOut := "; to stop its pods anyway, run " + api.VolumeCommand("move", g.volumes[0]) + " --now"
+
+	for _, v := range g.volumes {
+		if report := v.Status.CurrentCopy(); len(running) > 0 && report.Downtime.D() > maxDowntime {
+			return api.ReasonMoveNeedsConsent, fmt.Sprintf("its pods would be down for about %s, because %s%s",
+				report.Downtime.D().Round(time.Second), report.Message, wayOut)
+		}
+	}
+
+	for _, pod := range running {
+		if pod.Spec.App == "" {
+			return api.ReasonMoveAwaitsPods, "waits until pod " + pod.Meta.Name + " has ended" + wayOut
+		}
+
+		if pod.Status.Ready && !p.canSpare(g, pod.Spec.App) {
+			return api.ReasonMoveAwaitsPods, "waits until more pods of app " + pod.Spec.App + " are ready" + wayOut
+		}
+	}
+
+	return "", ""
+}
+
+// canSpare reports whether an app keeps min_available without the pods of a group. If its other pods are too few for
+// that, all of them must be ready.
+func (p *planner) canSpare(g group, name string) bool {
+	i := slices.IndexFunc(p.apps, func(app *api.App) bool { return app.Meta.Name == name })
+	if i < 0 {
+		return true
+	}
+
+	others := api.Desired(p.apps[i])
+	ready := 0
+
+	for _, pod := range p.pods {
+		switch {
+		case pod.Spec.App != name || pod.Meta.IsDeleting():
+		case slices.Contains(g.pods, pod):
+			others--
+		case pod.Status.Ready:
+			ready++
+		}
+	}
+
+	return ready >= min(api.MinAvailable(p.apps[i]), others)
+}
+
+// stopPods stops the pods of a group, and asks for the last round when all have ended.
+func (p *planner) stopPods(g group) {
+	move := g.move()
+	move.Step = api.MoveStopping
+	move.Reason = ""
+	move.Message = ""
+
+	bound := g.listBound()
+	if len(bound) == 0 {
+		move.Step = api.MoveSwitching
+	}
+
+	p.setAll(g, move)
+
+	for _, pod := range bound {
+		if !pod.Meta.IsDeleting() {
+			p.stop = append(p.stop, workload.Stop{
+				Pod:     pod,
+				Reason:  api.ReasonVolumeMoving,
+				Message: fmt.Sprintf("volume %s moves to node %s", g.volumes[0].Meta.Name, move.To),
+			})
+		}
+	}
+}
+
+// commit gives the volumes of a group to the target.
+func (p *planner) commit(g group) {
+	for _, v := range g.volumes {
+		move := v.Status.Move
+		move.Step = api.MoveVerifying
+		move.Digest = v.Status.Copy.Digest
+		move.Reserves = api.Resources{}
+
+		p.set(v, move.To, move)
+	}
+}
+
+// finish ends a committed move when the source has removed its file. It does not wait for a source that is gone if
+// that would hold up something else. The file is an unknown volume then.
+func (p *planner) finish(v *api.Volume) {
+	move := v.Status.Move
+	report := v.Status.CurrentCopy()
+	source := p.nodes[move.From]
+
+	isSourceGone := source == nil || source.Status.Health.Gone()
+	isInTheWay := source == nil || v.Meta.IsDeleting() || p.mustLeave(v)
+
+	switch {
+	case report.Phase == api.CopyRemoved, isSourceGone && isInTheWay:
+		move = api.VolumeMove{}
+	case move.Step == api.MoveMismatch:
+	case report.Phase == api.CopyDiffers:
+		move.Step = api.MoveMismatch
+		move.Message = report.Message
+	case isSourceGone:
+		move.Message = "when it is running again"
+	case v.Status.Phase == api.VolumeLost:
+		move.Message = "when the data is available on node " + move.To
+	case report.Phase == api.CopyFailed:
+		move.Message = "when it can: " + report.Message
+	default:
+		move.Message = ""
+	}
+
+	p.set(v, v.Status.Node, move)
+}

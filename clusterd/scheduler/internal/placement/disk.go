@@ -1,0 +1,68 @@
+package placement
+
+import "fmt"
+
+// diskFilter refuses the nodes whose disks have no room for the volumes that the pod would create.
+var diskFilter = filter{
+	waitsFor: NodeChanged,
+	fits: func(q *query, i int) bool {
+		needed := q.sumNewVolumes()
+		return needed == 0 || q.nodes[i].hasDiskFor(needed, q.getPromisedDisk())
+	},
+	describe: func(q *query, refused []int) string {
+		var most int64
+		for _, i := range refused {
+			most = max(most, q.nodes[i].countDisk(q.getPromisedDisk()))
+		}
+
+		n := len(refused)
+
+		return fmt.Sprintf("%d %s %s of disk for new volumes and %s %s free at most",
+			n, plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()), plural(n, "has", "have"), formatMemory(most))
+	},
+}
+
+// sumNewVolumes returns the bytes of the pod's volumes that get their node with it.
+func (q *query) sumNewVolumes() (bytes int64) {
+	for _, m := range q.mounts {
+		if v := q.volumes[m.Name]; v != nil && v.dataNode() == "" {
+			bytes += v.object.Effective.DiskBytes()
+		}
+	}
+
+	return bytes
+}
+
+func (q *query) getPromisedDisk() map[string]int64 {
+	if q.promisedDisk == nil {
+		q.promisedDisk = q.sumPromisedDisk()
+	}
+
+	return q.promisedDisk
+}
+
+// sumPromisedDisk returns by node the bytes of the volumes that it has yet to allocate.
+func (s *State) sumPromisedDisk() map[string]int64 {
+	promised := map[string]int64{}
+
+	for _, v := range s.volumes {
+		st := &v.object.Status
+
+		switch {
+		case !st.Data.HasExisted():
+			promised[v.dataNode()] += v.object.Effective.DiskBytes()
+		case st.Move.IsUnderway() && st.CurrentCopy().Phase == "":
+			promised[st.Move.To] += v.object.Effective.DiskBytes()
+		}
+	}
+
+	return promised
+}
+
+// countDisk returns the bytes that further volumes can take on the node.
+func (n *node) countDisk(promised map[string]int64) int64 { return max(0, n.freeDisk-promised[n.name]) }
+
+// hasDiskFor reports whether further volumes fit. They do on a node that has not reported its free space.
+func (n *node) hasDiskFor(bytes int64, promised map[string]int64) bool {
+	return n.freeDisk == 0 || bytes <= n.countDisk(promised)
+}

@@ -1,0 +1,209 @@
+package placement
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxTargetRefusals is for how many nodes a move says why they do not fit.
+const maxTargetRefusals = 3
+
+// reserveForMove keeps the resources for the pods of a volume free on the target of its move (sign +1), or releases
+// them (-1). The volume may be nil.
+func (s *State) reserveForMove(v *api.Volume, sign int64) {
+	if v == nil || !v.Status.Move.IsUnderway() {
+		return
+	}
+
+	r := v.Status.Move.Reserves
+	i := s.indexOf(v.Status.Move.To)
+
+	s.logChange(i)
+	s.loads[i].free.add(-sign, &resources{
+		resourceCPU:    r.CPU.Milli(),
+		resourceMemory: r.Memory.Bytes(),
+		resourcePods:   int64(r.Pods),
+	})
+}
+
+// isOpen reports whether node i takes the pod. A drained node takes the pods of volumes that have yet to move.
+func (q *query) isOpen(i int) bool {
+	n := &q.nodes[i]
+	if n.closed == "" || n.draining == nil || len(q.mounts) == 0 {
+		return n.closed == ""
+	}
+
+	var volumes []*api.Volume
+
+	for _, m := range q.mounts {
+		if v := q.volumes[m.Name]; v != nil {
+			volumes = append(volumes, v.object)
+		}
+	}
+
+	return api.StaysForMove(n.draining, volumes)
+}
+
+// FindMoveTarget returns the best of the allowed nodes that has room for volumes and all their pods. If there is
+// none, it returns why. The state is unchanged when it returns.
+func (s *State) FindMoveTarget(
+	volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool,
+) (target, problem string) {
+	defer s.setAside(volumes, pods)()
+
+	if len(pods) == 0 {
+		pods = []*api.Pod{{}} // any pod must be able to use the volumes there
+	}
+
+	classes := make([]*class, len(pods))
+	for k, pod := range pods {
+		r := newRequest(pod)
+		r.mounts = nil
+		r.target = ""
+		classes[k] = s.newClass(r)
+	}
+
+	var refusals []string
+
+	high := unfit
+	promised := s.sumPromisedDisk()
+
+	for i, n := range s.nodes {
+		if n.isDeleted || !isAllowed(n.name) {
+			continue
+		}
+
+		refusal := s.tryPods(classes, i)
+		if refusal == "" {
+			refusal = s.checkDiskForMove(volumes, i, promised)
+		}
+
+		if refusal != "" {
+			refusals = append(refusals, n.name+" "+refusal)
+		} else if score := s.scoreTarget(classes, i); score > high {
+			target = n.name
+			high = score
+		}
+	}
+
+	if target != "" {
+		return target, ""
+	}
+
+	return "", joinTargetRefusals(refusals)
+}
+
+// setAside releases what pods use, and what is reserved for them, until the caller calls restore.
+func (s *State) setAside(volumes []*api.Volume, pods []*api.Pod) (restore func()) {
+	count := func(sign int32) {
+		for _, pod := range pods {
+			if p, isPlaced := s.placed[pod.Meta.UID]; isPlaced {
+				s.count(p, sign)
+			}
+		}
+
+		for _, v := range volumes {
+			if known := s.volumes[v.Meta.Namespace+"/"+v.Meta.Name]; known != nil {
+				s.reserveForMove(known.object, int64(sign))
+			}
+		}
+	}
+
+	count(-1)
+
+	return func() { count(+1) }
+}
+
+// tryPods returns why a pod of each class does not fit node i together with the others, or "". A pod may fit only
+// after one for which it has an affinity.
+func (s *State) tryPods(classes []*class, i int) (refusal string) {
+	left := slices.Clone(classes)
+
+	for len(left) > 0 {
+		k := slices.IndexFunc(left, func(c *class) bool { return s.describeRefusal(c, i) == "" })
+		if k < 0 {
+			return s.describeRefusal(left[0], i)
+		}
+
+		p := placement{node: i, request: left[k].request}
+		left = slices.Delete(left, k, k+1)
+
+		s.count(p, +1)
+		defer s.count(p, -1)
+	}
+
+	return ""
+}
+
+// describeRefusal returns why the next pod of a class does not fit node i, to follow the node's name, or "".
+func (s *State) describeRefusal(c *class, i int) string {
+	q := &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
+	if f := q.findRefusal(i); f >= 0 {
+		return strings.TrimPrefix(filters[f].describe(q, []int{i}), "1 ")
+	}
+
+	return ""
+}
+
+// checkDiskForMove returns why the disk of node i has no room for volumes, or "". The target of an earlier attempt
+// may have allocated their files already, so it decides for itself.
+func (s *State) checkDiskForMove(volumes []*api.Volume, i int, promised map[string]int64) string {
+	n := &s.nodes[i]
+
+	var needed int64
+
+	for _, v := range volumes {
+		if v.Status.Move.To != n.name {
+			needed += v.Effective.DiskBytes()
+		}
+	}
+
+	if n.hasDiskFor(needed, promised) {
+		return ""
+	}
+
+	return fmt.Sprintf("needs %s of disk and has %s free", formatMemory(needed), formatMemory(n.countDisk(promised)))
+}
+
+// scoreTarget returns how much pods would like node i. It weighs as for single pods.
+func (s *State) scoreTarget(classes []*class, i int) (score float32) {
+	var sum resources
+
+	for _, c := range classes {
+		r := c.request
+		sum.add(+1, &r.resources)
+		score += s.scoreStatic(r, i)
+
+		if count := s.counts[r.app]; count != nil {
+			score -= float32(count.onNode[i]) * penaltyPodOnNode
+		}
+
+		if r.spread == "" {
+			continue
+		}
+
+		perDomain := s.countPerDomain(r.revision, r.spread)
+		if d := s.domainsOf(r.spread).of[i]; d >= 0 && perDomain != nil {
+			score -= float32(perDomain[d]) * penaltyPodInDomain
+		}
+	}
+
+	return score + s.loads[i].score(&sum)
+}
+
+func joinTargetRefusals(refusals []string) string {
+	if len(refusals) == 0 {
+		return "the cluster has no other node"
+	}
+
+	slices.Sort(refusals)
+
+	if more := len(refusals) - maxTargetRefusals; more > 0 {
+		refusals = append(refusals[:maxTargetRefusals], fmt.Sprintf("and %d more", more))
+	}
+
+	return "no node fits: " + strings.Join(refusals, ", ")
+}
