@@ -116,6 +116,49 @@ func TestRestoreWaitsForChoiceOfData(t *testing.T) {
 	}
 }
 
+// TestRestoreHoldsEmptyVolumeWithBackups restores a snapshot from before the first data of a volume.
+func TestRestoreHoldsEmptyVolumeWithBackups(t *testing.T) {
+	skipIfRacing(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		s := startDiskSim(t, 1)
+		defer s.stop()
+
+		_, err := client.Of(s.client, api.Secrets).Put(s.ctx, &api.Secret{
+			Meta: api.Meta{Namespace: s.ns, Name: "backup"},
+			Spec: api.SecretSpec{Data: map[string]string{"RESTIC_PASSWORD": "x"}},
+		})
+		s.check(err)
+
+		volumes := client.Of(s.client, api.Volumes)
+		_, err = volumes.Put(s.ctx, &api.Volume{
+			Meta: api.Meta{Namespace: s.ns, Name: "late"},
+			Spec: api.VolumeSpec{Size: "1Gi", Backup: &api.Backup{To: "s3:https://s3.example.com/b", Secret: "backup"}},
+		})
+		s.check(err)
+
+		s.saveSnapshot()
+		s.restore()
+		s.applyApp("late", `{"image":"good:1","mounts":{"/late":{"volume":"late"}}}`)
+		time.Sleep(time.Minute)
+
+		late, err := volumes.Get(s.ctx, s.ns, "late")
+		s.check(err)
+
+		isHeld := late.Status.Phase == api.VolumeLost && len(s.listRunning("late")) == 0
+		if !isHeld || !strings.Contains(late.Status.Message, "volume restore late") {
+			t.Fatalf("got the status %+v, want a lost volume without pods, and the way out", late.Status)
+		}
+
+		s.choose(late, "/accept-empty", api.VolumeTwin{})
+		time.Sleep(time.Minute)
+
+		if got := s.listRunning("late"); len(got) != 1 {
+			t.Errorf("got the running pods %v after accept-empty, want one", got)
+		}
+	})
+}
+
 // TestAgentsCorrectRestoredPods restores a snapshot whose pods have an outdated status, and lower revisions than
 // their agents have seen.
 func TestAgentsCorrectRestoredPods(t *testing.T) {
