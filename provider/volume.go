@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"reflect"
 	"slices"
 
 	"github.com/hashicorp/terraform-plugin-framework/resource"
@@ -17,6 +18,10 @@ func findVolumeProblem(v *api.Volume) *failure {
 			summary: "Volume " + formatID(&v.Meta) + ": its data is not available",
 			detail:  toSentence(v.Status.Message),
 		}
+	}
+
+	if api.IsMisplaced(v) {
+		return newMoveFailure(v)
 	}
 
 	if problem := api.VolumeSizeProblem(v); problem != "" {
@@ -61,11 +66,13 @@ func findOrdinalVolumeProblem(ctx context.Context, c *cluster, a *api.App) *fail
 	return nil
 }
 
-// newVolume returns clusterd_volume. Destroying it waits until its node has removed the data.
+// newVolume returns clusterd_volume. Apply waits for its move, and destroy until its node has removed the data.
 func newVolume() resource.Resource {
 	return &kindResource[*api.Volume]{
-		kind:        api.Volumes,
-		findProblem: findVolumeProblem,
+		kind:           api.Volumes,
+		customTimeouts: reflect.TypeFor[volumeTimeouts](),
+		follow:         awaitMoved,
+		findProblem:    findVolumeProblem,
 		describeBlocker: func(v *api.Volume) string {
 			if v.Status.Data.HasProblem() {
 				return v.Status.Data.Message

@@ -75,6 +75,13 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 		},
 	}
 
+	misplaced := &api.Volume{
+		Kind:      "Volume",
+		Meta:      meta,
+		Effective: api.VolumeSpec{Node: "w2"},
+		Status:    api.VolumeStatus{Node: "w1"},
+	}
+
 	waits := map[string]struct { // by resource type and the operation that waits
 		stored api.Any
 		run    func(context.Context, *cluster) error
@@ -86,6 +93,7 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 			&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}},
 			newFollow(newNode, &api.Node{Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}}),
 		},
+		"clusterd_volume follow": {misplaced, newFollow(newVolume, misplaced)},
 		"clusterd_config follow": {
 			app,
 			newFollow(newConfig, &api.Config{

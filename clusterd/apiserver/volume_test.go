@@ -60,8 +60,7 @@ func TestVolumeLifecycle(t *testing.T) {
 		_, err := volumes.Put(ctx, v)
 		wantError(t, err, api.Invalid, "cannot shrink")
 		v.Spec = api.VolumeSpec{Size: "2Gi", Node: "w2"}
-		_, err = volumes.Put(ctx, v)
-		wantError(t, err, api.Invalid, "the data is on node w1")
+		must(volumes.Put(ctx, v))(t) // it starts a move
 		wantError(t, volumes.Delete(ctx, "default", "data", ""), api.Conflict, "deletion_protection = false")
 		v.Spec = api.VolumeSpec{Size: "2Gi", DeletionProtection: new(false)}
 		must(volumes.Put(ctx, v))(t)

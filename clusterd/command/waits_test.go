@@ -71,6 +71,7 @@ var calls = map[string]struct {
 	"volume accept-empty": {args: []string{"data"}},
 	"volume adopt":        {args: []string{"data"}},
 	"volume free":         {args: []string{"w1", "k3vq7hz2m5xw4ty6rb2nd7fjca"}},
+	"volume move":         {args: []string{"data"}},
 	"volume keep":         {args: []string{"data"}},
 	"node confirm-off":    {args: []string{"w1"}},
 	"route ca":            {},

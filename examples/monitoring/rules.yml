@@ -154,6 +154,12 @@ groups:
         annotations:
           summary: Volume {{ $labels.persistentvolumeclaim }} in {{ $labels.namespace }} has only {{ $value | humanizePercentage }} of its inodes left.
           fix: Delete files in the volume, or increase its size, which adds inodes.
+      - alert: VolumeMoveMismatch
+        expr: clusterd_volume_move_step{step="mismatch"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: Volume {{ $labels.persistentvolumeclaim }} in {{ $labels.namespace }} may have wrong data since its move.
+          fix: Follow the runbook "A move has a mismatch". The previous node has kept its file.
       - alert: ScheduledJobNotSucceeding
         expr: time() - clusterd_cronjob_success_due_timestamp_seconds > 3600 and kube_cronjob_spec_suspend == 0
         labels: { severity: warning }

@@ -356,6 +356,19 @@ tests:
             exp_annotations:
               summary: Volume mail in shop has only 4% of its inodes left.
               fix: Delete files in the volume, or increase its size, which adds inodes.
+  - name: VolumeMoveMismatch
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_volume_move_step{namespace="shop",persistentvolumeclaim="db",step="mismatch"}', values: '1x5' }
+      - { series: 'clusterd_volume_move_step{namespace="shop",persistentvolumeclaim="mail",step="copying"}', values: '1x5' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: VolumeMoveMismatch
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, persistentvolumeclaim: db, step: mismatch }
+            exp_annotations:
+              summary: Volume db in shop may have wrong data since its move.
+              fix: Follow the runbook "A move has a mismatch". The previous node has kept its file.
   - name: ScheduledJobNotSucceeding
     interval: 1m
     input_series:

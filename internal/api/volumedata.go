@@ -53,8 +53,7 @@ type NodeVolumes struct {
 	More     int            `json:"more,omitempty" doc:"Number of further unknown volumes."`
 	Outdated bool           `json:"outdated,omitempty" doc:"The cluster was restored, and the node has not reported all its volumes since. No pod starts on a volume meanwhile."`
 
-	Free      Memory `json:"free,omitempty" doc:"Space on the disk that further volumes can take. It follows in steps of 5 %. Empty if it is unknown."`
-	Untracked string `json:"untracked,omitempty" doc:"Why the node does not track the writes to volumes. The last round of a copy then compares the whole volume."`
+	Free Memory `json:"free,omitempty" doc:"Space on the disk that further volumes can take. It follows in steps of 5 %. Empty if it is unknown."`
 }
 
 // StoredVolume is the data of a volume on the disk of a node.

@@ -38,7 +38,7 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == reason })
 	}
 	switch {
-	case x.State == api.StateHealthy && hasCause(api.ReasonDraining):
+	case x.State == api.StateHealthy && (hasCause(api.ReasonDraining) || hasCause(api.ReasonVolumeMoving)):
 		x.State = api.StateProgressing
 	case x.State == api.StateProgressing && hasCause(api.ReasonVolume):
 		x.State = api.StateWaiting
@@ -107,6 +107,8 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 			x.add(ref, cause, time.Time{})
 		}
 
+		x.addMove(v)
+
 		if problem := api.VolumeSizeProblem(v); problem != "" {
 			cause.Reason = api.ReasonVolumeSize
 			cause.Message = "volume " + u.Name + " " + problem
@@ -115,9 +117,24 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 	}
 }
 
+// addMove adds the move of a volume until it is committed. The volume may be nil.
+func (x *explanation) addMove(v *api.Volume) {
+	if v == nil || v.Status.Move.Step == "" || v.Status.Move.IsCommitted() {
+		return
+	}
+
+	x.add(api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name), api.Cause{
+		Reason:  api.ReasonVolumeMoving,
+		Node:    v.Status.Node,
+		Message: "volume " + v.Meta.Name + " " + api.DescribeMove(v),
+	}, v.Status.Move.StartedAt)
+}
+
 // addUnusableVolumes adds the volumes that a pod without a node cannot mount.
 func (x *explanation) addUnusableVolumes(p *api.Pod) {
 	for _, u := range p.Spec.Uses() {
+		x.addMove(x.deps.Volume(p.Meta.Namespace, u.Name))
+
 		if c := checkMount(x.deps.Volume(p.Meta.Namespace, u.Name), u.Name); c.Reason != "" {
 			x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), c, p.Meta.CreatedAt)
 		}

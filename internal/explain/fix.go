@@ -96,6 +96,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		}
 
 		return "Create the volume."
+	case api.ReasonVolumeMoving:
+		return "No action needed, unless the message names one. Progress: " + volumesCommand(pod)
 	case api.ReasonVolumeSize:
 		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."

@@ -19,6 +19,7 @@
 //	POST   /v1/renewal                                            makes the node replace its key
 //	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
 //	GET    /v1/daemon/profile?type=cpu&duration=5s
+//	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
 //	GET    /v1/usage
 //	GET    /v1/demand                                             open requests at the edge
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
@@ -214,6 +215,7 @@ func New(cfg Config) *Agent {
 		Log:         cfg.Log.Named("pod"),
 	})
 	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, edge: cfg.Edge, log: cfg.Log}
+	a.volumes.moves = a.newMoveManager()
 	a.mux = a.routes()
 
 	return a
@@ -261,6 +263,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 
 	wg.Go(func() { a.volumes.run(ctx) })
+	wg.Go(func() { a.followMoves(ctx) })
 	wg.Go(func() { a.series.run(ctx) })
 
 	if a.cfg.TLS != nil {

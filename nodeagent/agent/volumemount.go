@@ -31,11 +31,17 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Label) error {
 	defer k.lock(id)()
 
+	if err := k.moves.Settle(ctx, id); err != nil {
+		return fmt.Errorf("was moving, and only a server knows which node has it now: %w", err)
+	}
+
 	st, err := k.Inspect(id)
 
 	switch {
 	case err != nil:
 		return err
+	case st.IsSealed:
+		return errors.New("moves or has moved to another node: clusterd get volumes -o wide says more")
 	case st.IsMounted && st.Label.NamesOther(label.Namespace, label.Name):
 		return fmt.Errorf("%s belongs to volume %s", st.Path, st.Label)
 	case st.IsMounted:
@@ -148,12 +154,17 @@ func describeLoss(v *api.Volume, st volume.State) string {
 	return ""
 }
 
-// lookup asks a server for a volume.
+// lookup asks a server for a volume of this node.
 func (k *volumeKeeper) lookup(ctx context.Context, namespace, name string) (*api.Volume, error) {
 	ctx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
 	defer cancel()
 
-	return client.Of(k.client, api.Volumes).Get(ctx, namespace, name)
+	v, err := client.Of(k.client, api.Volumes).Get(ctx, namespace, name)
+	if err == nil && v.Status.Node != k.node { // both nodes of a move may read it
+		return nil, api.Errorf(api.Denied, "volume %s is on node %s", name, v.Status.Node)
+	}
+
+	return v, err
 }
 
 // isNotOnNode reports whether an error of lookup is an answer: the volume does not exist, or has another node.

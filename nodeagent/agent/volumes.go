@@ -17,12 +17,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 )
 
 // Storage has the node's volumes and prepares the mounts of its pods. It decides nothing: Mount mounts the
 // data with the IDs in the pod, and fails if that does not exist.
 type Storage interface {
 	pod.Storage
+	move.Storage
+	// FreeSpace returns the bytes that further volumes can take.
+	FreeSpace() (int64, error)
 	// ListVolumes returns the IDs under which the node has data of volumes, in order.
 	ListVolumes() ([]string, error)
 	// Inspect returns what the node has under an ID.
@@ -61,12 +65,14 @@ type volumeKeeper struct {
 	Storage
 	node   string
 	client *client.Client
+	moves  *move.Manager
 	log    hclog.Logger
 
 	locks       sync.Map // a channel with capacity 1 for each volume, by ID
 	wake        wait.Signal
 	isReportDue atomic.Bool        // the server needs the list of volumes, even if that has not changed
 	reported    []api.StoredVolume // belongs to run
+	freeBytes   int64              // bytes that were reported last; belongs to run
 }
 
 func newVolumeKeeper(cfg Config) *volumeKeeper {
@@ -214,9 +220,17 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		return data, err
 	}
 
+	if err := k.moves.Settle(ctx, id); err != nil {
+		return data, err
+	}
+
 	st, err := k.Inspect(id)
 	if err != nil {
 		return data, err
+	}
+
+	if v.Status.Move.IsCommitted() && !st.IsSealed && st.Exists {
+		data.MoveID = v.Status.Move.ID
 	}
 
 	switch loss := describeLoss(v, st); {
@@ -225,7 +239,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		data.Message = loss
 
 		return data, nil
-	case !st.Exists || st.Label.IsNew: // Mount creates and reports it
+	case !st.Exists || st.Label.IsNew || st.IsSealed: // Mount creates and reports it, or it moves
 		return previous, nil
 	case st.Damage != "":
 		data.Size = cmp.Or(data.Size, v.Effective.Size)
@@ -297,8 +311,10 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 		return err
 	}
 
+	free := k.followFreeSpace()
+
 	isDue := k.isReportDue.Swap(false)
-	if !isDue && slices.Equal(stored, k.reported) {
+	if !isDue && slices.Equal(stored, k.reported) && free == k.freeBytes {
 		return nil
 	}
 
@@ -308,12 +324,17 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	node := &api.Node{Meta: api.Meta{Name: k.node}}
 	node.Status.Volumes.Unknown = stored
 
+	if free > 0 {
+		node.Status.Volumes.Free = formatSize(free, "")
+	}
+
 	node, err = client.Of(k.client, api.Nodes).PutPart(requestCtx, node, "volumes")
 	if err != nil {
 		return err
 	}
 
 	k.reported = stored
+	k.freeBytes = free
 
 	for _, unknown := range node.Status.Volumes.Unknown {
 		k.isReportDue.Store(true) // a later response may say that it was freed
@@ -326,6 +347,24 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	return nil
 }
 
+// followFreeSpace returns the free bytes to report, of which 0 is unknown. Small changes are not worth a write,
+// which every node gets.
+func (k *volumeKeeper) followFreeSpace() int64 {
+	const least, minStep, stepsInAll = 1 << 20, 16 << 20, 20
+
+	free, err := k.FreeSpace()
+	if err != nil {
+		return 0
+	}
+
+	isSmallChange := max(free-k.freeBytes, k.freeBytes-free) < max(k.freeBytes/stepsInAll, minStep)
+	if isSmallChange && k.freeBytes > 0 {
+		return k.freeBytes
+	}
+
+	return max(free, least)
+}
+
 // listStored returns the volumes on the disk that pods may have used. It removes the others that the cluster
 // has no use for.
 func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (all []api.StoredVolume, err error) {
@@ -335,6 +374,10 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 	}
 
 	for _, id := range ids {
+		if err := k.moves.Settle(ctx, id); err != nil {
+			k.log.Debug("file of a move not settled; retrying", "uid", id, "error", err)
+		}
+
 		st, err := k.Inspect(id)
 		isDeclared := slices.ContainsFunc(declared, func(v *api.Volume) bool { return api.VolumeDataID(v) == id })
 
@@ -348,6 +391,7 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 				Namespace: st.Label.Namespace,
 				Name:      st.Label.Name,
 				Size:      formatSize(st.Size, ""),
+				Sealed:    st.IsSealed,
 			})
 		}
 	}

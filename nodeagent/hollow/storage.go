@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
@@ -19,6 +20,8 @@ type Volume struct {
 	Label  volume.Label
 	Size   int64 // bytes
 	IsUsed bool  // a pod has mounted it, so it is not empty
+	Writes int64 // its content, see Storage.Write
+	Place  Place
 
 	Damage        string
 	SpacePercent  int
@@ -34,6 +37,9 @@ type Storage struct {
 	volumes map[string]Volume   // by ID
 	pods    map[string][]string // IDs of the volumes of the pods that have mounts, by UID
 	broken  error
+
+	size      int64 // of the disk in bytes; 0 if it is unknown
+	roundTime time.Duration
 }
 
 func newStorage() *Storage {
@@ -95,7 +101,7 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 
 	for name, id := range p.Spec.VolumeIDs {
 		v, exists := s.volumes[id]
-		if !exists {
+		if !exists || v.Place != Usable {
 			return nil, fmt.Errorf("volume %s: %w", name, fs.ErrNotExist)
 		}
 
@@ -162,18 +168,28 @@ func (s *Storage) Inspect(id string) (volume.State, error) {
 	st := volume.State{
 		Label:         v.Label,
 		Path:          "/hollow/volumes/" + id,
-		Exists:        exists,
+		Exists:        exists && !v.isIncoming(),
+		IsMounted:     s.isMounted(id),
+		IsSealed:      v.Place == Sealed,
+		IsIncoming:    v.isIncoming(),
 		Size:          v.Size,
 		Damage:        v.Damage,
 		SpacePercent:  v.SpacePercent,
 		InodesPercent: v.InodesPercent,
 	}
 
+	return st, nil
+}
+
+// isMounted reports whether a pod has a volume. The caller holds mu.
+func (s *Storage) isMounted(id string) bool {
 	for _, ids := range s.pods {
-		st.IsMounted = st.IsMounted || slices.Contains(ids, id)
+		if slices.Contains(ids, id) {
+			return true
+		}
 	}
 
-	return st, nil
+	return false
 }
 
 // Create creates an empty volume.

@@ -29,7 +29,7 @@ func (w *worker) observeImages(ctx context.Context) {
 			continue
 		}
 
-		if img, err := w.cfg.Images.Lookup(ctx, newFetch(&w.pod, c.Image, values), w.pod.Spec.Pull); err == nil {
+		if img, err := w.cfg.Images.Lookup(ctx, NewFetch(&w.pod, c.Image, values), w.pod.Spec.Pull); err == nil {
 			w.observed.Images[c.Image] = plan.ImageState{Present: true, Image: img}
 		}
 	}
@@ -106,7 +106,7 @@ func (w *worker) ensureImage(
 		}
 	}
 
-	fetch := newFetch(p, ref, values)
+	fetch := NewFetch(p, ref, values)
 	fetch.Progress = func(done, total int64) { setProgress(formatProgress(done, total)) }
 	fetch.Waiting = func(isWaiting bool) { setProgress(formatWait(isWaiting, p.Meta.Namespace)) }
 	isSecretUnused := p.Spec.PullAuth != "" && fetch.Credentials.Username+fetch.Credentials.Password == ""
@@ -123,8 +123,8 @@ func (w *worker) ensureImage(
 // for it.
 var errSecretUnused = errors.New("no credentials were sent")
 
-// newFetch returns the request for an image, with the credentials of the pod's pull_auth.
-func newFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
+// NewFetch returns the request for an image, with the credentials of the pod's pull_auth.
+func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
 		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {

@@ -3,6 +3,7 @@
 package volume
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -170,8 +171,11 @@ func hasRoom(disk, free, more int64) bool {
 }
 
 // run runs a program of e2fsprogs.
-func run(name string, args ...string) error {
-	cmd := exec.Command(name, args...)
+func run(name string, args ...string) error { return runContext(context.Background(), name, args...) }
+
+// runContext is run for a program that may be killed.
+func runContext(ctx context.Context, name string, args ...string) error {
+	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	if cmd.Err != nil { // not found in PATH
 		for _, dir := range []string{"/usr/sbin/", "/sbin/"} {

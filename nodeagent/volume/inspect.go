@@ -47,6 +47,7 @@ func (s *Store) Inspect(uid string) (State, error) {
 
 	file, err := os.Stat(image)
 	if errors.Is(err, fs.ErrNotExist) {
+		s.inspectMove(uid, &st)
 		return st, nil
 	}
 

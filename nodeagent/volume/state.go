@@ -26,6 +26,9 @@ type State struct {
 	Size      int64  // of the file system in bytes; 0 if it is unreadable
 	Damage    string // what is wrong with the file system, and how to repair it
 
+	IsSealed   bool // the data exists, but is set aside as the source of a move
+	IsIncoming bool // the node has received a part of the data, or all; that does not count for Exists
+
 	SpacePercent  int // used; known only while it is mounted
 	InodesPercent int // used; known only while it is mounted
 }

@@ -282,7 +282,8 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
-	for _, path := range []string{s.image(uid), s.labelFile(uid)} {
+	images := []string{s.image(uid), s.sealedImage(uid), s.movingImage(uid), s.receivedImage(uid)}
+	for _, path := range append(images, s.labelFile(uid)) {
 		if err := atomicfile.Remove(path); err != nil {
 			return fmt.Errorf("volume %s: %w", uid, err)
 		}

@@ -4,6 +4,8 @@ resource "clusterd_volume" "data" {
   name = "data"
   size = "256Mi"
 
+  # To move the data to a node while its pods run: node = "w2"
+
   # Volumes are protected by default. Remove this line for data that matters.
   deletion_protection = false
 }

@@ -38,7 +38,7 @@ func (s *suite) followRuntimes(section string) error {
 
 	return s.followGuide("container-runtimes.md", section,
 		header, header+others,
-		"clusterd node drain w1\n", "",
+		"clusterd node drain w1 --volumes wait\n", "",
 		"clusterd node undrain w1\n", "",
 		"restart crio", "restart containerd")
 }

@@ -116,10 +116,7 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		}
 	}
 
-	next := api.NodeVolumes{
-		Free:      cleanSize(report.Volumes.Free),
-		Untracked: clip(report.Volumes.Untracked, maxVolumeMessage),
-	}
+	next := api.NodeVolumes{Free: cleanSize(report.Volumes.Free)}
 
 	for _, stored := range report.Volumes.Unknown {
 		if seen[stored.ID] || !dataIDPattern.MatchString(stored.ID) {

@@ -54,7 +54,7 @@ func describeMoveRisk(v *api.Volume, source, target *api.Node) string {
 	case free != "" && free.Bytes() < v.Effective.DiskBytes():
 		return fmt.Sprintf(" The move waits, because it needs %s, and node %s has %s free.",
 			api.Size(v.Effective.DiskBytes()), v.Effective.Node, free)
-	case source.Status.Volumes.Untracked != "":
+	case source.Status.Lacks[api.CapabilityChangeTracking] != "":
 		return fmt.Sprintf(" Node %s does not track writes, so the pods are down while the whole volume is compared. "+
 			"If that takes long, the move waits for %s --now.", v.Status.Node, api.VolumeCommand("move", v))
 	}

@@ -18,6 +18,7 @@ import (
 func (c commands) newDrainCommand() *cobra.Command {
 	var (
 		deadline time.Duration
+		volumes  string
 		noWait   bool
 	)
 
@@ -28,17 +29,23 @@ func (c commands) newDrainCommand() *cobra.Command {
 
 A pod stops when its replacement is ready, and no app falls below its min_available.
 Pods that cannot be replaced are stopped at the deadline. A pod of a stateful app
-stops before its replacement starts. If its data is on this node, it stays stopped
-until the node takes pods again.
+stops before its replacement starts.
+
+Volumes that declare no node move while their pods run. The pods then restart on the
+new node. With --volumes wait the volumes stay, as for a reboot, and their pods stay
+stopped until the node takes pods again.
 
 The command waits until no pod is left. If you interrupt it, the drain continues;
 clusterd node undrain cancels it.`,
 		Example: `  clusterd node drain w2
+  clusterd node drain w2 --volumes wait
   clusterd node drain w2 --deadline 1h --no-wait`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			n, err := c.updateNode(ctx, cl, args[0], func(n *api.Node) bool { return startDrain(n, deadline) })
+			start := func(n *api.Node) bool { return startDrain(n, deadline, volumes) }
+
+			n, err := c.updateNode(ctx, cl, args[0], start)
 			if err != nil {
 				return err
 			}
@@ -53,23 +60,24 @@ clusterd node undrain cancels it.`,
 	}
 
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
+	cmd.Flags().StringVar(&volumes, "volumes", "", "move, or wait to leave the volumes on the node (default move)")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
 
 	return cmd
 }
 
-// startDrain declares a drain, and reports whether the node has changed. A deadline of 0 keeps that of
+// startDrain declares a drain, and reports whether the node has changed. Zero values keep the settings of
 // a drain in progress.
-func startDrain(n *api.Node, deadline time.Duration) bool {
-	drain := api.Drain{}
+func startDrain(n *api.Node, deadline time.Duration, volumes string) bool {
+	drain := api.Deref(n.Spec.Drain)
+	drain.Volumes = cmp.Or(volumes, drain.Volumes)
+
 	if deadline > 0 {
 		drain.Deadline = api.Duration(deadline.String())
 	}
 
-	if n.Spec.Drain != nil {
-		if deadline == 0 || *n.Spec.Drain == drain {
-			return false
-		}
+	if n.Spec.Drain != nil && *n.Spec.Drain == drain {
+		return false
 	}
 
 	n.Spec.Drain = &drain

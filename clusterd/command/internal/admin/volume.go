@@ -15,6 +15,7 @@ import (
 func (c commands) newVolumeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Decide which data a volume has after an accident"}
 	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newFreeCommand(), c.newKeepCommand())
+	cmd.AddCommand(c.newMoveCommand())
 
 	return cmd
 }

@@ -1,0 +1,96 @@
+package agent
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
+)
+
+func (a *Agent) newMoveManager() *move.Manager {
+	return move.New(move.Config{
+		Node:       a.cfg.Name,
+		Client:     a.cfg.Client,
+		Storage:    a.cfg.Storage,
+		ListImages: a.listImagesOfVolume,
+		PullImage:  a.pullForMove,
+		BeforeCopy: a.RunBeforeCopy,
+		Changed:    a.volumes.requestReport,
+		Log:        a.log.Named("move"),
+	})
+}
+
+// followMoves runs the moves whose source is this node, until ctx ends.
+func (a *Agent) followMoves(ctx context.Context) {
+	defer a.volumes.moves.Close()
+
+	followAll(ctx, a.cfg.Client, api.Volumes, client.By("source", a.cfg.Name), a.log, func(all []*api.Volume) {
+		a.volumes.moves.SetOutgoing(ctx, all)
+		a.volumes.requestReport() // the step decides whether a sealed file is an unknown volume
+	})
+}
+
+// listImagesOfVolume returns the images of the node's pods that mount a volume, with their credentials. The target
+// of the move may not read these before it has the pods.
+func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images []move.Image, err error) {
+	listCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	pods, _, err := client.Of(a.cfg.Client, api.Pods).List(listCtx, v.Meta.Namespace, client.By("node", a.cfg.Name))
+	if err != nil {
+		return nil, err
+	}
+
+	for _, p := range pods {
+		isUser := slices.Contains(p.Spec.VolumeNames(0), v.Meta.Name)
+		if !isUser || p.Status.Phase.HasEnded() || p.Meta.IsDeleting() {
+			continue
+		}
+
+		values, err := a.fetchPullSecret(ctx, p)
+		if err != nil {
+			return nil, err
+		}
+
+		containers := p.Spec.All()
+		for _, name := range slices.Sorted(maps.Keys(containers)) {
+			fetch := pod.NewFetch(p, containers[name].Image, values)
+			images = append(images, move.Image{
+				Reference: fetch.Reference,
+				Policy:    p.Spec.Pull,
+				Username:  fetch.Credentials.Username,
+				Password:  fetch.Credentials.Password,
+			})
+		}
+	}
+
+	return images, nil
+}
+
+// fetchPullSecret returns the values of a pod's pull_auth, or nil if it has none.
+func (a *Agent) fetchPullSecret(ctx context.Context, p *api.Pod) (content.Values, error) {
+	if p.Spec.PullAuth == "" {
+		return nil, nil
+	}
+
+	secret := content.KindSecret + "/" + p.Spec.PullAuth
+	values, err := control{a.cfg.Client}.fetchVersion(ctx, p.Meta.Namespace, secret, p.Spec.Contents[secret])
+
+	return content.Values{secret: values}, err
+}
+
+func (a *Agent) pullForMove(ctx context.Context, namespace string, image move.Image) error {
+	_, err := a.images.Ensure(ctx, runtime.Fetch{
+		Reference:   image.Reference,
+		Credentials: runtime.Credentials{Username: image.Username, Password: image.Password},
+		Namespace:   namespace,
+	}, image.Policy)
+
+	return err
+}

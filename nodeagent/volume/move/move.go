@@ -1,0 +1,174 @@
+// Package move copies volumes from one node to another. The source follows the step that the move controller has
+// set, and reports how far it is. The target only answers the requests of the source, which a server passes on.
+//
+// Invariants:
+//   - The source reports a complete copy only after it has sealed its own data durably.
+//   - Sealed data is unsealed, and received data is used or discarded, only after a read of the latest state.
+//   - The source removes its data only when that equals what the target has received, and the target has taken over.
+package move
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+)
+
+// Storage is the node's disk. See volume.Store.
+type Storage interface {
+	Inspect(id string) (volume.State, error)
+	Remove(ctx context.Context, id string) error
+
+	OpenOutgoing(id string, to volume.Destination, progress func(done, total int64)) (volume.Outgoing, error)
+	DigestSealed(ctx context.Context, id string) (string, error)
+	Unseal(id string) error
+
+	OpenIncoming(id string, label volume.Label, size int64) (volume.Incoming, error)
+	Arrive(id string) error
+}
+
+// Image is an image that the target pulls before the pods stop.
+type Image struct {
+	Reference string `json:"reference"`
+	Policy    string `json:"policy,omitempty"`
+	Username  string `json:"username,omitempty"`
+	Password  string `json:"password,omitempty"`
+}
+
+// Config of a Manager.
+type Config struct {
+	Node    string
+	Client  *client.Client
+	Storage Storage
+	// ListImages returns the images of the node's pods that mount a volume.
+	ListImages func(context.Context, *api.Volume) ([]Image, error)
+	// PullImage gets an image for the pods of a namespace.
+	PullImage func(ctx context.Context, namespace string, image Image) error
+	// BeforeCopy runs before_copy of a volume.
+	BeforeCopy func(context.Context, *api.Volume) error
+	// Changed is called when a move has added or removed a file.
+	Changed func()
+	Log     hclog.Logger
+}
+
+// requestTimeout limits a request that a server answers at once.
+const requestTimeout = 5 * time.Second
+
+// Manager carries out the node's part of moves. Use New.
+type Manager struct {
+	Config
+	volumes *client.Kind[*api.Volume]
+
+	tasks map[string]*task // by UID of the volume; they belong to the caller of SetOutgoing
+	slots sync.Map         // a *slot for each volume, by ID of its data
+}
+
+// New returns a Manager.
+func New(cfg Config) *Manager {
+	return &Manager{Config: cfg, volumes: client.Of(cfg.Client, api.Volumes), tasks: map[string]*task{}}
+}
+
+// SetOutgoing takes in all volumes whose moves have this node as their source. Their tasks run until ctx ends.
+// Only one goroutine may call it and Close.
+func (m *Manager) SetOutgoing(ctx context.Context, volumes []*api.Volume) {
+	isCurrent := map[string]bool{}
+
+	for _, v := range volumes {
+		isCurrent[v.Meta.UID] = true
+
+		if t := m.tasks[v.Meta.UID]; t != nil && t.isAbout(v) {
+			t.setVolume(v)
+		} else {
+			m.tasks[v.Meta.UID] = m.startTask(ctx, v, t)
+		}
+	}
+
+	for uid, t := range m.tasks {
+		if isCurrent[uid] {
+			continue
+		}
+
+		t.cancel()
+
+		select {
+		case <-t.done:
+			delete(m.tasks, uid)
+		default: // the next attempt must wait for it
+		}
+	}
+}
+
+// Close ends all tasks and transfers.
+func (m *Manager) Close() {
+	for _, t := range m.tasks {
+		t.cancel()
+		<-t.done
+	}
+
+	m.slots.Range(func(id, _ any) bool {
+		s, unlock := m.lock(id.(string))
+		defer unlock()
+
+		s.closeSession()
+
+		return true
+	})
+}
+
+// lookup returns the latest state of a volume.
+func (m *Manager) lookup(ctx context.Context, namespace, name string) (*api.Volume, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	return m.volumes.Get(ctx, namespace, name)
+}
+
+// Settle decides about the file that a move has left under an ID, if there is one. The volume's node uses it, and
+// a node that is no longer the target discards it. A sealed file on any other node stays.
+func (m *Manager) Settle(ctx context.Context, id string) error {
+	hasWork := func(st volume.State) bool { return (st.IsSealed || st.IsIncoming) && st.Label.Name != "" }
+
+	if st, err := m.Storage.Inspect(id); err != nil || !hasWork(st) {
+		return err
+	}
+
+	s, unlock := m.lock(id)
+	defer unlock()
+
+	st, err := m.Storage.Inspect(id)
+	if err != nil || !hasWork(st) {
+		return err
+	}
+
+	v, err := m.lookup(ctx, st.Label.Namespace, st.Label.Name)
+	if err != nil && !api.Is(err, api.NotFound) && !api.Is(err, api.Denied) {
+		return err
+	}
+
+	var status api.VolumeStatus
+	if err == nil && api.VolumeDataID(v) == id {
+		status = v.Status
+	}
+
+	isOwn := status.Node == m.Node
+
+	switch {
+	case st.IsSealed && isOwn && !status.Move.HoldsPods() && status.Unconfirmed == "":
+		return m.Storage.Unseal(id)
+	case st.IsSealed:
+		return nil
+	case isOwn:
+		s.closeSession()
+		return m.Storage.Arrive(id)
+	case status.Move.To != m.Node:
+		s.closeSession()
+		return m.Storage.Remove(ctx, id) // its source has the data until the target has arrived
+	}
+
+	return nil
+}

@@ -1,0 +1,464 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+)
+
+const (
+	// shortRound is the duration of a round after which the pods may stop.
+	shortRound = time.Second
+	// maxStaleRounds is after how many rounds that are not clearly shorter the copy is as ready as it gets.
+	maxStaleRounds = 3
+	// roundPause lies between the rounds of a copy that is ready, and hookInterval between the runs of before_copy.
+	roundPause   = time.Second
+	hookInterval = 15 * time.Second
+	// progressInterval is the shortest time between two reports that differ only in their numbers.
+	progressInterval = 2 * time.Second
+	// retryDelay follows a request or a removal that has failed.
+	retryDelay = 250 * time.Millisecond
+	// freeInterval is how often the source looks whether a user has freed the file that it has kept.
+	freeInterval = 2 * time.Second
+)
+
+var errNotReady = errors.New("the pods were stopped for a copy that a restart of the agent has undone")
+
+// task is the work of the source in one attempt, before or after its commit.
+type task struct {
+	*Manager
+	first  *api.Volume // as it was at the start
+	id     string      // of the data
+	cancel context.CancelFunc
+	done   chan struct{}
+
+	volumeChanged wait.Signal // for the work
+	reportDue     wait.Signal // for keepReported
+
+	mu     sync.Mutex
+	volume *api.Volume
+	report api.VolumeCopy
+	// interrupt ends the copy. It is nil once that is ready, so that the pods may stop.
+	interrupt context.CancelCauseFunc
+}
+
+// startTask starts the task for a volume, after the previous one, which may be nil.
+func (m *Manager) startTask(ctx context.Context, v *api.Volume, previous *task) *task {
+	ctx, cancel := context.WithCancel(ctx)
+	workCtx, interrupt := context.WithCancelCause(ctx)
+
+	t := &task{
+		Manager:       m,
+		first:         v,
+		id:            api.VolumeDataID(v),
+		cancel:        cancel,
+		done:          make(chan struct{}),
+		volumeChanged: wait.NewSignal(),
+		reportDue:     wait.NewSignal(),
+		interrupt:     interrupt,
+	}
+	t.setVolume(v)
+
+	go func() {
+		defer close(t.done)
+
+		if previous != nil {
+			previous.cancel()
+			<-previous.done
+		}
+
+		var reporter sync.WaitGroup
+
+		reporter.Go(func() { t.keepReported(ctx) })
+		t.work(workCtx)
+		m.Changed()
+		reporter.Wait()
+	}()
+
+	return t
+}
+
+func (t *task) isAbout(v *api.Volume) bool {
+	move := t.first.Status.Move
+	return v.Status.Move.ID == move.ID && v.Status.Move.IsCommitted() == move.IsCommitted()
+}
+
+func (t *task) setVolume(v *api.Volume) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.volume = v
+	t.volumeChanged.Notify()
+	t.reportDue.Notify()
+
+	// The controller has acted on the report of a previous agent. A whole copy would keep the pods down for long.
+	if v.Status.Move.HoldsPods() && t.interrupt != nil {
+		t.interrupt(errNotReady)
+	}
+}
+
+func (t *task) getVolume() *api.Volume {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	return t.volume
+}
+
+func (t *task) updateReport(change func(*api.VolumeCopy)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.report.MoveID = t.first.Status.Move.ID
+	change(&t.report)
+	t.reportDue.Notify()
+
+	if t.report.Phase == api.CopyReady {
+		t.interrupt = nil
+	}
+}
+
+func (t *task) setReport(report api.VolumeCopy) {
+	const maxMessage = 1000 // runes
+
+	report.MoveID = t.first.Status.Move.ID
+	report.Message = fmt.Sprintf("%.*s", maxMessage, report.Message)
+
+	t.updateReport(func(r *api.VolumeCopy) { *r = report })
+}
+
+// keepReported writes the report whenever the cluster has another one, until ctx ends. That also corrects an earlier
+// report that has arrived late.
+func (t *task) keepReported(ctx context.Context) {
+	var (
+		writtenAt time.Time
+		later     <-chan time.Time
+	)
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.reportDue:
+		case <-later:
+		}
+
+		t.mu.Lock()
+		v := *t.volume
+		report := t.report
+		t.mu.Unlock()
+
+		stored := v.Status.CurrentCopy()
+		if report.Phase == "" || report == stored {
+			continue
+		}
+
+		if left := progressInterval - time.Since(writtenAt); left > 0 && report.Phase == stored.Phase {
+			later = time.After(left)
+			continue
+		}
+
+		v.Status.Copy = report
+		writtenAt = time.Now()
+
+		if err := t.writeReport(ctx, &v); err != nil {
+			t.Log.Debug("progress of a move not written; retrying", "ref", v.Ref(), "error", err)
+
+			later = time.After(retryDelay)
+		}
+	}
+}
+
+func (t *task) writeReport(ctx context.Context, v *api.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	_, err := t.volumes.PutPart(ctx, v, "copy")
+
+	return err
+}
+
+// work returns when the task has its final report, or ctx has ended.
+func (t *task) work(ctx context.Context) {
+	st := t.first.Status
+
+	switch phase := st.CurrentCopy().Phase; {
+	case st.Move.IsCommitted():
+		t.finish(ctx)
+		return
+	case phase == api.CopySealed || phase == api.CopyFailed:
+		return // a previous agent has ended the copy
+	}
+
+	digest, err := t.transfer(ctx)
+	if err == nil {
+		t.setReport(api.VolumeCopy{Phase: api.CopySealed, Digest: digest})
+		return
+	}
+
+	if err = cmp.Or(context.Cause(ctx), err); errors.Is(context.Cause(ctx), context.Canceled) {
+		return // the attempt has ended, or the agent stops
+	}
+
+	t.Log.Warn("move of a volume failed", "ref", t.first.Ref(), "to", st.Move.To, "error", err)
+	t.setReport(api.VolumeCopy{Phase: api.CopyFailed, Message: err.Error()})
+}
+
+// transfer makes the target's file equal to the volume, which it seals. It returns the digest of that file.
+func (t *task) transfer(ctx context.Context) (digest string, err error) {
+	if err := cmp.Or(ctx.Err(), t.Settle(ctx, t.id)); err != nil { // the previous attempt may have sealed it
+		return "", err
+	}
+
+	target := newRemote(t.Client, t.first)
+
+	out, err := t.Storage.OpenOutgoing(t.id, target, func(done, total int64) {
+		t.updateReport(func(r *api.VolumeCopy) {
+			if r.Phase != api.CopyReady {
+				r.Percent = int(done * 100 / max(total, 1))
+			}
+		})
+	})
+	if err != nil {
+		return "", err
+	}
+	defer out.Close()
+
+	if err := target.open(ctx, out.Size()); err != nil {
+		return "", err
+	}
+
+	c := copier{task: t, out: out, target: target}
+	for _, step := range []func(context.Context) error{c.pullImages, c.converge, c.stayReady, out.Seal} {
+		if err := step(ctx); err != nil {
+			return "", err
+		}
+	}
+
+	return target.finish(ctx)
+}
+
+// copier runs the rounds of a task.
+type copier struct {
+	*task
+	out    volume.Outgoing
+	target *remote
+
+	rounds   int
+	took     time.Duration // the last round
+	hookedAt time.Time
+}
+
+func (c *copier) pullImages(ctx context.Context) error {
+	c.setReport(api.VolumeCopy{Phase: api.CopyPulling})
+
+	return c.pullNewImages(ctx)
+}
+
+// pullNewImages lets the target pull the images that it has not pulled in this attempt.
+func (c *copier) pullNewImages(ctx context.Context) error {
+	images, err := c.ListImages(ctx, c.first)
+	if err != nil {
+		return fmt.Errorf("list the images of its pods: %w", err)
+	}
+
+	for _, image := range images {
+		if err := c.target.pull(ctx, image); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// converge copies everything, checks that copy, and runs rounds until they are short or no longer shrink.
+func (c *copier) converge(ctx context.Context) error {
+	if err := c.runReportedRound(ctx); err != nil {
+		return err
+	}
+
+	if c.out.IsTracked() { // otherwise each round is a scrub
+		c.setReport(api.VolumeCopy{Phase: api.CopyScrubbing})
+
+		if err := c.out.Scrub(ctx); err != nil {
+			return err
+		}
+	}
+
+	if err := c.pullNewImages(ctx); err != nil { // a rollout may have happened meanwhile
+		return err
+	}
+
+	for shortest, stale := c.took, 0; stale < maxStaleRounds; stale++ {
+		if err := c.runHook(ctx); err != nil {
+			return err
+		}
+
+		if err := c.runReportedRound(ctx); err != nil || c.took < shortRound || !c.out.IsTracked() {
+			return err
+		}
+
+		if c.took < shortest*3/4 {
+			shortest = c.took
+			stale = -1
+		}
+	}
+
+	return nil
+}
+
+func (c *copier) runHook(ctx context.Context) error {
+	c.hookedAt = time.Now()
+
+	return c.BeforeCopy(ctx, c.getVolume())
+}
+
+func (c *copier) runReportedRound(ctx context.Context) (err error) {
+	c.rounds++
+	c.setReport(api.VolumeCopy{Phase: api.CopyRunning, Round: c.rounds})
+	c.took, err = c.out.Round(ctx)
+
+	return err
+}
+
+// stayReady keeps the copy close to the volume until the controller asks for the last round.
+func (c *copier) stayReady(ctx context.Context) (err error) {
+	for {
+		c.setReport(c.describeReady())
+
+		var nextRound <-chan time.Time
+		if c.out.IsTracked() { // otherwise a round does not shorten the last one
+			nextRound = time.After(roundPause)
+		}
+
+		isSwitching, err := c.awaitSwitch(ctx, nextRound)
+		if isSwitching || err != nil {
+			return err
+		}
+
+		if time.Since(c.hookedAt) > hookInterval && c.getVolume().Status.Move.Step == api.MoveCopying {
+			// The pod may have begun to stop meanwhile.
+			if err := c.runHook(ctx); err != nil && c.getVolume().Status.Move.Step == api.MoveCopying {
+				return err
+			}
+		}
+
+		if c.took, err = c.out.Round(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func (c *copier) describeReady() api.VolumeCopy {
+	report := api.VolumeCopy{Phase: api.CopyReady, Round: c.rounds}
+	if c.took < shortRound {
+		return report
+	}
+
+	report.Downtime = api.Duration(c.took.Round(time.Second).String())
+	report.Message = "they write faster than the copy can follow"
+
+	if !c.out.IsTracked() {
+		report.Message = "the source does not track writes, and must compare the whole volume"
+	}
+
+	return report
+}
+
+// awaitSwitch waits until the controller asks for the last round, or until timeout fires.
+func (t *task) awaitSwitch(ctx context.Context, timeout <-chan time.Time) (isSwitching bool, err error) {
+	for t.getVolume().Status.Move.Step != api.MoveSwitching {
+		select {
+		case <-ctx.Done():
+			return false, ctx.Err()
+		case <-timeout:
+			return false, nil
+		case <-t.volumeChanged:
+		}
+	}
+
+	return true, nil
+}
+
+// finish compares the sealed file with what the target has received, and removes it if they are equal.
+func (t *task) finish(ctx context.Context) {
+	st := t.first.Status
+	hasDiffered := st.Move.Step == api.MoveMismatch || st.CurrentCopy().Phase == api.CopyDiffers
+
+	if !hasDiffered && !t.first.Meta.IsDeleting() && !t.isRemoved() {
+		difference := t.compare(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+
+		hasDiffered = difference != ""
+		if hasDiffered {
+			t.Log.Error("final comparison of a move failed", "ref", t.first.Ref(), "error", difference)
+			t.setReport(api.VolumeCopy{Phase: api.CopyDiffers, Message: difference})
+		}
+	}
+
+	for !t.isRemoved() {
+		if !hasDiffered && t.removeSealed(ctx) {
+			continue
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.volumeChanged:
+		case <-time.After(freeInterval):
+		}
+	}
+
+	t.setReport(api.VolumeCopy{Phase: api.CopyRemoved})
+}
+
+func (t *task) isRemoved() bool {
+	st, err := t.Storage.Inspect(t.id)
+	return err == nil && !st.Exists
+}
+
+// compare returns why the sealed file is not known to equal what the target has received, or "".
+func (t *task) compare(ctx context.Context) string {
+	digest, err := t.Storage.DigestSealed(ctx, t.id)
+
+	switch {
+	case err != nil:
+		return fmt.Sprintf("node %s cannot read its file for the final comparison (%v)", t.Node, err)
+	case digest != t.first.Status.Move.Digest:
+		return fmt.Sprintf("the file on node %s differs from what the target has received", t.Node)
+	}
+
+	return ""
+}
+
+// removeSealed removes the sealed file if the target has taken over, and reports whether it has.
+func (t *task) removeSealed(ctx context.Context) bool {
+	isSpare := func(v *api.Volume) bool {
+		hasArrived := v.Status.Data.MoveID == v.Status.Move.ID && v.Status.Phase == api.VolumeBound
+		return t.isAbout(v) && (hasArrived || v.Meta.IsDeleting())
+	}
+
+	if !isSpare(t.getVolume()) {
+		return false
+	}
+
+	// A user may just have gone back to this file.
+	if v, err := t.lookup(ctx, t.first.Meta.Namespace, t.first.Meta.Name); err != nil || !isSpare(v) {
+		return false
+	}
+
+	err := t.Storage.Remove(ctx, t.id)
+	if err != nil {
+		t.setReport(api.VolumeCopy{Phase: api.CopyFailed, Message: err.Error()})
+	}
+
+	return err == nil
+}

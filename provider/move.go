@@ -1,0 +1,94 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// moveStallTimeout is how long apply waits for a move that makes no progress. The same apply may yet add the
+	// target, or change the other volumes of its pods.
+	moveStallTimeout = 20 * time.Second
+	// maxMoveFailures is after how many failed attempts apply counts a move as stalled.
+	maxMoveFailures = 3
+)
+
+// volumeTimeouts are the timeouts of a volume.
+type volumeTimeouts struct {
+	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has moved to its new node." default:"30m"`
+	deleteTimeouts
+}
+
+// hasMoved reports whether a volume is on its declared node, and nothing is left to wait for.
+func hasMoved(v *api.Volume) bool {
+	isVerifying := v.Effective.Node != "" && v.Status.Move.Step == api.MoveVerifying
+	return !api.IsMisplaced(v) && !isVerifying
+}
+
+// isMoveStalled reports whether a move needs a person, as far as one can tell.
+func isMoveStalled(v *api.Volume) bool {
+	switch move := v.Status.Move; move.Reason {
+	case api.ReasonMoveNoTarget, api.ReasonMoveBlocked, api.ReasonMoveNeedsConsent:
+		return true
+	case api.ReasonMoveFailed:
+		return move.Failures >= maxMoveFailures
+	default:
+		return move.Step == api.MoveMismatch
+	}
+}
+
+func formatMoveProgress(v *api.Volume) string {
+	return "it " + cmp.Or(api.DescribeMove(v), "waits for the cluster to start its move")
+}
+
+// newMoveFailure returns that a volume is not yet on its declared node.
+func newMoveFailure(v *api.Volume) *failure {
+	return &failure{
+		object:     v.Ref(),
+		unfinished: true,
+		summary:    "Volume " + formatID(&v.Meta) + " has not moved to node " + v.Effective.Node,
+		detail:     toSentence(formatMoveProgress(v)) + " The move continues in the cluster.",
+	}
+}
+
+// awaitMoved waits until a volume is on its declared node.
+func awaitMoved(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume) (f *failure) {
+	move := process[*api.Volume]{
+		name:     "the move",
+		progress: formatMoveProgress,
+		advice:   "To continue waiting, apply again, or increase timeouts.update.",
+	}
+
+	for !hasMoved(v) {
+		wasStalled := isMoveStalled(v)
+		move.hasEnded = func(v *api.Volume) bool { return hasMoved(v) || isMoveStalled(v) != wasStalled }
+
+		limited, cancel := context.WithCancel(ctx)
+		if wasStalled {
+			time.AfterFunc(moveStallTimeout, cancel)
+		}
+
+		v, f = awaitEnd(limited, r, v, move)
+		hasStalled := limited.Err() != nil && ctx.Err() == nil
+
+		cancel()
+
+		switch {
+		case f != nil && hasStalled:
+			return newMoveFailure(v)
+		case f != nil:
+			return f
+		case v.Status.Move.Step == api.MoveMismatch && hasMoved(v):
+			return &failure{
+				object:  v.Ref(),
+				summary: "Volume " + formatID(&v.Meta) + ": the final comparison of its move has failed",
+				detail:  toSentence(formatMoveProgress(v)),
+			}
+		}
+	}
+
+	return nil
+}
