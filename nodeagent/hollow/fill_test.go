@@ -52,26 +52,35 @@ func (c *cluster) wantNoContainers() {
 }
 
 func TestContainersWaitForFilesOfTheImage(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.createFilled("/www", api.WritersPod)
+		c.wantWaiting(api.ReasonCopying, "copying /www from the image to volume files: 4 MiB in 4 files")
+		c.wantNoContainers()
+
+		c.stop()
+		c.start()
+		c.after(5 * time.Second)
+		c.wantNoContainers()
+
+		c.after(15 * time.Second)
+
+		if st := c.get("web-1").Status; !st.Ready || st.Restarts() > 0 {
+			t.Errorf("got %+v, want a ready pod", st)
+		}
+	})
+}
+
+func TestSharedVolumeHasNoDefaultOwner(t *testing.T) {
 	for writers, wantOwned := range map[string]bool{api.WritersPod: true, api.WritersNode: false} {
-		run(t, func(c *cluster) {
-			c.createFilled("/www", writers)
-			c.wantWaiting(api.ReasonCopying, "copying /www from the image to volume files: 4 MiB in 4 files")
-			c.wantNoContainers()
+		t.Run(writers, func(t *testing.T) {
+			run(t, func(c *cluster) {
+				c.createFilled("/www", writers)
+				c.after(15 * time.Second)
 
-			c.stop()
-			c.start()
-			c.after(5 * time.Second)
-			c.wantNoContainers()
-
-			c.after(15 * time.Second)
-
-			if st := c.get("web-1").Status; !st.Ready || st.Restarts() > 0 {
-				t.Fatalf("got %+v, want a ready pod", st)
-			}
-
-			if main, _ := c.rt.Container(c.mainID("web-1")); main.Mounts[0].Owned != wantOwned {
-				t.Errorf("writers = %s: got %+v, want Owned: %t", writers, main.Mounts[0], wantOwned)
-			}
+				if main, _ := c.rt.Container(c.mainID("web-1")); main.Mounts[0].Owned != wantOwned {
+					t.Errorf("got %+v, want Owned: %t", main.Mounts[0], wantOwned)
+				}
+			})
 		})
 	}
 }

@@ -85,13 +85,24 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 	return score - float32(min(s.failures[r.revision][i], maxScoredFailures))*penaltyFailure
 }
 
-// scoreRoom returns the bonus of node i if it has room for the apps that would have to follow a pod. They may be nil.
+// scoreRoom returns the bonus of node i for its room for the apps that would have to follow a pod. They may be nil.
+// If only a share of them fits, it gets half of that share.
 func (s *State) scoreRoom(followers *resources, i int) float32 {
-	if followers == nil || !s.loads[i].free.covers(followers) {
+	if followers == nil {
 		return 0
 	}
 
-	return bonusRoomForAll
+	free := &s.loads[i].free
+	if free.covers(followers) {
+		return bonusRoomForAll
+	}
+
+	share := float32(1)
+	for k, needed := range followers {
+		share = min(share, float32(free[k])/float32(max(needed, 1)))
+	}
+
+	return share * bonusRoomForAll / 2
 }
 
 // findNode returns the best node for the next pod of a class, or -1 if it fits none.

@@ -52,7 +52,7 @@ func TestSharedVolumeGoesWhereAllItsAppsFit(t *testing.T) {
 		"another app needs room": {worker, "large"},
 		"it has shrunk":          {newSharingApp("worker", 1, "1"), "small"},
 		"it was deleted":         {nil, "small"},
-		"no node has room":       {newSharingApp("worker", 9, "1"), "small"},
+		"no node fits them all":  {newSharingApp("worker", 9, "1"), "large"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := addUnequalNodes(NewState())
