@@ -15,6 +15,7 @@ resource "clusterd_volume" "files" {
   size                = "32Mi"
   writers             = "node"
   deletion_protection = false
+  # node
 }
 
 resource "clusterd_app" "site" {
@@ -23,8 +24,9 @@ resource "clusterd_app" "site" {
   replicas = 2
   cpu      = "10m"
   memory   = "32Mi"
-  command  = ["sh", "-c", "test -s /etc/nginx/nginx.conf && echo site >> /etc/nginx/log && exec sleep infinity"]
+  command  = ["sh", "-c", "cd /etc/nginx; (test -s nginx.conf && echo site || echo empty) >> log; exec sleep infinity"]
   mounts   = { "/etc/nginx" = { volume = clusterd_volume.files.name, path = "site/conf", from_image = true } }
+  stop     = { grace_period = "1s" }
   update   = { healthy_for = "0s" }
 }
 
@@ -36,12 +38,13 @@ resource "clusterd_app" "admin" {
   command  = ["sh", "-c", "echo admin > /files/note && exec sleep infinity"]
   security = { user = "103:103" }
   mounts   = { "/files" = { volume = clusterd_volume.files.name } }
+  stop     = { grace_period = "1s" }
   update   = { healthy_for = "0s" }
 }
 `
 
-// testSharedVolume checks that two apps write to one volume, and that a link in place of a mounted directory leads
-// no pod to the node.
+// testSharedVolume checks that two apps write to one volume, that a link in place of a mounted directory leads
+// no pod to the node, and that both apps follow when the volume moves.
 func testSharedVolume(t *testing.T, c *cluster) {
 	m := c.terraform(t, sharing)
 	m.apply(t)
@@ -57,10 +60,29 @@ func testSharedVolume(t *testing.T, c *cluster) {
 
 	c.must(t, asAdmin("mv /files/site /files/kept && ln -s /etc /files/site")...)
 	c.must(t, "delete", "pod/"+c.pods(t, "site")[0].Meta.Name)
-	c.waitForOutput(t, "is a symbolic link or a file in volume files", "why", "app/site")
+	c.waitForOutput(t, "is a symbolic link or a file in volume files", "events", "app/site")
 
 	c.must(t, asAdmin("rm /files/site && mv /files/kept /files/site")...)
 	c.waitForOutput(t, "site\nsite\nsite\n", asAdmin("cat /files/site/conf/log")...)
+
+	// Without the record of the copy, the empty directory would get the files of the image again.
+	c.must(t, "exec", "app/site", "--", "sh", "-c", "rm -r /etc/nginx/*")
+	c.must(t, asAdmin("echo kept > /files/kept")...)
+
+	target := "w1"
+	if c.pods(t, "admin")[0].Spec.Node == target {
+		target = "w2"
+	}
+
+	m.write(t, strings.Replace(sharing, "# node", `node = "`+target+`"`, 1))
+	m.apply(t)
+	c.waitForOutput(t, "kept\nempty\nempty\n", asAdmin("cat /files/kept /files/site/conf/log")...)
+
+	for _, p := range append(c.pods(t, "site"), c.pods(t, "admin")...) {
+		if p.Spec.Node != target && !p.Status.Phase.HasEnded() {
+			t.Errorf("pod %s is on node %s, want %s", p.Meta.Name, p.Spec.Node, target)
+		}
+	}
 
 	m.destroy(t)
 }

@@ -217,7 +217,7 @@ func listSharedVolumes(t *admission.Txn, o *state.Object) (shared []*api.Volume,
 			return nil, err
 		}
 
-		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() {
+		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() && !v.Status.Move.HoldsPods() {
 			shared = append(shared, v)
 		}
 	}

@@ -93,6 +93,10 @@ func (s *State) assumeShared(w Workload, r *request) (undo func()) {
 	s.addDemand(w)
 
 	return func() {
+		for _, v := range w.Shared {
+			s.DeleteVolume(v) // releases what a move reserves
+		}
+
 		s.removeDemand(w)
 		s.volumes = nil
 	}
