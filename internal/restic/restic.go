@@ -239,6 +239,15 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	return r.run(ctx, command{args: []string{"forget", id}, timeout: shortTimeout})
 }
 
+// AddTag adds a tag to snapshots, which gives them new IDs.
+func (r *Repository) AddTag(ctx context.Context, tag string, ids []string) error {
+	if len(ids) == 0 {
+		return nil // restic would tag all
+	}
+
+	return r.run(ctx, command{args: append([]string{"tag", "--add=" + tag, "--"}, ids...), timeout: shortTimeout})
+}
+
 // Restore writes the files of a snapshot into dir. After an error, dir holds a part of them. The owner and mode of
 // dir itself are not restored. Holes stay holes since restic 0.15, and onProgress, which may be nil, is called
 // since 0.16.

@@ -101,6 +101,8 @@ type Config struct {
 	Idle bool
 	// Nodes is called with all nodes whenever one changes. May be nil.
 	Nodes func([]*api.Node)
+	// Volumes is called with all volumes of the node whenever one changes. May be nil.
+	Volumes func([]*api.Volume)
 	// ProbePods returns which addresses the pods of this node can reach. Each address is
 	// the ProbeAddress of a node. Nil: the pod network is not probed. It requires Nodes.
 	ProbePods func(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error)

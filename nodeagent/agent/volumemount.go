@@ -74,6 +74,10 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 		return k.refuseUnconfirmed(v, st)
 	}
 
+	if restore := api.DescribeRestore(v); restore != nil {
+		return errors.New(restore.Message)
+	}
+
 	if !st.Exists || st.Label.IsNew {
 		if err := k.create(ctx, v, st); err != nil {
 			return err

@@ -67,6 +67,7 @@ type volumeKeeper struct {
 	client *client.Client
 	moves  *move.Manager
 	log    hclog.Logger
+	notify func([]*api.Volume) // may be nil
 
 	locks       sync.Map // a channel with capacity 1 for each volume, by ID
 	wake        wait.Signal
@@ -81,6 +82,7 @@ func newVolumeKeeper(cfg Config) *volumeKeeper {
 		node:    cfg.Name,
 		client:  cfg.Client,
 		log:     cfg.Log,
+		notify:  cfg.Volumes,
 		wake:    wait.NewSignal(),
 	}
 }
@@ -121,6 +123,10 @@ func (k *volumeKeeper) run(ctx context.Context) {
 		followAll(ctx, k.client, api.Volumes, client.By("node", k.node), k.log, func(all []*api.Volume) {
 			declared.Store(&all)
 			k.requestReport()
+
+			if k.notify != nil {
+				k.notify(all)
+			}
 		})
 	})
 
@@ -211,7 +217,7 @@ func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted tim
 func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
 	id := api.VolumeDataID(v)
 	previous := v.Status.Data
-	data := api.VolumeData{ID: id, Size: previous.Size}
+	data := api.VolumeData{ID: id, Size: previous.Size, Origin: previous.Origin}
 
 	if v.Meta.IsDeleting() {
 		err := k.removeOwnData(ctx, v)

@@ -40,6 +40,7 @@ func (n *Node) openAgent() error {
 		ServersChanged: n.servers.SetServers,
 		Connected:      n.servers.ResendApplied,
 		Nodes:          n.setNodes,
+		Volumes:        n.backups.SetVolumes,
 
 		Status:        n.status,
 		StatusChanged: n.statusChanged,

@@ -38,6 +38,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup"
 )
 
 // Node has the subsystems of a node. Use Open.
@@ -68,6 +69,7 @@ type Node struct {
 	runtime    runtime.Runtime
 	network    *network.Network
 	storage    *volume.Store
+	backups    *backup.Keeper
 	edge       *process.Manager
 	firewall   *access.Firewall
 	proxy      *proxy.Proxy
@@ -102,6 +104,7 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 		{"the saved objects", n.openMirrors},
 		{"the pod network", n.openNetwork},
 		{"the storage", n.openStorage},
+		{"the backups", n.openBackups},
 		{"the edge", n.openEdge},
 		{"the firewall", n.openFirewall},
 		{"the firewalls of the machine", n.openHostFirewalls},
@@ -138,6 +141,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("routes", n.routes),
 		daemon.WithName("edge", n.edge),
 		daemon.WithName("pods", daemon.Func(n.runAgent)),
+		daemon.WithName("backups", n.backups),
 		daemon.WithName("credentials", daemon.Func(n.keepCredentials)),
 		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge.SetNodeShutdown, n.log)),
 		daemon.Func(n.reportMissingAppArmor),

@@ -5,6 +5,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -64,6 +65,12 @@ func (n *Node) probeCapabilities() api.MissingCapabilities {
 func (n *Node) fillStatus(status *api.NodeStatus) {
 	n.announcer.FillStatus(status)
 	n.edge.FillStatus(status)
+
+	if problem := n.storage.TrackingProblem(); problem != "" {
+		lacks := api.MissingCapabilities{api.CapabilityChangeTracking: problem}
+		maps.Copy(lacks, status.Lacks)
+		status.Lacks = lacks
+	}
 }
 
 // removeRulesOfEarlierBoot removes the rules of services if no agent has run since the boot. They

@@ -248,7 +248,7 @@ func (s *Store) undoCopies() error {
 		}
 	}
 
-	_, err = mounts.Unmount(s.shadowPoints())
+	_, err = mounts.Unmount(s.shadowPoints(), s.restorePoints())
 
 	return err
 }

@@ -56,11 +56,11 @@ func hasController(root, controller string) bool {
 // its systemd unit.
 func Enter(root, group string) error {
 	if IsUnified(root) {
-		if err := delegateMemory(root, group); err != nil {
+		if err := delegate(root, group, "+memory"); err != nil {
 			return fmt.Errorf("enable the memory controller for cgroup %s: %w", group, err)
 		}
 
-		return enterHierarchy(root, group)
+		return enterHierarchy(root, group, os.Getpid())
 	}
 
 	for _, name := range []string{"memory", "systemd"} {
@@ -69,7 +69,7 @@ func Enter(root, group string) error {
 			continue // the machine has no systemd
 		}
 
-		if err := enterHierarchy(hierarchy, group); err != nil {
+		if err := enterHierarchy(hierarchy, group, os.Getpid()); err != nil {
 			return err
 		}
 	}
@@ -77,15 +77,15 @@ func Enter(root, group string) error {
 	return nil
 }
 
-// delegateMemory makes each parent of a group pass the memory controller on.
-func delegateMemory(root, group string) error {
+// delegate makes each parent of a group pass controllers on, such as "+memory".
+func delegate(root, group, controllers string) error {
 	if err := os.MkdirAll(filepath.Join(root, group), 0o755); err != nil {
 		return err
 	}
 
 	parent := root
 	for name := range strings.SplitSeq(strings.Trim(group, "/"), "/") {
-		if err := write(parent, "cgroup.subtree_control", "+memory"); err != nil {
+		if err := write(parent, "cgroup.subtree_control", controllers); err != nil {
 			return err
 		}
 
@@ -95,13 +95,13 @@ func delegateMemory(root, group string) error {
 	return nil
 }
 
-func enterHierarchy(hierarchy, group string) error {
+func enterHierarchy(hierarchy, group string, pid int) error {
 	dir := filepath.Join(hierarchy, group)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("create a cgroup: %w", err)
 	}
 
-	if err := write(dir, "cgroup.procs", strconv.Itoa(os.Getpid())); err != nil {
+	if err := write(dir, "cgroup.procs", strconv.Itoa(pid)); err != nil {
 		return fmt.Errorf("enter a cgroup: %w", err)
 	}
 

@@ -1,0 +1,406 @@
+//go:build linux
+
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+)
+
+const (
+	requestTimeout = 10 * time.Second
+	// progressInterval is how often progress alone is worth a write of the status.
+	progressInterval = 2 * time.Second
+	// maxSleep makes a worker notice a change of the clock.
+	maxSleep = time.Minute
+)
+
+// Config has what backups need of their node.
+type Config struct {
+	Node   string
+	Client *client.Client
+	Store  *volume.Store
+	Cgroup string // parent of the cgroups of restic
+	RunDir string
+	// Cluster returns the addresses to which restic must not connect.
+	Cluster func() egress.Cluster
+	// BeforeCopy runs before_copy of a volume.
+	BeforeCopy func(context.Context, *api.Volume) error
+	Log        hclog.Logger
+}
+
+// Keeper makes the backups and restores of a node. Use New.
+type Keeper struct {
+	cfg   Config
+	slots slots.Pool
+	wake  wait.Signal
+
+	mu      sync.Mutex
+	volumes map[string]*api.Volume // by the ID of their data
+}
+
+// New returns a Keeper. Nothing happens until Run.
+func New(cfg Config) *Keeper {
+	return &Keeper{cfg: cfg, slots: slots.Pool{Size: 2, PerNamespace: 2}, wake: wait.NewSignal()}
+}
+
+// SetVolumes replaces the volumes of the node. It does not block.
+func (k *Keeper) SetVolumes(all []*api.Volume) {
+	volumes := map[string]*api.Volume{}
+	for _, v := range all {
+		if v.Status.Node == k.cfg.Node && !v.Meta.IsDeleting() {
+			volumes[api.VolumeDataID(v)] = v
+		}
+	}
+
+	k.mu.Lock()
+	defer k.mu.Unlock()
+
+	k.volumes = volumes
+	k.wake.Notify()
+}
+
+// Run runs a worker for each volume until ctx ends.
+func (k *Keeper) Run(ctx context.Context) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+
+	workers := map[string]*worker{}
+
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-k.wake:
+		}
+
+		k.mu.Lock()
+		volumes := k.volumes
+		k.mu.Unlock()
+
+		// A volume that comes back gets its next worker when the previous one has ended.
+		maps.DeleteFunc(workers, func(_ string, w *worker) bool { return w.hasEnded.Load() })
+
+		for id, w := range workers {
+			w.setVolume(volumes[id])
+		}
+
+		for id, v := range volumes {
+			if workers[id] == nil {
+				w := k.newWorker(v)
+				workers[id] = w
+
+				running.Go(func() { w.run(ctx) })
+			}
+		}
+	}
+}
+
+// worker runs the tasks of one volume, one at a time.
+type worker struct {
+	*Keeper
+	id  string // of the data
+	ref api.Ref
+	log hclog.Logger
+
+	volumeChanged wait.Signal
+	statusChanged wait.Signal
+	hasEnded      atomic.Bool
+
+	state      sync.Mutex
+	volume     *api.Volume // nil for good once it has left the node
+	status     api.BackupStatus
+	progressAt time.Time
+	cancelTask func()
+}
+
+func (k *Keeper) newWorker(v *api.Volume) *worker {
+	status := v.Status.Backup
+	status.ID = api.VolumeDataID(v)
+	ref := api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name)
+
+	return &worker{
+		Keeper:        k,
+		id:            status.ID,
+		ref:           ref,
+		log:           k.cfg.Log.With("ref", ref),
+		volumeChanged: wait.NewSignal(),
+		statusChanged: wait.NewSignal(),
+		volume:        v,
+		status:        status,
+		cancelTask:    func() {},
+	}
+}
+
+// setVolume takes in the latest state of the volume, or nil. It interrupts a task that no longer fits.
+func (w *worker) setVolume(v *api.Volume) {
+	w.state.Lock()
+	defer w.state.Unlock()
+
+	if w.volume == nil || w.volume == v {
+		return
+	}
+
+	if v == nil || !haveSameTask(w.volume, v) {
+		w.cancelTask()
+	}
+
+	w.volume = v
+	w.volumeChanged.Notify()
+}
+
+// haveSameTask reports whether a task that has begun with one state of a volume may continue with another.
+func haveSameTask(was, now *api.Volume) bool {
+	if !was.Status.Data.HasExisted() {
+		return now.Status.Data.HasExisted() || reflect.DeepEqual(was.Effective.From, now.Effective.From)
+	}
+
+	return api.Deref(was.Effective.Backup).To == api.Deref(now.Effective.Backup).To
+}
+
+func (w *worker) read() (*api.Volume, api.BackupStatus) {
+	w.state.Lock()
+	defer w.state.Unlock()
+
+	return w.volume, w.status
+}
+
+// run runs tasks until ctx ends or the volume leaves the node.
+func (w *worker) run(ctx context.Context) {
+	defer w.wake.Notify()
+	defer w.hasEnded.Store(true)
+
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+
+	reporter.Go(func() { w.reportChanges(ctx) })
+
+	for ctx.Err() == nil {
+		taskCtx, cancel := context.WithCancel(ctx)
+
+		w.state.Lock()
+		w.cancelTask = cancel
+		w.state.Unlock()
+
+		v, status := w.read()
+		if v == nil || !v.Effective.Backup.IsEnabled() {
+			w.stopBackups(status)
+		}
+
+		if v == nil {
+			cancel()
+			return
+		}
+
+		w.runOrWait(taskCtx, v, status)
+		cancel()
+	}
+}
+
+// runOrWait runs the task that is due, or waits until one may be.
+func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.BackupStatus) {
+	now := api.Now()
+	next, due := planTask(v, status, now)
+
+	var timeout <-chan time.Time
+
+	switch {
+	case next == taskNone:
+	case due.After(now):
+		timeout = time.After(min(due.Sub(now), maxSleep))
+	case next == taskBackup:
+		w.runTask(ctx, v, selectBackup, api.ReasonBackupFailed, attempt.backUp)
+		return
+	case w.hasData():
+		timeout = time.After(maxSleep) // the agent reports it
+	default:
+		w.runTask(ctx, v, selectRestore, api.ReasonRestoreFailed, attempt.restore)
+		return
+	}
+
+	select {
+	case <-ctx.Done():
+	case <-w.volumeChanged:
+	case <-timeout:
+	}
+}
+
+// stopBackups frees the space of the shadow, and withdraws the report of a backup that is no longer declared.
+func (w *worker) stopBackups(status api.BackupStatus) {
+	if err := w.cfg.Store.RemoveShadow(w.id); err != nil {
+		w.log.Warn("shadow of a volume not removed", "error", err)
+	}
+
+	if !status.Run.StartedAt.IsZero() {
+		w.update(func(st *api.BackupStatus) { st.Run = api.BackupRun{} })
+	}
+}
+
+func selectBackup(st *api.BackupStatus) *api.BackupRun  { return &st.Run }
+func selectRestore(st *api.BackupStatus) *api.BackupRun { return &st.Restore }
+
+// attempt is a backup or restore in progress.
+type attempt struct {
+	*worker
+	selectRun func(*api.BackupStatus) *api.BackupRun
+}
+
+// problem is an error with another reason than the usual one of its task.
+type problem struct {
+	error
+	reason api.Reason
+}
+
+// runTask runs a task when the node has room for it, and reports its result. An interrupted one stays queued.
+func (w *worker) runTask(
+	ctx context.Context, v *api.Volume, selectRun func(*api.BackupStatus) *api.BackupRun, failure api.Reason,
+	do func(attempt, context.Context, *api.Volume) error,
+) {
+	a := attempt{worker: w, selectRun: selectRun}
+	a.updateRun(func(run *api.BackupRun) {
+		next := api.BackupRun{
+			Request:    v.Status.Intent.Backup,
+			Generation: v.Meta.Generation,
+			StartedAt:  api.Now(),
+			Step:       api.StepQueued,
+		}
+		if run.Generation == next.Generation { // the problem stays until it is solved, or the volume is corrected
+			next.Reason = run.Reason
+			next.Message = run.Message
+		}
+
+		*run = next
+	})
+
+	release, err := w.slots.Acquire(ctx, w.ref.Namespace, nil)
+	if err == nil {
+		a.setStep(api.StepConnecting)
+		err = do(a, ctx, v)
+
+		release()
+	}
+
+	if err != nil && ctx.Err() != nil {
+		a.setStep(api.StepQueued)
+		return
+	}
+
+	a.finish(err, failure)
+}
+
+func (a attempt) finish(err error, failure api.Reason) {
+	special, _ := errors.AsType[problem](err)
+
+	if err != nil {
+		a.log.Warn("backup or restore failed", "error", err)
+	}
+
+	a.updateRun(func(run *api.BackupRun) {
+		run.EndedAt = api.Now()
+		run.Step = ""
+		run.DoneBytes = 0
+		run.TotalBytes = 0
+		run.Reason = ""
+		run.Message = ""
+
+		if err != nil {
+			run.Reason = cmp.Or(special.reason, failure)
+			run.Message = err.Error()
+		}
+	})
+}
+
+func (a attempt) updateRun(change func(*api.BackupRun)) {
+	a.update(func(st *api.BackupStatus) { change(a.selectRun(st)) })
+}
+
+func (a attempt) setStep(step api.BackupStep) {
+	a.updateRun(func(run *api.BackupRun) {
+		run.Step = step
+		run.DoneBytes = 0
+		run.TotalBytes = 0
+	})
+}
+
+// setProgress does not block, because it is also called while the volume is frozen.
+func (a attempt) setProgress(done, total int64) {
+	a.state.Lock()
+	defer a.state.Unlock()
+
+	run := a.selectRun(&a.status)
+	run.DoneBytes = done
+	run.TotalBytes = total
+
+	if time.Since(a.progressAt) >= progressInterval {
+		a.progressAt = time.Now()
+		a.statusChanged.Notify()
+	}
+}
+
+func (w *worker) update(change func(*api.BackupStatus)) {
+	w.state.Lock()
+	defer w.state.Unlock()
+
+	change(&w.status)
+	w.statusChanged.Notify()
+}
+
+// reportChanges writes the latest status after each change, until ctx ends.
+func (w *worker) reportChanges(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.statusChanged:
+		}
+
+		client.Retry(ctx, w.report, func(err error, _ bool) {
+			w.log.Debug("status of backups not written; retrying", "error", err)
+		})
+	}
+}
+
+func (w *worker) report(ctx context.Context) error {
+	v, status := w.read()
+	if v == nil {
+		return nil
+	}
+
+	return w.putPart(ctx, v, "backup", api.VolumeStatus{Backup: status})
+}
+
+func (w *worker) putPart(ctx context.Context, v *api.Volume, part string, status api.VolumeStatus) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	_, err := client.Of(w.cfg.Client, api.Volumes).PutPart(ctx, &api.Volume{Meta: v.Meta, Status: status}, part)
+
+	return err
+}
+
+// recordEvent logs an event of the volume, and sends it if a server answers.
+func (w *worker) recordEvent(ctx context.Context, event api.Event) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	w.log.Info(event.Reason.Words(), "message", event.Message)
+	_ = w.cfg.Client.RecordEvent(ctx, w.ref, event) // the log has it
+}

@@ -1,0 +1,223 @@
+// Package backup backs up the volumes of a node with restic, and restores backups into new volumes.
+//
+// Invariants:
+//   - A backup is a complete snapshot of a shadow that has passed its checks.
+//   - The host name of a snapshot is the ID of the volume's data. Retention removes no snapshot of other data.
+//   - A restore never guesses between unrelated data with one name, and a volume gets its image only when all files
+//     are there.
+//   - One restic at a time runs for a volume, in a sandbox.
+package backup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+)
+
+// task is what a node does for a volume.
+type task string
+
+const (
+	taskNone    task = ""
+	taskBackup  task = "backup"
+	taskRestore task = "restore"
+)
+
+// The delay after a failure is retryCost times its duration, within limits. A backup waits longer, because each
+// attempt may freeze the volume.
+const (
+	retryCost       = 10
+	minRestoreDelay = 15 * time.Second
+	minBackupDelay  = 5 * time.Minute
+	maxRetryDelay   = time.Hour
+)
+
+// scrubInterval is a bit less than a day, so that each daily backup is a scrub.
+const scrubInterval = 23 * time.Hour
+
+// planTask returns the next task for a volume, and when it is due. st is the latest status.
+func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due time.Time) {
+	data := v.Status.Data
+
+	switch {
+	case v.Meta.IsDeleting() || v.Status.IsHeld() || v.Status.Unconfirmed != "":
+		return taskNone, now
+	case api.FindPendingRestore(v) != nil:
+		return taskRestore, planRestore(v, st.Restore, now)
+	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New && data.Reason != api.ReasonDataMissing:
+		return taskBackup, planBackup(v, st, now)
+	}
+
+	return taskNone, now
+}
+
+func planRestore(v *api.Volume, last api.BackupRun, now time.Time) time.Time {
+	if isUnfinished(last, now) || last.Generation != v.Meta.Generation {
+		return now
+	}
+
+	return computeRetryTime(last, minRestoreDelay)
+}
+
+func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {
+	backup := v.Effective.Backup
+	last := st.Run
+
+	hasFailed := last.Reason == api.ReasonBackupFailed
+	hasNewTarget := st.Repository != backup.RepositoryOf(v.Meta.Namespace, v.Meta.Name)
+	isCorrected := last.Generation != v.Meta.Generation && (hasFailed || hasNewTarget)
+
+	if isUnfinished(last, now) || isCorrected || last.Request != v.Status.Intent.Backup {
+		return now
+	}
+
+	scheduled := api.NextScheduled(backup.Schedule, last.StartedAt)
+	if retry := computeRetryTime(last, minBackupDelay); hasFailed && retry.Before(scheduled) {
+		return retry
+	}
+
+	return scheduled
+}
+
+// isUnfinished reports whether a run that is not in progress has never begun, was interrupted, or has the time of
+// a wrong clock.
+func isUnfinished(run api.BackupRun, now time.Time) bool {
+	return run.StartedAt.IsZero() || run.IsRunning() || run.StartedAt.After(now)
+}
+
+func computeRetryTime(run api.BackupRun, minDelay time.Duration) time.Time {
+	delay := retryCost * run.EndedAt.Sub(run.StartedAt)
+	return run.EndedAt.Add(min(max(delay, minDelay), maxRetryDelay))
+}
+
+// The keys of the tags of a snapshot, which are key=value.
+const (
+	tagOrigin  = "origin"  // ID of the first data from which this data descends through restores
+	tagOwner   = "owner"   // of the top directory, as uid:gid; restic does not store it
+	tagMode    = "mode"    // of the top directory, in octal
+	tagSize    = "size"    // of the volume
+	tagUsed    = "used"    // bytes
+	tagEmpty   = "empty"   // the volume had no files, and the snapshot has a placeholder
+	tagSuspect = "suspect" // a later scrub has failed
+)
+
+// originOf returns what all snapshots of one history have in common.
+func originOf(s restic.Snapshot) string { return cmp.Or(s.Tag(tagOrigin), s.Host, s.ShortID()) }
+
+func isSuspect(s restic.Snapshot) bool { return s.Tag(tagSuspect) != "" }
+
+// chooseSnapshot returns the snapshot that from.at names. all is sorted by time.
+func chooseSnapshot(all []restic.Snapshot, at string) (restic.Snapshot, error) {
+	limit, err := time.Parse(time.RFC3339, at)
+	isTime := err == nil
+
+	if at = cmp.Or(at, api.AtLatest); !isTime && at != api.AtLatest {
+		i := slices.IndexFunc(all, func(s restic.Snapshot) bool { return strings.HasPrefix(s.ID, at) })
+		if i < 0 {
+			return restic.Snapshot{}, fmt.Errorf("it has no backup with the ID %s%s", at, listChoices(all))
+		}
+
+		return all[i], nil
+	}
+
+	candidates := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool {
+		return isTime && s.Time.After(limit)
+	})
+	if hasSeveralHistories(candidates) {
+		return restic.Snapshot{}, errors.New("it has backups of several volumes with this name, " +
+			"such as of an empty one that replaced a lost one: set at to an ID" + listChoices(candidates))
+	}
+
+	if len(candidates) == 0 {
+		return restic.Snapshot{}, fmt.Errorf("it has no backup for at = %q%s", at, listChoices(all))
+	}
+
+	newest := candidates[len(candidates)-1]
+	if isSuspect(newest) {
+		return restic.Snapshot{}, fmt.Errorf("its backup %s is suspect: set at to that ID, or to another time",
+			newest.ShortID())
+	}
+
+	return newest, nil
+}
+
+// hasSeveralHistories reports whether the newest snapshot is not the successor of all others: some have another
+// origin, or are of a copy that was in use at the same time.
+func hasSeveralHistories(all []restic.Snapshot) bool {
+	if len(all) == 0 {
+		return false
+	}
+
+	newest := all[len(all)-1]
+	first := slices.IndexFunc(all, func(s restic.Snapshot) bool { return s.Host == newest.Host })
+
+	return slices.ContainsFunc(all[first:], func(s restic.Snapshot) bool { return s.Host != newest.Host }) ||
+		slices.ContainsFunc(all[:first], func(s restic.Snapshot) bool { return originOf(s) != originOf(newest) })
+}
+
+// listChoices returns the end of an error: the newest snapshot of each data.
+func listChoices(all []restic.Snapshot) string {
+	const maxChoices = 5
+
+	var choices, hosts []string
+
+	for _, s := range slices.Backward(all) {
+		if len(choices) < maxChoices && !slices.Contains(hosts, s.Host) {
+			info := describeSnapshot(s)
+			hosts = append(hosts, s.Host)
+			choices = append(choices,
+				fmt.Sprintf("%s (%s, %d MiB)", info.ID, info.Time.Format(time.RFC3339), info.UsedBytes>>20))
+		}
+	}
+
+	if len(choices) == 0 {
+		return ""
+	}
+
+	return "; the newest backup of each volume: " + strings.Join(choices, ", ")
+}
+
+func describeSnapshot(s restic.Snapshot) api.BackupInfo {
+	used, _ := strconv.ParseInt(s.Tag(tagUsed), 10, 64) // snapshots of other programs have no tags
+	return api.BackupInfo{ID: s.ShortID(), Time: s.Time.UTC(), UsedBytes: used, Suspect: isSuspect(s)}
+}
+
+// listKept returns the newest snapshots for the status of data with an origin.
+func listKept(all []restic.Snapshot, origin string) (kept []api.BackupInfo) {
+	for _, s := range slices.Backward(all[max(0, len(all)-api.MaxListedBackups):]) {
+		info := describeSnapshot(s)
+		info.Unrelated = originOf(s) != origin
+		kept = append(kept, info)
+	}
+
+	return kept
+}
+
+// listUnmarkedSuspects returns the IDs of the snapshots that the status calls suspect, and that lack the tag.
+func listUnmarkedSuspects(all []restic.Snapshot, st api.BackupStatus) (ids []string) {
+	for _, s := range all {
+		if s.Host == st.ID && s.Time.After(st.ScrubbedAt) && !s.Time.After(st.SuspectUntil) && !isSuspect(s) {
+			ids = append(ids, s.ID)
+		}
+	}
+
+	return ids
+}
+
+func toRetention(keep *api.BackupKeep) restic.Retention {
+	return restic.Retention{
+		Last:    api.Deref(keep.Last),
+		Hourly:  api.Deref(keep.Hourly),
+		Daily:   api.Deref(keep.Daily),
+		Weekly:  api.Deref(keep.Weekly),
+		Monthly: api.Deref(keep.Monthly),
+		Yearly:  api.Deref(keep.Yearly),
+	}
+}

@@ -1,0 +1,128 @@
+//go:build linux
+
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup/sandbox"
+)
+
+// restoreCapabilities let restic create files of any owner, mode and type.
+var restoreCapabilities = []int{unix.CAP_CHOWN, unix.CAP_FOWNER, unix.CAP_FSETID, unix.CAP_MKNOD, unix.CAP_SETFCAP}
+
+// hasData reports whether the node has had data of the volume that pods may have used. A restore never replaces that.
+func (w *worker) hasData() bool {
+	st, err := w.cfg.Store.Inspect(w.id)
+	return err == nil && !st.Label.IsNew && (st.Exists || st.Label.Name != "")
+}
+
+// restore creates the data of a volume from a backup.
+func (a attempt) restore(ctx context.Context, v *api.Volume) error {
+	repo, err := a.openRepository(ctx, taskRestore)
+	if err != nil {
+		return err
+	}
+	defer repo.close()
+
+	all, err := repo.Snapshots(ctx)
+	if err != nil {
+		return repo.explain(err)
+	}
+
+	snapshot, err := chooseSnapshot(all, api.FindPendingRestore(v).At)
+	if err != nil {
+		return repo.explain(err)
+	}
+
+	a.updateRun(func(run *api.BackupRun) { run.Snapshot = snapshot.ShortID() })
+	a.setStep(api.StepRestoring)
+
+	label := volume.Label{Namespace: a.ref.Namespace, Name: a.ref.Name}
+	size := v.Effective.Size
+
+	err = a.cfg.Store.CreateFrom(a.id, label, size.Bytes(), func(dir string) error {
+		return a.download(ctx, repo, snapshot, dir)
+	})
+	if errors.Is(err, restic.ErrNoSpace) {
+		return fmt.Errorf("backup %s does not fit into %s: raise size to %s", snapshot.ShortID(), size,
+			cmp.Or(snapshot.Tag(tagSize), "more"))
+	}
+
+	if err != nil {
+		return err
+	}
+
+	data := api.VolumeData{ID: a.id, Size: size, New: true, Origin: originOf(snapshot)}
+	if err := a.reportData(ctx, v, data); err != nil {
+		return err
+	}
+
+	a.recordEvent(ctx, api.Event{
+		Reason: api.ReasonRestored,
+		Message: fmt.Sprintf("restored backup %s of %s from %s",
+			snapshot.ShortID(), snapshot.Time.UTC().Format(time.RFC3339), repo.name),
+	})
+
+	return a.cfg.Store.SetLabel(a.id, label)
+}
+
+// download writes the files of a snapshot into an empty volume.
+func (a attempt) download(ctx context.Context, repo *repository, snapshot restic.Snapshot, dir string) error {
+	var measuring sync.WaitGroup
+	defer measuring.Wait()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	// Older versions of restic report no progress.
+	measuring.Go(func() {
+		for wait.Sleep(ctx, progressInterval/2) == nil {
+			a.setProgress(measureUsed(dir), describeSnapshot(snapshot).UsedBytes)
+		}
+	})
+
+	if snapshot.Tag(tagEmpty) == "" {
+		err := repo.withFiles(sandbox.Mount{Source: dir, IsWritable: true}, restoreCapabilities, func() error {
+			return repo.Restore(ctx, snapshot.ID, filesPath, nil)
+		})
+		if err != nil {
+			return repo.explain(err)
+		}
+	}
+
+	var uid, gid, mode uint32
+	if _, err := fmt.Sscanf(snapshot.Tag(tagOwner)+" "+snapshot.Tag(tagMode), "%d:%d %o", &uid, &gid, &mode); err != nil {
+		return nil // another program has made the snapshot
+	}
+
+	return errors.Join(os.Chown(dir, int(uid), int(gid)), unix.Chmod(dir, mode&0o7777))
+}
+
+// reportData has a server record the new data, after which pods may use it. It waits for a server, because the
+// alternative is to restore everything again.
+func (a attempt) reportData(ctx context.Context, v *api.Volume, data api.VolumeData) (result error) {
+	client.Retry(ctx, func(ctx context.Context) error {
+		result = a.putPart(ctx, v, "data", api.VolumeStatus{Data: data})
+		if api.Is(result, api.Conflict) {
+			return nil
+		}
+
+		return result
+	}, func(err error, _ bool) { a.log.Debug("restored volume not reported; retrying", "error", err) })
+
+	return cmp.Or(result, ctx.Err())
+}

@@ -1,0 +1,96 @@
+//go:build linux
+
+package volume
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+)
+
+func (s *Store) restorePoints() string { return filepath.Join(s.cfg.RunDir, "restores") } // by UID
+
+// CreateFrom is like Create for a volume whose files fill writes into a directory. The volume exists only after fill
+// has succeeded, and has a label with IsNew. It replaces only data that no pod has used.
+func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir string) error) error {
+	if err := checkUID(uid); err != nil {
+		return err
+	}
+
+	if err := s.beginRestore(uid, label); err != nil {
+		return err
+	}
+
+	defer func() {
+		defer s.lock(uid)()
+
+		s.copyState(uid).open--
+	}()
+
+	commit := func(file *atomicfile.File) error {
+		if err := fillImage(file.Name(), filepath.Join(s.restorePoints(), uid), fill); err != nil {
+			return err
+		}
+
+		return file.Commit()
+	}
+
+	return create(s.image(uid), size, commit, append(chooseLayout(size), "-L", fileSystemName(uid))...)
+}
+
+// beginRestore prepares the directory of a volume, and keeps Remove away from it. The volume stays unlocked, because
+// filling it may take hours.
+func (s *Store) beginRestore(uid string, label Label) error {
+	defer s.lock(uid)()
+
+	_, err := os.Lstat(s.image(uid))
+	if !errors.Is(err, fs.ErrNotExist) && !s.readLabel(uid).IsNew {
+		return fmt.Errorf("create %s: %w", s.image(uid), cmp.Or(err, fs.ErrExist))
+	}
+
+	label.IsNew = true
+	if err := s.SetLabel(uid, label); err != nil {
+		return err
+	}
+
+	if err := errors.Join(atomicfile.SyncDir(s.volumes()), atomicfile.Remove(s.image(uid))); err != nil {
+		return err
+	}
+
+	s.copyState(uid).open++
+
+	return nil
+}
+
+func fillImage(image, point string, fill func(dir string) error) (err error) {
+	if err := mountImage(image, point); err != nil {
+		return err
+	}
+
+	defer func() { err = errors.Join(err, unmountImage(point, unix.MNT_DETACH)) }()
+
+	dir, err := findContent(point)
+	if err != nil {
+		return err
+	}
+
+	// Opened first, so that Syncfs reports all errors of writing back.
+	top, err := os.Open(point)
+	if err != nil {
+		return err
+	}
+	defer top.Close()
+
+	if err := fill(dir); err != nil {
+		return err
+	}
+
+	return unix.Syncfs(int(top.Fd()))
+}
