@@ -62,6 +62,10 @@ const containerAttributes = `
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`
 
+const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": "backup", "schedule": "@daily", "max_freeze": "1m",
+	"keep": {"last": 1, "hourly": 2, "daily": 3, "weekly": 4, "monthly": 5, "yearly": 6}, "restore_test": "@weekly", "enabled": true,
+	"check": {"image": "check:1", "command": ["true"], "user": "999", "memory": "64Mi", "pull_auth": "registry", "deadline": "1m"}}`
+
 // podTemplates has the attributes of the pods of apps and jobs, except for the main container.
 var podTemplates = []string{
 	`{"init_process": true, ` + containerAttributes + "}",
@@ -314,6 +318,7 @@ var attributeCases = map[string]*attributeCase{
 		changes: []string{
 			`{"description": "A team."}`,
 			`{"expires_after": "48h"}`,
+			`{"backup": ` + backupAttributes + `}`,
 			`{"quota": {"cpu": 1}, "previews": {"max": 3, "expires_after": "24h"}}`,
 			`{"force_destroy": true}`,
 			`{"quota": {"cpu": 4, "memory": "8Gi", "replicas": 10, "volumes": 3, "storage": "10Gi"}}`,
@@ -415,6 +420,9 @@ var attributeCases = map[string]*attributeCase{
 		kind: api.Volumes.Info(),
 		base: `{"name": "data", "size": "64Mi", "deletion_protection": false}`,
 		changes: []string{
+			`{"before_copy": ["sync"], "backup": ` + backupAttributes + `}`,
+			`{"from": {"backup_of": "other", "at": "latest"}}`,
+			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": "backup"}}`,
 			`{"deletion_protection": true}`,
 			`{"writers": "node"}`,
 			`{"labels": {"team": "shop"}}`,

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -18,6 +19,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-log/tflog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -118,6 +120,11 @@ func (r *kindResource[O]) followCreation(
 	case fail.unknownOutcome: // it may be healthy, so it stays in the state
 	case source == replaced && fail.reverted:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
+	case source == created && fail.hasNoData && ctx.Err() == nil: // its protection would prevent a replacement
+		protection := client.Path(r.kind.Info(), written.GetMeta().Namespace, written.GetMeta().Name) + "/protection"
+		_ = r.cluster.client.Call(ctx, http.MethodDelete, protection, nil, nil, nil) // the deletion reports a failure
+
+		r.deleteFailed(ctx, written.GetMeta(), plan, resp)
 	case source == created && onFailure == deleteOnFailure && ctx.Err() == nil:
 		r.deleteFailed(ctx, written.GetMeta(), plan, resp)
 	}

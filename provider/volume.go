@@ -66,12 +66,20 @@ func findOrdinalVolumeProblem(ctx context.Context, c *cluster, a *api.App) *fail
 	return nil
 }
 
-// newVolume returns clusterd_volume. Apply waits for its move, and destroy until its node has removed the data.
+func followVolume(ctx context.Context, r *kindResource[*api.Volume], written *api.Volume) *failure {
+	if fail := followRestore(ctx, r, written); fail != nil {
+		return fail
+	}
+
+	return awaitMoved(ctx, r, written)
+}
+
+// newVolume returns clusterd_volume. Apply waits for its restore or move, and destroy until its data is removed.
 func newVolume() resource.Resource {
 	return &kindResource[*api.Volume]{
 		kind:           api.Volumes,
 		customTimeouts: reflect.TypeFor[volumeTimeouts](),
-		follow:         awaitMoved,
+		follow:         followVolume,
 		findProblem:    findVolumeProblem,
 		describeBlocker: func(v *api.Volume) string {
 			if v.Status.Data.HasProblem() {

@@ -34,6 +34,8 @@ type failure struct {
 	unfinished bool
 	// unknownOutcome means that the cluster stopped responding before the end.
 	unknownOutcome bool
+	// hasNoData means that the object is a volume with nothing to protect, so a failed creation deletes it.
+	hasNoData bool
 }
 
 // addTo adds the failure to diags as an error, or as a warning if it is pending.

@@ -138,6 +138,17 @@ var fieldClasses = map[string]fieldClass{
 	"VolumeSpec.writers":             harmless("it shares the volume only among the team's own pods"),
 	"VolumeSpec.deletion_protection": harmless("it keeps only the team's own object"),
 
+	"VolumeSpec.before_copy": harmless("it runs within the limits of the team's own container"),
+	"Backup.to":              needsPower("host_paths", "volume", `"size": "16Mi", "backup": {"to": "/srv", "secret": "s"}`),
+	"Backup.enabled": charged(api.QuotaStorage, "volume",
+		`"backup": {"to": "s3:https://s3.example.com/b", "secret": "s", "enabled": true}`),
+	"Backup.secret keep max_freeze": harmless("it concerns only the team's own secret, backups and volume"),
+	"Backup.schedule":               bounded("restic has limits, and a namespace has a share of a node's slots"),
+	"Backup.restore_test":           bounded("one test at a time, whose volume and job are charged"),
+	"RestoreCheck.image command user memory pull_auth deadline": bounded("it is admitted as a job"),
+	"VolumeFrom.backup_of secret at":                            harmless("it names objects of the same namespace"),
+	"VolumeFrom.repository":                                     needsPower("host_paths", "volume", `"from": {"repository": "/srv", "secret": "s"}`),
+
 	"ServiceSpec.app": harmless("it names an app of the same namespace"),
 	"ServiceSpec.ip":  bounded("one address for each service, and services are charged"),
 	"ServiceSpec.affinity keep_client_address": harmless("it selects among the team's own pods"),

@@ -278,6 +278,8 @@ var allowedForOwnObjects = []string{
 	"GET /v1/namespaces/{namespace}/volumes",
 	"GET /v1/namespaces/{namespace}/volumes/{name}",
 	"PUT /v1/namespaces/{namespace}/volumes/{name}/data",
+	"PUT /v1/namespaces/{namespace}/volumes/{name}/backup",
+	"GET /v1/namespaces/{namespace}/volumes/{name}/repository",
 	"GET /v1/namespaces/{namespace}/secrets/{name}/versions/{hash}",
 	"GET /v1/namespaces/{namespace}/configs/{name}/versions/{hash}",
 	"PUT /v1/nodes/{name}/status",
@@ -292,6 +294,7 @@ var allowedForOwnObjects = []string{
 var expectedFailures = map[string]int{
 	"POST /v1/join": 422, "POST /v1/renew": 422, // the request has no CSR
 	"POST /v1/login": 400, // nor a login
+	"GET /v1/namespaces/{namespace}/volumes/{name}/repository": 409, // the volume has no backups
 	// no leader, no metrics, no archive
 	"POST /v1/nodes/{name}/lease": 503, "GET /metrics": 404, "GET /v1/images/{name}/archive": 409,
 }

@@ -586,6 +586,33 @@ func (s *Server) volumeRoutes() []route {
 		},
 		{
 			method:     "POST",
+			path:       volumePath + "/restore",
+			operation:  "restore",
+			kind:       state.Volumes,
+			permission: api.VerbDelete,
+			serve:      s.objects.ServeRestore,
+			doc: doc{
+				summary: "Replace the data of a volume by one of its backups. Its pods are replaced",
+				out:     reflect.TypeFor[api.Volume](),
+				query:   []param{{"at", "Which backup, as in from.at."}, {"node", "Node that gets the data."}},
+				header:  writeHeaders,
+			},
+		},
+		{
+			method:     "GET",
+			path:       volumePath + "/repository",
+			kind:       state.Volumes,
+			permission: api.VerbRead,
+			sensitive:  true,
+			serve:      s.objects.ServeRepository,
+			doc: doc{
+				summary: "Read the location and the credentials of a volume's backups. Only its node may read them",
+				out:     reflect.TypeFor[api.BackupAccess](),
+				query:   []param{{"for", "restore: those of the backup that the volume waits for."}},
+			},
+		},
+		{
+			method:     "POST",
 			path:       volumePath + "/adopt",
 			operation:  "adopt",
 			kind:       state.Volumes,

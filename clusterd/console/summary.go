@@ -211,6 +211,9 @@ type volumeSummary struct {
 	Node   string          `json:"node,omitempty"`
 	Size   int64           `json:"size"` // bytes
 	UsedBy []string        `json:"used_by,omitempty"`
+
+	HasBackup  bool      `json:"has_backup,omitempty"`
+	BackedUpAt time.Time `json:"backed_up_at,omitzero"`
 }
 
 func summarizeVolume(v *api.Volume) any {
@@ -220,6 +223,9 @@ func summarizeVolume(v *api.Volume) any {
 		Node:    v.Status.Node,
 		Size:    v.Effective.Size.Bytes(),
 		UsedBy:  v.Status.UsedBy,
+
+		HasBackup:  v.Effective.Backup.IsEnabled(),
+		BackedUpAt: v.Status.Backup.LastGood.Time,
 	}
 }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restoretest"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/token"
@@ -65,6 +66,7 @@ func Run(ctx context.Context, cfg Config) error {
 		address.NewLoop(c, caches, log),
 		namespace.NewLoop(c, caches, log),
 		volume.NewLoop(c, caches, log),
+		restoretest.NewLoop(c, caches, log),
 		content.NewLoop(c, caches, log),
 		token.NewLoop(c, caches, log),
 		access.NewLoop(c, caches, log),

@@ -160,6 +160,18 @@ groups:
         annotations:
           summary: Volume {{ $labels.persistentvolumeclaim }} in {{ $labels.namespace }} may have wrong data since its move.
           fix: Follow the runbook "A move has a mismatch". The previous node has kept its file.
+      - alert: VolumeBackupOverdue
+        expr: time() - clusterd_volume_backup_due_timestamp_seconds > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: The backup of volume {{ $labels.persistentvolumeclaim }} in {{ $labels.namespace }} is more than an hour late.
+          fix: Run "clusterd volume backup {{ $labels.persistentvolumeclaim }} -n {{ $labels.namespace }}", and see the runbook "Backups fail".
+      - alert: VolumeRestoreTestFailed
+        expr: clusterd_volume_restore_test_failed == 1
+        labels: { severity: warning }
+        annotations:
+          summary: A backup of volume {{ $labels.persistentvolumeclaim }} in {{ $labels.namespace }} has failed its restore test.
+          fix: Run "clusterd volume backups {{ $labels.persistentvolumeclaim }} -n {{ $labels.namespace }}", and see the runbook "Backups fail".
       - alert: ScheduledJobNotSucceeding
         expr: time() - clusterd_cronjob_success_due_timestamp_seconds > 3600 and kube_cronjob_spec_suspend == 0
         labels: { severity: warning }

@@ -369,6 +369,19 @@ tests:
             exp_annotations:
               summary: Volume db in shop may have wrong data since its move.
               fix: Follow the runbook "A move has a mismatch". The previous node has kept its file.
+  - name: backups
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_volume_backup_due_timestamp_seconds{persistentvolumeclaim="late"}', values: '600x90' }
+      - { series: 'clusterd_volume_backup_due_timestamp_seconds{persistentvolumeclaim="slow"}', values: '3000x90' }
+      - { series: 'clusterd_volume_restore_test_failed{persistentvolumeclaim="late"}', values: '0x90' }
+      - { series: 'clusterd_volume_restore_test_failed{persistentvolumeclaim="damaged"}', values: '1x90' }
+    promql_expr_test:
+      - expr: count by (alertname, persistentvolumeclaim) (ALERTS{alertname=~"Volume.*",alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - { labels: '{alertname="VolumeBackupOverdue",persistentvolumeclaim="late"}', value: 1 }
+          - { labels: '{alertname="VolumeRestoreTestFailed",persistentvolumeclaim="damaged"}', value: 1 }
   - name: ScheduledJobNotSucceeding
     interval: 1m
     input_series:

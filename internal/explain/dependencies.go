@@ -34,6 +34,8 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 		}
 	}
 
+	x.addLastBackup(pods)
+
 	hasCause := func(reason api.Reason) bool {
 		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == reason })
 	}
@@ -102,7 +104,7 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 		case v.Status.IsHeld():
 			cause.Message = mountProblem(v, u.Name)
 			x.add(ref, cause, time.Time{})
-		case v.Status.HasWarning():
+		case v.Status.HasWarning() || v.Status.Reason == api.ReasonRestoring:
 			cause.Message = "volume " + u.Name + " " + v.Status.Message
 			x.add(ref, cause, time.Time{})
 		}
@@ -128,6 +130,28 @@ func (x *explanation) addMove(v *api.Volume) {
 		Node:    v.Status.Node,
 		Message: "volume " + v.Meta.Name + " " + api.DescribeMove(v),
 	}, v.Status.Move.StartedAt)
+}
+
+// addLastBackup adds to the summary how old the last good backup is, of the volume of the pods where it is oldest.
+func (x *explanation) addLastBackup(pods []*api.Pod) {
+	var oldest *api.Volume
+
+	for _, p := range pods {
+		for _, u := range p.Spec.Uses() {
+			v := x.deps.Volume(p.Meta.Namespace, u.Name)
+			if v == nil || !v.Effective.Backup.IsEnabled() {
+				continue
+			}
+
+			if oldest == nil || v.Status.Backup.LastGood.Time.Before(oldest.Status.Backup.LastGood.Time) {
+				oldest = v
+			}
+		}
+	}
+
+	if oldest != nil {
+		x.Summary += "; last good backup of volume " + oldest.Meta.Name + ": " + api.DescribeLastBackup(oldest)
+	}
 }
 
 // addUnusableVolumes adds the volumes that a pod without a node cannot mount.

@@ -98,6 +98,12 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Create the volume."
 	case api.ReasonVolumeMoving:
 		return "No action needed, unless the message names one. Progress: " + volumesCommand(pod)
+	case api.ReasonRestoring:
+		return "No action needed: the pod starts when the restore has ended."
+	case api.ReasonRestoreFailed:
+		return "Correct from of the volume, its secret or the repository. Node " + c.Node + " tries again."
+	case api.ReasonBackupFailed:
+		return "Correct backup of the volume, its secret or the repository. To try again now: clusterd volume backup NAME"
 	case api.ReasonVolumeSize:
 		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."

@@ -34,6 +34,12 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 		spec = p.linkRoute(o, spec)
 	case *api.Volume:
 		spec.replace("node", func(name string) any { return p.linkName(api.Nodes.Ref("", name)) })
+
+		for _, field := range []string{"backup", "from"} {
+			spec.get(field).replace("secret", func(name string) any {
+				return p.linkName(api.Secrets.Ref(m.Namespace, name))
+			})
+		}
 	case *api.Secret:
 		spec, variables = p.replaceValues(o, spec)
 	case *api.Token:

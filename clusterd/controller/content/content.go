@@ -130,7 +130,7 @@ type controller struct {
 }
 
 // NewLoop returns the controller of versions. It adds the index workload.ByContent to the caches of apps,
-// jobs, routes and pods.
+// jobs, routes, volumes and pods.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	caches.Apps.AddIndex(workload.ByContent, func(a *api.App) []string {
 		return slices.Collect(maps.Keys(listVersions(a)))
@@ -140,6 +140,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		return slices.Collect(maps.Keys(p.Spec.Contents))
 	})
 	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
+	caches.Volumes.AddIndex(workload.ByContent, listContentsOfVolume)
 
 	refs := func(namespace string, contents []string) (refs []api.Ref) {
 		for _, of := range contents {
@@ -164,6 +165,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 			caches.Routes.Refs(func(r *api.Route) []api.Ref {
 				return refs(r.Meta.Namespace, workload.ListRouteContents(r))
 			}),
+			caches.Volumes.Refs(func(v *api.Volume) []api.Ref { return refs(v.Meta.Namespace, listContentsOfVolume(v)) }),
 			caches.Jobs.Refs(func(j *api.Job) []api.Ref {
 				return refs(j.Meta.Namespace, listContentsOfJob(j))
 			}),
@@ -178,6 +180,15 @@ func listContents(t api.PodTemplate) (contents []string) {
 		if !slices.Contains(contents, u.Of) {
 			contents = append(contents, u.Of)
 		}
+	}
+
+	return contents
+}
+
+// listContentsOfVolume returns the secrets for the backups and the restore of a volume, each once.
+func listContentsOfVolume(v *api.Volume) (contents []string) {
+	for _, name := range slices.Compact(v.Effective.SecretNames()) {
+		contents = append(contents, "secret/"+name)
 	}
 
 	return contents
@@ -278,7 +289,7 @@ func (c *controller) observe(ref api.Ref) state {
 	return s
 }
 
-// findUsers adds the apps, jobs, routes and pods that use a config or secret, and the versions that they need.
+// findUsers adds the objects that use a config or secret, and the versions that they need.
 func (c *controller) findUsers(namespace string, s *state) {
 	for _, app := range c.caches.Apps.By(workload.ByContent, namespace, s.Of) {
 		for _, hash := range listVersions(app)[s.Of] {
@@ -312,6 +323,10 @@ func (c *controller) findUsers(namespace string, s *state) {
 	// A route uses only the current version.
 	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
+	}
+
+	for _, volume := range c.caches.Volumes.By(workload.ByContent, namespace, s.Of) {
+		s.UsedBy = append(s.UsedBy, "volume/"+volume.Meta.Name)
 	}
 
 	for pod := range c.caches.Pods.AllBy(workload.ByContent, s.Of) {

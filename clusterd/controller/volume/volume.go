@@ -85,8 +85,8 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Phase = api.VolumeLost
 		st.Reason = api.ReasonNodeDeleted
 		st.Message = fmt.Sprintf("node %s, which had the data, was deleted: "+
-			"let the machine join again with its disk; to start with an empty volume, run %s",
-			st.Node, api.VolumeCommand("accept-empty", v))
+			"let the machine join again with its disk; %sto start with an empty volume, run %s",
+			st.Node, api.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
 		p.finalizesVolume = isDeleting
 	case node.Status.Health.Verdict == api.VerdictDead || node.Status.Health.Verdict == api.VerdictLeft:
 		st.Phase = api.VolumeLost
@@ -96,9 +96,10 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		}
 
 		st.Message = fmt.Sprintf("node %s, which has the data, is %s: "+
-			"the volume is available again when the node is back; "+
+			"the volume is available again when the node is back; %s"+
 			"if it never comes back, start with an empty volume by %s, or run clusterd delete volume %s -n %s --force",
-			st.Node, node.Status.Health.Verdict, api.VolumeCommand("accept-empty", v), v.Meta.Name, v.Meta.Namespace)
+			st.Node, node.Status.Health.Verdict, api.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
+			v.Meta.Name, v.Meta.Namespace)
 		p.finalizesVolume = isDeleting && st.Data.Removed
 	case isDeleting:
 		st.Phase = api.VolumeBound
@@ -119,6 +120,11 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 	isNodeAway := st.Phase == api.VolumeLost && v.Status.Reason != api.ReasonDataUnclaimed
 	if !isDeleting && !isNodeAway {
 		p.addProblem(v, nodes)
+	}
+
+	// A restore needs no pod, if the node is known.
+	if st.Node == "" && !isDeleting && !st.IsHeld() && api.FindPendingRestore(v) != nil {
+		st.Node = v.Effective.Node
 	}
 
 	if st.Reason == "" && st.Move.Step != "" {
@@ -149,6 +155,8 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 	problem := api.FindVolumeHold(v, nodes)
 
 	switch {
+	case problem == nil && p.status.Phase != api.VolumeLost && api.FindPendingRestore(v) != nil:
+		problem = api.DescribeRestore(v)
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
 	case problem != nil && problem.Reason != api.ReasonNodesUnreported:
@@ -164,7 +172,7 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 
 	if v.Status.Reason != problem.Reason {
 		p.events = append(p.events, api.Event{
-			Warning: true,
+			Warning: problem.Reason != api.ReasonRestoring,
 			Reason:  problem.Reason,
 			Message: problem.Message,
 			By:      "volume",
@@ -177,6 +185,7 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 	data := v.Status.Data
 	sizeProblem := api.VolumeSizeProblem(v)
 	twins := api.FindVolumeTwins(v, nodes)
+	backupProblem := api.FindBackupProblem(v)
 
 	switch {
 	case data.Reason == api.ReasonVolumeDamaged:
@@ -190,6 +199,8 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 			"raise its size, or delete files", data.SpacePercent, data.InodesPercent)
 
 		return &api.Cause{Reason: api.ReasonVolumeFull, Message: message}
+	case backupProblem != nil:
+		return backupProblem
 	case len(twins) > 0:
 		message := fmt.Sprintf("is not the only data with its name: node %s has other data; "+
 			"to use that instead, run %s; to delete it, run clusterd volume free %s %s",

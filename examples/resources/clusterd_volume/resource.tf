@@ -36,3 +36,15 @@ resource "clusterd_app" "web" {
     "/usr/share/nginx/html" = { volume = clusterd_volume.files.name, path = "html", from_image = true }
   }
 }
+
+# Hourly backups, of which one is restored each Sunday as a test. The secret has
+# RESTIC_PASSWORD, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+resource "clusterd_volume" "orders" {
+  name = "orders"
+  size = "20Gi"
+  backup = {
+    to           = "s3:https://s3.example.com/backups/prod"
+    secret       = "backup"
+    restore_test = "0 4 * * 0"
+  }
+}

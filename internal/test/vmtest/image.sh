@@ -14,7 +14,7 @@ tree=$out/tree
 # Packages that Debian's installer installs, and dependencies of clusterd's packages,
 # because the machine has no network.
 packages=systemd-sysv,dbus,udev,kmod,procps,iproute2,netbase,nftables,apparmor,ca-certificates,curl,openssl,sudo
-packages+=,openssh-server,busybox-static,libseccomp2,e2fsprogs,linux-image-cloud-amd64
+packages+=,openssh-server,busybox-static,libseccomp2,e2fsprogs,restic,linux-image-cloud-amd64
 
 # print_mirror prints the mirror that apt uses on this machine.
 print_mirror() {

@@ -23,6 +23,8 @@ var finalRejections = map[string]int{
 	"checkDefaultAccess":      1,
 	"checkRole":               1,
 	"checkLogin":              1,
+	"authorizeCommands":       1,
+	"passOnBackup":            2,
 	"bindToLogin":             2,
 	"admitPreview":            1,
 	"admitTemplate":           1,
@@ -45,6 +47,7 @@ var finalRejections = map[string]int{
 	"checkNamespaceUpdate": 2,
 	"checkVolumeUpdate":    1,
 	"keepSubnet":           1,
+	"admitBackup":          1,
 	"readBaseVersion":      1,
 	"readRolloutDigests":   1,
 	"newUnresolvedError":   1,
@@ -63,7 +66,9 @@ var finalRejections = map[string]int{
 }
 
 // statusFiles check what nodes and controllers write, and the commands for the data of volumes.
-var statusFiles = []string{"bind.go", "nodereport.go", "rebalance.go", "report.go", "status.go", "volumedata.go"}
+var statusFiles = []string{
+	"backupstatus.go", "bind.go", "nodereport.go", "rebalance.go", "report.go", "status.go", "volumedata.go",
+}
 
 // TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can
 // resolve it.

@@ -120,13 +120,21 @@ func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charg
 		}
 	})
 
+	namespace, _ := readNamespace(t, app.Meta.Namespace) // the quota is from it
 	mostObjects := quota.Limit(api.QuotaObjects)
 	for ordinal := range app.Effective.MostReplicas() {
 		for name, size := range sizes {
-			missing := api.VolumeSpec{Size: size}.Charge()
+			spec := api.VolumeSpec{Size: size, Backup: namespace.Backup}
+
+			o := t.Peek(state.Volumes.Key(app.Meta.Namespace, api.VolumeOfOrdinal(name, ordinal)))
+			if existing, _ := state.View[*api.Volume](o); existing != nil {
+				spec.Backup = existing.Effective.Backup
+			}
+
+			missing := spec.Charge()
 			missing[api.QuotaObjects] = 1
 
-			if o := t.Peek(state.Volumes.Key(app.Meta.Namespace, api.VolumeOfOrdinal(name, ordinal))); o != nil {
+			if o != nil {
 				missing = missing.Minus(o.Charge).Max(api.Charge{})
 			}
 

@@ -27,6 +27,8 @@ func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string)
 		return admitVolumeData(t, old, status)
 	case old.Kind == state.Volumes && part == "copy":
 		return admitStatus(t, old, status, admitVolumeCopy)
+	case old.Kind == state.Volumes && part == "backup":
+		return admitStatus(t, old, status, admitBackupStatus)
 	case old.Kind == state.Nodes && part == "volumes":
 		return admitNodeVolumes(t, old, status)
 	case t.By.Role != state.RoleNode:

@@ -236,7 +236,11 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.Namespace:
-		return admitNamespace(t, old, v)
+		if err := admitNamespace(t, old, v); err != nil {
+			return err
+		}
+
+		return passOnBackup(t, old, v)
 	case *api.App:
 		if err := t.postponeBlocked(checkAppWriters(t, v)); err != nil {
 			return err
@@ -250,6 +254,10 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	case *api.Volume:
 		if t.By.Role == state.RoleUser {
 			o.Meta.Owner = nil // the app that has created it no longer decides about its protection
+		}
+
+		if err := admitBackup(t, old, v); err != nil {
+			return err
 		}
 
 		if err := t.postponeBlocked(checkFewerWriters(t, old, v)); err != nil {

@@ -54,12 +54,15 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 		return nil, state.Conflict(api.Precondition, old.Ref(), "has got other data since it was read")
 	case data.New && previous.HasExisted() && !previous.New:
 		return nil, state.Conflict(api.Conflict, old.Ref(), "has had data, so it is not created again")
+	case data.New && data.Origin == "" && api.FindPendingRestore(v) != nil:
+		return nil, state.Conflict(api.Conflict, old.Ref(), "waits for a restore, so it is not created empty")
 	case data.New:
 		if err := checkVolumeNotHeld(t, old.Ref(), v); err != nil {
 			return nil, err
 		}
 	}
 
+	data.Origin = cmp.Or(previous.Origin, dataIDPattern.FindString(data.Origin))
 	data.Size = cmp.Or(cleanSize(data.Size), previous.Size)
 	data.Message = clip(data.Message, maxVolumeMessage)
 	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
@@ -171,7 +174,9 @@ func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
 		return nil, err
 	}
 
-	awaitsFirstData := v.Status.IsHeld() && !v.Status.Data.HasExisted()
+	isWaiting := v.Status.IsHeld() || v.Status.Reason == api.ReasonRestoreFailed
+
+	awaitsFirstData := isWaiting && !v.Status.Data.HasExisted()
 	if v.Status.Phase != api.VolumeLost && !awaitsFirstData {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"is %s, not lost: to discard its data, delete the volume", cmp.Or(v.Status.Phase, api.VolumePending))

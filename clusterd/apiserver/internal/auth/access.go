@@ -203,7 +203,7 @@ func canNodeWriteStatus(node string, a Action) bool {
 			return state.MoveOf(a.Object).ActiveSource() == node
 		}
 
-		return a.Part == "data" && state.DataNode(a.Object) == node
+		return (a.Part == "data" || a.Part == "backup") && state.DataNode(a.Object) == node
 	}
 
 	return false

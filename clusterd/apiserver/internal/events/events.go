@@ -163,24 +163,29 @@ func (rec *Recorder) authorize(r *httpapi.Request, k *state.Kind, subject api.Re
 	return auth.Authorize(r.By, action)
 }
 
-// authorizeNode returns an error unless the subject is the node itself or one of its pods.
+// authorizeNode returns an error unless the subject is the node itself, or one of its pods or volumes.
 func (rec *Recorder) authorizeNode(r *httpapi.Request, k *state.Kind, subject api.Ref) error {
 	if k == state.Nodes && subject.Name == r.By.Name {
 		return nil
 	}
 
-	if k == state.Pods {
+	if k == state.Pods || k == state.Volumes {
 		snap, err := r.Latest(rec.cache)
 		if err != nil {
 			return err
 		}
 
-		if state.BoundNode(snap.Get(k.Key(subject.Namespace, subject.Name))) == r.By.Name {
+		nodeOf := state.BoundNode
+		if k == state.Volumes {
+			nodeOf = state.DataNode
+		}
+
+		if nodeOf(snap.Get(k.Key(subject.Namespace, subject.Name))) == r.By.Name {
 			return nil
 		}
 	}
 
-	return api.Errorf(api.Denied, "%s cannot record events of %s, only its own and those of its pods",
+	return api.Errorf(api.Denied, "%s cannot record events of %s, only its own and those of its pods and volumes",
 		r.By.Identity, subject)
 }
 

@@ -282,6 +282,30 @@ var volumeMetrics = []metric[*api.Volume]{
 		func(v *api.Volume, send sampler) { send(float64(v.Effective.Size.Bytes())) },
 	},
 	{
+		"clusterd_volume_last_backup_timestamp_seconds",
+		"Time of the last good backup.",
+		func(v *api.Volume, send sampler) { sendTime(send, v.Status.Backup.LastGood.Time) },
+	},
+	{
+		"clusterd_volume_backup_due_timestamp_seconds",
+		"First scheduled time after the last good backup, or after the creation. Only for volumes with data.",
+		func(v *api.Volume, send sampler) {
+			if backup := v.Effective.Backup; backup.IsEnabled() && v.Status.Data.HasExisted() {
+				last := cmp.Or(v.Status.Backup.LastGood.Time, v.Meta.CreatedAt)
+				sendTime(send, api.NextScheduled(backup.Schedule, last))
+			}
+		},
+	},
+	{
+		"clusterd_volume_restore_test_failed",
+		"1 if the last restore test of a volume with backups has failed.",
+		func(v *api.Volume, send sampler) {
+			if v.Effective.Backup.IsEnabled() {
+				send(number(v.Status.RestoreTest.Failed))
+			}
+		},
+	},
+	{
 		"kube_persistentvolumeclaim_status_phase",
 		"1 for the current phase of the volume.",
 		func(v *api.Volume, send sampler) {

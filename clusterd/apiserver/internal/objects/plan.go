@@ -411,6 +411,10 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revisi
 		err = p.warnDNSSecrets(run.base, r.By, run.next)
 	}
 
+	if err == nil && (in.Kind == state.Volumes || in.Kind == state.Namespaces) {
+		err = p.warnLongFreeze(run.base, run.next)
+	}
+
 	return p, revision, err
 }
 

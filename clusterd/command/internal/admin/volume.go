@@ -13,7 +13,8 @@ import (
 )
 
 func (c commands) newVolumeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "volume", Short: "Decide which data a volume has after an accident"}
+	cmd := &cobra.Command{Use: "volume", Short: "Back up and restore volumes, and decide which data they have"}
+	cmd.AddCommand(c.newBackupCommand(), c.newBackupsCommand(), c.newRestoreCommand(), c.newTestRestoreCommand())
 	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newFreeCommand(), c.newKeepCommand())
 	cmd.AddCommand(c.newMoveCommand())
 

@@ -22,6 +22,7 @@ const redacted = "(redacted)"
 // of maps stay.
 var privateFields = []string{
 	"env", "command", "args", "exec", "pre_stop", "content", "triggers", // of apps, jobs and pods
+	"before_copy",                 // of volumes
 	"data", "binary_data", "hash", // of configs, secrets and tokens
 	"request_headers", "response_headers", "headers", "query", "respond", "challenges", // of routes
 	"public_client_secret", // of logins

@@ -118,13 +118,24 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 		ref, explain.FormatKindCounts(contained), explain.FormatObjectNames(contained))
 }
 
-// listUsers returns the apps, jobs and routes that use a config, secret or volume, and the namespace if
-// its pods use a secret by default. It leaves out the routes and the namespace if the user may not read them.
+// listUsers returns the apps, jobs, routes and volumes that use a config, secret or volume, and the namespace if
+// its pods use a secret by default. It leaves out routes, volumes and the namespace if the user may not read them.
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
 		namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)
 		if err == nil && api.Deref(namespace.Effective.Defaults).PullAuth == ref.Name {
 			users = append(users, "namespace/"+ref.Namespace)
+		}
+
+		volumes, _, err := client.Of(cl, api.Volumes).List(ctx, ref.Namespace, nil)
+		if err != nil && !api.Is(err, api.Denied) {
+			return nil, err
+		}
+
+		for _, v := range volumes {
+			if slices.Contains(v.Effective.SecretNames(), ref.Name) {
+				users = append(users, "volume/"+v.Meta.Name)
+			}
 		}
 	}
 

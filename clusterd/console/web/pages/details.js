@@ -307,6 +307,8 @@ export function Route({ namespace, name }) {
   `
 }
 
+const Ago = ({ at, otherwise }) => (at ? html`<${Age} at=${at} /> ago` : otherwise)
+
 export function Volume({ namespace, name }) {
   const row = cluster.volumes.find(namespace, name)
   const { value: volume, error } = useLoaded(() => get(objectPath('volumes', namespace, name)), [namespace, name, row])
@@ -327,6 +329,10 @@ export function Volume({ namespace, name }) {
           <dd>${volume.effective?.writers ?? 'pod'}</dd>
           <dt>Used by</dt>
           <dd>${st.used_by?.map(p => html`<a key=${p} href=${`/pods/${namespace}/${p}`}>${p}</a> `) ?? 'no pod'}</dd>
+          <dt>Last good backup</dt>
+          <dd><${Ago} at=${st.backup?.last_good?.time} otherwise=${row?.has_backup ? 'none yet' : 'no backups'} /></dd>
+          <dt>Restore test passed</dt>
+          <dd><${Ago} at=${st.restore_test?.passed_at} otherwise="never" /></dd>
         </dl>
       </${Panel}>
       <${Declared} object=${volume} />

@@ -168,6 +168,11 @@ export const VolumeList = () =>
       ['Reason', v => v.reason?.replaceAll('_', ' ')],
       ['Size', v => bytes(v.size), v => v.size],
       ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''],
+      [
+        'Last backup',
+        v => v.has_backup && (v.backed_up_at ? html`<${Age} at=${v.backed_up_at} />` : 'none yet'),
+        v => -Date.parse(v.backed_up_at) || 0,
+      ],
       ['Used by', v => v.used_by?.join(', ')],
       age,
     ],

@@ -1,0 +1,114 @@
+package admission
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+func admitBackupStatus(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
+		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
+	}
+
+	return nil
+}
+
+// RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
+func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	from := api.FindPendingRestore(v)
+	if from == nil && v.Effective.Backup.IsEnabled() {
+		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
+	}
+
+	if from = cmp.Or(from, v.Effective.From); from == nil {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has no backups: set backup on the volume or its namespace")
+	}
+
+	from.At = cmp.Or(request.At, from.At)
+	if err := from.Validate(); err != nil {
+		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
+	}
+
+	if err := checkWorthRestoring(t, old, v, from.At); err != nil {
+		return nil, err
+	}
+
+	node, err := chooseRestoreNode(t, v, request.Node)
+	if err != nil {
+		return nil, err
+	}
+
+	id := api.NewUID()
+
+	return replaceVolumeData(t, old, v, api.VolumeStatus{
+		Phase:        api.VolumePending,
+		Node:         node,
+		DataID:       id,
+		AcceptsEmpty: true,
+		RestoreFrom:  from,
+		Backup:       api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
+	})
+}
+
+// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore
+// that is known to fail.
+func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	kept := v.Status.Backup.Kept
+	_, err := time.Parse(time.RFC3339, at)
+
+	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
+	isID := !isLatest && err != nil
+	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
+	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
+	list := api.VolumeCommand("backups", v)
+
+	switch {
+	case isProtected(old, t.Now):
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
+				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
+	case isID && isComplete && !hasID:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
+	case isLatest && slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return b.Unrelated }):
+		return state.Conflict(api.Conflict, old.Ref(),
+			"shares its repository with an earlier volume of this name: set --at to an ID from %s", list)
+	}
+
+	return nil
+}
+
+// chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.
+func chooseRestoreNode(t *Txn, v *api.Volume, requested string) (string, error) {
+	declared := v.Effective.Node
+	absences := []api.Reason{api.ReasonNodeDead, api.ReasonNodeLeft, api.ReasonNodeDeleted}
+	isGone := slices.Contains(absences, v.Status.Reason)
+	isDeclaredGone := isGone && declared == v.Status.Node
+	isOtherRequested := declared != "" && cmp.Or(requested, declared) != declared
+
+	switch {
+	case isDeclaredGone || isOtherRequested:
+		return "", state.Conflict(api.Conflict, v.Ref(), "is declared on node %s: remove node from the volume first",
+			declared)
+	case requested != "" && t.Read(state.Nodes.Key("", requested)) == nil:
+		return "", t.Missing(api.Nodes.Ref("", requested))
+	case isGone:
+		return cmp.Or(requested, declared), nil
+	}
+
+	return cmp.Or(requested, declared, v.Status.Node), nil
+}

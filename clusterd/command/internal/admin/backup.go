@@ -1,0 +1,328 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func (c commands) newBackupCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "backup <volume>",
+		Short: "Back up a volume now",
+		Long: `Back up a volume now, as its attribute backup declares, and show the progress. Its pods
+keep running. If you interrupt the command, the backup continues.`,
+		Example:           "  clusterd volume backup data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.backUpVolume),
+	}
+}
+
+func (c commands) getVolume(ctx context.Context, cl *client.Client, args []string) (*api.Volume, error) {
+	_, name, err := c.FindObject(ctx, args, api.Volumes)
+	if err != nil {
+		return nil, err
+	}
+
+	return client.Of(cl, api.Volumes).Get(ctx, c.Cluster.Namespace(), name)
+}
+
+// requestOfVolume changes the intent of the volume that args name, and returns the volume.
+func (c commands) requestOfVolume(
+	ctx context.Context, cl *client.Client, args []string, change func(*api.VolumeIntent),
+) (*api.Volume, error) {
+	v, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := checkCanBackUp(v); err != nil {
+		return nil, err
+	}
+
+	change(&v.Status.Intent)
+
+	return client.Of(cl, api.Volumes).PutPart(ctx, v, "intent")
+}
+
+func checkCanBackUp(v *api.Volume) error {
+	switch {
+	case !v.Effective.Backup.IsEnabled():
+		return fmt.Errorf("%s has no backups: set backup on the volume or its namespace", v.Ref())
+	case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
+		return fmt.Errorf("%s is unavailable: %s", v.Ref(), v.Status.Message)
+	case !v.Status.Data.HasExisted():
+		return fmt.Errorf("%s has no data yet", v.Ref())
+	}
+
+	return nil
+}
+
+// followVolume calls check with each state of a volume, until that has a result. Meanwhile it prints the progress
+// that check returns.
+func (c commands) followVolume(
+	ctx context.Context, cl *client.Client, v *api.Volume, check func(*api.Volume) (progress string, err error),
+) (last *api.Volume, result error) {
+	printed := ""
+
+	defer c.SetWaiting("")
+
+	err := client.Of(cl, api.Volumes).Follow(ctx, v, c.NewBackoff(), func(current *api.Volume) bool {
+		if current == nil || current.Meta.IsDeleting() || api.VolumeDataID(current) != api.VolumeDataID(v) {
+			result = fmt.Errorf("%s was deleted, or has got other data", v.Ref())
+			return true
+		}
+
+		var progress string
+
+		last = current
+		progress, result = check(current)
+
+		if progress != "" && progress != printed {
+			printed = progress
+			fmt.Fprintln(output.EscapeControls(c.Err), progress)
+			c.SetWaiting("node " + current.Status.Node)
+		}
+
+		return progress == ""
+	})
+
+	return last, cmp.Or(err, result)
+}
+
+func (c commands) backUpVolume(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.requestOfVolume(ctx, cl, args, func(intent *api.VolumeIntent) { intent.Backup = api.NewUID() })
+	if err != nil {
+		return err
+	}
+
+	v, err = c.followVolume(ctx, cl, v, checkBackup)
+	if err != nil {
+		return err
+	}
+
+	run := v.Status.Backup.Run
+	fmt.Fprintf(output.EscapeControls(c.Out), "%s has the backup %s: %d MiB were new, and writes waited for %s\n",
+		v.Ref(), run.Snapshot, run.AddedBytes>>20, time.Duration(run.FrozenMillis)*time.Millisecond)
+
+	if run.Reason != "" {
+		fmt.Fprintln(output.EscapeControls(c.Err), "Old backups were not removed: "+run.Message)
+	}
+
+	return nil
+}
+
+// checkBackup returns the progress of the requested backup, or "" and its result.
+func checkBackup(v *api.Volume) (progress string, err error) {
+	if err := checkCanBackUp(v); err != nil {
+		return "", err
+	}
+
+	switch run := v.Status.Backup.Run; {
+	case run.Request != v.Status.Intent.Backup && run.IsRunning():
+		return "an earlier backup comes first: " + run.Progress(), nil
+	case run.Request != v.Status.Intent.Backup:
+		return string(api.StepQueued), nil
+	case run.IsRunning():
+		return run.Progress(), nil
+	case run.Reason == api.ReasonBackupFailed:
+		return "", fmt.Errorf("%s was not backed up: %s", v.Ref(), run.Message)
+	}
+
+	return "", nil
+}
+
+func (c commands) newBackupsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "backups <volume>",
+		Short: "List the backups of a volume",
+		Long: `List the newest 64 backups of a volume, as of its last good one. That also works while
+its node is dead. restic snapshots lists all.`,
+		Example:           "  clusterd volume backups data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.listBackups),
+	}
+}
+
+func (c commands) listBackups(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return err
+	}
+
+	st := v.Status.Backup
+	if !v.Effective.Backup.IsEnabled() && len(st.Kept) == 0 {
+		return checkCanBackUp(v)
+	}
+
+	table := output.Table{Header: []string{"ID", "TIME", "AGE", "USED", "NOTE"}}
+	for _, b := range st.Kept {
+		used := fmt.Sprintf("%dMi", b.UsedBytes>>20)
+		table.AddRow(b.ID, b.Time.Format(time.RFC3339), api.Age(b.Time), used, describeBackup(b))
+	}
+
+	if err := table.Print(output.EscapeControls(c.Out)); err != nil {
+		return err
+	}
+
+	running := ""
+	if st.Run.IsRunning() {
+		running = st.Run.Progress()
+	}
+
+	for _, line := range output.FormatFields(
+		"Repository", st.Repository,
+		"In progress", running,
+		"Restore test passed", output.FormatAge(v.Status.RestoreTest.PassedAt),
+		"Problem", api.Deref(api.FindBackupProblem(v)).Message,
+	) {
+		fmt.Fprintln(output.EscapeControls(c.Err), line)
+	}
+
+	return nil
+}
+
+func describeBackup(b api.BackupInfo) string {
+	switch {
+	case b.Suspect:
+		return "suspect"
+	case b.Unrelated:
+		return "of an earlier volume"
+	}
+
+	return "-"
+}
+
+func (c commands) newTestRestoreCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "test-restore <volume>",
+		Short: "Test the restore of a volume's last good backup now",
+		Long: `Restore the last good backup into a temporary volume, and run backup.check on it, as
+backup.restore_test does on a schedule. If you interrupt the command, the test continues.`,
+		Example:           "  clusterd volume test-restore data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.testRestore),
+	}
+}
+
+func (c commands) testRestore(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.requestOfVolume(ctx, cl, args, func(intent *api.VolumeIntent) { intent.RestoreTest = api.NewUID() })
+	if err != nil {
+		return err
+	}
+
+	v, err = c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
+		switch test := v.Status.RestoreTest; {
+		case test.Request != v.Status.Intent.RestoreTest:
+			return string(api.StepQueued), nil
+		case test.Running != "":
+			return "testing backup " + test.Snapshot + " in volume " + test.Running, nil
+		case test.Failed:
+			return "", fmt.Errorf("%s has failed its restore test: %s", v.Ref(), test.Message)
+		}
+
+		return "", nil
+	})
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(output.EscapeControls(c.Out), "backup %s of %s has passed its restore test\n",
+		v.Status.RestoreTest.Snapshot, v.Ref())
+
+	return nil
+}
+
+func (c commands) newRestoreCommand() *cobra.Command {
+	var request api.RestoreRequest
+	var to string
+
+	cmd := &cobra.Command{
+		Use:   "restore <volume>",
+		Short: "Restore a backup of a volume, in its place or into a new one",
+		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
+replaced, and wait for the restore. Data that it has is kept as an unknown volume, and
+a protected volume that works needs clusterd unprotect first.
+
+With --to, the volume stays as it is, and a new one gets the backup.`,
+		Example: `  clusterd volume restore data-0
+  clusterd volume restore data-0 --at 2027-01-31T12:00:00Z --to yesterday`,
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			v, err := c.startRestore(ctx, cl, args, request, to)
+			if err != nil {
+				return err
+			}
+
+			return c.followRestore(ctx, cl, v)
+		}),
+	}
+
+	cmd.Flags().StringVar(&request.At, "at", "", "ID of the backup, or a time up to which the last one is taken")
+	cmd.Flags().StringVar(&request.Node, "node", "", "node that gets the data (default: that of the volume)")
+	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
+
+	return cmd
+}
+
+// startRestore returns the volume that is restored.
+func (c commands) startRestore(
+	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
+) (*api.Volume, error) {
+	if to == "" {
+		return c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+	}
+
+	source, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return nil, err
+	}
+
+	if source.Status.Phase == api.VolumeBound {
+		request.Node = cmp.Or(request.Node, source.Status.Node)
+	}
+
+	return client.Of(cl, api.Volumes).Create(ctx, &api.Volume{
+		Meta: api.Meta{Namespace: source.Meta.Namespace, Name: to},
+		Spec: api.VolumeSpec{
+			Size: source.Spec.Size,
+			Node: request.Node,
+			From: &api.VolumeFrom{BackupOf: source.Meta.Name, At: request.At},
+		},
+	})
+}
+
+func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume) error {
+	_, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
+		switch restore := api.DescribeRestore(v); {
+		case restore == nil:
+			return "", nil
+		case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
+			return "", errors.New("the restore waits: " + v.Status.Message)
+		case restore.Reason == api.ReasonRestoreFailed:
+			return "", fmt.Errorf("%s %s; its node tries again", v.Ref(), restore.Message)
+		default:
+			return v.Ref().String() + " " + restore.Message, nil
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(c.Out, "%s is restored\n", v.Ref())
+
+	return nil
+}

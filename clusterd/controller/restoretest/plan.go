@@ -1,0 +1,173 @@
+// Package restoretest rehearses the restores of volumes. A test restores the last good backup into a temporary
+// volume, and runs the user's check on it as a job.
+//
+// Invariants:
+//   - The status names the temporary objects before they exist. Those that it does not name are deleted.
+//   - A test passes only if all files were restored, and the check has succeeded.
+package restoretest
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxDuration ends a test that waits for something which never happens.
+const maxDuration = 24 * time.Hour
+
+// checkPath is where the check finds the restored files.
+const checkPath = "/data"
+
+// state is the observed state of the tests of one volume.
+type state struct {
+	Volume   *api.Volume
+	Restored *api.Volume // of the test in progress; nil if it does not exist
+	Job      *api.Job    // likewise
+	Tolerate []string    // taints that the namespace allows
+}
+
+// plan has at most one change.
+type plan struct {
+	status       api.RestoreTestStatus
+	createVolume *api.Volume
+	createJob    *api.Job
+	requeueAfter time.Duration
+}
+
+func computePlan(s state, now time.Time) plan {
+	if s.Volume.Status.RestoreTest.Running == "" {
+		return planStart(s.Volume, now)
+	}
+
+	return planStep(s, now)
+}
+
+// planStart starts a test if one is due.
+func planStart(v *api.Volume, now time.Time) plan {
+	p := plan{status: v.Status.RestoreTest}
+	lastGood := v.Status.Backup.LastGood
+	isRequested := v.Status.Intent.RestoreTest != p.status.Request
+
+	if !isRequested {
+		last := cmp.Or(p.status.StartedAt, v.Meta.CreatedAt)
+
+		due := api.NextScheduled(api.Deref(v.Effective.Backup).RestoreTest, last)
+		if due.IsZero() || lastGood.ID == "" {
+			return p
+		}
+
+		if due.After(now) {
+			p.requeueAfter = due.Sub(now)
+			return p
+		}
+	}
+
+	if v.Status.Backup.Run.Step == api.StepPruning { // that moves the data which the test would read
+		return p
+	}
+
+	p.status.Request = v.Status.Intent.RestoreTest
+	p.status.Running = api.Label(v.Meta.Name, "-test-"+strconv.FormatInt(now.UnixMilli(), 36))
+	p.status.Snapshot = lastGood.ID
+	p.status.StartedAt = now
+
+	return p
+}
+
+// planStep continues the test in progress.
+func planStep(s state, now time.Time) plan {
+	v := s.Volume
+	p := plan{status: v.Status.RestoreTest}
+	p.requeueAfter = p.status.StartedAt.Add(maxDuration).Sub(now)
+
+	var restore *api.Cause
+	if s.Restored != nil {
+		restore = api.DescribeRestore(s.Restored)
+	}
+
+	job := api.Deref(s.Job)
+
+	switch run := job.Status.LastRun(); {
+	case !v.Effective.Backup.IsEnabled() || p.status.Snapshot == "":
+		return p.fail("the volume has no backup")
+	case v.Status.Phase == api.VolumeLost:
+		return p.fail("the volume is lost")
+	case p.requeueAfter <= 0:
+		return p.fail("it did not end within a day")
+	case s.Restored == nil:
+		p.createVolume = newVolume(v)
+	case restore != nil && restore.Reason == api.ReasonRestoreFailed:
+		return p.fail(fmt.Sprintf("backup %s was not restored: %s",
+			p.status.Snapshot, s.Restored.Status.Backup.Restore.Message))
+	case restore != nil:
+	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
+		return p.pass(now)
+	case s.Job == nil:
+		p.createJob = newJob(v, s.Tolerate)
+	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
+		return p.fail(fmt.Sprintf("the check of backup %s has failed: %s; for its output, run clusterd logs job/%s -n %s",
+			p.status.Snapshot, cmp.Or(run.Message, string(run.Reason)), p.status.Running, v.Meta.Namespace))
+	}
+
+	return p
+}
+
+func (p plan) pass(now time.Time) plan {
+	p.status.Running = ""
+	p.status.PassedAt = now
+	p.status.Failed = false
+	p.status.Message = ""
+
+	return plan{status: p.status}
+}
+
+func (p plan) fail(message string) plan {
+	p.status.Running = ""
+	p.status.Failed = true
+	p.status.Message = message
+
+	return plan{status: p.status}
+}
+
+func newMeta(v *api.Volume) api.Meta {
+	return api.Meta{
+		Name:      v.Status.RestoreTest.Running,
+		Namespace: v.Meta.Namespace,
+		Owner:     new(api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name)),
+	}
+}
+
+// newVolume returns the temporary volume. It is on the node of the original, which may be the only one that has the
+// repository.
+func newVolume(v *api.Volume) *api.Volume {
+	return &api.Volume{Meta: newMeta(v), Spec: api.VolumeSpec{
+		Size:               v.Effective.Size,
+		Node:               v.Status.Node,
+		DeletionProtection: new(false),
+		Backup:             &api.Backup{Enabled: new(false)},
+		From:               &api.VolumeFrom{BackupOf: v.Meta.Name, At: v.Status.RestoreTest.Snapshot},
+	}}
+}
+
+// newJob returns the job of the check. It may connect to nothing: it has the data of a running app.
+func newJob(v *api.Volume, tolerate []string) *api.Job {
+	check := v.Effective.Backup.Check
+
+	job := &api.Job{Meta: newMeta(v)}
+	job.Spec.Image = check.Image
+	job.Spec.Command = check.Command
+	job.Spec.Memory = check.Memory
+	job.Spec.PullAuth = check.PullAuth
+	job.Spec.Security = &api.Security{User: check.User}
+	job.Spec.Placement = &api.Placement{Tolerate: tolerate}
+	job.Spec.Mounts = map[string]api.Mount{checkPath: {Volume: job.Meta.Name}}
+	job.Spec.Access = &api.Access{From: []string{}, To: []string{}}
+	job.Spec.Retries = new(0)
+	job.Spec.Keep = new(1)
+	job.Spec.Deadline = check.Deadline
+
+	return job
+}
