@@ -18,6 +18,7 @@ const (
 
 // volumeTimeouts are the timeouts of a volume.
 type volumeTimeouts struct {
+	Create api.Duration `json:"create,omitempty" doc:"Timeout until a volume with from and node is restored." default:"30m"`
 	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has moved to its new node." default:"30m"`
 	deleteTimeouts
 }

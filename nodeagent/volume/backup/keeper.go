@@ -156,7 +156,7 @@ func (w *worker) setVolume(v *api.Volume) {
 		return
 	}
 
-	if v == nil || !haveSameTask(w.volume, v) {
+	if v == nil || v.Status.Move.HoldsPods() || !haveSameTask(w.volume, v) {
 		w.cancelTask()
 	}
 

@@ -49,6 +49,8 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	switch {
 	case v.Meta.IsDeleting() || v.Status.IsHeld() || v.Status.Unconfirmed != "":
 		return taskNone, now
+	case v.Status.Move.HoldsPods(): // the last round of a move must be the only copy
+		return taskNone, now
 	case api.FindPendingRestore(v) != nil:
 		return taskRestore, planRestore(v, st.Restore, now)
 	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New && data.Reason != api.ReasonDataMissing:

@@ -1,0 +1,124 @@
+package apiserver
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+const backedUpPath = "/v1/namespaces/default/volumes/data"
+
+var testBackup = api.Backup{To: "s3:https://s3.test/backups", Secret: "backup"}
+
+func TestVolumesFollowTheBackupOfTheirNamespace(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeVolume(t, c, "before", api.VolumeSpec{Size: "1Gi"})
+		makeVolume(t, c, "never", api.VolumeSpec{Size: "1Gi", Backup: &api.Backup{Enabled: new(false)}})
+		makeNamespace(t, c, "default", api.NamespaceSpec{Backup: &testBackup, Quota: &api.Quota{Storage: "6Gi"}})
+		makeVolume(t, c, "after", api.VolumeSpec{Size: "1Gi"})
+
+		listBackedUp := func() (names string) {
+			all, _, err := client.Of(c, api.Volumes).List(t.Context(), "default", nil)
+			mustSucceed(t, err)
+
+			for _, v := range all {
+				if v.Effective.Backup != nil {
+					names += v.Meta.Name + " "
+				}
+			}
+
+			return names
+		}
+
+		if got, want := listBackedUp(), "after before "; got != want {
+			t.Errorf("got backups of %q, want %q", got, want)
+		}
+
+		wantResponse(t, s, system, "PUT", backedUpPath, `{"spec":{"size":"1Gi"}}`, 409, "only 1Gi of 6Gi")
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{})
+
+		if got := listBackedUp(); got != "" {
+			t.Errorf("got backups of %q, want none", got)
+		}
+	})
+}
+
+// bindToFirstNode creates the volume data, and gives it the node w1, whose identity it returns.
+func bindToFirstNode(t *testing.T, c *client.Client, spec api.VolumeSpec) state.Identity {
+	t.Helper()
+
+	makeNode(t, c, "w1", "1", "1Gi")
+	makeVolume(t, c, "data", spec)
+	makePodWithMounts(t, c, "a", map[string]api.Mount{"/d": {Volume: "data"}})
+	bindPod(t, c, "a", "w1")
+
+	return state.Identity{Role: state.RoleNode, Name: "w1"}
+}
+
+func TestOnlyTheNodeOfAVolumeGetsOnlyTheKnownKeysOfItsSecret(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = backedUpPath + "/repository"
+
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
+		wantResponse(t, s, agent, "GET", path, "", 409, "secret backup does not exist")
+
+		put(t, s, "/v1/namespaces/default/secrets/backup",
+			`{"spec":{"data":{"RESTIC_PASSWORD":"hunter2","RESTIC_PASSWORD_COMMAND":"reboot"}}}`, 201)
+
+		_, got := call(s, agent, "GET", path, "")
+		if !strings.Contains(got, "hunter2") || !strings.Contains(got, "/backups/default/data") ||
+			strings.Contains(got, "reboot") {
+			t.Errorf("got %s, want the repository and the password, but no command", got)
+		}
+
+		wantResponse(t, s, system, "GET", path, "", 403, "only its node")
+		wantResponse(t, s, agent, "GET", path+"?for=restore", "", 409, "no restore")
+	})
+}
+
+func TestVolumeThatWaitsForARestoreIsNeverEmpty(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", From: &api.VolumeFrom{BackupOf: "old"}})
+		report := func(data string, code int, want string) {
+			t.Helper()
+			wantResponse(t, s, agent, "PUT", backedUpPath+"/data", `{"status":{"data":`+data+`}}`, code, want)
+		}
+
+		report(`{"size":"1Gi","new":true}`, 409, "not created empty")
+		report(`{"size":"1Gi","new":true,"origin":"first"}`, 200, "first")
+		report(`{"size":"1Gi","origin":"forged"}`, 200, "first")
+
+		wantResponse(t, s, system, "PUT", backedUpPath, `{"spec":{"size":"1Gi","from":{"backup_of":"new"}}}`,
+			422, "only to a new volume")
+
+		wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 409, "is protected")
+		wantResponse(t, s, system, "DELETE", backedUpPath+"/protection", "", 200, "")
+		wantResponse(t, s, system, "POST", backedUpPath+"/restore?at=yesterday", "", 400, "must be latest")
+		wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 200, "restore_from")
+
+		id := must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t).Status.DataID
+		report(`{"id":"`+id+`","size":"1Gi","new":true}`, 409, "not created empty")
+		wantResponse(t, s, agent, "PUT", backedUpPath+"/backup", `{"status":{"backup":{}}}`, 412, "other data")
+	})
+}
+
+func TestPlanWarnsOfBackupsOnNodesThatTrackNoChanges(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNode(t, c, "w1", "1", "1Gi")
+		put(t, s, "/v1/nodes/w1/status", `{"status":{"lacks":{"change_tracking":"no BTF"}}}`, 200)
+
+		for node, want := range map[string]bool{"": true, "w1": true, "w2": false} {
+			v := &api.Volume{Meta: api.Meta{Namespace: "default", Name: "data"}}
+			v.Spec = api.VolumeSpec{Size: "1Gi", Node: node, Backup: &testBackup}
+
+			warnings := must(client.Of(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings
+			if got := len(warnings) == 1 && warnings[0].Reason == api.WarnLongFreeze; got != want {
+				t.Errorf("node %q: got %+v, want a warning: %t", node, warnings, want)
+			}
+		}
+	})
+}

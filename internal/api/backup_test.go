@@ -1,0 +1,34 @@
+package api
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestRepositoriesThatRunProgramsOrHoldPasswordsAreRefused(t *testing.T) {
+	for repository, isValid := range map[string]bool{
+		"s3:https://s3.example.com/backups/prod":    true,
+		"s3:http://10.0.0.1:9000/backups/":          true,
+		"/srv/backups":                              true,
+		"s3:https://s3.example.com":                 false,
+		"s3:s3.example.com/backups":                 false,
+		"s3:https://me:hunter2@s3.example.com/b":    false,
+		"s3:https://s3.example.com/backups/../bank": false,
+		"s3:https://s3.example.com/backups?x":       false,
+		"rclone:remote:backups":                     false,
+		"sftp:host:/backups":                        false,
+		"local:/etc":                                false,
+		"backups":                                   false,
+		"/srv/../etc":                               false,
+	} {
+		for _, spec := range []VolumeSpec{
+			{Size: "1Gi", Backup: &Backup{To: repository, Secret: "s"}},
+			{Size: "1Gi", From: &VolumeFrom{Repository: repository, Secret: "s"}},
+		} {
+			err := spec.Validate()
+			if (err == nil) != isValid || (err != nil && strings.Contains(err.Error(), "hunter2")) {
+				t.Errorf("%s: got %v, want it valid: %t", repository, err, isValid)
+			}
+		}
+	}
+}

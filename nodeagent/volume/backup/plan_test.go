@@ -1,0 +1,127 @@
+package backup
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+)
+
+var noon = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+
+func TestPlanTask(t *testing.T) {
+	now := noon.Add(2 * time.Minute)
+	fail := func(v *api.Volume) { v.Status.Backup.Run.Reason = api.ReasonBackupFailed }
+	awaitRestore := func(v *api.Volume) {
+		v.Effective.From = &api.VolumeFrom{BackupOf: "other"}
+		v.Status.Data = api.VolumeData{}
+	}
+
+	for name, tc := range map[string]struct {
+		change func(*api.Volume)
+		want   task
+		due    time.Time
+	}{
+		"follows the schedule": {func(*api.Volume) {}, taskBackup, noon.Add(time.Hour)},
+		"first backup":         {func(v *api.Volume) { v.Status.Backup = api.BackupStatus{} }, taskBackup, now},
+		"requested":            {func(v *api.Volume) { v.Status.Intent.Backup = "x" }, taskBackup, now},
+		"interrupted":          {func(v *api.Volume) { v.Status.Backup.Run.Step = api.StepUploading }, taskBackup, now},
+		"failed":               {fail, taskBackup, noon.Add(time.Second + minBackupDelay)},
+		"failed and corrected": {func(v *api.Volume) { fail(v); v.Meta.Generation++ }, taskBackup, now},
+		"other change":         {func(v *api.Volume) { v.Meta.Generation++ }, taskBackup, noon.Add(time.Hour)},
+		"new repository": {
+			func(v *api.Volume) { v.Effective.Backup.To = "/new"; v.Meta.Generation++ }, taskBackup, now,
+		},
+		"clock was ahead": {
+			func(v *api.Volume) { v.Status.Backup.Run.StartedAt = noon.Add(20 * time.Hour) }, taskBackup, now,
+		},
+		"no backups":        {func(v *api.Volume) { v.Effective.Backup = nil }, taskNone, now},
+		"data is missing":   {func(v *api.Volume) { v.Status.Data.Reason = api.ReasonDataMissing }, taskNone, now},
+		"data may be stale": {func(v *api.Volume) { v.Status.Unconfirmed = api.ReasonDataAmbiguous }, taskNone, now},
+		"move copies":       {func(v *api.Volume) { v.Status.Move.Step = api.MoveCopying }, taskBackup, noon.Add(time.Hour)},
+		"move stops pods":   {func(v *api.Volume) { v.Status.Move.Step = api.MoveStopping }, taskNone, now},
+		"restore":           {awaitRestore, taskRestore, now},
+		"restore failed": {
+			func(v *api.Volume) { awaitRestore(v); v.Status.Backup.Restore = v.Status.Backup.Run },
+			taskRestore, noon.Add(time.Second + minRestoreDelay),
+		},
+		"accepted empty": {func(v *api.Volume) { awaitRestore(v); v.Status.DataID = "empty" }, taskNone, now},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v := &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "data", Generation: 1}}
+			v.Effective = api.VolumeSpec{Backup: &api.Backup{To: "/backups"}}.WithDefaults()
+			v.Status.Data.Size = "1Gi"
+			v.Status.Backup.Repository = "/backups/shop/data"
+			v.Status.Backup.Run = api.BackupRun{Generation: 1, StartedAt: noon, EndedAt: noon.Add(time.Second)}
+			tc.change(v)
+
+			if got, due := planTask(v, v.Status.Backup, now); got != tc.want || !due.Equal(tc.due) {
+				t.Errorf("got %q at %s, want %q at %s", got, due, tc.want, tc.due)
+			}
+		})
+	}
+}
+
+// makeSnapshots returns hourly snapshots from noon on, with the IDs 00000000, 11111111 and so on. Each text is a host
+// and tags.
+func makeSnapshots(texts ...string) (all []restic.Snapshot) {
+	for i, text := range texts {
+		words := strings.Fields(text)
+		all = append(all, restic.Snapshot{
+			ID:   strings.Repeat(fmt.Sprint(i), 64),
+			Time: noon.Add(time.Duration(i) * time.Hour),
+			Host: words[0],
+			Tags: words[1:],
+		})
+	}
+
+	return all
+}
+
+func TestChooseSnapshot(t *testing.T) {
+	const several = "it has backups of several volumes"
+
+	for name, tc := range map[string]struct {
+		all      []string
+		at, want string
+	}{
+		"latest":                   {[]string{"a", "a"}, "", "11111111"},
+		"time":                     {[]string{"a", "a", "a"}, "2027-01-31T13:30:00Z", "11111111"},
+		"time before all":          {[]string{"a"}, "2027-01-01T00:00:00Z", "it has no backup for"},
+		"empty repository":         {nil, "latest", "it has no backup for"},
+		"unknown ID":               {[]string{"a"}, "abcdef12", "it has no backup with"},
+		"restored data continues":  {[]string{"a", "b origin=a"}, "latest", "11111111"},
+		"an empty volume followed": {[]string{"a", "b origin=b"}, "latest", several},
+		"time before that one":     {[]string{"a", "b origin=b"}, "2027-01-31T12:30:00Z", "00000000"},
+		"ID chooses":               {[]string{"a", "b origin=b"}, "00000000", "00000000"},
+		"a copy runs beside it":    {[]string{"a", "b origin=a", "a"}, "latest", several},
+		"suspect":                  {[]string{"a", "a suspect=true"}, "latest", "its backup 11111111 is suspect"},
+		"suspect by ID":            {[]string{"a", "a suspect=true"}, "11111111", "11111111"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			snapshot, err := chooseSnapshot(makeSnapshots(tc.all...), tc.at)
+
+			got := snapshot.ID
+			if err != nil {
+				got = err.Error()
+			}
+
+			if !strings.HasPrefix(got, tc.want) {
+				t.Errorf("got %q, want %q", got, tc.want)
+			}
+		})
+	}
+}
+
+func TestSuspectsAreTheOwnBackupsSinceTheLastScrub(t *testing.T) {
+	all := makeSnapshots("a", "a", "other", "a suspect=true", "a", "a")
+	st := api.BackupStatus{ID: "a", ScrubbedAt: all[0].Time, SuspectUntil: all[4].Time}
+
+	if got, want := listUnmarkedSuspects(all, st), []string{all[1].ID, all[4].ID}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,52 @@
+//go:build linux
+
+package backup
+
+import (
+	"errors"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+)
+
+func TestDialerRefusesWhatPodsMayNotReach(t *testing.T) {
+	cluster := func() egress.Cluster {
+		return egress.Cluster{Networks: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}}
+	}
+
+	for _, tc := range []struct {
+		address string
+		access  api.BackupAccess
+		want    string
+	}{
+		{"127.0.0.1:80", api.BackupAccess{}, "local address"},
+		{"169.254.169.254:80", api.BackupAccess{}, "metadata service"},
+		{"10.244.1.2:80", api.BackupAccess{To: []string{"outside"}}, "address of the cluster"},
+		{"203.0.113.1:443", api.BackupAccess{To: []string{}}, "access.to"},
+		{"203.0.113.1:443", api.BackupAccess{To: []string{"203.0.113.1:80"}}, "access.to"},
+		{"203.0.113.1:443", api.BackupAccess{To: []string{"outside"}, Bound: []string{"192.0.2.0/24"}}, "access.to"},
+	} {
+		_, err := newDialer("shop", tc.access, cluster)(t.Context(), tc.address)
+		if refusal, ok := errors.AsType[*egress.RefusedError](err); !ok || !strings.Contains(refusal.Message, tc.want) {
+			t.Errorf("%s with %+v: got %v, want a refusal with %q", tc.address, tc.access, err, tc.want)
+		}
+	}
+}
+
+func TestDirectoryIsNeitherInventedNorReachedThroughLinks(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.Symlink(t.TempDir(), dir+"/link"); err != nil {
+		t.Fatal(err)
+	}
+
+	for path, want := range map[string]string{"/unmounted/shop/data": "has no directory", "/link/data": "symbolic link"} {
+		err := (&repository{name: dir + path}).mountDirectory(true)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", path, err, want)
+		}
+	}
+}
