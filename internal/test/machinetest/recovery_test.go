@@ -245,7 +245,7 @@ func TestPostgresModuleBackups(t *testing.T) {
 
 	c.writeSQL(t, "CREATE TABLE kept AS SELECT 'one' AS word")
 	c.must(t, "volume", "backup", "db-data-0")
-	c.must(t, "volume", "restore-test", "db-data-0")
+	c.must(t, "volume", "test-restore", "db-data-0")
 
 	m.write(t, original+formatModule("copy", `from = { backup_of = "db-data-0" }`))
 	m.must(t, "init", "-input=false", "-no-color")
@@ -261,7 +261,7 @@ func TestPostgresModuleBackups(t *testing.T) {
 	c.must(t, "exec", "app/db", "--", "bash", "-c", "printf '%064d' 1 1<>$PGDATA/"+file)
 	c.must(t, "volume", "backup", "db-data-0")
 
-	out := c.try("volume", "restore-test", "db-data-0")
+	out := c.try("volume", "test-restore", "db-data-0")
 	for _, v := range get(t, c, api.Volumes) {
 		if v.Meta.Name == "db-data-0" && !v.Status.RestoreTest.Failed {
 			t.Errorf("the test of a damaged table has not failed:\n%s", out)
