@@ -26,8 +26,11 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		return nil, err
 	}
 
+	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
 	from := api.FindPendingRestore(v)
-	if from == nil && v.Effective.Backup.IsEnabled() {
+	isOutdated := from == nil || v.Status.Unconfirmed == api.ReasonDataAmbiguous
+
+	if isOutdated && v.Effective.Backup.IsEnabled() {
 		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
 	}
 

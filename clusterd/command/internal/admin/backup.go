@@ -248,20 +248,35 @@ func (c commands) testRestore(ctx context.Context, cl *client.Client, args []str
 func (c commands) newRestoreCommand() *cobra.Command {
 	var request api.RestoreRequest
 	var to string
+	var allLost bool
 
 	cmd := &cobra.Command{
-		Use:   "restore <volume>",
+		Use:   "restore <volume> | --lost",
 		Short: "Restore a backup of a volume, in its place or into a new one",
 		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
 replaced, and wait for the restore. Data that it has is kept as an unknown volume, and
 a protected volume that works needs clusterd unprotect first.
 
-With --to, the volume stays as it is, and a new one gets the backup.`,
+With --to, the volume stays as it is, and a new one gets the backup.
+
+With --lost, each lost volume in any namespace gets its newest backup, unless a node may
+still have its data. Use that after the restore of a snapshot on new machines.`,
 		Example: `  clusterd volume restore data-0
-  clusterd volume restore data-0 --at 2027-01-31T12:00:00Z --to yesterday`,
-		Args:              cobra.ExactArgs(1),
+  clusterd volume restore data-0 --at 2027-01-31T12:00:00Z --to yesterday
+  clusterd volume restore --lost`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if allLost {
+				return cobra.ExactArgs(0)(cmd, args)
+			}
+
+			return cobra.ExactArgs(1)(cmd, args)
+		},
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			if allLost {
+				return c.restoreLostVolumes(ctx, cl)
+			}
+
 			v, err := c.startRestore(ctx, cl, args, request, to)
 			if err != nil {
 				return err
@@ -274,6 +289,11 @@ With --to, the volume stays as it is, and a new one gets the backup.`,
 	cmd.Flags().StringVar(&request.At, "at", "", "ID of the backup, or a time up to which the last one is taken")
 	cmd.Flags().StringVar(&request.Node, "node", "", "node that gets the data (default: that of the volume)")
 	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
+	cmd.Flags().BoolVar(&allLost, "lost", false, "restore all lost volumes of the cluster")
+
+	for _, other := range []string{"at", "node", "to"} {
+		cmd.MarkFlagsMutuallyExclusive("lost", other)
+	}
 
 	return cmd
 }
