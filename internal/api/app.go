@@ -93,6 +93,10 @@ func (s AppSpec) Validate() error {
 	errs.Add("", s.validateParts())
 	errs.Add("access", s.Access.validate(s.HostNetwork))
 
+	if s.Driver.ServesNode() && !Deref(s.PerNode) {
+		errs.Addf("driver.role", "mounts volumes on each node: set per_node = true, or role = \"controller\"")
+	}
+
 	if s.Stateful != nil {
 		errs.Add("stateful", s.Stateful.validate())
 	} else {

@@ -244,6 +244,10 @@ func (f *VolumeFrom) Validate() error {
 
 // ChooseBackup returns the effective backup of a volume with this spec in a namespace, or nil.
 func (s VolumeSpec) ChooseBackup(namespace NamespaceSpec) *Backup {
+	if s.Driver != nil {
+		return nil
+	}
+
 	return cmp.Or(s.Backup, namespace.Backup).withDefaults()
 }
 
@@ -257,9 +261,9 @@ func (s VolumeSpec) DiskBytes() int64 {
 	return s.Size.Bytes()
 }
 
-// SecretNames returns the secrets that backups and the restore of the volume use. Call it on an effective spec.
+// SecretNames returns the secrets for the volume's backups, restore and driver. Call it on an effective spec.
 func (s VolumeSpec) SecretNames() (names []string) {
-	for _, name := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret} {
+	for _, name := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret, Deref(s.Driver).Secret} {
 		if name != "" {
 			names = append(names, name)
 		}

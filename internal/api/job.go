@@ -88,6 +88,10 @@ func (s JobSpec) Validate() error {
 	errs.Add("", s.validateParts())
 	errs.Add("access", s.Access.validate(s.HostNetwork))
 
+	if s.Driver != nil {
+		errs.Addf("driver", "is only for apps, because volumes need their driver at any time")
+	}
+
 	for _, at := range sortedKeys(s.Mounts) {
 		if s.Mounts[at].Size != "" {
 			errs.Addf(FieldPath("mounts", at)+".size",

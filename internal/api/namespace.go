@@ -97,6 +97,9 @@ type Powers struct {
 	Sysctls      []string `json:"sysctls,omitempty" doc:"Kernel parameters that pods may set in addition to the safe ones, such as net.core.somaxconn or net.ipv4.*."`
 	NodePorts    *bool    `json:"node_ports,omitempty" doc:"Services may have node ports. Default: true."`
 
+	Drivers        []string `json:"drivers,omitempty" doc:"Names of the CSI drivers that apps may provide. A driver gets the data and credentials of the volumes of all namespaces that use it."`
+	DriverSettings []string `json:"driver_settings,omitempty" doc:"Names of the CSI drivers for which volumes may set parameters, mount_flags and handle. With these, a volume can reach all data that the driver reaches."`
+
 	Root                       *bool `json:"root,omitempty" doc:"Containers may run as root. Otherwise their image or security.user must name another user, and they cannot gain privileges. Default: true."`
 	HostUsers                  *bool `json:"host_users,omitempty" doc:"Pods may set host_users. Default: false."`
 	NodesWithoutUserNamespaces *bool `json:"nodes_without_user_namespaces,omitempty" doc:"Pods may run on nodes that do not support user namespaces, where root in a pod is root on the node. Default: true."`
@@ -176,6 +179,8 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("powers.access", p.Access.validate(nil))
 		errs.Add("powers.max_priority", checkRange(p.MaxPriority, 0, 100))
 		errs.Add("powers.tolerate", checkEach(p.Tolerate, checkToleration))
+		errs.Add("powers.drivers", checkEach(p.Drivers, CheckName))
+		errs.Add("powers.driver_settings", checkEach(p.DriverSettings, CheckName))
 		errs.Add("powers.max_pids", checkRange(p.MaxPIDs, 1, maxPIDs))
 	}
 

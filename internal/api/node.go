@@ -152,7 +152,8 @@ type NodeStatus struct {
 	Runtime NodeRuntime         `json:"runtime,omitzero" doc:"Container runtime of the node."`
 	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, exit_codes, change_tracking. It gets no pods that need one of them."`
 
-	Volumes NodeVolumes `json:"volumes,omitzero" doc:"Free space on its disk, and data there that belongs to no volume of the cluster."`
+	Volumes NodeVolumes  `json:"volumes,omitzero" doc:"Free space on its disk, and data there that belongs to no volume of the cluster."`
+	Drivers []NodeDriver `json:"drivers,omitempty" doc:"CSI drivers that can mount volumes on the node."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }

@@ -61,6 +61,7 @@ const (
 	WarnLongFreeze    WarningReason = "long_freeze"    // a node would freeze a volume while it compares all of it
 	WarnNodesSkipped  WarningReason = "nodes_skipped"  // nodes without a capability get no pod of a per_node app
 	WarnNoRoute       WarningReason = "no_route"       // no route leads to an app that scales by requests
+	WarnDriverUpdate  WarningReason = "driver_update"  // the mounts of a driver may end with its pods
 )
 
 // Change is the difference of one field. From is empty for an added field, and To for a

@@ -20,9 +20,10 @@ var Pods = &Kind[*Pod]{
 	Parts:   []string{"move"},
 	Doc:     "One instance of an app or job: containers that share a network on one node.",
 	Indexes: map[string]func(*Pod) string{
-		"node": func(p *Pod) string { return p.Spec.Node },
-		"app":  func(p *Pod) string { return p.Spec.App },
-		"job":  func(p *Pod) string { return p.Spec.Job },
+		"node":   func(p *Pod) string { return p.Spec.Node },
+		"app":    func(p *Pod) string { return p.Spec.App },
+		"job":    func(p *Pod) string { return p.Spec.Job },
+		"driver": func(p *Pod) string { return Deref(p.Spec.Driver).Name },
 	},
 	Columns: []Column[*Pod]{
 		{Name: "READY", Of: readyColumn},
@@ -57,6 +58,7 @@ type PodSpec struct {
 	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
 
 	VolumeIDs     map[string]string `json:"volume_ids,omitempty" doc:"IDs of the data of the pod's volumes, by name. They are set together with the node, and the pod never gets other data."`
+	VolumeDrivers map[string]string `json:"volume_drivers,omitempty" doc:"Drivers of those of the pod's volumes that have one, by name. They are set together with the node."`
 	SharedVolumes []string          `json:"shared_volumes,omitempty" doc:"Volumes of the pod that allowed several writers when it got its node. Their directories have no default owner."`
 
 	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`

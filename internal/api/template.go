@@ -28,6 +28,7 @@ type PodTemplate struct {
 	Pull        string               `json:"pull,omitempty" doc:"When a node pulls an image. if_absent: if it does not have the image. always: before each start of a container. never: it uses only images that it already has." enum:"if_absent,always,never" default:"if_absent"`
 	PullAuth    string               `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the registry of the images. It needs the keys username and password. If it also has the key registry, such as registry.example.com, only images of this registry get them."`
 	Identities  map[string]Identity  `json:"identities,omitempty" doc:"Signed tokens (JWT) with which the pods prove to clouds, Vault or the API to which app or job they belong, by name. All containers have each one in the file /run/clusterd/identity/<name>, which is renewed."`
+	Driver      *Driver              `json:"driver,omitempty" doc:"Only for apps: the main container is a CSI driver, which provides volumes."`
 }
 
 // Init is a container that runs to completion before the other containers of a pod start.
@@ -81,6 +82,7 @@ func (t PodTemplate) validateParts() error {
 	errs.Add("", t.validateVersions())
 	errs.Add("sysctls", t.validateSysctls())
 	errs.Add("", t.validateIdentities())
+	errs.Add("driver", t.validateDriver())
 
 	if t.Placement != nil {
 		errs.Add("placement", t.Placement.validate())
@@ -166,6 +168,7 @@ func (t PodTemplate) withDefaults() PodTemplate {
 	t.Placement = t.Placement.withDefaults()
 	t.Restart = t.Restart.withDefaults()
 	t.Stop = t.Stop.withDefaults()
+	t.Driver = t.Driver.withDefaults()
 	t.Pull = cmp.Or(t.Pull, PullIfAbsent)
 
 	return t

@@ -17,19 +17,20 @@ var Volumes = &Kind[*Volume]{
 	Scope:   Namespaced,
 	TwoStep: true,
 	Parts:   []string{"data", "backup", "restore_test", "intent", "copy", "consent"},
-	Doc:     "Persistent storage: a filesystem of a fixed size on the disk of one node.",
+	Doc:     "Persistent storage: a filesystem of a fixed size on the disk of one node, or from a CSI driver.",
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
 
 		"source": func(v *Volume) string { return v.Status.Move.ActiveSource() },
 	},
 	Columns: []Column[*Volume]{
-		{Name: "SIZE", Of: func(v *Volume) string { return dash(string(cmp.Or(v.Status.Data.Size, v.Spec.Size))) }},
+		{Name: "SIZE", Of: func(v *Volume) string { return dash(string(VolumeSize(v))) }},
 		{Name: "PHASE", Of: volumePhaseColumn},
-		{Name: "NODE", Of: func(v *Volume) string { return dash(v.Status.Node) }},
+		{Name: "NODE", Of: func(v *Volume) string { return dash(VolumeNodes(v)) }},
 		{Name: "USED BY", Of: func(v *Volume) string { return dash(strings.Join(v.Status.UsedBy, ",")) }},
 		{Name: "BACKUP", Of: func(v *Volume) string { return dash(DescribeLastBackup(v)) }},
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
+		{Name: "DRIVER", Wide: true, Of: func(v *Volume) string { return dash(Deref(v.Spec.Driver).Name) }},
 		{Name: "FULL", Wide: true, Of: volumeUsageColumn},
 		{
 			Name: "MESSAGE",
@@ -46,8 +47,10 @@ type Volume = Declared[VolumeSpec, VolumeStatus]
 type VolumeSpec struct {
 	Size               Memory `json:"size" doc:"Size of the filesystem, such as 10Gi, at least 16Mi. It can be increased while the volume is in use, but not decreased."`
 	Node               string `json:"node,omitempty" doc:"Node whose disk has the data. Defaults to the node of the first pod that mounts the volume. A change moves the volume while its pods run, and then restarts them there. A drain moves only volumes without this attribute."`
-	Writers            string `json:"writers,omitempty" doc:"Who may write at the same time. pod: one pod, which protects databases. node: any number of pods, which all run on the node of the volume." enum:"pod,node" default:"pod"`
+	Writers            string `json:"writers,omitempty" doc:"Who may write at the same time. pod: one pod, which protects databases. node: any number of pods, which all run on the node of the volume. cluster: pods on any nodes, which needs a driver for shared files." enum:"pod,node,cluster" default:"pod"`
 	DeletionProtection *bool  `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the volume." default:"true"`
+
+	Driver *VolumeDriver `json:"driver,omitempty" doc:"CSI driver that provides the volume, instead of the disk of a node. It cannot be added or removed later."`
 
 	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a second copy on the node's disk, so its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
 	BeforeCopy []string    `json:"before_copy,omitempty" doc:"Command that runs in the writing container before a backup or a move takes its final state, such as a checkpoint of a database. It is skipped while no pod that writes is ready. If it fails, so does the backup."`
@@ -75,9 +78,10 @@ func (s VolumeSpec) Validate() error {
 		errs.Add("node", CheckName(s.Node))
 	}
 
+	errs.Add("", s.validateDriver())
 	errs.Add("backup", s.Backup.validate())
 	errs.Add("from", s.From.Validate())
-	errs.Add("writers", checkOneOf(s.Writers, WritersPod, WritersNode))
+	errs.Add("writers", checkOneOf(s.Writers, WritersPod, WritersNode, WritersCluster))
 
 	return errs.Err()
 }
@@ -106,7 +110,7 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned or restore_test_failed."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error or still_attached."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
@@ -117,6 +121,8 @@ type VolumeStatus struct {
 	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
 	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes have."`
 	Unconfirmed  Reason `json:"unconfirmed,omitempty" doc:"Why no pod starts on the data after a restore, which may have undone a user's choice of other data. nodes_unreported ends when all nodes have reported. data_ambiguous ends when a user chooses."`
+
+	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
 
 	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`
@@ -163,6 +169,16 @@ func VolumeSizeProblem(v *Volume) string {
 	return fmt.Sprintf("has size %s instead of %s: %s", data.Size, v.Effective.Size, data.Message)
 }
 
+// VolumeSize returns the current size of a volume, or the declared one before it exists.
+func VolumeSize(v *Volume) Memory {
+	return cmp.Or(v.Status.Data.Size, v.Status.Driver.Size, v.Spec.Size)
+}
+
+// VolumeNodes returns the node that has the data of a volume, or those to which its driver has attached it.
+func VolumeNodes(v *Volume) string {
+	return cmp.Or(v.Status.Node, strings.Join(v.Status.Driver.Nodes(), ","))
+}
+
 func volumePhaseColumn(v *Volume) string {
 	if v.Meta.IsDeleting() {
 		return "deleting"
@@ -173,7 +189,7 @@ func volumePhaseColumn(v *Volume) string {
 	}
 
 	phase := string(cmp.Or(v.Status.Phase, VolumePending))
-	if v.Status.IsHeld() || v.Status.HasWarning() || v.Status.Reason == ReasonRestoring {
+	if v.Status.IsHeld() || v.Status.HasWarning() || v.Status.HasDriverProblem() || v.Status.Reason == ReasonRestoring {
 		phase += " (" + string(v.Status.Reason) + ")"
 	}
 

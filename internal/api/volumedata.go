@@ -92,6 +92,10 @@ func FindVolumeTwins(v *Volume, nodes []*Node) (twins []VolumeTwin) {
 // its data, or may start on an empty volume because it has never had any. The message follows the name
 // of the volume.
 func FindVolumeHold(v *Volume, nodes []*Node) *Cause {
+	if v.Effective.Driver != nil {
+		return nil // its data is on no node
+	}
+
 	st := v.Status
 	isMissing := st.Data.Reason == ReasonDataMissing
 	isSettled := st.Data.HasExisted() || st.AcceptsEmpty
