@@ -3,8 +3,11 @@
 package machinetest
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // sharing has two apps with different users that write to one volume. The replicas of site have one of its
@@ -51,8 +54,19 @@ func testSharedVolume(t *testing.T, c *cluster) {
 	m.mustBeEmpty(t)
 
 	asAdmin := func(script string) []string { return []string{"exec", "app/admin", "--", "sh", "-c", script} }
+	waitForFiles := func(want, files string) {
+		t.Helper()
 
-	c.waitForOutput(t, "admin\nsite\nsite\n", asAdmin("cat /files/note /files/site/conf/log")...)
+		testkit.EventuallyNoError(t, "admin reads "+files, func() error {
+			if got := c.try(asAdmin("cd /files && cat " + files)...); got != want {
+				return fmt.Errorf("got %q, want %q", got, want)
+			}
+
+			return nil
+		})
+	}
+
+	waitForFiles("admin\nsite\nsite\n", "note site/conf/log")
 
 	if got := strings.TrimSpace(c.must(t, asAdmin("stat -c '%a %u' /files")...)); got != "777 0" {
 		t.Errorf("the volume has the mode and owner %s, want 777 0, whoever starts first", got)
@@ -63,7 +77,7 @@ func testSharedVolume(t *testing.T, c *cluster) {
 	c.waitForOutput(t, "is a symbolic link or a file in volume files", "events", "app/site")
 
 	c.must(t, asAdmin("rm /files/site && mv /files/kept /files/site")...)
-	c.waitForOutput(t, "site\nsite\nsite\n", asAdmin("cat /files/site/conf/log")...)
+	waitForFiles("site\nsite\nsite\n", "site/conf/log")
 
 	// Without the record of the copy, the empty directory would get the files of the image again.
 	c.must(t, "exec", "app/site", "--", "sh", "-c", "rm -r /etc/nginx/*")
@@ -76,7 +90,7 @@ func testSharedVolume(t *testing.T, c *cluster) {
 
 	m.write(t, strings.Replace(sharing, "# node", `node = "`+target+`"`, 1))
 	m.apply(t)
-	c.waitForOutput(t, "kept\nempty\nempty\n", asAdmin("cat /files/kept /files/site/conf/log")...)
+	waitForFiles("kept\nempty\nempty\n", "kept site/conf/log")
 
 	for _, p := range append(c.pods(t, "site"), c.pods(t, "admin")...) {
 		if p.Spec.Node != target && !p.Status.Phase.HasEnded() {
