@@ -116,7 +116,12 @@ bench: build images installed ## Run the benchmarks of API, scheduler, plans, po
 	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
 	go test -run '^$$' -bench 'PodStart/at-once=50' -benchtime 3x -timeout 10m $(ASROOT) ./nodeagent/runtime/containerd
 	go test -run '^$$' -bench Wake -benchtime 9x -timeout 10m $(ASROOT) ./internal/test/machinetest
-	@$(MAKE) --no-print-directory bench-edge
+	@$(MAKE) --no-print-directory bench-edge bench-storage
+
+.PHONY: bench-storage
+bench-storage: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+bench-storage: deps build images-test ## Measure tracking, a move and backups of 2 GiB of PostgreSQL under pgbench, beside cp
+	go test -run '^$$' -bench Storage -benchtime 1x -timeout 30m $(ASROOT) ./internal/test/machinetest
 
 .PHONY: bench-edge
 bench-edge: ## Compare the edge with haproxy, nginx and Caddy, and measure its memory
@@ -146,6 +151,7 @@ soak: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
 soak: build images-test installed $(OAUTH2) .cache/bind ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
 	@go run ./examples/images -out $(IMAGES) wsgi
 	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestHTTP3Failover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestRecoverWholeCluster$$|TestPostgresModuleBackups$$|TestMovesUnderKills$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestBackups$$|TestOAuth2Proxy$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
+	CLUSTERD_SOAK=1 go test -count 1 -timeout 0 -v -run TestShadowUnderWrites $(ASROOT) ./nodeagent/volume
 	@$(MAKE) --no-print-directory soak-containerd
 	@$(MAKE) --no-print-directory soak-containerd SUITE=trixie
 

@@ -45,8 +45,31 @@ func (s *Store) TrackingProblem() string {
 		return fmt.Sprintf("%d copies in a row failed their checks; a restart of the agent tries again", maxFaults)
 	}
 
-	return ""
+	problem, _ := s.trackerProblem.Load().(string)
+
+	return problem
 }
+
+// startTracker returns nil if the writes to a device cannot be tracked.
+func (s *Store) startTracker(device changes.Device, track trackFunc) *changes.Tracker {
+	if changes.CheckSupport() != nil || s.faults.Load() >= maxFaults {
+		return nil
+	}
+
+	tracker, err := track(device)
+	if err != nil {
+		s.log.Warn("writes to a volume are not tracked; its copy compares everything", "device", device, "error", err)
+		s.trackerProblem.Store(err.Error())
+
+		return nil
+	}
+
+	s.trackerProblem.Store("")
+
+	return tracker
+}
+
+type trackFunc func(changes.Device) (*changes.Tracker, error)
 
 // countFault records the result of the last round of a tracked copy.
 func (s *Store) countFault(uid string, err error) {
@@ -86,7 +109,7 @@ func (s *Store) OpenCopy(uid string, target blockcopy.Target) (*Copy, error) {
 }
 
 // openSource returns a Copy that has no Copier yet.
-func (s *Store) openSource(uid string, track func(changes.Device) (*changes.Tracker, error)) (*Copy, error) {
+func (s *Store) openSource(uid string, track trackFunc) (*Copy, error) {
 	if err := checkUID(uid); err != nil {
 		return nil, err
 	}
@@ -97,14 +120,7 @@ func (s *Store) openSource(uid string, track func(changes.Device) (*changes.Trac
 		return nil, err
 	}
 
-	if s.TrackingProblem() != "" {
-		return c, nil
-	}
-
-	var err error
-	if c.source.Tracker, err = track(c.source.Device); err != nil {
-		s.log.Warn("writes to a volume are not tracked; its copy compares everything", "uid", uid, "error", err)
-	}
+	c.source.Tracker = s.startTracker(c.source.Device, track)
 
 	return c, nil
 }

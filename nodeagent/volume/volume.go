@@ -62,9 +62,10 @@ type Store struct {
 	// fills has a channel with capacity 1 for each volume, by UID, which admits one Fill at a time.
 	fills sync.Map
 
-	copies     sync.Map     // a *copyState for each volume, by UID
-	faults     atomic.Int32 // copies in a row that failed their checks
-	trackersMu sync.Mutex   // for mounting the file system of trackers
+	copies         sync.Map     // a *copyState for each volume, by UID
+	faults         atomic.Int32 // copies in a row that failed their checks
+	trackerProblem atomic.Value // why the last tracker did not start, as a string
+	trackersMu     sync.Mutex   // for mounting the file system of trackers
 }
 
 // Open creates the directories and adopts existing mounts.

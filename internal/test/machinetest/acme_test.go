@@ -73,7 +73,7 @@ func (s *shop) testACME(t *testing.T) {
 }
 
 // findOwnAddress returns the address at which a node and its pods reach the test.
-func findOwnAddress(t *testing.T, node string) string {
+func findOwnAddress(t testing.TB, node string) string {
 	conn, err := net.Dial("udp", net.JoinHostPort(node, "80")) // sends nothing
 	if err != nil {
 		t.Fatal(err)

@@ -33,6 +33,8 @@ var steps = []struct {
 	{"containers", (*suite).testContainers},
 	{"user namespaces", (*suite).testUserNamespaces},
 	{"host mounts", (*suite).testHostMounts},
+	{"tracking", (*suite).testTracking},
+	{"storage", (*suite).testStorage},
 	{"tunnels", (*suite).testTunnels},
 	{"closed network", (*suite).testClosedNetwork},
 	{"neighbours", (*suite).testNeighbours},

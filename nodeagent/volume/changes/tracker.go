@@ -74,15 +74,35 @@ type Tracker struct {
 	regions []byte
 }
 
-// CheckSupport returns an error if this process cannot track writes.
+// CheckSupport returns an error if this process certainly cannot track writes. It does not load the program,
+// which takes half a second.
 var CheckSupport = sync.OnceValue(func() error {
-	t, err := start("", 0, identity{}) // no device has the number 0
-	if err == nil {
-		t.Close()
+	if _, err := os.Stat("/sys/kernel/btf/vmlinux"); err != nil {
+		return fmt.Errorf("needs a kernel with BTF: %w", err)
 	}
 
-	return err
+	marks, err := createMarks(layout{})
+	if err != nil {
+		return fmt.Errorf("needs eBPF: %w", err)
+	}
+
+	return marks.Close()
 })
+
+func createMarks(l layout) (*ebpf.Map, error) {
+	if l.size() > math.MaxInt32 {
+		return nil, errors.New("the device is too large")
+	}
+
+	return ebpf.NewMap(&ebpf.MapSpec{
+		Name:       "volume_changes",
+		Type:       ebpf.Array,
+		KeySize:    4,
+		ValueSize:  uint32(l.size()),
+		MaxEntries: 1,
+		Flags:      unix.BPF_F_MMAPABLE,
+	})
+}
 
 // Start tracks the writes to a device until Close. Call Reset before the first Take.
 func Start(device Device) (*Tracker, error) {
@@ -96,23 +116,9 @@ func Start(device Device) (*Tracker, error) {
 		return nil, err
 	}
 
-	return start(device, st.Rdev, id)
-}
-
-func start(device Device, number uint64, id identity) (*Tracker, error) {
 	l := computeLayout(id)
-	if l.size() > math.MaxInt32 {
-		return nil, fmt.Errorf("%s is too large to be tracked", device)
-	}
 
-	marks, err := ebpf.NewMap(&ebpf.MapSpec{
-		Name:       "volume_changes",
-		Type:       ebpf.Array,
-		KeySize:    4,
-		ValueSize:  uint32(l.size()),
-		MaxEntries: 1,
-		Flags:      unix.BPF_F_MMAPABLE,
-	})
+	marks, err := createMarks(l)
 	if err != nil {
 		return nil, fmt.Errorf("create the eBPF map: %w", err)
 	}
@@ -124,7 +130,7 @@ func start(device Device, number uint64, id identity) (*Tracker, error) {
 
 	t.header.Device = id
 
-	if t.link, err = attach(number, marks, l); err != nil {
+	if t.link, err = attach(st.Rdev, marks, l); err != nil {
 		t.Close()
 		return nil, err
 	}
