@@ -9,14 +9,16 @@ import (
 	"strings"
 	"testing"
 
+	tfconfig "github.com/hashicorp/terraform-plugin-testing/config"
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
 	"github.com/hashicorp/terraform-plugin-testing/plancheck"
+	"github.com/hashicorp/terraform-plugin-testing/terraform"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// volumeLifecycle checks that a volume grows in place and does not shrink, and that it cannot be deleted
+// volumeLifecycle checks that a volume grows and moves in place and does not shrink, and that it cannot be deleted
 // while it is protected or in use.
 func volumeLifecycle(t *testing.T, c *cluster, ns string) scenario {
 	const data = "clusterd_volume.data"
@@ -37,6 +39,7 @@ resource "clusterd_app" "db" {
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
 	boundNode := ""
+	target := tfconfig.Variables{"node": tfconfig.StringVariable("")}
 	rename := strings.NewReplacer(
 		`"clusterd_volume" "data"`, `"clusterd_volume" "renamed"`,
 		"clusterd_volume.data.", "clusterd_volume.renamed.",
@@ -70,9 +73,28 @@ resource "clusterd_app" "db" {
 		},
 		{Config: config(`size = "32Mi"`, app), ExpectError: regexp.MustCompile(`(?is)Invalid size.*128Mi.*32Mi`)},
 		{
-			Config:      config("size = \"128Mi\"\n  node = \"w9\"", app),
-			ExpectError: regexp.MustCompile(`(?is)Invalid node.*node\s+w\d`),
+			PreConfig: func() {
+				if boundNode == "w1" {
+					boundNode = "w2"
+				} else {
+					boundNode = "w1"
+				}
+
+				target["node"] = tfconfig.StringVariable(boundNode)
+			},
+			Config:           config("size = \"128Mi\"\n  node = var.node", app+"\nvariable \"node\" {}"),
+			ConfigVariables:  target,
+			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
+			Check: func(*terraform.State) error {
+				v, err := volumes.Get(t.Context(), ns, "data")
+				if err == nil && (v.Status.Node != boundNode || v.Status.Move.Step != "") {
+					return fmt.Errorf("apply returned before the move to %s has ended: %+v", boundNode, v.Status)
+				}
+
+				return err
+			},
 		},
+		{Config: config(`size = "128Mi"`, app), ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate)},
 		{
 			ExpectError: regexp.MustCompile(
 				`(?is)is\s+protected\s+from\s+deletion:\s+set\s+deletion_protection\s+=\s+false`,

@@ -313,8 +313,9 @@ func (s *diskSim) hideNewerData() {
 // diskSim is one run of TestDiskAccidents.
 type diskSim struct {
 	*testCluster
-	rng   *rand.Rand
-	nodes []*diskNode
+	rng     *rand.Rand
+	nodes   []*diskNode
+	tunnels diskTunnels
 
 	keys       *keys.Set
 	store      *apiserver.MemoryStore
@@ -334,6 +335,8 @@ type diskSim struct {
 	// latest has the data that was in use at the last restore, by volume, until its disk is replaced or a user
 	// chooses. It counts for more than what the snapshot says.
 	latest map[string]storedData
+	// writes has the number of writes that each volume has confirmed, if a moveSim writes.
+	writes map[string]int64
 }
 
 // storedData is data on the disk of a node.
@@ -350,6 +353,9 @@ type diskNode struct {
 	stop        func()      // stops the agent; nil while the machine is off
 	losesReport atomic.Bool // reports of volumes get no response
 	backup      disk
+
+	handler       atomic.Pointer[http.Handler] // of the agent; nil while that is stopped
+	losesTransfer atomic.Bool                  // the next request of a move to the node gets no response
 }
 
 // disk is what a node has stored.
@@ -367,6 +373,7 @@ func startDiskSim(t *testing.T, seed uint64) *diskSim {
 		survivors:   map[string][]*diskNode{},
 		given:       map[string]string{},
 		latest:      map[string]storedData{},
+		writes:      map[string]int64{},
 	}
 
 	var err error
@@ -472,6 +479,7 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 	server, err := apiserver.Open(s.ctx, apiserver.Config{
 		Store:           store,
 		Keys:            s.keys,
+		Tunnels:         &s.tunnels,
 		ResetServers:    isRestored,
 		ReplacedVolumes: s.replaced,
 	})
@@ -580,6 +588,10 @@ func (s *diskSim) checkMount(p *api.Pod, name, id string, before hollow.Volume) 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	if before.Writes < s.writes[name] {
+		s.t.Errorf("pod %s starts on %s with %d of its %d writes", p.Meta.Name, name, before.Writes, s.writes[name])
+	}
+
 	want := s.given[p.Meta.UID]
 	if s.running.Load() != nil {
 		if id == s.expected[name] {
@@ -615,6 +627,7 @@ func (s *diskSim) addDiskNode(number int) {
 	node.Storage.Mounted = s.checkMount
 
 	s.nodes = append(s.nodes, node)
+	s.tunnels.nodes.Store(node.name, node)
 	s.register(node)
 	s.powerOn(node)
 }
@@ -647,14 +660,18 @@ func (s *diskSim) powerOn(node *diskNode) {
 		return
 	}
 
-	var agent sync.WaitGroup
+	var running sync.WaitGroup
+
+	agent := node.Agent()
+	node.handler.Store(new(agent.Handler()))
 
 	ctx, cancel := context.WithCancel(s.ctx)
-	agent.Go(func() { _ = node.Run(ctx) }) // it ends only with ctx
+	running.Go(func() { _ = agent.Run(ctx) }) // it ends only with ctx
 
 	node.stop = func() {
+		node.handler.Store(nil)
 		cancel()
-		agent.Wait()
+		running.Wait()
 	}
 	s.signals.set(node.name, health.GossipAlive, agentConnected)
 }

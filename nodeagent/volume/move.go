@@ -32,10 +32,9 @@ func (s *Store) receivedImage(uid string) string { return s.image(uid) + ".recei
 
 const (
 	// releaseTimeout is how long Seal waits for the mounts of ended pods, and for the copy of a backup.
-	releaseTimeout  = 30 * time.Second
-	releaseInterval = 10 * time.Millisecond
-	// fsckLimit is how long the check of a received file system may delay its pods.
-	fsckLimit = time.Second
+	releaseTimeout   = 30 * time.Second
+	releaseInterval  = 10 * time.Millisecond
+	defaultFsckLimit = time.Second
 )
 
 // FreeSpace returns the bytes that further volumes can take.
@@ -333,7 +332,7 @@ func (in *incoming) Finish(ctx context.Context) (string, error) {
 // checkReceived checks a file system from another node before the kernel gets it, as far as fsckLimit allows. It
 // changes nothing.
 func (s *Store) checkReceived(ctx context.Context, uid string) error {
-	limited, cancel := context.WithTimeout(ctx, fsckLimit)
+	limited, cancel := context.WithTimeout(ctx, s.fsckLimit)
 	defer cancel()
 
 	err := runContext(limited, "e2fsck", "-f", "-n", s.movingImage(uid))
@@ -342,7 +341,7 @@ func (s *Store) checkReceived(ctx context.Context, uid string) error {
 	case err == nil || ctx.Err() != nil:
 		return ctx.Err()
 	case limited.Err() != nil:
-		s.log.Info("check of a received volume cut short", "uid", uid, "limit", fsckLimit)
+		s.log.Info("check of a received volume cut short", "uid", uid, "limit", s.fsckLimit)
 		return nil
 	}
 

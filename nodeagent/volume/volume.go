@@ -33,6 +33,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sys/unix"
@@ -59,6 +60,8 @@ type Store struct {
 	locks sync.Map
 	// failedRepairs has a failedRepair for each volume that e2fsck could not repair, by UID.
 	failedRepairs sync.Map
+	// fsckLimit is how long the check of a received file system may delay its pods.
+	fsckLimit time.Duration
 	// fills has a channel with capacity 1 for each volume, by UID, which admits one Fill at a time.
 	fills sync.Map
 
@@ -74,7 +77,7 @@ func Open(cfg Config) (*Store, error) {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
-	s := &Store{cfg: cfg, log: cfg.Log.Named("volume")}
+	s := &Store{cfg: cfg, log: cfg.Log.Named("volume"), fsckLimit: defaultFsckLimit}
 	for _, dir := range []string{s.volumes(), s.scratch(), s.points(), s.pods()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil { // the files of pods are not for the users of the node
 			return nil, fmt.Errorf("create the directories for volumes: %w", err)
