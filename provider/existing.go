@@ -172,6 +172,10 @@ func describeLoss(ctx context.Context, c *cluster, o api.Any) string {
 			return unknownLoss
 		}
 
+		if d := v.Effective.Driver; d != nil && hasData(v) {
+			return "data in driver " + d.Name
+		}
+
 		if hasData(v) {
 			return "data on node " + v.Status.Node
 		}
@@ -225,7 +229,7 @@ func listDataOfApps(ctx context.Context, c *cluster, namespace string) (refs []a
 	return refs, err
 }
 
-func hasData(v *api.Volume) bool { return v.Status.Node != "" }
+func hasData(v *api.Volume) bool { return v.Status.Node != "" || v.Status.Driver.Requested }
 
 // isEmpty reports whether an object holds neither data nor other objects that would be deleted with it.
 func isEmpty(ctx context.Context, c *cluster, o api.Any) bool {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,11 +24,12 @@ var modules = map[string]string{
 	"worker":   "  name  = \"worker\"\n  image = \"nginx:1.0\"\n",
 	"cron":     "  name     = \"cron\"\n  image    = \"nginx:1.0\"\n  schedule = \"15 2 * * *\"\n",
 	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
+	"csi-s3":   "  bucket = \"volumes\"\n  image  = \"nginx:1.0\"\n",
 	"postgres": "  name                = \"db\"\n  deletion_protection = false\n",
 }
 
-// misspellings has a variable with a misspelt key for each module, and the error of the provider. The module logs
-// passes on no nested value, and has its own test.
+// misspellings has a variable with a misspelt key for each module, and the error of the provider. The modules logs
+// and csi-s3 pass on no nested value.
 var misspellings = map[string]struct{ variable, want string }{
 	"team":     {`defaults = { memroy = "1Gi" }`, "Invalid defaults.memroy"},
 	"web-app":  {`access = { form = ["api"] }`, "Invalid access.form"},
@@ -59,7 +61,9 @@ func (c *cluster) checkMisspeltKeys(t *testing.T) {
 }
 
 // createsNamespace reports whether a module creates a namespace, which needs the role admin.
-func createsNamespace(module string) bool { return module == "team" || module == "logs" }
+func createsNamespace(module string) bool {
+	return slices.Contains([]string{"team", "logs", "csi-s3"}, module)
+}
 
 // createDeployerToken creates a token with the role deployer in a namespace.
 func (c *cluster) createDeployerToken(t *testing.T, namespace string) string {

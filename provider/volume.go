@@ -20,6 +20,14 @@ func findVolumeProblem(v *api.Volume) *failure {
 		}
 	}
 
+	if v.Status.HasDriverProblem() {
+		return &failure{
+			object:  v.Ref(),
+			summary: "Volume " + formatID(&v.Meta) + " waits for its driver",
+			detail:  toSentence(v.Status.Message),
+		}
+	}
+
 	if api.IsMisplaced(v) {
 		return newMoveFailure(v)
 	}

@@ -376,6 +376,19 @@ func (s *Server) edgeRoutes() []route {
 func (s *Server) nodeRoutes() []route {
 	return []route{
 		{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/volumes/{name}/attachment",
+			kind:       state.Volumes,
+			permission: api.VerbRead,
+			sensitive:  true,
+			serve:      s.drivers.ServeAttachment,
+			doc: doc{
+				summary: "Read what a driver needs to mount a volume, with its secret. " +
+					"Only nodes to which it is attached may read it",
+				out: reflect.TypeFor[api.DriverVolume](),
+			},
+		},
+		{
 			method:     "POST",
 			path:       "/v1/nodes/{name}/applied",
 			kind:       state.Nodes,

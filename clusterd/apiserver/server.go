@@ -19,6 +19,7 @@
 //   - nodes: requests to the agents of nodes, such as logs, exec and images
 //   - certificates: the certificates of routes, and their private keys
 //   - monitoring: metrics of objects, and the targets of Prometheus
+//   - drivers: calls of CSI drivers, and what nodes need to mount their volumes
 //   - events: the latest events of each object
 //   - changes: who changed which object
 //   - space, spool: disk space of the store, and temporary files
@@ -59,6 +60,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/drivers"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/events"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -212,6 +214,7 @@ type Server struct {
 	objects               *objects.Handler
 	logins                *logins.Handler
 	nodes                 *nodes.Manager
+	drivers               *drivers.Broker
 	monitoring            *monitoring.Handler
 	podIdentity           *podidentity.Issuer
 	events                *events.Recorder
@@ -325,6 +328,7 @@ func (s *Server) initState(networks ipam.Networks) {
 // initHandlers creates the parts that serve objects, events, metrics and the requests to nodes.
 func (s *Server) initHandlers() {
 	s.monitoring = &monitoring.Handler{Cache: s.cache}
+	s.drivers = &drivers.Broker{Cache: s.cache, Keyring: s.keyring, Tunnels: s.cfg.Tunnels}
 	s.events = events.New(s.cache, s.space, s.admission, s.log)
 
 	s.nodes = nodes.New(nodes.Config{
@@ -577,6 +581,9 @@ func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 func (s *Server) Vault(fence int64) *certificates.Vault {
 	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
 }
+
+// Drivers returns what the controllers need to call CSI drivers.
+func (s *Server) Drivers() *drivers.Broker { return s.drivers }
 
 // Revision returns the newest store revision in the cache, or 0 before the first one.
 func (s *Server) Revision() int64 { return s.cache.Revision() }

@@ -183,6 +183,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client) {
 			Signals:   tc.signals,
 			Leases:    tc.server.Leases(),
 			Vault:     tc.server.Vault(0),
+			Drivers:   tc.server.Drivers(),
 			Now:       tc.now,
 			Log:       log,
 		})

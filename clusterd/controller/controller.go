@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, move, content and token.
+// service, route, address, access, node, namespace, volume, csi, move, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/address"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/app"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/csi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/job"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
@@ -48,6 +49,7 @@ type Config struct {
 	Scheduler Scheduler         // if nil, pods are created without nodes, and no volume moves
 	Signals   health.Source
 	Leases    node.Leases
+	Drivers   csi.Drivers
 	Vault     route.Vault      // its writes must carry the fence of the leader
 	Now       func() time.Time // clock of the schedules; if nil, that of the machine
 	Log       hclog.Logger
@@ -66,6 +68,7 @@ func Run(ctx context.Context, cfg Config) error {
 		address.NewLoop(c, caches, log),
 		namespace.NewLoop(c, caches, log),
 		volume.NewLoop(c, caches, log),
+		csi.NewLoop(c, caches, cfg.Drivers, log),
 		restoretest.NewLoop(c, caches, log),
 		content.NewLoop(c, caches, log),
 		token.NewLoop(c, caches, log),

@@ -78,6 +78,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 				Signals:   s.signals,
 				Leases:    s.api.Leases(),
 				Vault:     s.api.Vault(fence),
+				Drivers:   s.api.Drivers(),
 				Log:       s.log,
 			})
 		})),

@@ -104,6 +104,9 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 		case v.Status.IsHeld():
 			cause.Message = mountProblem(v, u.Name)
 			x.add(ref, cause, time.Time{})
+		case v.Status.HasDriverProblem(), v.Status.Reason == api.ReasonDriverPending && !p.Status.Ready:
+			cause.Message = "volume " + u.Name + ": " + v.Status.Message
+			x.add(ref, cause, time.Time{})
 		case v.Status.HasWarning() || v.Status.Reason == api.ReasonRestoring:
 			cause.Message = "volume " + u.Name + " " + v.Status.Message
 			x.add(ref, cause, time.Time{})

@@ -104,6 +104,13 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Correct from of the volume, its secret or the repository. Node " + c.Node + " tries again."
 	case api.ReasonBackupFailed:
 		return "Correct backup of the volume, its secret or the repository. To try again now: clusterd volume backup NAME"
+	case api.ReasonDriverPending:
+		return "No action needed. Progress: " + volumesCommand(pod)
+	case api.ReasonDriverUnavailable, api.ReasonDriverError, api.ReasonMountBroken:
+		return "Check the app of the driver, its logs, and the driver settings of the volume. Details: " +
+			volumesCommand(pod)
+	case api.ReasonStillAttached:
+		return "Bring the node back, or confirm that it is off. Details: " + volumesCommand(pod)
 	case api.ReasonVolumeSize:
 		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."

@@ -35,7 +35,7 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	case *api.Volume:
 		spec.replace("node", func(name string) any { return p.linkName(api.Nodes.Ref("", name)) })
 
-		for _, field := range []string{"backup", "from"} {
+		for _, field := range []string{"backup", "from", "driver"} {
 			spec.get(field).replace("secret", func(name string) any {
 				return p.linkName(api.Secrets.Ref(m.Namespace, name))
 			})

@@ -19,6 +19,7 @@
 //	POST   /v1/renewal                                            makes the node replace its key
 //	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
 //	GET    /v1/daemon/profile?type=cpu&duration=5s
+//	POST   /v1/driver                                             calls a volume driver
 //	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
 //	GET    /v1/usage
 //	GET    /v1/demand                                             open requests at the edge
@@ -60,6 +61,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
 // startupHold is how long a starting agent waits for the API server before it starts pods
@@ -76,6 +78,7 @@ type Config struct {
 	Runtime runtime.Runtime
 	Network pod.Network
 	Storage Storage
+	Drivers plugins.Host
 	Prober  probe.Prober
 	Store   pod.CheckpointStore
 	Logs    string     // directory of container logs; empty: logs are not kept
@@ -149,6 +152,7 @@ type Agent struct {
 	checks       *checks
 	peers        *peerProbe
 	volumes      *volumeKeeper
+	drivers      *plugins.Manager
 	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
 }
@@ -194,6 +198,13 @@ func New(cfg Config) *Agent {
 		FetchLoaded: server.fetchLoadedImage,
 	})
 	a.lease = newLeaseKeeper(cfg.Lease, leader.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
+	a.drivers = plugins.New(plugins.Config{
+		Host:           cfg.Drivers,
+		Fetch:          server.fetchAttachment,
+		FailPod:        func(uid, message string) { a.pods.FailMount(uid, message) },
+		DriversChanged: cfg.StatusChanged.Notify,
+		Log:            cfg.Log.Named("driver"),
+	})
 	a.pods = pod.New(pod.Config{
 		Lease:       a.lease.Current,
 		NeedLease:   a.lease.Need,
@@ -204,7 +215,8 @@ func New(cfg Config) *Agent {
 		Layers:      cfg.Layers,
 		Runtime:     cfg.Runtime,
 		Network:     cfg.Network,
-		Storage:     a.volumes,
+		Storage:     storageWithDrivers{a.volumes, a.drivers},
+		Drivers:     a.drivers,
 		Images:      a.images,
 		API:         podAPI{server, a.statusWriter},
 		Prober:      cfg.Prober,
@@ -265,6 +277,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 
 	wg.Go(func() { a.volumes.run(ctx) })
+	wg.Go(func() { a.drivers.Run(ctx) })
 	wg.Go(func() { a.followMoves(ctx) })
 	wg.Go(func() { a.series.run(ctx) })
 
@@ -361,6 +374,7 @@ func (a *Agent) status() api.NodeStatus {
 		st.Network = a.cfg.NetworkStatus()
 	}
 
+	st.Drivers = a.drivers.Drivers()
 	st.Problems = a.checks.problems()
 	st.Unreachable = a.peers.unreachable()
 

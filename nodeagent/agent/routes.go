@@ -34,6 +34,7 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/pods/{uid}/proxy", a.serveProxy)
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
+	handle("POST /v1/driver", a.serveDriver)
 	handle("POST /v1/volumes/{namespace}/{name}/transfer/{operation}", a.volumes.moves.ServeTransfer)
 	handle("GET /v1/usage", a.usage.serve)
 	handle("GET /v1/series", a.series.serve)

@@ -18,6 +18,10 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 	}
 
 	for _, use := range uses {
+		if p.Spec.VolumeDrivers[use.Name] != "" {
+			continue
+		}
+
 		label := volume.Label{Namespace: p.Meta.Namespace, Name: use.Name}
 		if err := k.prepare(ctx, p.Spec.VolumeIDs[use.Name], label); err != nil {
 			return nil, fmt.Errorf("volume %s: %w", use.Name, err)

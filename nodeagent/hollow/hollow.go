@@ -57,6 +57,8 @@ type Config struct {
 	Servers  []string    // API servers (host:port) to open tunnels to, with TLS
 	TLS      *tls.Config // nil: no tunnels
 	Idle     bool        // ignore the pods that are assigned to the node
+	Array    *Array      // behind all volume drivers; nil: one for this node alone
+	Zone     string      // of the node for volume drivers; empty: they have no topology
 	// ImitatesWorkloads makes containers with ordinary images do what their pod expects: the main containers
 	// of jobs and init containers succeed, and all others serve. Otherwise only the image decides.
 	ImitatesWorkloads bool
@@ -73,6 +75,7 @@ type Node struct {
 	Runtime *fake.Runtime
 	Network *Network
 	Storage *Storage
+	Drivers *Drivers
 	Store   *pod.CheckpointMemory // the node's disk
 	Edge    agent.Edge            // replaces the simulated edge when the agent starts next
 	// Files writes the files of containers for the agent that starts next. Nil: none are written.
@@ -117,6 +120,7 @@ func New(cfg Config) *Node {
 		Runtime: cfg.Runtime,
 		Network: network,
 		Storage: newStorage(),
+		Drivers: newDrivers(cfg),
 		Store:   &pod.CheckpointMemory{},
 		cfg:     cfg,
 	}
@@ -141,6 +145,7 @@ func (n *Node) Agent() *agent.Agent {
 		Runtime:        pausedRuntime{containers, n},
 		Network:        n.Network,
 		Storage:        n.Storage,
+		Drivers:        n.Drivers,
 		Prober:         prober{n},
 		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
 		Dial:           n.dial,
@@ -179,6 +184,7 @@ func (n *Node) Reboot() {
 	n.Store.Reboot()
 	n.Network.reboot()
 	n.Storage.reboot()
+	n.Drivers.reboot()
 }
 
 // edge simulates an edge that serves every route at once, and gets no requests.

@@ -100,6 +100,10 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 	}
 
 	for name, id := range p.Spec.VolumeIDs {
+		if p.Spec.VolumeDrivers[name] != "" {
+			continue
+		}
+
 		v, exists := s.volumes[id]
 		if !exists || v.Place != Usable {
 			return nil, fmt.Errorf("volume %s: %w", name, fs.ErrNotExist)

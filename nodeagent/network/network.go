@@ -77,6 +77,8 @@ type SandboxSpec struct {
 	Sysctls     map[string]string // parameters of the new namespaces
 	// UserNamespace gives a new sandbox a user namespace, unless it has HostNetwork. An existing one stays as it is.
 	UserNamespace bool
+	// SharesIDs gives that namespace userns.SharedRange instead of a range of its own.
+	SharesIDs bool
 
 	AllowsMetadata bool // the pod may connect to metadata services
 }

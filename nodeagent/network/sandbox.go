@@ -50,7 +50,7 @@ func unshare(dir string, spec SandboxSpec, network netns.NsHandle) (err error) {
 	case network.IsOpen():
 		err = enterWithNetwork(network)
 	case spec.UserNamespace:
-		ids, err = enterWithUsers(dir)
+		ids, err = enterWithUsers(dir, spec.SharesIDs)
 	default:
 		err = unix.Unshare(unix.CLONE_NEWIPC | unix.CLONE_NEWUTS | unix.CLONE_NEWNET)
 	}

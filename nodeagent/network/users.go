@@ -28,10 +28,12 @@ const (
 const pingGroups = "net.ipv4.ping_group_range"
 
 // enterWithUsers pins a new user namespace in dir, and moves the calling thread into new namespaces that belong to it.
-func enterWithUsers(dir string) (userns.Range, error) {
-	ids, err := userns.MachineClaims.Claim(dir)
-	if err != nil {
-		return 0, err
+func enterWithUsers(dir string, sharesIDs bool) (ids userns.Range, err error) {
+	ids = userns.SharedRange
+	if !sharesIDs {
+		if ids, err = userns.MachineClaims.Claim(dir); err != nil {
+			return 0, err
+		}
 	}
 
 	if err := os.WriteFile(filepath.Join(dir, firstIDFile), fmt.Append(nil, ids), 0o444); err != nil {

@@ -57,6 +57,7 @@ func (n *Node) openAgent() error {
 		Runtime:  n.runtime,
 		Network:  podNetwork{Network: n.network, firewall: n.firewall, address: n.cfg.Address},
 		Storage:  podStorage{n.storage},
+		Drivers:  n.drivers,
 		Prober:   probe.Dialer{},
 		Lease:    agent.Lease{Path: n.cfg.runPath("lease")},
 		Store:    pod.CheckpointDirs{Disk: n.cfg.dataPath("pods"), Memory: checkpointsDir},

@@ -39,6 +39,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/csi"
 )
 
 // Node has the subsystems of a node. Use Open.
@@ -69,6 +70,7 @@ type Node struct {
 	runtime    runtime.Runtime
 	network    *network.Network
 	storage    *volume.Store
+	drivers    *csi.Host
 	backups    *backup.Keeper
 	edge       *process.Manager
 	firewall   *access.Firewall
@@ -243,7 +245,7 @@ func (n *Node) openMetrics() error {
 		Name:     n.cfg.Name,
 		Capacity: n.status.Capacity,
 		Usage:    n.runtime.Usage,
-		Volumes:  n.storage.Usages,
+		Volumes:  n.listVolumeUsages,
 		Pods:     n.agent.Pods,
 		Lease:    n.agent.Lease,
 	})

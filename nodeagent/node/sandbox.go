@@ -41,6 +41,7 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 
 		AllowsMetadata: spec.AllowsMetadata,
 		UserNamespace:  spec.UserNamespace,
+		SharesIDs:      spec.SharesIDs,
 	})
 	if refused, ok := errors.AsType[*network.SysctlError](err); ok {
 		advice := "change or remove the setting"

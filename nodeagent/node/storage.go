@@ -11,19 +11,44 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/csi"
 )
 
 // requestTimeout is how long the node waits for a server that should answer at once.
 const requestTimeout = 5 * time.Second
 
 func (n *Node) openStorage() (err error) {
+	n.drivers, err = csi.OpenHost(n.cfg.runPath("csi"))
+	if err != nil {
+		return err
+	}
+
 	n.storage, err = volume.Open(volume.Config{
-		DataDir: n.cfg.DataDir,
-		RunDir:  n.cfg.runPath("storage"),
-		Log:     n.log,
+		DataDir:   n.cfg.DataDir,
+		RunDir:    n.cfg.runPath("storage"),
+		DriverDir: n.drivers.MountDir,
+		Log:       n.log,
 	})
 
 	return err
+}
+
+// listVolumeUsages returns how full the mounted volumes are, local ones and those of drivers.
+func (n *Node) listVolumeUsages() []volume.Usage {
+	all := n.storage.Usages()
+	for _, u := range n.agent.DriverUsages() {
+		all = append(all, volume.Usage{
+			Namespace: u.Namespace,
+			Name:      u.Name,
+			Size:      u.Size,
+			Used:      u.Used,
+			Available: u.Available,
+			Files:     u.Files,
+			UsedFiles: u.UsedFiles,
+		})
+	}
+
+	return all
 }
 
 // podStorage adapts the node's storage to the interface of package pod.

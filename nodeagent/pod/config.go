@@ -73,6 +73,8 @@ type SandboxSpec struct {
 	Sysctls     map[string]string // parameters of the new namespaces
 	// UserNamespace gives a new sandbox a user namespace. An existing one stays as it is.
 	UserNamespace bool
+	// SharesIDs gives that namespace the IDs that all pods with this setting have, on all nodes.
+	SharesIDs bool
 
 	AllowsMetadata bool // see api.PodPowers
 
@@ -104,6 +106,7 @@ type Config struct {
 	Runtime runtime.Runtime
 	Network Network
 	Storage Storage
+	Drivers Drivers
 	Images  Images
 	API     API
 	Prober  probe.Prober

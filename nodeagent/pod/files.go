@@ -231,6 +231,7 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 			Target:   target,
 			ReadOnly: api.Deref(m.ReadOnly),
 			Follow:   m.Host != "",
+			KeepsIDs: w.keepsIDs(m.Volume),
 		}
 		if m.Host == "" && !mount.ReadOnly {
 			mount.Owner = m.Owner
@@ -247,10 +248,13 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 	return out
 }
 
-// fullMounts returns the mount points of a container that have no space left.
+// fullMounts returns the mount points of a container that have no space left. It leaves out those of drivers, which
+// may hang.
 func (w *worker) fullMounts(container string) (targets []string) {
+	declared := w.pod.Spec.All()[container].Mounts
+
 	for _, m := range w.mountsOf(container) {
-		if !m.ReadOnly && m.Source != "" && w.cfg.Storage.IsFull(m.Source) {
+		if !m.ReadOnly && m.Source != "" && !w.hasDriver(declared[m.Target].Volume) && w.cfg.Storage.IsFull(m.Source) {
 			targets = append(targets, m.Target)
 		}
 	}

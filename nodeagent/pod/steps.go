@@ -150,6 +150,7 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 
 		AllowsMetadata: w.pod.Spec.Powers.Metadata,
 		UserNamespace:  !lacks.Has(api.CapabilityUserNamespaces) && w.pod.Spec.HasUserNamespace(),
+		SharesIDs:      w.needsSharedIDs(),
 	})
 }
 
@@ -213,6 +214,10 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return nil
 	}
 
+	if err := w.cfg.Drivers.Check(ctx, w.pod.Meta.UID); err != nil {
+		return err
+	}
+
 	identity, err := w.mountIdentity(ctx)
 	if err != nil {
 		return err
@@ -239,7 +244,9 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	c, err := w.newContainer(s, slices.Concat(w.mountsOf(s.Container), etc, files, identity), contents)
+	mounts := slices.Concat(w.mountsOf(s.Container), w.listDriverMounts(s.Container), etc, files, identity)
+
+	c, err := w.newContainer(s, mounts, contents)
 	if err != nil {
 		w.setStartError(s, err)
 		return nil

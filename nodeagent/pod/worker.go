@@ -218,6 +218,10 @@ func (w *worker) acceptPlan(next *plan.Plan) {
 	hasJustEnded := w.record.Status.EndedAt.IsZero() && !next.Record.Status.EndedAt.IsZero()
 	w.record = next.Record
 
+	if w.record.Status.Reason == api.ReasonUnkillable {
+		w.cfg.Drivers.Abort(w.pod.Meta.UID)
+	}
+
 	// The logs must have the time of the end before it is reported: the pod may then be removed at once.
 	if hasJustEnded {
 		w.recordLogOwner()

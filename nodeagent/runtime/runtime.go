@@ -141,6 +141,12 @@ type Mount struct {
 	// Follow is for directories of the host: later mounts and unmounts below the source are visible in the
 	// container. Without it, device files and setuid programs in the source do not work.
 	Follow bool
+	// Shared, with Follow, also shows the node what a privileged container mounts below the target. The source must
+	// be on a shared mount.
+	Shared bool
+	// KeepsIDs is for file systems without idmapped mounts. Their files have the IDs of the node, so containers see
+	// the same owners only with the same Sandbox.FirstID. The owner changes only if Owner or Owned ask for it.
+	KeepsIDs bool
 	// Owned makes the container's user the owner of the source. A directory whose owner or
 	// mode has been changed keeps them.
 	Owned bool

@@ -35,6 +35,14 @@ const fillsDir = "from_image"
 func (s *Store) Fill(
 	ctx context.Context, p *api.Pod, c api.ImageCopy, write func(dir string) error,
 ) (isOccupied bool, err error) {
+	if p.Spec.VolumeDrivers[c.Mount.Volume] != "" { // it has no place for fillsDir
+		return false, &PathError{
+			Field:   c.Field,
+			Message: "is only for local volumes, and volume " + c.Mount.Volume + " has a driver",
+			Advice:  "copy the files with an init container",
+		}
+	}
+
 	uid := p.Spec.VolumeIDs[c.Mount.Volume]
 	if err := checkUID(uid); err != nil {
 		return false, err

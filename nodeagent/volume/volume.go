@@ -47,7 +47,9 @@ import (
 type Config struct {
 	DataDir string // for the files with the file systems; must survive a reboot
 	RunDir  string // for mount points; may be deleted by a reboot
-	Log     hclog.Logger
+	// DriverDir returns where a driver has mounted the volume with an ID. Only pods with such volumes need it.
+	DriverDir func(driver, id string) string
+	Log       hclog.Logger
 }
 
 // Store provides the storage of one node. Use Open.
@@ -133,6 +135,15 @@ func (s *Store) lock(uid string) (unlock func()) {
 	mu.Lock()
 
 	return mu.Unlock
+}
+
+// mountContent returns the directory with the files of a pod's volume. It mounts a local one.
+func (s *Store) mountContent(dir string, p *api.Pod, name string) (string, error) {
+	if driver := p.Spec.VolumeDrivers[name]; driver != "" {
+		return s.cfg.DriverDir(driver, p.Spec.VolumeIDs[name]), nil
+	}
+
+	return s.mountVolume(dir, p.Spec.VolumeIDs[name])
 }
 
 // mountVolume mounts an existing volume for the pod with the directory dir, and returns the directory of its
@@ -330,7 +341,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 	point := filepath.Join(dir, name)
 
 	if m.Volume != "" {
-		content, err := s.mountVolume(dir, p.Spec.VolumeIDs[m.Volume])
+		content, err := s.mountContent(dir, p, m.Volume)
 		if err != nil {
 			return "", fmt.Errorf("volume %s: %w", m.Volume, err)
 		}

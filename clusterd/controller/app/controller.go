@@ -187,6 +187,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	state.Resolve = workload.NewResolver(c.caches, ref.Namespace, listVersions(app))
 	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
 	state.ListServed = c.listServed
+	state.HasAttachment = c.hasAttachment
 	state.RoomFreedAt = c.trackStoppingPods(ref, pods, state.Now)
 	c.demand.observe(app, &state)
 
@@ -271,6 +272,13 @@ func (c *controller) listServed(node string) []*api.Pod {
 	return workload.Filter(c.caches.Pods.By("node", "", node), func(pod *api.Pod) bool {
 		app := c.caches.Apps.Get(pod.Meta.Namespace, pod.Spec.App)
 		return app == nil || !api.Deref(app.Effective.PerNode)
+	})
+}
+
+// hasAttachment reports whether a node may have a volume of a driver.
+func (c *controller) hasAttachment(node, driver string) bool {
+	return slices.ContainsFunc(c.caches.Volumes.List(), func(v *api.Volume) bool {
+		return api.Deref(v.Effective.Driver).Name == driver && v.Status.Driver.FindAttachment(node) != nil
 	})
 }
 

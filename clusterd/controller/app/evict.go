@@ -47,7 +47,9 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 // pod at a time may write to a volume, or only pods of one node.
 func (e evictions) mustStopFirst() bool {
 	for pod, eviction := range e {
-		if eviction.IsForced && pod.Spec.Writes() != "" {
+		// The pods of a disk have the run lease.
+		hasOnlyClusterVolumes := len(pod.Spec.VolumeDrivers) == len(pod.Spec.Uses()) && pod.Spec.OnIsolation == ""
+		if eviction.IsForced && pod.Spec.Writes() != "" && !hasOnlyClusterVolumes {
 			return true
 		}
 	}

@@ -1,6 +1,10 @@
 package app
 
-import "github.com/clusterd/terraform-provider-clusterd/internal/api"
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
 
 // chooseIsolation returns on_isolation of a new pod with the template. With auto, a pod depends on the run lease
 // only if a replacement could run on another node.
@@ -9,11 +13,18 @@ func (o *ordinals) chooseIsolation(t api.PodTemplate) string {
 		return declared
 	}
 
-	if len(t.Uses()) > 0 || o.countCandidates(t.Placement) == 1 {
+	if o.hasLocalVolume(t) || o.countCandidates(t.Placement) == 1 {
 		return api.KeepIsolated
 	}
 
 	return api.StopIsolated
+}
+
+// hasLocalVolume reports whether a pod has a volume that is on one node, or does not exist yet.
+func (o *ordinals) hasLocalVolume(t api.PodTemplate) bool {
+	return slices.ContainsFunc(t.Uses(), func(use api.VolumeUse) bool {
+		return api.Deref(o.state.Volumes[use.Name]).Effective.Driver == nil
+	})
 }
 
 // countCandidates returns the number of nodes whose labels, taints and capabilities fit. Their health and cordons
@@ -35,6 +46,8 @@ func (o *ordinals) countCandidates(placement *api.Placement) (count int) {
 // hasDeclaredIsolation reports whether a pod reacts to an isolated node as its app declares. Nodes that join or
 // leave do not change that, because they must not restart pods.
 func (o *ordinals) hasDeclaredIsolation(pod *api.Pod) bool {
-	dependsOnNodes := o.app.Effective.Stateful.OnIsolation == api.AutoIsolated && len(pod.Spec.Uses()) == 0
+	isAuto := o.app.Effective.Stateful.OnIsolation == api.AutoIsolated
+	dependsOnNodes := isAuto && !o.hasLocalVolume(pod.Spec.PodTemplate)
+
 	return dependsOnNodes || pod.Spec.OnIsolation == o.chooseIsolation(pod.Spec.PodTemplate)
 }

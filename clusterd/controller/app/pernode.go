@@ -134,7 +134,7 @@ func (p *nodePods) setAsideLingering() {
 }
 
 // mustLinger reports whether a pod is evicted together with pods of other workloads that have not ended yet.
-// That includes their grace period after the deadline.
+// That includes their grace period after the deadline. A driver also waits for its volumes.
 func (p *nodePods) mustLinger(pod *api.Pod) bool {
 	isLeaving := func(pod *api.Pod) bool {
 		eviction, _ := p.state.EvictionOf(pod)
@@ -149,7 +149,13 @@ func (p *nodePods) mustLinger(pod *api.Pod) bool {
 
 	isReplaced := slices.Contains(p.nodes, pod.Spec.Node) // a new revision tolerates the taint
 
-	return !isReplaced && slices.ContainsFunc(p.state.ListServed(pod.Spec.Node), isLeaving)
+	return !isReplaced && (slices.ContainsFunc(p.state.ListServed(pod.Spec.Node), isLeaving) || p.hasVolumes(pod))
+}
+
+// hasVolumes reports whether a pod is a driver that has yet to unmount or detach a volume of its node.
+func (p *nodePods) hasVolumes(pod *api.Pod) bool {
+	driver := pod.Spec.Driver
+	return driver != nil && p.state.HasAttachment != nil && p.state.HasAttachment(pod.Spec.Node, driver.Name)
 }
 
 // updatePods plans the next step towards one pod of the target revision on each node. The old pod on

@@ -31,10 +31,10 @@ const (
 	recheckInterval = 2 * time.Second
 )
 
-// deletionOrder has the kinds that are deleted first, in stages: workloads, and then what refers to them.
-// All other declared objects follow, such as the volumes and secrets that pods use. Derived objects are
-// deleted with the objects that they belong to.
-var deletionOrder = [][]string{{api.Apps.Name, api.Jobs.Name}, {api.Services.Name, api.Routes.Name}}
+// deletionOrder has the kinds that are deleted first, in stages: workloads, what refers to them, and volumes,
+// whose drivers need secrets. All other declared objects follow. Derived objects are deleted with the objects that
+// they belong to.
+var deletionOrder = [][]string{{api.Apps.Name, api.Jobs.Name}, {api.Services.Name, api.Routes.Name}, {api.Volumes.Name}}
 
 // object is one object in a deleted namespace.
 type object struct {

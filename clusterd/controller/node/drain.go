@@ -184,6 +184,8 @@ func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFin
 		return "runs until it ends or the deadline passes: it belongs to job " + pod.Spec.Job
 	case pod.Spec.App == "":
 		return "runs until it ends or the deadline passes: it belongs to no app"
+	case pod.Spec.Driver.ServesNode():
+		return "stops when the node has no other pods, and no volumes of driver " + pod.Spec.Driver.Name
 	case pod.Spec.Target != "":
 		return "stops after the other pods of the node: it belongs to per_node app " + pod.Spec.App
 	case api.StaysForMove(n, mounted):

@@ -281,7 +281,7 @@ func (c *controller) listAffected(n *api.Node) (refs []api.Ref) {
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
 	v := c.caches.Volumes.Get(ref.Namespace, ref.Name)
-	if v == nil {
+	if v == nil || v.Effective.Driver != nil { // package csi has those
 		return 0, nil
 	}
 

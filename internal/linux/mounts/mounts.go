@@ -184,10 +184,10 @@ func isolationDepth(fd int) (depth int, err error) {
 	return 0, nil
 }
 
-// IsPoint reports whether something is mounted at path.
+// IsPoint reports whether something is mounted at path. It asks no FUSE process or server, which may be gone.
 func IsPoint(path string) bool {
 	var st unix.Statx_t
-	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, 0, &st)
+	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &st)
 
 	return err == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }

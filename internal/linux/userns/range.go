@@ -27,6 +27,10 @@ const (
 	numRanges        = 1023
 )
 
+// SharedRange is for all pods with a file system that stores the IDs of the machine. It is never claimed, and can
+// never change, because the files have it.
+const SharedRange = firstRange - Size
+
 // Claims is a directory with a symbolic link for each claimed range, to the directory of its holder.
 // A claim ends when that directory is removed, so a crash cannot leak one.
 type Claims string

@@ -16,7 +16,7 @@ import (
 // Pods with on_isolation = "keep" need the lease only to start, once per boot of the node.
 // While the machine was off, an operator may have confirmed that, or copied its disk.
 //
-// A pod with an ordinal starts nothing before the API server has acknowledged that it
+// A pod with an ordinal or a lease starts nothing before the API server has acknowledged that it
 // starts in the current lease term. The API server refuses that if the pod was replaced
 // meanwhile. Reading the pod is not enough, since the read may be outdated.
 
@@ -100,10 +100,10 @@ func (p *planner) killIsolated() {
 }
 
 // StartTerm returns the term in which the API server must acknowledge the start of the
-// pod: the lease term, or 1 before the pod has one. Pods without an ordinal need no
+// pod: the lease term, or 1 before the pod has one. Pods without ordinal and lease need no
 // acknowledgement and have term 0.
 func (r *Record) StartTerm(pod *api.Pod) int64 {
-	if pod.Spec.Ordinal == nil {
+	if pod.Spec.Ordinal == nil && pod.Spec.OnIsolation == "" {
 		return 0
 	}
 

@@ -30,6 +30,9 @@ type Observed struct {
 	SandboxRemoved   bool // the sandbox was removed for good
 	IP               string
 
+	// BrokenMount is why the mount of a volume no longer works. Empty if all do.
+	BrokenMount string
+
 	// StepError is the error of the last failed step. Empty if the last steps succeeded.
 	StepError string
 	// LacksIdentity is whether that error is ErrNoIdentity.

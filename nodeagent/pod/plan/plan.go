@@ -70,6 +70,7 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 	}
 
 	p.checkLease()
+	p.failOnBrokenMount()
 
 	switch {
 	case p.record.Isolated:

@@ -18,7 +18,10 @@ import (
 func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOpts {
 	return func(ctx context.Context, c oci.Client, container *containers.Container, s *specs.Spec) error {
 		for _, m := range mounts {
-			if !m.Owned && m.Owner == "" && m.Mode == 0 && sandbox.User == "" {
+			isDeclared := m.Owner != "" || m.Mode != 0
+			needsCheck := sandbox.User != "" && !m.KeepsIDs
+
+			if !m.Owned && !isDeclared && !needsCheck {
 				continue
 			}
 
@@ -43,7 +46,9 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 				user = owner.Process.User
 			}
 
-			if err := setOwner(m, user, sandbox); err != nil {
+			// Many network file systems refuse a change of the owner. That is no fault if nobody has asked for it.
+			isOptional := m.KeepsIDs && !isDeclared
+			if err := setOwner(m, user, sandbox); err != nil && !isOptional {
 				return fmt.Errorf("set owner and mode of %s: %w", m.Target, err)
 			}
 		}
@@ -80,7 +85,9 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 	uid, gid := seen.Uid, seen.Gid
 
 	belongsToUser := m.Owned && !isCustomized(seen, m.Mode)
-	if m.Owner != "" || belongsToUser {
+	getsOwner := m.Owner != "" || belongsToUser
+
+	if getsOwner {
 		uid, gid = user.UID, user.GID
 	}
 
@@ -90,7 +97,8 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 		}
 	}
 
-	if uid+offset != st.Uid || gid+offset != st.Gid {
+	isOutdated := uid+offset != st.Uid || gid+offset != st.Gid
+	if isOutdated && (getsOwner || !m.KeepsIDs) {
 		if err := unix.Fchown(fd, int(uid+offset), int(gid+offset)); err != nil {
 			return err
 		}

@@ -88,7 +88,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		opts = append(opts, oci.WithRlimit(&specs.POSIXRlimit{Type: l.Name, Soft: l.Soft, Hard: l.Hard}))
 	}
 
-	opts = append(opts, withLimits(c), r.config.withOOMScore(c.Memory))
+	opts = append(opts, withLimits(c), withSharedRoot(c.Mounts), r.config.withOOMScore(c.Memory))
 	opts = append(opts, securityOpts(c.Security, r.appArmor)...)
 
 	return append(opts, withUserNamespace(c.Sandbox), withMountOwners(c.Mounts, c.Sandbox))
@@ -135,9 +135,13 @@ func newMounts(all []runtime.Mount, sandbox runtime.Sandbox) []specs.Mount {
 	var out []specs.Mount
 	for _, m := range all {
 		options := []string{"rbind", "rprivate"}
-		if m.Follow {
+
+		switch {
+		case m.Shared:
+			options[1] = "rshared"
+		case m.Follow:
 			options[1] = "rslave"
-		} else {
+		default:
 			options = append(options, "nodev", "nosuid") // runc clears the flags of the source when it sets others
 		}
 
@@ -153,6 +157,17 @@ func newMounts(all []runtime.Mount, sandbox runtime.Sandbox) []specs.Mount {
 	}
 
 	return out
+}
+
+// withSharedRoot keeps runc from making all mounts slaves, if one must be shared with the node.
+func withSharedRoot(mounts []runtime.Mount) oci.SpecOpts {
+	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
+		if slices.ContainsFunc(mounts, func(m runtime.Mount) bool { return m.Shared }) {
+			s.Linux.RootfsPropagation = "rshared"
+		}
+
+		return nil
+	}
 }
 
 // withLimits sets the CPU share and quota, the memory limit without swap, and the process

@@ -57,7 +57,7 @@ func checkIDs(subject string, ids ...uint32) error {
 
 // isIDMapped reports whether a mount needs to be idmapped in a sandbox.
 func isIDMapped(m runtime.Mount, sandbox runtime.Sandbox) bool {
-	if sandbox.User == "" {
+	if sandbox.User == "" || m.KeepsIDs {
 		return false
 	}
 

@@ -42,7 +42,11 @@ func (c Config) newContainerConfig(
 
 	for _, m := range created.Mounts {
 		mount := &criapi.Mount{HostPath: m.Source, ContainerPath: m.Target, Readonly: m.ReadOnly}
-		if m.Follow {
+
+		switch {
+		case m.Shared:
+			mount.Propagation = criapi.MountPropagation_PROPAGATION_BIDIRECTIONAL
+		case m.Follow:
 			mount.Propagation = criapi.MountPropagation_PROPAGATION_HOST_TO_CONTAINER
 		}
 

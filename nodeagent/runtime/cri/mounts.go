@@ -28,6 +28,7 @@ type mount struct {
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 	Follow   bool   `json:"follow,omitempty"`
+	Shared   bool   `json:"shared,omitempty"`
 }
 
 // checkTargets refuses mounts that could replace the launcher or its sockets. The store refuses links to them.
@@ -71,7 +72,13 @@ func (c Config) listMounts(declared runtime.Container) []mount {
 		{Source: c.workPath(declared.ID, socketsDir), Target: socketsTarget, ReadOnly: true},
 	}
 	for _, m := range declared.Mounts {
-		all = append(all, mount{Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly, Follow: m.Follow})
+		all = append(all, mount{
+			Source:   m.Source,
+			Target:   m.Target,
+			ReadOnly: m.ReadOnly,
+			Follow:   m.Follow,
+			Shared:   m.Shared,
+		})
 	}
 
 	return all

@@ -11,6 +11,7 @@
 //   - writers.go: apps need no more writers than their volumes allow
 //   - report.go and nodereport.go: statuses that nodes write for their pods and themselves
 //   - volumedata.go: which data on a node belongs to a volume
+//   - driver.go: volumes of CSI drivers, and the run lease of their pods
 //   - backup.go and backupstatus.go: backups that volumes declare or inherit, and restores
 //   - volumemove.go: when a volume may get another node
 //   - digest.go: tags of images become digests

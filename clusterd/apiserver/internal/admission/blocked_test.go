@@ -46,6 +46,7 @@ var finalRejections = map[string]int{
 	"NoteReplacement":      1,
 	"checkNamespaceUpdate": 2,
 	"checkVolumeUpdate":    1,
+	"admitDriver":          1,
 	"keepSubnet":           1,
 	"admitBackup":          1,
 	"readBaseVersion":      1,
@@ -57,10 +58,12 @@ var finalRejections = map[string]int{
 	// Data is protected until a person decides otherwise.
 	"checkDeletion":          1,
 	"checkVolumeDeletion":    1,
+	"checkHandleIsFree":      1,
 	"checkNamespaceDeletion": 1,
 
 	// Only controllers get these.
 	"bindVolumes":        4,
+	"checkDriverBinding": 3,
 	"checkContentsExist": 1,
 	"finalizeNamespace":  1,
 }

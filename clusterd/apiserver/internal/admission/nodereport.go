@@ -32,6 +32,8 @@ func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
 		return err
 	}
 
+	admitNodeDrivers(t, node.Meta.Name, status)
+
 	// No pod needs a capability that only a newer agent knows.
 	maps.DeleteFunc(status.Lacks, func(c api.NodeCapability, _ string) bool {
 		return !slices.Contains(api.NodeCapabilities, c)

@@ -28,6 +28,10 @@ func checkPodPowers(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 		c.require("host_users", api.Deref(c.powers.HostUsers), "host_users = true")
 	}
 
+	if d := pod.Driver; d != nil {
+		c.require("driver.name", slices.Contains(c.powers.Drivers, d.Name), fmt.Sprintf("drivers = [%q]", d.Name))
+	}
+
 	for _, name := range slices.Sorted(maps.Keys(pod.Sysctls)) {
 		c.require(fmt.Sprintf("sysctls[%q]", name), c.powers.AllowsSysctl(name), fmt.Sprintf("sysctls = [%q]", name))
 	}

@@ -260,6 +260,10 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 			return err
 		}
 
+		if err := admitDriver(t, old, v); err != nil {
+			return err
+		}
+
 		if err := t.postponeBlocked(checkFewerWriters(t, old, v)); err != nil {
 			return err
 		}

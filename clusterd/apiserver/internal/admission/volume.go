@@ -38,9 +38,9 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 	}
 
 	var errs api.Errors
-	if v.Spec.Size.Bytes() < previous.Effective.Size.Bytes() {
+	if v.Spec.Size.Bytes() < findSmallestSize(previous).Bytes() {
 		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data",
-			previous.Effective.Size, v.Spec.Size)
+			findSmallestSize(previous), v.Spec.Size)
 	}
 
 	if errs != nil {
@@ -51,10 +51,11 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 }
 
 // bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
-// volume that has no node yet is bound to the same node. Only one pod may write to a volume that is
-// not shared. The pod gets the IDs of the volumes' data.
+// local volume that has no node yet is bound to the same node. Only one pod may write to a volume that
+// is not shared. The pod gets the IDs of the volumes' data.
 func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 	var shared []string
+	var volumes []*api.Volume
 
 	ids := map[string]string{}
 	isOtherWriter := func(p *state.Object, use api.VolumeUse) bool { return p.Key != o.Key && !use.ReadOnly }
@@ -82,9 +83,13 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is on node %s", use.Name, node)
 		}
 
+		if err := checkDriverBinding(t, o, pod, v); err != nil {
+			return err
+		}
+
 		if v.Effective.IsShared() {
 			shared = append(shared, use.Name)
-		} else if writer := findVolumeUser(t, v, pod.Spec.Node, isOtherWriter); writer != "" && !use.ReadOnly {
+		} else if writer := findVolumeUser(t, v, isOtherWriter); writer != "" && !use.ReadOnly {
 			return state.Conflict(api.Conflict, o.Ref(),
 				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
 		}
@@ -95,8 +100,9 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 
 		t.WriteGuard(volumeGuard(pod.Meta.Namespace, use.Name))
 		ids[use.Name] = api.VolumeDataID(v)
+		volumes = append(volumes, v)
 
-		if v.Status.Node != "" {
+		if v.Status.Node != "" || v.Effective.Driver != nil {
 			continue
 		}
 
@@ -106,6 +112,10 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 		bound := object.Copy()
 		bound.Status = state.Marshal(v.Status)
 		t.Put(bound)
+	}
+
+	if err := bindDrivers(o, pod, volumes); err != nil {
+		return err
 	}
 
 	if err := setSharedVolumes(o, pod, shared); err != nil {
@@ -134,6 +144,10 @@ func keepVolumeIDs(old, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
+	if err := setDrivers(o, pod, previous.Spec.VolumeDrivers, previous.Spec.OnIsolation); err != nil {
+		return err
+	}
+
 	if err := setSharedVolumes(o, pod, previous.Spec.SharedVolumes); err != nil {
 		return err
 	}
@@ -153,10 +167,27 @@ func mountsVolume(pod *state.Object, v *api.Volume, isSelected userFilter) bool 
 	})
 }
 
-// findVolumeUser returns the name of a selected pod on node that mounts the volume, or "".
-func findVolumeUser(t *Txn, v *api.Volume, node string, isSelected userFilter) (user string) {
+// canMountOn reports whether pods on a node, which may be "", can have the current data of a volume.
+func canMountOn(v *api.Volume, node string) bool {
+	return node != "" && (v.Effective.Driver != nil || node == v.Status.Node)
+}
+
+// eachPossibleUser calls yield for the stored pods that have a node, and may mount a volume there.
+func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
+	switch {
+	case v.Effective.Driver != nil:
+		t.Snapshot().Each(state.Pods.Prefix(v.Meta.Namespace), "", func(pod *state.Object) bool {
+			return state.BoundNode(pod) == "" || yield(pod)
+		})
+	case v.Status.Node != "":
+		t.Snapshot().EachWhere(state.Pods, "node", v.Status.Node, yield)
+	}
+}
+
+// findVolumeUser returns the name of a selected pod that has a node and mounts the volume, or "".
+func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) {
 	for _, pod := range t.Staged {
-		if pod == nil || pod.Kind != state.Pods || state.BoundNode(pod) != node {
+		if pod == nil || pod.Kind != state.Pods || !canMountOn(v, state.BoundNode(pod)) {
 			continue
 		}
 
@@ -168,7 +199,7 @@ func findVolumeUser(t *Txn, v *api.Volume, node string, isSelected userFilter) (
 		}
 	}
 
-	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
+	eachPossibleUser(t, v, func(pod *state.Object) bool {
 		if _, isStaged := t.Staged[pod.Key]; !isStaged && mountsVolume(pod, v, isSelected) {
 			user = pod.Meta.Name
 		}
@@ -181,7 +212,7 @@ func findVolumeUser(t *Txn, v *api.Volume, node string, isSelected userFilter) (
 
 // checkVolumeDeletion refuses to delete a volume that is protected or that pods use. With d.Force
 // it stops these pods instead, and reports whether the volume must be removed at once, because
-// its node is dead and cannot delete the data.
+// its node is dead or its driver fails, and cannot delete the data.
 func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
 	v, err := decodeVolume(old)
 	if err != nil {
@@ -191,18 +222,17 @@ func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool,
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
 	if d.Force && !isProtected(old, t.Now) {
-		return v.Status.Phase == api.VolumeLost, stopVolumeUsers(t, v)
+		isStuck := v.Meta.IsDeleting() && v.Status.HasDriverProblem()
+		return v.Status.Phase == api.VolumeLost || isStuck, stopVolumeUsers(t, v)
 	}
 
 	if obstacle := findDeletionObstacle(t, old); obstacle != "" {
 		return false, state.Conflict(api.Conflict, old.Ref(), "%s", obstacle)
 	}
 
-	if node := v.Status.Node; node != "" {
-		if pod := findVolumeUser(t, v, node, anyUser); pod != "" {
-			return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: stop its app or job first", pod).
-				BlockedBy(api.BlockedInUse, api.Pods.Ref(v.Meta.Namespace, pod))
-		}
+	if pod := findVolumeUser(t, v, anyUser); pod != "" {
+		return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: stop its app or job first", pod).
+			BlockedBy(api.BlockedInUse, api.Pods.Ref(v.Meta.Namespace, pod))
 	}
 
 	return false, nil
@@ -222,11 +252,7 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 
 // listVolumeUsers returns the pods that mount a volume and are not being deleted.
 func listVolumeUsers(t *Txn, v *api.Volume) (users []*state.Object) {
-	if v.Status.Node == "" {
-		return nil
-	}
-
-	t.Snapshot().EachWhere(state.Pods, "node", v.Status.Node, func(p *state.Object) bool {
+	eachPossibleUser(t, v, func(p *state.Object) bool {
 		if mountsVolume(p, v, anyUser) && !p.Meta.IsDeleting() {
 			users = append(users, p)
 		}

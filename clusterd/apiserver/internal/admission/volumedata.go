@@ -300,6 +300,10 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 		return nil, state.Conflict(api.Conflict, old.Ref(), "is being deleted")
 	}
 
+	if d := v.Effective.Driver; d != nil {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has its data in driver %s, which cannot be replaced", d.Name)
+	}
+
 	t.WriteGuard(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
 	for _, pod := range listVolumeUsers(t, v) {
@@ -385,6 +389,8 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	unconfirmed := v.Status.Unconfirmed
 
 	switch {
+	case v.Effective.Driver != nil: // any node may have got it since
+		unconfirmed = api.ReasonNodesUnreported
 	case isReplaced, v.Effective.Backup.IsEnabled() && !v.Status.Data.HasExisted(): // it may have backups by now
 		unconfirmed = api.ReasonDataAmbiguous
 	case unconfirmed == "" && v.Status.Node != "": // without a node, all data with its name holds it anyway

@@ -34,7 +34,7 @@ func checkMoveStatus(t *Txn, old, o *state.Object) error {
 	if isCommit || isSwitch {
 		t.WriteGuard(volumeGuard(old.Meta.Namespace, old.Meta.Name))
 
-		if pod := findVolumeUser(t, previous, from.Node, anyUser); pod != "" {
+		if pod := findVolumeUser(t, previous, anyUser); pod != "" {
 			return state.Conflict(api.Precondition, old.Ref(), "is still used by pod %s", pod)
 		}
 	}

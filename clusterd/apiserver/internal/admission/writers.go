@@ -119,13 +119,9 @@ func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error
 	}
 
 	findWriterExcept := func(name string) string {
-		return findVolumeUser(t, v, v.Status.Node, func(p *state.Object, use api.VolumeUse) bool {
+		return findVolumeUser(t, v, func(p *state.Object, use api.VolumeUse) bool {
 			return !use.ReadOnly && p.Meta.Name != name
 		})
-	}
-
-	if v.Status.Node == "" {
-		return user, "", nil
 	}
 
 	first = findWriterExcept("")

@@ -113,22 +113,15 @@ func findRepository(
 
 // readBackupSecret returns the current values of those keys of a secret that restic may get.
 func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name string) (map[string]string, error) {
-	secret, err := state.View[*api.Secret](snap.Get(state.Secrets.Key(v.Meta.Namespace, name)))
+	texts, exists, err := h.Keyring.ReadSecret(snap, v.Meta.Namespace, name)
 	if err != nil {
 		return nil, err
 	}
 
-	version := snap.Get(state.Contents.Key(v.Meta.Namespace, api.ContentName("secret/"+name, api.Deref(secret).Spec.Hash)))
-	if secret == nil || version == nil {
+	if !exists {
 		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it", name)
 	}
 
-	content, values, err := h.Keyring.Contents(version, snap.Get)
-	if err != nil {
-		return nil, err
-	}
-
-	texts, _ := content.SplitData(values)
 	if texts[restic.PasswordKey] == "" {
 		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s has no key %s: add it", name, restic.PasswordKey)
 	}

@@ -580,6 +580,7 @@ func (p *writePlan) addNewPods(old *state.Object, next api.Any) error {
 		}
 
 		p.addRollout(oldApp, v)
+		p.warnDriverUpdate(oldApp)
 	case *api.Job:
 		oldJob, err := state.View[*api.Job](old)
 		if err != nil {

@@ -25,6 +25,7 @@ var privateFields = []string{
 	"before_copy",                 // of volumes
 	"data", "binary_data", "hash", // of configs, secrets and tokens
 	"request_headers", "response_headers", "headers", "query", "respond", "challenges", // of routes
+	"parameters", "mount_flags", "context", // of drivers and their volumes
 	"public_client_secret", // of logins
 	"old", "new",           // of changes
 }
@@ -37,7 +38,7 @@ const outputField = "log"
 var urlFields = []string{"http", "path", "url", "sign_in"}
 
 // textFields have text for people, which may quote private values.
-var textFields = []string{"message"}
+var textFields = []string{"message", "error"}
 
 // credentials match what is a secret wherever it comes from: user, join and identity tokens, and passwords in URLs.
 var credentials = map[*regexp.Regexp]string{

@@ -315,6 +315,7 @@ export function Volume({ namespace, name }) {
   if (!volume) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
 
   const st = volume.status
+  const nodes = st.node ? [st.node] : st.driver?.attachments?.map(a => a.node)
 
   return html`
     <${Title} namespace=${namespace} name=${name} plural="volumes">${toSentence(st.message || st.phase)}</${Title}>
@@ -323,8 +324,10 @@ export function Volume({ namespace, name }) {
         <dl class="facts">
           <dt>Size</dt>
           <dd>${row && bytes(row.size)}</dd>
+          <dt>Driver</dt>
+          <dd>${volume.spec.driver?.name ?? 'local disk'}</dd>
           <dt>Node</dt>
-          <dd>${st.node ? html`<a href=${`/nodes/${st.node}`}>${st.node}</a>` : 'none yet'}</dd>
+          <dd>${nodes?.map(n => html`<a key=${n} href=${`/nodes/${n}`}>${n}</a> `) ?? 'none yet'}</dd>
           <dt>Writers</dt>
           <dd>${volume.effective?.writers ?? 'pod'}</dd>
           <dt>Used by</dt>

@@ -27,6 +27,8 @@ type State struct {
 	IsHealthyElsewhere func(of, version string) bool
 	// ListServed returns the pods on a node that belong to no per_node app. If it is nil, there are none.
 	ListServed func(node string) []*api.Pod
+	// HasAttachment reports whether a node may have a volume of a driver. If it is nil, none has.
+	HasAttachment func(node, driver string) bool
 	// Scaled is the number of replicas that the autoscaler has calculated, or 0.
 	Scaled int
 	// Demand has the requests of an app that scales by them, or nil if they are unknown.

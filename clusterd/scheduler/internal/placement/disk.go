@@ -25,7 +25,7 @@ var diskFilter = filter{
 // sumNewVolumes returns the bytes of the pod's volumes that get their node with it.
 func (q *query) sumNewVolumes() (bytes int64) {
 	for _, m := range q.mounts {
-		if v := q.volumes[m.Name]; v != nil && v.dataNode() == "" {
+		if v := q.volumes[m.Name]; v != nil && v.dataNode() == "" && !v.hasDriver() {
 			bytes += v.object.Effective.DiskBytes()
 		}
 	}
@@ -49,6 +49,7 @@ func (s *State) sumPromisedDisk() map[string]int64 {
 		st := &v.object.Status
 
 		switch {
+		case v.hasDriver():
 		case !st.Data.HasExisted():
 			promised[v.dataNode()] += v.object.Effective.DiskBytes()
 		case st.Move.IsUnderway() && st.CurrentCopy().Phase == "":

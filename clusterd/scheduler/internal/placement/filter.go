@@ -114,6 +114,7 @@ var filters = append([]filter{
 		},
 	},
 	diskFilter,
+	driverFilter,
 	{
 		dependsOnLoad: true,
 		waitsFor:      PodsChanged,

@@ -12,6 +12,7 @@ package placement
 
 import (
 	"maps"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -51,6 +52,7 @@ type node struct {
 	taints       map[string]string
 	capacity     resources
 	lacks        api.MissingCapabilities
+	drivers      []api.NodeDriver
 	freeDisk     int64     // bytes that further volumes can take; 0 if that is unknown
 	draining     *api.Node // set while the node is closed only because it is drained
 }
@@ -208,6 +210,11 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 
 	if !maps.Equal(n.lacks, o.Status.Lacks) {
 		n.lacks = o.Status.Lacks
+		changes |= NodeChanged
+	}
+
+	if !slices.Equal(n.drivers, o.Status.Drivers) {
+		n.drivers = o.Status.Drivers
 		changes |= NodeChanged
 	}
 

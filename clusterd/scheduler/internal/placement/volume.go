@@ -21,7 +21,14 @@ type volume struct {
 }
 
 // dataNode returns the node that has or will get the data of the volume, or "" if none is chosen yet.
-func (v *volume) dataNode() string { return cmp.Or(v.node, v.planned) }
+// The pods of a disk with a driver keep it on their node while they last.
+func (v *volume) dataNode() string {
+	if v.writers == api.WritersCluster {
+		return ""
+	}
+
+	return cmp.Or(v.node, v.planned)
+}
 
 // findBlockingWriter returns the name of the pod that keeps others from writing to the volume, or "".
 func (v *volume) findBlockingWriter() string {

@@ -1,0 +1,212 @@
+// Package drivers connects the servers to the CSI drivers on nodes.
+//
+// Invariants: the secret of a volume goes only to the nodes of its driver's controller, and to those to which it is
+// attached. What a node answers is bounded before it is stored.
+package drivers
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/nodes"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// callTimeout lets the agent report its own timeout.
+	callTimeout = api.DriverTimeout + 5*time.Second
+	maxAnswer   = 4 * api.MaxDriverMap
+	maxMessage  = 1 << 10
+)
+
+// Broker passes calls on to drivers, and tells nodes what they need to mount a volume.
+type Broker struct {
+	Cache   *state.Cache
+	Keyring *keyring.Keyring
+	Tunnels nodes.Tunnels // nil: agents cannot connect
+}
+
+// ServeAttachment handles GET …/volumes/{name}/attachment.
+func (b *Broker) ServeAttachment(w http.ResponseWriter, r *httpapi.Request) error {
+	key, err := r.Key()
+	if err != nil {
+		return err
+	}
+
+	snap, err := r.Latest(b.Cache)
+	if err != nil {
+		return err
+	}
+
+	v, err := state.View[*api.Volume](snap.Get(key))
+	if err != nil {
+		return err
+	}
+
+	if r.By.Role != state.RoleNode || v == nil || v.Effective.Driver == nil || !hasUserOn(snap, v, r.By.Name) {
+		return api.Errorf(api.Denied, "%s may not mount %s: only nodes with a pod of it may", r.By.Identity, r.Ref())
+	}
+
+	if a := v.Status.Driver.FindAttachment(r.By.Name); a == nil || a.Phase != api.Attached || v.Status.Unconfirmed != "" {
+		if v.Status.HasDriverProblem() || v.Status.Reason == api.ReasonDriverPending {
+			return api.Errorf(api.Conflict, "%s", v.Status.Message)
+		}
+
+		return api.Errorf(api.Conflict, "waits until it is attached to the node")
+	}
+
+	attached := describeVolume(v, r.By.Name)
+	if attached.Secrets, err = b.readSecret(snap, v); err != nil {
+		return err
+	}
+
+	w.Header().Set("Cache-Control", "no-store")
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(attached))
+
+	return nil
+}
+
+// hasUserOn reports whether a pod on a node uses the volume, and has not ended.
+func hasUserOn(snap *state.Snapshot, v *api.Volume, node string) (isUsed bool) {
+	snap.EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
+		for _, use := range pod.Uses {
+			isUsed = isUsed || (pod.Meta.Namespace == v.Meta.Namespace && use.Name == v.Meta.Name)
+		}
+
+		return !isUsed
+	})
+
+	return isUsed
+}
+
+// describeVolume returns a volume for its driver, with the attachment to a node and without secrets.
+func describeVolume(v *api.Volume, node string) api.DriverVolume {
+	declared := v.Effective.Driver
+	st := v.Status.Driver
+
+	return api.DriverVolume{
+		ID:         v.Meta.UID,
+		Driver:     declared.Name,
+		Size:       st.Size.Bytes(),
+		IsShared:   !v.Effective.IsDisk(),
+		IsImported: declared.Handle != "",
+		Parameters: declared.Parameters,
+		MountFlags: declared.MountFlags,
+		Handle:     st.Handle,
+		Context:    st.Context,
+		Topology:   st.Topology,
+		Attachment: api.Deref(st.FindAttachment(node)),
+	}
+}
+
+// readSecret returns the current values of the secret of a volume's driver.
+func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume) (map[string]string, error) {
+	name := v.Effective.Driver.Secret
+	if name == "" {
+		return nil, nil
+	}
+
+	texts, exists, err := b.Keyring.ReadSecret(snap, v.Meta.Namespace, name)
+	if err == nil && !exists {
+		err = api.Errorf(api.Conflict, "secret %s does not exist: create it", name)
+	}
+
+	return texts, err
+}
+
+// CallDriver implements csi.Drivers of the controllers.
+func (b *Broker) CallDriver(
+	ctx context.Context, v *api.Volume, action api.DriverAction, node string, controller *api.Pod,
+) (result api.DriverResult, err error) {
+	// A former leader must not detach what its successor has attached.
+	snap, err := b.Cache.Latest(ctx)
+	if err != nil {
+		return result, err
+	}
+
+	if snap.RevisionOf(state.Volumes.Key(v.Meta.Namespace, v.Meta.Name)) != v.Meta.Revision {
+		return result, api.Errorf(api.Precondition, "the volume has changed since it was read")
+	}
+
+	call := api.DriverCall{Action: action, Volume: describeVolume(v, node)}
+	if action == api.DriverGrow {
+		call.Volume.Size = v.Effective.Size.Bytes()
+	}
+
+	if action != api.DriverRelease {
+		if call.Volume.Secrets, err = b.readSecret(snap, v); err != nil {
+			return result, err
+		}
+	}
+
+	if controller != nil {
+		call.Pod = controller.Meta.UID
+		node = controller.Spec.Node
+	}
+
+	if result, err = b.send(ctx, node, call); err != nil {
+		return api.DriverResult{}, err
+	}
+
+	if action == api.DriverCreate && (result.Handle == "" || len(result.Handle) > api.MaxDriverHandle) {
+		return api.DriverResult{}, fmt.Errorf("it has returned a handle of %d bytes", len(result.Handle))
+	}
+
+	return result, nil
+}
+
+// send sends a call to the agent of a node.
+func (b *Broker) send(ctx context.Context, node string, call api.DriverCall) (result api.DriverResult, err error) {
+	if b.Tunnels == nil {
+		return result, errors.New("this server accepts no connections from nodes")
+	}
+
+	client, err := b.Tunnels.Client(node)
+	if err != nil {
+		return result, fmt.Errorf("node %s is not connected", node)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	body := bytes.NewReader(state.Marshal(call))
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+node+"/v1/driver", body)
+	if err != nil {
+		return result, err
+	}
+
+	resp, err := client.Transport.RoundTrip(req) // a redirect must not get the secrets
+	if err != nil {
+		return result, fmt.Errorf("node %s has not answered: %w", node, err)
+	}
+	defer resp.Body.Close()
+
+	answer := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer))
+	if resp.StatusCode == http.StatusOK {
+		err = answer.Decode(&result)
+		return result, err
+	}
+
+	problem := struct{ Detail string }{Detail: http.StatusText(resp.StatusCode)}
+	_ = answer.Decode(&problem) // the status is the fallback
+
+	code := api.Unready
+	if resp.StatusCode == int(api.Invalid) {
+		code = api.Invalid
+	}
+
+	message := strings.Join(strings.Fields(problem.Detail), " ")
+
+	return result, api.Errorf(code, "%s", strings.ToValidUTF8(message[:min(len(message), maxMessage)], ""))
+}

@@ -1,0 +1,355 @@
+package csi
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// state is the observed state of a volume with a driver.
+type state struct {
+	volume        *api.Volume
+	users         []*api.Pod // that have a node and have not ended
+	nodes         map[string]*api.Node
+	hasController bool // a pod of the driver's controller is ready
+}
+
+// call is a call of the driver. node is that of the attachment, if it is about one.
+type call struct {
+	action api.DriverAction
+	node   string
+}
+
+// isForNode reports whether the node of the attachment gets the call, and not the driver's controller.
+func (c call) isForNode() bool {
+	return c.action == api.DriverRelease || c.action == api.DriverGrowMount
+}
+
+// String returns a text such as "attach it (node w1)".
+func (c call) String() string {
+	if c.node == "" {
+		return string(c.action) + " it"
+	}
+
+	return fmt.Sprintf("%s it (node %s)", c.action, c.node)
+}
+
+// plan has the new status of a volume, and the calls that are due once it is stored.
+type plan struct {
+	status          api.VolumeStatus
+	calls           []call // independent of each other, the most urgent first
+	finalizesVolume bool
+}
+
+// String returns the plan like a Terraform plan, for golden files and the debug log.
+func (p plan) String() string {
+	var b strings.Builder
+	if p.finalizesVolume {
+		b.WriteString("x the volume\n")
+	}
+
+	for _, c := range p.calls {
+		fmt.Fprintf(&b, "> %s\n", c)
+	}
+
+	for _, a := range p.status.Driver.Attachments {
+		fmt.Fprintf(&b, "= %s %s\n", a.Node, a.Phase)
+	}
+
+	fmt.Fprintf(&b, "= %s", p.status.Phase)
+
+	if p.status.Reason != "" {
+		fmt.Fprintf(&b, " (%s)", p.status.Reason)
+	}
+
+	return b.String() + "\n"
+}
+
+// planner builds one plan.
+type planner struct {
+	state
+	plan
+	declared *api.VolumeDriver
+	driver   *api.DriverStatus // of plan.status
+	wanted   []string          // nodes with users, in order
+}
+
+// computePlan returns the next steps towards a volume that is attached to exactly the nodes of its users.
+func computePlan(s state) plan {
+	v := s.volume
+	p := &planner{state: s, plan: plan{status: api.Clone(v.Status)}, declared: v.Effective.Driver}
+	p.driver = &p.status.Driver
+	p.status.UsedBy = nil
+	p.status.Reason = ""
+	p.status.Message = ""
+
+	for _, pod := range s.users {
+		p.status.UsedBy = append(p.status.UsedBy, pod.Meta.Name)
+		p.wanted = append(p.wanted, pod.Spec.Node)
+	}
+
+	slices.Sort(p.status.UsedBy)
+	slices.Sort(p.wanted)
+	p.wanted = slices.Compact(p.wanted)
+
+	if p.driver.Handle == "" && p.declared.Handle != "" && len(p.wanted) > 0 {
+		p.driver.Handle = p.declared.Handle
+		p.driver.Context = p.declared.Parameters
+		p.driver.Size = v.Effective.Size
+	}
+
+	if p.driver.Handle == "" {
+		p.status.Phase = api.VolumePending
+		p.planCreation()
+	} else {
+		p.status.Phase = api.VolumeBound
+		p.planAttachments()
+		p.planGrowthOrDeletion()
+	}
+
+	p.describeCalls()
+
+	return p.plan
+}
+
+// wait sets the reason of the volume, unless it has one.
+func (p *planner) wait(reason api.Reason, format string, args ...any) {
+	if p.status.Reason == "" {
+		p.status.Reason = reason
+		p.status.Message = fmt.Sprintf(format, args...)
+	}
+}
+
+// getNodeID returns the ID that a node has in the driver now, or "".
+func (p *planner) getNodeID(name string) string {
+	return api.Deref(api.FindNodeDriver(api.Deref(p.nodes[name]).Status.Drivers, p.declared.Name)).NodeID
+}
+
+// findNodeDriver returns the driver on a node. Without one, the volume waits for it.
+func (p *planner) findNodeDriver(name string) *api.NodeDriver {
+	found := api.FindNodeDriver(api.Deref(p.nodes[name]).Status.Drivers, p.declared.Name)
+	if found == nil {
+		p.wait(api.ReasonDriverUnavailable, "waits for driver %s on node %s: check the pod of its app there",
+			p.declared.Name, name)
+	}
+
+	return found
+}
+
+// planCreation creates the volume where its first pod can reach it. A creation that has begun is completed also for
+// a deleted volume, because only its result has the handle.
+func (p *planner) planCreation() {
+	switch {
+	case p.driver.Requested:
+	case p.volume.Meta.IsDeleting():
+		p.finalizesVolume = true
+		return
+	case len(p.wanted) == 0:
+		p.wait(api.ReasonNotMounted, "is requested from driver %s with the first pod that mounts it", p.declared.Name)
+		return
+	default:
+		first := p.findNodeDriver(p.wanted[0])
+		if first == nil {
+			return
+		}
+
+		p.driver.Requested = true
+		p.driver.Size = p.volume.Effective.Size
+
+		if first.Topology != "" {
+			p.driver.Topology = []string{first.Topology}
+		}
+	}
+
+	p.calls = append(p.calls, call{action: api.DriverCreate})
+}
+
+func (p *planner) planAttachments() {
+	if p.status.Unconfirmed != "" {
+		p.distrustAttachments()
+	}
+
+	for i := range p.driver.Attachments {
+		p.advance(&p.driver.Attachments[i])
+	}
+
+	// A node that has not had the driver since the restore has nothing to detach.
+	p.driver.Attachments = slices.DeleteFunc(p.driver.Attachments, func(a api.Attachment) bool {
+		return a.Phase == api.Detaching && a.NodeID == ""
+	})
+
+	for _, name := range p.wanted {
+		isTaken := p.volume.Effective.IsDisk() && len(p.driver.Attachments) > 0
+		if isTaken || p.driver.FindAttachment(name) != nil {
+			continue
+		}
+
+		if p.findNodeDriver(name) != nil {
+			p.addAttachment(name, api.Attaching)
+		}
+	}
+
+	mayAttach := !p.volume.Effective.IsDisk() || len(p.driver.Attachments) == 1
+	if mayAttach {
+		p.addCalls(api.DriverAttach, func(a api.Attachment) bool { return a.Phase == api.Attaching })
+	}
+
+	p.addCalls(api.DriverDetach, func(a api.Attachment) bool { return a.Phase == api.Detaching })
+	p.addCalls(api.DriverRelease, func(a api.Attachment) bool { return a.Phase == api.Releasing && !p.isGone(a.Node) })
+}
+
+func (p *planner) addAttachment(name string, phase api.AttachmentPhase) {
+	p.driver.Attachments = append(p.driver.Attachments, api.Attachment{
+		Node:     name,
+		NodeID:   p.getNodeID(name),
+		Epoch:    p.volume.Meta.Revision,
+		Phase:    phase,
+		MustGrow: p.driver.Grown,
+	})
+}
+
+func (p *planner) addCalls(action api.DriverAction, isDue func(api.Attachment) bool) {
+	for _, a := range p.driver.Attachments {
+		if isDue(a) {
+			p.calls = append(p.calls, call{action: action, node: a.Node})
+		}
+	}
+}
+
+// distrustAttachments handles a restore of the cluster. Since its snapshot, each attachment may have ended, and
+// any node may have got a disk.
+func (p *planner) distrustAttachments() {
+	p.status.Unconfirmed = ""
+
+	for i, a := range p.driver.Attachments {
+		switch a.Phase {
+		case api.Attached:
+			p.driver.Attachments[i].Phase = api.Attaching
+		case api.Detaching:
+			p.driver.Attachments[i].Phase = api.Releasing
+		}
+	}
+
+	if !p.volume.Effective.IsDisk() {
+		return
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(p.nodes)) {
+		if p.driver.FindAttachment(name) == nil {
+			p.addAttachment(name, api.Releasing)
+		}
+	}
+}
+
+// isGone reports whether a node cannot confirm anything.
+func (p *planner) isGone(name string) bool {
+	return p.nodes[name] == nil || node.MayBeIsolated(p.nodes[name].Status.Health)
+}
+
+// advance moves an attachment without users to the next phase, as far as that needs no call. The pods of a disk
+// on a node that is gone end only with its run lease. But its kernel may still write what they have left.
+func (p *planner) advance(a *api.Attachment) {
+	a.NodeID = cmp.Or(a.NodeID, p.getNodeID(a.Node))
+
+	isInUse := a.Phase == api.Attaching || a.Phase == api.Attached
+	if isInUse && !slices.Contains(p.wanted, a.Node) {
+		a.Phase = api.Releasing
+	}
+
+	if a.Phase != api.Releasing || !p.isGone(a.Node) {
+		return
+	}
+
+	n := p.nodes[a.Node]
+	if n == nil || n.Status.ConfirmedOff() || p.driver.Fences || !p.volume.Effective.IsDisk() {
+		a.Phase = api.Detaching
+		return
+	}
+
+	p.wait(api.ReasonStillAttached, "may still be mounted on node %[1]s, which does not respond, and driver %[2]s "+
+		"cannot cut a node off: bring the node back, or when the machine is off, run clusterd node confirm-off %[1]s",
+		a.Node, p.declared.Name)
+}
+
+func (p *planner) planGrowthOrDeletion() {
+	v := p.volume
+
+	switch {
+	case !v.Meta.IsDeleting() && p.driver.Size.Bytes() < v.Effective.Size.Bytes():
+		p.calls = append(p.calls, call{action: api.DriverGrow})
+	case !v.Meta.IsDeleting():
+		p.addCalls(api.DriverGrowMount, func(a api.Attachment) bool {
+			return a.Phase == api.Attached && a.MustGrow && !p.isGone(a.Node)
+		})
+	case len(p.users) > 0:
+		p.wait(api.ReasonDeleting, "waits until its pods have stopped")
+	case len(p.driver.Attachments) > 0:
+	case p.declared.Handle != "": // the cluster has not created the data
+		p.finalizesVolume = true
+	default:
+		p.calls = append(p.calls, call{action: api.DriverDelete})
+	}
+}
+
+// describeCalls leaves out the calls that nobody could get, and puts the first other one into the status.
+func (p *planner) describeCalls() {
+	name := p.declared.Name
+
+	if i := slices.IndexFunc(p.calls, func(c call) bool { return !c.isForNode() }); i >= 0 && !p.hasController {
+		p.wait(api.ReasonDriverUnavailable, "waits for driver %s to %s, but no pod of its controller is ready: "+
+			"check its app", name, p.calls[i])
+		p.calls = slices.DeleteFunc(p.calls, func(c call) bool { return !c.isForNode() })
+	}
+
+	switch {
+	case len(p.calls) == 0:
+		p.driver.Error = ""
+	case p.driver.Error != "":
+		p.wait(api.ReasonDriverError, "%s", p.driver.Error)
+	default:
+		p.wait(api.ReasonDriverPending, "waits for driver %s to %s", name, p.calls[0])
+	}
+
+	if p.volume.Meta.IsDeleting() && p.status.HasDriverProblem() {
+		p.status.Message += fmt.Sprintf("; to leave its data to the driver, run clusterd delete volume %s -n %s --force",
+			p.volume.Meta.Name, p.volume.Meta.Namespace)
+	}
+}
+
+// recordResult returns the status of a volume after a call other than the deletion has succeeded.
+func recordResult(v *api.Volume, c call, result api.DriverResult) api.DriverStatus {
+	st := api.Clone(v.Status.Driver)
+	st.Error = ""
+	a := cmp.Or(st.FindAttachment(c.node), new(api.Attachment))
+
+	switch c.action {
+	case api.DriverCreate:
+		st.Handle = result.Handle
+		st.Context = result.Context
+		st.Topology = result.Topology
+	case api.DriverAttach:
+		a.Phase = api.Attached
+		a.Context = result.Context
+		st.Fences = result.Fences
+	case api.DriverRelease:
+		a.Phase = api.Detaching
+	case api.DriverDetach:
+		st.Attachments = slices.DeleteFunc(st.Attachments, func(a api.Attachment) bool { return a.Node == c.node })
+	case api.DriverGrow:
+		st.Size = v.Effective.Size
+		st.Grown = true
+
+		for i := range st.Attachments {
+			st.Attachments[i].MustGrow = true
+		}
+	case api.DriverGrowMount:
+		a.MustGrow = false
+	}
+
+	return st
+}

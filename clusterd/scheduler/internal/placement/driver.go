@@ -1,0 +1,43 @@
+package placement
+
+import (
+	"fmt"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// driverFilter refuses the nodes that cannot mount one of the pod's volumes with a driver.
+var driverFilter = filter{
+	waitsFor: NodeChanged,
+	fits:     func(q *query, i int) bool { return q.findDriverNeed(i) == "" },
+	describe: func(q *query, refused []int) string {
+		return countReasons(refused, q.findDriverNeed, func(n int, need string) string {
+			return fmt.Sprintf("%d %s %s", n, plural(n, "lacks", "lack"), need)
+		})
+	},
+}
+
+// findDriverNeed returns what node i lacks for the pod's volumes, or "".
+func (q *query) findDriverNeed(i int) string {
+	for _, m := range q.mounts {
+		v := q.volumes[m.Name]
+		if v == nil || !v.hasDriver() {
+			continue
+		}
+
+		name := v.object.Effective.Driver.Name
+
+		switch found := api.FindNodeDriver(q.nodes[i].drivers, name); {
+		case found == nil:
+			return "a running pod of driver " + name
+		case !found.Reaches(v.object.Status.Driver.Topology):
+			return "the topology of volume " + v.object.Meta.Name
+		case v.object.Effective.IsDisk() && q.nodes[i].lacks.Has(api.CapabilityLease):
+			return "the capability lease (required by volume " + v.object.Meta.Name + ")"
+		}
+	}
+
+	return ""
+}
+
+func (v *volume) hasDriver() bool { return v.object.Effective.Driver != nil }

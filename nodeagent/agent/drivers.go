@@ -1,0 +1,76 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/driver"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
+)
+
+// storageWithDrivers gives pods the volumes of drivers, and then their other storage. That includes the
+// directories within all volumes.
+type storageWithDrivers struct {
+	pod.Storage
+	drivers *plugins.Manager
+}
+
+func (s storageWithDrivers) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
+	if err := s.drivers.Mount(ctx, p); err != nil {
+		return nil, err
+	}
+
+	return s.Storage.Mount(ctx, p)
+}
+
+func (s storageWithDrivers) Unmount(ctx context.Context, uid string) error {
+	if err := s.Storage.Unmount(ctx, uid); err != nil {
+		return err
+	}
+
+	return s.drivers.Unmount(ctx, uid)
+}
+
+func (s storageWithDrivers) List(ctx context.Context) ([]string, error) {
+	uids, err := s.Storage.List(ctx)
+	return append(uids, s.drivers.List()...), err
+}
+
+// DriverUsages returns how full the mounted volumes of drivers are.
+func (a *Agent) DriverUsages() []plugins.Usage { return a.drivers.Usages() }
+
+// serveDriver answers POST /v1/driver. The code Invalid means that the call has certainly failed.
+func (a *Agent) serveDriver(w http.ResponseWriter, r *http.Request) error {
+	var call api.DriverCall
+	if err := json.NewDecoder(r.Body).Decode(&call); err != nil {
+		return api.Errorf(api.BadRequest, "decode the call: %s", err)
+	}
+
+	result, err := a.drivers.Call(r.Context(), call)
+
+	switch {
+	case errors.Is(err, driver.ErrUnavailable):
+		return api.Errorf(api.Unready, "%s", err)
+	case err != nil:
+		return api.Errorf(api.Invalid, "%s", err)
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(result)
+}
+
+// fetchAttachment returns what the driver of a volume needs to mount it on this node.
+func (c control) fetchAttachment(ctx context.Context, namespace, name string) (v api.DriverVolume, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	err = c.client.Call(ctx, http.MethodGet, client.Path(api.Volumes.Info(), namespace, name)+"/attachment", nil, nil, &v)
+
+	return v, err
+}

@@ -1,0 +1,66 @@
+package pod
+
+import (
+	"context"
+	"path"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// Drivers has the volume drivers that run on the node, and their mounts. Storage.Mount has prepared both.
+type Drivers interface {
+	// DirsOf returns the directories of a driver's pod: for its socket, and for the volumes that it mounts.
+	DirsOf(uid string) (socket, mounts string)
+	// KeepsIDs reports whether the mount of the volume with an ID must not be idmapped.
+	KeepsIDs(id string) bool
+	// Check returns an error unless the mounts of a pod work.
+	Check(ctx context.Context, uid string) error
+	// Abort ends the connections of a pod's mounts, on which its processes may hang.
+	Abort(uid string)
+}
+
+// FailMount ends a pod, because the mount of one of its volumes is broken. Its containers cannot get another one.
+func (m *Manager) FailMount(uid, message string) {
+	m.enqueue(func() {
+		if w := m.pods[uid]; w != nil {
+			w.enqueue(func() { w.observed.BrokenMount = message })
+		}
+	})
+}
+
+// hasDriver reports whether a driver provides the volume with a name.
+func (w *worker) hasDriver(volume string) bool { return w.pod.Spec.VolumeDrivers[volume] != "" }
+
+// keepsIDs reports whether a volume stores the user IDs of the node, and not those that containers see.
+func (w *worker) keepsIDs(volume string) bool {
+	return w.hasDriver(volume) && w.cfg.Drivers.KeepsIDs(w.pod.Spec.VolumeIDs[volume])
+}
+
+// needsSharedIDs reports whether the pod must have the same user IDs on the node as other pods of its volumes.
+func (w *worker) needsSharedIDs() bool {
+	for volume := range w.pod.Spec.VolumeDrivers {
+		if w.keepsIDs(volume) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// listDriverMounts returns the directories that a container needs to be a driver.
+func (w *worker) listDriverMounts(container string) []runtime.Mount {
+	declared := w.pod.Spec.Driver
+	if declared == nil || container != api.MainContainer {
+		return nil
+	}
+
+	socket, mounts := w.cfg.Drivers.DirsOf(w.pod.Meta.UID)
+
+	all := []runtime.Mount{{Source: socket, Target: path.Dir(declared.Socket)}}
+	if declared.ServesNode() {
+		all = append(all, runtime.Mount{Source: mounts, Target: mounts, Follow: true, Shared: true})
+	}
+
+	return all
+}

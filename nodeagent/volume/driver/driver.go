@@ -1,0 +1,47 @@
+// Package driver is the contract of volume drivers. The ext4 files of package volume are one, and each CSI
+// driver is another.
+//
+// Invariants of every implementation, which drivertest checks:
+//   - Calls are idempotent by the ID of the volume, so a caller that was killed repeats them.
+//   - Only Create creates a volume, and only Delete removes data. Mount fails for a volume that does not exist.
+//   - A new volume is empty, and all users can write to it.
+//   - Files keep their contents and owners while the volume is not mounted, and when it grows.
+package driver
+
+import (
+	"context"
+	"errors"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// ErrUnavailable means that the driver has not answered. The call may have had its effect, or may still have it.
+var ErrUnavailable = errors.New("the driver does not answer")
+
+// Driver provides volumes.
+type Driver interface {
+	// Create creates an empty volume. All other calls need its Handle and Context.
+	Create(ctx context.Context, v api.DriverVolume) (api.DriverResult, error)
+	// Mount mounts the volume once on the node, and returns the directory of its files.
+	Mount(ctx context.Context, v api.DriverVolume) (dir string, err error)
+	// Unmount removes that mount. It needs no secrets.
+	Unmount(ctx context.Context, v api.DriverVolume) error
+	// Grow enlarges the volume to its Size.
+	Grow(ctx context.Context, v api.DriverVolume) error
+	// Delete removes a volume that is not mounted, with its data.
+	Delete(ctx context.Context, v api.DriverVolume) error
+}
+
+// Remote is a Driver whose volumes are on no node. A node mounts one only between Attach and Detach.
+type Remote interface {
+	Driver
+
+	// DescribeNode returns the ID and the topology that the node has in the driver.
+	DescribeNode(ctx context.Context) (api.NodeDriver, error)
+	// Attach makes the volume available on the node of its Attachment. Mount needs the resulting Context.
+	Attach(ctx context.Context, v api.DriverVolume) (api.DriverResult, error)
+	// Detach takes the volume from the node of its Attachment.
+	Detach(ctx context.Context, v api.DriverVolume) error
+	// GrowMount lets the mount on this node use the space of a volume that has grown.
+	GrowMount(ctx context.Context, v api.DriverVolume) error
+}

@@ -1,0 +1,324 @@
+package plugins
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/driver"
+)
+
+// leaveTimeout is how long the last pod of a volume waits for the driver to unmount it.
+const leaveTimeout = 15 * time.Second
+
+// volume is a volume that the node has had to do with.
+type volume struct {
+	id   string
+	held chan struct{} // has an element while the mount is created, gets a pod or is removed
+
+	// These fields, and those of the mount, are guarded by Manager.mu.
+	mount     *mount // nil if the node has none
+	isWatched bool
+}
+
+// mount is the record of a volume that the driver may have mounted.
+type mount struct {
+	Namespace string           `json:"namespace"`
+	Name      string           `json:"name"`
+	Volume    api.DriverVolume `json:"volume"`
+	Pods      []string         `json:"pods"`             // UIDs
+	Dir       string           `json:"dir,omitempty"`    // empty until the driver has succeeded
+	State     MountState       `json:"state"`            // at the last check
+	Broken    string           `json:"broken,omitempty"` // why it does not work
+}
+
+// lock locks the volume until the caller calls unlock. It is no mutex, because its holder waits for the driver.
+func (v *volume) lock(ctx context.Context) (unlock func(), err error) {
+	select {
+	case v.held <- struct{}{}:
+		return func() { <-v.held }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for another call of the driver: %w", ctx.Err())
+	}
+}
+
+func (m *Manager) getVolume(id string) *volume {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if m.volumes[id] == nil {
+		m.volumes[id] = &volume{id: id, held: make(chan struct{}, 1)}
+	}
+
+	return m.volumes[id]
+}
+
+// read returns the mount of a volume, or nil, and a copy of its fields.
+func (m *Manager) read(v *volume) (*mount, mount) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	copied := api.Deref(v.mount)
+	copied.Pods = slices.Clone(copied.Pods)
+
+	return v.mount, copied
+}
+
+// setMount gives a volume another mount, or none.
+func (m *Manager) setMount(v *volume, next *mount) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	v.mount = next
+	if next != nil && !v.isWatched {
+		v.isWatched = true
+		m.start(func(ctx context.Context) { m.watch(ctx, v) })
+	}
+}
+
+// update changes a mount and saves it, unless the volume has got another one.
+func (m *Manager) update(v *volume, current *mount, change func()) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if current == nil || v.mount != current {
+		return nil
+	}
+
+	change()
+
+	record, err := json.Marshal(current)
+	if err != nil {
+		return err
+	}
+
+	return m.cfg.Host.SaveRecord(v.id, record)
+}
+
+// mountVolume lets a pod use the mount of a volume, and creates that if necessary.
+func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, api.DriverTimeout)
+	defer cancel()
+
+	v := m.getVolume(p.Spec.VolumeIDs[name])
+	if _, st := m.read(v); st.Dir != "" && slices.Contains(st.Pods, p.Meta.UID) {
+		return nil // a restarted agent must not disturb running pods
+	}
+
+	// The lock comes before the request. Otherwise the node could confirm a release, and then use the answer.
+	unlock, err := v.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	attached, err := m.cfg.Fetch(ctx, p.Meta.Namespace, name)
+	if err != nil {
+		return err
+	}
+
+	if attached.ID != v.id {
+		return errors.New("was deleted and created again since the pod was placed")
+	}
+
+	if err := m.removeOutdated(ctx, v, attached); err != nil {
+		return err
+	}
+
+	current, st := m.read(v)
+	if current == nil {
+		current = &mount{Namespace: p.Meta.Namespace, Name: name, Volume: attached}
+		current.Volume.Secrets = nil
+		m.setMount(v, current)
+	}
+
+	if !slices.Contains(st.Pods, p.Meta.UID) {
+		if err := m.update(v, current, func() { current.Pods = append(current.Pods, p.Meta.UID) }); err != nil {
+			return err
+		}
+	}
+
+	if st.Dir != "" {
+		return nil
+	}
+
+	return m.callMount(ctx, v, current, attached)
+}
+
+// removeOutdated removes a mount that is broken, or from an earlier attachment. Another node may have written to
+// the volume since that.
+func (m *Manager) removeOutdated(ctx context.Context, v *volume, attached api.DriverVolume) error {
+	current, st := m.read(v)
+	if current == nil {
+		return nil
+	}
+
+	if st.Volume.Attachment.Epoch != attached.Attachment.Epoch {
+		m.markBroken(v, current, "the volume was detached from the node")
+	}
+
+	switch _, st = m.read(v); {
+	case st.Broken == "":
+		return nil
+	case st.Dir != "" && len(st.Pods) > 0:
+		return errors.New("waits until the pods of its previous mount have stopped: " + st.Broken)
+	}
+
+	return m.release(ctx, v)
+}
+
+func (m *Manager) callMount(ctx context.Context, v *volume, current *mount, attached api.DriverVolume) error {
+	mounter, err := m.findMounter(attached)
+	if err != nil {
+		return err
+	}
+
+	dir, err := mounter.Mount(ctx, attached)
+	if err != nil {
+		return m.retryFromScratch(v, current, fmt.Errorf("driver %s has not mounted it: %w", attached.Driver, err))
+	}
+
+	// Without a mount, pods would write to an empty directory of the node.
+	state, err := m.cfg.Host.Inspect(ctx, dir)
+	if err != nil {
+		return m.retryFromScratch(v, current, fmt.Errorf("the mount of driver %s is unusable: %w", attached.Driver, err))
+	}
+
+	return m.update(v, current, func() {
+		current.Dir = dir
+		current.State = state
+	})
+}
+
+// retryFromScratch returns the error of an attempt to mount. The next one first removes what this one has left,
+// such as the mount of a FUSE process that has ended, unless the driver may still be working.
+func (m *Manager) retryFromScratch(v *volume, current *mount, err error) error {
+	if !errors.Is(err, driver.ErrUnavailable) {
+		m.markBroken(v, current, err.Error())
+	}
+
+	return err
+}
+
+// leave removes a pod from a mount. The last pod waits a while until the volume is unmounted, so that a node that
+// shuts down still has the driver.
+func (m *Manager) leave(ctx context.Context, v *volume, uid string) error {
+	current, _ := m.read(v)
+
+	err := m.update(v, current, func() {
+		current.Pods = slices.DeleteFunc(current.Pods, func(pod string) bool { return pod == uid })
+	})
+	if _, st := m.read(v); err != nil || len(st.Pods) > 0 {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+
+	if err := m.releaseUnused(ctx, v); err != nil {
+		m.cfg.Log.Warn("volume not unmounted; retrying", "uid", v.id, "error", err)
+	}
+
+	return nil
+}
+
+// releaseUnused returns nil if the node has no mount of the volume afterwards.
+func (m *Manager) releaseUnused(ctx context.Context, v *volume) error {
+	unlock, err := v.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	if _, st := m.read(v); len(st.Pods) > 0 {
+		return errors.New("a pod on the node still uses it")
+	}
+
+	return m.release(ctx, v)
+}
+
+// release removes the mount of a locked volume. While the driver is away, it unmounts the file system itself, so
+// that nothing writes to it any more. The record stays until the driver has done its part.
+func (m *Manager) release(ctx context.Context, v *volume) error {
+	current, st := m.read(v)
+	if current == nil {
+		return nil
+	}
+
+	if st.Broken != "" { // many drivers fail on a mount that does not answer
+		if err := m.cfg.Host.Clear(ctx, st.Volume); err != nil {
+			return err
+		}
+	}
+
+	mounter, err := m.findMounter(st.Volume)
+	if err == nil {
+		err = mounter.Unmount(ctx, st.Volume)
+	}
+
+	if err != nil {
+		m.markBroken(v, current, "it is being unmounted")
+		return errors.Join(err, m.cfg.Host.Clear(ctx, st.Volume))
+	}
+
+	m.setMount(v, nil)
+
+	return m.cfg.Host.SaveRecord(v.id, nil)
+}
+
+func (m *Manager) growMount(ctx context.Context, attached api.DriverVolume) (result api.DriverResult, err error) {
+	v := m.getVolume(attached.ID)
+
+	unlock, err := v.lock(ctx)
+	if err != nil {
+		return result, err
+	}
+	defer unlock()
+
+	if _, st := m.read(v); st.Dir == "" || st.Broken != "" {
+		return api.DriverResult{IsPostponed: true}, nil
+	}
+
+	mounter, err := m.findMounter(attached)
+	if err != nil {
+		return result, err
+	}
+
+	return result, mounter.GrowMount(ctx, attached)
+}
+
+// listVolumesOf returns the volumes whose mounts a pod uses.
+func (m *Manager) listVolumesOf(uid string) (used []*volume) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, v := range m.volumes {
+		if v.mount != nil && slices.Contains(v.mount.Pods, uid) {
+			used = append(used, v)
+		}
+	}
+
+	return used
+}
+
+// List returns the UIDs of the pods that use mounts.
+func (m *Manager) List() (uids []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, v := range m.volumes {
+		uids = append(uids, api.Deref(v.mount).Pods...)
+	}
+
+	return uids
+}
+
+// KeepsIDs reports whether the mount of a volume must not be idmapped.
+func (m *Manager) KeepsIDs(id string) bool {
+	_, st := m.read(m.getVolume(id))
+	return st.State.KeepsIDs
+}
