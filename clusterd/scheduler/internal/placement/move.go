@@ -61,7 +61,7 @@ func (s *State) FindMoveTarget(
 	classes := make([]*class, len(pods))
 	for k, pod := range pods {
 		r := newRequest(pod)
-		r.mounts = nil
+		r.mounts = slices.DeleteFunc(r.mounts, s.isLocalVolume) // the target must reach the others
 		r.target = ""
 		classes[k] = s.newClass(r)
 	}
@@ -94,6 +94,11 @@ func (s *State) FindMoveTarget(
 	}
 
 	return "", joinTargetRefusals(refusals)
+}
+
+func (s *State) isLocalVolume(m api.VolumeUse) bool {
+	v := s.volumes[m.Name]
+	return v == nil || v.object.Effective.Driver == nil
 }
 
 // setAside releases what pods use, and what is reserved for them, until the caller calls restore.
