@@ -115,3 +115,31 @@ func TestOnlyTheSourceTakesPartInAMove(t *testing.T) {
 		}
 	})
 }
+
+func TestPlanShowsWhatAMoveCopies(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		startMove(t, c)
+		reportVolumes(t, s, "w3", api.NodeVolumes{Free: "100Mi"})
+
+		for node, want := range map[string]string{
+			"w1": "",
+			"w2": "Copies up to 1Gi from node w1 to w2",
+			"w3": "node w3 has 100Mi free",
+			"w9": "until node w9 has joined",
+		} {
+			v := &api.Volume{
+				Meta: api.Meta{Namespace: "default", Name: "data"},
+				Spec: api.VolumeSpec{Size: "1Gi", Node: node},
+			}
+
+			got := ""
+			for _, w := range must(client.Of(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings {
+				got += w.Summary + ": " + w.Message
+			}
+
+			if !strings.Contains(got, want) || (want == "") != (got == "") {
+				t.Errorf("node %s: got the warnings %q, want %q", node, got, want)
+			}
+		}
+	})
+}

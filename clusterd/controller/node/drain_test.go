@@ -145,3 +145,43 @@ func TestDescribeWaitNamesTheReplacement(t *testing.T) {
 		})
 	}
 }
+
+// TestDrainWaitsForMoves drains the node w1, which has no pods and one volume.
+func TestDrainWaitsForMoves(t *testing.T) {
+	waiting := func(reason api.Reason) api.VolumeMove {
+		return api.VolumeMove{Step: api.MoveWaiting, From: "w1", Reason: reason}
+	}
+	copying := api.VolumeMove{Step: api.MoveCopying, ID: "m", From: "w1", To: "w2"}
+
+	for name, test := range map[string]struct {
+		move    api.VolumeMove
+		verdict api.Verdict
+		started float64 // seconds ago
+		want    string
+	}{
+		"its move has not started":         {want: api.DrainRunning},
+		"it is copied":                     {move: copying, want: api.DrainRunning},
+		"it is copied beyond the deadline": {move: copying, started: 3600, want: api.DrainDeadline},
+		"it fails":                         {move: waiting(api.ReasonMoveFailed), want: api.DrainRunning},
+		"it fails beyond the deadline":     {move: waiting(api.ReasonMoveFailed), started: 3600, want: api.DrainDone},
+		"the only node":                    {move: waiting(api.ReasonMoveNoTarget), want: api.DrainDone},
+		"a dead node":                      {verdict: api.VerdictDead, want: api.DrainDone},
+		"its agent restarts": {
+			move:    waiting(api.ReasonMoveBlocked),
+			verdict: api.VerdictAgentDown,
+			want:    api.DrainRunning,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := &api.Node{Meta: api.Meta{Name: "w1"}, Effective: api.NodeSpec{Drain: &api.Drain{}}.WithDefaults()}
+			n.Status.Health.Verdict = test.verdict
+			n.Status.Drain = &api.DrainStatus{StartedAt: plantest.Ago(test.started)}
+			v := &api.Volume{Status: api.VolumeStatus{Node: "w1", Move: test.move, Data: api.VolumeData{Size: "1Gi"}}}
+
+			got := computeDrainPlan(n, nil, []*api.Volume{v}, nil, plantest.Now).status
+			if got.Phase != test.want || (len(got.WaitingFor) == 0) != (test.want == api.DrainDone) {
+				t.Errorf("got %+v, want %s, and what it waits for", got, test.want)
+			}
+		})
+	}
+}
