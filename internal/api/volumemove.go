@@ -183,7 +183,7 @@ func describeAttempt(s VolumeStatus) string {
 		return "its pods stop"
 	case s.Move.Step == MoveSwitching:
 		return "the last changes are copied"
-	case s.Move.Message != "":
+	case s.Move.Reason != "":
 		return s.Move.Message
 	case report.Phase == CopyPulling:
 		return "the target pulls the images of its pods"

@@ -61,6 +61,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -153,6 +154,7 @@ type Agent struct {
 	peers        *peerProbe
 	volumes      *volumeKeeper
 	drivers      *plugins.Manager
+	moves        *move.Manager
 	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
 }
@@ -229,7 +231,8 @@ func New(cfg Config) *Agent {
 		Log:         cfg.Log.Named("pod"),
 	})
 	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, edge: cfg.Edge, log: cfg.Log}
-	a.volumes.moves = a.newMoveManager()
+	a.moves = a.newMoveManager()
+	a.volumes.moves = a.moves
 	a.mux = a.routes()
 
 	return a

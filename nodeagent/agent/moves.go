@@ -28,10 +28,10 @@ func (a *Agent) newMoveManager() *move.Manager {
 
 // followMoves runs the moves whose source is this node, until ctx ends.
 func (a *Agent) followMoves(ctx context.Context) {
-	defer a.volumes.moves.Close()
+	defer a.moves.Close()
 
 	followAll(ctx, a.cfg.Client, api.Volumes, client.By("source", a.cfg.Name), a.log, func(all []*api.Volume) {
-		a.volumes.moves.SetOutgoing(ctx, all)
+		a.moves.SetOutgoing(ctx, all)
 		a.volumes.requestReport() // the step decides whether a sealed file is an unknown volume
 	})
 }

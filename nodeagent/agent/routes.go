@@ -35,7 +35,7 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
 	handle("POST /v1/driver", a.serveDriver)
-	handle("POST /v1/volumes/{namespace}/{name}/transfer/{operation}", a.volumes.moves.ServeTransfer)
+	handle("POST /v1/volumes/{namespace}/{name}/transfer/{operation}", a.moves.ServeTransfer)
 	handle("GET /v1/usage", a.usage.serve)
 	handle("GET /v1/series", a.series.serve)
 	handle("GET /v1/images", a.serveImages)

@@ -276,7 +276,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 	defer s.lock(uid)()
 
 	if isPresent(s.image(uid)) || isPresent(s.sealedImage(uid)) {
-		return nil, errors.New("it has other data with the ID of the volume: clusterd get volumes says how to free that")
+		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes says how to free that")
 	}
 
 	if err := errors.Join(s.SetLabel(uid, label), atomicfile.SyncDir(s.volumes())); err != nil {

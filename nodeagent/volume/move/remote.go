@@ -64,11 +64,12 @@ func (r *remote) call(ctx context.Context, operation string, body []byte) ([]byt
 	defer cancel()
 
 	r.sequence++
+	sequence := strconv.FormatInt(r.sequence, 10)
 
 	resp, err := r.client.Do(ctx, client.Request{
 		Method: http.MethodPost,
 		Path:   r.path + operation,
-		Query:  url.Values{"move": {r.move.ID}, "session": {r.session}, "sequence": {strconv.FormatInt(r.sequence, 10)}},
+		Query:  url.Values{"move": {r.move.ID}, "session": {r.session}, "sequence": {sequence}},
 		Header: http.Header{"Content-Type": {"application/octet-stream"}},
 		Body:   body,
 	})

@@ -18,7 +18,8 @@ var diskFilter = filter{
 		n := len(refused)
 
 		return fmt.Sprintf("%d %s %s of disk for new volumes and %s %s free at most",
-			n, plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()), plural(n, "has", "have"), formatMemory(most))
+			n, plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()),
+			plural(n, "has", "have"), formatMemory(most))
 	},
 }
 

@@ -81,7 +81,8 @@ func TestMoveTargetFitsAllPods(t *testing.T) {
 	}
 
 	find := func(allowed ...string) (target, problem string) {
-		return s.FindMoveTarget([]*api.Volume{data}, pods, func(node string) bool { return slices.Contains(allowed, node) })
+		isAllowed := func(node string) bool { return slices.Contains(allowed, node) }
+		return s.FindMoveTarget([]*api.Volume{data}, pods, isAllowed)
 	}
 
 	if target, problem := find("w2", "w3", "w4"); target != "w4" {
