@@ -72,7 +72,9 @@ func (db benchDatabase) checkSums(t testing.TB) (transactions int) {
 
 	testkit.EventuallyNoError(t, db.app+" returns its sums", func() error {
 		out := db.c.try(db.formatExec("psql", "-Atc", benchSumsQuery)...)
-		if _, err := fmt.Sscanf(out, "%d|%d|%d|%d|%d", &sums[0], &sums[1], &sums[2], &sums[3], &transactions); err != nil {
+
+		_, err := fmt.Sscanf(out, "%d|%d|%d|%d|%d", &sums[0], &sums[1], &sums[2], &sums[3], &transactions)
+		if err != nil {
 			return fmt.Errorf("got %q", out)
 		}
 
