@@ -433,7 +433,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"writers": "node"}`,
 			`{"writers": "cluster", "driver": {"name": "ebs", "parameters": {"a": "b"}, "secret": "db", "mount_flags": ["noatime"], "handle": "vol-1"}}`,
 			`{"labels": {"team": "shop"}}`,
-			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
+			`{"adopt": true}`, `{"timeouts": {"create": "1m", "update": "1m", "delete": "1m"}}`,
 		},
 		irreversible: []string{`{"node": "w1"}`, `{"node": "w1", "size": "128Mi"}`},
 		replacements: []string{`{"name": "data2"}`, `{"namespace": "default"}`},

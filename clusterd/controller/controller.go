@@ -27,7 +27,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restoretest"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restorecheck"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/token"
@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg Config) error {
 		namespace.NewLoop(c, caches, log),
 		volume.NewLoop(c, caches, log),
 		csi.NewLoop(c, caches, cfg.Drivers, log),
-		restoretest.NewLoop(c, caches, log),
+		restorecheck.NewLoop(c, caches, log),
 		content.NewLoop(c, caches, log),
 		token.NewLoop(c, caches, log),
 		access.NewLoop(c, caches, log),

@@ -103,7 +103,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonRestoreFailed:
 		return "Correct from of the volume, its secret or the repository. Node " + c.Node + " tries again."
 	case api.ReasonBackupFailed:
-		return "Correct backup of the volume, its secret or the repository. To try again now: clusterd volume backup NAME"
+		return "Correct backup of the volume, its secret or the repository. Then: clusterd volume backup NAME"
 	case api.ReasonDriverPending:
 		return "No action needed. Progress: " + volumesCommand(pod)
 	case api.ReasonDriverUnavailable, api.ReasonDriverError, api.ReasonMountBroken:

@@ -165,7 +165,9 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 			caches.Routes.Refs(func(r *api.Route) []api.Ref {
 				return refs(r.Meta.Namespace, workload.ListRouteContents(r))
 			}),
-			caches.Volumes.Refs(func(v *api.Volume) []api.Ref { return refs(v.Meta.Namespace, listContentsOfVolume(v)) }),
+			caches.Volumes.Refs(func(v *api.Volume) []api.Ref {
+				return refs(v.Meta.Namespace, listContentsOfVolume(v))
+			}),
 			caches.Jobs.Refs(func(j *api.Job) []api.Ref {
 				return refs(j.Meta.Namespace, listContentsOfJob(j))
 			}),

@@ -401,6 +401,15 @@ func (b *backupTest) testStockRestic(t *testing.T) {
 func (b *backupTest) testRestoreTest(t *testing.T) {
 	requireContains(t, b.must(t, "volume", "test-restore", "db"), "has passed")
 
+	b.module.write(t, strings.Replace(b.hcl, `"/data/pgdata"`, `"/data/absent"`, 1))
+	b.module.apply(t)
+
+	_, advice, _ := strings.Cut(b.try("volume", "test-restore", "db"), "; see clusterd ")
+	command, _, _ := strings.Cut(advice, "\n")
+
+	testkit.Eventually(t, "the job of the check is gone", func() bool { return len(get(t, b.cluster, api.Jobs)) == 0 })
+	requireContains(t, b.try(strings.Fields(command)...), "/data/absent")
+
 	for _, key := range b.s3.Keys(t, "prod/default/db/data/") {
 		b.s3.Damage(t, key)
 	}

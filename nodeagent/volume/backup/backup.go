@@ -105,7 +105,8 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 			cause = "the node cannot track changes (" + problem + ")"
 		}
 
-		err = fmt.Errorf("writes would have to wait for more than %s, because %s: raise backup.max_freeze", limit, cause)
+		err = fmt.Errorf("writes would have to wait for more than %s, because %s: raise backup.max_freeze",
+			limit, cause)
 	}
 
 	return result, err

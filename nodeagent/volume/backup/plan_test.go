@@ -42,9 +42,11 @@ func TestPlanTask(t *testing.T) {
 		"no backups":        {func(v *api.Volume) { v.Effective.Backup = nil }, taskNone, now},
 		"data is missing":   {func(v *api.Volume) { v.Status.Data.Reason = api.ReasonDataMissing }, taskNone, now},
 		"data may be stale": {func(v *api.Volume) { v.Status.Unconfirmed = api.ReasonDataAmbiguous }, taskNone, now},
-		"move copies":       {func(v *api.Volume) { v.Status.Move.Step = api.MoveCopying }, taskBackup, noon.Add(time.Hour)},
-		"move stops pods":   {func(v *api.Volume) { v.Status.Move.Step = api.MoveStopping }, taskNone, now},
-		"restore":           {awaitRestore, taskRestore, now},
+		"move copies": {
+			func(v *api.Volume) { v.Status.Move.Step = api.MoveCopying }, taskBackup, noon.Add(time.Hour),
+		},
+		"move stops pods": {func(v *api.Volume) { v.Status.Move.Step = api.MoveStopping }, taskNone, now},
+		"restore":         {awaitRestore, taskRestore, now},
 		"restore failed": {
 			func(v *api.Volume) { awaitRestore(v); v.Status.Backup.Restore = v.Status.Backup.Run },
 			taskRestore, noon.Add(time.Second + minRestoreDelay),

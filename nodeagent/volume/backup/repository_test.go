@@ -43,7 +43,10 @@ func TestDirectoryIsNeitherInventedNorReachedThroughLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for path, want := range map[string]string{"/unmounted/shop/data": "has no directory", "/link/data": "symbolic link"} {
+	for path, want := range map[string]string{
+		"/unmounted/shop/data": "has no directory",
+		"/link/data":           "symbolic link",
+	} {
 		err := (&repository{name: dir + path}).mountDirectory(true)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", path, err, want)

@@ -105,7 +105,9 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 	}
 
 	var uid, gid, mode uint32
-	if _, err := fmt.Sscanf(snapshot.Tag(tagOwner)+" "+snapshot.Tag(tagMode), "%d:%d %o", &uid, &gid, &mode); err != nil {
+
+	tags := snapshot.Tag(tagOwner) + " " + snapshot.Tag(tagMode)
+	if _, err := fmt.Sscanf(tags, "%d:%d %o", &uid, &gid, &mode); err != nil {
 		return nil // another program has made the snapshot
 	}
 

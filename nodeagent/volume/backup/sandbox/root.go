@@ -75,7 +75,8 @@ func replaceRoot(trees []tree) error {
 		return fmt.Errorf("separate the mounts: %w", err)
 	}
 
-	if err := unix.Mount("sandbox", root, "tmpfs", unix.MS_NODEV|unix.MS_NOSUID|unix.MS_NOEXEC, "mode=0755"); err != nil {
+	err := unix.Mount("sandbox", root, "tmpfs", unix.MS_NODEV|unix.MS_NOSUID|unix.MS_NOEXEC, "mode=0755")
+	if err != nil {
 		return fmt.Errorf("mount the root: %w", err)
 	}
 

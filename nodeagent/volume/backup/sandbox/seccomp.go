@@ -50,7 +50,8 @@ func filterSystemCalls() error {
 		filter = append(filter, skipUnless(unix.BPF_JEQ, call, 1), fail(unix.ENOSYS))
 	}
 
-	filter = append(filter, failIf(unix.SYS_CLONE, offsetFirstArgument, unix.BPF_JSET, unix.CLONE_NEWUSER, unix.EPERM)...)
+	filter = append(filter,
+		failIf(unix.SYS_CLONE, offsetFirstArgument, unix.BPF_JSET, unix.CLONE_NEWUSER, unix.EPERM)...)
 
 	// restic sends SIGHUP to find out whether the owner of a lock with its host name still runs. Each program here has
 	// the PID 1, so it would take itself for its killed predecessor.

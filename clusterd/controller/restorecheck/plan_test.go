@@ -1,4 +1,4 @@
-package restoretest
+package restorecheck
 
 import (
 	"strings"
@@ -35,10 +35,12 @@ func TestComputePlan(t *testing.T) {
 		after  time.Duration
 		want   string
 	}{
-		"not due":             {func(*state) {}, time.Hour, "idle"},
-		"due":                 {func(*state) {}, 13 * time.Hour, "running"},
-		"due without backup":  {func(s *state) { s.Volume.Status.Backup = api.BackupStatus{} }, 13 * time.Hour, "idle"},
-		"due during a prune":  {func(s *state) { s.Volume.Status.Backup.Run.Step = api.StepPruning }, 13 * time.Hour, "idle"},
+		"not due":            {func(*state) {}, time.Hour, "idle"},
+		"due":                {func(*state) {}, 13 * time.Hour, "running"},
+		"due without backup": {func(s *state) { s.Volume.Status.Backup = api.BackupStatus{} }, 13 * time.Hour, "idle"},
+		"due during a prune": {
+			func(s *state) { s.Volume.Status.Backup.Run.Step = api.StepPruning }, 13 * time.Hour, "idle",
+		},
 		"requested":           {func(s *state) { s.Volume.Status.Intent.RestoreTest = "x" }, 0, "running"},
 		"started":             {start, 0, "create the volume"},
 		"restoring":           {restore, 0, "running"},

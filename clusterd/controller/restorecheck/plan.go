@@ -1,10 +1,10 @@
-// Package restoretest rehearses the restores of volumes. A test restores the last good backup into a temporary
+// Package restorecheck rehearses the restores of volumes. A test restores the last good backup into a temporary
 // volume, and runs the user's check on it as a job.
 //
 // Invariants:
 //   - The status names the temporary objects before they exist. Those that it does not name are deleted.
 //   - A test passes only if all files were restored, and the check has succeeded.
-package restoretest
+package restorecheck
 
 import (
 	"cmp"
@@ -108,7 +108,7 @@ func planStep(s state, now time.Time) plan {
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
-		return p.fail(fmt.Sprintf("the check of backup %s has failed: %s; for its output, run clusterd logs job/%s -n %s",
+		return p.fail(fmt.Sprintf("the check of backup %s has failed: %s; see clusterd logs job/%s -n %s",
 			p.status.Snapshot, cmp.Or(run.Message, string(run.Reason)), p.status.Running, v.Meta.Namespace))
 	}
 

@@ -1,4 +1,4 @@
-package restoretest
+package restorecheck
 
 import (
 	"context"
