@@ -33,7 +33,7 @@ resource "clusterd_app" %[1]q {
   image  = "postgres:15"
   cpu    = "100m"
   memory = "512Mi"
-  env    = { POSTGRES_PASSWORD = "bench" }
+  env    = { POSTGRES_PASSWORD = "bench", PGDATABASE = "postgres" }
   mounts = { "/var/lib/postgresql/data" = { volume = clusterd_volume.%[1]s.name } }
   health = { exec = ["pg_isready", "-h", "/tmp"], interval = "500ms", timeout = "10s", grace_period = "2m" }
   update = { healthy_for = "0s" }
