@@ -19,6 +19,8 @@ import (
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -55,6 +57,22 @@ func TestConsole(t *testing.T) {
 	t.Run("tabs", func(t *testing.T) { testTabs(t, r) })
 	t.Run("one namespace", func(t *testing.T) { testOneNamespace(t, r.browser, c) })
 	t.Run("questions", func(t *testing.T) { testQuestions(t, r, c) })
+}
+
+func TestOverviewShowsSnapshots(t *testing.T) {
+	requireBrowser(t)
+
+	c := testcluster.Start(t, testcluster.Config{Etcd: true, Snapshots: server.Snapshots{
+		Schedule:   "@daily",
+		Keep:       snapshots.Retention{Last: 1},
+		To:         t.TempDir(),
+		SecretFile: "missing.env",
+	}})
+
+	r := startConsole(t, newBrowser(t), c.Client())
+	r.awaitText(t, "old, and only on the servers.")
+	r.awaitText(t, "1 server needs attention.")
+	r.awaitText(t, "open missing.env")
 }
 
 // createShop fills a cluster.

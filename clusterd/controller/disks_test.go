@@ -130,8 +130,7 @@ func TestRestoreHoldsEmptyVolumeWithBackups(t *testing.T) {
 		})
 		s.check(err)
 
-		volumes := client.Of(s.client, api.Volumes)
-		_, err = volumes.Put(s.ctx, &api.Volume{
+		_, err = client.Of(s.client, api.Volumes).Put(s.ctx, &api.Volume{
 			Meta: api.Meta{Namespace: s.ns, Name: "late"},
 			Spec: api.VolumeSpec{Size: "1Gi", Backup: &api.Backup{To: "s3:https://s3.example.com/b", Secret: "backup"}},
 		})
@@ -142,7 +141,7 @@ func TestRestoreHoldsEmptyVolumeWithBackups(t *testing.T) {
 		s.applyApp("late", `{"image":"good:1","mounts":{"/late":{"volume":"late"}}}`)
 		time.Sleep(time.Minute)
 
-		late, err := volumes.Get(s.ctx, s.ns, "late")
+		late, err := client.Of(s.client, api.Volumes).Get(s.ctx, s.ns, "late")
 		s.check(err)
 
 		isHeld := late.Status.Phase == api.VolumeLost && len(s.listRunning("late")) == 0

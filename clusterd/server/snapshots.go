@@ -43,7 +43,8 @@ func (c Snapshots) check(etcd Etcd) error {
 	case c.isOff():
 		return nil
 	case c.Keep.Last < 1 || c.Keep.Daily < 0:
-		return fmt.Errorf("--snapshot-keep-last must be at least 1, and --snapshot-keep-daily at least 0, got %d and %d",
+		return fmt.Errorf(
+			"--snapshot-keep-last must be at least 1, and --snapshot-keep-daily 0 or more, got %d and %d",
 			c.Keep.Last, c.Keep.Daily)
 	}
 

@@ -130,7 +130,7 @@ func Choose(all []Uploaded, id string) (Uploaded, error) {
 
 	found := slices.DeleteFunc(slices.Clone(all), func(s Uploaded) bool { return !strings.HasPrefix(s.ID, id) })
 	if len(found) != 1 {
-		return Uploaded{}, fmt.Errorf("%d snapshots have the ID %q: name %s, or an ID that clusterd snapshot list shows",
+		return Uploaded{}, fmt.Errorf("%d snapshots have the ID %q: name %s, or an ID from clusterd snapshot list",
 			len(found), id, Latest)
 	}
 

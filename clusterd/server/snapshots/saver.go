@@ -92,6 +92,11 @@ func (s *Saver) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
+	// The links of a killed upload would keep the space of a removed snapshot.
+	if err := os.RemoveAll(s.cfg.StagingDir); err != nil {
+		s.cfg.Log.Warn("files of an interrupted upload not removed", "error", err)
+	}
+
 	// A slow repository must not delay the snapshots on the disk.
 	if s.cfg.To != "" {
 		wg.Go(func() { s.repeat(ctx, s.uploadIfDue, s.hasSaved, &s.uploadErr) })
@@ -259,7 +264,7 @@ func (s *Saver) checkSpace(dir string, copies int64) error {
 
 	usage.Free -= needed
 	if usage.IsLow() {
-		return fmt.Errorf("the disk needs %d MiB of free space beside its reserve: free some, or enlarge it", needed>>20)
+		return fmt.Errorf("the disk needs %d MiB of free space beside its reserve: free some", needed>>20)
 	}
 
 	return nil

@@ -51,7 +51,7 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 // upload stores a snapshot with the keys that open it, unless the repository has it. The keys are not encrypted
 // with the password, which `restic key passwd` may change: restic encrypts both files.
 func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host string, snapshot file) error {
-	// restic would create a missing parent, which may be a disk that is not mounted.
+	// This also fails for a missing parent, which may be a disk that is not mounted. restic would create it.
 	if filepath.IsAbs(s.cfg.To) {
 		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil {
 			return err

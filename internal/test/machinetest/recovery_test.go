@@ -46,7 +46,8 @@ func TestRecoverWholeCluster(t *testing.T) {
 	c.waitForOutput(t, "uploaded", "get", "servers")
 
 	// The snapshot knows of neither the cake nor the dump, whose volume has no data yet.
-	c.must(t, "exec", "app/db", "--", "psql", "-h", "/tmp", "-U", "shop", "-c", "INSERT INTO products VALUES ('cake', 5)")
+	c.must(t, "exec", "app/db", "--", "psql", "-h", "/tmp", "-U", "shop",
+		"-c", "INSERT INTO products VALUES ('cake', 5)")
 	c.must(t, "job", "run", "backup", "--wait")
 	c.must(t, "volume", "backup", "db")
 	c.must(t, "volume", "backup", "backups")

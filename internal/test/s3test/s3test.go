@@ -112,7 +112,9 @@ func Full(w http.ResponseWriter, r *http.Request) bool {
 func (s *Server) Keys(t testing.TB, prefix string) []string {
 	t.Helper()
 
-	list, err := s.backend.ListBucket(Bucket, &gofakes3.Prefix{HasPrefix: true, Prefix: prefix}, gofakes3.ListBucketPage{})
+	filter := &gofakes3.Prefix{HasPrefix: true, Prefix: prefix}
+
+	list, err := s.backend.ListBucket(Bucket, filter, gofakes3.ListBucketPage{})
 	if err != nil {
 		t.Fatalf("list the objects in %s: %v", prefix, err)
 	}

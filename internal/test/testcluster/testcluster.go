@@ -45,6 +45,8 @@ type Config struct {
 	// Registry resolves the digests of images. The default is the registry of the nodes,
 	// which servers in separate processes always use.
 	Registry apiserver.Registry
+	// Snapshots are the scheduled snapshots of servers with Etcd. By default there are none.
+	Snapshots server.Snapshots
 	// Lacks has the capabilities that nodes do not have, by node.
 	Lacks map[string]api.MissingCapabilities
 	// Log receives all logs. By default they go to the file named by CLUSTERD_TEST_LOG, if
@@ -158,6 +160,8 @@ func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at ad
 		InMemory: !c.cfg.Etcd && !c.cfg.Separate && c.cfg.Servers < 2 && c.cfg.External.Endpoints == nil,
 		NoSync:   true,
 		Etcd:     c.cfg.External,
+
+		Snapshots: c.cfg.Snapshots,
 	}
 	if _, err := os.Stat(dir); name != "s1" && errors.Is(err, os.ErrNotExist) {
 		cfg.Join = []string{c.Addr()}
