@@ -108,11 +108,21 @@ func planStep(s state, now time.Time) plan {
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
-		return p.fail(fmt.Sprintf("the check of backup %s has failed: %s; see clusterd logs job/%s -n %s",
-			p.status.Snapshot, cmp.Or(run.Message, string(run.Reason)), p.status.Running, v.Meta.Namespace))
+		return p.fail(describeFailedCheck(v, run))
 	}
 
 	return p
+}
+
+// describeFailedCheck names the pod of the run, because its logs outlast the job.
+func describeFailedCheck(v *api.Volume, run api.Run) string {
+	message := fmt.Sprintf("the check of backup %s has failed: %s",
+		v.Status.RestoreTest.Snapshot, cmp.Or(run.Message, string(run.Reason)))
+	if len(run.Pods) == 0 {
+		return message
+	}
+
+	return fmt.Sprintf("%s; see clusterd logs pod/%s -n %s", message, run.Pods[len(run.Pods)-1], v.Meta.Namespace)
 }
 
 func (p plan) pass(now time.Time) plan {
