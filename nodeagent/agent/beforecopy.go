@@ -5,19 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-const (
-	beforeCopyTimeout = 30 * time.Minute
-	maxHookOutput     = 300 // bytes at its end that an error quotes
-)
+const beforeCopyTimeout = 30 * time.Minute
 
 // RunBeforeCopy runs before_copy of a volume in a ready pod that writes to it. It does nothing without such a pod:
 // the data of an app that is down must be copied, too.
@@ -27,11 +21,7 @@ func (a *Agent) RunBeforeCopy(ctx context.Context, v *api.Volume) error {
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeoutCause(ctx, beforeCopyTimeout,
-		fmt.Errorf("it did not end within %s", beforeCopyTimeout))
-	defer cancel()
-
-	pods, _, err := client.Of(a.cfg.Client, api.Pods).List(ctx, v.Meta.Namespace, client.By("node", a.cfg.Name))
+	pods, err := a.listPodsOfVolume(ctx, v)
 	if err != nil {
 		return fmt.Errorf("find the pod for before_copy: %w", err)
 	}
@@ -40,11 +30,11 @@ func (a *Agent) RunBeforeCopy(ctx context.Context, v *api.Volume) error {
 		view, _, _ := a.pods.View(p.Meta.UID)
 		run := view.Containers[findWritingContainer(p, v.Meta.Name)]
 
-		if !run.Running || !p.Status.Ready || p.Meta.IsDeleting() {
+		if !run.Running || !p.Status.Ready {
 			continue
 		}
 
-		if err := a.runHook(ctx, run.ID, command); err != nil {
+		if err := a.pods.Exec(ctx, p, run.ID, command, beforeCopyTimeout); err != nil {
 			return fmt.Errorf("before_copy failed in pod %s: %w", p.Meta.Name, err)
 		}
 
@@ -52,6 +42,19 @@ func (a *Agent) RunBeforeCopy(ctx context.Context, v *api.Volume) error {
 	}
 
 	return nil
+}
+
+// listPodsOfVolume asks a server for the node's pods that mount a volume, and have neither ended nor been deleted.
+func (a *Agent) listPodsOfVolume(ctx context.Context, v *api.Volume) ([]*api.Pod, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	pods, _, err := client.Of(a.cfg.Client, api.Pods).List(ctx, v.Meta.Namespace, client.By("node", a.cfg.Name))
+
+	return slices.DeleteFunc(pods, func(p *api.Pod) bool {
+		isUser := slices.Contains(p.Spec.VolumeNames(0), v.Meta.Name)
+		return !isUser || p.Status.Phase.HasEnded() || p.Meta.IsDeleting()
+	}), err
 }
 
 // findWritingContainer returns the main container or the first sidecar that can write to a volume, or "".
@@ -67,37 +70,4 @@ func findWritingContainer(p *api.Pod, volume string) string {
 	}
 
 	return ""
-}
-
-func (a *Agent) runHook(ctx context.Context, container string, command []string) error {
-	output := &hookOutput{}
-
-	code, err := a.cfg.Runtime.Exec(ctx, container, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
-
-	switch {
-	case ctx.Err() != nil:
-		return context.Cause(ctx)
-	case err != nil:
-		return err
-	case code != 0:
-		return fmt.Errorf("exit code %d: %q", code, strings.TrimSpace(string(output.tail)))
-	}
-
-	return nil
-}
-
-// hookOutput keeps the end of what a command prints.
-type hookOutput struct {
-	mu   sync.Mutex
-	tail []byte
-}
-
-func (o *hookOutput) Write(data []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-
-	o.tail = append(o.tail, data...)
-	o.tail = o.tail[max(0, len(o.tail)-maxHookOutput):]
-
-	return len(data), nil
 }

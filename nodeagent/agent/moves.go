@@ -39,20 +39,12 @@ func (a *Agent) followMoves(ctx context.Context) {
 // listImagesOfVolume returns the images of the node's pods that mount a volume, with their credentials. The target
 // of the move may not read these before it has the pods.
 func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images []move.Image, err error) {
-	listCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-
-	pods, _, err := client.Of(a.cfg.Client, api.Pods).List(listCtx, v.Meta.Namespace, client.By("node", a.cfg.Name))
+	pods, err := a.listPodsOfVolume(ctx, v)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, p := range pods {
-		isUser := slices.Contains(p.Spec.VolumeNames(0), v.Meta.Name)
-		if !isUser || p.Status.Phase.HasEnded() || p.Meta.IsDeleting() {
-			continue
-		}
-
 		values, err := a.fetchPullSecret(ctx, p)
 		if err != nil {
 			return nil, err

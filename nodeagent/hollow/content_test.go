@@ -66,6 +66,32 @@ func TestSecretReachesItsPod(t *testing.T) {
 	})
 }
 
+// The error of before_copy goes to the status of the volume, which people without access to secrets can read.
+func TestBeforeCopyShowsNoSecret(t *testing.T) {
+	run(t, func(c *cluster) {
+		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
+			Meta: api.Meta{Namespace: "default", Name: "db"},
+			Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}},
+		}))
+		volume := must(client.Of(c.client, api.Volumes).Create(c.Context(), &api.Volume{
+			Meta: api.Meta{Namespace: "default", Name: "data"},
+			Spec: api.VolumeSpec{Size: "1Gi", BeforeCopy: []string{"/toolbox", "env=URL", "exit=3"}},
+		}))
+		c.create("web-1", func(s *api.PodSpec) {
+			s.Mounts = map[string]api.Mount{"/data": {Volume: "data"}}
+			s.Secrets = map[string]string{"URL": "db/url"}
+			s.Contents = map[string]string{"secret/db": secret.Spec.Hash}
+		})
+		c.after(5 * time.Second)
+
+		const want = "exited with code 3: «(secret)»"
+
+		if err := c.agent.RunBeforeCopy(c.Context(), volume); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("got %v, want an error that ends with %q", err, want)
+		}
+	})
+}
+
 // A missing key is a permanent error, because versions never change.
 func TestMissingKey(t *testing.T) {
 	run(t, func(c *cluster) {

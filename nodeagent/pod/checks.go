@@ -112,7 +112,7 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 
 func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api.Container, c api.Check) error {
 	if len(c.Exec) > 0 {
-		return w.exec(ctx, p, t.Container, c.Exec, c.Timeout.D())
+		return w.cfg.exec(ctx, p, t.Container, c.Exec, c.Timeout.D())
 	}
 
 	port, err := c.PortOf(spec.Ports)
@@ -139,19 +139,24 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	return err
 }
 
+// Exec runs a command in the container of a pod with an ID, as for pre_stop. Its error has no value of a secret.
+func (m *Manager) Exec(ctx context.Context, p *api.Pod, id string, command []string, timeout time.Duration) error {
+	return m.cfg.exec(ctx, p, id, command, timeout)
+}
+
 // exec runs a command in a container of a pod. It returns errNotExecuted if the runtime fails.
 // Other errors are the command's.
-func (w *worker) exec(ctx context.Context, p *api.Pod, id string, command []string, timeout time.Duration) error {
+func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []string, timeout time.Duration) error {
 	// The result arrives through the runtime and the container's shim, whose stalls are not the command's fault.
 	ctx = stall.WithDependency(ctx, func(ctx context.Context) {
-		_, _ = w.cfg.Runtime.Status(ctx, id) // only its duration counts
+		_, _ = c.Runtime.Status(ctx, id) // only its duration counts
 	})
 
 	ctx, cancel := stall.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	output := &outputTail{}
-	code, err := w.cfg.Runtime.Exec(ctx, id, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
+	code, err := c.Runtime.Exec(ctx, id, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
 
 	text := strings.Join(command, " ")
 	if len(text) > 80 { // a script, perhaps
@@ -174,7 +179,7 @@ func (w *worker) exec(ctx context.Context, p *api.Pod, id string, command []stri
 			text,
 			code,
 			plan.ExplainExitCode(code),
-			w.describeOutput(p, output),
+			c.describeOutput(p, output),
 		)
 	}
 
@@ -190,7 +195,7 @@ func (w *worker) runPreStop(ctx context.Context) {
 	command := w.pod.Spec.Stop.PreStop
 
 	w.async.Go(func() {
-		err := w.exec(ctx, &pod, id, command, timeout)
+		err := w.cfg.exec(ctx, &pod, id, command, timeout)
 		w.enqueue(func() {
 			w.observed.PreStop = plan.PreStopState{Done: true}
 			if err != nil {
@@ -233,7 +238,7 @@ func (o *outputTail) lastLine() string {
 
 // describeOutput returns ": " and the end of the last line of a command's output, without
 // values of the pod's secrets. It returns "" if there is no output.
-func (w *worker) describeOutput(p *api.Pod, output *outputTail) string {
+func (c *Config) describeOutput(p *api.Pod, output *outputTail) string {
 	const width = 400
 
 	line := output.lastLine()
@@ -241,7 +246,7 @@ func (w *worker) describeOutput(p *api.Pod, output *outputTail) string {
 		return ""
 	}
 
-	line = w.cfg.redactSecrets(p, []string{line})[0] // before the line is cut, which could leave a part of a value
+	line = c.redactSecrets(p, []string{line})[0] // before the line is cut, which could leave a part of a value
 
 	return ": " + sensitive.Mark(strings.ToValidUTF8(line[max(0, len(line)-width):], ""))
 }

@@ -93,7 +93,7 @@ func TestStatusHasNoSecrets(t *testing.T) {
 		"long":  value + strings.Repeat("x", 385),
 	} {
 		w.cfg.Runtime = failingCommand{output: output}
-		err := w.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute)
+		err := w.cfg.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute)
 		check(name+" output of a health check", err.Error(), "»: exited with code 1: «")
 	}
 
