@@ -33,7 +33,7 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 
 // prepare returns nil if a pod may mount the data with an ID. It creates a volume that has never existed.
 func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Label) error {
-	defer k.lock(id)()
+	defer k.locks.Lock(id)()
 
 	if err := k.moves.Settle(ctx, id); err != nil {
 		return fmt.Errorf("was moving, and only a server knows which node has it now: %w", err)

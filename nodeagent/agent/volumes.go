@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
@@ -69,7 +70,7 @@ type volumeKeeper struct {
 	log    hclog.Logger
 	notify func([]*api.Volume) // may be nil
 
-	locks       sync.Map // a channel with capacity 1 for each volume, by ID
+	locks       locks.Set // by ID
 	wake        wait.Signal
 	isReportDue atomic.Bool        // the server needs the list of volumes, even if that has not changed
 	reported    []api.StoredVolume // belongs to run
@@ -85,16 +86,6 @@ func newVolumeKeeper(cfg Config) *volumeKeeper {
 		notify:  cfg.Volumes,
 		wake:    wait.NewSignal(),
 	}
-}
-
-// lock locks a volume until the caller calls unlock. It is no mutex, because its holder waits for requests,
-// and virtual time stands still while a goroutine waits for a mutex.
-func (k *volumeKeeper) lock(id string) (unlock func()) {
-	stored, _ := k.locks.LoadOrStore(id, make(chan struct{}, 1))
-	held := stored.(chan struct{})
-	held <- struct{}{}
-
-	return func() { <-held }
 }
 
 // requestReport makes the keeper check and report all volumes now.
@@ -190,7 +181,7 @@ func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, 
 // reconcile resizes or removes one volume, and reports its state. It returns how long an attempt took that
 // has failed.
 func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted time.Duration) {
-	defer k.lock(api.VolumeDataID(v))()
+	defer k.locks.Lock(api.VolumeDataID(v))()
 
 	startedAt := time.Now()
 
@@ -407,7 +398,7 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 
 // removeRejected removes a volume that no pod has used, if a server confirms that it belongs to no volume.
 func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
-	defer k.lock(id)()
+	defer k.locks.Lock(id)()
 
 	st, err := k.Inspect(id)
 	if err != nil || !st.Label.IsNew {
@@ -428,7 +419,7 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 
 // free deletes an unknown volume that a user has given up, once its pods have stopped.
 func (k *volumeKeeper) free(ctx context.Context, id string) {
-	defer k.lock(id)()
+	defer k.locks.Lock(id)()
 
 	if st, err := k.Inspect(id); err == nil && st.IsMounted {
 		return

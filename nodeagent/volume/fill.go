@@ -48,15 +48,11 @@ func (s *Store) Fill(
 		return false, err
 	}
 
-	stored, _ := s.fills.LoadOrStore(uid, make(chan struct{}, 1))
-	turn := stored.(chan struct{})
-
-	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
-	case <-ctx.Done():
-		return false, ctx.Err()
+	unlock, err := s.fills.LockContext(ctx, uid)
+	if err != nil {
+		return false, err
 	}
+	defer unlock()
 
 	content, err := findContent(s.point(uid))
 	if err != nil {

@@ -41,6 +41,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 )
 
 // Config has the directories of a node's storage.
@@ -64,8 +65,8 @@ type Store struct {
 	failedRepairs sync.Map
 	// fsckLimit is how long the check of a received file system may delay its pods.
 	fsckLimit time.Duration
-	// fills has a channel with capacity 1 for each volume, by UID, which admits one Fill at a time.
-	fills sync.Map
+	// fills admits one Fill at a time for each volume, by UID.
+	fills locks.Set
 
 	copies         sync.Map     // a *copyState for each volume, by UID
 	faults         atomic.Int32 // copies in a row that failed their checks

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -65,7 +66,10 @@ type Manager struct {
 	volumes *client.Kind[*api.Volume]
 
 	tasks map[string]*task // by UID of the volume; they belong to the caller of SetOutgoing
-	slots sync.Map         // a *slot for each volume, by ID of its data
+
+	// Both are by ID of the data. A session belongs to the holder of its lock.
+	locks    locks.Set
+	sessions sync.Map // a *session for each transfer to this node
 }
 
 // New returns a Manager.
@@ -110,14 +114,13 @@ func (m *Manager) Close() {
 		<-t.done
 	}
 
-	m.slots.Range(func(id, _ any) bool {
-		s, unlock := m.lock(id.(string))
-		defer unlock()
+	for key := range m.sessions.Range {
+		id := key.(string)
 
-		s.closeSession()
-
-		return true
-	})
+		unlock := m.locks.Lock(id)
+		m.closeSession(id)
+		unlock()
+	}
 }
 
 // lookup returns the latest state of a volume.
@@ -137,8 +140,7 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 		return err
 	}
 
-	s, unlock := m.lock(id)
-	defer unlock()
+	defer m.locks.Lock(id)()
 
 	st, err := m.Storage.Inspect(id)
 	if err != nil || !hasWork(st) {
@@ -163,10 +165,10 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 	case st.IsSealed:
 		return nil
 	case isOwn:
-		s.closeSession()
+		m.closeSession(id)
 		return m.Storage.Arrive(id)
 	case status.Move.To != m.Node:
-		s.closeSession()
+		m.closeSession(id)
 		return m.Storage.Remove(ctx, id) // its source has the data until the target has arrived
 	}
 

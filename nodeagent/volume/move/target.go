@@ -17,14 +17,6 @@ import (
 
 var errMalformed = errors.New("the request is malformed")
 
-// slot has the state of the transfers of one volume.
-type slot struct {
-	// held has an element while the slot is locked. It is no mutex, because its holder waits for requests, and
-	// virtual time stands still while a goroutine waits for a mutex.
-	held    chan struct{}
-	session *session // nil if there is none
-}
-
 // session is one transfer to this node.
 type session struct {
 	token    string
@@ -35,19 +27,19 @@ type session struct {
 	digest   string // set when the file is complete
 }
 
-// lock locks the slot of a volume until the caller calls unlock.
-func (m *Manager) lock(id string) (s *slot, unlock func()) {
-	stored, _ := m.slots.LoadOrStore(id, &slot{held: make(chan struct{}, 1)})
-	s = stored.(*slot)
-	s.held <- struct{}{}
+// getSession returns the session for the data with an ID, or nil.
+func (m *Manager) getSession(id string) *session {
+	stored, _ := m.sessions.Load(id)
+	s, _ := stored.(*session)
 
-	return s, func() { <-s.held }
+	return s
 }
 
-func (s *slot) closeSession() {
-	if s.session != nil {
-		s.session.file.Close()
-		s.session = nil
+// closeSession ends the session for the data with an ID, if there is one. The caller holds its lock.
+func (m *Manager) closeSession(id string) {
+	if s := m.getSession(id); s != nil {
+		s.file.Close()
+		m.sessions.Delete(id)
 	}
 }
 
@@ -100,9 +92,7 @@ func (m *Manager) openSession(ctx context.Context, label volume.Label, moveID st
 	}
 
 	id := api.VolumeDataID(v)
-
-	s, unlock := m.lock(id)
-	defer unlock()
+	defer m.locks.Lock(id)()
 
 	// The state is read again under the lock. A request that arrives late must not undo a complete copy.
 	if v, err = m.lookup(ctx, label.Namespace, label.Name); err != nil {
@@ -118,17 +108,18 @@ func (m *Manager) openSession(ctx context.Context, label volume.Label, moveID st
 		return nil, fmt.Errorf("the file must have 1 to %d bytes, got %d", limit, size)
 	}
 
-	s.closeSession()
+	m.closeSession(id)
 
 	file, err := m.Storage.OpenIncoming(id, label, size)
 	if err != nil {
 		return nil, err
 	}
 
-	s.session = &session{token: api.NewUID() + "." + id, moveID: moveID, label: label, file: file}
+	s := &session{token: api.NewUID() + "." + id, moveID: moveID, label: label, file: file}
+	m.sessions.Store(id, s)
 	m.Changed()
 
-	return []byte(s.session.token), nil
+	return []byte(s.token), nil
 }
 
 func (m *Manager) pull(ctx context.Context, namespace string, body []byte) error {
@@ -153,14 +144,13 @@ func (m *Manager) continueSession(r *http.Request, label volume.Label, body []by
 	sequence, _ := strconv.ParseInt(query.Get("sequence"), 10, 64)
 
 	_, id, _ := strings.Cut(token, ".")
-	if _, isKnown := m.slots.Load(id); !isKnown {
+	if m.getSession(id) == nil { // an invented ID must get no lock
 		return nil, errEnded
 	}
 
-	slot, unlock := m.lock(id)
-	defer unlock()
+	defer m.locks.Lock(id)()
 
-	s := slot.session
+	s := m.getSession(id)
 	if s == nil || s.token != token || s.label != label || s.moveID != query.Get("move") {
 		return nil, errEnded
 	}

@@ -27,11 +27,8 @@ func (f *recordedFile) Finish(context.Context) (string, error) { return "digest"
 func TestTargetRefusesLateAndForeignWrites(t *testing.T) {
 	m := New(Config{})
 	file := &recordedFile{}
-
-	s, unlock := m.lock("id")
-	s.session = &session{token: "t.id", moveID: "m", label: volume.Label{Namespace: "shop", Name: "data"}, file: file}
-
-	unlock()
+	label := volume.Label{Namespace: "shop", Name: "data"}
+	m.sessions.Store("id", &session{token: "t.id", moveID: "m", label: label, file: file})
 
 	write := func(text string) []byte { return append(appendNumbers(nil, 0, int64(len(text))), text...) }
 

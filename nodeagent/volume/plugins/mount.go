@@ -17,8 +17,7 @@ const leaveTimeout = 15 * time.Second
 
 // volume is a volume that the node has had to do with.
 type volume struct {
-	id   string
-	held chan struct{} // has an element while the mount is created, gets a pod or is removed
+	id string
 
 	// These fields, and those of the mount, are guarded by Manager.mu.
 	mount     *mount // nil if the node has none
@@ -36,14 +35,13 @@ type mount struct {
 	Broken    string           `json:"broken,omitempty"` // why it does not work
 }
 
-// lock locks the volume until the caller calls unlock. It is no mutex, because its holder waits for the driver.
-func (v *volume) lock(ctx context.Context) (unlock func(), err error) {
-	select {
-	case v.held <- struct{}{}:
-		return func() { <-v.held }, nil
-	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for another call of the driver: %w", ctx.Err())
+// lock locks a volume while its mount is created, gets a pod or is removed.
+func (m *Manager) lock(ctx context.Context, v *volume) (unlock func(), err error) {
+	if unlock, err = m.locks.LockContext(ctx, v.id); err != nil {
+		return nil, fmt.Errorf("wait for another call of the driver: %w", err)
 	}
+
+	return unlock, nil
 }
 
 func (m *Manager) getVolume(id string) *volume {
@@ -51,7 +49,7 @@ func (m *Manager) getVolume(id string) *volume {
 	defer m.mu.Unlock()
 
 	if m.volumes[id] == nil {
-		m.volumes[id] = &volume{id: id, held: make(chan struct{}, 1)}
+		m.volumes[id] = &volume{id: id}
 	}
 
 	return m.volumes[id]
@@ -110,7 +108,7 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 	}
 
 	// The lock comes before the request. Otherwise the node could confirm a release, and then use the answer.
-	unlock, err := v.lock(ctx)
+	unlock, err := m.lock(ctx, v)
 	if err != nil {
 		return err
 	}
@@ -185,7 +183,8 @@ func (m *Manager) callMount(ctx context.Context, v *volume, current *mount, atta
 	// Without a mount, pods would write to an empty directory of the node.
 	state, err := m.cfg.Host.Inspect(ctx, dir)
 	if err != nil {
-		return m.retryFromScratch(v, current, fmt.Errorf("the mount of driver %s is unusable: %w", attached.Driver, err))
+		err = fmt.Errorf("the mount of driver %s is unusable: %w", attached.Driver, err)
+		return m.retryFromScratch(v, current, err)
 	}
 
 	return m.update(v, current, func() {
@@ -228,7 +227,7 @@ func (m *Manager) leave(ctx context.Context, v *volume, uid string) error {
 
 // releaseUnused returns nil if the node has no mount of the volume afterwards.
 func (m *Manager) releaseUnused(ctx context.Context, v *volume) error {
-	unlock, err := v.lock(ctx)
+	unlock, err := m.lock(ctx, v)
 	if err != nil {
 		return err
 	}
@@ -273,7 +272,7 @@ func (m *Manager) release(ctx context.Context, v *volume) error {
 func (m *Manager) growMount(ctx context.Context, attached api.DriverVolume) (result api.DriverResult, err error) {
 	v := m.getVolume(attached.ID)
 
-	unlock, err := v.lock(ctx)
+	unlock, err := m.lock(ctx, v)
 	if err != nil {
 		return result, err
 	}

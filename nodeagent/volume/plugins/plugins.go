@@ -23,6 +23,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/driver"
 )
@@ -78,8 +79,9 @@ type Config struct {
 
 // Manager has the drivers of a node and their mounts. Use New.
 type Manager struct {
-	cfg  Config
-	wake wait.Signal
+	cfg   Config
+	wake  wait.Signal
+	locks locks.Set // by ID of the volume
 
 	mu        sync.Mutex
 	pods      []*driverPod       // the newest first
