@@ -20,8 +20,8 @@ const maxFaults = 3
 
 // copyState is what copies have changed about a volume. The lock of the volume protects it.
 type copyState struct {
-	open     int  // copies, which keep the volume mounted and postpone its growth
-	isSealed bool // read-only for the last round of a copy
+	open       int  // copies, which keep the volume mounted and postpone its growth
+	isReadOnly bool // for the last round of a copy
 
 	// device keeps the loop device of an unmounted volume with a shadow, because its marks are valid only for that
 	// device. image is the state of the file at the unmount.
@@ -86,10 +86,10 @@ func (s *Store) countFault(uid string, err error) {
 // Copy is a copy of a volume in progress.
 type Copy struct {
 	*blockcopy.Copier
-	store    *Store
-	uid      string
-	source   blockcopy.Source
-	isSealed bool
+	store      *Store
+	uid        string
+	source     blockcopy.Source
+	isReadOnly bool // this copy has made the volume read-only
 }
 
 // OpenCopy starts a copy of a volume, whose first round compares everything. Until Close, the volume stays
@@ -156,10 +156,10 @@ func (c *Copy) mount() (err error) {
 	return nil
 }
 
-// Seal makes a volume that no pod uses read-only, and runs the last round. If that succeeds, the target equals
-// the image until Close, and no pod can mount the volume. The errors include *blockcopy.Fault.
-func (c *Copy) Seal(ctx context.Context) error {
-	if err := c.setSealed(true); err != nil {
+// FinishReadOnly makes a volume that no pod uses read-only, and runs the last round. If that succeeds, the target
+// equals the image until Close, and no pod can mount the volume. The errors include *blockcopy.Fault.
+func (c *Copy) FinishReadOnly(ctx context.Context) error {
+	if err := c.setReadOnly(true); err != nil {
 		return err
 	}
 
@@ -169,37 +169,37 @@ func (c *Copy) Seal(ctx context.Context) error {
 	}
 
 	if err != nil {
-		return errors.Join(err, c.setSealed(false))
+		return errors.Join(err, c.setReadOnly(false))
 	}
 
 	return nil
 }
 
-func (c *Copy) setSealed(isSealed bool) error {
+func (c *Copy) setReadOnly(isReadOnly bool) error {
 	s := c.store
 	defer s.lock(c.uid)()
 
 	state := s.copyState(c.uid)
 
 	switch {
-	case isSealed && s.isClaimed(c.uid):
+	case isReadOnly && s.isClaimed(c.uid):
 		return errors.New("a pod still mounts the volume")
-	case isSealed && state.open > 1:
+	case isReadOnly && state.open > 1:
 		return errors.New("another copy still reads the volume")
 	}
 
 	// An unmount would flush nothing while another mount namespace has the file system.
-	if err := remount(c.source.Point, isSealed); err != nil {
+	if err := remount(c.source.Point, isReadOnly); err != nil {
 		return err
 	}
 
-	c.isSealed = isSealed
-	state.isSealed = isSealed
+	c.isReadOnly = isReadOnly
+	state.isReadOnly = isReadOnly
 
 	return nil
 }
 
-// Close ends the copy. A sealed volume becomes writable again, unless its image was renamed.
+// Close ends the copy. A read-only volume becomes writable again, unless its image was renamed.
 func (c *Copy) Close() {
 	if c.source.Tracker != nil {
 		c.source.Tracker.Close()
@@ -212,17 +212,17 @@ func (c *Copy) Close() {
 	state := s.copyState(c.uid)
 	state.open--
 
-	if c.isSealed {
-		state.isSealed = false
-		s.unseal(c.uid)
+	if c.isReadOnly {
+		state.isReadOnly = false
+		s.makeWritable(c.uid)
 	}
 
 	unlock()
 	s.unmountUnused(c.uid)
 }
 
-// unseal makes a mounted volume writable. One whose image was renamed has left this node, and must not change.
-func (s *Store) unseal(uid string) {
+// makeWritable remounts a read-only volume. One whose image was renamed has left this node, and must not change.
+func (s *Store) makeWritable(uid string) {
 	var st unix.Statfs_t
 
 	isReadOnly := unix.Statfs(s.point(uid), &st) == nil && st.Flags&unix.ST_RDONLY != 0
@@ -248,8 +248,8 @@ func remount(point string, isReadOnly bool) error {
 	return nil
 }
 
-// undoCopies ends what the copies of a previous agent have left: volumes that are frozen, sealed or mounted for
-// them, and mounted shadows.
+// undoCopies ends what the copies of a previous agent have left: volumes that are frozen, read-only or mounted
+// for them, and mounted shadows.
 func (s *Store) undoCopies() error {
 	entries, err := os.ReadDir(s.points())
 	if err != nil {
@@ -259,7 +259,7 @@ func (s *Store) undoCopies() error {
 	for _, entry := range entries {
 		if uid := entry.Name(); mounts.IsPoint(s.point(uid)) {
 			blockcopy.Thaw(s.point(uid))
-			s.unseal(uid)
+			s.makeWritable(uid)
 			s.unmountUnused(uid)
 		}
 	}

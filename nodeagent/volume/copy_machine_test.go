@@ -429,12 +429,12 @@ func TestRestartedAgentThaws(t *testing.T) {
 
 func TestSealedCopyEqualsImage(t *testing.T) {
 	h := newHistory(t)
-	c, target, copied := h.openCopy()
+	c, _, copied := h.openCopy()
 
 	h.write(100)
 
-	if err := c.Seal(t.Context()); err == nil {
-		t.Fatal("the volume was sealed while a pod had it")
+	if err := c.FinishReadOnly(t.Context()); err == nil {
+		t.Fatal("the volume became read-only while a pod had it")
 	}
 
 	h.stopPod()
@@ -443,23 +443,12 @@ func TestSealedCopyEqualsImage(t *testing.T) {
 		t.Errorf("during a copy, the volume grew to %d bytes (%v)", size, err)
 	}
 
-	must(t, c.Seal(t.Context()))
-
-	image, err := os.Open(h.image(copiedID))
-	must(t, err)
-
-	defer image.Close()
-
-	must(t, blockcopy.Verify(t.Context(), image, target))
+	must(t, c.FinishReadOnly(t.Context()))
+	must(t, run("cmp", h.image(copiedID), copied))
 	must(t, run("e2fsck", "-f", "-n", copied))
-	overwrite(t, copied, 40<<20)
-
-	if err := blockcopy.Verify(t.Context(), image, target); !errors.Is(err, blockcopy.ErrMismatch) {
-		t.Errorf("a damaged copy: got %v, want %v", err, blockcopy.ErrMismatch)
-	}
 
 	if _, err := h.Mount(t.Context(), pod("a", map[string]api.Mount{"/data": {Volume: "data"}})); err == nil {
-		t.Error("a pod got the sealed volume")
+		t.Error("a pod got the read-only volume")
 	}
 
 	h.stopPod()

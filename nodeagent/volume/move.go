@@ -90,13 +90,13 @@ func (o outgoing) Round(ctx context.Context) (time.Duration, error) {
 func (o outgoing) Seal(ctx context.Context) error {
 	s := o.store
 
-	for deadline := time.Now().Add(releaseTimeout); o.isShared() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(releaseTimeout); o.isInUse() && time.Now().Before(deadline); {
 		if err := wait.Sleep(ctx, releaseInterval); err != nil {
 			return err
 		}
 	}
 
-	if err := o.Copy.Seal(ctx); err != nil {
+	if err := o.FinishReadOnly(ctx); err != nil {
 		return err
 	}
 
@@ -105,8 +105,8 @@ func (o outgoing) Seal(ctx context.Context) error {
 	return renameDurably(s.image(o.uid), s.sealedImage(o.uid))
 }
 
-// isShared reports whether a pod or another copy has the volume.
-func (o outgoing) isShared() bool {
+// isInUse reports whether a pod or another copy has the volume.
+func (o outgoing) isInUse() bool {
 	defer o.store.lock(o.uid)()
 
 	return o.store.isClaimed(o.uid) || o.store.copyState(o.uid).open > 1
@@ -141,8 +141,8 @@ func (s *Store) Unseal(uid string) error {
 		return err
 	}
 
-	if !s.copyState(uid).isSealed { // otherwise the end of the copy does it
-		s.unseal(uid)
+	if !s.copyState(uid).isReadOnly { // otherwise the end of the copy does it
+		s.makeWritable(uid)
 	}
 
 	return nil
@@ -276,7 +276,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 	defer s.lock(uid)()
 
 	if isPresent(s.image(uid)) || isPresent(s.sealedImage(uid)) {
-		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes says how to free that")
+		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes shows how to free that")
 	}
 
 	if err := errors.Join(s.SetLabel(uid, label), atomicfile.SyncDir(s.volumes())); err != nil {

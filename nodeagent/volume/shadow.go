@@ -45,7 +45,6 @@ type ShadowOptions struct {
 type ShadowResult struct {
 	At         time.Time          // the shadow equals the volume at this time
 	Frozen     time.Duration      // how long writes had to wait
-	Copied     int64              // bytes
 	IsScrubbed bool               // everything was compared
 	Faults     []*blockcopy.Fault // failed checks, after each of which everything was compared again
 }
@@ -104,7 +103,6 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 
 	result.At = time.Now()
 	result.Frozen, err = c.FinishFrozen(ctx, cmp.Or(opts.MaxFreeze, blockcopy.DefaultFreezeLimit))
-	result.Copied += c.Written()
 	result.IsScrubbed = opts.Scrub || !isPrimed
 
 	if tracker == nil {

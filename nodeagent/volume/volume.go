@@ -174,7 +174,7 @@ func (s *Store) mountChecked(uid string) error {
 	state := s.copyState(uid)
 
 	switch {
-	case state.isSealed:
+	case state.isReadOnly:
 		return errors.New("is read-only, because it moves to another node")
 	case mounts.IsPoint(s.point(uid)):
 		return nil

@@ -9,7 +9,6 @@ package blockcopy
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -50,9 +49,8 @@ func (f *Fault) Error() string { return "the copy failed its check: " + f.Cause.
 
 // Round is the result of one pass.
 type Round struct {
-	Bytes  int64 // written to the target
-	Took   time.Duration
-	IsFull bool // everything was compared
+	Bytes int64 // written to the target
+	Took  time.Duration
 }
 
 // Copier copies one source to one target. It is not safe for concurrent use.
@@ -71,7 +69,7 @@ type Copier struct {
 	written   int64          // bytes
 }
 
-// New returns a Copier. isPrimed says that the target lacks only the chunks that the tracker has marked.
+// New returns a Copier. With isPrimed, the target lacks only the chunks that the tracker has marked.
 func New(source Source, target Target, isPrimed bool) (*Copier, error) {
 	info, err := source.Image.Stat()
 	if err != nil {
@@ -91,9 +89,6 @@ func New(source Source, target Target, isPrimed bool) (*Copier, error) {
 // Size returns the size of the source in bytes.
 func (c *Copier) Size() int64 { return c.size }
 
-// Written returns the bytes that were written to the target.
-func (c *Copier) Written() int64 { return c.written }
-
 // IsTracked reports whether rounds copy only what has changed. Otherwise the last one compares everything.
 func (c *Copier) IsTracked() bool { return c.source.Tracker != nil }
 
@@ -103,13 +98,12 @@ func (c *Copier) Round(ctx context.Context) (round Round, err error) {
 
 	startedAt := time.Now()
 	before := c.written
-	round.IsFull = !c.isPrimed || !c.IsTracked()
 
 	if err := c.flush(); err != nil {
 		return round, err
 	}
 
-	if round.IsFull {
+	if !c.isPrimed || !c.IsTracked() {
 		err = c.prime(ctx)
 	} else {
 		err = c.copyMarked(ctx)
@@ -180,7 +174,7 @@ func (c *Copier) flush() error {
 	return nil
 }
 
-// prime starts tracking anew, and compares everything.
+// prime resets the tracker, and compares everything.
 func (c *Copier) prime(ctx context.Context) error {
 	c.unsettled = nil
 	clear(c.suspects)
@@ -329,24 +323,4 @@ func (c *Copier) reportProgress(done, total int64) {
 	if c.Progress != nil {
 		c.Progress(done, total)
 	}
-}
-
-// ErrMismatch is returned by Verify for a target that differs from its source.
-var ErrMismatch = errors.New("the copy differs from its source")
-
-// Verify compares a whole image that is not in use with a target. It uses no marks, and writes nothing.
-func Verify(ctx context.Context, image *os.File, target Target) error {
-	info, err := image.Stat()
-	if err != nil {
-		return err
-	}
-
-	return newReader(image).walk(0, info.Size(), func(e Extent) error {
-		differing, err := target.Compare(ctx, e)
-		if err == nil && len(differing) > 0 {
-			return fmt.Errorf("%w at byte %d", ErrMismatch, differing[0])
-		}
-
-		return errors.Join(err, ctx.Err())
-	})
 }
