@@ -51,6 +51,8 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 		return taskNone, now
 	case v.Status.Move.HoldsPods(): // the last round of a move must be the only copy
 		return taskNone, now
+	case v.Status.Move.IsCommitted() && data.MoveID != v.Status.Move.ID: // the received file is no image yet
+		return taskNone, now
 	case api.FindPendingRestore(v) != nil:
 		return taskRestore, planRestore(v, st.Restore, now)
 	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New && data.Reason != api.ReasonDataMissing:

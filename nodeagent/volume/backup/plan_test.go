@@ -16,6 +16,7 @@ var noon = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 func TestPlanTask(t *testing.T) {
 	now := noon.Add(2 * time.Minute)
 	fail := func(v *api.Volume) { v.Status.Backup.Run.Reason = api.ReasonBackupFailed }
+	commitMove := func(v *api.Volume) { v.Status.Move = api.VolumeMove{Step: api.MoveVerifying, ID: "m"} }
 	awaitRestore := func(v *api.Volume) {
 		v.Effective.From = &api.VolumeFrom{BackupOf: "other"}
 		v.Status.Data = api.VolumeData{}
@@ -44,6 +45,10 @@ func TestPlanTask(t *testing.T) {
 		"data may be stale": {func(v *api.Volume) { v.Status.Unconfirmed = api.ReasonDataAmbiguous }, taskNone, now},
 		"move copies": {
 			func(v *api.Volume) { v.Status.Move.Step = api.MoveCopying }, taskBackup, noon.Add(time.Hour),
+		},
+		"move is committed": {commitMove, taskNone, now},
+		"move has arrived": {
+			func(v *api.Volume) { commitMove(v); v.Status.Data.MoveID = "m" }, taskBackup, noon.Add(time.Hour),
 		},
 		"move stops pods": {func(v *api.Volume) { v.Status.Move.Step = api.MoveStopping }, taskNone, now},
 		"restore":         {awaitRestore, taskRestore, now},
