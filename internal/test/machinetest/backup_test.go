@@ -237,18 +237,9 @@ func (b *backupTest) testResticKilled(t *testing.T) {
 	b.backUp(t)
 }
 
-// findAgent returns the agent of a node.
-func (b *backupTest) findAgent(t *testing.T, node string) []int {
-	supervisors := b.supervisors(t, node)
-
-	return slices.DeleteFunc(processes(t, "nodeagent agent"), func(pid int) bool {
-		return !slices.Contains(supervisors, findParent(pid))
-	})
-}
-
 // testAgentKilled kills the agent when it freezes the volume.
 func (b *backupTest) testAgentKilled(t *testing.T) {
-	agent := b.findAgent(t, "w1")
+	agent := b.findParts(t, "w1", "agent")
 	isOfAgent := func(pid int) bool { return slices.Contains(agent, findParent(pid)) }
 
 	for isCaught := false; !isCaught; {
@@ -311,7 +302,7 @@ func (b *backupTest) testScrubFails(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	endProcesses(t, syscall.SIGKILL, b.findAgent(t, v.Status.Node)...)
+	endProcesses(t, syscall.SIGKILL, b.findParts(t, v.Status.Node, "agent")...)
 
 	image, err := os.OpenFile(filepath.Join(b.disk(v.Status.Node), "volumes", v.Meta.UID, "image"), os.O_WRONLY, 0)
 	if err != nil {

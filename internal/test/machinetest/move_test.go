@@ -5,7 +5,6 @@ package machinetest
 import (
 	"context"
 	"fmt"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -64,7 +63,7 @@ type drainedDatabase struct {
 func (m drainedDatabase) drainAndKill(t *testing.T, step api.MoveStep, victim string) {
 	c := m.c
 	leader := c.leader(t)
-	pids := map[string]int{"w1": c.findAgent(t, "w1"), "w2": c.findAgent(t, "w2")}
+	pids := map[string]int{"w1": c.findParts(t, "w1", "agent")[0], "w2": c.findParts(t, "w2", "agent")[0]}
 	pids[leader] = processes(t, "clusterd server ", "/"+c.name+"/"+leader+" ")[0]
 
 	m.drain(t, step, func(move api.VolumeMove) {
@@ -76,23 +75,6 @@ func (m drainedDatabase) drainAndKill(t *testing.T, step api.MoveStep, victim st
 		c.must(t, "dev", "server", "start", leader, "--name", c.name)
 		c.waitForServers(t, 3)
 	}
-}
-
-// findAgent returns the process of a node's agent.
-func (c *cluster) findAgent(t *testing.T, node string) int {
-	t.Helper()
-
-	supervisors := processes(t, "nodeagent run ", "/"+c.name+"/"+node)
-
-	for _, pid := range processes(t, "nodeagent agent") {
-		if slices.Contains(supervisors, findParent(pid)) {
-			return pid
-		}
-	}
-
-	t.Fatalf("node %s has no agent", node)
-
-	return 0
 }
 
 // drain drains the node of the database, and calls disturb when the move reaches a step. It returns when the

@@ -38,14 +38,7 @@ would fall below its min_available, or if a job has the volume. --now ends that 
 }
 
 func (c commands) moveVolume(ctx context.Context, cl *client.Client, args []string, now bool) error {
-	_, name, err := c.FindObject(ctx, args, api.Volumes)
-	if err != nil {
-		return err
-	}
-
-	volumes := client.Of(cl, api.Volumes)
-
-	v, err := volumes.Get(ctx, c.Cluster.Namespace(), name)
+	v, err := c.getVolume(ctx, cl, args)
 	if err != nil {
 		return err
 	}
@@ -54,7 +47,7 @@ func (c commands) moveVolume(ctx context.Context, cl *client.Client, args []stri
 		return fmt.Errorf("%s does not move: change its node in Terraform, or drain its node", v.Ref())
 	}
 
-	return c.followMove(ctx, volumes, v, now)
+	return c.followMove(ctx, client.Of(cl, api.Volumes), v, now)
 }
 
 // followMove prints the progress of a move until it has ended. With now, it accepts any downtime.

@@ -13,7 +13,7 @@ import (
 )
 
 func (c commands) newVolumeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "volume", Short: "Back up and restore volumes, and decide which data they have"}
+	cmd := &cobra.Command{Use: "volume", Short: "Back up, restore and move volumes, and choose their data"}
 	cmd.AddCommand(c.newBackupCommand(), c.newBackupsCommand(), c.newRestoreCommand(), c.newTestRestoreCommand())
 	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newFreeCommand(), c.newKeepCommand())
 	cmd.AddCommand(c.newMoveCommand())
