@@ -62,7 +62,7 @@ var finalRejections = map[string]int{
 	"checkNamespaceDeletion": 1,
 
 	// Only controllers get these.
-	"bindVolumes":        4,
+	"bindVolumes":        5,
 	"checkDriverBinding": 3,
 	"checkContentsExist": 1,
 	"finalizeNamespace":  1,
@@ -71,6 +71,7 @@ var finalRejections = map[string]int{
 // statusFiles check what nodes and controllers write, and the commands for the data of volumes.
 var statusFiles = []string{
 	"backupstatus.go", "bind.go", "nodereport.go", "rebalance.go", "report.go", "status.go", "volumedata.go",
+	"volumemove.go",
 }
 
 // TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can
