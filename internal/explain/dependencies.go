@@ -203,8 +203,12 @@ func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 	}
 
 	closed := n.Spec.Closed()
-	if !n.Status.Health.Schedulable() {
+
+	switch {
+	case !n.Status.Health.Schedulable():
 		closed = "not ready"
+	case api.StaysForMove(n, []*api.Volume{v}):
+		closed = ""
 	}
 
 	if closed == "" {

@@ -37,6 +37,8 @@ var unhealthyDependencies = Dependencies{
 		switch name {
 		case "fine":
 			return &api.Volume{Status: api.VolumeStatus{Node: "w2"}}
+		case "moves":
+			return &api.Volume{Status: api.VolumeStatus{Node: "w1", Move: api.VolumeMove{Step: api.MoveCopying}}}
 		case "lost":
 			return &api.Volume{Status: api.VolumeStatus{Phase: api.VolumeLost, Node: "w9"}}
 		case "small":
@@ -173,6 +175,7 @@ func TestDependencies(t *testing.T) {
 func TestSleepingAppThatCannotWakeIsNotHealthy(t *testing.T) {
 	for volume, want := range map[string]string{
 		"fine":  "",
+		"moves": "", // its drained node takes the pod
 		"gone":  "cannot wake: volume gone does not exist",
 		"lost":  "cannot wake: volume lost is unavailable",
 		"small": "cannot wake: volume small is on node w1, which is draining",
