@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, csi, move, content and token.
+// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug

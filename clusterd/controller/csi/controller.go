@@ -81,7 +81,9 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, drivers Drivers, log hc
 		Watch: []reconcile.Source{
 			caches.Volumes.Each(),
 			caches.Pods.Refs(ctrl.listVolumesOfPod),
-			caches.Nodes.Refs(func(*api.Node) []api.Ref { return ctrl.listWaiting(caches.Volumes.Values("driver")...) }),
+			caches.Nodes.Refs(func(*api.Node) []api.Ref {
+				return ctrl.listWaiting(caches.Volumes.Values("driver")...)
+			}),
 		},
 		Reconcile:           ctrl.reconcile,
 		Workers:             workers,

@@ -316,7 +316,8 @@ func (p *planner) describeCalls() {
 	}
 
 	if p.volume.Meta.IsDeleting() && p.status.HasDriverProblem() {
-		p.status.Message += fmt.Sprintf("; to leave its data to the driver, run clusterd delete volume %s -n %s --force",
+		p.status.Message += fmt.Sprintf(
+			"; to leave its data to the driver, run clusterd delete volume %s -n %s --force",
 			p.volume.Meta.Name, p.volume.Meta.Namespace)
 	}
 }

@@ -80,7 +80,8 @@ func (s *suite) testStorage() error {
 
 	// An emulated machine is too slow for short rounds.
 	s.check("the volume moves", s.succeeds(inStorage+"volume move counter --now"))
-	s.check("the previous node removes its file", s.succeeds("! grep -r counter /var/lib/clusterd/agent/volumes/*/*.json"))
+	s.check("the previous node removes its file",
+		s.succeeds("! grep -r counter /var/lib/clusterd/agent/volumes/*/*.json"))
 	s.check("its pod follows", s.prints(inStorage+"get pods -o wide | grep running", "w2"))
 	s.checkNow("no line is lost or doubled", s.succeeds(
 		inStorage+`exec app/counter -- cat /data/lines | awk '$1 != NR { exit 1 } END { exit NR < 10 }'`)())

@@ -127,7 +127,8 @@ func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 			continue
 		}
 
-		if changed++; changed > maxInheritingVolumes {
+		changed++
+		if changed > maxInheritingVolumes {
 			return state.InvalidField(ns.Ref(), "spec.backup",
 				"applies to more than %d volumes: set backup on the volumes instead", maxInheritingVolumes)
 		}

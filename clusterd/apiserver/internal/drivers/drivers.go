@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
@@ -26,7 +27,7 @@ const (
 	// callTimeout lets the agent report its own timeout.
 	callTimeout = api.DriverTimeout + 5*time.Second
 	maxAnswer   = 4 * api.MaxDriverMap
-	maxMessage  = 1 << 10
+	maxMessage  = 1 << 10 // runes
 )
 
 // Broker passes calls on to drivers, and tells nodes what they need to mount a volume.
@@ -57,7 +58,8 @@ func (b *Broker) ServeAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 		return api.Errorf(api.Denied, "%s may not mount %s: only nodes with a pod of it may", r.By.Identity, r.Ref())
 	}
 
-	if a := v.Status.Driver.FindAttachment(r.By.Name); a == nil || a.Phase != api.Attached || v.Status.Unconfirmed != "" {
+	attachment := api.Deref(v.Status.Driver.FindAttachment(r.By.Name))
+	if attachment.Phase != api.Attached || v.Status.Unconfirmed != "" {
 		if v.Status.HasDriverProblem() || v.Status.Reason == api.ReasonDriverPending {
 			return api.Errorf(api.Conflict, "%s", v.Status.Message)
 		}
@@ -206,7 +208,14 @@ func (b *Broker) send(ctx context.Context, node string, call api.DriverCall) (re
 		code = api.Invalid
 	}
 
-	message := strings.Join(strings.Fields(problem.Detail), " ")
+	return result, api.Errorf(code, "%.*s", maxMessage, strings.Map(replaceControl, problem.Detail))
+}
 
-	return result, api.Errorf(code, "%s", strings.ToValidUTF8(message[:min(len(message), maxMessage)], ""))
+// replaceControl keeps the text of a driver on one line, and free of escape sequences.
+func replaceControl(r rune) rune {
+	if unicode.IsControl(r) {
+		return ' '
+	}
+
+	return r
 }

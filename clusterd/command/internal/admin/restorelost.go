@@ -65,7 +65,7 @@ func (c commands) restoreLostVolumes(ctx context.Context, cl *client.Client) err
 	return nil
 }
 
-// awaitVolumeReports returns all nodes and volumes, once the nodes of a restored cluster have said what they have.
+// awaitVolumeReports returns all nodes and volumes, once the nodes of a restored cluster have reported their data.
 func (c commands) awaitVolumeReports(ctx context.Context, cl *client.Client) ([]*api.Node, []*api.Volume, error) {
 	defer c.SetWaiting("")
 

@@ -8,7 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxTargetRefusals is for how many nodes a move says why they do not fit.
+// maxTargetRefusals is how many nodes that do not fit the message of a move names.
 const maxTargetRefusals = 3
 
 // reserveForMove keeps the resources for the pods of a volume free on the target of its move (sign +1), or releases
