@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	tfconfig "github.com/hashicorp/terraform-plugin-testing/config"
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
 	"github.com/hashicorp/terraform-plugin-testing/plancheck"
 	"github.com/hashicorp/terraform-plugin-testing/terraform"
@@ -39,11 +38,27 @@ resource "clusterd_app" "db" {
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
 	boundNode := ""
-	target := tfconfig.Variables{"node": tfconfig.StringVariable("")}
 	rename := strings.NewReplacer(
 		`"clusterd_volume" "data"`, `"clusterd_volume" "renamed"`,
 		"clusterd_volume.data.", "clusterd_volume.renamed.",
 	)
+
+	moveTo := func(node string) resource.TestStep {
+		return resource.TestStep{
+			Config:           config(fmt.Sprintf("size = \"128Mi\"\n  node = %q", node), app),
+			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
+			Check: func(*terraform.State) error {
+				boundNode = node
+
+				v, err := volumes.Get(t.Context(), ns, "data")
+				if err == nil && (v.Status.Node != node || v.Status.Move.Step != "") {
+					return fmt.Errorf("apply returned before the move to %s has ended: %+v", node, v.Status)
+				}
+
+				return err
+			},
+		}
+	}
 
 	return scenario{[]resource.TestStep{
 		{
@@ -72,29 +87,8 @@ resource "clusterd_app" "db" {
 			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
 		},
 		{Config: config(`size = "32Mi"`, app), ExpectError: regexp.MustCompile(`(?is)Invalid size.*128Mi.*32Mi`)},
-		{
-			PreConfig: func() {
-				if boundNode == "w1" {
-					boundNode = "w2"
-				} else {
-					boundNode = "w1"
-				}
-
-				target["node"] = tfconfig.StringVariable(boundNode)
-			},
-			Config:           config("size = \"128Mi\"\n  node = var.node", app+"\nvariable \"node\" {}"),
-			ConfigVariables:  target,
-			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
-			Check: func(*terraform.State) error {
-				v, err := volumes.Get(t.Context(), ns, "data")
-				if err == nil && (v.Status.Node != boundNode || v.Status.Move.Step != "") {
-					return fmt.Errorf("apply returned before the move to %s has ended: %+v", boundNode, v.Status)
-				}
-
-				return err
-			},
-		},
-		{Config: config(`size = "128Mi"`, app), ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate)},
+		moveTo("w1"), // at least one of them is another node
+		moveTo("w2"),
 		{
 			ExpectError: regexp.MustCompile(
 				`(?is)is\s+protected\s+from\s+deletion:\s+set\s+deletion_protection\s+=\s+false`,
