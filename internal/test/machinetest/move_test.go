@@ -85,8 +85,12 @@ func (m drainedDatabase) drain(t *testing.T, step api.MoveStep, disturb func(api
 
 	c.waitForReadyNodes(t)
 
-	v := get(t, c, api.Volumes)[0]
-	source := v.Status.Node
+	listed, revision, err := volumes.List(t.Context(), api.DefaultNamespace, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	source := listed[0].Status.Node
 
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
@@ -96,7 +100,7 @@ func (m drainedDatabase) drain(t *testing.T, step api.MoveStep, disturb func(api
 		t.Fatal(err)
 	}
 
-	for event, err := range volumes.Watch(ctx, api.DefaultNamespace, nil, v.Meta.Revision) {
+	for event, err := range volumes.Watch(ctx, api.DefaultNamespace, nil, revision) {
 		if err != nil {
 			t.Fatalf("the move did not reach the step %s: %v\n%s", step, err, c.try("get", "volumes", "-o", "wide"))
 		}
