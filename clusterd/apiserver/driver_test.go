@@ -44,7 +44,8 @@ func TestVolumeKeepsItsDriver(t *testing.T) {
 			"a second name":  {"twin", api.VolumeSpec{Driver: disk}, "the same driver.handle"},
 			"a shared local": {"local", api.VolumeSpec{Writers: api.WritersCluster}, "needs a driver"},
 		} {
-			if err := putDriverVolume(t, c, test.volume, test.spec); err == nil || !strings.Contains(err.Error(), test.want) {
+			err := putDriverVolume(t, c, test.volume, test.spec)
+			if err == nil || !strings.Contains(err.Error(), test.want) {
 				t.Errorf("%s: got the error %v, want one with %q", name, err, test.want)
 			}
 		}

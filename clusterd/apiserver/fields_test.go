@@ -137,9 +137,11 @@ var fieldClasses = map[string]fieldClass{
 	"Driver.socket role parameters": harmless("only an app with the power drivers has it"),
 
 	"VolumeDriver.name secret": bounded("the volume gets new data, whose size is charged, with the team's own secret"),
-	"VolumeDriver.parameters":  needsPower("driver_settings", "volume", `"driver": {"name": "ebs", "parameters": {"a": "b"}}`),
-	"VolumeDriver.mount_flags": needsPower("driver_settings", "volume", `"driver": {"name": "ebs", "mount_flags": ["a"]}`),
-	"VolumeDriver.handle":      needsPower("driver_settings", "volume", `"driver": {"name": "ebs", "handle": "vol-1"}`),
+	"VolumeDriver.parameters": needsPower("driver_settings", "volume",
+		`"driver": {"name": "ebs", "parameters": {"a": "b"}}`),
+	"VolumeDriver.mount_flags": needsPower("driver_settings", "volume",
+		`"driver": {"name": "ebs", "mount_flags": ["a"]}`),
+	"VolumeDriver.handle": needsPower("driver_settings", "volume", `"driver": {"name": "ebs", "handle": "vol-1"}`),
 
 	"VolumeSpec.size":                charged(api.QuotaStorage, "volume", `"size": "2Gi"`),
 	"VolumeSpec.node":                bounded("its size is charged"),

@@ -115,7 +115,8 @@ func TestDrainStopsDriverLast(t *testing.T) {
 		s.setDrain(node, &api.Drain{})
 		s.watch(time.Minute)
 
-		if st := s.getVolume("disk").Status; st.Reason != api.ReasonDriverError || !strings.Contains(st.Message, "is busy") {
+		st := s.getVolume("disk").Status
+		if st.Reason != api.ReasonDriverError || !strings.Contains(st.Message, "is busy") {
 			s.t.Errorf("got the status %+v, want the error of the driver", st)
 		}
 
@@ -198,7 +199,8 @@ func runDriverSimIn(t *testing.T, seed uint64, array *hollow.Array, zones [2]str
 }
 
 func (s *driverSim) addDriverNode(number int, zone string) {
-	node := &driverNode{diskNode: &diskNode{name: fmt.Sprint("w", number), subnet: fmt.Sprintf("10.244.%d.0/24", number)}}
+	subnet := fmt.Sprintf("10.244.%d.0/24", number)
+	node := &driverNode{diskNode: &diskNode{name: fmt.Sprint("w", number), subnet: subnet}}
 	gate := func(w http.ResponseWriter, r *http.Request) {
 		server := s.running.Load()
 		if server == nil || node.isCut.Load() {
@@ -331,8 +333,9 @@ func (s *driverSim) listReady(app string) (names []string) {
 func (s *driverSim) checkDisk() {
 	stored := s.array.Volumes()
 	disk := stored[s.diskHandle]
+	writers := s.countRunning("db")
 
-	if writers := s.countRunning("db"); writers > 1 || len(disk.Attached) > 1 || len(disk.Mounted) > 1 || len(stored) > 2 {
+	if writers > 1 || len(disk.Attached) > 1 || len(disk.Mounted) > 1 || len(stored) > 2 {
 		s.t.Fatalf("got %d writers of the disk %+v among %d volumes, want one node and two volumes",
 			writers, disk, len(stored))
 	}

@@ -70,7 +70,8 @@ func (c control) fetchAttachment(ctx context.Context, namespace, name string) (v
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	err = c.client.Call(ctx, http.MethodGet, client.Path(api.Volumes.Info(), namespace, name)+"/attachment", nil, nil, &v)
+	path := client.Path(api.Volumes.Info(), namespace, name) + "/attachment"
+	err = c.client.Call(ctx, http.MethodGet, path, nil, nil, &v)
 
 	return v, err
 }

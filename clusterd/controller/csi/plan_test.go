@@ -22,7 +22,8 @@ func TestPlanGolden(t *testing.T) {
 
 	plantest.Golden(t, "plan", func(_ *testing.T, g given) fmt.Stringer {
 		v := &api.Volume{Meta: api.Meta{Name: "data", Namespace: "default"}}
-		v.Effective = api.VolumeSpec{Size: "2Gi", Writers: g.Writers, Driver: &api.VolumeDriver{Name: "d", Handle: g.Handle}}
+		v.Effective = api.VolumeSpec{Size: "2Gi", Writers: g.Writers}
+		v.Effective.Driver = &api.VolumeDriver{Name: "d", Handle: g.Handle}
 		v.Status.Driver = g.Status
 
 		if g.Deleting {

@@ -140,7 +140,9 @@ func installDriver(t *testing.T) string {
 // findHandle returns the ID of a volume in the driver.
 func (c driverCluster) findHandle(t *testing.T, name string) string {
 	volumes := get(t, c.cluster, api.Volumes)
-	return volumes[slices.IndexFunc(volumes, func(v *api.Volume) bool { return v.Meta.Name == name })].Status.Driver.Handle
+	i := slices.IndexFunc(volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
+
+	return volumes[i].Status.Driver.Handle
 }
 
 // checkSharedFiles waits until the pods on both nodes have user namespaces, and read each other's private files.
@@ -154,7 +156,7 @@ func (c driverCluster) checkSharedFiles(t *testing.T) {
 		for i, pod := range pods {
 			name := api.NewUID()
 			wrote := c.try("exec", pod.Meta.Name, "--", "sh", "-c", "umask 077; echo hello >/uploads/"+name)
-			script := fmt.Sprintf("cd /files/uploads; echo $(cat %[1]s; stat -c %%u:%%g %[1]s; cat /proc/self/uid_map)", name)
+			script := "f=/files/uploads/" + name + "; echo $(cat $f; stat -c %u:%g $f; cat /proc/self/uid_map)"
 
 			const want = "hello 1234:1234 0 1072693248 1048576\n"
 			if got := c.try("exec", pods[1-i].Meta.Name, "--", "sh", "-c", script); got != want {

@@ -95,7 +95,8 @@ func ignoreCode(err error, code codes.Code) error {
 func askController(
 	ctx context.Context, conn *grpc.ClientConn, want spec.ControllerServiceCapability_RPC_Type,
 ) (bool, error) {
-	answer, err := spec.NewControllerClient(conn).ControllerGetCapabilities(ctx, &spec.ControllerGetCapabilitiesRequest{})
+	request := &spec.ControllerGetCapabilitiesRequest{}
+	answer, err := spec.NewControllerClient(conn).ControllerGetCapabilities(ctx, request)
 	isWanted := func(c *spec.ControllerServiceCapability) bool { return c.GetRpc().GetType() == want }
 
 	return slices.ContainsFunc(answer.GetCapabilities(), isWanted), ignoreCode(err, codes.Unimplemented)
@@ -358,7 +359,8 @@ func (c *client) Unmount(ctx context.Context, v api.DriverVolume) error {
 
 		stage, err := c.findStageDir(ctx, conn, v)
 		if stage != "" {
-			_, err = node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{VolumeId: v.Handle, StagingTargetPath: stage})
+			request := &spec.NodeUnstageVolumeRequest{VolumeId: v.Handle, StagingTargetPath: stage}
+			_, err = node.NodeUnstageVolume(ctx, request)
 		}
 
 		if isUnfinished(err) {

@@ -301,7 +301,7 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 	}
 
 	if d := v.Effective.Driver; d != nil {
-		return nil, state.Conflict(api.Conflict, old.Ref(), "has its data in driver %s, which cannot be replaced", d.Name)
+		return nil, state.Conflict(api.Conflict, old.Ref(), "takes no other data, because it has driver %s", d.Name)
 	}
 
 	t.WriteGuard(volumeGuard(v.Meta.Namespace, v.Meta.Name))
