@@ -57,6 +57,7 @@ func TestOnlyItsNodesGetTheSecretOfAVolume(t *testing.T) {
 		makeNamespace(t, c, "shop", api.NamespaceSpec{})
 		mustSucceed(t, putDriverVolume(t, c, "data", api.VolumeSpec{Driver: &api.VolumeDriver{Name: "a"}}))
 
+		w1 := must(client.Of(c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 		node := client.InProcess(s.InProcess(Identity{Role: RoleNode, Name: "w1"}))
 
 		for name, caller := range map[string]*client.Client{"an administrator": c, "a node without a pod": node} {
@@ -66,7 +67,6 @@ func TestOnlyItsNodesGetTheSecretOfAVolume(t *testing.T) {
 			}
 		}
 
-		w1 := must(client.Of(c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 		w1.Status.Drivers = []api.NodeDriver{{Name: "a"}}
 
 		if got := must(client.Of(node, api.Nodes).PutStatus(t.Context(), w1))(t).Status.Drivers; len(got) > 0 {

@@ -59,6 +59,7 @@ func TestDiskLeavesIsolatedNode(t *testing.T) {
 						s.t.Fatalf("got the status %+v, want %s and no writer", st, api.ReasonStillAttached)
 					}
 
+					s.expectCause("db", api.ReasonStillAttached)
 					s.confirmOff(first)
 				}
 
@@ -236,6 +237,16 @@ func (s *driverSim) setCutOff(node *driverNode, isCut bool) {
 		s.signals.set(node.name, health.GossipDead, agentDisconnected)
 	} else {
 		s.signals.set(node.name, health.GossipAlive, agentConnected)
+	}
+}
+
+// expectCause requires that why names a reason for an app.
+func (s *driverSim) expectCause(app string, want api.Reason) {
+	var why api.Explanation
+	s.check(s.client.Call(s.ctx, http.MethodGet, client.Path(api.Apps.Info(), s.ns, app)+"/why", nil, nil, &why))
+
+	if !slices.ContainsFunc(why.Causes, func(c api.ObjectCause) bool { return c.Reason == want }) {
+		s.t.Errorf("got the causes %+v, want %s", why.Causes, want)
 	}
 }
 

@@ -3,7 +3,6 @@
 package machinetest
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -21,7 +20,7 @@ import (
 )
 
 // driversModule has the test driver, an app with a shared volume on each node, and one with a disk. The latter
-// appends the name of its pod to a file.
+// appends a random ID of its process to a file.
 const driversModule = `
 resource "clusterd_namespace" "csi" {
   name   = "csi"
@@ -74,7 +73,7 @@ resource "clusterd_app" "web" {
 resource "clusterd_app" "db" {
   name     = "db"
   image    = "nginx:1.0"
-  command  = ["sh", "-c", "while echo $CLUSTERD_POD_NAME >>/data/log; do sleep 0.2; done"]
+  command  = ["sh", "-c", "read id </proc/sys/kernel/random/uuid; while echo $id >>/data/log; do sleep 0.2; done"]
   cpu      = "10m"
   security = { user = "999:999" }
   mounts   = { "/data" = { volume = clusterd_volume.this["disk"].name } }
@@ -171,13 +170,8 @@ func (c driverCluster) checkSharedFiles(t *testing.T) {
 func (c driverCluster) testAgentRestart(t *testing.T) {
 	web := c.pids(t, "web")
 	db := c.pids(t, "db")
-	agents := processes(t, "nodeagent agent", "/"+c.name+"/")
 
-	if len(agents) != 2 {
-		t.Fatalf("found %d agents, want 2", len(agents))
-	}
-
-	endProcesses(t, syscall.SIGKILL, agents...)
+	endProcesses(t, syscall.SIGKILL, c.findAgent(t, "w1"), c.findAgent(t, "w2"))
 	c.checkSharedFiles(t)
 
 	if got, want := fmt.Sprint(c.pids(t, "web"), c.pids(t, "db")), fmt.Sprint(web, db); got != want {
@@ -209,45 +203,49 @@ func (c driverCluster) testFUSEKilled(t *testing.T) {
 func (c driverCluster) testDiskPartition(t *testing.T) {
 	skipUnlessSoak(t)
 
+	earlier := c.listWriters(t)
 	first := c.pods(t, "db")[0]
 	c.must(t, "dev", "link", nodeNumber(first.Spec.Node), "down", "--name", c.name)
 	c.waitForReplacements(t, "db", 1, first.Spec.Node)
-	c.checkWriters(t)
+	c.waitForNewWriter(t, earlier)
 
 	c.must(t, "dev", "link", nodeNumber(first.Spec.Node), "up", "--name", c.name)
 	c.waitForReadyNodes(t)
 	c.checkSharedFiles(t)
-	c.checkWriters(t)
+	c.waitForNewWriter(t, earlier)
 }
 
 func (c driverCluster) testReboot(t *testing.T) {
 	skipUnlessSoak(t)
 
+	earlier := c.listWriters(t)
 	node := c.pods(t, "db")[0].Spec.Node
 	c.must(t, "dev", "node", "stop", nodeNumber(node), "--name", c.name)
 	c.must(t, "dev", "node", "start", nodeNumber(node), "--name", c.name)
 	c.checkSharedFiles(t)
-	c.checkWriters(t)
+	c.waitForNewWriter(t, earlier)
 }
 
-// checkWriters waits until the current pod of db has written to the disk after an earlier one. No pod may have
-// written after its successor.
-func (c driverCluster) checkWriters(t *testing.T) {
-	var writers []string
-
-	testkit.EventuallyNoError(t, "the current pod writes", func() error {
-		log, err := os.ReadFile(filepath.Join(c.dir, "volumes", c.findHandle(t, "disk"), "files", "log"))
-		writers = slices.Compact(strings.Fields(string(log)))
-
-		pods := c.pods(t, "db")
-		if len(pods) != 1 || !pods[0].Status.Ready || slices.Index(writers, pods[0].Meta.Name) < 1 {
-			return errors.Join(err, fmt.Errorf("the writers were %v", writers))
-		}
-
-		return nil
-	})
-
-	if distinct := slices.Compact(slices.Sorted(slices.Values(writers))); len(distinct) != len(writers) {
-		t.Errorf("got the writers %v, want each only once", writers)
+// listWriters returns the processes that have written to the disk, in order. None may have written after its
+// successor.
+func (c driverCluster) listWriters(t *testing.T) []string {
+	log, err := os.ReadFile(filepath.Join(c.dir, "volumes", c.findHandle(t, "disk"), "files", "log"))
+	if err != nil {
+		t.Fatal(err)
 	}
+
+	writers := slices.Compact(strings.Fields(string(log)))
+	if distinct := slices.Compact(slices.Sorted(slices.Values(writers))); len(distinct) != len(writers) {
+		t.Fatalf("got the writers %v, want each only once", writers)
+	}
+
+	return writers
+}
+
+// waitForNewWriter waits until the disk has the lines of earlier writers, and those of another one.
+func (c driverCluster) waitForNewWriter(t *testing.T, earlier []string) {
+	testkit.Eventually(t, "another pod writes to the disk", func() bool {
+		writers := c.listWriters(t)
+		return len(writers) > len(earlier) && slices.Equal(writers[:len(earlier)], earlier)
+	})
 }
