@@ -14,7 +14,6 @@ resource "clusterd_app" "this" {
   cpu       = var.cpu
   memory    = var.memory
   security  = { privileged = true }
-  health    = { exec = ["test", "-S", "/csi/csi.sock"] }
 
   driver = {
     name = var.name
