@@ -171,7 +171,8 @@ func (c driverCluster) testAgentRestart(t *testing.T) {
 	web := c.pids(t, "web")
 	db := c.pids(t, "db")
 
-	endProcesses(t, syscall.SIGKILL, c.findAgent(t, "w1"), c.findAgent(t, "w2"))
+	c.killAgent(t, "w1")
+	c.killAgent(t, "w2")
 	c.checkSharedFiles(t)
 
 	if got, want := fmt.Sprint(c.pids(t, "web"), c.pids(t, "db")), fmt.Sprint(web, db); got != want {
