@@ -49,7 +49,7 @@ func (t PodTemplate) validateDriver() error {
 	}
 
 	var errs Errors
-	errs.Add("name", checkDriverName(d.Name))
+	errs.Add("name", checkRequiredName(d.Name))
 	errs.Add("role", checkOneOf(d.Role, DriverBoth, DriverNode, DriverController))
 	errs.Add("socket", checkContainerPath(d.Socket))
 	errs.Add("parameters", checkParameters(d.Parameters))
@@ -67,14 +67,6 @@ func (t PodTemplate) validateDriver() error {
 	}
 
 	return errs.Err()
-}
-
-func checkDriverName(name string) error {
-	if name == "" {
-		return ErrRequired
-	}
-
-	return CheckName(name)
 }
 
 // MaxDriverMap limits the keys and values of a map that is exchanged with a driver, in bytes.
@@ -123,7 +115,7 @@ func (s VolumeSpec) validateDriver() error {
 		return errs.Err()
 	}
 
-	errs.Add("driver.name", checkDriverName(d.Name))
+	errs.Add("driver.name", checkRequiredName(d.Name))
 	errs.Add("driver.parameters", checkParameters(d.Parameters))
 
 	if d.Secret != "" {
@@ -271,8 +263,8 @@ const (
 	DriverDetach    DriverAction = "detach"
 	DriverGrow      DriverAction = "grow"
 	DriverDelete    DriverAction = "delete"
-	DriverGrowMount DriverAction = "grow the mount of"
-	DriverRelease   DriverAction = "unmount"
+	DriverGrowMount DriverAction = "grow_mount"
+	DriverRelease   DriverAction = "release"
 )
 
 // DriverTimeout is how long a driver may take for a call. After it, the call is repeated.

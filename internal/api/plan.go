@@ -31,7 +31,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route,driver_update"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`

@@ -32,12 +32,16 @@ func (c call) isForNode() bool {
 
 // String returns a text such as "attach it (node w1)".
 func (c call) String() string {
+	verb := cmp.Or(actionVerbs[c.action], string(c.action))
 	if c.node == "" {
-		return string(c.action) + " it"
+		return verb + " it"
 	}
 
-	return fmt.Sprintf("%s it (node %s)", c.action, c.node)
+	return fmt.Sprintf("%s it (node %s)", verb, c.node)
 }
+
+// actionVerbs has the words of messages for the actions whose names do not fit there.
+var actionVerbs = map[api.DriverAction]string{api.DriverRelease: "unmount", api.DriverGrowMount: "grow the mount of"}
 
 // plan has the new status of a volume, and the calls that are due once it is stored.
 type plan struct {
