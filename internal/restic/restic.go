@@ -37,8 +37,6 @@ type Repository struct {
 	// Secret holds the password and the credentials. Keys that are not in SecretKeys are ignored.
 	Secret map[string]string
 
-	// CacheDir is where restic caches the repository's metadata. Without it, nothing is cached.
-	CacheDir string
 	// Env holds more variables as KEY=VALUE, such as TMPDIR, HTTPS_PROXY or SSL_CERT_FILE. They are not checked,
 	// so they must come from the machine's administrator.
 	Env []string

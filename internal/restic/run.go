@@ -90,12 +90,7 @@ func (r *Repository) run(parent context.Context, c command) error {
 }
 
 func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
-	cache := "--no-cache"
-	if r.CacheDir != "" {
-		cache = "--cache-dir=" + r.CacheDir
-	}
-
-	cmd := exec.CommandContext(ctx, "restic", append([]string{cache}, c.args...)...)
+	cmd := exec.CommandContext(ctx, "restic", append([]string{"--no-cache"}, c.args...)...)
 	cmd.Dir = c.dir
 	cmd.WaitDelay = stopTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
