@@ -3,6 +3,7 @@
 // Invariants:
 //   - restic inherits no environment. It gets secrets as variables, and only those of SecretKeys.
 //   - No error contains a secret, and the output that is kept of restic is bounded.
+//   - On Linux, every command ends when it makes no progress.
 //   - A lock that may be in use is never removed. Reading takes no lock, so it needs no write access, and the
 //     locks of a lost machine do not delay a restore.
 package restic
@@ -49,6 +50,8 @@ type Repository struct {
 	Patience time.Duration
 	// OnRetry is called with the cause whenever restic retries a request.
 	OnRetry func(cause string)
+
+	idleTimeout time.Duration // replaces defaultIdleTimeout in tests
 }
 
 // Snapshot is one backup in a repository.

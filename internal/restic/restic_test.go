@@ -204,6 +204,31 @@ func TestSilentResticIsStopped(t *testing.T) {
 	}
 }
 
+func TestTrafficCountsAsProgress(t *testing.T) {
+	if _, err := readTraffic(os.Getpid()); err != nil {
+		t.Skip("this system does not count the traffic of processes")
+	}
+
+	testkit.SkipIfRacing(t, "a loaded machine may stall the script")
+
+	const busy = `for i in 1 2 3 4 5 6 7 8 9 10 11 12; do printf %01048576d 0 >/dev/null; sleep 0.2; done`
+
+	repository := runScript(t, busy)
+	repository.idleTimeout = 2 * time.Second
+
+	if err := repository.Forget(t.Context(), "own", Retention{Last: 1}); err != nil {
+		t.Errorf("a command that moves data: got %v, want no error", err)
+	}
+
+	repository = runScript(t, `[ "$3" = --help ] || while echo waiting; do sleep 0.05; done`)
+	repository.idleTimeout = 100 * time.Millisecond
+
+	err := repository.Restore(t.Context(), "36313bca", t.TempDir(), nil)
+	if !errors.Is(err, ErrUnreachable) {
+		t.Errorf("a command that only prints: got %v, want %v", err, ErrUnreachable)
+	}
+}
+
 func TestMissingProgram(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 

@@ -10,16 +10,23 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 )
 
 const (
 	defaultPatience = time.Minute
+	// defaultIdleTimeout is how long a command without a timeout may move no data.
+	defaultIdleTimeout = 5 * time.Minute
 	// stopTimeout is how long restic may take to remove its lock when it shall end.
 	stopTimeout = 5 * time.Second
 	// maxMessageLength limits one message of restic in an error.
 	maxMessageLength = 300
+	// minTraffic is how many bytes count as progress. The status lines and retries of a restic that hangs are fewer.
+	minTraffic = 1 << 20
+	// trafficChecks is how often the traffic is read within a timeout.
+	trafficChecks = 20
 )
 
 // command is one run of restic.
@@ -29,7 +36,8 @@ type command struct {
 	// stdout gets the output, unless report reads it.
 	stdout io.Writer
 	report *report
-	// timeout is how long the command may run without progress. 0 means no limit.
+	// timeout is how long the command may run without reporting progress. Without one, it runs for as long as
+	// it moves data.
 	timeout time.Duration
 }
 
@@ -46,16 +54,14 @@ func (r *Repository) run(parent context.Context, c command) error {
 	ctx, stop := context.WithCancelCause(parent)
 	defer stop(nil)
 
-	onProgress := func() {}
+	timeout := cmp.Or(c.timeout, r.idleTimeout, defaultIdleTimeout)
 
-	if c.timeout > 0 {
-		timer := time.AfterFunc(c.timeout, func() {
-			stop(fmt.Errorf("%w: restic %s made no progress for %s", ErrUnreachable, c.args[0], c.timeout))
-		})
-		defer timer.Stop()
+	timer := time.AfterFunc(timeout, func() {
+		stop(fmt.Errorf("%w: restic %s made no progress for %s", ErrUnreachable, c.args[0], timeout))
+	})
+	defer timer.Stop()
 
-		onProgress = func() { timer.Reset(c.timeout) }
-	}
+	onProgress := func() { timer.Reset(timeout) }
 
 	messages := &messages{repository: r, stop: stop}
 	stderr := &lineWriter{onLine: messages.add}
@@ -69,7 +75,11 @@ func (r *Repository) run(parent context.Context, c command) error {
 		cmd.Stdout = &lineWriter{onLine: c.report.add}
 	}
 
-	err := r.startAndWait(cmd)
+	err := r.startAndWait(ctx, cmd, func(ctx context.Context) {
+		if c.timeout == 0 {
+			watchTraffic(ctx, cmd.Process.Pid, timeout/trafficChecks, onProgress)
+		}
+	})
 	stderr.flush()
 
 	switch {
@@ -109,7 +119,8 @@ func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
 	return cmd
 }
 
-func (r *Repository) startAndWait(cmd *exec.Cmd) error {
+// startAndWait runs the command, and watch beside it. The context of watch ends with the command.
+func (r *Repository) startAndWait(ctx context.Context, cmd *exec.Cmd, watch func(context.Context)) error {
 	// The kernel kills the process when this thread ends, so no other goroutine may take the thread and end it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -123,7 +134,52 @@ func (r *Repository) startAndWait(cmd *exec.Cmd) error {
 		return err
 	}
 
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	watcher.Go(func() { watch(ctx) })
+
 	return cmd.Wait()
+}
+
+// watchTraffic calls onProgress whenever a process has read or written minTraffic, until ctx ends. If that is
+// unknown, it assumes progress.
+func watchTraffic(ctx context.Context, pid int, interval time.Duration, onProgress func()) {
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+
+	var previous int64
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+
+		if total, err := readTraffic(pid); err != nil || total-previous >= minTraffic {
+			previous = total
+
+			onProgress()
+		}
+	}
+}
+
+// readTraffic returns the bytes that a process has read and written, in files and sockets. Only Linux tells that.
+func readTraffic(pid int) (int64, error) {
+	counters, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	if err != nil {
+		return 0, err
+	}
+
+	var read, written int64
+
+	_, err = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
+
+	return read + written, err
 }
 
 // sanitize returns a message of restic without secrets and control characters, and of limited length. Messages
