@@ -15,6 +15,8 @@ import (
 type Dependencies struct {
 	Node   func(name string) *api.Node
 	Volume func(namespace, name string) *api.Volume
+	// Events are those of the explained object, the oldest first. They tell of pods that no longer exist.
+	Events []api.Event
 }
 
 // addDependencies adds what is wrong with the nodes and volumes of pods, and processes

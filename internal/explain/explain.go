@@ -132,6 +132,10 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addPods(pods)
 	x.addWakeProblems(a)
 
+	if st.Failures > 0 && st.Ready < wanted && st.Replicas < wanted {
+		x.addReplacedPod()
+	}
+
 	if st.Unrouted {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
 	}
@@ -269,6 +273,18 @@ func (x *explanation) addPods(pods []*api.Pod) {
 	}
 
 	x.addDependencies(pods)
+}
+
+// addReplacedPod adds why the last pod of an app has failed. During the backoff, only an event has that.
+func (x *explanation) addReplacedPod() {
+	for _, e := range slices.Backward(x.deps.Events) {
+		if e.Reason == api.ReasonPodReplaced && e.Warning {
+			x.State = api.StateFailing
+			x.add(x.Ref, api.Cause{Reason: e.Reason, Message: e.Message}, e.Last)
+
+			return
+		}
+	}
 }
 
 // addMissing adds a config, secret or key that the object names and that does not exist.

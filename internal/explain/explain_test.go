@@ -386,3 +386,30 @@ func TestRepeatedExitsAreOneCause(t *testing.T) {
 		t.Errorf("causes are %q, want %q", got, want)
 	}
 }
+
+// TestAppInBackoffNamesItsLastFailure covers pods that cannot start: they are removed at once.
+func TestAppInBackoffNamesItsLastFailure(t *testing.T) {
+	const blocked = "web-1 cannot run and is replaced: html is a symbolic link"
+
+	deps := Dependencies{Events: []api.Event{
+		{Warning: true, Reason: api.ReasonPodReplaced, Message: "web-0 is lost and is replaced"},
+		{Warning: true, Reason: api.ReasonPodReplaced, Message: blocked},
+		{Reason: api.ReasonRestored, Message: "another event"},
+	}}
+
+	app := &api.App{}
+	app.Effective.Replicas = new(1)
+	app.Status.Rollout.Phase = api.RolloutComplete
+	app.Status.Failures = 2
+
+	got := App(app, nil, deps)
+	if got.State != api.StateFailing || len(got.Causes) != 1 || got.Causes[0].Message != blocked {
+		t.Errorf("without a pod: got %+v, want a failing app with the cause %q", got, blocked)
+	}
+
+	app.Status.Replicas = 1
+
+	if got := App(app, nil, deps); len(got.Causes) > 0 {
+		t.Errorf("with a replacement: got the causes %+v, want none", got.Causes)
+	}
+}

@@ -101,9 +101,11 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonRestoring:
 		return "No action needed: the pod starts when the restore has ended."
 	case api.ReasonRestoreFailed:
-		return "Correct from of the volume, its secret or the repository. Node " + c.Node + " tries again."
+		return "Correct from of the volume, its secret or the repository, or free disk space. Node " + c.Node +
+			" tries again."
 	case api.ReasonBackupFailed:
-		return "Correct backup of the volume, its secret or the repository. Then: clusterd volume backup NAME"
+		return "Correct backup of the volume, its secret or the repository, or free disk space. " +
+			"Then: clusterd volume backup NAME"
 	case api.ReasonDriverPending:
 		return "No action needed. Progress: " + volumesCommand(pod)
 	case api.ReasonDriverUnavailable, api.ReasonDriverError, api.ReasonMountBroken:

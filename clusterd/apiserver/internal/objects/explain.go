@@ -45,19 +45,19 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		return err
 	}
 
-	explanation, err := h.explainObject(r, snap, typed)
-	if err != nil {
-		return fmt.Errorf("explain %s: %w", o.Ref(), err)
-	}
-
-	events, err := getTyped[*api.Events](snap, state.EventsKey(o.Ref()))
+	stored, err := getTyped[*api.Events](snap, state.EventsKey(o.Ref()))
 	if err != nil {
 		return err
 	}
 
-	if events != nil {
-		explanation.Events = events.Spec.Entries
+	events := api.Deref(stored).Spec.Entries
+
+	explanation, err := h.explainObject(r, snap, typed, events)
+	if err != nil {
+		return fmt.Errorf("explain %s: %w", o.Ref(), err)
 	}
+
+	explanation.Events = events
 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(explanation))
 
@@ -65,7 +65,9 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 }
 
 // explainObject returns the explanation of an app, job, service, route or pod.
-func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.Any) (api.Explanation, error) {
+func (h *Handler) explainObject(
+	r *httpapi.Request, snap *state.Snapshot, o api.Any, events []api.Event,
+) (api.Explanation, error) {
 	var depsErr error // first error of the dependencies
 	deps := explain.Dependencies{
 		Node: func(name string) *api.Node {
@@ -80,6 +82,7 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 
 			return v
 		},
+		Events: events,
 	}
 
 	var explanation api.Explanation
