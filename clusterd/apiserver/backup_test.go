@@ -59,6 +59,27 @@ func bindToFirstNode(t *testing.T, c *client.Client, spec api.VolumeSpec) state.
 	return state.Identity{Role: state.RoleNode, Name: "w1"}
 }
 
+func TestRestoreOnAFullDiskStopsNoPods(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup, DeletionProtection: new(false)})
+		wantResponse(t, s, agent, "PUT", backedUpPath+"/data", `{"status":{"data":{"size":"1Gi"}}}`, 200, "")
+
+		restoreWith := func(free string, code int, want string) {
+			t.Helper()
+			wantResponse(t, s, agent, "PUT", "/v1/nodes/w1/volumes", `{"status":{"volumes":{"free":"`+free+`"}}}`, 200, "")
+			wantResponse(t, s, system, "POST", backedUpPath+"/restore?at=11111111", "", code, want)
+		}
+
+		restoreWith("500Mi", 409, "no room")
+
+		// The shadow of the previous data makes room.
+		wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
+			`{"status":{"backup":{"last_good":{"id":"11111111"}}}}`, 200, "")
+		restoreWith("1Mi", 409, "no room")
+		restoreWith("500Mi", 200, "restore_from")
+	})
+}
+
 func TestOnlyTheNodeOfAVolumeGetsOnlyTheKnownKeysOfItsSecret(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path = backedUpPath + "/repository"

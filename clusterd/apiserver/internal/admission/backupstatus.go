@@ -52,6 +52,10 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		return nil, err
 	}
 
+	if err := checkRoomForRestore(t, v, node); err != nil {
+		return nil, err
+	}
+
 	id := api.NewUID()
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
@@ -93,6 +97,32 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	}
 
 	return nil
+}
+
+// checkRoomForRestore refuses to stop the pods of a working volume if a node has no space for its restored data.
+func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	n, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", node)))
+	if err != nil {
+		return err
+	}
+
+	free := api.Deref(n).Status.Volumes.Free
+	freesShadow := node == v.Status.Node && v.Effective.Backup.IsEnabled() && v.Status.Backup.LastGood.ID != ""
+
+	// A node without any space may be below its reserve, which the shadow would fill first.
+	const noSpace = 1 << 20
+
+	fits := free.Bytes() >= v.Effective.Size.Bytes() || (freesShadow && free.Bytes() > noSpace)
+	if free == "" || fits {
+		return nil
+	}
+
+	return state.Conflict(api.Conflict, v.Ref(), "needs %s on node %s beside its previous data, and the disk has no "+
+		"room for that: free space there, or choose another node with --node", v.Effective.Size, node)
 }
 
 // chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.
