@@ -18,7 +18,7 @@ type Backup struct {
 	To          string        `json:"to,omitempty" doc:"Where the backups go: s3:https://HOST/BUCKET/PREFIX, or an existing directory of the volume's node that powers.host_paths allows. Each volume has the restic repository <to>/<namespace>/<name>. Required unless enabled is false."`
 	Secret      string        `json:"secret,omitempty" doc:"Name of the secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. Keep the password outside the cluster, too. Required unless enabled is false."`
 	Schedule    string        `json:"schedule,omitempty" doc:"When to back up, in cron syntax and UTC. The first backup is made as soon as the volume has data, and a missed one is made up for." default:"@hourly"`
-	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Default: 24 hourly, 7 daily and 8 weekly ones."`
+	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Default: the last 6, and 24 hourly, 7 daily and 8 weekly ones."`
 	MaxFreeze   Duration      `json:"max_freeze,omitempty" doc:"How long writes to the volume may wait for a backup, which fails after that. Raise it only on nodes that cannot track changes." default:"5s"`
 	RestoreTest string        `json:"restore_test,omitempty" doc:"When to restore the newest backup into a temporary volume on the same node, in cron syntax and UTC. That volume counts towards the quota. By default there are no scheduled tests."`
 	Check       *RestoreCheck `json:"check,omitempty" doc:"Command that must succeed on the restored files for a restore test to pass."`
@@ -27,7 +27,7 @@ type Backup struct {
 
 // BackupKeep is the retention of backups.
 type BackupKeep struct {
-	Last    *int `json:"last,omitempty" doc:"Number of newest backups to keep."`
+	Last    *int `json:"last,omitempty" doc:"Number of newest backups to keep. Without it, a backup replaces the previous one of the same hour, also a manual one."`
 	Hourly  *int `json:"hourly,omitempty" doc:"Number of hours of which the last backup is kept."`
 	Daily   *int `json:"daily,omitempty" doc:"Number of days of which the last backup is kept."`
 	Weekly  *int `json:"weekly,omitempty" doc:"Number of weeks of which the last backup is kept."`
@@ -205,7 +205,7 @@ func (b *Backup) withDefaults() *Backup {
 
 	full := *b
 	full.Schedule = cmp.Or(b.Schedule, "@hourly")
-	full.Keep = cmp.Or(b.Keep, &BackupKeep{Hourly: new(24), Daily: new(7), Weekly: new(8)})
+	full.Keep = cmp.Or(b.Keep, &BackupKeep{Last: new(6), Hourly: new(24), Daily: new(7), Weekly: new(8)})
 	full.MaxFreeze = cmp.Or(b.MaxFreeze, "5s")
 
 	if b.Check != nil {

@@ -32,3 +32,17 @@ func TestRepositoriesThatRunProgramsOrHoldPasswordsAreRefused(t *testing.T) {
 		}
 	}
 }
+
+// Otherwise the next scheduled backup would replace one that was made before a risky change.
+func TestDefaultRetentionKeepsSeveralBackupsOfOneHour(t *testing.T) {
+	if keep := (&Backup{To: "/backups", Secret: "backup"}).withDefaults().Keep; Deref(keep.Last) < 2 {
+		t.Errorf("got last = %d, want several", Deref(keep.Last))
+	}
+}
+
+func TestRestoreOnADeclaredNodeWaitsForNoPod(t *testing.T) {
+	v := &Volume{Effective: VolumeSpec{Node: "w1", From: &VolumeFrom{BackupOf: "data"}}}
+	if got, want := DescribeRestore(v).Message, "is being restored from a backup: queued"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

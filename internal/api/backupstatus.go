@@ -145,7 +145,7 @@ func DescribeRestore(v *Volume) *Cause {
 	case run.Reason != "":
 		message := "has no data, because its restore has failed: " + run.Message
 		return &Cause{Reason: ReasonRestoreFailed, Message: message}
-	case v.Status.Node == "":
+	case v.Status.Node == "" && v.Effective.Node == "":
 		return &Cause{Reason: ReasonRestoring, Message: "is restored on the node of the first pod that mounts it"}
 	}
 
