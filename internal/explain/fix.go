@@ -102,7 +102,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "No action needed: the pod starts when the restore has ended."
 	case api.ReasonRestoreFailed:
 		return "Correct from of the volume, its secret or the repository, or free disk space. Node " + c.Node +
-			" tries again."
+			" tries again. For another backup: clusterd volume restore NAME --at ID"
 	case api.ReasonBackupFailed:
 		return "Correct backup of the volume, its secret or the repository, or free disk space. " +
 			"Then: clusterd volume backup NAME"

@@ -109,7 +109,7 @@ func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error
 	for _, app := range apps {
 		switch needs := app.Effective.ListWritersNeeds(); {
 		case len(needs) > 0:
-			return app.Ref(), fmt.Sprintf("%s of app %s needs several writers", needs[0].Field, app.Meta.Name), nil
+			return app.Ref(), fmt.Sprintf("app %s needs several writers for its %s", app.Meta.Name, needs[0].Field), nil
 		case api.DesiredAwake(app) == 0:
 		case first != "":
 			return app.Ref(), fmt.Sprintf("apps %s and %s write to it", first, app.Meta.Name), nil

@@ -39,7 +39,7 @@ func (c commands) getVolume(ctx context.Context, cl *client.Client, args []strin
 
 // requestOfVolume changes the intent of the volume that args name, and returns the volume.
 func (c commands) requestOfVolume(
-	ctx context.Context, cl *client.Client, args []string, change func(*api.VolumeIntent),
+	ctx context.Context, cl *client.Client, args []string, change func(*api.Volume) error,
 ) (*api.Volume, error) {
 	v, err := c.getVolume(ctx, cl, args)
 	if err != nil {
@@ -50,7 +50,9 @@ func (c commands) requestOfVolume(
 		return nil, err
 	}
 
-	change(&v.Status.Intent)
+	if err := change(v); err != nil {
+		return nil, err
+	}
 
 	return client.Of(cl, api.Volumes).PutPart(ctx, v, "intent")
 }
@@ -91,7 +93,11 @@ func (c commands) followVolume(
 		if progress != "" && progress != printed {
 			printed = progress
 			fmt.Fprintln(output.EscapeControls(c.Err), progress)
-			c.SetWaiting("node " + current.Status.Node)
+			c.SetWaiting("") // the delay counts from the last progress
+
+			if node := current.Status.Node; node != "" {
+				c.SetWaiting("node " + node)
+			}
 		}
 
 		return progress == ""
@@ -101,7 +107,10 @@ func (c commands) followVolume(
 }
 
 func (c commands) backUpVolume(ctx context.Context, cl *client.Client, args []string) error {
-	v, err := c.requestOfVolume(ctx, cl, args, func(intent *api.VolumeIntent) { intent.Backup = api.NewUID() })
+	v, err := c.requestOfVolume(ctx, cl, args, func(v *api.Volume) error {
+		v.Status.Intent.Backup = api.NewUID()
+		return nil
+	})
 	if err != nil {
 		return err
 	}
@@ -172,7 +181,9 @@ func (c commands) listBackups(ctx context.Context, cl *client.Client, args []str
 		table.AddRow(b.ID, b.Time.Format(time.RFC3339), api.Age(b.Time), used, describeBackup(b))
 	}
 
-	if err := table.Print(output.EscapeControls(c.Out)); err != nil {
+	if len(st.Kept) == 0 {
+		fmt.Fprintf(c.Err, "%s has no backup yet.\n", v.Ref())
+	} else if err := table.Print(output.EscapeControls(c.Out)); err != nil {
 		return err
 	}
 
@@ -217,8 +228,19 @@ backup.restore_test does on a schedule. If you interrupt the command, the test c
 	}
 }
 
+// requestRestoreTest refuses a test without a backup, whose failure would stay until the next test.
+func requestRestoreTest(v *api.Volume) error {
+	if v.Status.Backup.LastGood.ID == "" {
+		return fmt.Errorf("%s has no good backup yet: make one with %s", v.Ref(), api.VolumeCommand("backup", v))
+	}
+
+	v.Status.Intent.RestoreTest = api.NewUID()
+
+	return nil
+}
+
 func (c commands) testRestore(ctx context.Context, cl *client.Client, args []string) error {
-	v, err := c.requestOfVolume(ctx, cl, args, func(intent *api.VolumeIntent) { intent.RestoreTest = api.NewUID() })
+	v, err := c.requestOfVolume(ctx, cl, args, requestRestoreTest)
 	if err != nil {
 		return err
 	}
@@ -255,7 +277,8 @@ func (c commands) newRestoreCommand() *cobra.Command {
 		Short: "Restore a backup of a volume, in its place or into a new one",
 		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
 replaced, and wait for the restore. Data that it has is kept as an unknown volume, and
-a protected volume that works needs clusterd unprotect first.
+a protected volume that works needs clusterd unprotect first. Without --at, it gets the
+newest backup, or the one of a restore that has not succeeded yet.
 
 With --to, the volume stays as it is, and a new one gets the backup.
 
@@ -286,7 +309,7 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 		}),
 	}
 
-	cmd.Flags().StringVar(&request.At, "at", "", "ID of the backup, or a time up to which the last one is taken")
+	cmd.Flags().StringVar(&request.At, "at", "", "ID of the backup, latest, or a time up to which the last one is taken")
 	cmd.Flags().StringVar(&request.Node, "node", "", "node that gets the data (default: that of the volume)")
 	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
 	cmd.Flags().BoolVar(&allLost, "lost", false, "restore all lost volumes of the cluster")
@@ -333,7 +356,8 @@ func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.V
 		case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
 			return "", errors.New("the restore waits: " + v.Status.Message)
 		case restore.Reason == api.ReasonRestoreFailed:
-			return "", fmt.Errorf("%s %s; its node tries again", v.Ref(), restore.Message)
+			return "", fmt.Errorf("%s %s\nIts node tries again. For another backup: %s --at ID, or --at latest",
+				v.Ref(), restore.Message, api.VolumeCommand("restore", v))
 		default:
 			return v.Ref().String() + " " + restore.Message, nil
 		}

@@ -101,17 +101,15 @@ func (c commands) newUndrainCommand() *cobra.Command {
 
 // followDrain prints the progress of a drain until it has ended.
 func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Node) error {
-	last := ""
-	printChange := func(line string) {
-		if line != last {
+	printed := map[string]bool{}
+	printOnce := func(line string) {
+		if !printed[line] {
+			printed[line] = true
 			fmt.Fprintln(output.EscapeControls(c.Err), line)
-			last = line
 		}
 	}
 
 	defer c.SetWaiting("")
-
-	printedReasons := map[string]bool{}
 
 	var result error
 
@@ -134,19 +132,16 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		}
 
 		c.SetWaiting("")
-		printChange(current.Status.Drain.Summary())
+		printOnce(current.Status.Drain.Summary())
 
 		for _, reason := range current.Status.Drain.WaitingFor {
-			if !printedReasons[reason] {
-				printedReasons[reason] = true
-				printChange("  " + reason)
-			}
+			printOnce("  " + reason)
 		}
 
 		return false
 	})
 	if ctx.Err() != nil {
-		printChange("The drain continues. To see its progress: clusterd describe node " + n.Meta.Name +
+		printOnce("The drain continues. To see its progress: clusterd describe node " + n.Meta.Name +
 			". To cancel it: clusterd node undrain " + n.Meta.Name)
 	}
 
