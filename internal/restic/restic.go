@@ -93,6 +93,8 @@ type BackupOptions struct {
 	Tags []string
 	// Time is when the data was current, in whole seconds. The default is now.
 	Time time.Time
+	// ReadsAll makes restic read all files, in case the previous backup has wrong content for unchanged ones.
+	ReadsAll bool
 	// OnProgress, if set, is called about once a second.
 	OnProgress func(Progress)
 }
@@ -164,6 +166,10 @@ func (r *Repository) Backup(ctx context.Context, opts BackupOptions) (Summary, e
 		}
 
 		args = append(args, "--tag="+tag)
+	}
+
+	if opts.ReadsAll {
+		args = append(args, "--force")
 	}
 
 	if !opts.Time.IsZero() {
@@ -268,6 +274,28 @@ func (r *Repository) Restore(ctx context.Context, id, dir string, onProgress fun
 	}
 
 	return r.run(ctx, command{args: append(args, id), report: &report{onProgress: onProgress}})
+}
+
+// MeasureFiles returns the sum of the lengths of a snapshot's files, including their holes.
+func (r *Repository) MeasureFiles(ctx context.Context, id string) (int64, error) {
+	if !isID(id) {
+		return 0, newIDError(id)
+	}
+
+	out, err := r.read(ctx, "stats", "--json", "--no-lock", "--mode=restore-size", id)
+	if err != nil {
+		return 0, err
+	}
+
+	var stats struct {
+		TotalSize int64 `json:"total_size"`
+	}
+
+	if err := json.Unmarshal(out, &stats); err != nil {
+		return 0, fmt.Errorf("read the output of restic stats: %w", err)
+	}
+
+	return stats.TotalSize, nil
 }
 
 // read runs a short command, and returns its output.

@@ -36,6 +36,8 @@ type command struct {
 	// stdout gets the output, unless report reads it.
 	stdout io.Writer
 	report *report
+	// onMessage, if set, gets each line of the standard error.
+	onMessage func(line []byte)
 	// timeout is how long the command may run without reporting progress. Without one, it runs for as long as
 	// it moves data.
 	timeout time.Duration
@@ -69,6 +71,10 @@ func (r *Repository) run(parent context.Context, c command) error {
 	cmd := r.newCommand(ctx, c)
 	cmd.Stderr = stderr
 	cmd.Stdout = c.stdout
+
+	if c.onMessage != nil {
+		cmd.Stderr = io.MultiWriter(stderr, &lineWriter{onLine: c.onMessage})
+	}
 
 	if c.report != nil {
 		c.report.onChange = onProgress

@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,13 +31,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	}
 	defer repo.close()
 
-	isNew, err := repo.Prepare(ctx)
+	earlier, err := a.prepareRepository(ctx, repo)
 	if err != nil {
 		return repo.explain(err)
-	}
-
-	if _, st := a.read(); isNew && st.Repository == repo.name {
-		a.recordAlarm(ctx, "repository "+repo.name+" did not exist, so this node has none of the earlier backups")
 	}
 
 	a.setStep(api.StepCopying)
@@ -47,7 +45,13 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 
 	a.setStep(api.StepUploading)
 
-	info, err := a.upload(ctx, v, repo, shadow.At)
+	// restic takes the content of unchanged files from the previous backup, and would inherit its faults.
+	_, st := a.read()
+
+	info, err := a.upload(ctx, v, repo, restic.BackupOptions{
+		Time:     chooseTime(earlier, a.findOrigin(v), shadow.At),
+		ReadsAll: len(shadow.Faults) > 0 || !st.SuspectUntil.IsZero(),
+	})
 	if err != nil {
 		return err
 	}
@@ -65,6 +69,52 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 
 	if err != nil {
 		return problem{error: repo.explain(err), reason: api.ReasonBackupsNotPruned}
+	}
+
+	return nil
+}
+
+// findOrigin returns the origin of the volume's snapshots.
+func (a attempt) findOrigin(v *api.Volume) string { return cmp.Or(v.Status.Data.Origin, a.id) }
+
+// prepareRepository creates or repairs the repository, and returns its snapshots.
+func (a attempt) prepareRepository(ctx context.Context, repo *repository) ([]restic.Snapshot, error) {
+	isNew, err := repo.Prepare(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	if isNew {
+		if _, st := a.read(); st.Repository == repo.name {
+			a.recordAlarm(ctx, "repository "+repo.name+" did not exist, so this node has none of the earlier backups")
+		}
+
+		return nil, nil
+	}
+
+	if err := a.repairIndex(ctx, repo); err != nil {
+		return nil, err
+	}
+
+	return repo.Snapshots(ctx)
+}
+
+// repairIndex keeps the next backup from relying on data that the store has lost. Any earlier backup may lack that.
+func (a attempt) repairIndex(ctx context.Context, repo *repository) error {
+	lost, err := repo.CountLostPacks(ctx)
+	if err != nil || lost == 0 {
+		return err
+	}
+
+	a.update(func(st *api.BackupStatus) {
+		st.ScrubbedAt = time.Time{}
+		st.SuspectUntil = st.LastGood.Time
+	})
+	a.recordAlarm(ctx, fmt.Sprintf("repository %s has lost %d of its files, so the earlier backups are suspect; "+
+		"the next one uploads what is missing: check the lifecycle rules and the disks of the store", repo.name, lost))
+
+	if err := repo.RebuildIndex(ctx); err != nil {
+		return fmt.Errorf("%w, and its index was not rebuilt: %w", restic.ErrDamaged, err)
 	}
 
 	return nil
@@ -112,9 +162,9 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 	return result, err
 }
 
-// upload saves the files of the shadow, which is as of a time.
+// upload saves the files of the shadow. It completes opts, which has Time and ReadsAll.
 func (a attempt) upload(
-	ctx context.Context, v *api.Volume, repo *repository, at time.Time,
+	ctx context.Context, v *api.Volume, repo *repository, opts restic.BackupOptions,
 ) (info api.BackupInfo, err error) {
 	dir, release, err := a.cfg.Store.MountShadow(a.id)
 	if err != nil {
@@ -127,9 +177,7 @@ func (a attempt) upload(
 		}
 	}()
 
-	// restic has whole seconds, and the order of the snapshots must not depend on the clocks of several nodes.
-	_, st := a.read()
-	info.Time = time.Unix(max(at.Unix(), st.LastGood.Time.Unix()+1), 0).UTC()
+	info.Time = opts.Time
 	info.UsedBytes = measureUsed(dir)
 
 	dir, tags, err := a.describeFiles(dir)
@@ -137,17 +185,14 @@ func (a attempt) upload(
 		return info, err
 	}
 
-	opts := restic.BackupOptions{
-		Dir:  filesPath,
-		Host: a.id,
-		Time: info.Time,
-		Tags: append(tags,
-			tagOrigin+"="+cmp.Or(v.Status.Data.Origin, a.id),
-			tagSize+"="+string(v.Status.Data.Size),
-			fmt.Sprintf("%s=%d", tagUsed, info.UsedBytes),
-		),
-		OnProgress: func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) },
-	}
+	opts.Dir = filesPath
+	opts.Host = a.id
+	opts.OnProgress = func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) }
+	opts.Tags = slices.Concat(tags, []string{
+		tagOrigin + "=" + a.findOrigin(v),
+		tagSize + "=" + string(v.Status.Data.Size),
+		fmt.Sprintf("%s=%d", tagUsed, info.UsedBytes),
+	})
 
 	var summary restic.Summary
 
@@ -186,7 +231,7 @@ func (a attempt) describeFiles(dir string) (source string, tags []string, err er
 
 	tags = []string{fmt.Sprintf("%s=%d:%d", tagOwner, st.Uid, st.Gid), fmt.Sprintf("%s=%04o", tagMode, st.Mode&0o7777)}
 
-	if _, err := top.Readdirnames(1); !errors.Is(err, io.EOF) {
+	if isEmpty, err := hasOnlySockets(top); err != nil || !isEmpty {
 		return dir, tags, err
 	}
 
@@ -194,6 +239,20 @@ func (a attempt) describeFiles(dir string) (source string, tags []string, err er
 	placeholder := filepath.Join(a.cfg.RunDir, "empty")
 
 	return placeholder, append(tags, tagEmpty+"=true"), os.MkdirAll(filepath.Join(placeholder, ".empty"), 0o700)
+}
+
+// hasOnlySockets reports whether a directory is empty for restic, which skips sockets.
+func hasOnlySockets(dir *os.File) (bool, error) {
+	for {
+		entries, err := dir.ReadDir(1)
+		if errors.Is(err, io.EOF) {
+			return true, nil
+		}
+
+		if err != nil || entries[0].Type() != fs.ModeSocket {
+			return false, err
+		}
+	}
 }
 
 // measureUsed returns the used bytes of a file system, or 0.
@@ -208,16 +267,17 @@ func measureUsed(dir string) int64 {
 
 // prune marks suspect backups, removes old ones, and lists the rest.
 func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) error {
-	err := a.markSuspects(ctx, repo)
+	latest, st := a.read()
+	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
 	// A restore takes no lock, so the backup of a test could disappear while it is read.
-	if latest, _ := a.read(); err == nil && latest != nil && latest.Status.RestoreTest.Running == "" {
+	if err == nil && latest != nil && latest.Status.RestoreTest.Running == "" {
 		err = repo.Forget(ctx, a.id, toRetention(v.Effective.Backup.Keep))
 	}
 
 	all, listErr := repo.Snapshots(ctx)
 	if listErr == nil {
-		a.update(func(st *api.BackupStatus) { st.Kept = listKept(all, cmp.Or(v.Status.Data.Origin, a.id)) })
+		a.update(func(st *api.BackupStatus) { st.Kept = listKept(all, a.findOrigin(v)) })
 	}
 
 	return cmp.Or(err, listErr)

@@ -46,9 +46,12 @@ type Config struct {
 
 // Keeper makes the backups and restores of a node. Use New.
 type Keeper struct {
-	cfg   Config
-	slots slots.Pool
-	wake  wait.Signal
+	cfg  Config
+	wake wait.Signal
+
+	// Pods wait for a restore, so it must not wait for backups, which may take hours.
+	backupSlots  slots.Pool
+	restoreSlots slots.Pool
 
 	mu      sync.Mutex
 	volumes map[string]*api.Volume // by the ID of their data
@@ -56,7 +59,12 @@ type Keeper struct {
 
 // New returns a Keeper. Nothing happens until Run.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, slots: slots.Pool{Size: 2, PerNamespace: 2}, wake: wait.NewSignal()}
+	return &Keeper{
+		cfg:          cfg,
+		wake:         wait.NewSignal(),
+		backupSlots:  slots.Pool{Size: 2, PerNamespace: 2},
+		restoreSlots: slots.Pool{Size: 2, PerNamespace: 2},
+	}
 }
 
 // SetVolumes replaces the volumes of the node. It does not block.
@@ -227,12 +235,12 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	case due.After(now):
 		timeout = time.After(min(due.Sub(now), maxSleep))
 	case next == taskBackup:
-		w.runTask(ctx, v, selectBackup, api.ReasonBackupFailed, attempt.backUp)
+		w.runTask(ctx, v, &w.backupSlots, selectBackup, api.ReasonBackupFailed, attempt.backUp)
 		return
 	case w.hasData():
 		timeout = time.After(maxSleep) // the agent reports it
 	default:
-		w.runTask(ctx, v, selectRestore, api.ReasonRestoreFailed, attempt.restore)
+		w.runTask(ctx, v, &w.restoreSlots, selectRestore, api.ReasonRestoreFailed, attempt.restore)
 		return
 	}
 
@@ -271,8 +279,8 @@ type problem struct {
 
 // runTask runs a task when the node has room for it, and reports its result. An interrupted one stays queued.
 func (w *worker) runTask(
-	ctx context.Context, v *api.Volume, selectRun func(*api.BackupStatus) *api.BackupRun, failure api.Reason,
-	do func(attempt, context.Context, *api.Volume) error,
+	ctx context.Context, v *api.Volume, pool *slots.Pool, selectRun func(*api.BackupStatus) *api.BackupRun,
+	failure api.Reason, do func(attempt, context.Context, *api.Volume) error,
 ) {
 	a := attempt{worker: w, selectRun: selectRun}
 	a.updateRun(func(run *api.BackupRun) {
@@ -290,7 +298,7 @@ func (w *worker) runTask(
 		*run = next
 	})
 
-	release, err := w.slots.Acquire(ctx, w.ref.Namespace, nil)
+	release, err := pool.Acquire(ctx, w.ref.Namespace, nil)
 	if err == nil {
 		a.setStep(api.StepConnecting)
 		err = do(a, ctx, v)

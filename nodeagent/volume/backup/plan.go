@@ -1,7 +1,8 @@
 // Package backup backs up the volumes of a node with restic, and restores backups into new volumes.
 //
 // Invariants:
-//   - A backup is a complete snapshot of a shadow that has passed its checks.
+//   - A backup is a complete snapshot of a shadow that has passed its checks. It takes nothing from a suspect
+//     backup, or from a pack that the store has lost.
 //   - The host name of a snapshot is the ID of the volume's data. Retention removes no snapshot of other data.
 //   - A restore never guesses between unrelated data with one name, and a volume gets its image only when all files
 //     are there.
@@ -116,6 +117,56 @@ const (
 func originOf(s restic.Snapshot) string { return cmp.Or(s.Tag(tagOrigin), s.Host, s.ShortID()) }
 
 func isSuspect(s restic.Snapshot) bool { return s.Tag(tagSuspect) != "" }
+
+// chooseTime returns the time of a new snapshot whose data is as of at. It is after that of its predecessors, because
+// latest and retention must not depend on the clocks of nodes. restic has whole seconds.
+func chooseTime(earlier []restic.Snapshot, origin string, at time.Time) time.Time {
+	seconds := at.Unix()
+
+	for _, s := range earlier {
+		if originOf(s) == origin {
+			seconds = max(seconds, s.Time.Unix()+1)
+		}
+	}
+
+	return time.Unix(seconds, 0).UTC()
+}
+
+// maxClockError is how far the clock of another node may have been ahead.
+const maxClockError = time.Hour
+
+// checkClock returns an error if the newest snapshot is from the future. Its successors follow within seconds, so
+// retention would keep only one of them.
+func checkClock(newest, now time.Time) error {
+	if newest.Sub(now) <= maxClockError {
+		return nil
+	}
+
+	return fmt.Errorf("its newest backups have times up to %s, so a clock is or was wrong: correct that, "+
+		"remove those from the future with restic forget, and back up again", newest.Format(time.RFC3339))
+}
+
+// checkNewest returns an error if the snapshot for latest is older than one that the volume is known to have had.
+func checkNewest(chosen restic.Snapshot, at string, kept []api.BackupInfo) error {
+	if cmp.Or(at, api.AtLatest) != api.AtLatest || len(kept) == 0 || !kept[0].Time.After(chosen.Time) {
+		return nil
+	}
+
+	return fmt.Errorf("it lacks the newest backup, %s of %s, which may be in a directory of another node or disk: "+
+		"bring that back, or set at to %s for the one of %s",
+		kept[0].ID, kept[0].Time.Format(time.RFC3339), chosen.ShortID(), chosen.Time.UTC().Format(time.RFC3339))
+}
+
+// suggestSize returns the size for a restore that has not fit. original is that of the volume that was backed up, and
+// files the length of its files. All are in bytes.
+func suggestSize(tooSmall, original, files int64) string {
+	const journal = 16 << 20
+
+	needed := max(tooSmall, files)
+	needed += needed/5 + journal
+
+	return fmt.Sprintf("%dMi", max(needed, original)>>20)
+}
 
 // chooseSnapshot returns the snapshot that from.at names. all is sorted by time.
 func chooseSnapshot(all []restic.Snapshot, at string) (restic.Snapshot, error) {

@@ -132,3 +132,57 @@ func TestSuspectsAreTheOwnBackupsSinceTheLastScrub(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestSnapshotsKeepTheirOrderWhateverTheClockSays(t *testing.T) {
+	earlier := makeSnapshots("a", "b origin=a", "unrelated")
+	newest := earlier[1].Time
+
+	for name, tc := range map[string]struct {
+		now, want time.Time
+		prunes    bool
+	}{
+		"right":        {newest.Add(time.Minute), newest.Add(time.Minute), true},
+		"a bit behind": {newest.Add(-time.Minute), newest.Add(time.Second), true},
+		"a year":       {newest.AddDate(-1, 0, 0), newest.Add(time.Second), false},
+	} {
+		got := chooseTime(earlier, "a", tc.now)
+		if err := checkClock(got, tc.now); !got.Equal(tc.want) || (err == nil) != tc.prunes {
+			t.Errorf("%s: got %s and %v, want %s and retention: %t", name, got, err, tc.want, tc.prunes)
+		}
+	}
+}
+
+func TestLatestIsNotOlderThanTheNewestKnownBackup(t *testing.T) {
+	all := makeSnapshots("a", "a", "a")
+	kept := listKept(all[:2], "a")
+
+	for name, tc := range map[string]struct {
+		chosen    int
+		at        string
+		isRefused bool
+	}{
+		"older":       {0, "", true},
+		"older by ID": {0, "00000000", false},
+		"known":       {1, api.AtLatest, false},
+		"newer":       {2, api.AtLatest, false},
+	} {
+		if err := checkNewest(all[tc.chosen], tc.at, kept); (err != nil) != tc.isRefused {
+			t.Errorf("%s: got %v, want a refusal: %t", name, err, tc.isRefused)
+		}
+	}
+}
+
+func TestSuggestedSizeIsLargerThanTheOneThatFailed(t *testing.T) {
+	for name, tc := range map[string]struct {
+		original, files int64
+		want            string
+	}{
+		"larger original": {1 << 30, 200 << 20, "1024Mi"},
+		"sparse files":    {100 << 20, 500 << 20, "616Mi"},
+		"nothing known":   {0, 0, "136Mi"},
+	} {
+		if got := suggestSize(100<<20, tc.original, tc.files); got != tc.want {
+			t.Errorf("%s: got %s, want %s", name, got, tc.want)
+		}
+	}
+}

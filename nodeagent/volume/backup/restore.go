@@ -43,7 +43,13 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return repo.explain(err)
 	}
 
-	snapshot, err := chooseSnapshot(all, api.FindPendingRestore(v).At)
+	at := api.FindPendingRestore(v).At
+
+	snapshot, err := chooseSnapshot(all, at)
+	if err == nil {
+		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
+	}
+
 	if err != nil {
 		return repo.explain(err)
 	}
@@ -58,8 +64,12 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return a.download(ctx, repo, snapshot, dir)
 	})
 	if errors.Is(err, restic.ErrNoSpace) {
+		// The size of the original may be too small: restic before 0.15 fills the holes of sparse files.
+		files, _ := repo.MeasureFiles(ctx, snapshot.ID) // the tag is the fallback
+		original := api.Memory(snapshot.Tag(tagSize)).Bytes()
+
 		return fmt.Errorf("backup %s does not fit into %s: raise size to %s", snapshot.ShortID(), size,
-			cmp.Or(snapshot.Tag(tagSize), "more"))
+			suggestSize(size.Bytes(), original, files))
 	}
 
 	if err != nil {
