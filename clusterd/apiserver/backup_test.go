@@ -127,6 +127,46 @@ func TestVolumeThatWaitsForARestoreIsNeverEmpty(t *testing.T) {
 	})
 }
 
+func TestRestoreThatCannotSucceedStopsNoPods(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = backedUpPath + "/restore"
+
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup, DeletionProtection: new(false)})
+		wantResponse(t, s, agent, "PUT", backedUpPath+"/data", `{"status":{"data":{"size":"1Gi"}}}`, 200, "")
+		wantResponse(t, s, system, "POST", path, "", 409, "no good backup yet")
+
+		wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
+			`{"status":{"backup":{"kept":[{"id":"11111111","time":"1999-12-31T12:00:00Z"}]}}}`, 200, "")
+		wantResponse(t, s, system, "POST", path+"?at=22222222", "", 409, "no backup with the ID")
+		wantResponse(t, s, system, "POST", path+"?at=1999-12-31T11:59:59Z", "", 409, "no backup up to")
+		wantResponse(t, s, system, "POST", path+"?at=1999-12-31T12:00:00Z", "", 200, "restore_from")
+	})
+}
+
+func TestRestoreStaysOffNodesThatTheNamespaceMayNotUse(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
+		makeNode(t, c, "w2", "1", "1Gi")
+
+		for _, node := range []string{"w1", "w2"} {
+			put(t, s, "/v1/nodes/"+node, `{"spec":{"taints":{"team":"other"}}}`, 200)
+		}
+
+		restoreOn := func(node string, code int, want string) {
+			t.Helper()
+			wantResponse(t, s, system, "PUT", backedUpPath+"-on-"+node,
+				`{"spec":{"size":"1Gi","node":"`+node+`","from":{"backup_of":"data"}}}`, code, want)
+		}
+
+		restoreOn("w1", 201, "")
+		restoreOn("w2", 422, "tolerate")
+		wantResponse(t, s, system, "POST", backedUpPath+"/restore?node=w2", "", 422, "tolerate")
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{Powers: &api.Powers{Tolerate: []string{"team"}}})
+		restoreOn("w2", 201, "")
+	})
+}
+
 func TestPlanWarnsOfBackupsOnNodesThatTrackNoChanges(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "1", "1Gi")

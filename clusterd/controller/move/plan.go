@@ -255,6 +255,9 @@ func (p *planner) findObstacle(g group) string {
 			return fmt.Sprintf("the previous move of volume %s has not ended", v.Meta.Name)
 		case st.Unconfirmed != "":
 			return fmt.Sprintf("the data of volume %s is not confirmed since the cluster was restored", v.Meta.Name)
+		case api.FindPendingRestore(v) != nil:
+			return fmt.Sprintf("volume %s is being restored: to start again on its declared node, run %s",
+				v.Meta.Name, api.VolumeCommand("restore", v))
 		case !st.Data.HasExisted() || st.Data.New:
 			return fmt.Sprintf("volume %s has no data yet, and moves when its first pod has started", v.Meta.Name)
 		case st.Data.Reason == api.ReasonDataMissing || st.Data.Reason == api.ReasonVolumeDamaged:

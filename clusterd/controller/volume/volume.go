@@ -17,11 +17,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
+// nodeInterval is how often a restore looks whether its node has joined.
+const nodeInterval = 2 * time.Second
+
 // plan has the new status of a volume.
 type plan struct {
 	status          api.VolumeStatus
 	finalizesVolume bool // the volume is deleted, and has no data
 	events          []api.Event
+	requeueAfter    time.Duration
 }
 
 // String returns the plan like a Terraform plan, for golden files and the debug log.
@@ -122,9 +126,8 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		p.addProblem(v, nodes)
 	}
 
-	// A restore needs no pod, if the node is known.
 	if st.Node == "" && !isDeleting && !st.IsHeld() && api.FindPendingRestore(v) != nil {
-		st.Node = v.Effective.Node
+		p.bindForRestore(v.Effective.Node, nodes)
 	}
 
 	if st.Reason == "" && st.Move.Step != "" {
@@ -136,6 +139,21 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 	p.finalizesVolume = p.finalizesVolume && st.Move.Step != api.MoveVerifying
 
 	return p
+}
+
+// bindForRestore gives a volume its declared node, because a restore needs no pod. A wrong name must stay correctable,
+// and a volume cannot move off a node that does not exist.
+func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
+	if declared == "" || slices.ContainsFunc(nodes, func(n *api.Node) bool { return n.Meta.Name == declared }) {
+		p.status.Node = declared
+		return
+	}
+
+	p.status.Phase = api.VolumeLost
+	p.status.Reason = api.ReasonNodeDeleted
+	p.status.Message = "is restored on node " + declared + ", which does not exist: let it join, or correct node"
+	p.events = nil
+	p.requeueAfter = nodeInterval
 }
 
 // describeKeptUser returns the end of the message of a volume whose node is away. It is empty unless a pod with
@@ -157,6 +175,9 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 	switch {
 	case problem == nil && p.status.Phase != api.VolumeLost && api.FindPendingRestore(v) != nil:
 		problem = api.DescribeRestore(v)
+		if problem.Reason == api.ReasonRestoreFailed && len(api.FindVolumeTwins(v, nodes)) > 0 {
+			problem.Message += "; to go back to its previous data, run " + api.VolumeCommand("adopt", v)
+		}
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
 	case problem != nil && problem.Reason != api.ReasonNodesUnreported:
@@ -307,7 +328,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	}
 
 	if reflect.DeepEqual(p.status, v.Status) {
-		return 0, nil
+		return p.requeueAfter, nil
 	}
 
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
@@ -323,7 +344,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 		return 0, fmt.Errorf("write the status of %s: %w", ref, err)
 	}
 
-	return 0, nil
+	return p.requeueAfter, nil
 }
 
 // finalize removes a deleted volume.

@@ -82,6 +82,32 @@ func TestLostVolumeNamesConfirmOff(t *testing.T) {
 	}
 }
 
+func TestRestoreGetsOnlyANodeThatExists(t *testing.T) {
+	nodes := []*api.Node{{Meta: api.Meta{Name: "w1"}}}
+
+	for declared, want := range map[string]string{"": "", "w1": "w1", "typo": ""} {
+		v := &api.Volume{Effective: api.VolumeSpec{Node: declared, From: &api.VolumeFrom{BackupOf: "old"}}}
+
+		p := computePlan(v, nil, nil, nodes)
+		if isLost := p.status.Phase == api.VolumeLost; p.status.Node != want || isLost != (declared != want) {
+			t.Errorf("node %q: got %s, want the node %q", declared, p, want)
+		}
+	}
+}
+
+func TestFailedRestoreNamesTheWayBack(t *testing.T) {
+	v := &api.Volume{Meta: api.Meta{Name: "data", Namespace: "default"}}
+	v.Status = api.VolumeStatus{Node: "w1", DataID: "new", AcceptsEmpty: true, RestoreFrom: &api.VolumeFrom{}}
+	v.Status.Backup.Restore.Reason = api.ReasonRestoreFailed
+
+	node := &api.Node{Meta: api.Meta{Name: "w1"}}
+	node.Status.Volumes.Unknown = []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}
+
+	if got := computePlan(v, nil, node, []*api.Node{node}).status.Message; !strings.Contains(got, "volume adopt data") {
+		t.Errorf("got %q, want the command that adopts the previous data", got)
+	}
+}
+
 func TestDataIsConfirmedAfterRestore(t *testing.T) {
 	const unreported, ambiguous = api.ReasonNodesUnreported, api.ReasonDataAmbiguous
 

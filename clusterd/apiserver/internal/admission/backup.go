@@ -56,7 +56,32 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 		c.checkRepository("from.repository", v.Spec.From.Repository)
 	}
 
+	next := *v
+	next.Status = was.Status
+
+	if from := api.FindPendingRestore(&next); from != nil && (hasNewSource || v.Spec.Node != was.Spec.Node) {
+		if err := c.checkRestoreNode(t, from, v.Spec.Node); err != nil {
+			return err
+		}
+	}
+
 	return t.postponeBlocked(c.err(v.Ref()))
+}
+
+// checkRestoreNode keeps a restore off the nodes whose taints the namespace may not tolerate. It needs no pod, so the
+// scheduler does not. The node of the original is always allowed: it may be the only one that has the repository.
+func (c *powersCheck) checkRestoreNode(t *Txn, from *api.VolumeFrom, name string) error {
+	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", name)))
+	if err != nil || node == nil {
+		return err
+	}
+
+	if state.DataNode(t.Peek(state.Volumes.Key(c.namespace, from.BackupOf))) != name {
+		taint := api.Untolerated(node.Effective.Taints, c.powers.Tolerate)
+		c.require("node", taint == "", fmt.Sprintf("tolerate = [%q]", taint))
+	}
+
+	return nil
 }
 
 // authorizeCommands refuses changes that run commands or copy data, unless the caller could do so with a job.

@@ -56,6 +56,12 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		return nil, err
 	}
 
+	if node != v.Status.Node {
+		if err := authorizeRestoreNode(t, v, from, node); err != nil {
+			return nil, err
+		}
+	}
+
 	id := api.NewUID()
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
@@ -68,6 +74,19 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 	})
 }
 
+func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
+	c, err := newPowersCheck(t, v.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if err := c.checkRestoreNode(t, from, node); err != nil {
+		return err
+	}
+
+	return c.err(v.Ref())
+}
+
 // checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore
 // that is known to fail.
 func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
@@ -76,12 +95,14 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	}
 
 	kept := v.Status.Backup.Kept
-	_, err := time.Parse(time.RFC3339, at)
+	limit, err := time.Parse(time.RFC3339, at)
 
 	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
 	isID := !isLatest && err != nil
 	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
+	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Time.After(limit) })
+	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
 	list := api.VolumeCommand("backups", v)
 
 	switch {
@@ -91,6 +112,11 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
 	case isID && isComplete && !hasID:
 		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
+	case err == nil && isComplete && !hasTime:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup up to %s: %s lists them", at, list)
+	case isLatest && hasNone:
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has no good backup yet: to restore an earlier one from its repository, set --at")
 	case isLatest && slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return b.Unrelated }):
 		return state.Conflict(api.Conflict, old.Ref(),
 			"shares its repository with an earlier volume of this name: set --at to an ID from %s", list)
