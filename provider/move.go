@@ -3,9 +3,11 @@ package provider
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 const (
@@ -14,12 +16,14 @@ const (
 	moveStallTimeout = 20 * time.Second
 	// maxMoveFailures is after how many failed attempts apply counts a move as stalled.
 	maxMoveFailures = 3
+	// startAfterMove is what apply waits for last, in messages about an app.
+	startAfterMove = "the start after the move of its volume"
 )
 
 // volumeTimeouts are the timeouts of a volume.
 type volumeTimeouts struct {
 	Create api.Duration `json:"create,omitempty" doc:"Timeout until a volume with from and node is restored." default:"30m"`
-	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has moved to its new node." default:"30m"`
+	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has moved to its new node, and its pods are ready there." default:"30m"`
 	deleteTimeouts
 }
 
@@ -53,6 +57,65 @@ func newMoveFailure(v *api.Volume) *failure {
 		summary:    "Volume " + formatID(&v.Meta) + " has not moved to node " + v.Effective.Node,
 		detail:     toSentence(formatMoveProgress(v)) + " The move continues in the cluster.",
 	}
+}
+
+// followMove waits until a volume is on its declared node, and the apps that mount it have recovered.
+func followMove(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume) *failure {
+	if hasMoved(v) {
+		return nil
+	}
+
+	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Of(r.cluster.client, api.Apps)}
+	before, _, _ := apps.objects.List(ctx, v.Meta.Namespace, nil) // the token may not read apps
+
+	if f := awaitMoved(ctx, r, v); f != nil {
+		return f
+	}
+
+	var first *failure
+
+	for _, app := range before {
+		if slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), v.Meta.Name) {
+			first = cmp.Or(first, awaitRecovered(ctx, apps, app))
+		}
+	}
+
+	return first
+}
+
+// awaitRecovered waits until an app has as many ready pods as before a move, for at most its update.deadline. A
+// failure is only a warning, because the same apply may change the app next.
+func awaitRecovered(ctx context.Context, apps *appResource, before *api.App) *failure {
+	ctx, cancel := context.WithTimeout(ctx, api.Deref(before.Effective.Update).Deadline.D())
+	defer cancel()
+
+	app, err := apps.objects.Get(ctx, before.Meta.Namespace, before.Meta.Name)
+	if api.Is(err, api.NotFound) {
+		return nil
+	}
+
+	var f *failure
+
+	if err != nil {
+		f = newWatchFailure("App "+formatID(&before.Meta), startAfterMove, err)
+	} else {
+		_, f = awaitEnd(ctx, apps, app, process[*api.App]{
+			name:     startAfterMove,
+			progress: formatProgress,
+			hasEnded: func(now *api.App) bool {
+				return now.Status.Ready >= min(before.Status.Ready, now.Status.Desired)
+			},
+			advice: "The volume has moved.",
+		})
+	}
+
+	if f == nil || f.deleted {
+		return nil
+	}
+
+	f.pending = true
+
+	return f
 }
 
 // awaitMoved waits until a volume is on its declared node.

@@ -79,7 +79,7 @@ func followVolume(ctx context.Context, r *kindResource[*api.Volume], written *ap
 		return fail
 	}
 
-	return awaitMoved(ctx, r, written)
+	return followMove(ctx, r, written)
 }
 
 // newVolume returns clusterd_volume. Apply waits for its restore or move, and destroy until its data is removed.

@@ -4,6 +4,7 @@ package provider_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -55,7 +56,12 @@ resource "clusterd_app" "db" {
 					return fmt.Errorf("apply returned before the move to %s has ended: %+v", node, v.Status)
 				}
 
-				return err
+				db, appErr := client.Of(c.Client(), api.Apps).Get(t.Context(), ns, "db")
+				if appErr == nil && db.Status.Ready != 1 {
+					return fmt.Errorf("apply returned before the moved pod was ready: %s", db.Status.Message)
+				}
+
+				return errors.Join(err, appErr)
 			},
 		}
 	}

@@ -66,7 +66,8 @@ func TestRestoreOnAFullDiskStopsNoPods(t *testing.T) {
 
 		restoreWith := func(free string, code int, want string) {
 			t.Helper()
-			wantResponse(t, s, agent, "PUT", "/v1/nodes/w1/volumes", `{"status":{"volumes":{"free":"`+free+`"}}}`, 200, "")
+			wantResponse(t, s, agent, "PUT", "/v1/nodes/w1/volumes",
+				`{"status":{"volumes":{"free":"`+free+`"}}}`, 200, "")
 			wantResponse(t, s, system, "POST", backedUpPath+"/restore?at=11111111", "", code, want)
 		}
 
