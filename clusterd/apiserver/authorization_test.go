@@ -81,7 +81,12 @@ func listAttempts(s *Server) (all []attempt) {
 			batch(api.VerbStatus, `"status":`+strings.Replace(object, `,"spec":{"none":1}`, "", 1))
 
 			for _, part := range k.Info.Parts {
-				verb := map[string]api.Verb{"intent": api.VerbWrite, "off": api.VerbWrite, "move": api.VerbMove}[part]
+				verb := map[string]api.Verb{
+					"intent":  api.VerbWrite,
+					"off":     api.VerbWrite,
+					"consent": api.VerbWrite,
+					"move":    api.VerbMove,
+				}[part]
 				if verb == "" {
 					verb = api.VerbStatus
 				}

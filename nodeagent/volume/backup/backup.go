@@ -270,8 +270,7 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) err
 	latest, st := a.read()
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
-	// A restore takes no lock, so the backup of a test could disappear while it is read.
-	if err == nil && latest != nil && latest.Status.RestoreTest.Running == "" {
+	if err == nil && canPrune(latest) {
 		err = repo.Forget(ctx, a.id, toRetention(v.Effective.Backup.Keep))
 	}
 

@@ -266,6 +266,13 @@ func listUnmarkedSuspects(all []restic.Snapshot, st api.BackupStatus) (ids []str
 	return ids
 }
 
+// canPrune reports whether old backups of a volume may be removed now. v may be nil. A restore takes no lock, so the
+// backup of a test could disappear while it is read. After a move, the new backups may be of damaged data until the
+// final comparison has passed, or a user has chosen.
+func canPrune(v *api.Volume) bool {
+	return v != nil && v.Status.RestoreTest.Running == "" && !v.Status.Move.IsCommitted()
+}
+
 func toRetention(keep *api.BackupKeep) restic.Retention {
 	return restic.Retention{
 		Last:    api.Deref(keep.Last),

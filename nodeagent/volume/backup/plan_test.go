@@ -186,3 +186,18 @@ func TestSuggestedSizeIsLargerThanTheOneThatFailed(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupsAreKeptWhileInDoubt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		status api.VolumeStatus
+		want   bool
+	}{
+		"no doubt":     {api.VolumeStatus{}, true},
+		"restore test": {api.VolumeStatus{RestoreTest: api.RestoreTestStatus{Running: "test"}}, false},
+		"mismatch":     {api.VolumeStatus{Move: api.VolumeMove{Step: api.MoveMismatch}}, false},
+	} {
+		if got := canPrune(&api.Volume{Status: tc.status}); got != tc.want {
+			t.Errorf("%s: got %t, want %t", name, got, tc.want)
+		}
+	}
+}
