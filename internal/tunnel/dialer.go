@@ -35,10 +35,6 @@ const (
 	idleTimeout       = 15 * time.Second
 )
 
-// nodeWindow is how many bytes of one stream may be on their way to a node. It limits a volume's move to that much
-// per round trip. A heartbeat waits behind them, so on a link of 10 Mbit/s for a second.
-const nodeWindow = 1 << 20
-
 // stableAfter is how long an attempt must have lasted to reset the backoff.
 const stableAfter = 5 * time.Second
 
@@ -130,10 +126,7 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (wasConnected bool
 
 	detectPeerFailure(conn)
 
-	config := muxConfig(log)
-	config.MaxStreamWindowSize = nodeWindow
-
-	mux, err := yamux.Server(idleConn{conn}, config)
+	mux, err := yamux.Server(idleConn{conn}, muxConfig(log))
 	if err != nil {
 		conn.Close()
 		return false, err

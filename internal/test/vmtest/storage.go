@@ -27,7 +27,7 @@ data_dir   = "/var/lib/w2"
 run_dir    = "/run/w2"
 writable_layers_size = "256Mi"
 END
-systemd-run --unit w2 --property Delegate=yes --property KillMode=process \
+systemd-run --unit w2 -p Delegate=yes -p KillMode=process -p CPUWeight=1000 \
 	nsenter --net=/run/netns/w2 nodeagent run --config /root/w2.hcl`
 
 const removeSecondNode = `set -e
