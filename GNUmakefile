@@ -142,7 +142,8 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 34 )) go test -count 1 -timeout 0 -run 'TestSimulation$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestStalls$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 7 )) go test -count 1 -timeout 0 -run 'TestAccidentsOfMachines$$' ./clusterd/apiserver/internal/membership
-	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$|TestMoveAccidents$$' ./clusterd/controller
+	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$' ./clusterd/controller
+	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestDriverAccidents$$' ./clusterd/controller
 	go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(or $(SEEDS),300) * 34 ))
 	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/test/machinetest
 

@@ -61,7 +61,14 @@ func TestOnlyItsNodesGetTheSecretOfAVolume(t *testing.T) {
 		node := client.InProcess(s.InProcess(Identity{Role: RoleNode, Name: "w1"}))
 
 		for name, caller := range map[string]*client.Client{"an administrator": c, "a node without a pod": node} {
-			err := caller.Call(t.Context(), http.MethodGet, "/v1/namespaces/shop/volumes/data/attachment", nil, nil, nil)
+			err := caller.Call(
+				t.Context(),
+				http.MethodGet,
+				"/v1/namespaces/shop/volumes/data/attachment",
+				nil,
+				nil,
+				nil,
+			)
 			if !api.Is(err, api.Denied) {
 				t.Errorf("%s: got the error %v, want a denial", name, err)
 			}

@@ -158,7 +158,7 @@ func (m Mount) checkPath() error {
 	case m.Volume == "":
 		return errors.New("requires volume")
 	case !fs.ValidPath(m.Path) || m.Path == "." || strings.ContainsFunc(m.Path, unicode.IsControl):
-		return fmt.Errorf("%q is not valid: use a relative path without . and .., such as uploads/images", m.Path)
+		return errors.New("is not valid: use a relative path without . and .., such as uploads/images")
 	case len(m.Path) > maxMountPath || slices.ContainsFunc(strings.Split(m.Path, "/"), isTooLong):
 		return fmt.Errorf("must have at most %d bytes, and %d in each name", maxMountPath, maxFileName)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
 // The first result of a check counts immediately, later changes only after several equal
@@ -124,7 +125,7 @@ func TestFirstStatusWaitsForAwaitedChecks(t *testing.T) {
 			return func(ctx context.Context) error { return cmp.Or(wait.Sleep(ctx, delay), errors.New("broken")) }
 		}
 
-		a := &Agent{peers: &peerProbe{}}
+		a := &Agent{peers: &peerProbe{}, drivers: &plugins.Manager{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
 		a.checks = newChecks([]Check{

@@ -9,13 +9,14 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
 // An agent accepts the server's correction of its status, and tries again later.
 func TestCorrectedNodeStatusIsNotWrittenAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"status":{}}`) })
-		a := &Agent{checks: &checks{}, peers: &peerProbe{}}
+		a := &Agent{checks: &checks{}, peers: &peerProbe{}, drivers: &plugins.Manager{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
 		a.cfg.Status.OtherAddresses = []string{"10.0.0.2"}

@@ -252,7 +252,10 @@ func (d arrayDriver) DescribeNode(context.Context) (api.NodeDriver, error) {
 }
 
 func (d arrayDriver) Create(_ context.Context, v api.DriverVolume) (api.DriverResult, error) {
-	result := api.DriverResult{Handle: "array-" + v.ID, Topology: v.Topology}
+	result := api.DriverResult{Handle: "array-" + v.ID}
+	if !v.IsShared { // like a cloud's disks, unlike its file systems
+		result.Topology = v.Topology
+	}
 
 	return result, d.array.call(api.DriverCreate, func() error {
 		if d.array.volumes == nil {

@@ -117,6 +117,7 @@ func (f dirFill) prepare(write func(dir string) error) (isOccupied bool, err err
 	if err := os.MkdirAll(f.partial, 0o700); err != nil {
 		return false, err
 	}
+
 	defer os.RemoveAll(f.partial)
 
 	if err := write(f.partial); err != nil {

@@ -233,7 +233,13 @@ func (s *storageBench) measureMove(b *testing.B, cp time.Duration) {
 	b.ReportMetric(restart.Seconds(), "s/restart-down")
 	b.ReportMetric(move.Seconds(), "s/move-down")
 	b.ReportMetric(copied.Seconds()/cp.Seconds(), "move-copy/cp")
-	b.Logf("a move was down for %s, and a restart for %s; its first round took %s, and cp %s", move, restart, copied, cp)
+	b.Logf(
+		"a move was down for %s, and a restart for %s; its first round took %s, and cp %s",
+		move,
+		restart,
+		copied,
+		cp,
+	)
 
 	if move > restart+maxExtraDowntime {
 		b.Errorf("want at most %s more than the restart", maxExtraDowntime)

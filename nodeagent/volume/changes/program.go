@@ -48,6 +48,7 @@ func attach(device uint64, marks *ebpf.Map, l layout) (link.Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the eBPF program: %w", err)
 	}
+
 	defer program.Close()
 
 	return link.AttachTracing(link.TracingOptions{Program: program})

@@ -348,7 +348,10 @@ func (c *client) Unmount(ctx context.Context, v api.DriverVolume) error {
 		node := spec.NewNodeClient(conn)
 		target := c.host.targetDir(v)
 
-		_, err := node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{VolumeId: v.Handle, TargetPath: target})
+		_, err := node.NodeUnpublishVolume(
+			ctx,
+			&spec.NodeUnpublishVolumeRequest{VolumeId: v.Handle, TargetPath: target},
+		)
 		if isUnfinished(err) {
 			return err
 		}

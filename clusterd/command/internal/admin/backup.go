@@ -309,7 +309,8 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 		}),
 	}
 
-	cmd.Flags().StringVar(&request.At, "at", "", "ID of the backup, latest, or a time up to which the last one is taken")
+	cmd.Flags().
+		StringVar(&request.At, "at", "", "ID of the backup, latest, or a time up to which the last one is taken")
 	cmd.Flags().StringVar(&request.Node, "node", "", "node that gets the data (default: that of the volume)")
 	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
 	cmd.Flags().BoolVar(&allLost, "lost", false, "restore all lost volumes of the cluster")
