@@ -107,6 +107,7 @@ func TestNodeAttributes(t *testing.T) {
 			`{"labels": {"zone": "b"}}`,
 			`{"taints": {"dedicated": "shop:no_schedule"}}`,
 			`{"drain": {"deadline": "1m"}}`,
+			`{"drain": {"deadline": "1m", "volumes": "wait"}}`,
 			`{"subnet": "` + n.Effective.Subnet + `"}`,
 			`{"adopt": true}`, `{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`,
 		},

@@ -47,4 +47,6 @@ resource "clusterd_volume" "orders" {
     secret       = "backup"
     restore_test = "0 4 * * 0"
   }
+
+  deletion_protection = false
 }
