@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 )
 
 // oneVolume is a Storage that has the same mounted data under every ID.
@@ -42,6 +43,7 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			storage := &oneVolume{label: test.label}
 			keeper := newVolumeKeeper(Config{Storage: storage})
+			keeper.moves = &move.Manager{Config: move.Config{Storage: storage}}
 
 			err := keeper.prepare(t.Context(), "id", own)
 			if isRefused := err != nil && strings.Contains(err.Error(), "belongs to"); isRefused == test.isOwn {
