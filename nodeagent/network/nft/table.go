@@ -3,7 +3,7 @@
 // Package nft programs an nftables table that has fixed rules and changing sets.
 //
 // Invariants:
-//   - Every change is one transaction.
+//   - Every packet meets the rules before a change, or those after it.
 //   - Everything happens in the network namespace of the thread that called Open.
 package nft
 
@@ -176,31 +176,32 @@ func (t *Table) CountPackets(chain string) (n uint64, err error) {
 	return n, err
 }
 
-// Replace replaces the whole table. declare adds its sets, chains and rules.
+// Replace replaces the whole table. declare adds its sets, chains and rules, and may be called twice.
+//
+// One transaction is not enough. A packet can pass the new chain of a hook just before the commit, and the old one
+// just after it, and meet no rule at all. So a stand-in with the new rules exists while the table is replaced.
 func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
-	t.queueDelete()
-	t.conn.AddTable(t.table)
-
-	layout := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
-	declare(layout)
-
-	if layout.err != nil {
-		return t.abort(layout.err)
-	}
-
-	if err := layout.queue(t.conn.SetAddElements, elements); err != nil {
+	exists, err := t.Exists()
+	if err != nil {
 		return t.abort(err)
 	}
 
-	// Watch may get the event before commit returns.
-	siblings.Store(t.senderAt(t.port.Load()), nil)
+	if exists {
+		if _, err := t.create(t.standIn(), declare, elements); err != nil {
+			return err
+		}
+	}
 
-	if err := t.commit(); err != nil {
+	layout, err := t.create(t.table, declare, elements)
+
+	t.queueDelete(t.standIn()) // also one that a killed agent has left
+	if err := errors.Join(err, t.commit()); err != nil {
 		return err
 	}
 
 	t.layout = layout
 	t.handles = map[string][]uint64{}
+
 	for chain := range layout.rules {
 		if t.handles[chain], err = t.readHandles(chain); err != nil {
 			return err
@@ -208,6 +209,32 @@ func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	}
 
 	return nil
+}
+
+func (t *Table) standIn() *nftables.Table {
+	return &nftables.Table{Family: t.table.Family, Name: t.table.Name + "_next"}
+}
+
+// create creates or replaces a table in one transaction.
+func (t *Table) create(table *nftables.Table, declare func(*Layout), elements Elements) (*Layout, error) {
+	t.queueDelete(table)
+	t.conn.AddTable(table)
+
+	layout := &Layout{conn: t.conn, table: table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
+	declare(layout)
+
+	if layout.err != nil {
+		return nil, t.abort(layout.err)
+	}
+
+	if err := layout.queue(t.conn.SetAddElements, elements); err != nil {
+		return nil, t.abort(err)
+	}
+
+	// Watch may get the event before commit returns.
+	siblings.Store(t.senderAt(t.port.Load()), nil)
+
+	return layout, t.commit()
 }
 
 // Update removes elements, and then adds elements.
@@ -230,15 +257,16 @@ func (t *Table) Update(remove, add Elements) error {
 // Delete removes the table if it exists.
 func (t *Table) Delete() error {
 	t.layout = nil
-	t.queueDelete()
+	t.queueDelete(t.table)
+	t.queueDelete(t.standIn())
 
 	return t.commit()
 }
 
-// queueDelete adds the removal of the table to the transaction.
-func (t *Table) queueDelete() {
-	t.conn.AddTable(t.table) // the table must exist to be deleted
-	t.conn.DelTable(t.table)
+// queueDelete adds the removal of a table to the transaction.
+func (t *Table) queueDelete(table *nftables.Table) {
+	t.conn.AddTable(table) // the table must exist to be deleted
+	t.conn.DelTable(table)
 }
 
 // Remove removes a table from the machine's firewall if it exists.
