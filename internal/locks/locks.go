@@ -9,9 +9,15 @@ import (
 	"sync"
 )
 
-// Set has a lock for each key. It never forgets a key, so keys must not come from a request. The zero value is ready.
+// Set has a lock for each key in use. The zero value is ready.
 type Set struct {
-	byKey sync.Map // a channel with capacity 1, which has an element while the key is locked
+	mu    sync.Mutex
+	byKey map[string]*lock
+}
+
+type lock struct {
+	held  chan struct{} // has an element while the key is locked
+	users int           // that hold the lock or wait for it
 }
 
 // Lock locks a key until the caller calls unlock.
@@ -22,13 +28,43 @@ func (s *Set) Lock(key string) (unlock func()) {
 
 // LockContext is like Lock, but returns the error of ctx if that ends first.
 func (s *Set) LockContext(ctx context.Context, key string) (unlock func(), err error) {
-	stored, _ := s.byKey.LoadOrStore(key, make(chan struct{}, 1))
-	held := stored.(chan struct{})
+	l := s.addUser(key)
 
 	select {
-	case held <- struct{}{}:
-		return func() { <-held }, nil
+	case l.held <- struct{}{}:
+		return func() {
+			<-l.held
+			s.removeUser(key)
+		}, nil
 	case <-ctx.Done():
+		s.removeUser(key)
 		return nil, ctx.Err()
+	}
+}
+
+func (s *Set) addUser(key string) *lock {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.byKey == nil {
+		s.byKey = map[string]*lock{}
+	}
+
+	if s.byKey[key] == nil {
+		s.byKey[key] = &lock{held: make(chan struct{}, 1)}
+	}
+
+	s.byKey[key].users++
+
+	return s.byKey[key]
+}
+
+func (s *Set) removeUser(key string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.byKey[key].users--
+	if s.byKey[key].users == 0 {
+		delete(s.byKey, key)
 	}
 }

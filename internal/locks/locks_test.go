@@ -22,8 +22,15 @@ func TestOnlyTheSameKeyWaits(t *testing.T) {
 			t.Errorf("while the key is locked: got %v, want %v", err, context.DeadlineExceeded)
 		}
 
-		if _, err := s.LockContext(t.Context(), "a"); err != nil {
-			t.Errorf("after the unlock: got %v, want the lock", err)
+		unlock, err := s.LockContext(t.Context(), "a")
+		if err != nil {
+			t.Fatalf("after the unlock: got %v, want the lock", err)
+		}
+
+		unlock()
+
+		if len(s.byKey) != 1 {
+			t.Errorf("got %d keys, want only the locked one", len(s.byKey))
 		}
 	})
 }

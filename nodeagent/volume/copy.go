@@ -128,7 +128,7 @@ func (s *Store) openSource(uid string, track trackFunc) (*Copy, error) {
 // mount mounts the volume and opens its image. Close must follow, also after an error.
 func (c *Copy) mount() (err error) {
 	s := c.store
-	defer s.lock(c.uid)()
+	defer s.locks.Lock(c.uid)()
 
 	s.copyState(c.uid).open++
 	c.source.Point = s.point(c.uid)
@@ -177,7 +177,7 @@ func (c *Copy) FinishReadOnly(ctx context.Context) error {
 
 func (c *Copy) setReadOnly(isReadOnly bool) error {
 	s := c.store
-	defer s.lock(c.uid)()
+	defer s.locks.Lock(c.uid)()
 
 	state := s.copyState(c.uid)
 
@@ -208,7 +208,7 @@ func (c *Copy) Close() {
 	c.source.Image.Close()
 
 	s := c.store
-	unlock := s.lock(c.uid)
+	unlock := s.locks.Lock(c.uid)
 	state := s.copyState(c.uid)
 	state.open--
 

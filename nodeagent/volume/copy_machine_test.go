@@ -462,3 +462,16 @@ func TestSealedCopyEqualsImage(t *testing.T) {
 	h.write(1)
 	h.checkState(h.file, h.written.Load())
 }
+
+func TestFindingOfScrubOutlivesFailedHook(t *testing.T) {
+	h := newHistory(t)
+	h.refresh(ShadowOptions{})
+	overwrite(t, h.image(copiedID), 60<<20)
+
+	fail := func(context.Context) error { return os.ErrClosed }
+
+	result, err := h.RefreshShadow(t.Context(), copiedID, ShadowOptions{Scrub: true, BeforeFreeze: fail})
+	if !errors.Is(err, os.ErrClosed) || len(result.Faults) != 1 || !result.Faults[0].IsUnmarked {
+		t.Errorf("got %v and the faults %v, want the error of the hook and one fault of the scrub", err, result.Faults)
+	}
+}

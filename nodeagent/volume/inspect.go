@@ -38,7 +38,7 @@ func (s *Store) Inspect(uid string) (State, error) {
 		return State{}, err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	image := s.image(uid)
 	point := s.point(uid)

@@ -100,14 +100,14 @@ func (o outgoing) Seal(ctx context.Context) error {
 		return err
 	}
 
-	defer s.lock(o.uid)()
+	defer s.locks.Lock(o.uid)()
 
 	return renameDurably(s.image(o.uid), s.sealedImage(o.uid))
 }
 
 // isInUse reports whether a pod or another copy has the volume.
 func (o outgoing) isInUse() bool {
-	defer o.store.lock(o.uid)()
+	defer o.store.locks.Lock(o.uid)()
 
 	return o.store.isClaimed(o.uid) || o.store.copyState(o.uid).open > 1
 }
@@ -135,7 +135,7 @@ func (s *Store) Unseal(uid string) error {
 		return err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if err := s.installImage(uid, s.sealedImage(uid)); err != nil {
 		return err
@@ -273,7 +273,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 		return nil, err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if isPresent(s.image(uid)) || isPresent(s.sealedImage(uid)) {
 		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes shows how to free that")
@@ -320,7 +320,7 @@ func (in *incoming) Finish(ctx context.Context) (string, error) {
 		return "", err
 	}
 
-	defer s.lock(in.uid)()
+	defer s.locks.Lock(in.uid)()
 
 	if err := renameDurably(s.movingImage(in.uid), s.receivedImage(in.uid)); err != nil {
 		return "", err
@@ -354,7 +354,7 @@ func (s *Store) Arrive(uid string) error {
 		return err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if !isPresent(s.receivedImage(uid)) {
 		return nil

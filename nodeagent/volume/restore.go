@@ -29,7 +29,7 @@ func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir st
 	}
 
 	defer func() {
-		defer s.lock(uid)()
+		defer s.locks.Lock(uid)()
 
 		s.copyState(uid).open--
 	}()
@@ -48,7 +48,7 @@ func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir st
 // beginRestore prepares the directory of a volume, and keeps Remove away from it. The volume stays unlocked, because
 // filling it may take hours.
 func (s *Store) beginRestore(uid string, label Label) error {
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	_, err := os.Lstat(s.image(uid))
 	if !errors.Is(err, fs.ErrNotExist) && !s.readLabel(uid).IsNew {

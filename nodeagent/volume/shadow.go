@@ -53,6 +53,8 @@ type ShadowResult struct {
 // blockcopy.ErrFreezeLimit, the shadow is no copy, and only Faults of the result is valid. Calls for the shadow of
 // one volume must not overlap.
 func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOptions) (result ShadowResult, err error) {
+	opts.MaxFreeze = cmp.Or(opts.MaxFreeze, blockcopy.DefaultFreezeLimit)
+
 	for {
 		err := s.tryRefreshShadow(ctx, uid, opts, &result)
 
@@ -102,7 +104,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 	}
 
 	result.At = time.Now()
-	result.Frozen, err = c.FinishFrozen(ctx, cmp.Or(opts.MaxFreeze, blockcopy.DefaultFreezeLimit))
+	result.Frozen, err = c.FinishFrozen(ctx, opts.MaxFreeze)
 	result.IsScrubbed = opts.Scrub || !isPrimed
 
 	if tracker == nil {
@@ -128,7 +130,7 @@ func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed b
 	}
 
 	if opts.Scrub && isPrimed {
-		if err := c.Scrub(ctx); err != nil {
+		if err := c.scrubToVerdict(ctx, opts.MaxFreeze); err != nil {
 			return err
 		}
 	}
@@ -146,6 +148,23 @@ func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed b
 	}
 
 	return nil
+}
+
+// scrubToVerdict scrubs, and returns a *blockcopy.Fault if chunks have differed without a mark. The scrub repairs
+// them, so its findings must not wait for a later step, which may fail.
+func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) error {
+	if err := c.Scrub(ctx); err != nil {
+		return err
+	}
+
+	if _, err := c.Round(ctx); err != nil || !c.HasSuspects() {
+		return err
+	}
+
+	_, err := c.FinishFrozen(ctx, maxFreeze)
+	c.store.countFault(c.uid, err)
+
+	return err
 }
 
 // openShadow returns the shadow of a volume for writing, allocated with the size of its image.
@@ -255,7 +274,7 @@ func (s *Store) RemoveShadow(uid string) error {
 		return err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	return s.removeShadow(uid)
 }

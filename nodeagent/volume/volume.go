@@ -57,10 +57,10 @@ type Config struct {
 type Store struct {
 	cfg Config
 	log hclog.Logger
-	// locks has a *sync.Mutex for each volume, by UID. So the check of a large file
+	// locks has a lock for each volume, by UID. So the check of a large file
 	// system does not delay pods with other volumes. Scratch space needs no lock, because
 	// only one goroutine uses it.
-	locks sync.Map
+	locks locks.Set
 	// failedRepairs has a failedRepair for each volume that e2fsck could not repair, by UID.
 	failedRepairs sync.Map
 	// fsckLimit is how long the check of a received file system may delay its pods.
@@ -129,15 +129,6 @@ func (s *Store) SetLabel(uid string, label Label) error {
 	return atomicfile.Write(s.labelFile(uid), data)
 }
 
-// lock locks a volume until the caller calls unlock.
-func (s *Store) lock(uid string) (unlock func()) {
-	stored, _ := s.locks.LoadOrStore(uid, new(sync.Mutex))
-	mu := stored.(*sync.Mutex)
-	mu.Lock()
-
-	return mu.Unlock
-}
-
 // mountContent returns the directory with the files of a pod's volume. It mounts a local one.
 func (s *Store) mountContent(dir string, p *api.Pod, name string) (string, error) {
 	if driver := p.Spec.VolumeDrivers[name]; driver != "" {
@@ -154,7 +145,7 @@ func (s *Store) mountVolume(dir, uid string) (string, error) {
 		return "", err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	// The claim comes first, because the end of another pod unmounts volumes without claims.
 	if err := os.MkdirAll(filepath.Join(dir, claimPrefix+uid), 0o700); err != nil {
@@ -200,7 +191,7 @@ func (s *Store) Create(uid string, label Label, size int64) error {
 		return err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if _, err := os.Lstat(s.image(uid)); !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("create %s: %w", s.image(uid), cmp.Or(err, fs.ErrExist))
@@ -241,7 +232,7 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 		return 0, err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	image := s.image(uid)
 	point := s.point(uid)
@@ -288,7 +279,7 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return err
 	}
 
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if s.copyState(uid).open > 0 {
 		return fmt.Errorf("volume %s is still being copied", uid)
@@ -461,7 +452,7 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 // unmountUnused unmounts a volume that no pod uses. All its data is then on disk, and it can
 // grow. A volume that is still busy stays mounted, which does no harm.
 func (s *Store) unmountUnused(uid string) {
-	defer s.lock(uid)()
+	defer s.locks.Lock(uid)()
 
 	if s.isClaimed(uid) || s.copyState(uid).open > 0 {
 		return

@@ -51,6 +51,7 @@ func BenchmarkStorage(b *testing.B) {
 	defer s.client.Close()
 
 	s.module = c.terraform(b, formatBenchDatabase("db", "4Gi", `node = "w1"`))
+	s.module.limit = 10 * time.Minute
 	s.module.apply(b)
 	s.db.initialize(b, scale)
 
@@ -190,7 +191,7 @@ FROM pgbench_history WHERE mtime >= '` + since + `') gaps`)
 
 // measureStep returns for how long the volume is in a step while do runs.
 func (s *storageBench) measureStep(b *testing.B, isInStep func(*api.Volume) bool, do func()) time.Duration {
-	ticks := time.NewTicker(50 * time.Millisecond)
+	ticks := time.NewTicker(250 * time.Millisecond)
 	defer ticks.Stop()
 
 	done := make(chan struct{})
@@ -229,6 +230,10 @@ func (s *storageBench) measureMove(b *testing.B, cp time.Duration) {
 
 	s.module.write(b, formatBenchDatabase("db", "4Gi", `node = "w2"`))
 	move := s.measureDowntime(b, func() { copied = s.measureStep(b, isInFirstRound, func() { s.module.apply(b) }) })
+
+	if st := s.getVolume(b).Status; st.Node != "w2" {
+		b.Fatalf("the volume has not moved: %+v", st.CurrentCopy())
+	}
 
 	b.ReportMetric(restart.Seconds(), "s/restart-down")
 	b.ReportMetric(move.Seconds(), "s/move-down")

@@ -3,6 +3,7 @@
 package machinetest
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"os/exec"
@@ -15,15 +16,16 @@ import (
 
 // module is a Terraform working directory.
 type module struct {
-	c   *cluster
-	dir string
+	c     *cluster
+	dir   string
+	limit time.Duration // of one command; default 4 minutes
 }
 
 // terraform creates and initializes a module.
 func (c *cluster) terraform(t testing.TB, hcl string) *module {
 	t.Helper()
 
-	m := &module{c, t.TempDir()}
+	m := &module{c: c, dir: t.TempDir()}
 	m.write(t, hcl)
 	m.must(t, "init", "-input=false", "-no-color")
 
@@ -50,7 +52,7 @@ func (m *module) write(t testing.TB, hcl string) {
 func (m *module) run(t testing.TB, args ...string) (string, int) {
 	t.Helper()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(m.limit, 4*time.Minute))
 	defer cancel()
 
 	cmd := exec.CommandContext(ctx, "terraform", args...)

@@ -29,9 +29,9 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
 )
 
@@ -82,7 +82,7 @@ type Runtime struct {
 	runcCheck runcCheck
 	shimGroup string       // directory of the cgroup of the shims; empty: that of the agent
 	verified  atomic.Value // version of containerd that has passed Verify
-	pods      locks.Named  // by pod UID
+	pods      locks.Set    // by pod UID
 	lostExits sync.Map     // IDs of containers whose exit status is lost
 	running   runningProcesses
 

@@ -26,10 +26,10 @@ import (
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/locks"
 )
 
 // Config configures a Runtime. Paths must be absolute.
@@ -90,9 +90,9 @@ type Runtime struct {
 	watcher  *watcher
 	lacks    map[runtime.Capability]string
 
-	pods     locks.Named            // by UID
-	exits    locks.Named            // by container ID; protects its file in exitsDir
-	pulls    locks.Named            // by name in the runtime
+	pods     locks.Set              // by UID
+	exits    locks.Set              // by container ID; protects its file in exitsDir
+	pulls    locks.Set              // by name in the runtime
 	verified atomic.Pointer[string] // version of the runtime that has passed Verify
 
 	layersDir atomic.Pointer[string] // see ReadLayersDisk

@@ -45,12 +45,13 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 
 	a.setStep(api.StepUploading)
 
-	// restic takes the content of unchanged files from the previous backup, and would inherit its faults.
+	// restic takes the content of unchanged files from the previous backup, and would inherit its faults. A full
+	// comparison may have repaired some without notice, so restic then reads everything, too.
 	_, st := a.read()
 
 	info, err := a.upload(ctx, v, repo, restic.BackupOptions{
 		Time:     chooseTime(earlier, a.findOrigin(v), shadow.At),
-		ReadsAll: len(shadow.Faults) > 0 || !st.SuspectUntil.IsZero(),
+		ReadsAll: shadow.IsScrubbed || !st.SuspectUntil.IsZero(),
 	})
 	if err != nil {
 		return err

@@ -131,6 +131,9 @@ func (c *Copier) Scrub(ctx context.Context) (err error) {
 	return c.compareAll(ctx, func(offset int64) { c.suspects[offset] = true })
 }
 
+// HasSuspects reports whether chunks have differed in a scrub, and have had no mark so far.
+func (c *Copier) HasSuspects() bool { return len(c.suspects) > 0 }
+
 // FinishFrozen runs the last round while the file system is frozen, for at most limit. It returns how long writes
 // had to wait. The errors include ErrFreezeLimit and *Fault.
 func (c *Copier) FinishFrozen(ctx context.Context, limit time.Duration) (frozen time.Duration, err error) {
@@ -250,7 +253,13 @@ func (c *Copier) copyMarked(ctx context.Context) error {
 
 	var done int64
 
+	ahead := offsets
+
 	return c.eachRun(ctx, offsets, func(start, end int64) error {
+		for ; len(ahead) > 0 && int64(len(offsets)-len(ahead))*ChunkSize < done+MaxData; ahead = ahead[1:] {
+			c.image.prefetch(ahead[0])
+		}
+
 		e, err := c.image.read(start, end)
 		if err != nil {
 			return err

@@ -120,6 +120,11 @@ func (r reader) read(start, end int64) (Extent, error) {
 	return Extent{Offset: start, Length: end - start, Data: data}, nil
 }
 
+// prefetch starts to read a chunk into the page cache, so that the disk works on many scattered ones at once.
+func (r reader) prefetch(offset int64) {
+	_ = unix.Fadvise(int(r.file.Fd()), offset, ChunkSize, unix.FADV_WILLNEED) // read reports the errors
+}
+
 // walk calls visit for extents that cover the range from start to end, in order. It does not read holes.
 func (r reader) walk(start, end int64, visit func(Extent) error) error {
 	for start < end {

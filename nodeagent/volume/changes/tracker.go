@@ -22,13 +22,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ChunkSize is the number of bytes that one mark stands for.
-const ChunkSize = 64 << 10
+// ChunkSize is the number of bytes that one mark stands for. A database writes scattered pages of 8 or 16 KiB, so
+// with larger chunks a copy has to send several times what was written, and may never catch up.
+const ChunkSize = 16 << 10
 
 const (
 	chunkSectors = ChunkSize / 512
 	// maxMarks limits the loop of the program. Requests with more chunks mark regions.
-	maxMarks = 64
+	maxMarks = 256
 	// regionChunks makes maxMarks regions cover the largest request, which has 4 GiB.
 	regionChunks = 1024
 )

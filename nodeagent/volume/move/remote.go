@@ -32,6 +32,8 @@ const (
 	numberSize = 8
 	// maxRequest is the most bytes of a request: a batch that was nearly full, and one more write.
 	maxRequest = 2*volume.MaxWrite + 2*numberSize
+	// batchCapacity is enough for a batch of small writes, or for the largest write.
+	batchCapacity = volume.MaxWrite + volume.MaxWrite/8
 	// maxResponse is the most bytes of a response.
 	maxResponse = 1 << 20
 	// transferTimeout limits one request. A sync may have to write gigabytes, and a pull to download them. The
@@ -123,6 +125,10 @@ func (r *remote) Hashes(ctx context.Context, offset, length int64) ([]byte, erro
 
 // Write implements volume.Destination. A later call may return its error.
 func (r *remote) Write(ctx context.Context, offset int64, data []byte) error {
+	if r.batch == nil {
+		r.batch = make([]byte, 0, batchCapacity)
+	}
+
 	r.batch = append(appendNumbers(r.batch, offset, int64(len(data))), data...)
 	if len(r.batch) < volume.MaxWrite {
 		return nil

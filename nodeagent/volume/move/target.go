@@ -1,12 +1,12 @@
 package move
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strconv"
 	"strings"
@@ -46,13 +46,16 @@ func (m *Manager) closeSession(id string) {
 // ServeTransfer answers POST /v1/volumes/{namespace}/{name}/transfer/{operation}. A server has checked that the
 // request is from the source of that volume's move. Its body is not trusted.
 func (m *Manager) ServeTransfer(w http.ResponseWriter, r *http.Request) error {
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequest))
+	buffer := bytes.NewBuffer(make([]byte, 0, min(max(r.ContentLength, 0), maxRequest)+bytes.MinRead))
+
+	_, err := buffer.ReadFrom(http.MaxBytesReader(w, r.Body, maxRequest))
 	if err != nil {
 		return api.Errorf(api.BadRequest, "node %s: %s", m.Node, err)
 	}
 
 	var response []byte
 
+	body := buffer.Bytes()
 	label := volume.Label{Namespace: r.PathValue("namespace"), Name: r.PathValue("name")}
 
 	switch r.PathValue("operation") {
