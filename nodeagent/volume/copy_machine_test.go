@@ -466,7 +466,7 @@ func TestSealedCopyEqualsImage(t *testing.T) {
 func TestFindingOfScrubOutlivesFailedHook(t *testing.T) {
 	h := newHistory(t)
 	h.refresh(ShadowOptions{})
-	overwrite(t, h.image(copiedID), 60<<20)
+	overwrite(t, h.image(copiedID), 40<<20)
 
 	fail := func(context.Context) error { return os.ErrClosed }
 
