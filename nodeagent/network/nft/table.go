@@ -195,6 +195,7 @@ func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	layout, err := t.create(t.table, declare, elements)
 
 	t.queueDelete(t.standIn()) // also one that a killed agent has left
+
 	if err := errors.Join(err, t.commit()); err != nil {
 		return err
 	}

@@ -39,6 +39,12 @@ func TestNoPacketSlipsThroughReplace(t *testing.T) {
 			l.AddSet(nftables.Set{Name: "blocked", KeyType: IPv4.Address})
 			output := l.AddFilterChain("output", nftables.ChainHookOutput, nftables.ChainPriorityFilter)
 			l.AddRule(output, IPv4.Destination.Load(Reg(0)), l.InSet("blocked"), Verdict(expr.VerdictDrop))
+
+			// The kernel puts later chains first. This one holds packets between the new and the old output.
+			slow := l.AddFilterChain("slow", nftables.ChainHookOutput, nftables.ChainPriorityFilter)
+			for range 100 {
+				l.AddRule(slow, IPv4.Destination.Load(Reg(0)), l.InSet("blocked"))
+			}
 		}, Elements{"blocked": {{Key: []byte{127, 0, 0, 1}}}})
 		if err != nil {
 			t.Error(err)
@@ -59,7 +65,7 @@ func TestNoPacketSlipsThroughReplace(t *testing.T) {
 		}
 	})
 
-	for range 200 {
+	for range 100 {
 		replace()
 	}
 
