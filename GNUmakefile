@@ -34,9 +34,10 @@ ASROOT := $(if $(SUDO),-exec '$(SUDO)')
 GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
 GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
 OAUTH2    := .cache/tools/github.com/oauth2-proxy/oauth2-proxy/v7@v7.15.6/oauth2-proxy
+NFPM      := .cache/tools/github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0/nfpm
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
 
-$(GOTESTSUM) $(GOLANGCI) $(OAUTH2):
+$(GOTESTSUM) $(GOLANGCI) $(OAUTH2) $(NFPM):
 	GOGC=400 GOBIN=$(CURDIR)/$(@D) go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
 
 .DEFAULT_GOAL := help
@@ -93,11 +94,11 @@ test test-race test-provider soak soak-containerd chaos test-upgrade: export CLU
 test test-race lint check-cross: export GOGC ?= 400
 
 .PHONY: test
-test: deps build images-test installed $(GOTESTSUM) ## Run the tests of layers 1 to 6, with real containers; needs root or sudo
+test: deps build images-test installed $(GOTESTSUM) $(NFPM) ## Run the tests of layers 1 to 6, with real containers; needs root or sudo
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
 
 .PHONY: test-race
-test-race: deps build images installed $(GOTESTSUM) ## Run the tests that have goroutines with the race detector
+test-race: deps build images installed $(GOTESTSUM) $(NFPM) ## Run the tests that have goroutines with the race detector
 	@GOTESTSUM=$(GOTESTSUM) .ci/test race
 
 .PHONY: test-provider
@@ -106,7 +107,7 @@ test-provider: build ## Run the provider's tests with another Terraform or with 
 
 .PHONY: test-vm
 test-vm: export VM = yes
-test-vm: deps build images-test ## Test the packages and the operator's guide in a virtual machine with Debian 12 and systemd; needs root, but no KVM
+test-vm: deps build images-test $(NFPM) ## Test the packages and the operator's guide in a virtual machine with Debian 12 and systemd; needs root, but no KVM
 	@go run $(ASROOT) ./internal/test/vmtest
 
 .PHONY: bench
@@ -219,8 +220,13 @@ check-cross: ## Build for one platform of each system, and compile the tests for
 	@$(MAKE) --no-print-directory cross PLATFORMS='linux/arm64 darwin/arm64 windows/amd64'
 	GOOS=darwin GOARCH=arm64 go list -export -test -deps ./... >/dev/null
 
+# packaging/build asks for the path of its tool.
+.PHONY: nfpm
+nfpm: $(NFPM)
+	@echo $(CURDIR)/$<
+
 .PHONY: packages
-packages: ## Build the Debian packages clusterd and nodeagent, into dist/ (ARCH=amd64 or arm64)
+packages: $(NFPM) ## Build the Debian packages clusterd and nodeagent, into dist/ (ARCH=amd64 or arm64)
 	@packaging/runc/build dist/linux_$(ARCH) $(ARCH)
 	@$(MAKE) --no-print-directory cross PLATFORMS=linux/$(ARCH)
 	packaging/build dist/linux_$(ARCH) '$(VERSION)' $(ARCH) dist

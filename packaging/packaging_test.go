@@ -315,19 +315,22 @@ func TestPackages(t *testing.T) {
 	}
 
 	for path, mode := range map[string]os.FileMode{
-		"usr/bin/clusterd":                         0o755,
-		"usr/bin/nodeagent":                        0o755,
-		"usr/bin/clusterd-shim":                    0o755,
-		"usr/bin/clusterd-init":                    0o755,
-		"usr/bin/clusterd-keeper":                  0o755,
-		"usr/bin/clusterd-runc":                    0o755,
-		"usr/share/doc/nodeagent/copyright.runc":   0o644,
-		"usr/lib/systemd/system/clusterd.service":  0o644,
-		"usr/lib/systemd/system/nodeagent.service": 0o644,
-		"etc/clusterd/server.hcl":                  0o644,
-		"etc/clusterd/nodeagent.hcl":               0o644,
-		"etc/clusterd/server.env":                  0o600,
-		"etc/clusterd/nodeagent.env":               0o600,
+		"usr/bin/clusterd":                                  0o755,
+		"usr/bin/nodeagent":                                 0o755,
+		"usr/bin/clusterd-shim":                             0o755,
+		"usr/bin/clusterd-init":                             0o755,
+		"usr/bin/clusterd-keeper":                           0o755,
+		"usr/bin/clusterd-runc":                             0o755,
+		"usr/share/doc/nodeagent/copyright.runc":            0o644,
+		"usr/share/doc/clusterd/notices/clusterd.txt":       0o644,
+		"usr/share/doc/nodeagent/notices/nodeagent.txt":     0o644,
+		"usr/share/doc/nodeagent/notices/clusterd-runc.txt": 0o644,
+		"usr/lib/systemd/system/clusterd.service":           0o644,
+		"usr/lib/systemd/system/nodeagent.service":          0o644,
+		"etc/clusterd/server.hcl":                           0o644,
+		"etc/clusterd/nodeagent.hcl":                        0o644,
+		"etc/clusterd/server.env":                           0o600,
+		"etc/clusterd/nodeagent.env":                        0o600,
 	} {
 		info, err := os.Stat(filepath.Join(m.root, path))
 		if err != nil || info.Mode().Perm() != mode {
@@ -437,6 +440,31 @@ func TestPackagesWithoutSystemd(t *testing.T) {
 
 		if got := readFile(t, filepath.Join(m.root, "usr/bin/clusterd")); !strings.Contains(got, "echo "+version+"\n") {
 			t.Errorf("version %s was not installed over an older one: %s", version, got)
+		}
+	}
+}
+
+// TestEveryUnitIsPackaged checks that a new unit needs only a name that begins with that of its package.
+func TestEveryUnitIsPackaged(t *testing.T) {
+	m := newMachine(t)
+
+	for _, deb := range m.build("1.0.0") {
+		name, _, _ := strings.Cut(filepath.Base(deb), "_")
+
+		units, err := filepath.Glob("systemd/" + name + "*")
+		if err != nil || len(units) == 0 {
+			t.Fatalf("got units %v, %v for %s, want at least one", units, err, name)
+		}
+
+		contents, err := exec.Command("dpkg-deb", "--contents", deb).Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, unit := range units {
+			if !strings.Contains(string(contents), "./usr/lib/systemd/system/"+filepath.Base(unit)+"\n") {
+				t.Errorf("the package %s lacks %s:\n%s", name, unit, contents)
+			}
 		}
 	}
 }
