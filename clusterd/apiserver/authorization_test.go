@@ -125,6 +125,8 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRead, "GET", one+"/images", "")
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", one+"/profile", "")
+				try(api.VerbMaintain, "GET", one+"/maintenance", "")
+				try(api.VerbMaintain, "POST", one+"/maintenance", "{}")
 				try(api.VerbStatus, "POST", one+"/applied", "{}")
 				try(api.VerbStatus, "POST", one+"/wake", "{}")
 				try(api.VerbStatus, "POST", one+"/lease", "{}")
@@ -133,6 +135,8 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRead, "GET", one+"/metrics", "")
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", one+"/profile", "")
+				try(api.VerbMaintain, "GET", one+"/maintenance", "")
+				try(api.VerbMaintain, "POST", one+"/maintenance", "{}")
 				try(api.VerbSnapshot, "POST", "/v1/snapshot", "{}")
 				try(api.VerbRotate, "GET", "/v1/keys", "")
 				try(api.VerbRotate, "POST", "/v1/keys/none", "")
@@ -304,6 +308,7 @@ func TestAuthorizationTable(t *testing.T) {
 		"mover":       {rule("shop", "pods", "move")},
 		"agentlike":   {rule("*", "pods", "bind status finalize report")},
 		"rotator":     {rule("", "servers", "rotate")},
+		"rebooter":    {rule("", "nodes", "maintain")},
 		"tokens":      {rule("", "tokens roles", "*")},
 		"itself":      {rule("shop", "namespaces", "read")},
 		"namespaces":  {rule("", "namespaces", "*")},

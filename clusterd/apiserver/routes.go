@@ -91,6 +91,7 @@ func (s *Server) routes() []route {
 		s.imageRoutes(),
 		s.monitoringRoutes(),
 		s.diagnosticRoutes(),
+		s.maintenanceRoutes(),
 		s.clusterRoutes(),
 		s.loginRoutes(),
 		s.serverRoutes(),

@@ -80,6 +80,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
 )
 
@@ -189,6 +190,8 @@ type Config struct {
 	DaemonLog string // file with the log of this server; empty: there is none
 	// Servers sends requests to the other servers, with the certificate of this one. Nil: they are not reached.
 	Servers http.RoundTripper
+	// Maintenance takes the requests to install a version on this machine. Nil: they are refused.
+	Maintenance *maintenance.Queue
 
 	Log hclog.Logger
 }

@@ -36,6 +36,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
@@ -216,6 +217,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Meter:        s.metrics,
 		DaemonLog:    diagnostics.LogPath(s.cfg.DataDir),
 		Servers:      s.newServerTransport(),
+		Maintenance:  maintenance.NewQueue(maintenance.Server, s.cfg.DataDir),
 		ResetServers: fileExists(filepath.Join(s.cfg.DataDir, singleMemberFile)),
 
 		IdentityIssuer: s.cfg.Issuer,
@@ -241,6 +243,10 @@ func (s *Server) openAPI(ctx context.Context, conf apiserver.Config, members map
 	s.api, err = apiserver.Open(ctx, conf)
 	if err != nil {
 		return s.explainFailedJoin(err, members)
+	}
+
+	if err := conf.Maintenance.RecordStart(); err != nil {
+		s.log.Warn("start not recorded", "error", err)
 	}
 
 	s.metrics.stats = s.api.Stats

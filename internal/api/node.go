@@ -62,6 +62,10 @@ func (s NodeSpec) Validate() error {
 	if s.Drain != nil {
 		errs.Add("drain.deadline", s.Drain.Deadline.Check(time.Second, 7*24*time.Hour))
 		errs.Add("drain.volumes", checkOneOf(s.Drain.Volumes, DrainMovesVolumes, DrainKeepsVolumes))
+
+		if boot := s.Drain.Reboot; boot != "" && !bootIDRE.MatchString(boot) {
+			errs.Addf("drain.reboot", "%.70q is not a boot ID: remove it, only clusterd node reboot sets it", boot)
+		}
 	}
 
 	return errs.Err()
@@ -86,6 +90,7 @@ func (s NodeSpec) Closed() string {
 type Drain struct {
 	Deadline Duration `json:"deadline,omitempty" doc:"Time after which pods without a ready replacement are stopped." default:"10m"`
 	Volumes  string   `json:"volumes,omitempty" doc:"move: volumes that declare no node move to other nodes, and their pods run until the copy is ready, also after the deadline. wait: volumes stay, and their pods stop until the node takes pods again." enum:"move,wait" default:"move"`
+	Reboot   string   `json:"reboot,omitempty" doc:"Set only by clusterd node reboot: the boot_id of the node before the reboot. The command resumes and ends such a drain."`
 }
 
 // What a drain does with volumes.
@@ -228,6 +233,10 @@ func nodeHealthColumn(n *Node) string {
 		health += "," + DrainRunning
 	case n.Spec.Cordoned:
 		health += ",cordoned"
+	}
+
+	if Deref(n.Spec.Drain).Reboot != "" {
+		health += ",reboot"
 	}
 
 	return health

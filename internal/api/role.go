@@ -115,7 +115,7 @@ const Every = "*"
 type Rule struct {
 	Namespaces []string `json:"namespaces,omitempty" doc:"Namespaces in which the rule applies, patterns such as pr-*, or \"*\" for all namespaces and cluster-scoped kinds. Without it, the rule applies only to cluster-scoped kinds."`
 	Kinds      []string `json:"kinds" doc:"Plural names of kinds, such as apps, or \"*\" for all."`
-	Verbs      []string `json:"verbs" doc:"Allowed verbs: read, plan, write, delete, finalize, status, report, logs, exec, connect, move, bind, load, join, rotate, snapshot, preview, or \"*\" for all."`
+	Verbs      []string `json:"verbs" doc:"Allowed verbs: read, plan, write, delete, finalize, status, report, logs, exec, connect, move, bind, load, join, rotate, snapshot, preview, maintain, or \"*\" for all."`
 }
 
 // String returns the rule in the form that ParseRule accepts, such as "read,logs pods in

@@ -26,6 +26,7 @@ const (
 	VerbJoin     Verb = "join"     // join machines as nodes or servers
 	VerbRotate   Verb = "rotate"   // rotate the keys that members share
 	VerbSnapshot Verb = "snapshot" // download a snapshot of the whole cluster
+	VerbMaintain Verb = "maintain" // install versions on nodes and servers, and reboot nodes
 	VerbPreview  Verb = "preview"  // create, change and delete the namespaces that are previews; it includes plan
 )
 
@@ -41,6 +42,7 @@ var commonVerbs = []Verb{VerbRead, VerbPlan, VerbWrite, VerbDelete, VerbFinalize
 // verbs are all verbs.
 var verbs = slices.Concat(commonVerbs, []Verb{
 	VerbLogs, VerbExec, VerbConnect, VerbMove, VerbBind, VerbLoad, VerbJoin, VerbRotate, VerbSnapshot, VerbPreview,
+	VerbMaintain,
 })
 
 // VerbsOf returns the verbs that apply to objects of a kind.
@@ -54,9 +56,9 @@ func VerbsOf(k Info) []Verb {
 	case Images.Name:
 		all = append(all, VerbLoad)
 	case Nodes.Name:
-		all = append(all, VerbLogs, VerbJoin)
+		all = append(all, VerbLogs, VerbJoin, VerbMaintain)
 	case Servers.Name:
-		all = append(all, VerbLogs, VerbJoin, VerbRotate, VerbSnapshot)
+		all = append(all, VerbLogs, VerbJoin, VerbRotate, VerbSnapshot, VerbMaintain)
 	}
 
 	return all

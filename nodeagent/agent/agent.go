@@ -19,6 +19,8 @@
 //	POST   /v1/renewal                                            makes the node replace its key
 //	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
 //	GET    /v1/daemon/profile?type=cpu&duration=5s
+//	GET    /v1/daemon/maintenance
+//	POST   /v1/daemon/maintenance                                 installs a version, or reboots
 //	POST   /v1/driver                                             calls a volume driver
 //	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
 //	GET    /v1/usage
@@ -54,6 +56,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
@@ -94,6 +97,8 @@ type Config struct {
 	DialLoopback func(ctx context.Context, uid string, port uint16) (net.Conn, error)
 	// DaemonLog is the file with the log of the node's own processes. Empty: there is none.
 	DaemonLog string
+	// Maintenance takes the requests to install a version and to reboot. Nil: they are refused.
+	Maintenance *maintenance.Queue
 
 	ImageRecords string                               // file with data about images; empty: kept in memory
 	ImageDisk    func() (used, size int64, err error) // usage of the images' disk in bytes; nil: never full

@@ -34,6 +34,8 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/pods/{uid}/proxy", a.serveProxy)
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
+	handle("GET /v1/daemon/maintenance", a.serveMaintenanceStatus)
+	handle("POST /v1/daemon/maintenance", a.serveMaintenanceRequest)
 	handle("POST /v1/driver", a.serveDriver)
 	handle("POST /v1/volumes/{namespace}/{name}/transfer/{operation}", a.moves.ServeTransfer)
 	handle("GET /v1/usage", a.usage.serve)

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
@@ -26,6 +27,11 @@ func (n *Node) openAgent() error {
 		if err := mountMemory(dir); err != nil {
 			return err
 		}
+	}
+
+	requests := maintenance.NewQueue(maintenance.Node, n.cfg.RunDir)
+	if err := requests.RecordStart(); err != nil {
+		n.log.Warn("start not recorded", "error", err)
 	}
 
 	n.agent = agent.New(agent.Config{
@@ -53,6 +59,7 @@ func (n *Node) openAgent() error {
 		Edge:          n.edge,
 		DialLoopback:  n.network.DialLoopback,
 		DaemonLog:     diagnostics.LogPath(n.cfg.DataDir),
+		Maintenance:   requests,
 
 		Runtime:  n.runtime,
 		Network:  podNetwork{Network: n.network, firewall: n.firewall, address: n.cfg.Address},

@@ -29,8 +29,8 @@ type Action struct {
 //   - Users may do what the roles of their token allow.
 //   - Nodes may read their own pods and volumes, and what they need to reach other nodes. They may
 //     write only their own status.
-//   - Servers may read who is a member, and each other's logs for their users. They have no other
-//     rights here, because they access the store directly.
+//   - Servers may read who is a member, and pass on requests for each other's logs and maintenance.
+//     They have no other rights here, because they access the store directly.
 func Authorize(by state.Caller, a Action) error {
 	if err := checkReservedWrite(by, a); err != nil {
 		return err
@@ -158,7 +158,7 @@ func isAllowedForServer(a Action) bool {
 	switch a.Verb {
 	case api.VerbRead:
 		return slices.Contains(readableByServers, a.Kind.Info.Name)
-	case api.VerbLogs:
+	case api.VerbLogs, api.VerbMaintain:
 		return a.Kind == state.Servers
 	}
 

@@ -12,7 +12,7 @@ import (
 // handler serves an authenticated request.
 type handler = func(http.ResponseWriter, *httpapi.Request) error
 
-// ServeNodeDaemon returns a handler for …/logs or …/profile of a node.
+// ServeNodeDaemon returns a handler for …/logs, …/profile or …/maintenance of a node.
 func (m *Manager) ServeNodeDaemon(subpath string) func(http.ResponseWriter, *httpapi.Request) error {
 	return func(w http.ResponseWriter, r *httpapi.Request) error {
 		action, err := authorizeDaemon(r, subpath)
@@ -42,8 +42,8 @@ func (m *Manager) ServeNodeDaemon(subpath string) func(http.ResponseWriter, *htt
 	}
 }
 
-// ServeServerDaemon returns a handler for …/logs, …/profile or …/metrics of a server. serveOwn answers for this
-// server. Requests for another one are forwarded to it.
+// ServeServerDaemon returns a handler for …/logs, …/profile, …/metrics or …/maintenance of a server. serveOwn
+// answers for this server. Requests for another one are forwarded to it.
 func (m *Manager) ServeServerDaemon(
 	subpath string,
 	serveOwn handler,

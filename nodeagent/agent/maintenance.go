@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+)
+
+func (a *Agent) serveMaintenanceStatus(w http.ResponseWriter, _ *http.Request) error {
+	status, err := a.cfg.Maintenance.ReadStatus()
+	if err != nil {
+		return err
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(status) // fails if the server has disconnected
+
+	return nil
+}
+
+func (a *Agent) serveMaintenanceRequest(w http.ResponseWriter, r *http.Request) error {
+	var request api.MaintenanceRequest
+	if err := json.NewDecoder(io.LimitReader(r.Body, maintenance.MaxRequest)).Decode(&request); err != nil {
+		return api.Errorf(api.BadRequest, "decode the request: %s", err)
+	}
+
+	checkBoot := func() error {
+		if request.Action == api.MaintenanceReboot && request.BootID != a.cfg.Status.BootID {
+			return api.Errorf(api.Precondition, "node %s has rebooted since boot %s", a.cfg.Name, request.BootID)
+		}
+
+		return nil
+	}
+	if err := a.cfg.Maintenance.Submit(maintenance.Request{MaintenanceRequest: request}, checkBoot); err != nil {
+		return err
+	}
+
+	a.log.Info("maintenance requested", "request", request.String())
+
+	return a.serveMaintenanceStatus(w, r)
+}
