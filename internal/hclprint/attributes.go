@@ -29,7 +29,9 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	case *api.Job:
 		p.linkPod(m.Namespace, spec)
 	case *api.Service:
-		spec.replace("app", func(name string) any { return p.linkName(api.Apps.Ref(m.Namespace, name)) })
+		if !api.Deref(p.module).EarlyServices[o.Ref()] {
+			spec.replace("app", func(name string) any { return p.linkName(api.Apps.Ref(m.Namespace, name)) })
+		}
 	case *api.Route:
 		spec = p.linkRoute(o, spec)
 	case *api.Volume:
@@ -41,7 +43,11 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 			})
 		}
 	case *api.Secret:
-		spec, variables = p.replaceValues(o, spec)
+		if p.module != nil {
+			spec = p.module.renameValues(spec)
+		} else {
+			spec, variables = p.replaceValues(o, spec)
+		}
 	case *api.Token:
 		spec, variables = p.replaceTokenSecret(o, spec)
 	}
@@ -157,9 +163,21 @@ func (p *printer) linkPod(namespace string, template object) {
 	}
 }
 
+// linkContent is linkKey for containers. In a new module it refers to the version, because the plan
+// would warn that the name does not exist yet.
+func (p *printer) linkContent(kind, namespace, text string) any {
+	name, key, _ := api.ContentKey(text)
+	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
+	if p.module != nil && address != "" {
+		return expression(fmt.Sprintf(`%s.refs["%s"]`, address, escape(key)))
+	}
+
+	return p.linkKey(kind, namespace, text)
+}
+
 func (p *printer) linkContainer(namespace string, container object) {
-	secretKey := func(text string) any { return p.linkKey(api.Secrets.Name, namespace, text) }
-	configKey := func(text string) any { return p.linkKey(api.Configs.Name, namespace, text) }
+	secretKey := func(text string) any { return p.linkContent(api.Secrets.Name, namespace, text) }
+	configKey := func(text string) any { return p.linkContent(api.Configs.Name, namespace, text) }
 	container.get("secrets").replaceAll(secretKey)
 	container.get("configs").replaceAll(configKey)
 

@@ -67,6 +67,7 @@ func importID(m *api.Meta) string {
 type printer struct {
 	addresses map[api.Ref]string // such as clusterd_app.web
 	taken     map[string]bool    // addresses of resources and variables
+	module    *Module            // nil unless the objects do not exist yet
 }
 
 func newPrinter(objects []api.Any) *printer {
@@ -104,6 +105,10 @@ func (p *printer) chooseAddress(prefix string, labels ...string) string {
 // formatResource returns the resource block of an object, and the variables that it needs.
 func (p *printer) formatResource(o api.Any) (resource string, variables []string) {
 	attributes, variables := p.listAttributes(o)
+	if p.module != nil {
+		attributes = p.completeAttributes(o.Ref(), attributes)
+	}
+
 	kind, label, _ := strings.Cut(p.addresses[o.Ref()], ".")
 
 	var b bytes.Buffer

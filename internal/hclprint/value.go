@@ -143,7 +143,7 @@ const (
 // indents all lines except those of long texts, so these need the depth of the attribute.
 func formatAttribute(a attribute, depth int) string {
 	name := a.name
-	if !hclsyntax.ValidIdentifier(name) {
+	if !hclsyntax.ValidIdentifier(name) || name == "for" { // { for begins a loop
 		name = quote(name)
 	}
 

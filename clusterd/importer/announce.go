@@ -1,0 +1,131 @@
+package importer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// announce reports what the first plan of an object will warn about, as far as that does not depend on
+// the cluster.
+func (r *Result) announce(o api.Any) {
+	at := r.positions[o.Ref()]
+	namespace := o.Ref().Namespace
+
+	if namespace != "" {
+		r.announceNamespace(o)
+	}
+
+	if template := findTemplate(o); template != nil {
+		r.announceContents(at, namespace, *template)
+
+		if powers := listPowers(*template); len(powers) > 0 {
+			r.Report(at, "%s needs privileges, and the plan warns until its namespace allows them: "+
+				"remove them, or set powers = { %s } there", o.Ref(), strings.Join(powers, ", "))
+		}
+	}
+
+	switch o := o.(type) {
+	case *api.App:
+		if len(api.Clone(o.Spec).WithDefaults().ListWritersNeeds()) > 0 {
+			o.Spec.EachWrittenVolume(func(_, volume string) {
+				r.Report(at, "several pods of %s write to volume %s: the plan warns until the volume exists, "+
+					"and apply waits for it", o.Ref(), volume)
+			})
+		}
+	case *api.Service:
+		if o.Spec.IsExternal() {
+			r.Report(at, "%s needs an external address: the plan warns until the network has a pool, "+
+				"and its namespace has powers = { external = true }", o.Ref())
+		}
+	}
+}
+
+// announceNamespace reports the namespace of an object, if it is the first one in it.
+func (r *Result) announceNamespace(o api.Any) {
+	name := o.Ref().Namespace
+	isInNamespace := func(other api.Any) bool { return other.Ref().Namespace == name }
+
+	first := r.module.Objects[slices.IndexFunc(r.module.Objects, isInNamespace)]
+	if first == o && name != "default" && !r.Has(api.Namespaces.Ref("", name)) {
+		r.Report(r.positions[o.Ref()],
+			"the plan warns until namespace %s exists: add a clusterd_namespace if it does not", name)
+	}
+}
+
+// announceContents reports the configs and secrets that pods use, and that the input does not have.
+func (r *Result) announceContents(at Position, namespace string, template api.PodTemplate) {
+	for _, use := range template.ContentUses() {
+		if ref := api.ContentRef(namespace, use.Of); !r.Has(ref) {
+			r.Report(at, "uses %s, which the input does not declare: the plan warns and pods wait until it exists", ref)
+		}
+	}
+}
+
+// listPowers returns the powers that a namespace needs for the pods, as attributes in HCL.
+func listPowers(t api.PodTemplate) (powers []string) {
+	switches := map[string]bool{"host_network": api.Deref(t.HostNetwork), "host_users": api.Deref(t.HostUsers)}
+	lists := map[string][]string{"tolerate": slices.Clone(api.Deref(t.Placement).Tolerate)}
+
+	for name := range t.Sysctls {
+		if !(api.Powers{}).AllowsSysctl(name) {
+			lists["sysctls"] = append(lists["sysctls"], name)
+		}
+	}
+
+	t.EachMount(func(_, _ string, m api.Mount) {
+		if m.Host != "" {
+			lists["host_paths"] = append(lists["host_paths"], m.Host)
+		}
+	})
+
+	pids := 0
+	for _, c := range t.All() {
+		security := api.Deref(c.Security)
+		isUnconfined := security.Seccomp == api.ProfileUnconfined || security.AppArmor == api.ProfileUnconfined
+
+		switches["privileged"] = switches["privileged"] || api.Deref(security.Privileged) || isUnconfined
+		lists["devices"] = append(lists["devices"], security.Devices...)
+		lists["capabilities"] = append(lists["capabilities"], listExtraCapabilities(c)...)
+		pids = max(pids, api.Deref(api.Deref(c.Limits).PIDs))
+	}
+
+	for name, isNeeded := range switches {
+		if isNeeded {
+			powers = append(powers, name+" = true")
+		}
+	}
+
+	for name, values := range lists {
+		if len(values) > 0 {
+			slices.Sort(values)
+			powers = append(powers, fmt.Sprintf(`%s = ["%s"]`, name, strings.Join(slices.Compact(values), `", "`)))
+		}
+	}
+
+	if pids > api.DefaultMaxPIDs {
+		powers = append(powers, fmt.Sprintf("max_pids = %d", pids))
+	}
+
+	if priority := api.Deref(api.Deref(t.Placement).Priority); priority > api.DefaultMaxPriority {
+		powers = append(powers, fmt.Sprintf("max_priority = %d", priority))
+	}
+
+	slices.Sort(powers)
+
+	return powers
+}
+
+// listExtraCapabilities returns the capabilities that a namespace must allow for a container.
+func listExtraCapabilities(c api.Container) []string {
+	isDefault := func(name string) bool { return slices.Contains(api.DefaultCapabilities, name) }
+	extra := slices.DeleteFunc(api.Deref(c.Security).Capabilities(), isDefault)
+
+	if slices.ContainsFunc(api.PriorityUlimits, func(name string) bool { return c.Ulimits[name] != "" }) {
+		extra = append(extra, "SYS_NICE")
+	}
+
+	return extra
+}

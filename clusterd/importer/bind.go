@@ -1,0 +1,206 @@
+package importer
+
+import (
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// binder moves the secret variables out of the containers of one app or job, into a secret of its own.
+type binder struct {
+	result *Result
+	owner  api.Any
+	values []string    // of listDistinctSecrets
+	secret *api.Secret // nil until a container needs it
+}
+
+func (b *binder) bindContainer(c *api.Container) {
+	// Variables that are only a secret come first, so that the others can refer to them.
+	for _, name := range sortedKeys(c.Env) {
+		c.Env[name] = b.result.hideRepetitions(c.Env[name], b.values)
+
+		if v := b.result.placeholders[c.Env[name]]; v != nil && v.IsSecret {
+			delete(c.Env, name)
+			b.setVariable(c, name, v)
+		}
+	}
+
+	toReference := func(name string) string { return "$(" + name + ")" }
+	for _, name := range sortedKeys(c.Env) {
+		c.Env[name] = b.replaceSecrets(c, c.Env[name], toReference)
+	}
+
+	for _, words := range [][]string{c.Command, c.Args} {
+		for i := range words {
+			words[i] = b.replaceSecrets(c, b.result.hideRepetitions(words[i], b.values), toReference)
+		}
+	}
+
+	for _, command := range listExecCommands(b.owner, c) {
+		*command = b.bindExec(c, *command)
+	}
+
+	for _, target := range sortedKeys(c.Files) {
+		file := c.Files[target]
+
+		if content := b.result.hideRepetitions(file.Content, b.values); b.hasSecret(content) {
+			file.Secret = b.store(ToKey(path.Base(target)), content)
+			file.Content = ""
+			c.Files[target] = file
+		}
+	}
+}
+
+func (b *binder) hasSecret(text string) bool {
+	return slices.ContainsFunc(b.result.listVariables(text), func(v *variable) bool { return v.IsSecret })
+}
+
+// store adds a value to the secret, and returns the reference to it.
+func (b *binder) store(key, value string) string {
+	if b.secret == nil {
+		owner := b.owner.Ref()
+
+		b.secret = api.Secrets.Make()
+		b.secret.Meta.Namespace = owner.Namespace
+		b.secret.Meta.Name = b.result.ChooseName(api.Secrets.Ref(owner.Namespace, owner.Name))
+		b.secret.Spec.Data = map[string]string{}
+	}
+
+	data := b.secret.Spec.Data
+	for data[key] != "" && data[key] != value {
+		key += "_"
+	}
+
+	data[key] = value
+
+	return b.secret.Meta.Name + "/" + key
+}
+
+// setVariable gives a container an environment variable with a secret.
+func (b *binder) setVariable(c *api.Container, name string, v *variable) {
+	if c.Secrets == nil {
+		c.Secrets = map[string]string{}
+	}
+
+	c.Secrets[name] = b.store(ToKey(name), v.placeholder)
+}
+
+var shellName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+
+// findVariable returns the name of an environment variable of the container with a secret. It adds one if
+// there is none.
+func (b *binder) findVariable(c *api.Container, v *variable) string {
+	for _, name := range sortedKeys(c.Secrets) {
+		secret, key, _ := api.ContentKey(c.Secrets[name])
+
+		isOwn := b.secret != nil && secret == b.secret.Meta.Name
+		if isOwn && b.secret.Spec.Data[key] == v.placeholder && shellName.MatchString(name) {
+			return name
+		}
+	}
+
+	isTaken := func(name string) bool {
+		_, isInEnv := c.Env[name]
+		return isInEnv || c.Secrets[name] != "" || c.Configs[name] != ""
+	}
+
+	name := strings.ToUpper(v.Name)
+	for isTaken(name) {
+		name += "_"
+	}
+
+	b.setVariable(c, name, v)
+
+	return name
+}
+
+// replaceSecrets replaces the secret variables in a text by references to environment variables.
+func (b *binder) replaceSecrets(c *api.Container, text string, format func(name string) string) string {
+	return b.result.module.ReplacePlaceholders(text, func(placeholder string) string {
+		if v := b.result.placeholders[placeholder]; v != nil && v.IsSecret {
+			return format(b.findVariable(c, v))
+		}
+
+		return placeholder
+	})
+}
+
+// bindExec returns a command in which a shell takes the secrets from the environment.
+func (b *binder) bindExec(c *api.Container, words []string) []string {
+	for i := range words {
+		words[i] = b.result.hideRepetitions(words[i], b.values)
+	}
+
+	if !slices.ContainsFunc(words, b.hasSecret) {
+		return words
+	}
+
+	isScript := len(words) == 3 && strings.HasSuffix(words[0], "sh") && words[1] == "-c"
+	if !isScript {
+		b.result.Report(b.result.locate(b.owner, "health"),
+			"has a secret, which sh now takes from the environment: check that the image has sh")
+
+		words = []string{"sh", "-c", joinForShell(words)}
+	}
+
+	var script strings.Builder
+
+	quote := byte(0) // that is open at this point of the script
+	end := 0
+	for _, at := range b.result.module.FindPlaceholders(words[2]) {
+		quote = findOpenQuote(words[2][end:at[0]], quote)
+		script.WriteString(words[2][end:at[0]])
+		script.WriteString(b.replaceSecrets(c, words[2][at[0]:at[1]], func(name string) string {
+			return formatShellVariable(name, quote)
+		}))
+
+		end = at[1]
+	}
+
+	return []string{words[0], "-c", script.String() + words[2][end:]}
+}
+
+func formatShellVariable(name string, quote byte) string {
+	switch quote {
+	case '"':
+		return "${" + name + "}"
+	case '\'':
+		return `'"$` + name + `"'`
+	}
+
+	return `"$` + name + `"`
+}
+
+// findOpenQuote returns the quote that is open after a part of a script, or 0.
+func findOpenQuote(script string, quote byte) byte {
+	for i := 0; i < len(script); i++ {
+		isQuote := script[i] == '"' || script[i] == '\''
+
+		switch {
+		case script[i] == '\\' && quote != '\'':
+			i++
+		case isQuote && quote == 0:
+			quote = script[i]
+		case script[i] == quote:
+			quote = 0
+		}
+	}
+
+	return quote
+}
+
+var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+
+func joinForShell(words []string) string {
+	quoted := slices.Clone(words)
+	for i, word := range words {
+		if !plainShellWord.MatchString(word) {
+			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+	}
+
+	return strings.Join(quoted, " ")
+}

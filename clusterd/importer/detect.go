@@ -1,0 +1,175 @@
+package importer
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var (
+	wordBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
+	// secretName matches names in the form of toVariableName.
+	secretName = regexp.MustCompile(`passw(or)?d|passphrase|secret|token|credential|` +
+		`(api|access|private|license|master|app)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
+		`(pass|pwd|_keys?|^key|auth|cookie|authorization|webhook(_url)?)(_?\d*|_base|_data|_hash)$`)
+	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
+	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
+		`exp|expiry|expiration|lifetime|timeout|interval|enabled?|required|type|method|mode|algorithm|header|scheme|` +
+		`policy|provider|issuer|audience|encryption)|public_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
+	switchValue = regexp.MustCompile(`(?i)^(|true|false|yes|no|on|off|none|null|0|1|/run/secrets/[\w.-]+)$`)
+)
+
+// IsSecretName reports whether the name of a variable, an option or a header suggests a secret value.
+func IsSecretName(name string) bool {
+	name = toVariableName(wordBoundary.ReplaceAllString(name, "${1}_$2"))
+	isSetting := settingName.MatchString(name) && !strings.Contains(name, "webhook_url")
+
+	return secretName.MatchString(name) && !isSetting
+}
+
+// isSecretValue reports whether a value is secret because of its name.
+func isSecretValue(name, value string) bool {
+	return IsSecretName(name) && !switchValue.MatchString(value)
+}
+
+// ContainsSecret reports whether a part of a text looks like a secret.
+func ContainsSecret(text string) bool { return len(findSecrets(text)) > 0 }
+
+// span is the part of a text that is a secret.
+type span struct {
+	start, end int
+	name       string // what it is, such as password
+}
+
+// value matches a value, with or without quotes, in one of three groups.
+const value = `(?:"((?:[^"\\\n]|\\.)*)"|'([^'\n]*)'|([^\s"']+))`
+
+// namedValues match a name in their first group, and its value in a later one.
+var namedValues = []*regexp.Regexp{
+	regexp.MustCompile(`([A-Za-z][\w.-]*)["']?[ \t]*(?:=>|=|:)[ \t]*(?:(?i:bearer|basic|token) +)?` + value),
+	regexp.MustCompile(`(?:^|\s)--?([A-Za-z][\w.-]*)[ \t]+` + value),
+	regexp.MustCompile(`(?im)(?:^[ \t]*|\s)(requirepass|masterauth)[ \t]+` + value),
+	regexp.MustCompile(`(?im)^[ \t]*([\w.-]*(?:password|secret|token))[ \t]+` + value + `;?[ \t]*$`),
+	regexp.MustCompile(`<([\w.-]+)>([^<]+)</`),
+}
+
+// secretPatterns match a secret in the first group that matches.
+var secretPatterns = []struct {
+	name    string
+	pattern *regexp.Regexp
+}{
+	{"private_key", regexp.MustCompile(`(?s)(-----BEGIN [A-Z ]*PRIVATE KEY.*?(?:-----END [A-Z ]*-----|$))`)},
+	{"password", regexp.MustCompile(`://[^\s:/@]*:([^\s]+)@`)},
+	{"password", regexp.MustCompile(`[\w-]:([^\s:]+)@(?:tcp|unix)\(`)},
+	{"token", regexp.MustCompile(`://([\w-]{20,})@`)},
+	{"password", regexp.MustCompile(`\b(?:mysql|mariadb)[\w-]*\s(?:[^\n]*?\s)?-p` + value)},
+	{"password", regexp.MustCompile(`\b(?:redis|valkey|keydb)-cli\s(?:[^\n]*?\s)?-a\s+` + value)},
+	{"password", regexp.MustCompile(`\b(?:mongo\w*|sshpass|login)\s(?:[^\n]*?\s)?-p\s*` + value)},
+	{"password", regexp.MustCompile(`\b(?:sqlcmd|mosquitto_\w+)\s(?:[^\n]*?\s)?-P\s*` + value)},
+	{"password", regexp.MustCompile(`\bldap\w+\s(?:[^\n]*?\s)?-w\s*` + value)},
+	{"password", regexp.MustCompile(`\bcurl\s(?:[^\n]*?\s)?(?:-[a-zA-Z]*u|--user)[\s=]*["']?[^\s:]*:([^\s"']+)`)},
+	{"password", regexp.MustCompile(`(?i)\b(?:identified by|password)\s+'([^']+)'`)},
+	{"password", regexp.MustCompile(`(\$(?:2[aby]|apr1|argon2\w*|[156])\$[\w$./+=,]{12,})`)},
+	{"token", regexp.MustCompile(`\b(?:Bearer|Basic) +([\w.~+/=-]{12,})`)},
+	{"token", regexp.MustCompile(`\b(eyJ[\w-]{8,}\.[\w-]+\.[\w-]*|AKIA[A-Z0-9]{16})`)},
+	{"token", regexp.MustCompile(`\b((?:gh[pousr]_|github_pat_|glpat-|xox[abps]-|sk[-_]|hv[sb]\.)[\w-]{16,})`)},
+}
+
+var (
+	longWord = regexp.MustCompile(`(sha256:)?[A-Za-z0-9+]{24,}={0,2}`)
+	hexWord  = regexp.MustCompile(`^[0-9a-f]{32,}$`)
+	// digitInWord matches what random texts have often, and words rarely.
+	digitInWord = regexp.MustCompile(`[0-9][A-Za-z]`)
+)
+
+// isRandom reports whether a long word looks generated.
+func isRandom(word string) bool {
+	hasBothCases := word != strings.ToLower(word) && word != strings.ToUpper(word)
+	isMixed := hasBothCases && len(digitInWord.FindAllString(word, 2)) == 2
+
+	return isMixed || hexWord.MatchString(word)
+}
+
+// findSecrets returns the parts of a text that look like secrets, in order and without overlaps.
+func findSecrets(text string) (spans []span) {
+	for _, p := range secretPatterns {
+		for _, match := range p.pattern.FindAllStringSubmatchIndex(text, -1) {
+			spans = append(spans, findGroup(match[2:], p.name))
+		}
+	}
+
+	for _, pattern := range namedValues {
+		spans = append(spans, findNamedSecrets(pattern, text)...)
+	}
+
+	for _, at := range longWord.FindAllStringIndex(text, -1) {
+		if isRandom(text[at[0]:at[1]]) {
+			spans = append(spans, span{at[0], at[1], "key"})
+		}
+	}
+
+	// The program reads a variable of its environment, such as $PASSWORD or $(cat /run/secrets/db).
+	isReference := func(s span) bool { return s.start == s.end || reference.MatchString(text[s.start:s.end]) }
+
+	return mergeSpans(slices.DeleteFunc(spans, isReference))
+}
+
+var reference = regexp.MustCompile(`^(\$+\{?[A-Z_][A-Z0-9_]*\}?[;,]?$|\$+\{\w+\}|\$+\(|` + "`" + `|\{\{)`)
+
+// findNamedSecrets returns the values of a pattern of namedValues whose names suggest secrets.
+func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
+	const maxRescans = 1000 // each one can read the rest of a line again
+
+	for offset, rescans := 0, 0; offset < len(text); {
+		match := pattern.FindStringSubmatchIndex(text[offset:])
+		if match == nil {
+			break
+		}
+
+		name := text[offset+match[2] : offset+match[3]]
+		found := findGroup(match[4:], name)
+		found.start += offset
+		found.end += offset
+		content := text[found.start:found.end]
+
+		switch {
+		case isSecretValue(name, content) && !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//"):
+			spans = append(spans, found)
+			offset += match[1]
+		case rescans < maxRescans || len(content) < 200: // the value can have further names, as in url=db?password=x
+			rescans++
+			offset += match[3]
+		default:
+			offset += match[1]
+		}
+	}
+
+	return spans
+}
+
+// findGroup returns the first group that has matched, from pairs of indexes.
+func findGroup(groups []int, name string) span {
+	for i := 0; i < len(groups); i += 2 {
+		if groups[i] >= 0 {
+			return span{groups[i], groups[i+1], name}
+		}
+	}
+
+	return span{}
+}
+
+// mergeSpans sorts spans, and joins those that overlap.
+func mergeSpans(spans []span) (merged []span) {
+	slices.SortStableFunc(spans, func(a, b span) int { return cmp.Compare(a.start, b.start) })
+
+	for _, s := range spans {
+		if last := len(merged) - 1; last >= 0 && s.start < merged[last].end {
+			merged[last].end = max(merged[last].end, s.end)
+		} else {
+			merged = append(merged, s)
+		}
+	}
+
+	return merged
+}

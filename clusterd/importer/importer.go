@@ -1,0 +1,264 @@
+// Package importer has what the translations of other formats into Terraform configuration share.
+//
+// An importer parses its files with Result.ParseYAML, reads the nodes that it understands, adds
+// objects of the API, and calls Result.ReportUnused and Result.Finish.
+//
+// Invariants:
+//   - Each key of the input is used, or has a finding.
+//   - Neither the configuration nor a finding or error contains what looks like a secret. So messages
+//     name keys, and never quote the value of a variable, an argument or a file.
+//   - Invalid input gives errors with file and line, and no configuration.
+//   - The environment of the process has no influence.
+package importer
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
+)
+
+// Position is a place in the input.
+type Position struct {
+	File string
+	Line int    // from 1, or 0 for the whole file
+	Key  string // such as services.web.ports[0]
+}
+
+func (p Position) String() string {
+	text := p.File
+	if p.Line > 0 {
+		text += fmt.Sprintf(":%d", p.Line)
+	}
+
+	if p.Key != "" {
+		text += ": " + p.Key
+	}
+
+	return text
+}
+
+// Finding is something that the configuration does not have, or has in another way, and what to do.
+type Finding struct {
+	Position
+	Message string
+}
+
+func (f Finding) String() string { return f.Position.String() + ": " + f.Message }
+
+// Result collects the objects, variables, findings and errors of one import. Use NewResult.
+type Result struct {
+	module    hclprint.Module
+	positions map[api.Ref]Position
+	names     map[api.Ref]string // valid names by original name
+	taken     map[api.Ref]bool   // valid names
+
+	variables     []*variable
+	placeholders  map[string]*variable
+	variableNames map[string]bool
+	secretValues  map[string]*variable // by the value that the input has
+
+	findings []Finding
+	failures []Finding
+	nodes    int // parsed or copied so far
+	bytes    int // in these nodes
+}
+
+// NewResult returns an empty result.
+func NewResult() *Result {
+	return &Result{
+		module: hclprint.Module{
+			DependsOn:     map[api.Ref][]api.Ref{},
+			EarlyServices: map[api.Ref]bool{},
+		},
+		positions:     map[api.Ref]Position{},
+		names:         map[api.Ref]string{},
+		taken:         map[api.Ref]bool{},
+		placeholders:  map[string]*variable{},
+		variableNames: map[string]bool{},
+		secretValues:  map[string]*variable{},
+	}
+}
+
+// Add adds an object that Kind.Make returned. It can be changed until Finish. An object without a
+// namespace gets that of the provider. A second object with the same name is an error.
+func (r *Result) Add(at Position, o api.Any) {
+	if first, exists := r.positions[o.Ref()]; exists {
+		r.Fail(at, "%s is also declared at %s:%d: remove or rename one of them", o.Ref(), first.File, first.Line)
+		return
+	}
+
+	r.positions[o.Ref()] = at
+	r.taken[o.Ref()] = true
+	r.module.Objects = append(r.module.Objects, o)
+}
+
+// Has reports whether an object was added.
+func (r *Result) Has(ref api.Ref) bool {
+	_, exists := r.positions[ref]
+	return exists
+}
+
+// Objects returns the objects in the order in which they are printed.
+func (r *Result) Objects() []api.Any { return r.module.Objects }
+
+// DependOn makes Terraform create an object after another one. Names of other objects in a spec
+// become references without it.
+func (r *Result) DependOn(object, other api.Ref) {
+	r.module.DependsOn[object] = append(r.module.DependsOn[object], other)
+}
+
+// CreateEarly makes Terraform create a service without waiting for its app, which needs the name to start.
+func (r *Result) CreateEarly(service api.Ref) { r.module.EarlyServices[service] = true }
+
+// Report adds a finding. The message says what differs and what to do.
+func (r *Result) Report(at Position, format string, args ...any) {
+	r.findings = append(r.findings, r.newFinding(at, format, args))
+}
+
+// Fail records that the input is invalid. The import goes on, to find further errors.
+func (r *Result) Fail(at Position, format string, args ...any) {
+	r.failures = append(r.failures, r.newFinding(at, format, args))
+}
+
+func (r *Result) newFinding(at Position, format string, args []any) Finding {
+	message := r.module.ReplacePlaceholders(fmt.Sprintf(format, args...), func(placeholder string) string {
+		return "${" + r.module.Expression(placeholder) + "}"
+	})
+
+	return Finding{at, message}
+}
+
+// Findings returns the findings by file and line. A line that is used several times, such as
+// through an anchor, has each message once.
+func (r *Result) Findings() []Finding { return sortFindings(r.findings) }
+
+func sortFindings(findings []Finding) (unique []Finding) {
+	seen := map[Finding]bool{}
+	for _, f := range findings {
+		id := f
+		id.Key = f.Key[strings.LastIndex(f.Key, ".")+1:]
+
+		if !seen[id] {
+			unique = append(unique, f)
+		}
+
+		seen[id] = true
+	}
+
+	slices.SortStableFunc(unique, func(a, b Finding) int {
+		return cmp.Or(strings.Compare(a.File, b.File), a.Line-b.Line)
+	})
+
+	return unique
+}
+
+// maxErrors is the number of failures that Err lists.
+const maxErrors = 20
+
+// Err returns the failures, one on each line, or nil.
+func (r *Result) Err() error {
+	var errs []error
+
+	failures := sortFindings(r.failures)
+	for _, f := range failures[:min(len(failures), maxErrors)] {
+		errs = append(errs, errors.New(f.String()))
+	}
+
+	if more := len(failures) - maxErrors; more > 0 {
+		errs = append(errs, fmt.Errorf("and %d more errors", more))
+	}
+
+	return errors.Join(errs...)
+}
+
+// Finish completes the result: it moves secrets out of containers and secrets into variables, validates
+// all objects, and reports what their plan will warn about. It returns Err.
+func (r *Result) Finish() error {
+	if err := r.Err(); err != nil {
+		return err
+	}
+
+	r.protectSecrets()
+	r.declareVariables()
+
+	for _, o := range r.module.Objects {
+		for _, f := range r.Check(o) {
+			r.Fail(r.positions[o.Ref()], "%s would be invalid: %s: %s",
+				o.Ref(), strings.TrimPrefix(f.Path, "spec."), f.Message)
+		}
+
+		r.announce(o)
+	}
+
+	return r.Err()
+}
+
+// Check returns the violations that the API finds in an object, if its variables have their defaults.
+// It leaves out those of fields that depend on a variable without a default.
+func (r *Result) Check(o api.Any) api.Errors {
+	violations := r.checkSample(o, "unknownvalue")
+	if len(violations) == 0 {
+		return nil
+	}
+
+	others := r.checkSample(o, "anothervalue")
+
+	return slices.DeleteFunc(violations, func(f api.FieldError) bool { return !slices.Contains(others, f) })
+}
+
+// checkSample validates an object in which unknown stands for the values that only Terraform knows. It must
+// be a valid name, and valid base64.
+func (r *Result) checkSample(o api.Any, unknown string) api.Errors {
+	kind, err := api.Lookup(o.Ref().Kind)
+	if err != nil {
+		return api.Errors{{Path: "kind", Message: err.Error()}}
+	}
+
+	sample := kind.New()
+	raw := r.module.ReplacePlaceholders(toJSON(o), func(placeholder string) string {
+		return cmp.Or(r.formatDefault(placeholder), unknown)
+	})
+
+	if err := json.Unmarshal([]byte(raw), sample); err != nil {
+		return api.Errors{{Path: "spec", Message: err.Error()}}
+	}
+
+	if m := sample.GetMeta(); kind.Info().Scope == api.Namespaced {
+		m.Namespace = cmp.Or(m.Namespace, "default")
+	}
+
+	violations, _ := errors.AsType[api.Errors](kind.Check(sample))
+
+	return violations
+}
+
+// formatDefault returns the default of a placeholder as part of a JSON string, or "" if it has none.
+func (r *Result) formatDefault(placeholder string) string {
+	v := r.placeholders[placeholder]
+	if v == nil || v.Default == nil {
+		return ""
+	}
+
+	quoted := toJSON(*v.Default)
+
+	return quoted[1 : len(quoted)-1]
+}
+
+func toJSON(v any) string {
+	raw, err := json.Marshal(v)
+	if err != nil {
+		panic(err) // all types of the API can be marshaled
+	}
+
+	return string(raw)
+}
+
+// Print prints the configuration. Finish must have succeeded.
+func (r *Result) Print(w io.Writer) error { return r.module.Print(w) }

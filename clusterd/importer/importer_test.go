@@ -1,0 +1,133 @@
+package importer
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestUnusedKeysAreReportedWithTheLineOfTheirAnchor(t *testing.T) {
+	r := NewResult()
+	root := r.ParseYAML("in.yaml", []byte("base: &base\n  a: 1\n  b: 2\nweb:\n  <<: *base\n  a: 3\n  c: [x]\n"))[0]
+	root.Get("base").Use()
+	root.Get("web", "c") // looking at a key does not use it
+
+	if got := root.Get("web", "a").Int(); got != 3 {
+		t.Errorf("got a = %d, want 3", got)
+	}
+
+	r.ReportUnused(root, func(*Node) string { return "x" })
+
+	want := "[in.yaml:3: web.b: left out: x in.yaml:7: web.c: left out: x]"
+	if got := fmt.Sprint(r.Findings()); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestInvalidYAMLFailsWithItsLineAndWithoutValues(t *testing.T) {
+	bomb := "a0: &a0 [x, x, x, x, x, x, x, x]\n"
+	for i := 1; i < 12; i++ {
+		bomb += fmt.Sprintf("a%d: &a%d [%s]\n", i, i, strings.Repeat(fmt.Sprintf("*a%d, ", i-1), 8))
+	}
+
+	for name, test := range map[string]struct{ input, want string }{
+		"syntax":    {"a: 1\nb: c: hunter2\n", "in.yaml:2: invalid YAML"},
+		"alias":     {"a: 1\nb: *hunter2\n", "in.yaml:2: invalid YAML: the alias"},
+		"tag":       {"a: 1\nb: !hunter2\n", "in.yaml:2: b: has an unknown tag"},
+		"duplicate": {"a: 1\na: hunter2\n", "in.yaml:2: a: is also set in line 1"},
+		"recursion": {"a: &a [*a, *a]\n", "more than 100 levels"},
+		"bomb":      {bomb, "expands to more than"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := NewResult()
+			documents := r.ParseYAML("in.yaml", []byte(test.input))
+
+			got := fmt.Sprint(r.Err())
+			if documents != nil || !strings.Contains(got, test.want) || strings.Contains(got, "hunter2") {
+				t.Errorf("got %d documents and %q, want none and %q", len(documents), got, test.want)
+			}
+		})
+	}
+}
+
+func TestSecretsAreFoundInTexts(t *testing.T) {
+	for text, want := range map[string]string{
+		"postgres://app:p@ss/w@db:5432/app":             "p@ss/w",
+		"jdbc:mysql://db/app?user=a&password=hunter2":   "hunter2",
+		"Server=db;Password=hunter2":                    "hunter2",
+		"redis-server --appendonly yes --requirepass x": "x",
+		"mysqladmin ping -h db -phunter2":               "hunter2",
+		"redis-cli -a 'two words' ping":                 "two words",
+		"curl -fu admin:hunter2 localhost":              "hunter2",
+		"curl -H 'Authorization: Bearer abc' localhost": "abc",
+		`{"apiKey": "abc"}`:                             "abc",
+		"id 0123456789abcdef0123456789abcdef":           "0123456789abcdef0123456789abcdef",
+		"redis-server --requirepass $REDIS_PASSWORD":    "",
+		"--password-file /run/db --token-ttl=5m":        "",
+		"http://web:8080/users/a":                       "",
+		"mysqld --default-authentication-plugin=native": "",
+	} {
+		got := ""
+		for _, s := range findSecrets(text) {
+			got += text[s.start:s.end]
+		}
+
+		if got != want {
+			t.Errorf("%s: got the secret %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestSecretsOfContainersBecomeVariables(t *testing.T) {
+	r := NewResult()
+	app := api.Apps.Make()
+	app.Meta.Name = "web"
+	app.Spec.Image = "web:" + r.Declare(Position{}, Variable{Name: "VERSION", Default: new("1")})
+	app.Spec.Env = map[string]string{"PASSWORD": "hunter2", "URL": "db://a:hunter2@db", "COPY": "hunter2"}
+	app.Spec.Args = []string{"--token", "two words", "$" + r.Declare(Position{}, Variable{Name: "x"}), "${y}"}
+	app.Spec.Health = &api.Health{Exec: []string{"redis-cli", "-a", "hunter2", "a b"}}
+	r.Add(Position{File: "in.yaml", Line: 1}, app)
+
+	if err := r.Finish(); err != nil {
+		t.Fatal(err)
+	}
+
+	var out strings.Builder
+	if err := r.Print(&out); err != nil {
+		t.Fatal(err)
+	}
+
+	got := strings.Join(strings.Fields(out.String()), " ")
+	for _, want := range []string{
+		`image = "web:${var.var_version}"`,
+		`URL = "db://a:$(COPY)@db"`,
+		`COPY = clusterd_secret.web.refs["COPY"]`,
+		`WEB_TOKEN = var.web_token`,
+		`["--token", "$(WEB_TOKEN)", "${"$"}${var.x}", "$${y}"]`,
+		`"redis-cli -a \"$COPY\" 'a b'"`,
+		`variable "password" { type = string sensitive = true ephemeral = true }`,
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got\n%s\nwant it to contain %s", &out, want)
+		}
+	}
+
+	if strings.Contains(got, "hunter2") || strings.Contains(got, "words") {
+		t.Errorf("got a secret in\n%s", &out)
+	}
+}
+
+func TestNamesBecomeValidAndStayDistinct(t *testing.T) {
+	r := NewResult()
+
+	var got []string
+	for _, name := range []string{"my_db", "my-db", "my_db", "1st", "__"} {
+		got = append(got, r.MapName(api.Apps.Ref("", name)))
+	}
+
+	if want := "[my-db my-db-2 my-db x-1st x]"; fmt.Sprint(got) != want {
+		t.Errorf("got %v, want %s", got, want)
+	}
+}

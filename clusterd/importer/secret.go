@@ -1,0 +1,288 @@
+package importer
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Hide returns a text in which secret variables replace all that looks like a secret. name is the name of
+// the text, such as that of its environment variable, and owner that of its object. Finish does this for
+// containers. Other texts that contain the result must be values of secrets.
+func (r *Result) Hide(at Position, owner, name, text string) string {
+	if isSecretValue(name, text) && !reference.MatchString(text) {
+		return r.hideValue(at, owner, name, text)
+	}
+
+	return r.hideSpans(at, owner, text, findSecrets(text))
+}
+
+func (r *Result) hideSpans(at Position, owner, text string, spans []span) string {
+	var b strings.Builder
+
+	end := 0
+	for _, s := range spans {
+		b.WriteString(text[end:s.start])
+		b.WriteString(r.hideValue(at, owner, owner+"_"+s.name, text[s.start:s.end]))
+		end = s.end
+	}
+
+	return b.String() + text[end:]
+}
+
+// hideValue replaces a secret by a variable. If it has variables already, these become secret, and the words
+// between them become further ones.
+func (r *Result) hideValue(at Position, owner, name, text string) string {
+	placeholders := r.module.FindPlaceholders(text)
+	if len(placeholders) == 0 {
+		return r.declareSecret(at, owner, name, text)
+	}
+
+	for _, v := range r.listVariables(text) {
+		if v.Default == nil || *v.Default == "" || !switchValue.MatchString(*v.Default) {
+			r.makeSecret(v)
+		}
+	}
+
+	var b strings.Builder
+
+	end := 0
+	for _, p := range append(placeholders, []int{len(text), len(text)}) {
+		part := text[end:p[0]]
+		if strings.ContainsFunc(part, isLetterOrDigit) {
+			part = r.declareSecret(at, owner, name+"_part", part)
+		}
+
+		b.WriteString(part + text[p[0]:p[1]])
+		end = p[1]
+	}
+
+	return b.String()
+}
+
+func isLetterOrDigit(c rune) bool { return unicode.IsLetter(c) || unicode.IsDigit(c) }
+
+// declareSecret returns the variable for a secret value. Equal values have the same variable.
+func (r *Result) declareSecret(at Position, owner, name, value string) (placeholder string) {
+	if v := r.secretValues[value]; v != nil {
+		return v.placeholder
+	}
+
+	if r.variableNames[toVariableName(name)] && !strings.HasPrefix(name, owner) {
+		name = owner + "_" + name
+	}
+
+	return r.Declare(at, Variable{Name: name, Default: &value, IsSecret: true})
+}
+
+// hideWords hides the secrets in the words of a command, in which one word can name the next.
+func (r *Result) hideWords(at Position, owner string, words []string) {
+	spans := findSecrets(strings.Join(words, " "))
+
+	start := 0
+	for i, word := range words {
+		own := findSecrets(word)
+
+		for _, s := range spans {
+			if s.start >= start && s.start < start+len(word) {
+				s.start -= start
+				s.end = min(s.end-start, len(word))
+
+				// Without a shell, spaces and quotes do not end a value.
+				option, _, _ := strings.Cut(word, "=")
+				if isOptionValue := word[0] == '-' && s.start == len(option)+1; s.start == 0 || isOptionValue {
+					s.end = len(word)
+				}
+
+				own = append(own, s)
+			}
+		}
+
+		start += len(word) + 1
+		words[i] = r.hideSpans(at, owner, word, mergeSpans(own))
+	}
+}
+
+// hideRepetitions replaces the secrets that were found elsewhere in the input. It leaves plain words,
+// such as postgres, which are also names of users and hosts.
+func (r *Result) hideRepetitions(text string, values []string) string {
+	for _, value := range values {
+		text = strings.ReplaceAll(text, value, r.secretValues[value].placeholder)
+	}
+
+	return text
+}
+
+// listDistinctSecrets returns the secret values that are unlikely to be in a text by chance, longest first.
+func (r *Result) listDistinctSecrets() (values []string) {
+	const minLength = 7
+
+	for value := range r.secretValues {
+		if len(value) >= minLength && !plainWord.MatchString(value) {
+			values = append(values, value)
+		}
+	}
+
+	slices.SortFunc(values, func(a, b string) int { return cmp.Or(len(b)-len(a), strings.Compare(a, b)) })
+
+	return values
+}
+
+var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
+
+// protectSecrets moves all secrets into variables, which only objects of the kind Secret use.
+func (r *Result) protectSecrets() {
+	for _, o := range r.module.Objects {
+		eachContainer(o, func(c *api.Container) { r.hideEnvironment(o, c) })
+	}
+
+	for _, o := range r.module.Objects {
+		if secret, isSecret := o.(*api.Secret); isSecret {
+			r.hideData(secret)
+		}
+
+		eachContainer(o, func(c *api.Container) { r.hideCommandsAndFiles(o, c) })
+	}
+
+	values := r.listDistinctSecrets()
+	for _, v := range r.variables {
+		if text := api.Deref(v.Default); r.hideRepetitions(text, values) != text {
+			r.makeSecret(v)
+		}
+	}
+
+	var objects []api.Any
+	for _, o := range r.module.Objects {
+		b := binder{result: r, owner: o, values: values}
+		eachContainer(o, b.bindContainer)
+
+		if b.secret != nil {
+			r.positions[b.secret.Ref()] = r.positions[o.Ref()]
+			objects = append(objects, b.secret)
+		}
+
+		objects = append(objects, o)
+	}
+
+	r.module.Objects = objects
+}
+
+func (r *Result) hideData(secret *api.Secret) {
+	at := r.positions[secret.Ref()]
+
+	for _, data := range []map[string]string{secret.Spec.Data, secret.Spec.BinaryData} {
+		for _, key := range sortedKeys(data) {
+			name := secret.Meta.Name + "_" + key
+
+			switch {
+			case data[key] == "":
+				data[key] = r.Declare(at, Variable{Name: name, Default: new(""), IsSecret: true})
+			case r.HasPlaceholder(data[key]) && r.module.Expression(data[key]) == "": // a template
+				data[key] = r.Hide(at, secret.Meta.Name, "", data[key])
+			default:
+				data[key] = r.hideValue(at, secret.Meta.Name, name, data[key])
+			}
+		}
+	}
+}
+
+func (r *Result) hideEnvironment(o api.Any, c *api.Container) {
+	for _, name := range sortedKeys(c.Env) {
+		c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
+	}
+}
+
+func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
+	owner := o.Ref().Name
+
+	words := slices.Concat(c.Command, c.Args)
+	r.hideWords(r.locate(o, "args"), owner, words)
+	copy(c.Command, words)
+	copy(c.Args, words[len(c.Command):])
+
+	for _, command := range listExecCommands(o, c) {
+		r.hideWords(r.locate(o, "health"), owner, *command)
+	}
+
+	for _, path := range sortedKeys(c.Files) {
+		file := c.Files[path]
+		file.Content = r.Hide(r.locate(o, "files"), owner, "", file.Content)
+		c.Files[path] = file
+	}
+}
+
+// Locate records where a field of an object comes from, for findings about its secrets. The fields are
+// env.NAME, args, health and files. The default is the position of the object.
+func (r *Result) Locate(object api.Ref, field string, at Position) {
+	object.Name += "/" + field
+	r.positions[object] = at
+}
+
+func (r *Result) locate(o api.Any, field string) Position {
+	ref := o.Ref()
+	ref.Name += "/" + field
+
+	return cmp.Or(r.positions[ref], r.positions[o.Ref()])
+}
+
+// findTemplate returns the pod template of an app or job, or nil.
+func findTemplate(o api.Any) *api.PodTemplate {
+	switch o := o.(type) {
+	case *api.App:
+		return &o.Spec.PodTemplate
+	case *api.Job:
+		return &o.Spec.PodTemplate
+	}
+
+	return nil
+}
+
+// eachContainer lets visit change each container of an object.
+func eachContainer(o api.Any, visit func(*api.Container)) {
+	template := findTemplate(o)
+	if template == nil {
+		return
+	}
+
+	visit(&template.Container)
+
+	for _, name := range sortedKeys(template.Init) {
+		c := api.Container(template.Init[name])
+		visit(&c)
+		template.Init[name] = api.Init(c)
+	}
+
+	for _, name := range sortedKeys(template.Sidecars) {
+		c := template.Sidecars[name]
+		visit(&c)
+		template.Sidecars[name] = c
+	}
+}
+
+// listExecCommands returns the commands that run in a container, and in which $(NAME) has no meaning.
+func listExecCommands(o api.Any, c *api.Container) (commands []*[]string) {
+	if template := findTemplate(o); c == &template.Container && template.Stop != nil {
+		commands = append(commands, &template.Stop.PreStop)
+	}
+
+	if c.Health == nil {
+		return commands
+	}
+
+	commands = append(commands, &c.Health.Exec)
+
+	for _, check := range []*api.Check{c.Health.Start, c.Health.Ready, c.Health.Live} {
+		if check != nil {
+			commands = append(commands, &check.Exec)
+		}
+	}
+
+	return commands
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

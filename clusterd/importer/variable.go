@@ -1,0 +1,155 @@
+package importer
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
+)
+
+// Variable is an input variable of the configuration.
+type Variable = hclprint.Variable
+
+type variable struct {
+	Variable
+	at          Position
+	placeholder string
+}
+
+var (
+	notInVariable = regexp.MustCompile(`[^a-z0-9]+`)
+	// reservedVariables are the names that Terraform does not accept for variables.
+	reservedVariables = []string{
+		"source", "version", "providers", "count", "for_each", "lifecycle", "depends_on", "locals", "provider",
+	}
+)
+
+// Declare adds a variable with a free name that is close to v.Name. It returns a placeholder, which
+// can be a text in a spec or a part of one, but not a key. The variable becomes secret, and loses its
+// default, if its name, its default or one of its uses looks like a secret.
+func (r *Result) Declare(at Position, v Variable) (placeholder string) {
+	value := api.Deref(v.Default)
+	isSecret := v.IsSecret || isSecretValue(v.Name, value) || ContainsSecret(value)
+	if v.Default == nil {
+		isSecret = v.IsSecret || IsSecretName(v.Name)
+	}
+
+	v.Name = r.chooseVariableName(v.Name)
+	declared := &variable{Variable: v, at: at, placeholder: r.module.Embed("var." + v.Name)}
+	r.variables = append(r.variables, declared)
+	r.placeholders[declared.placeholder] = declared
+
+	if isSecret {
+		r.makeSecret(declared)
+	}
+
+	return declared.placeholder
+}
+
+func (r *Result) chooseVariableName(wanted string) string {
+	base := toVariableName(wanted)
+
+	name := base
+	for i := 2; r.variableNames[name]; i++ {
+		name = fmt.Sprintf("%s_%d", base, i)
+	}
+
+	r.variableNames[name] = true
+
+	return name
+}
+
+func toVariableName(text string) string {
+	name := strings.Trim(notInVariable.ReplaceAllString(strings.ToLower(text), "_"), "_")
+	if name == "" || name[0] < 'a' || slices.Contains(reservedVariables, name) {
+		return "var_" + name
+	}
+
+	return name
+}
+
+// makeSecret makes a variable secret. Only an empty default stays.
+func (r *Result) makeSecret(v *variable) {
+	v.IsSecret = true
+
+	if value := api.Deref(v.Default); value != "" {
+		v.Default = nil
+
+		if r.secretValues[value] == nil {
+			r.secretValues[value] = v
+		}
+	}
+}
+
+// EmbedFile returns a placeholder for the contents of a file, which Terraform reads. The path has
+// slashes, and is relative to the configuration.
+func (r *Result) EmbedFile(path string, isBinary bool) string {
+	return r.module.EmbedFile(path, isBinary)
+}
+
+// HasPlaceholder reports whether only Terraform knows the value of a text.
+func (r *Result) HasPlaceholder(text string) bool { return len(r.module.FindPlaceholders(text)) > 0 }
+
+// Resolve replaces the variables in a text by their defaults. isKnown is false if one has none, or is secret.
+func (r *Result) Resolve(text string) (resolved string, isKnown bool) {
+	isKnown = true
+	resolved = r.module.ReplacePlaceholders(text, func(placeholder string) string {
+		if v := r.placeholders[placeholder]; v != nil && v.Default != nil {
+			return *v.Default
+		}
+
+		isKnown = false
+
+		return placeholder
+	})
+
+	return resolved, isKnown
+}
+
+// listVariables returns the variables in a text.
+func (r *Result) listVariables(text string) (variables []*variable) {
+	for _, at := range r.module.FindPlaceholders(text) {
+		if v := r.placeholders[text[at[0]:at[1]]]; v != nil {
+			variables = append(variables, v)
+		}
+	}
+
+	return variables
+}
+
+// declareVariables adds the variables that objects use to the module, and reports those that need a value.
+func (r *Result) declareVariables() {
+	isUsed := map[*variable]bool{}
+
+	for _, o := range r.module.Objects {
+		for _, v := range r.listVariables(toJSON(o)) {
+			isUsed[v] = true
+
+			if v.IsSecret && o.Ref().Kind != api.Secrets.Name {
+				r.Fail(v.at, "variable %s looks like a secret, but %s uses it where the plan would show it: "+
+					"use another variable there", v.Name, o.Ref())
+			}
+		}
+	}
+
+	for _, v := range r.variables {
+		if !isUsed[v] {
+			continue
+		}
+
+		r.module.Variables = append(r.module.Variables, v.Variable)
+
+		switch {
+		case v.Default != nil:
+		case v.IsSecret:
+			r.Report(v.at, "looks like a secret, so its value is not printed: set TF_VAR_%s", v.Name)
+		default:
+			r.Report(v.at, "needs a value: set the variable %s", v.Name)
+		}
+	}
+
+	slices.SortFunc(r.module.Variables, func(a, b Variable) int { return strings.Compare(a.Name, b.Name) })
+}
