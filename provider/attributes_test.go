@@ -37,7 +37,12 @@ type attributeCase struct {
 }
 
 // healthCheckTypes are the types of health checks.
-var healthCheckTypes = [...]string{`"http": "/up"`, `"tcp": true`, `"exec": ["/up", "-q"]`, `"grpc": "web.v1"`}
+var healthCheckTypes = [...]string{
+	`"http": "/up", "https": true, "headers": {"Host": "shop.test"}`,
+	`"tcp": true`,
+	`"exec": ["/up", "-q"]`,
+	`"grpc": "web.v1"`,
+}
 
 // buildHealthCheck returns the attributes of one check.
 func buildHealthCheck(i int) string {
@@ -54,11 +59,11 @@ func buildHealthChecks(i int) string {
 
 // containerAttributes has the attributes that all types of containers have.
 const containerAttributes = `
-	"command": ["/bin/it", "-v"], "args": ["--all"], "env": {"LEVEL": "info", "PORT": 8080},
+	"command": ["/bin/it", "-v"], "args": ["--all"], "working_dir": "/srv", "env": {"LEVEL": "info", "PORT": 8080},
 	"cpu": "50m", "memory": "32Mi", "limits": {"cpu": 1, "memory": "64Mi", "pids": 100}, "ulimits": {"nofile": 65536, "core": "0:unlimited"},
 	"secrets": {"URL": "db/url"}, "configs": {"MODE": "web/mode"},
 	"files": {"/etc/it/a": {"content": "hello\n", "mode": "0444"}, "/etc/it/b": {"config": "web/mode"}, "/run/it/c": {"secret": "db/url", "mode": "0400"}},
-	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log"}},
+	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "name": "tmp", "memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log"}},
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`
 
@@ -73,6 +78,7 @@ var podTemplates = []string{
 	`{"health": ` + buildHealthChecks(1) + `}`,
 	`{"health": ` + buildHealthChecks(2) + `}`,
 	`{"health": ` + buildHealthChecks(3) + `}`,
+	`{"health": {"from_image": true}, "sidecars": {"log": {"image": "vector:1", "health": {"from_image": true}}}}`,
 	`{"ports": {"http": 80, "dns": "53/udp"}}`,
 	`{"init": {"first": {"image": "setup:1", ` + containerAttributes + `}, "then": {}}}`,
 	`{"sidecars": {"log": {"image": "vector:1", "init_process": true, "ports": {"metrics": 9100}, "health": ` +
@@ -253,6 +259,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"app": "api"}`,
 			`{"ports": {"http": {"port": 8080, "target": 80, "node_port": 31907, "protocol": "tcp"}, "dns": {"port": 53, "target": "dns", "protocol": "udp"}}}`,
 			`{"affinity": "client_ip"}`,
+			`{"aliases": ["www", "shop_web_1"]}`,
 			`{"auth_for": ["shop", "preview-*"]}`,
 			`{"ip": "10.96.66.6"}`,
 			`{"external": true, "keep_client_address": true}`,

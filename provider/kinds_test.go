@@ -172,7 +172,7 @@ func testBadConfig(t *testing.T, c *cluster) {
 			"service", "web", `app = "web"` + "\n  " + `ports = { http = { port = 80, node_port = 80 } }`,
 			`Invalid ports.http.node_port.*30000.*32767`,
 		},
-		{"service", "web", `app = "web"` + "\n  " + `ports = {}`, `(Invalid|Missing) ports`},
+		{"service", "web", `app = "web"` + "\n  " + `ip = "10.96.0.9"`, `Invalid ip.*Requires a port`},
 		{"config", "web", `data = { "a b" = "" }`, `Invalid data\["a b"\]`},
 		{"secret", "db", `generate = { password = { length = 4 } }`, `Invalid generate.password.length`},
 		{"token", "short", `role = "admin"` + "\n  " + `secret_wo = "hunter2"`, `Invalid secret_wo.*40 to 128`},

@@ -42,12 +42,12 @@ func harmless(reason string) fieldClass { return fieldClass{reason: reason} }
 var fieldClasses = map[string]fieldClass{
 	"Container.image": {in: "container", attrs: `"image": "example.org/web:1"`, refusal: "powers.registries"},
 
-	"Container.command args init_process": harmless("it runs within the container's limits"),
-	"Container.env":                       charged(api.QuotaObjectBytes, "container", `"env": {"A": "`+bulk+`"}`),
-	"Container.secrets configs":           harmless("it names objects of the same namespace"),
-	"Container.cpu":                       charged(api.QuotaCPU, "container", `"cpu": "3"`),
-	"Container.memory":                    charged(api.QuotaMemory, "container", `"memory": "3Gi"`),
-	"Container.ports":                     harmless("they are the pod's own, except with host_network"),
+	"Container.command args working_dir init_process": harmless("it runs within the container's limits"),
+	"Container.env":             charged(api.QuotaObjectBytes, "container", `"env": {"A": "`+bulk+`"}`),
+	"Container.secrets configs": harmless("it names objects of the same namespace"),
+	"Container.cpu":             charged(api.QuotaCPU, "container", `"cpu": "3"`),
+	"Container.memory":          charged(api.QuotaMemory, "container", `"memory": "3Gi"`),
+	"Container.ports":           harmless("they are the pod's own, except with host_network"),
 	// The other ulimits are bounded by the container's memory and processes.
 	"Container.ulimits": needsPower("capabilities", "container", `"ulimits": {"rtprio": "9"}`),
 
@@ -57,6 +57,9 @@ var fieldClasses = map[string]fieldClass{
 
 	"Health.http tcp exec grpc port":        harmless("checks reach only the pod itself"),
 	"Check.http tcp exec grpc port":         harmless("checks reach only the pod itself"),
+	"Health.https headers":                  bounded("at most 16 headers, to the pod itself"),
+	"Check.https headers":                   bounded("at most 16 headers, to the pod itself"),
+	"Health.from_image":                     bounded("the node limits the size and the interval of the image's check"),
 	"Health.interval":                       bounded("at least 100ms"),
 	"Check.interval":                        bounded("at least 100ms"),
 	"Health.timeout grace_period threshold": harmless("it decides only about the pod's own health"),
@@ -70,6 +73,7 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.size":                 charged(api.QuotaStorage, "app", `"stateful": {}, "replicas": 2, `+ordinalVolume),
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsPower("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
+	"Mount.name":                 harmless("it shares scratch space only within the pod"),
 	"Mount.memory":               bounded("its files count towards the pod's memory limit"),
 	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),
 	"Mount.from_image":           bounded("the size of the volume"),
@@ -163,8 +167,9 @@ var fieldClasses = map[string]fieldClass{
 	"VolumeFrom.repository": needsPower("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": "s"}`),
 
-	"ServiceSpec.app": harmless("it names an app of the same namespace"),
-	"ServiceSpec.ip":  bounded("one address for each service, and services are charged"),
+	"ServiceSpec.app":                          harmless("it names an app of the same namespace"),
+	"ServiceSpec.ip":                           bounded("one address for each service, and services are charged"),
+	"ServiceSpec.aliases":                      bounded("at most 16 names, in the team's own namespace"),
 	"ServiceSpec.affinity keep_client_address": harmless("it selects among the team's own pods"),
 	"ServiceSpec.ipv6":                         bounded("one more external address, which is charged"),
 	"ServicePort.target protocol":              harmless("it selects a port of the team's own pods"),

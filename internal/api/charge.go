@@ -125,11 +125,11 @@ func (t PodTemplate) ChargePod() Charge {
 // sumScratchOnDisk returns the bytes of a pod's scratch space. Scratch space in memory is left out, because it
 // counts towards the pod's memory limit.
 func (t PodTemplate) sumScratchOnDisk() (sum int64) {
-	isCounted := map[string]bool{} // by path: containers share scratch space with the same one
+	isCounted := map[string]bool{} // by source, which several mounts can share
 	for _, mounts := range t.AllMounts() {
 		for target, m := range mounts {
-			if m.Scratch != "" && !Deref(m.Memory) && !isCounted[target] {
-				isCounted[target] = true
+			if m.Scratch != "" && !Deref(m.Memory) && !isCounted[m.Source(target)] {
+				isCounted[m.Source(target)] = true
 				sum = addAmounts(sum, m.Scratch.Bytes())
 			}
 		}

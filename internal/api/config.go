@@ -48,8 +48,13 @@ func (s ConfigSpec) Hash(of string) string {
 		hashed["binary_data"] = s.BinaryData
 	}
 
-	if len(s.Data) > 0 || len(s.BinaryData) == 0 {
+	// The name is hashed where ContentName cuts it, so that two configs never share a version. An empty map and a
+	// missing one have the same hash, because encoding a spec turns the first into the second.
+	switch {
+	case len(s.Data) > 0:
 		hashed[of] = s.Data
+	case len(s.BinaryData) == 0 || len(of) > maxContentPrefix:
+		hashed[of] = nil
 	}
 
 	b, err := json.Marshal(hashed)
@@ -102,16 +107,7 @@ const (
 )
 
 // Validate returns all violations.
-func (s ConfigSpec) Validate() error {
-	var errs Errors
-	if len(s.Data)+len(s.BinaryData) == 0 {
-		errs.Addf("data", "must have at least one key, unless binary_data has one")
-	}
-
-	errs.Add("", checkData(s.Data, s.BinaryData))
-
-	return errs.Err()
-}
+func (s ConfigSpec) Validate() error { return checkData(s.Data, s.BinaryData) }
 
 // checkData checks the keys and sizes of the fields data and binary_data. Its errors do not contain
 // values, which may be secret.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"unicode"
 )
 
 // Container declares a container of a pod.
@@ -26,6 +27,8 @@ type Container struct {
 	Mounts   map[string]Mount  `json:"mounts,omitempty" doc:"Storage in the container, by absolute path of the mount point."`
 	Security *Security         `json:"security,omitempty" doc:"User, capabilities and other privileges of the container."`
 	Ulimits  map[string]string `json:"ulimits,omitempty" doc:"Limits for the processes of the container, such as nofile = 65536, or a soft and a hard limit: nofile = \"1024:65536\". unlimited removes a limit."`
+
+	WorkingDir string `json:"working_dir,omitempty" doc:"Directory in which the program, its checks and other commands start, such as /srv/app. It is created if it is missing. Defaults to that of the image."`
 
 	InitProcess *bool `json:"init_process,omitempty" doc:"Runs an init process as PID 1 that reaps orphaned processes and forwards signals, like docker run --init. For programs that start other processes and do not wait for them. Default: false."`
 }
@@ -55,6 +58,7 @@ func (c Container) validate() error {
 	errs.Add("command", checkProgram(c.Command))
 	errs.Add("command", checkWords(c.Command))
 	errs.Add("args", checkWords(c.Args))
+	errs.Add("working_dir", checkWorkingDir(c.WorkingDir))
 
 	for _, k := range sortedKeys(c.Env) {
 		errs.Add(FieldPath("env", k), checkVariableName(k))
@@ -112,6 +116,17 @@ func checkProgram(command []string) error {
 	}
 
 	return nil
+}
+
+func checkWorkingDir(dir string) error {
+	switch {
+	case dir == "" || dir == "/":
+		return nil
+	case len(dir) > maxMountPath || strings.ContainsFunc(dir, unicode.IsControl):
+		return fmt.Errorf("must be one line of at most %d bytes", maxMountPath)
+	}
+
+	return checkContainerPath(dir)
 }
 
 func checkVariableName(name string) error {

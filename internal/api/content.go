@@ -86,6 +86,9 @@ const (
 	secretPrefix = "secret/"
 )
 
+// maxContentPrefix is how many characters of config/web or secret/db fit into a name before a dash and a hash.
+const maxContentPrefix = 63 - 1 - 16
+
 // ContentName returns the name of the Content object for a version of config/web or secret/db.
 func ContentName(of, hash string) string {
 	const maxLength = 63

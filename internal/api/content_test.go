@@ -91,6 +91,40 @@ func TestConfigHash(t *testing.T) {
 	}
 }
 
+// TestEmptyConfigHasOneVersion checks that the server and the controllers agree on the version of an empty config,
+// although only one of them may see its empty maps.
+func TestEmptyConfigHasOneVersion(t *testing.T) {
+	empty := ConfigSpec{Data: map[string]string{}, BinaryData: map[string]string{}}
+	checkError(t, empty.Validate(), "")
+
+	if got, want := empty.Hash("config/web"), (ConfigSpec{}).Hash("config/web"); got != want {
+		t.Errorf("the version with empty maps is %s, want %s as without them", got, want)
+	}
+}
+
+// TestConfigsShareNoVersion checks the names of versions for configs with equal values, whose names differ only in
+// the last character.
+func TestConfigsShareNoVersion(t *testing.T) {
+	values := map[string]string{"key": "aaaa"}
+
+	for _, spec := range []ConfigSpec{{}, {Data: values}, {BinaryData: values}} {
+		owners := map[string]string{} // by name of the version
+
+		for length := range 63 {
+			for _, last := range []string{"a", "b"} {
+				of := "config/" + strings.Repeat("a", length) + last
+				name := ContentName(of, spec.Hash(of))
+
+				if other, dup := owners[name]; dup {
+					t.Fatalf("%+v: %s and %s have the same version %s", spec, other, of, name)
+				}
+
+				owners[name] = of
+			}
+		}
+	}
+}
+
 // TestBinaryDataAsVariable checks that an environment variable with binary data has a cause, while
 // files can have binary data.
 func TestBinaryDataAsVariable(t *testing.T) {

@@ -12,36 +12,43 @@ import (
 // and about a restart after three times as many failures. The checks start, ready and live
 // replace it for one purpose each.
 type Health struct {
-	HTTP        string   `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
-	TCP         *bool    `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
-	Exec        []string `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
-	GRPC        *string  `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
-	Port        string   `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to the only port, or to the one named http."`
-	Interval    Duration `json:"interval,omitempty" doc:"Time between checks." default:"2s"`
-	Timeout     Duration `json:"timeout,omitempty" doc:"Time after which a check has failed, unless it waits behind other connections that a healthy program keeps accepting." default:"1s"`
-	GracePeriod Duration `json:"grace_period,omitempty" doc:"Time after a start in which failed checks do not cause a restart. A program that has not answered a check yet gets at least 5 minutes." default:"10s"`
-	Threshold   *int     `json:"threshold,omitempty" doc:"Number of consecutive failures until the container is not ready. After three times as many, it is restarted." default:"3"`
-	Start       *Check   `json:"start,omitempty" doc:"Check that must succeed once before the other checks begin. If it reaches its threshold of failures, the container is restarted."`
-	Ready       *Check   `json:"ready,omitempty" doc:"Check that replaces the one above for readiness: whether the container gets requests."`
-	Live        *Check   `json:"live,omitempty" doc:"Check that replaces the one above for liveness: whether the container is restarted."`
+	HTTP        string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
+	HTTPS       *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
+	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". Whoever can read the pod can read them."`
+	TCP         *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
+	Exec        []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
+	GRPC        *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
+	FromImage   *bool             `json:"from_image,omitempty" doc:"true: runs the HEALTHCHECK of the image. The image then also has the defaults of interval, timeout, grace_period and threshold. The container does not start if its image has none."`
+	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to the only port, or to the one named http."`
+	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks." default:"2s"`
+	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed, unless it waits behind other connections that a healthy program keeps accepting." default:"1s"`
+	GracePeriod Duration          `json:"grace_period,omitempty" doc:"Time after a start in which failed checks do not cause a restart. A program that has not answered a check yet gets at least 5 minutes." default:"10s"`
+	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures until the container is not ready. After three times as many, it is restarted." default:"3"`
+	Start       *Check            `json:"start,omitempty" doc:"Check that must succeed once before the other checks begin. If it reaches its threshold of failures, the container is restarted."`
+	Ready       *Check            `json:"ready,omitempty" doc:"Check that replaces the one above for readiness: whether the container gets requests."`
+	Live        *Check            `json:"live,omitempty" doc:"Check that replaces the one above for liveness: whether the container is restarted."`
 }
 
 // Check is one way to check a container.
 type Check struct {
-	HTTP      string   `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
-	TCP       *bool    `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
-	Exec      []string `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
-	GRPC      *string  `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
-	Port      string   `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to health.port."`
-	Interval  Duration `json:"interval,omitempty" doc:"Time between checks. Defaults to health.interval."`
-	Timeout   Duration `json:"timeout,omitempty" doc:"Time after which a check has failed. Defaults to health.timeout."`
-	Threshold *int     `json:"threshold,omitempty" doc:"Number of consecutive failures that have an effect. Defaults to 3, and to 30 for start."`
+	HTTP      string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
+	HTTPS     *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
+	Headers   map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". Whoever can read the pod can read them."`
+	TCP       *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
+	Exec      []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
+	GRPC      *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
+	Port      string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to health.port."`
+	Interval  Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to health.interval."`
+	Timeout   Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed. Defaults to health.timeout."`
+	Threshold *int              `json:"threshold,omitempty" doc:"Number of consecutive failures that have an effect. Defaults to 3, and to 30 for start."`
 }
 
 // check returns the health's own check.
 func (h Health) check() Check {
 	return Check{
 		HTTP:      h.HTTP,
+		HTTPS:     h.HTTPS,
+		Headers:   h.Headers,
 		TCP:       h.TCP,
 		Exec:      h.Exec,
 		GRPC:      h.GRPC,
@@ -62,8 +69,17 @@ func (h Health) validate(ports map[string]Port) error {
 
 	own := h.check()
 	hasOtherChecks := h.Start != nil || h.Ready != nil || h.Live != nil
-	if own.hasMethod() || !hasOtherChecks {
+
+	switch {
+	case Deref(h.FromImage) && own.hasMethod():
+		errs.Addf("from_image", "cannot be combined with http, tcp, exec or grpc: remove one of them")
+	case Deref(h.FromImage):
+		errs.Add("", own.validateRequest())
+		errs.Add("", own.validateTiming())
+	case own.hasMethod() || !hasOtherChecks:
 		errs.Add("", own.validate(ports))
+	default:
+		errs.Add("", own.validateRequest())
 	}
 
 	errs.Add("grace_period", h.GracePeriod.Check(0, 24*time.Hour))
@@ -109,6 +125,47 @@ func (c Check) validate(ports map[string]Port) error {
 		}
 	}
 
+	errs.Add("", c.validateRequest())
+	errs.Add("", c.validateTiming())
+
+	return errs.Err()
+}
+
+// maxCheckHeaders is the maximum number of headers of a check.
+const maxCheckHeaders = 16
+
+// validateRequest checks the fields that only HTTP checks have. Its errors do not contain the values of headers,
+// which may be secret.
+func (c Check) validateRequest() error {
+	var errs Errors
+	if c.HTTP == "" && Deref(c.HTTPS) {
+		errs.Addf("https", "requires http in the same check, which sets the path")
+	}
+
+	if c.HTTP == "" && len(c.Headers) > 0 {
+		errs.Addf("headers", "requires http in the same check, which sets the path")
+	}
+
+	if len(c.Headers) > maxCheckHeaders {
+		errs.Addf("headers", "must have at most %d headers, got %d", maxCheckHeaders, len(c.Headers))
+	}
+
+	errs.Add("headers", checkHeaders(c.Headers, checkHeaderName))
+
+	spellings := map[string]string{} // by name in lower case
+	for _, name := range sortedKeys(c.Headers) {
+		if other, dup := spellings[strings.ToLower(name)]; dup {
+			errs.Addf(FieldPath("headers", name), "is the same header as %s: remove one of them", other)
+		}
+
+		spellings[strings.ToLower(name)] = name
+	}
+
+	return errs.Err()
+}
+
+func (c Check) validateTiming() error {
+	var errs Errors
 	errs.Add("interval", c.Interval.Check(100*time.Millisecond, time.Hour))
 	errs.Add("timeout", c.Timeout.Check(10*time.Millisecond, time.Hour))
 	errs.Add("threshold", checkMin(c.Threshold, 1))
@@ -116,11 +173,21 @@ func (c Check) validate(ports map[string]Port) error {
 	return errs.Err()
 }
 
+// Defaults of all checks, except that of the image.
+const (
+	defaultCheckInterval Duration = "2s"
+	defaultCheckTimeout  Duration = "1s"
+)
+
+// withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
+// only the node knows the image.
 func (h Health) withDefaults() *Health {
-	h.Interval = cmp.Or(h.Interval, "2s")
-	h.Timeout = cmp.Or(h.Timeout, "1s")
-	h.GracePeriod = cmp.Or(h.GracePeriod, "10s")
-	h.Threshold = or(h.Threshold, 3)
+	if !Deref(h.FromImage) {
+		h.Interval = cmp.Or(h.Interval, defaultCheckInterval)
+		h.Timeout = cmp.Or(h.Timeout, defaultCheckTimeout)
+		h.GracePeriod = cmp.Or(h.GracePeriod, "10s")
+		h.Threshold = or(h.Threshold, 3)
+	}
 
 	h.Start = h.Start.withDefaults(h, 30)
 	h.Ready = h.Ready.withDefaults(h, 3)
@@ -136,8 +203,8 @@ func (c *Check) withDefaults(health Health, threshold int) *Check {
 
 	in := *c
 	in.Port = cmp.Or(in.Port, health.Port)
-	in.Interval = cmp.Or(in.Interval, health.Interval)
-	in.Timeout = cmp.Or(in.Timeout, health.Timeout)
+	in.Interval = cmp.Or(in.Interval, health.Interval, defaultCheckInterval)
+	in.Timeout = cmp.Or(in.Timeout, health.Timeout, defaultCheckTimeout)
 	in.Threshold = or(in.Threshold, threshold)
 
 	return &in

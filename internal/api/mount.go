@@ -28,7 +28,8 @@ type Mount struct {
 	Path      string `json:"path,omitempty" doc:"Only with volume: directory in the volume to mount, such as uploads/images. It is created if it is missing, and must not lead through a symbolic link. Default: the whole volume."`
 	FromImage *bool  `json:"from_image,omitempty" doc:"Only with volume: before the pod first starts, the directory gets the files that the image has at the path of the mount, with their owners. This happens once, and not at all if the directory has files. Default: false."`
 	Scratch   Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
-	Host      string `json:"host,omitempty" doc:"Absolute path of a directory on the node. The namespace must allow it."`
+	Name      string `json:"name,omitempty" doc:"Only with scratch: mounts of a pod with the same name share one directory, whatever their paths. Default: mounts with the same path share it."`
+	Host      string `json:"host,omitempty" doc:"Absolute path of a directory or a regular file on the node. The namespace must allow it. It must not lead through a symbolic link, except for a read-only mount of a link in /etc to a file in /usr, such as /etc/localtime."`
 	Memory    *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
 	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
 	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`
@@ -136,11 +137,23 @@ func (m Mount) validate() error {
 		errs.Addf("memory", "requires scratch, which sets the size")
 	}
 
+	errs.Add("name", m.checkScratchName())
 	errs.Add("path", m.checkPath())
 	errs.Add("from_image", m.checkFromImage())
 	errs.Add("", m.checkOwner())
 
 	return errs.Err()
+}
+
+func (m Mount) checkScratchName() error {
+	switch {
+	case m.Name == "":
+		return nil
+	case m.Scratch == "":
+		return errors.New("requires scratch, which sets the size")
+	}
+
+	return CheckName(m.Name)
 }
 
 // Limits of Mount.Path in bytes. That of a name is the kernel's.

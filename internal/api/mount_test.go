@@ -30,6 +30,14 @@ func TestMountValidation(t *testing.T) {
 			`"/x": {"volume": "v", "from_image": true}`,
 			`sidecars.s.mounts["/x"].from_image: another mount of the pod sets it`,
 		},
+		{`"/d": {"scratch": "8Mi", "name": "tmp"}`, `"/d": {"scratch": "16Mi"}`, ""},
+		{
+			`"/d": {"scratch": "8Mi", "name": "tmp"}`,
+			`"/x": {"scratch": "16Mi", "name": "tmp"}`,
+			`sidecars.s.mounts["/x"].scratch: must be 8Mi as in another container`,
+		},
+		{`"/d": {"scratch": "8Mi", "name": "/x"}`, ``, `mounts["/d"].name: "/x" is not a valid name`},
+		{`"/d": {"volume": "v", "name": "tmp"}`, ``, `mounts["/d"].name: requires scratch`},
 		{`"/d": {"volume": "v", "memory": true}`, ``, `mounts["/d"].memory: requires scratch`},
 		{`"/d": {"host": "/srv", "owner": "999"}`, ``, `mounts["/d"].owner: cannot be set for a directory of the node`},
 		{`"/d": {"host": "/srv", "mode": "0700"}`, ``, `mounts["/d"].mode: cannot be set for a directory of the node`},
@@ -79,6 +87,17 @@ func TestMountValidation(t *testing.T) {
 
 			checkErrorPrefix(t, spec.Validate(), tc.want)
 		})
+	}
+}
+
+// TestScratchIsChargedByName checks that the quota counts each directory once, whatever its paths are.
+func TestScratchIsChargedByName(t *testing.T) {
+	var template PodTemplate
+	template.Mounts = map[string]Mount{"/a": {Scratch: "8Mi", Name: "tmp"}, "/b": {Scratch: "8Mi", Name: "tmp"}}
+	template.Sidecars = map[string]Container{"log": {Mounts: map[string]Mount{"/a": {Scratch: "1Mi"}}}}
+
+	if got, want := template.sumScratchOnDisk(), int64(9<<20); got != want {
+		t.Errorf("got %d bytes, want %d", got, want)
 	}
 }
 

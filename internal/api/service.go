@@ -2,8 +2,9 @@ package api
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -14,7 +15,7 @@ var Services = &Kind[*Service]{
 	Aliases: []string{"service", "svc"},
 	Scope:   Namespaced,
 	Parts:   []string{ExternalPart},
-	Doc:     "A virtual IP address and a DNS name for the ready pods of an app. Node ports or an external address let clients outside the cluster connect.",
+	Doc:     "A virtual IP address and a DNS name for the ready pods of an app, or only the name if it has no ports. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
 		"app": func(s *Service) string { return s.Spec.App },
 	},
@@ -43,7 +44,8 @@ type Service = Declared[ServiceSpec, ServiceStatus]
 // ServiceSpec declares a service.
 type ServiceSpec struct {
 	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections."`
-	Ports    map[string]ServicePort `json:"ports" doc:"Ports of the virtual IP address, by name."`
+	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service without ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
+	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
 	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
 	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
 
@@ -73,6 +75,8 @@ func (s ServiceSpec) Validate() error {
 	var errs Errors
 	errs.Add("app", CheckName(s.App))
 	errs.Add("ports", s.validatePorts())
+	errs.Add("", s.validateHeadless())
+	errs.Add("aliases", s.validateAliases())
 	errs.Add("affinity", checkOneOf(s.Affinity, AffinityNone, AffinityClientIP))
 	errs.Add("", s.ExternalSpec.validate())
 	errs.Add("auth_for", checkEach(s.AuthFor, checkAuthFor))
@@ -88,12 +92,69 @@ func (s ServiceSpec) Validate() error {
 	return errs.Err()
 }
 
-// validatePorts returns the violations below the field ports.
-func (s ServiceSpec) validatePorts() error {
-	if len(s.Ports) == 0 {
-		return errors.New("must have at least one port, such as http = { port = 80 }")
+// IsHeadless reports whether the service has no ports, and so no virtual IP. Its name resolves to its pods.
+func (s ServiceSpec) IsHeadless() bool { return len(s.Ports) == 0 }
+
+// validateHeadless rejects the settings that have no effect without ports.
+func (s ServiceSpec) validateHeadless() error {
+	var errs Errors
+	reject := func(isSet bool, field string) {
+		if isSet && s.IsHeadless() {
+			errs.Addf(field, "requires a port: add one to ports, such as http = { port = 80 }, or remove %s", field)
+		}
 	}
 
+	reject(s.IP != "", "ip")
+	reject(s.Affinity == AffinityClientIP, "affinity")
+	reject(Deref(s.External), "external")
+	reject(s.ExternalIP != "", "external_ip")
+	reject(s.ExternalIPv6 != "", "external_ipv6")
+	reject(Deref(s.KeepClientAddress), "keep_client_address")
+	reject(len(s.AuthFor) > 0, "auth_for")
+
+	return errs.Err()
+}
+
+// MaxAliases is the maximum number of aliases of a service.
+const MaxAliases = 16
+
+var aliasRE = regexp.MustCompile(`^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$`)
+
+// CheckAlias requires a DNS label, which may have underscores. Resolvers take a number for an address.
+func CheckAlias(alias string) error {
+	isNumber := strings.Trim(alias, "0123456789") == ""
+	if !aliasRE.MatchString(alias) || isNumber {
+		return fmt.Errorf(
+			"%q is not a valid alias: use at most 63 lower-case letters, digits, dashes and underscores, "+
+				"start and end with a letter or digit, and do not use only digits",
+			alias,
+		)
+	}
+
+	return nil
+}
+
+// validateAliases returns the violations below the field aliases.
+func (s ServiceSpec) validateAliases() error {
+	var errs Errors
+	if len(s.Aliases) > MaxAliases {
+		errs.Addf("", "must have at most %d names, got %d", MaxAliases, len(s.Aliases))
+		return errs.Err()
+	}
+
+	for i, alias := range s.Aliases {
+		errs.Add(index("", i), CheckAlias(alias))
+
+		if slices.Contains(s.Aliases[:i], alias) {
+			errs.Addf(index("", i), "%q is listed twice: remove one of them", alias)
+		}
+	}
+
+	return errs.Err()
+}
+
+// validatePorts returns the violations below the field ports.
+func (s ServiceSpec) validatePorts() error {
 	var errs Errors
 	usedBy := map[string]string{} // port names by number, such as "node port 30080/tcp"
 	reserve := func(at, number, name string) {
@@ -151,7 +212,7 @@ func (s ServiceSpec) portsColumn() string {
 		out = append(out, text)
 	}
 
-	return strings.Join(out, ",")
+	return dash(strings.Join(out, ","))
 }
 
 // TargetPort returns the port number of a pod behind the service port with the given name.

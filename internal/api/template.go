@@ -52,6 +52,8 @@ type Init struct {
 	Security *Security         `json:"security,omitempty" doc:"User, capabilities and other privileges of the container."`
 	Ulimits  map[string]string `json:"ulimits,omitempty" doc:"Limits for the processes of the container, such as nofile = 65536, or a soft and a hard limit: nofile = \"1024:65536\". unlimited removes a limit."`
 
+	WorkingDir string `json:"working_dir,omitempty" doc:"Directory in which the program, its checks and other commands start, such as /srv/app. It is created if it is missing. Defaults to that of the image."`
+
 	InitProcess *bool `json:"-"`
 }
 

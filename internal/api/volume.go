@@ -391,7 +391,7 @@ func (m Mount) Source(target string) string {
 		return "host:" + m.Host
 	}
 
-	return "scratch:" + target
+	return "scratch:" + cmp.Or(m.Name, target)
 }
 
 // Writes returns the name of a volume to which the pod can write, or "".
