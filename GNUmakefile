@@ -35,10 +35,18 @@ GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
 GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
 OAUTH2    := .cache/tools/github.com/oauth2-proxy/oauth2-proxy/v7@v7.15.6/oauth2-proxy
 NFPM      := .cache/tools/github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0/nfpm
+VULNCHECK := .cache/tools/golang.org/x/vuln/cmd/govulncheck@v1.11.0/govulncheck
+TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.12.6/tofu
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
 
-$(GOTESTSUM) $(GOLANGCI) $(OAUTH2) $(NFPM):
+$(GOTESTSUM) $(GOLANGCI) $(OAUTH2) $(NFPM) $(VULNCHECK):
 	GOGC=400 GOBIN=$(CURDIR)/$(@D) go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
+
+# `go install` refuses OpenTofu, because its go.mod replaces a module.
+$(TOFU):
+	@echo 'Building OpenTofu from source, which takes several minutes. A tofu in PATH would be used instead.'
+	go mod download $(@D:.cache/tools/%=%)
+	GOGC=400 go build -C "$$(go env GOMODCACHE)/$(@D:.cache/tools/%=%)" -ldflags '-s -w' -o $(CURDIR)/$@ ./cmd/tofu
 
 .DEFAULT_GOAL := help
 
@@ -102,13 +110,16 @@ test-race: deps build images installed $(GOTESTSUM) $(NFPM) ## Run the tests tha
 	@GOTESTSUM=$(GOTESTSUM) .ci/test race
 
 .PHONY: test-provider
-test-provider: build ## Run the provider's tests with another Terraform or with OpenTofu (TERRAFORM=tofu); needs no root
+test-provider: build $(NFPM) ## Run the provider's tests with another Terraform or with OpenTofu (TERRAFORM=tofu); needs no root
 	TF_ACC_TERRAFORM_PATH='$(TERRAFORM)' go test -count 1 -parallel 4 -timeout 30m ./provider
+	go test -count 1 -run TestMirror ./packaging/release
+
+VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
 .PHONY: test-vm
 test-vm: export VM = yes
-test-vm: deps build images-test $(NFPM) ## Test the packages and the operator's guide in a virtual machine with Debian 12 and systemd; needs root, but no KVM
-	@go run $(ASROOT) ./internal/test/vmtest
+test-vm: deps build images-test $(NFPM) $(VM_TOFU) ## Test a release and the operator's guide in a virtual machine with Debian 12 and systemd (STEPS='install|first app'); needs root, but no KVM
+	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(VM_TOFU)' -run '$(STEPS)'
 
 .PHONY: bench
 bench: build images installed ## Run the benchmarks of API, scheduler, plans, pod starts and sleeping apps
@@ -186,6 +197,11 @@ lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the 
 	@$(PRETTIER) --check || { echo 'not formatted: run make fmt'; exit 1; }
 	$(GOLANGCI) run ./...
 
+.PHONY: vulncheck
+vulncheck: deps $(VULNCHECK) ## Report known vulnerabilities that our programs or runc can reach; needs the internet
+	$(VULNCHECK) ./...
+	CGO_ENABLED=1 $(VULNCHECK) -C packaging/runc -tags seccomp,runc_nocriu,urfave_cli_no_docs github.com/opencontainers/runc
+
 .PHONY: fmt
 fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
 	$(GOLANGCI) fmt ./...
@@ -231,16 +247,35 @@ packages: $(NFPM) ## Build the Debian packages clusterd and nodeagent, into dist
 	@$(MAKE) --no-print-directory cross PLATFORMS=linux/$(ARCH)
 	packaging/build dist/linux_$(ARCH) '$(VERSION)' $(ARCH) dist
 
+LINUX_ARCHS := $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
+
+.PHONY: release
+release: ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
+	@packaging/release/check '$(VERSION)'
+	@set -e; for arch in $(LINUX_ARCHS); do ARCH=$$arch .ci/deps; packaging/runc/build dist/linux_$$arch $$arch; done
+	@$(MAKE) --no-print-directory cross $(NFPM)
+	@SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) packaging/release/assemble dist '$(VERSION)' dist/release $(PLATFORMS)
+	@packaging/release/notes '$(VERSION)' >dist/release/notes.md
+	@echo 'The release $(VERSION) is in dist/release. Nothing was published: see Releases in CONTRIBUTING.md.'
+
+.PHONY: release-draft
+release-draft: ## Run `make release` with the versions that GitHub has, and upload it there as a draft; for the workflow
+	@GITHUB=yes .ci/deps
+	@packaging/release/github '$(VERSION)'
+
 # Terraform and OpenTofu search the same directory, each for the address of its own registry.
+# The installed package is a script that never changes, so that lock files stay valid for the next build.
 PLUGINS    := $(HOME)/.terraform.d/plugins
 REGISTRIES := registry.terraform.io registry.opentofu.org
 
 .PHONY: install-local
-install-local: build ## Install the provider for this user as version 0.1.0, for Terraform and OpenTofu
+install-local: build ## Make Terraform and OpenTofu use this build of the provider for this user, as version 0.1.0
+	@mkdir -p "$(PLUGINS)"
+	install bin/terraform-provider-clusterd "$(HOME)/.terraform.d/"
 	@set -e; for registry in $(REGISTRIES); do \
 		dir="$(PLUGINS)/$$registry/clusterd/clusterd/0.1.0/$(shell go env GOOS)_$(shell go env GOARCH)"; \
 		mkdir -p "$$dir"; \
-		cp -v bin/terraform-provider-clusterd "$$dir/terraform-provider-clusterd_v0.1.0"; \
+		install -v packaging/local-provider "$$dir/terraform-provider-clusterd_v0.1.0"; \
 	done
 
 .PHONY: clean

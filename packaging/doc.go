@@ -1,2 +1,2 @@
-// Package packaging contains the systemd units, example settings and Debian packages.
+// Package packaging contains the systemd units, example settings and Debian packages, and the scripts of a release.
 package packaging

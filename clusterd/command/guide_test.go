@@ -16,8 +16,8 @@ import (
 
 // otherPrograms are the commands in the guides that are not clusterd.
 var otherPrograms = strings.Fields(`
-	apt-get cat cd chown cp curl docker echo etcdctl eval export install journalctl kill make mkdir mv
-	nodeagent openssl rm scp sed sudoedit systemctl tee terraform while`)
+	apt-get cat cd chown cp curl docker echo etcdctl eval export git gpg gpgv install journalctl kill make mkdir mv
+	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform while`)
 
 func newTestRoot() *cobra.Command {
 	return newRoot(cli.New(strings.NewReader(""), io.Discard, io.Discard))

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -14,9 +15,18 @@ const answer = "answered"
 // install makes the machine a server and a node, as described in the guide.
 func (s *suite) install() error {
 	// The guide expects these files on the machine.
-	_, err := s.run("ln -s /mnt/installed/*.deb /mnt/nginx.tar . && ln -s /mnt/terraform.d .terraform.d && " +
-		"ln -s /mnt/terraform /usr/local/bin/")
-	if err != nil {
+	if _, err := s.run("ln -s /mnt/nginx.tar . && ln -s /mnt/terraform /mnt/tofu /usr/local/bin/"); err != nil {
+		return err
+	}
+
+	if err := s.startSite(); err != nil {
+		return err
+	}
+
+	s.checkNow("the machine has neither Go nor clusterd", s.succeeds("! command -v go clusterd nodeagent | grep .")())
+	s.began = time.Now()
+
+	if err := s.followInstallation("Add the apt repository"); err != nil {
 		return err
 	}
 
@@ -24,6 +34,8 @@ func (s *suite) install() error {
 		return err
 	}
 
+	s.checkNow("the packages come from the signed repository",
+		s.prints("apt-cache policy clusterd nodeagent", "Installed: "+firstVersion, siteURL+"/apt stable/main")())
 	s.check("systemd accepts the units", s.succeeds("systemd-analyze verify clusterd.service nodeagent.service"))
 
 	if err := s.follow("Start the server"); err != nil {
@@ -72,10 +84,23 @@ func (s *suite) checkNodeIsReady() error {
 // testFirstApp applies the guide's Terraform file.
 func (s *suite) testFirstApp() error {
 	s.check("an image loads from a file", s.succeeds("clusterd image load nginx.tar"))
+	s.checkNow("Terraform gets the settings for the mirror", s.followInstallation("Get the provider from the mirror"))
 	s.checkNow("Terraform applies the first app", s.follow("A first app"))
+
+	err := s.follow("A first route")
+	s.checkNow("the app answers by HTTPS", err)
+
+	if err == nil && !s.began.IsZero() {
+		fmt.Printf("      from the bare machine to an HTTPS answer: %s\n", time.Since(s.began).Round(time.Second))
+	}
+
 	s.check("the app runs", s.runs("default", "hello"))
 	s.check("a second plan is empty", s.prints("terraform plan -no-color", "No changes"))
 	s.check("the app responds on its node port", s.serves)
+
+	// The next steps expect no edge, until the step "network" declares the route again.
+	s.checkNow("Terraform removes the route", s.succeeds("rm route.tf && terraform apply -auto-approve")())
+	s.check("the edge stops without routes", s.succeeds("! pgrep -x nodeagent-edge"))
 
 	return nil
 }

@@ -86,11 +86,18 @@ func (s *suite) testLateAddress() error {
 
 // testUpgrade installs newer packages while the CPUs are busy.
 func (s *suite) testUpgrade() error {
+	if err := s.publish("1.0.1", "bin"); err != nil {
+		return err
+	}
+
+	s.checkNow("the repository keeps the earlier version",
+		s.prints("apt-get update -qq && apt-cache madison nodeagent", firstVersion, "1.0.1")())
+
 	return s.keepsContainers("an upgrade under load", func() error {
 		_, err := s.run(`
 for _ in $(seq $(nproc)); do (while :; do :; done) & done
 trap 'kill $(jobs -p)' EXIT
-DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /mnt/upgrade/*.deb
+DEBIAN_FRONTEND=noninteractive apt-get install -qq -y clusterd nodeagent
 sleep 10`) // so that the agent starts under load, too
 		if err != nil {
 			return err

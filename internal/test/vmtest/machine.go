@@ -33,6 +33,7 @@ const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highr
 type machine struct {
 	image string // directory with the files from image.sh
 	dir   string // directory of this machine
+	tofu  string // the program OpenTofu on the host
 }
 
 // path returns the path of a file in the machine's directory on the host.
@@ -53,7 +54,7 @@ func (m *machine) create(ctx context.Context) error {
 		return err
 	}
 
-	if err := makeMedia(m.path("media.img")); err != nil {
+	if err := m.makeMedia(ctx); err != nil {
 		return err
 	}
 
@@ -228,45 +229,47 @@ func (m *machine) remove() {
 	os.RemoveAll(m.dir)
 }
 
-// makeMedia creates a file system with everything that an operator copies to a machine: the
-// packages, images, Terraform and its provider. It contains a second, newer version of
-// the packages.
-func makeMedia(path string) error {
-	dir, err := os.MkdirTemp("", "vmtest")
-	if err != nil {
-		return err
-	}
+// makeMedia creates a file system with everything that the machine would get from the internet: images,
+// Terraform, OpenTofu, and the site of a release with this program as its web server.
+func (m *machine) makeMedia(ctx context.Context) error {
+	dir := m.path("media")
 	defer os.RemoveAll(dir)
 
-	terraform, err := exec.LookPath("terraform")
+	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 
-	const pluginDir = "terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64"
+	for name, program := range map[string]string{"terraform": "terraform", "tofu": m.tofu, "vmtest": self} {
+		path, err := exec.LookPath(program)
+		if err != nil {
+			return fmt.Errorf("the machine needs %s: install it, or run make test-vm: %w", name, err)
+		}
 
-	plugin := filepath.Join(dir, pluginDir, "terraform-provider-clusterd_v0.1.0")
-	for from, to := range map[string]string{
-		terraform:                         filepath.Join(dir, "terraform"),
-		"bin/terraform-provider-clusterd": plugin,
-		".cache/images/nginx-1.0.tar":     filepath.Join(dir, "nginx.tar"),
-		".cache/images/postgres-15.tar":   filepath.Join(dir, "postgres.tar"),
-		".cache/images/apt-12.tar":        filepath.Join(dir, "apt.tar"),
-	} {
-		if err := copyFile(from, to); err != nil {
+		if err := copyFile(path, filepath.Join(dir, name)); err != nil {
 			return err
 		}
 	}
 
-	for subdir, version := range map[string]string{"installed": "1.0.0", "upgrade": "1.0.1"} {
-		build := exec.Command("packaging/build", "bin", version, "amd64", filepath.Join(dir, subdir))
-		build.Env = append(os.Environ(), "GZIP_LEVEL=1")
-		if out, err := build.CombinedOutput(); err != nil {
-			return fmt.Errorf("build packages: %w: %s", err, out)
+	for name, image := range map[string]string{
+		"nginx.tar":    "nginx-1.0",
+		"postgres.tar": "postgres-15",
+		"apt.tar":      "apt-12",
+	} {
+		if err := copyFile(".cache/images/"+image+".tar", filepath.Join(dir, name)); err != nil {
+			return err
 		}
 	}
 
-	return makeFileSystem(path, dir)
+	if err := m.makeRelease(ctx); err != nil {
+		return err
+	}
+
+	if err := os.CopyFS(filepath.Join(dir, "site"), os.DirFS(m.path(hostSite))); err != nil {
+		return err
+	}
+
+	return makeFileSystem(m.path("media.img"), dir)
 }
 
 // makeFileSystem creates a disk image at path with the files in dir.
@@ -276,7 +279,7 @@ func makeFileSystem(path, dir string) error {
 		return err
 	}
 
-	if err := errors.Join(file.Truncate(1<<30), file.Close()); err != nil {
+	if err := errors.Join(file.Truncate(2<<30), file.Close()); err != nil {
 		return err
 	}
 

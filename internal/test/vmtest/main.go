@@ -28,6 +28,7 @@ var steps = []struct {
 }{
 	{"install", (*suite).install},
 	{"first app", (*suite).testFirstApp},
+	{"mirror", (*suite).testMirror},
 	{"limits", (*suite).testLimits},
 	{"pressure", (*suite).testPressure},
 	{"containers", (*suite).testContainers},
@@ -56,6 +57,7 @@ type options struct {
 	dir     string
 	only    *regexp.Regexp // the steps to run
 	keep    bool
+	tofu    string // the program OpenTofu
 	timeout time.Duration
 }
 
@@ -64,12 +66,28 @@ func main() {
 	only := flag.String("run", "", "run only the steps that match this regular expression")
 	keep := flag.Bool("keep", false, "keep the machine at the end, and use it again if it exists")
 	timeout := flag.Duration("timeout", defaultTimeout, "how long a check is repeated before it fails")
+	tofu := flag.String("tofu", "tofu", "the program OpenTofu, which the machine gets")
+	serve := flag.Bool("serve", false, "serve the site of the release; only the machine uses this flag")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	failed, err := run(ctx, options{dir: *dir, only: regexp.MustCompile(*only), keep: *keep, timeout: *timeout})
+	var failed int
+	var err error
+
+	if *serve {
+		err = serveSite(ctx)
+	} else {
+		failed, err = run(ctx, options{
+			dir:     *dir,
+			only:    regexp.MustCompile(*only),
+			keep:    *keep,
+			tofu:    *tofu,
+			timeout: *timeout,
+		})
+	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "vmtest:", err)
 	}
@@ -92,7 +110,7 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 	s := &suite{
 		ctx:     ctx,
 		timeout: opts.timeout,
-		machine: &machine{image: dir, dir: filepath.Join(dir, "s1")},
+		machine: &machine{image: dir, dir: filepath.Join(dir, "s1"), tofu: opts.tofu},
 	}
 	if !opts.keep {
 		defer s.machine.remove()

@@ -239,7 +239,8 @@ systemctl stop nodeagent nodeagent-pods
 		return err
 	}
 
-	if _, err := s.run(aptGet + "install /mnt/upgrade/nodeagent_*.deb && systemctl enable nodeagent"); err != nil {
+	const likeServer = "nodeagent=$(dpkg-query -W -f '${Version}' clusterd)"
+	if _, err := s.run(aptGet + "install " + likeServer + " && systemctl enable nodeagent"); err != nil {
 		return err
 	}
 

@@ -27,6 +27,7 @@ type suite struct {
 	machine *machine
 	cluster *client.Client // nil until connect
 	timeout time.Duration  // how long a check is repeated before it fails
+	began   time.Time      // when the operator typed the first command; zero if the step "install" is left out
 	passed  int
 	failed  int
 }

@@ -1,0 +1,4 @@
+contact_links:
+  - name: Vulnerability
+    url: https://github.com/clusterd/terraform-provider-clusterd/security/advisories/new
+    about: Report it in private, never in an issue.

@@ -1,0 +1,45 @@
+# Uploads the release of a tag as a draft. See Releases in CONTRIBUTING.md.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+# Each release takes over the versions of the previous one.
+concurrency: release
+
+jobs:
+  test:
+    uses: ./.github/workflows/make.yml
+    with:
+      targets: test vulncheck
+
+  # This job has the signing key, so it uses only GitHub's own actions, and no cache that other jobs have written.
+  draft:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: buildpack-deps:bookworm # runc must work with the C library of Debian 12
+    environment: release
+    permissions:
+      contents: write
+    env:
+      GIT_CONFIG_COUNT: 1
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+          cache: false
+      - run: make release-draft VERSION="${GITHUB_REF_NAME#v}"
+        env:
+          GH_TOKEN: ${{ github.token }}
+          SIGNING_SECRET: ${{ secrets.SIGNING_SECRET }}

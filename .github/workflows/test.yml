@@ -1,0 +1,39 @@
+# What every change must pass.
+name: test
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: test-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: [test, test-race, lint check-generated check-cross]
+    uses: ./.github/workflows/make.yml
+    with:
+      targets: ${{ matrix.targets }}
+
+  # `make test` has the oldest Terraform that we support.
+  provider:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { program: terraform, version: latest }
+          - { program: tofu, version: 1.11.5 }
+          - { program: tofu, version: latest }
+    uses: ./.github/workflows/make.yml
+    with:
+      targets: test-provider
+      program: ${{ matrix.program }}
+      version: ${{ matrix.version }}

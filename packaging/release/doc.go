@@ -1,0 +1,2 @@
+// Package release contains the scripts of `make release`, and their tests.
+package release
