@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/debug"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/deletion"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/importing"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/inspect"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/login"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
@@ -97,6 +98,7 @@ is enough where only one kind is possible.`,
 	root.AddCommand(cli.InGroup(cli.GroupInspect, debug.Command(env))...)
 	root.AddCommand(stream.Commands(env)...)
 	root.AddCommand(workload.Commands(env)...)
+	root.AddCommand(cli.InGroup(cli.GroupChange, importing.Command(env))...)
 	root.AddCommand(deletion.Commands(env)...)
 	root.AddCommand(admin.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupOperate, newDevCommand(env))...)

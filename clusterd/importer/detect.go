@@ -28,8 +28,8 @@ func IsSecretName(name string) bool {
 	return secretName.MatchString(name) && !isSetting
 }
 
-// isSecretValue reports whether a value is secret because of its name.
-func isSecretValue(name, value string) bool {
+// IsSecretValue reports whether a value is secret because of its name.
+func IsSecretValue(name, value string) bool {
 	return IsSecretName(name) && !switchValue.MatchString(value)
 }
 
@@ -134,7 +134,7 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		content := text[found.start:found.end]
 
 		switch {
-		case isSecretValue(name, content) && !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//"):
+		case IsSecretValue(name, content) && !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//"):
 			spans = append(spans, found)
 			offset += match[1]
 		case rescans < maxRescans || len(content) < 200: // the value can have further names, as in url=db?password=x

@@ -29,6 +29,8 @@ type Node struct {
 	Value    string  // of a scalar. Reading it here does not count as a use
 	Children []*Node // in the order of the input
 
+	HasAnchor bool // aliases can refer to it
+
 	result   *Result
 	isUsed   bool // with all below it
 	isOpened bool // its children are used or reported one by one
@@ -178,6 +180,11 @@ func (n *Node) Fail(format string, args ...any) {
 // adds it to the Children of a node.
 func (n *Node) NewChild(kind Kind, name, value string) *Node {
 	return &Node{Position: n.Position, Kind: kind, Name: name, Value: value, result: n.result}
+}
+
+// NewScalar returns a node for a value of a file that is not YAML.
+func (r *Result) NewScalar(at Position, name, value string) *Node {
+	return &Node{Position: at, Kind: Scalar, Name: name, Value: value, result: r}
 }
 
 // Clone returns a deep copy that is not used yet. If the input expands to too many nodes, that is a failure,

@@ -32,7 +32,7 @@ var (
 // default, if its name, its default or one of its uses looks like a secret.
 func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 	value := api.Deref(v.Default)
-	isSecret := v.IsSecret || isSecretValue(v.Name, value) || ContainsSecret(value)
+	isSecret := v.IsSecret || IsSecretValue(v.Name, value) || ContainsSecret(value)
 	if v.Default == nil {
 		isSecret = v.IsSecret || IsSecretName(v.Name)
 	}

@@ -140,7 +140,7 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 		source = source.Alias
 	}
 
-	n := &Node{Position: at, Tag: source.ShortTag(), Value: source.Value, result: r}
+	n := &Node{Position: at, Tag: source.ShortTag(), Value: source.Value, HasAnchor: source.Anchor != "", result: r}
 	if !r.countNode(n) {
 		return n
 	}
@@ -179,6 +179,9 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 	return n
 }
 
+// misplacedValue matches the part of a key that may be meant as its value, as in {PASSWORD=x}.
+var misplacedValue = regexp.MustCompile(`(?s)[=:\s].*`)
+
 // convertEntries adds the keys of a mapping to n. Its own keys win over merged ones, and earlier merges over later.
 func (r *Result) convertEntries(n *Node, source *yaml.Node, depth int) {
 	var merged []*Node
@@ -187,7 +190,8 @@ func (r *Result) convertEntries(n *Node, source *yaml.Node, depth int) {
 
 	for i := 0; i+1 < len(source.Content); i += 2 {
 		key := cmp.Or(source.Content[i].Alias, source.Content[i])
-		at := Position{n.File, source.Content[i].Line, strings.TrimPrefix(n.Key+"."+key.Value, ".")}
+		shown := misplacedValue.ReplaceAllString(key.Value, "…")
+		at := Position{n.File, source.Content[i].Line, strings.TrimPrefix(n.Key+"."+shown, ".")}
 
 		switch {
 		case key.Kind != yaml.ScalarNode:

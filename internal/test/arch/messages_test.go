@@ -15,6 +15,8 @@ import (
 // which have no type or code.
 var readsForeignText = map[string]string{
 	"internal/client/client.go":                           "connectError", // TLS alerts
+	"clusterd/importer/compose/schema.go":                 "validate",
+	"clusterd/importer/compose/variable.go":               "failEnvFile",
 	"clusterd/importer/yaml.go":                           "failSyntax",
 	"clusterd/apiserver/internal/store/etcd/joining.go":   "startMember",
 	"clusterd/apiserver/internal/store/etcd/tree.go":      "wrap hasText",

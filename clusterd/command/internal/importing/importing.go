@@ -1,0 +1,37 @@
+// Package importing has the commands that translate other formats into Terraform configuration.
+package importing
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+)
+
+// Command returns the command import.
+func Command(env *cli.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "import",
+		Short: "Translate files of other tools into Terraform configuration",
+	}
+
+	cmd.AddCommand(newComposeCommand(env))
+
+	return cmd
+}
+
+// printResult prints the configuration to the output, and the findings to the errors.
+func printResult(env *cli.Env, result *importer.Result) error {
+	if err := result.Print(env.Out); err != nil {
+		return err
+	}
+
+	for _, finding := range result.Findings() {
+		fmt.Fprintln(output.EscapeControls(env.Err), finding)
+	}
+
+	return nil
+}

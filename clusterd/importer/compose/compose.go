@@ -1,0 +1,190 @@
+// Package compose translates Docker Compose files into objects of the API.
+//
+// It merges the files itself, because the loader of compose-go forgets lines, reads any path, and
+// replaces variables by their values. The schema and the short syntaxes are those of compose-go.
+//
+// Invariants, beside those of package importer:
+//   - It reads only the given files, and regular files in the directory of the project.
+//   - The contents of mounted files are not printed: Terraform reads them.
+package compose
+
+import (
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// File is an input that the user has named.
+type File struct {
+	Name string // for findings
+	Data []byte
+}
+
+// Project is the input of Import.
+type Project struct {
+	Files     []File   // at least one; later ones override earlier ones
+	Dir       fs.FS    // directory of the first file
+	DirName   string   // its path, for findings
+	EnvFile   *File    // defaults of variables; nil for .env in Dir
+	Profiles  []string // whose services are imported; * for all
+	Namespace string   // empty for that of the provider
+	Routes    []Route
+}
+
+// Route asks for a route to a service.
+type Route struct {
+	Service string // as the files name it
+	Port    int    // in the container, or 0 for the first TCP port
+	Host    string
+}
+
+// Defaults for what Compose does not limit.
+const (
+	defaultMemory  api.Memory = "512Mi"
+	defaultSize    api.Memory = "1Gi"
+	defaultScratch api.Memory = "64Mi"
+)
+
+type node = importer.Node
+
+// converter translates one project.
+type converter struct {
+	Project
+	result *importer.Result
+	root   *node
+
+	dirs      map[string]string    // directory in the project for the relative paths of a file, by its name
+	loading   []string             // files that are being loaded, outermost first
+	loads     int                  // number of included and extended files so far
+	env       map[string]*node     // of .env
+	variables map[string]string    // first placeholder of each variable
+	declared  map[[2]string]string // placeholders by name and default
+
+	services []*service
+	byName   map[string]*service     // by name in the files
+	hosts    map[string]*service     // by DNS name
+	volumes  map[string]*volume      // by name in the files, or by path
+	contents map[string]*content     // by path, or by the key that declares it
+	mentions map[*service][]*service // services whose names each service has in its settings
+}
+
+// Import translates a project. The error has a line for each invalid part of the input.
+func Import(project Project) (*importer.Result, error) {
+	c := &converter{
+		Project:   project,
+		result:    importer.NewResult(),
+		dirs:      map[string]string{},
+		env:       map[string]*node{},
+		variables: map[string]string{},
+		declared:  map[[2]string]string{},
+		byName:    map[string]*service{},
+		hosts:     map[string]*service{},
+		volumes:   map[string]*volume{},
+		contents:  map[string]*content{},
+		mentions:  map[*service][]*service{},
+	}
+
+	c.load()
+
+	if err := c.result.Err(); err != nil {
+		return nil, err
+	}
+
+	c.listServices()
+	c.convertServices()
+	c.reportRest()
+
+	if err := c.result.Finish(); err != nil {
+		return nil, err
+	}
+
+	return c.result, nil
+}
+
+// listServices finds the services of the selected profiles, and chooses their names.
+func (c *converter) listServices() {
+	for _, n := range c.root.Get("services").Entries() {
+		profiles := n.Get("profiles").Texts()
+		for i := range profiles {
+			profiles[i], _ = c.result.Resolve(profiles[i])
+		}
+
+		isSelected := func(name string) bool { return name == "*" || slices.Contains(profiles, name) }
+		if len(profiles) > 0 && !slices.ContainsFunc(c.Profiles, isSelected) {
+			n.Report("left out, because its profile is not selected: to import it, add --profile %s", profiles[0])
+			continue
+		}
+
+		s := &service{converter: c, node: n}
+		c.services = append(c.services, s)
+		c.byName[n.Name] = s
+	}
+
+	if len(c.services) == 0 {
+		c.result.Fail(importer.Position{File: c.root.File, Line: c.root.Line},
+			"has no services to import: name a Compose file with services, or select their profiles with --profile")
+	}
+
+	// Names that are valid come first, so that they stay.
+	for _, isValid := range []bool{true, false} {
+		for _, s := range c.services {
+			if (api.CheckName(s.node.Name) == nil) == isValid {
+				s.name = c.result.ChooseName(api.Apps.Ref(c.Namespace, s.node.Name))
+				c.hosts[s.name] = s
+			}
+		}
+	}
+
+	for _, route := range c.Routes {
+		if c.byName[route.Service] == nil {
+			c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: correct --route", route.Service)
+		}
+	}
+}
+
+func (c *converter) convertServices() {
+	steps := []func(*service){
+		(*service).readDependencies,
+		(*service).readNames,
+		(*service).readLinks,
+		(*service).readWorkload,
+		(*service).readPorts,
+		(*service).readMentions,
+		(*service).addObjects,
+		(*service).addDependencies,
+	}
+
+	for _, step := range steps {
+		for _, s := range c.services {
+			step(s)
+		}
+	}
+
+	c.checkCycles()
+}
+
+// reportRest reports all keys that were not used.
+func (c *converter) reportRest() {
+	c.root.Get("version").Use() // Compose ignores it, too
+
+	for _, section := range []string{"volumes", "configs", "secrets"} {
+		c.root.Get(section).Entries()
+	}
+
+	if c.Namespace != "" {
+		c.root.Get("name").Use()
+	}
+
+	c.result.ReportUnused(c.root, advise)
+}
+
+// chooseMeta returns the metadata of a new object of a kind, with a free name that is close to the wanted one.
+func (c *converter) chooseMeta(kind, wanted string) api.Meta {
+	name := c.result.ChooseName(api.Ref{Kind: kind, Namespace: c.Namespace, Name: wanted})
+	return api.Meta{Namespace: c.Namespace, Name: name}
+}
+
+func isExtension(n *node) bool { return strings.HasPrefix(n.Name, "x-") }

@@ -1,0 +1,340 @@
+package compose
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/compose-spec/compose-go/v2/schema"
+	"github.com/hashicorp/hcl/v2"
+	"github.com/hashicorp/hcl/v2/hclsyntax"
+	"golang.org/x/tools/txtar"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
+)
+
+// newProject returns a project of compose.yaml, and of compose.override.yaml if the files have it.
+func newProject(files map[string]string) Project {
+	dir := fstest.MapFS{}
+	for name, text := range files {
+		dir[name] = &fstest.MapFile{Data: []byte(text)}
+	}
+
+	project := Project{Dir: dir, DirName: "."}
+
+	for _, name := range []string{"compose.yaml", "compose.override.yaml"} {
+		if dir[name] != nil {
+			project.Files = append(project.Files, File{Name: name, Data: dir[name].Data})
+		}
+	}
+
+	if service, host, hasRoute := strings.Cut(strings.TrimSpace(files["routes"]), " "); hasRoute {
+		project.Routes = []Route{{Service: service, Host: host}}
+	}
+
+	return project
+}
+
+// render returns the configuration and the findings of a project. It checks that the configuration is HCL.
+func render(t *testing.T, project Project) (config, findings string, err error) {
+	t.Helper()
+
+	result, err := Import(project)
+	if err != nil {
+		return "", "", err
+	}
+
+	var out strings.Builder
+	if err := result.Print(&out); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, problems := hclsyntax.ParseConfig([]byte(out.String()), "main.tf", hcl.InitialPos); problems.HasErrors() {
+		t.Fatalf("got invalid HCL: %v\n%s", problems, &out)
+	}
+
+	for _, finding := range result.Findings() {
+		findings += filepath.ToSlash(finding.File) + strings.TrimPrefix(finding.String(), finding.File) + "\n"
+	}
+
+	return out.String(), findings, nil
+}
+
+func TestProjectsGiveTheirGoldenConfiguration(t *testing.T) {
+	golden.Plans(t, "testdata", func(t *testing.T, given map[string][]byte) string {
+		files := map[string]string{}
+		for name, data := range given {
+			files[name] = string(data)
+		}
+
+		config, findings, err := render(t, newProject(files))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return config + "\n" + findings
+	})
+}
+
+// samples has a value for the keys of a service for which no generic one is valid, or has an effect.
+var samples = map[string]string{
+	"blkio_config":   "{weight: 10}",
+	"cgroup":         "host",
+	"configs":        "[c]",
+	"cpus":           "2",
+	"depends_on":     "[other]",
+	"deploy":         "{endpoint_mode: vip}",
+	"develop":        "{watch: []}",
+	"expose":         "[80]",
+	"extends":        "other",
+	"gpus":           "all",
+	"healthcheck":    "{test: x}",
+	"links":          "[other]",
+	"mem_limit":      "1g",
+	"networks":       "{default: {priority: 1}}",
+	"ports":          "[80]",
+	"post_start":     "[{command: x}]",
+	"pre_start":      "[{command: x}]",
+	"pre_stop":       "[{command: x}]",
+	"provider":       "{type: x}",
+	"pull_policy":    "always",
+	"secrets":        "[s]",
+	"ulimits":        "{nofile: 1}",
+	"environment":    "[A=b]",
+	"sysctls":        "[a=b]",
+	"extra_hosts":    "[a=b]",
+	"mem_swappiness": "1",
+}
+
+// listServiceKeys returns all keys that the schema of Compose has for a service.
+func listServiceKeys(t *testing.T) []string {
+	var spec struct {
+		Defs map[string]struct {
+			Properties map[string]any
+			AllOf      []struct {
+				Ref        string `json:"$ref"`
+				Properties map[string]any
+			}
+		} `json:"$defs"`
+	}
+
+	if err := json.Unmarshal([]byte(schema.Schema), &spec); err != nil {
+		t.Fatal(err)
+	}
+
+	keys := map[string]any{}
+	maps.Copy(keys, spec.Defs["service"].Properties)
+
+	for _, part := range spec.Defs["service"].AllOf {
+		maps.Copy(keys, part.Properties)
+		maps.Copy(keys, spec.Defs[strings.TrimPrefix(part.Ref, "#/$defs/")].Properties)
+	}
+
+	if len(keys) < 80 {
+		t.Fatalf("got %d keys from the schema, want at least 80", len(keys))
+	}
+
+	return slices.Sorted(maps.Keys(keys))
+}
+
+func TestEachKeyOfAServiceHasAnEffectOrAFinding(t *testing.T) {
+	const input = `configs: {c: {content: x}}
+secrets: {s: {environment: S}}
+services:
+  other: {image: other, user: other}
+  web:
+    image: web
+    %s
+`
+
+	renderWith := func(line string) (config, findings string, err error) {
+		return render(t, newProject(map[string]string{"compose.yaml": fmt.Sprintf(input, line)}))
+	}
+
+	plain, _, err := renderWith("")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, key := range listServiceKeys(t) {
+		values := []string{"x", "[x]", "true", "2", "2s", "{}"}
+		if samples[key] != "" {
+			values = []string{samples[key]}
+		}
+
+		isAccepted := key == "image"
+
+		for _, value := range values {
+			config, findings, err := renderWith(key + ": " + value)
+			if err != nil || isAccepted {
+				continue
+			}
+
+			isAccepted = true
+
+			isReported := strings.Contains(findings, "compose.yaml:7:") || key == "profiles"
+			if config == plain && !isReported {
+				t.Errorf("%s: %s has neither an effect nor a finding", key, value)
+			}
+		}
+
+		if !isAccepted {
+			t.Errorf("%s: no value is valid: add one to samples", key)
+		}
+	}
+}
+
+func TestSecretsAreNotPrinted(t *testing.T) {
+	files := map[string]string{
+		".env":     "DB_PASS=hunter2a\nPLAIN=hunter2a\nDSN=mysql://u:hunter2b@db\nODD=hunter2c\n",
+		"app.env":  "API_KEY='hunter2d'\nURL=redis://:hunter2e@db\nTOKEN=x$hunter2f\n",
+		"tls.key":  "hunter2g",
+		"app.conf": "password = hunter2h\n",
+		"compose.yaml": `services:
+  web:
+    image: web
+    env_file: [app.env, .env]
+    entrypoint: [run, --password, hunter2i and more]
+    command: sh -c "mysql -phunter2j; curl -u a:hunter2k x; serve --api-token=hunter2l ${PLAIN}"
+    environment:
+      - A=${OTHER:-https://a:hunter2m@b}
+      - JWT_SECRET=${X:-hunter2n}
+      - ADMIN_PASSWORD=${ODD}
+      - B=${SMTP_PASSWORD:-hunter2o}
+      - JAVA_OPTS=-Xmx1g -Ddb.password=hunter2p
+      - "PASSWORD hunter2q"
+      - SECRET_KEY=${Y:-${Z:-hunter2r}}-hunter2s
+    healthcheck:
+      test: redis-cli -a hunter2t ping
+    labels: ["auth=a:hunter2u"]
+    build: {context: ., args: {TOKEN: hunter2v}}
+    volumes: ["./tls.key:/tls.key", "./app.conf:/app.conf"]
+    configs: [c]
+  other:
+    image: other
+    environment: {PASSWORD=hunter2w}
+configs:
+  c: {content: "token: hunter2x"}
+`,
+	}
+
+	config, findings, err := render(t, newProject(files))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if leaks := regexp.MustCompile(`.*(hunter2|and more).*`).FindAllString(config+findings, -1); leaks != nil {
+		t.Errorf("got secrets in:\n%s", strings.Join(leaks, "\n"))
+	}
+
+	if strings.Contains(config, "clusterd_config") {
+		t.Errorf("got a config, whose data is in the state, want only secrets:\n%s", config)
+	}
+}
+
+func TestTheEnvironmentOfTheProcessIsIgnored(t *testing.T) {
+	t.Setenv("OF_SHELL", "leaked")
+
+	config, _, err := render(t, newProject(map[string]string{
+		"a.env":        "B=$OF_SHELL\nOF_SHELL\n",
+		"compose.yaml": "services: {web: {image: web, env_file: a.env, environment: [OF_SHELL, A=$OF_SHELL]}}",
+	}))
+	if err != nil || strings.Contains(config, "leaked") {
+		t.Errorf("got %v and\n%s\nwant no value of the shell", err, config)
+	}
+}
+
+func TestInvalidInputFailsWithItsLine(t *testing.T) {
+	for line, want := range map[string]string{
+		"imgae: x":                            "compose.yaml:4: services.web.imgae: Compose has no such key",
+		"ports: hunter2":                      "compose.yaml:4: services.web.ports: must be a",
+		"ports: [hunter2]":                    "compose.yaml:4: services.web.ports[0]: must be a port",
+		"pull_policy: hunter2":                "compose.yaml:4: services.web.pull_policy: is not valid",
+		"command: a 'hunter2":                 "compose.yaml:4: services.web.command: cannot be split",
+		"user: ${hunter2":                     "compose.yaml:4: services.web.user: has an invalid variable",
+		"mem_limit: hunter2":                  "compose.yaml:4: services.web.mem_limit: must be a size",
+		"depends_on: [db]":                    "compose.yaml:4: services.web.depends_on.db: names no service",
+		"depends_on: [web]":                   "compose.yaml:2: services.web: depends on itself",
+		"volumes: ['data:/data']":             "compose.yaml:4: services.web.volumes[0]: names no volume",
+		"extends: web":                        "compose.yaml:4: services.web.extends: leads back",
+		"extends: {file: ../a, service: web}": "compose.yaml:4: services.web.extends.file: cannot read",
+		"env_file: bad.env":                   "bad.env:2: is not a valid env file",
+		"\ninclude: [compose.yaml]":           "compose.yaml:5: include[0]: the file includes itself",
+	} {
+		_, _, err := render(t, newProject(map[string]string{
+			"bad.env":      "A=1\nB='hunter2",
+			"compose.yaml": "services:\n  web:\n    image: web\n    " + line,
+		}))
+
+		if got := fmt.Sprint(err); !strings.HasPrefix(got, want) || strings.Contains(got, "hunter2") {
+			t.Errorf("%s: got %q, want %q without the value", line, got, want)
+		}
+	}
+}
+
+func TestLinksOutOfTheProjectAreNotRead(t *testing.T) {
+	outside := filepath.Join(t.TempDir(), "outside.env")
+	if err := os.WriteFile(outside, []byte("A=leaked"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	root, err := os.OpenRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+
+	if err := root.Symlink(outside, "link.env"); err != nil {
+		t.Skip("cannot create links:", err)
+	}
+
+	project := newProject(map[string]string{
+		"compose.yaml": fmt.Sprintf("services: {web: {image: web, env_file: [link.env, %q, .]}}", outside),
+	})
+	project.Dir = root.FS()
+
+	config, findings, err := render(t, project)
+	if err != nil || strings.Contains(config, "leaked") || strings.Count(findings, "variables are left out") != 3 {
+		t.Errorf("got %v and\n%s%s\nwant three findings and no variable", err, config, findings)
+	}
+}
+
+func FuzzCompose(f *testing.F) {
+	files := map[string]string{}
+
+	for _, name := range []string{"shop", "merge", "mounts"} {
+		archive, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
+		if err != nil {
+			f.Fatal(err)
+		}
+
+		f.Add(string(archive.Files[0].Data), "TAG=1")
+
+		for _, file := range archive.Files {
+			files[file.Name] = string(file.Data)
+		}
+	}
+
+	delete(files, "compose.override.yaml")
+	delete(files, "routes")
+
+	f.Fuzz(func(t *testing.T, input, env string) {
+		given := maps.Clone(files)
+		given["compose.yaml"] = input
+		given[".env"] = env
+
+		config, findings, _ := render(t, newProject(given))
+
+		// Placeholders are random, so this also finds those that were not replaced.
+		if again, foundAgain, _ := render(t, newProject(given)); again != config || foundAgain != findings {
+			t.Errorf("got\n%s%s\nand then\n%s%s", config, findings, again, foundAgain)
+		}
+	})
+}

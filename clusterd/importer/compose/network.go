@@ -1,0 +1,332 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// readNames finds the further names under which others reach the service.
+func (s *service) readNames() {
+	if s.name != s.node.Name {
+		const rule = "is named %s, because names have only lower-case letters, digits and dashes"
+
+		if s.isJob || s.addAlias(s.node.Name) {
+			s.result.Report(s.node.Position, rule+"; clients can still use the old name", s.name)
+		} else {
+			s.result.Report(s.node.Position, rule+": change the name in its clients", s.name)
+		}
+	}
+
+	names := []*node{s.node.Get("container_name"), s.node.Get("hostname")}
+
+	// The finding for the section networks covers the memberships.
+	for _, network := range s.node.Get("networks").Entries() {
+		names = append(names, network.Get("aliases").Items()...)
+	}
+
+	for _, n := range names {
+		s.readAlias(n, s.readFixed(n))
+	}
+
+	if n := s.node.Get("hostname"); n.IsSet() {
+		n.Report("is not the host name of the containers, which is the name of their pod: " +
+			"check whether the program needs it")
+	}
+}
+
+func (s *service) readAlias(n *node, name string) {
+	if name != "" && !s.isJob && !s.addAlias(name) {
+		n.Report("is no name of the service, because it is taken or not one DNS label: let clients use %s", s.name)
+	}
+}
+
+// addAlias makes a name lead to the service, and reports whether it does.
+func (s *service) addAlias(name string) bool {
+	name = strings.ToLower(name)
+
+	if s.hosts[name] == nil && api.CheckAlias(name) == nil && len(s.aliases) < api.MaxAliases {
+		s.hosts[name] = s
+		s.aliases = append(s.aliases, name)
+	}
+
+	return s.hosts[name] == s
+}
+
+func (s *service) readLinks() {
+	for _, n := range s.node.Get("links").Items() {
+		name, alias, _ := strings.Cut(s.readFixed(n), ":")
+		if name == "" {
+			continue
+		}
+
+		if other := s.findOther(n, name); other != nil {
+			s.dependencies = append(s.dependencies, other)
+			other.readAlias(n, alias)
+		}
+	}
+}
+
+func (s *service) readNetworkMode() {
+	n := s.node.Get("network_mode")
+	if !n.IsSet() {
+		return
+	}
+
+	switch mode, _ := s.result.Resolve(n.Value); mode {
+	case "host":
+		s.readFixed(n)
+		s.spec.HostNetwork = new(true)
+	case "bridge", "default":
+		s.readFixed(n)
+	case "none":
+		n.Report("left out, so the pods have a network: to close it, set access")
+	}
+}
+
+// port is a port of a container.
+type port struct {
+	number   int
+	protocol string // tcp or udp
+	nodePort int    // or 0
+}
+
+// maxPorts is the number of ports that the import gives a service.
+const maxPorts = 32
+
+// addPort adds a port, unless the service has it or too many. It returns the port, or nil.
+func (s *service) addPort(number int, protocol string) *port {
+	for i, p := range s.ports {
+		if p.number == number && p.protocol == protocol {
+			return &s.ports[i]
+		}
+	}
+
+	isValid := api.Port(fmt.Sprintf("%d/%s", number, protocol)).Number() != 0
+	if !isValid || len(s.ports) == maxPorts {
+		return nil
+	}
+
+	s.ports = append(s.ports, port{number: number, protocol: protocol})
+
+	return &s.ports[len(s.ports)-1]
+}
+
+func (s *service) readPorts() {
+	if s.isJob {
+		return
+	}
+
+	for _, n := range s.node.Get("ports").Items() {
+		s.addPorts(n, s.parsePorts(n), true)
+	}
+
+	for _, n := range s.node.Get("expose").Items() {
+		s.addPorts(n, s.parsePorts(n), false)
+	}
+}
+
+// parsePorts returns the ports of an item of ports or expose.
+func (s *service) parsePorts(n *node) []types.ServicePortConfig {
+	if n.Kind == importer.Mapping {
+		n.Get("name").Use() // for people
+
+		published, _ := s.result.Resolve(n.Get("published").Text())
+
+		return []types.ServicePortConfig{{
+			Target:    uint32(min(max(s.fix(n.Get("target")).Int(), 0), 1<<16)),
+			Published: published,
+			HostIP:    s.readFixed(n.Get("host_ip")),
+			Protocol:  cmp.Or(s.readFixed(n.Get("protocol")), "tcp"),
+		}}
+	}
+
+	text, _ := s.result.Resolve(n.Text())
+	if ports, err := types.ParsePortConfig(text); err == nil {
+		return ports
+	}
+
+	// Only the side of the container is needed.
+	if s.result.HasPlaceholder(n.Value) {
+		target, isKnown := s.resolve(n, n.Value[strings.LastIndex(n.Value, ":")+1:])
+		if ports, err := types.ParsePortConfig(target); err == nil || !isKnown {
+			return ports
+		}
+	}
+
+	n.Fail("must be a port such as 80, 8080:80 or 127.0.0.1:53:53/udp")
+
+	return nil
+}
+
+func (s *service) addPorts(n *node, ports []types.ServicePortConfig, isPublished bool) {
+	for _, config := range ports {
+		p := s.addPort(int(config.Target), config.Protocol)
+		if p == nil {
+			n.Report("is incomplete: the import takes %d ports of a service, with TCP or UDP; add others to ports",
+				maxPorts)
+
+			return
+		}
+
+		if isPublished {
+			s.publish(n, p, config)
+		}
+	}
+}
+
+// webPorts are the ports on which containers usually serve HTTP.
+var webPorts = []int{80, 8080, 8000, 3000, 5000, 9000, 8081, 8888, 4200, 5601, 9090}
+
+// publish makes a port a node port if its number allows that, and otherwise reports how to publish it.
+func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
+	published, _ := strconv.Atoi(config.Published) // 0 for none, or for a range
+	address, _ := netip.ParseAddr(config.HostIP)   // invalid for none
+	isOnAllAddresses := config.HostIP == "" || address.IsUnspecified()
+
+	switch {
+	case s.isRouted(*p):
+	case address.IsLoopback():
+		s.result.Report(n.Position, "is reachable only in the cluster: from your machine, use clusterd port-forward")
+	case isOnAllAddresses && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
+		p.nodePort = published
+	case p.protocol == "tcp" && slices.Contains(webPorts, p.number):
+		s.result.Report(n.Position, "is reachable only in the cluster: to publish it with HTTPS, add --route %s:%d=HOST",
+			s.node.Name, p.number)
+	default:
+		s.result.Report(n.Position, "is reachable only in the cluster: to publish it, "+
+			"set node_port or external in the service, or for HTTP add --route")
+	}
+}
+
+// findRoutedPort returns the number of the port to which a route leads, or 0.
+func (s *service) findRoutedPort(route Route) int {
+	for _, p := range s.ports {
+		if route.Port == 0 && p.protocol == "tcp" {
+			return p.number
+		}
+	}
+
+	return route.Port
+}
+
+func (s *service) isRouted(p port) bool {
+	return slices.ContainsFunc(s.Routes, func(route Route) bool {
+		return route.Service == s.node.Name && p.protocol == "tcp" && s.findRoutedPort(route) == p.number
+	})
+}
+
+var (
+	// address matches a host with a port, or in a URL.
+	address = regexp.MustCompile(`(?:(?://|@)([\w-]+)(?::(\d+)|[/?\s"']|$))|([\w-]+):(\d+)`)
+	// hostVariable matches the names of variables whose whole value can be a host.
+	hostVariable = regexp.MustCompile(`(?i)host|server|addr`)
+)
+
+// readMentions finds the services whose names are in the variables and arguments. The ports beside these names
+// are added, because Compose needs no declaration of them.
+func (s *service) readMentions() {
+	texts := slices.Concat(s.spec.Command, s.spec.Args)
+
+	for _, name := range slices.Sorted(maps.Keys(s.spec.Env)) {
+		texts = append(texts, s.spec.Env[name])
+
+		if hostVariable.MatchString(name) {
+			texts = append(texts, "//"+s.spec.Env[name])
+		}
+	}
+
+	text, _ := s.result.Resolve(strings.Join(texts, " "))
+
+	for _, match := range address.FindAllStringSubmatch(text, -1) {
+		other := s.hosts[strings.ToLower(match[1]+match[3])]
+		if other == nil {
+			continue
+		}
+
+		s.mentions[s] = append(s.mentions[s], other)
+
+		if number, err := strconv.Atoi(match[2] + match[4]); err == nil && len(other.ports) > 0 {
+			other.addPort(number, "tcp")
+		}
+	}
+}
+
+var portNames = map[int]string{443: "https", 3306: "mysql", 5432: "postgres", 6379: "redis", 27017: "mongodb"}
+
+// namePort returns the name of a port in the app and its service.
+func (s *service) namePort(p port) string {
+	isWeb := func(other port) bool { return other.protocol == "tcp" && slices.Contains(webPorts, other.number) }
+	first := slices.IndexFunc(s.ports, isWeb)
+
+	switch {
+	case first >= 0 && s.ports[first] == p:
+		return "http"
+	case p.protocol == "tcp" && portNames[p.number] != "":
+		return portNames[p.number]
+	}
+
+	return fmt.Sprintf("%s-%d", p.protocol, p.number)
+}
+
+// addService adds the service of the app. Without ports, its name leads to all ports of the pods.
+func (s *service) addService() {
+	for _, route := range s.Routes {
+		if route.Service == s.node.Name && s.addPort(s.findRoutedPort(route), "tcp") == nil {
+			s.result.Fail(s.node.Position, "has no port for its route: add --route %s:PORT=%s", s.node.Name, route.Host)
+		}
+	}
+
+	service := api.Services.Make()
+	service.Meta = api.Meta{Namespace: s.Namespace, Name: s.name}
+	service.Spec.App = s.name
+	service.Spec.Aliases = s.aliases
+
+	for _, p := range s.ports {
+		own := strconv.Itoa(p.number)
+		servicePort := api.ServicePort{Port: p.number}
+
+		if p.protocol != "tcp" {
+			own += "/" + p.protocol
+			servicePort.Protocol = p.protocol
+		}
+
+		if p.nodePort != 0 {
+			servicePort.NodePort = &p.nodePort
+		}
+
+		put(&s.spec.Ports, s.namePort(p), api.Port(own))
+		put(&service.Spec.Ports, s.namePort(p), servicePort)
+	}
+
+	s.result.Add(s.node.Position, service)
+}
+
+func (s *service) addRoutes() {
+	for _, wanted := range s.Routes {
+		if wanted.Service != s.node.Name {
+			continue
+		}
+
+		route := api.Routes.Make()
+		route.Meta = s.chooseMeta(api.Routes.Name, s.name)
+		route.Spec.Hosts = []string{wanted.Host}
+		route.Spec.Service = s.name
+
+		if p := s.addPort(s.findRoutedPort(wanted), "tcp"); p != nil && len(s.ports) > 1 {
+			route.Spec.Defaults = &api.RouteSettings{Port: s.namePort(*p)}
+		}
+
+		s.result.Add(s.node.Position, route)
+	}
+}

@@ -1,0 +1,365 @@
+package compose
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mattn/go-shellwords"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// service is a service of Compose. It becomes a job, or an app with a service.
+type service struct {
+	*converter
+	node *node
+	name string // of its objects
+
+	isJob        bool // another service waits for its end
+	needsHealth  bool // another service waits for its health
+	dependencies []*service
+	aliases      []string
+	ports        []port
+
+	spec api.AppSpec
+}
+
+// ref returns the reference of the app or job.
+func (s *service) ref() api.Ref {
+	if s.isJob {
+		return api.Jobs.Ref(s.Namespace, s.name)
+	}
+
+	return api.Apps.Ref(s.Namespace, s.name)
+}
+
+// apply makes the change for a key, unless the API would reject it. Then it reports the key.
+func (s *service) apply(n *node, change func(*api.AppSpec)) (isApplied bool) {
+	probe := api.Apps.Make()
+	probe.Meta.Name = "probe"
+	probe.Spec.Image = "probe"
+	probe.Spec.HostNetwork = s.spec.HostNetwork
+	probe.Spec.CPU = s.spec.CPU
+	probe.Spec.Memory = s.spec.Memory
+	change(&probe.Spec)
+
+	if violations := s.result.Check(probe); len(violations) > 0 {
+		n.Report("left out: %s", strings.TrimPrefix(violations[0].Error(), "spec."))
+		return false
+	}
+
+	change(&s.spec)
+
+	return true
+}
+
+// ensure returns what a pointer points to, which it creates if needed.
+func ensure[T any](pointer **T) *T {
+	if *pointer == nil {
+		*pointer = new(T)
+	}
+
+	return *pointer
+}
+
+// put sets a key in a map, which it creates if needed.
+func put[V any](m *map[string]V, key string, value V) {
+	if *m == nil {
+		*m = map[string]V{}
+	}
+
+	(*m)[key] = value
+}
+
+// readWorkload reads all that the app or job has, except ports.
+func (s *service) readWorkload() {
+	s.readImage()
+	s.readCommand()
+	s.readEnvironment()
+	s.readNetworkMode()
+	s.readResources()
+	s.readSecurity()
+	s.readKernelSettings()
+	s.readLifecycle()
+
+	if !s.isJob {
+		s.readReplicas()
+		s.readHealth()
+	}
+
+	s.readMounts()
+}
+
+func (s *service) readImage() {
+	const buildAdvice = "clusterd builds no images: push the image, or use clusterd image load"
+
+	s.spec.Image = s.node.Get("image").Text()
+
+	switch build := s.node.Get("build"); {
+	case build.IsSet() && s.spec.Image == "":
+		build.Report(buildAdvice)
+
+		s.spec.Image = s.result.Declare(build.Position, importer.Variable{
+			Name:        s.name + "_image",
+			Description: "Image that was built for " + s.name + ".",
+		})
+	case build.IsSet():
+		build.Report(buildAdvice)
+	case s.spec.Image == "":
+		s.node.Fail("has neither image nor build: set one of them")
+	}
+
+	policy := s.node.Get("pull_policy")
+
+	switch text := s.readFixed(policy); text {
+	case "always", "never":
+		s.spec.Pull = text
+	case "", "missing", "if_not_present", "build":
+	default:
+		policy.Report("left out: the cluster resolves the tag when the app changes; to pull at each start, set pull")
+	}
+}
+
+func (s *service) readCommand() {
+	entrypoint := s.node.Get("entrypoint")
+	command := s.node.Get("command")
+	s.spec.Command = s.readWords(entrypoint)
+	s.spec.Args = s.readWords(command)
+
+	if entrypoint.IsSet() && len(s.spec.Command) == 0 {
+		s.spec.Command = s.spec.Args
+		s.spec.Args = nil
+	}
+
+	if n := cmp.Or(command, entrypoint); n.IsSet() {
+		s.result.Locate(s.ref(), "args", n.Position)
+
+		if len(s.spec.Command)+len(s.spec.Args) == 0 {
+			n.Report("left out, so the image decides what runs: to change that, set command")
+		}
+	}
+
+	if n := s.node.Get("working_dir"); n.IsSet() {
+		dir := n.Text()
+		if len(dir) > 1 {
+			dir = strings.TrimSuffix(dir, "/")
+		}
+
+		s.apply(n, func(spec *api.AppSpec) { spec.WorkingDir = dir })
+	}
+}
+
+// readWords reads a command, which is a list or a text that is split like in a shell.
+func (s *service) readWords(n *node) (words []string) {
+	if !n.IsSet() || n.Kind == importer.List {
+		words = n.Texts()
+	} else {
+		words = s.splitWords(n)
+	}
+
+	if len(words) == 1 && words[0] == "" {
+		return nil
+	}
+
+	for i := range words {
+		words[i] = escapeReferences(words[i])
+	}
+
+	return words
+}
+
+func (s *service) splitWords(n *node) []string {
+	parser := shellwords.NewParser()
+	parser.ParseEnv = false
+	parser.ParseBacktick = false
+
+	words, err := parser.Parse(n.Text())
+	if err != nil {
+		n.Fail("cannot be split into words: close all quotes, or write a list")
+		return nil
+	}
+
+	if parser.Position > 0 {
+		n.Report(`ends before its first ; & | < or >, as in Compose: to run a script, use ["sh", "-c", "…"]`)
+	}
+
+	// Compose splits the values of variables, too.
+	resolved, _ := s.result.Resolve(n.Value)
+	if split, err := parser.Parse(resolved); err == nil && len(split) != len(words) {
+		n.Report("has the current values of its variables, which are not one word each: to change them, edit the resource")
+		return split
+	}
+
+	return words
+}
+
+var reference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
+
+// escapeReferences keeps nodes from replacing $(NAME), which has no meaning in Compose.
+func escapeReferences(text string) string { return reference.ReplaceAllString(text, "$$$0") }
+
+var variableName = regexp.MustCompile(`^` + api.VariableName + `$`)
+
+func (s *service) readEnvironment() {
+	var entries []*node
+	for _, item := range s.node.Get("env_file").Items() {
+		entries = append(entries, s.readEnvFile(item)...)
+	}
+
+	for _, n := range append(entries, s.node.Get("environment").Entries()...) {
+		value := n.Text()
+		shared := s.env[n.Name]
+
+		switch {
+		case !variableName.MatchString(n.Name):
+			n.Report("left out: names of variables have only letters, digits, _, . and -; write NAME=value")
+			continue
+		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
+			value = s.declare(shared, n.Name, &shared.Value)
+		case !n.IsSet():
+			n.Report("left out, because its value comes from the shell: set it in .env and import again, or add it to env")
+			continue
+		}
+
+		put(&s.spec.Env, n.Name, escapeReferences(value))
+		s.result.Locate(s.ref(), "env."+n.Name, n.Position)
+	}
+}
+
+// readEnvFile returns the variables of an item of env_file.
+func (s *service) readEnvFile(item *node) []*node {
+	n := item
+	isRequired := true
+
+	if item.Kind == importer.Mapping {
+		n = item.Get("path")
+
+		if required := s.fix(item.Get("required")); required != nil {
+			isRequired = required.Bool()
+		}
+	}
+
+	name := s.findInProject(item, s.readFixed(n))
+
+	data, err := s.readFile(name)
+	if err != nil {
+		if isRequired || !errors.Is(err, fs.ErrNotExist) {
+			n.Report("its variables are left out (%v): provide the file and import again, or add them to env", err)
+		}
+
+		return nil
+	}
+
+	return s.parseEnvFile(File{Name: s.formatPath(name), Data: data})
+}
+
+func (s *service) readDependencies() {
+	for _, n := range s.node.Get("depends_on").Entries() {
+		other := s.findOther(n, n.Name)
+		if other == nil {
+			continue
+		}
+
+		s.dependencies = append(s.dependencies, other)
+		n.Get("required").Use()
+
+		switch s.readFixed(n.Get("condition")) {
+		case "service_completed_successfully":
+			other.isJob = true
+		case "service_healthy":
+			other.needsHealth = true
+		}
+
+		if restart := s.fix(n.Get("restart")); restart.Bool() {
+			restart.Report("left out: apps do not restart with their dependencies; use clusterd restart")
+		}
+	}
+}
+
+// findOther returns the service that n names. If that is not imported, it reports n and returns nil.
+func (s *service) findOther(n *node, name string) *service {
+	isOptional := n.Peek("required") != nil && n.Peek("required").Value == "false"
+
+	switch {
+	case s.byName[name] != nil:
+	case s.root.Peek("services").Peek(name) != nil || isOptional:
+		n.Report("left out, because that service is not imported")
+	default:
+		n.Fail("names no service: correct it, or also name the file that has it")
+	}
+
+	return s.byName[name]
+}
+
+// addObjects adds the job, or the app with its service and routes.
+func (s *service) addObjects() {
+	meta := api.Meta{Namespace: s.Namespace, Name: s.name}
+
+	if s.isJob {
+		job := api.Jobs.Make()
+		job.Meta = meta
+		job.Spec.PodTemplate = s.spec.PodTemplate
+		s.result.Add(s.node.Position, job)
+
+		return
+	}
+
+	app := api.Apps.Make()
+	app.Meta = meta
+	s.result.Add(s.node.Position, app)
+	s.addService()
+	s.addRoutes()
+
+	app.Spec = s.spec
+}
+
+// addDependencies makes the app or job wait for what it depends on. A service waits for its app.
+func (s *service) addDependencies() {
+	for _, other := range s.dependencies {
+		if other.isJob || other.needsOwnName() {
+			s.result.DependOn(s.ref(), other.ref())
+		}
+
+		s.result.DependOn(s.ref(), api.Services.Ref(s.Namespace, other.name))
+	}
+
+	if s.needsOwnName() {
+		s.result.CreateEarly(api.Services.Ref(s.Namespace, s.name))
+	}
+}
+
+// needsOwnName reports whether the app may wait for its own name, itself or through others. Its service
+// must then exist before it is healthy.
+func (s *service) needsOwnName() bool {
+	return s.reaches(s, map[*service]bool{}, func(from *service) []*service {
+		return slices.Concat(from.dependencies, s.mentions[from])
+	})
+}
+
+// reaches reports whether a path of at least one step leads to the target.
+func (s *service) reaches(target *service, seen map[*service]bool, listNext func(*service) []*service) bool {
+	for _, next := range listNext(s) {
+		isNew := !seen[next]
+		seen[next] = true
+
+		if next == target || (isNew && next.reaches(target, seen, listNext)) {
+			return true
+		}
+	}
+
+	return false
+}
+
+func (c *converter) checkCycles() {
+	for _, s := range c.services {
+		if s.reaches(s, map[*service]bool{}, func(from *service) []*service { return from.dependencies }) {
+			s.node.Fail("depends on itself through depends_on or links: remove one of the dependencies")
+			return
+		}
+	}
+}

@@ -1,0 +1,259 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// readSize reads a size such as 512m. It returns "" if that is not set, or not limited.
+func (c *converter) readSize(n *node) api.Memory { return parseSize(n, c.readFixed(n)) }
+
+func parseSize(n *node, text string) api.Memory {
+	var bytes types.UnitBytes
+	if text == "" || text == "-1" {
+		return ""
+	}
+
+	if err := bytes.DecodeMapstructure(text); err != nil {
+		n.Fail("must be a size such as 512m or 2g")
+	}
+
+	switch mebibytes := (int64(bytes)-1)>>20 + 1; {
+	case bytes <= 0:
+		return ""
+	case mebibytes%1024 == 0:
+		return api.Memory(fmt.Sprintf("%dGi", mebibytes/1024))
+	default:
+		return api.Memory(fmt.Sprintf("%dMi", mebibytes))
+	}
+}
+
+// readCPU reads a number of cores. It returns "" if that is not set, or not limited.
+func (c *converter) readCPU(n *node) api.CPU {
+	text := c.readFixed(n)
+
+	cores, err := strconv.ParseFloat(cmp.Or(text, "0"), 64)
+	if err != nil {
+		n.Fail("must be a number of cores, such as 0.5")
+	}
+
+	if cores == 0 {
+		return ""
+	}
+
+	return api.CPU(strconv.FormatFloat(cores, 'f', -1, 64))
+}
+
+// readDuration reads a duration such as 1m30s. It returns "" if that is not set, or 0.
+func (c *converter) readDuration(n *node) api.Duration {
+	var parsed types.Duration
+
+	text := cmp.Or(c.readFixed(n), "0s")
+	if err := parsed.DecodeMapstructure(text); err != nil {
+		n.Fail("must be a duration such as 30s or 1m30s")
+	}
+
+	if parsed == 0 {
+		return ""
+	}
+
+	if _, err := time.ParseDuration(text); err != nil { // it has days or weeks
+		text = parsed.String()
+	}
+
+	return api.Duration(text)
+}
+
+// readResources reads memory, CPU and processes. If a service has both forms of a key, the other one is reported.
+func (s *service) readResources() {
+	limits := s.node.Get("deploy", "resources", "limits")
+	reservations := s.node.Get("deploy", "resources", "reservations")
+
+	s.readMemory(
+		cmp.Or(reservations.Get("memory"), s.node.Get("mem_reservation")),
+		cmp.Or(limits.Get("memory"), s.node.Get("mem_limit")),
+	)
+
+	if cpu := s.readCPU(reservations.Get("cpus")); cpu != "" {
+		s.apply(reservations.Get("cpus"), func(spec *api.AppSpec) { spec.CPU = cpu })
+	}
+
+	cpus := cmp.Or(limits.Get("cpus"), s.node.Get("cpus"))
+	if cpu := s.readCPU(cpus); cpu != "" {
+		s.apply(cpus, func(spec *api.AppSpec) {
+			ensure(&spec.Limits).CPU = cpu
+
+			if spec.CPU == "" && cpu.Milli() < api.DefaultCPU.Milli() {
+				spec.CPU = cpu
+			}
+		})
+	}
+
+	if n := s.fix(cmp.Or(limits.Get("pids"), s.node.Get("pids_limit"))); n != nil {
+		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Limits).PIDs = new(n.Int()) })
+	}
+}
+
+func (s *service) readMemory(reservation, limit *node) {
+	if memory := s.readSize(reservation); memory != "" {
+		s.apply(reservation, func(spec *api.AppSpec) { spec.Memory = memory })
+	}
+
+	if memory := s.readSize(limit); memory != "" {
+		s.apply(limit, func(spec *api.AppSpec) {
+			if spec.Memory == "" {
+				spec.Memory = memory
+			} else {
+				ensure(&spec.Limits).Memory = memory
+			}
+		})
+	} else if s.spec.Memory != "" {
+		reservation.Report("is also the limit here: to allow more, set limits.memory")
+	}
+
+	if s.spec.Memory == "" {
+		s.spec.Memory = defaultMemory
+		s.result.Report(s.node.Position, "has no memory limit, and gets %s: set memory to what it needs", defaultMemory)
+	}
+}
+
+func (s *service) readReplicas() {
+	if s.readFixed(s.node.Get("deploy", "mode")) == "global" {
+		s.spec.PerNode = new(true)
+		return
+	}
+
+	if mode := s.node.Get("deploy", "mode"); mode.IsSet() && strings.HasSuffix(mode.Value, "-job") {
+		mode.Report("left out, so this is an app: for work that ends, use a clusterd_job")
+	}
+
+	if n := s.fix(cmp.Or(s.node.Get("deploy", "replicas"), s.node.Get("scale"))); n != nil && n.Int() != 1 {
+		s.apply(n, func(spec *api.AppSpec) { spec.Replicas = new(n.Int()) })
+	}
+}
+
+func (s *service) readLifecycle() {
+	restart := s.node.Get("restart")
+	policy := s.readFixed(restart)
+
+	mayEnd := policy != "" && policy != "always" && policy != "unless-stopped"
+	if mayEnd && !s.isJob {
+		restart.Report("left out: apps always restart; if the program ends, make it a clusterd_job")
+	}
+
+	if n := s.fix(s.node.Get("stop_signal")); n != nil {
+		signal := "SIG" + strings.TrimPrefix(strings.ToUpper(n.Value), "SIG")
+		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Stop).Signal = signal })
+	}
+
+	if period := s.readDuration(s.node.Get("stop_grace_period")); period != "" {
+		s.apply(s.node.Get("stop_grace_period"), func(spec *api.AppSpec) { ensure(&spec.Stop).GracePeriod = period })
+	}
+
+	if s.fix(s.node.Get("init")).Bool() {
+		s.spec.InitProcess = new(true)
+	}
+}
+
+func (s *service) readSecurity() {
+	if n := s.node.Get("user"); n.Text() != "" {
+		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Security).User = n.Value })
+	}
+
+	if s.fix(s.node.Get("privileged")).Bool() {
+		ensure(&s.spec.Security).Privileged = new(true)
+	}
+
+	if s.fix(s.node.Get("read_only")).Bool() {
+		ensure(&s.spec.Security).ReadOnlyRoot = new(true)
+	}
+
+	if n := s.node.Get("userns_mode"); n.IsSet() && n.Value == "host" {
+		n.Use()
+
+		s.spec.HostUsers = new(true)
+	}
+
+	s.readCapabilities("cap_add", func(security *api.Security) *[]string { return &security.Add })
+	s.readCapabilities("cap_drop", func(security *api.Security) *[]string { return &security.Drop })
+
+	for _, n := range s.node.Get("security_opt").Items() {
+		s.readSecurityOption(n)
+	}
+
+	for _, n := range s.node.Get("devices").Items() {
+		s.readDevice(n)
+	}
+}
+
+func (s *service) readCapabilities(key string, selectList func(*api.Security) *[]string) {
+	for _, n := range s.node.Get(key).Items() {
+		if name := strings.ToUpper(s.readFixed(n)); name != "" {
+			s.apply(n, func(spec *api.AppSpec) {
+				list := selectList(ensure(&spec.Security))
+				*list = append(*list, strings.TrimPrefix(name, "CAP_"))
+			})
+		}
+	}
+}
+
+func (s *service) readSecurityOption(n *node) {
+	switch strings.Replace(s.readFixed(n), "=", ":", 1) {
+	case "", "no-new-privileges", "no-new-privileges:true": // the default
+	case "no-new-privileges:false":
+		ensure(&s.spec.Security).NoNewPrivileges = new(false)
+	case "seccomp:unconfined":
+		ensure(&s.spec.Security).Seccomp = api.ProfileUnconfined
+	case "apparmor:unconfined":
+		ensure(&s.spec.Security).AppArmor = api.ProfileUnconfined
+	default:
+		n.Report("left out: containers have the default profiles; see seccomp and apparmor in security")
+	}
+}
+
+func (s *service) readDevice(n *node) {
+	var parts []string // source, target and permissions
+	if n.Kind == importer.Mapping {
+		parts = []string{s.readFixed(n.Get("source")), s.readFixed(n.Get("target"))}
+	} else {
+		parts = append(strings.Split(s.readFixed(n), ":"), "")
+	}
+
+	isApplied := s.apply(n, func(spec *api.AppSpec) {
+		security := ensure(&spec.Security)
+		security.Devices = append(security.Devices, parts[0])
+	})
+
+	isPlain := func(part string) bool { return part == "" || part == parts[0] || part == "rwm" }
+	if isApplied && len(slices.DeleteFunc(slices.Clone(parts), isPlain)) > 0 {
+		s.result.Report(n.Position, "is writable, and has the same path as on the node: use that path")
+	}
+}
+
+func (s *service) readKernelSettings() {
+	for _, n := range s.node.Get("sysctls").Entries() {
+		s.apply(n, func(spec *api.AppSpec) { put(&spec.Sysctls, n.Name, n.Text()) })
+	}
+
+	readLimit := func(n *node) string { return strings.Replace(s.readFixed(n), "-1", "unlimited", 1) }
+
+	for _, n := range s.node.Get("ulimits").Entries() {
+		var limits []string
+		if n.Kind == importer.Mapping {
+			limits = slices.Compact([]string{readLimit(n.Get("soft")), readLimit(n.Get("hard"))})
+		} else {
+			limits = []string{readLimit(n)}
+		}
+
+		s.apply(n, func(spec *api.AppSpec) { put(&spec.Ulimits, n.Name, strings.Join(limits, ":")) })
+	}
+}

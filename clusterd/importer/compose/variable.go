@@ -1,0 +1,277 @@
+package compose
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/sirupsen/logrus"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+)
+
+// loadDotEnv reads the defaults of variables.
+func (c *converter) loadDotEnv() {
+	file := c.EnvFile
+	if file == nil {
+		data, err := c.readFile(".env")
+		file = &File{Name: c.formatPath(".env"), Data: data}
+
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			c.result.Report(importer.Position{File: file.Name}, "was not read (%v): name a file with --env-file", err)
+		}
+	}
+
+	for _, n := range c.parseEnvFile(*file) {
+		c.env[n.Name] = n
+	}
+
+	// Known secrets are also found where no name gives them away.
+	for _, name := range slices.Sorted(maps.Keys(c.env)) {
+		if n := c.env[name]; n.Value != "" && importer.IsSecretName(name) {
+			c.declare(n, name, &n.Value)
+		}
+	}
+}
+
+var (
+	envKey       = regexp.MustCompile(`^\s*(?:export\s+)?([\w.-]+)`)
+	envErrorLine = regexp.MustCompile(`^line (\d+)`)
+	// silenceDotEnv keeps the parser from logging what follows a $ in a password.
+	silenceDotEnv = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
+)
+
+// parseEnvFile returns the variables of an env file as scalars. They can refer to those of .env.
+func (c *converter) parseEnvFile(file File) (entries []*node) {
+	silenceDotEnv()
+
+	var missing []string
+
+	values, err := dotenv.UnmarshalWithLookup(strings.TrimPrefix(string(file.Data), "\ufeff"),
+		func(name string) (string, bool) {
+			if n := c.env[name]; n != nil {
+				return n.Value, true
+			}
+
+			missing = append(missing, name)
+
+			return "", false
+		})
+	if err != nil {
+		c.failEnvFile(file, err)
+		return nil
+	}
+
+	lines := map[string]int{}
+	for i, line := range strings.Split(string(file.Data), "\n") {
+		if match := envKey.FindStringSubmatch(line); match != nil {
+			lines[match[1]] = i + 1
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		at := importer.Position{File: file.Name, Line: lines[name], Key: name}
+		entries = append(entries, c.result.NewScalar(at, name, values[name]))
+	}
+
+	isUnset := func(name string) bool {
+		_, isSet := values[name]
+		return !isSet
+	}
+
+	if slices.ContainsFunc(missing, isUnset) {
+		c.result.Report(importer.Position{File: file.Name},
+			"refers to variables of the shell, which count as unset: set them in .env, or put the values in single quotes")
+	}
+
+	return entries
+}
+
+// failEnvFile records an error of the parser, without the parts of the file that it quotes.
+func (c *converter) failEnvFile(file File, err error) {
+	at := importer.Position{File: file.Name}
+	if match := envErrorLine.FindStringSubmatch(err.Error()); match != nil {
+		at.Line, _ = strconv.Atoi(match[1]) // only digits
+	}
+
+	c.result.Fail(at, "is not a valid env file: write NAME=value on each line, close all quotes, "+
+		"and set the variables that it requires")
+}
+
+// interpolateAll replaces the variables in all values below n by placeholders.
+func (c *converter) interpolateAll(n *node) {
+	if n.Kind == importer.Scalar {
+		n.Value = c.interpolate(n, n.Value, 0)
+	}
+
+	for _, child := range n.Children {
+		c.interpolateAll(child)
+	}
+}
+
+var (
+	plainVariable  = regexp.MustCompile(`^[A-Za-z_]\w*`)
+	bracedVariable = regexp.MustCompile(`(?s)^([A-Za-z_]\w*)(?:(:?[-+?])(.*))?$`)
+)
+
+// interpolate replaces $NAME, ${NAME} and ${NAME:-default} in a text of n. depth counts the enclosing braces.
+func (c *converter) interpolate(n *node, text string, depth int) string {
+	const maxDepth = 10
+
+	var b strings.Builder
+
+	for {
+		before, after, hasDollar := strings.Cut(text, "$")
+		b.WriteString(before)
+
+		switch name := plainVariable.FindString(after); {
+		case !hasDollar:
+			return b.String()
+		case name != "":
+			b.WriteString(c.substitute(n, name, "", "", depth))
+			text = after[len(name):]
+		case strings.HasPrefix(after, "{"):
+			end := findClosingBrace(after)
+
+			match := bracedVariable.FindStringSubmatch(after[1:max(1, end)])
+			if match == nil || depth > maxDepth {
+				n.Fail("has an invalid variable: write ${NAME} or ${NAME:-default}, and $$ for a dollar sign")
+				return ""
+			}
+
+			b.WriteString(c.substitute(n, match[1], match[2], match[3], depth))
+			text = after[end+1:]
+		default:
+			b.WriteString("$")
+			text = strings.TrimPrefix(after, "$")
+		}
+	}
+}
+
+// findClosingBrace returns the index of the brace that closes the first one, or -1.
+func findClosingBrace(text string) int {
+	open := 0
+	for i, char := range text {
+		switch char {
+		case '{':
+			open++
+		case '}':
+			if open--; open == 0 {
+				return i
+			}
+		}
+	}
+
+	return -1
+}
+
+// substitute returns what stands for a variable, with an operator such as :- and its argument.
+func (c *converter) substitute(n *node, name, operator, argument string, depth int) string {
+	set := c.env[name]
+	if set != nil && set.Value == "" && strings.HasPrefix(operator, ":") {
+		set = nil
+	}
+
+	switch {
+	case strings.HasSuffix(operator, "+"):
+		c.result.Report(n.Position, "depends on whether %s is set, which the import has decided: "+
+			"to change that, edit .env and import again", name)
+
+		if set == nil {
+			return ""
+		}
+
+		return c.interpolate(n, argument, depth+1)
+	case set != nil:
+		return c.declare(set, name, &set.Value)
+	case !strings.HasSuffix(operator, "-"):
+		return c.declare(n, name, nil)
+	}
+
+	fallback := c.interpolate(n, argument, depth+1)
+	if !c.result.HasPlaceholder(fallback) {
+		return c.declare(n, name, &fallback)
+	}
+
+	if importer.IsSecretName(name) {
+		return c.declare(n, name, nil)
+	}
+
+	c.result.Report(n.Position, "has the default of %s, because that consists of other variables: set these", name)
+
+	return fallback
+}
+
+// declare returns the placeholder of a variable. Terraform has one default for a variable, so each further
+// default is another variable. Secrets have no default.
+func (c *converter) declare(n *node, name string, value *string) (placeholder string) {
+	variant := "required"
+
+	isSecret := value != nil && importer.IsSecretValue(name, *value)
+	if value != nil && !isSecret {
+		variant = "=" + *value
+	}
+
+	key := [2]string{name, variant}
+	if c.declared[key] != "" {
+		return c.declared[key]
+	}
+
+	c.declared[key] = c.result.Declare(n.Position, importer.Variable{Name: name, Default: value})
+
+	first := cmp.Or(c.variables[name], c.declared[key])
+	c.variables[name] = first
+
+	if first != c.declared[key] {
+		c.result.Report(n.Position, "%s has another default here, so this is %s instead of %s: set both",
+			name, c.declared[key], first)
+	}
+
+	return c.declared[key]
+}
+
+// resolve returns a text of n with the defaults of its variables, for what must be known during the import.
+// If one has no default, it reports n as left out.
+func (c *converter) resolve(n *node, text string) (resolved string, isKnown bool) {
+	resolved, isKnown = c.result.Resolve(text)
+
+	switch {
+	case !isKnown:
+		n.Report("left out, because the import needs the value of its variable: set that in .env, and import again")
+	case resolved != text:
+		c.result.Report(n.Position, "has the current value of its variable: to change it, edit the resource")
+	}
+
+	return resolved, isKnown
+}
+
+// readFixed uses a scalar whose value must be known during the import. It returns "" if it is not set or not known.
+func (c *converter) readFixed(n *node) string {
+	text, isKnown := c.resolve(n, n.Text())
+	if !isKnown {
+		return ""
+	}
+
+	return text
+}
+
+// fix replaces the variables of a scalar by their defaults, so that it can be read as a number or boolean.
+// It returns nil if the scalar is not set or not known.
+func (c *converter) fix(n *node) *node {
+	text := c.readFixed(n)
+	if text == "" {
+		return nil
+	}
+
+	n.Value = text
+
+	return n
+}
