@@ -136,7 +136,11 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O
 			plan[name] = hcl.UnknownString()
 		case value != "":
 			plan[name] = hcl.NewString(value)
-		case isSameObject && attribute.isKept(previous, plan, prior):
+		case attribute.isAbsentFor(o) && plan[attribute.absentBy].IsFullyKnown():
+			plan[name] = hcl.NewString("")
+		case attribute.isAbsentFor(o):
+			plan[name] = hcl.UnknownString()
+		case isSameObject && !attribute.isAbsentFor(previous) && attribute.isKept(previous, plan, prior):
 			plan[name] = prior[name]
 		default:
 			plan[name] = hcl.UnknownString()
@@ -148,6 +152,8 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O
 func (a computedAttribute[O]) canBePlanned(plan hcl.Attributes) bool {
 	return !slices.ContainsFunc(a.derivedFrom, func(name string) bool { return !plan[name].IsFullyKnown() })
 }
+
+func (a computedAttribute[O]) isAbsentFor(o O) bool { return a.isAbsent != nil && a.isAbsent(o) }
 
 // isKept reports whether the cluster chose the value in the state, and no change in the plan affects it.
 func (a computedAttribute[O]) isKept(previous O, plan, prior hcl.Attributes) bool {

@@ -3,6 +3,8 @@
 package provider_test
 
 import (
+	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -29,7 +31,8 @@ func testScenarios(t *testing.T, c *cluster) {
 		appLifecycle, appAllAttributes, appEmptyValues, appCanary, appCanaryOfConfig, appDrift, appNameConflict,
 		appAllowedSecurity,
 		jobLifecycle, jobAllAttributes, serviceLifecycle, volumeLifecycle, namespaceLifecycle, namespaceQuota,
-		quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects)
+		quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects,
+		emptyContents, serviceGetsPorts)
 }
 
 // testFailedUpdates runs scenarios with failed updates. Only the last one may leave changes in the plan
@@ -123,4 +126,72 @@ func runScenarios(t *testing.T, c *cluster, builders ...func(t *testing.T, c *cl
 			s.after()
 		}
 	}
+}
+
+// emptyContents creates configs and secrets without keys, fills them for an app, and empties them again. Apply waits
+// for the version of each, so it ends only if all parts agree on that of an empty one.
+func emptyContents(*testing.T, *cluster, string) scenario {
+	step := func(data, uses, refs string) resource.TestStep {
+		return resource.TestStep{
+			Config: fmt.Sprintf(`
+resource "clusterd_config" "bare" { name = "bare" }
+resource "clusterd_secret" "bare" { name = "bare" }
+
+resource "clusterd_config" "emptied" {
+  name = "emptied"
+  data = %[1]s
+}
+
+resource "clusterd_secret" "emptied" {
+  name    = "emptied"
+  data_wo = %[1]s
+}
+
+resource "clusterd_app" "emptied" {
+  name    = "emptied"
+  image   = "nginx:1"
+  update  = { healthy_for = "0s" }
+  configs = { for key in %[2]s : "C" => clusterd_config.emptied.refs[key] }
+  secrets = { for key in %[2]s : "S" => clusterd_secret.emptied.refs[key] }
+}`, data, uses),
+			Check: resource.ComposeAggregateTestCheckFunc(
+				resource.TestCheckResourceAttr("clusterd_config.emptied", "refs.%", refs),
+				resource.TestCheckResourceAttr("clusterd_secret.emptied", "refs.%", refs),
+			),
+		}
+	}
+
+	return scenario{steps: []resource.TestStep{
+		step(`{}`, `[]`, "0"),
+		step(`{ key = "" }`, `["key"]`, "1"),
+		step(`{}`, `[]`, "0"),
+	}}
+}
+
+// serviceGetsPorts checks that the plan knows when a service gets its virtual IP, and when it loses it.
+func serviceGetsPorts(*testing.T, *cluster, string) scenario {
+	step := func(ports, ip string) resource.TestStep {
+		return resource.TestStep{
+			Config: fmt.Sprintf(`
+resource "clusterd_app" "portless" {
+  name     = "portless"
+  image    = "nginx:1"
+  replicas = 0
+}
+
+resource "clusterd_service" "portless" {
+  name    = "portless"
+  app     = clusterd_app.portless.name
+  aliases = ["shop_portless_1"]
+  ports   = %s
+}`, ports),
+			Check: resource.TestMatchResourceAttr("clusterd_service.portless", "virtual_ip", regexp.MustCompile(ip)),
+		}
+	}
+
+	return scenario{steps: []resource.TestStep{
+		step(`null`, `^$`),
+		step(`{ http = { port = 80 } }`, `^10\.`),
+		step(`{}`, `^$`),
+	}}
 }

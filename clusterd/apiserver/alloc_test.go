@@ -80,6 +80,81 @@ func TestServiceAddresses(t *testing.T) {
 	})
 }
 
+// TestServiceWithoutPorts checks that a service has an address only while it has ports.
+func TestServiceWithoutPorts(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		services := client.Of(c, api.Services)
+
+		for _, hasPorts := range []bool{false, true, false} {
+			svc := newService("web", 0)
+			if !hasPorts {
+				svc.Spec.Ports = nil
+			}
+
+			ip := must(services.Put(t.Context(), svc))(t).Effective.IP
+			synctest.Wait()
+
+			if keys := allocationKeys(s); (ip != "") != hasPorts || (len(keys) > 0) != hasPorts {
+				t.Errorf("with ports = %t: got the address %q and the allocations %q", hasPorts, ip, keys)
+			}
+		}
+	})
+}
+
+func newAliasedService(name string, aliases ...string) *api.Service {
+	svc := newService(name, 0)
+	svc.Spec.Ports = nil
+	svc.Spec.Aliases = aliases
+
+	return svc
+}
+
+// TestDNSNameHasOneOwner checks that names and aliases of services never overlap, and that aliases are released.
+func TestDNSNameHasOneOwner(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		ctx := t.Context()
+		services := client.Of(c, api.Services)
+		must(services.Create(ctx, newAliasedService("db", "postgres", "shop_db_1")))(t)
+
+		for field, svc := range map[string]*api.Service{
+			"meta.name":       newAliasedService("postgres"),
+			"spec.aliases[0]": newAliasedService("other", "db"),
+			"spec.aliases[1]": newAliasedService("other", "free", "shop_db_1"),
+		} {
+			_, err := services.Create(ctx, svc)
+			wantError(t, err, api.Conflict, "is used by service/default/db")
+
+			if e, ok := errors.AsType[*api.Error](err); !ok || e.Blocker == nil || e.Fields[0].Path != field {
+				t.Errorf("got %#v, want a blocker and the field %s", err, field)
+			}
+		}
+
+		_, err := services.Create(ctx, newAliasedService("other", "other"))
+		wantCode(t, err, api.Invalid)
+
+		must(client.Of(c, api.Namespaces).Create(ctx, &api.Namespace{Meta: api.Meta{Name: "shop"}}))(t)
+		neighbour := newAliasedService("postgres", "db", "shop_db_1")
+		neighbour.Meta.Namespace = "shop"
+		must(services.Create(ctx, neighbour))(t)
+
+		must(services.Put(ctx, newAliasedService("db", "shop_db_1")))(t)
+		must(services.Create(ctx, newAliasedService("postgres")))(t)
+
+		if err := errors.Join(
+			services.Delete(ctx, "default", "db", ""),
+			services.Delete(ctx, "shop", "postgres", ""),
+		); err != nil {
+			t.Fatal(err)
+		}
+
+		synctest.Wait()
+
+		if keys := allocationKeys(s); len(keys) > 0 {
+			t.Errorf("got the allocations %q, want none", keys)
+		}
+	})
+}
+
 // TestConcurrentAllocations checks that concurrent requests never get the same service address,
 // node subnet or node port.
 func TestConcurrentAllocations(t *testing.T) {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
 
 // withHealth gives the main container a health check.
@@ -51,6 +53,55 @@ func TestExecCheck(t *testing.T) {
 		got := c.events("web-1")
 		if !strings.Contains(got, "9 health checks failed in a row: «true»: exited with code 2") {
 			t.Errorf("events are\n%s\nwant one about 9 failed health checks", got)
+		}
+	})
+}
+
+// The check of the image has the image's timing. A run keeps it, although its tag has moved to an image without one
+// while the agent was down and lost its checkpoints.
+func TestImageCheck(t *testing.T) {
+	run(t, func(c *cluster) {
+		image := fake.Serve()
+		image.Check = runtime.ImageCheck{Command: []string{"true"}, Interval: 10 * time.Second, Retries: 2}
+		c.rt.AddImage("checked:1", image)
+		c.create("web-1", func(s *api.PodSpec) {
+			s.Image = "checked:1"
+			s.Health = &api.Health{FromImage: new(true)}
+		})
+		c.after(time.Minute)
+
+		c.stop()
+		c.loseCheckpoints()
+		c.rt.AddImage("checked:1", fake.Task())
+		c.start()
+		c.after(time.Minute)
+
+		c.rt.SetCommands(c.mainID("web-1"), 2)
+		c.after(9 * time.Second)
+
+		if st := c.get("web-1").Status; !st.Ready {
+			t.Errorf("after at most one failure: %+v, want ready", st)
+		}
+
+		c.after(12 * time.Second)
+
+		st := c.get("web-1").Status
+		if st.Ready || st.Message != "main fails its health check: «true»: exited with code 2" {
+			t.Errorf("after two failures: %+v, want not ready because of the check", st)
+		}
+	})
+}
+
+func TestImageWithoutCheck(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("web-1", withHealth(api.Health{FromImage: new(true)}))
+		c.after(5 * time.Second)
+
+		const want = "main cannot start: health.from_image: image nginx:1 has no HEALTHCHECK; " +
+			"replace from_image with http, tcp, exec or grpc, or remove health"
+
+		if f := c.get("web-1").Status.Fatal; f == nil || f.Reason != api.ReasonCannotStart || f.Message != want {
+			t.Errorf("got the cause %+v, want cannot_start: %s", f, want)
 		}
 	})
 }

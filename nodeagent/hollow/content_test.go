@@ -92,6 +92,36 @@ func TestBeforeCopyShowsNoSecret(t *testing.T) {
 	})
 }
 
+// A pod starts with versions that have no keys, and with empty values as variables and files.
+func TestEmptyContents(t *testing.T) {
+	run(t, func(c *cluster) {
+		contents := map[string]string{}
+
+		for name, data := range map[string]map[string]string{"none": {}, "blank": {"key": ""}} {
+			meta := api.Meta{Namespace: "default", Name: name}
+			secret := must(client.Of(c.client, api.Secrets).Create(c.Context(),
+				&api.Secret{Meta: meta, Spec: api.SecretSpec{Data: data}}))
+			config := must(client.Of(c.client, api.Configs).Create(c.Context(),
+				&api.Config{Meta: meta, Spec: api.ConfigSpec{Data: data}}))
+
+			contents["secret/"+name] = api.VersionOf(secret)
+			contents["config/"+name] = api.VersionOf(config)
+		}
+
+		c.create("web-1", func(s *api.PodSpec) {
+			s.Secrets = map[string]string{"A": "blank/key"}
+			s.Configs = map[string]string{"B": "blank/key"}
+			s.Files = map[string]api.File{"/a": {Secret: "blank/key"}, "/b": {Config: "blank/key"}}
+			s.Contents = contents
+		})
+		c.after(5 * time.Second)
+
+		if st := c.get("web-1").Status; !st.Ready {
+			t.Errorf("status is %+v, want ready", st)
+		}
+	})
+}
+
 // A missing key is a permanent error, because versions never change.
 func TestMissingKey(t *testing.T) {
 	run(t, func(c *cluster) {

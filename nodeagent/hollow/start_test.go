@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 )
 
 func checkedImage(ref string) func(*api.PodSpec) {
@@ -79,6 +80,24 @@ func TestForbiddenSystemCallNamesTheSetting(t *testing.T) {
 
 		if got := c.events("web-1"); !strings.Contains(got, `set security.seccomp = "32bit"`) {
 			t.Errorf("events are\n%s\nwant the setting for 32-bit programs", got)
+		}
+	})
+}
+
+func TestWorkingDirReachesAllContainers(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("web-1", func(s *api.PodSpec) {
+			s.WorkingDir = "/main"
+			s.Init = map[string]api.Init{"first": {Image: "migrate:1", WorkingDir: "/first"}}
+			s.Sidecars = map[string]api.Container{"log": {Image: "nginx:1", WorkingDir: "/log"}}
+		})
+		c.after(10 * time.Second)
+
+		for _, name := range []string{"main", "first", "log"} {
+			created, _ := c.rt.Container(plan.RunID(c.get("web-1").Meta.UID, name, 0))
+			if created.Dir != "/"+name {
+				t.Errorf("%s has the working directory %q, want /%s", name, created.Dir, name)
+			}
 		}
 	})
 }

@@ -28,6 +28,7 @@ var errNoAnswer = errors.New("no answer")
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
 	run := w.observed.Runs[w.runID(s)]
+	spec.Health = plan.HealthOf(spec.Health, run)
 
 	key := plan.CheckKey(s.Container, s.Arg)
 	state := w.observed.Checks[key]
@@ -122,6 +123,8 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 
 	t.Port = port
 	t.HTTP = c.HTTP
+	t.HTTPS = api.Deref(c.HTTPS)
+	t.Headers = c.Headers
 	t.GRPC = c.GRPC
 
 	ctx, cancel := stall.WithTimeout(ctx, c.Timeout.D())

@@ -298,6 +298,7 @@ func (w *worker) newContainer(
 		Command:        env.expandAll(spec.Command),
 		Args:           env.expandAll(spec.Args),
 		Env:            env.list(),
+		Dir:            spec.WorkingDir,
 		Mounts:         mounts,
 		Sandbox:        w.describeSandbox(),
 		Init:           api.Deref(spec.InitProcess),
@@ -326,6 +327,15 @@ func (w *worker) newContainer(
 
 	if w.cfg.Logs != "" {
 		c.LogPath = LogPath(w.cfg.logDir(&w.pod), s.Container, s.Attempt)
+	}
+
+	if api.Deref(api.Deref(spec.Health).FromImage) {
+		label, err := plan.EncodeImageCheck(spec.Image, w.observed.Images[spec.Image].Image.Check)
+		if err != nil {
+			return c, err
+		}
+
+		c.Labels[plan.LabelImageCheck] = label
 	}
 
 	return c, env.check()

@@ -63,6 +63,7 @@ type Container struct {
 	Command []string          // replaces the image's entrypoint
 	Args    []string          // replaces the image's arguments
 	Env     []string          // KEY=value, added to the image's variables
+	Dir     string            // absolute working directory, also of Exec, created if missing; empty: that of the image
 	Mounts  []Mount
 	Sandbox Sandbox
 	Init    bool // run the program below an init process that reaps orphans
@@ -237,7 +238,8 @@ type Image struct {
 	Size       int64 // bytes
 	StopSignal string
 	Env        []string // variables of its containers, as KEY=value
-	IsPulled   bool     // it came from a registry, so it may be private
+	Check      ImageCheck
+	IsPulled   bool // it came from a registry, so it may be private
 }
 
 // Fetch is a request for an image from a registry.

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
@@ -56,18 +58,62 @@ func TestHostMountsHarmNothing(t *testing.T) {
 	}
 }
 
+// TestHostFiles mounts a file, and the link that systemd distributions have from /etc/os-release into /usr.
+func TestHostFiles(t *testing.T) {
+	const link = "/etc/os-release"
+
+	n := newNode(t)
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	must(t, err)
+
+	file := filepath.Join(dir, "file")
+	must(t, os.WriteFile(file, []byte("of the node"), 0o600))
+	must(t, os.Symlink("/usr/lib/os-release", filepath.Join(dir, "link")))
+
+	readOnly := api.Mount{Host: link, ReadOnly: new(true)}
+	points, err := n.Mount(t.Context(), pod("web", map[string]api.Mount{"/a": {Host: file}, "/b": readOnly}))
+	must(t, err)
+
+	mounted := map[string]string{}
+
+	for _, path := range []string{file, link} {
+		content, err := os.ReadFile(points["host:"+path])
+		must(t, err)
+
+		mounted[path] = string(content)
+	}
+
+	must(t, n.Unmount(t.Context(), "web"))
+
+	for path, got := range mounted {
+		if want, err := os.ReadFile(path); err != nil || got != string(want) {
+			t.Errorf("%s: the pod had %q, and the node has %q (%v)", path, got, want, err)
+		}
+	}
+
+	for name, mounts := range map[string]map[string]api.Mount{
+		"also-writable": {"/a": readOnly, "/b": {Host: link}},
+		"outside-etc":   {"/a": {Host: filepath.Join(dir, "link"), ReadOnly: new(true)}},
+		"outside-usr":   {"/a": {Host: "/etc/mtab", ReadOnly: new(true)}},
+	} {
+		if _, err := n.Mount(t.Context(), pod(name, mounts)); !errors.As(err, new(*PathError)) {
+			t.Errorf("%s: got %v, want that the link is refused", name, err)
+		}
+	}
+}
+
 // TestUnusableHostPaths checks the errors for host paths that the node does not have as declared.
 func TestUnusableHostPaths(t *testing.T) {
 	n := newNode(t)
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	must(t, err)
 	must(t, os.Symlink(dir, filepath.Join(dir, "link")))
-	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
+	must(t, unix.Mkfifo(filepath.Join(dir, "pipe"), 0o600))
 
 	for name, want := range map[string]string{
 		"missing": "does not exist on the node",
 		"link":    "contains a symbolic link on the node",
-		"file":    "is not a directory on the node",
+		"pipe":    "is neither a directory nor a regular file on the node",
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(dir, name)

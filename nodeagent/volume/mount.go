@@ -6,10 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"strings"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
@@ -22,50 +25,97 @@ type PathError struct {
 
 func (e *PathError) Error() string { return e.Field + ": " + e.Message }
 
-// mountHost mounts a directory of the node at point. No part of its path may be a
+// mountHost mounts a directory or a regular file of the node at point. No part of its path may be a
 // symbolic link. So the pod gets the directory that its namespace permits, even if
 // somebody replaces a part of the path by a link. The field of the mount is for errors.
-func mountHost(field, dir, point string) error {
+func mountHost(field, path, point string) error {
 	how := unix.OpenHow{
-		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Flags:   unix.O_PATH | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS,
 	}
 
-	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &how)
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
 	switch {
 	case errors.Is(err, unix.ELOOP):
 		return &PathError{
 			Field:   field,
-			Message: dir + " contains a symbolic link on the node",
-			Advice:  "use the path that it points to",
+			Message: path + " contains a symbolic link on the node",
+			Advice:  "use the path that it points to; a link such as /etc/localtime also works with read_only = true",
 		}
-	case errors.Is(err, unix.ENOTDIR):
+	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR):
 		return &PathError{
 			Field:   field,
-			Message: dir + " is not a directory on the node",
-			Advice:  "mount a directory",
-		}
-	case errors.Is(err, unix.ENOENT):
-		return &PathError{
-			Field:   field,
-			Message: dir + " does not exist on the node",
+			Message: path + " does not exist on the node",
 			Advice:  "create it there, or require a label of the nodes that have it",
 		}
 	case err != nil:
-		return fmt.Errorf("host path %s: %w", dir, err)
+		return fmt.Errorf("host path %s: %w", path, err)
 	}
 
 	defer unix.Close(fd)
 
-	if err := os.MkdirAll(point, 0o711); err != nil {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return fmt.Errorf("host path %s: %w", path, err)
+	}
+
+	kind := st.Mode & unix.S_IFMT
+	if kind != unix.S_IFDIR && kind != unix.S_IFREG {
+		return &PathError{
+			Field:   field,
+			Message: path + " is neither a directory nor a regular file on the node",
+			Advice:  "mount the directory of a socket, or list a device in security.devices",
+		}
+	}
+
+	if err := createPoint(point, kind); err != nil {
 		return err
 	}
 
 	if err := mounts.Copy(fd, point); err != nil {
-		return fmt.Errorf("host path %s: %w", dir, err)
+		return fmt.Errorf("host path %s: %w", path, err)
 	}
 
 	return nil
+}
+
+// createPoint creates an empty mount point of the kind S_IFDIR or S_IFREG. Nothing may be mounted there.
+func createPoint(point string, kind uint32) error {
+	if err := removeFile(point); err != nil { // an earlier attempt may have left the other kind
+		return err
+	}
+
+	if kind == unix.S_IFDIR {
+		return os.Mkdir(point, 0o711)
+	}
+
+	return os.WriteFile(point, nil, 0o600)
+}
+
+// resolveHost returns the path to mount for a host path of a pod. That is the path itself, except for a link in /etc
+// to a file in /usr, such as /etc/localtime, which no container of the pod can write to. Only the owner of the node
+// can create such a link, and the files of /usr are those of its packages.
+func resolveHost(p *api.Pod, path string) string {
+	isWritable := false
+
+	p.Spec.EachMount(func(_, _ string, m api.Mount) {
+		isWritable = isWritable || (m.Host == path && !api.Deref(m.ReadOnly))
+	})
+
+	if isWritable || filepath.Dir(path) != "/etc" {
+		return path
+	}
+
+	target, err := filepath.EvalSymlinks(path)
+	if err != nil || !strings.HasPrefix(target, "/usr/") {
+		return path
+	}
+
+	if info, err := os.Lstat(target); err != nil || !info.Mode().IsRegular() {
+		return path
+	}
+
+	return target
 }
 
 // mountMemory mounts an empty file system in memory at point. The kernel charges its files to the

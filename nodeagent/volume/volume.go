@@ -353,7 +353,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 	case mounts.IsPoint(point):
 		return point, nil
 	case m.Host != "":
-		return point, mountHost(field+".host", m.Host, point)
+		return point, mountHost(field+".host", resolveHost(p, m.Host), point)
 	case api.Deref(m.Memory):
 		return point, mountMemory(m.Scratch.Bytes(), target, point)
 	}
@@ -367,7 +367,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 }
 
 // claimPrefix is the name prefix of the directory that marks a volume as used by a pod. It is a
-// directory because only empty directories are ever removed here, never files.
+// directory, like the mount points beside it, so that it is removed only if it is empty.
 const claimPrefix = "volume-"
 
 // mountScratch mounts scratch space on the disk. It replaces a file system that a power failure has damaged,

@@ -50,7 +50,7 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 			p.status.Message = problem
 		}
 
-		if len(e.Ports) == 0 {
+		if len(e.Ports) == 0 && !svc.Effective.IsHeadless() {
 			continue
 		}
 

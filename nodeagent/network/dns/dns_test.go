@@ -194,6 +194,41 @@ func TestNamesOfTheCluster(t *testing.T) {
 	}
 }
 
+// TestAliasesAndServicesWithoutPorts checks that such a service resolves to its ready pods, and that an alias follows
+// the changes of its service.
+func TestAliasesAndServicesWithoutPorts(t *testing.T) {
+	s := start(t)
+	want := func(name, answer string) {
+		t.Helper()
+
+		if got := text(exchange(t, s, "udp", name+".svc.cluster.local.", dns.TypeA)); got != answer {
+			t.Errorf("%s: got %s, want %s", name, got, answer)
+		}
+	}
+
+	web := service("shop", "web", "web", "10.96.0.10")
+	web.Effective.Aliases = []string{"www"}
+	db := service("shop", "db", "db", "")
+	db.Effective.Ports = nil
+	db.Effective.Aliases = []string{"shop_db_1"}
+	s.Reset([]*api.Service{web, db}, []*api.Endpoints{slice("shop", "db", 0, "10.244.1.2", "10.244.1.3 draining")}, 1)
+
+	want("db.shop", "NOERROR ; 10.244.1.2")
+	want("shop_db_1.shop", "NOERROR ; 10.244.1.2")
+	want("tasks.shop_db_1.shop", "NOERROR ; 10.244.1.2")
+	want("www.shop", "NOERROR ; 10.96.0.10")
+	want("www.other", "NXDOMAIN")
+
+	renamed := service("shop", "web", "web", "10.96.0.10")
+	renamed.Effective.Aliases = []string{"front"}
+	s.Service(api.WatchEvent[*api.Service]{Object: renamed})
+	s.Service(api.WatchEvent[*api.Service]{Type: api.EventDelete, Object: db})
+
+	want("front.shop", "NOERROR ; 10.96.0.10")
+	want("www.shop", "NXDOMAIN")
+	want("shop_db_1.shop", "NXDOMAIN")
+}
+
 // TestStatefulPodsHaveNames checks that the name of a stateful pod resolves in both directions before the pod is ready.
 func TestStatefulPodsHaveNames(t *testing.T) {
 	s := start(t)

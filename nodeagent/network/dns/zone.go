@@ -3,6 +3,7 @@
 package dns
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -30,6 +31,7 @@ type zone struct {
 	isKnown   bool
 	ready     chan struct{} // closed once isKnown is true
 	services  map[key]*api.Service
+	aliases   map[key]key                       // services by alias
 	endpoints map[key]map[string]*api.Endpoints // of services, by slice name
 	apps      map[key]map[string]bool           // names of the services of each app
 	headless  map[key]map[string]*api.Endpoints // of apps without a service, by slice name
@@ -55,6 +57,7 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 
 	z.isKnown = true
 	z.services = map[key]*api.Service{}
+	z.aliases = map[key]key{}
 	z.endpoints = map[key]map[string]*api.Endpoints{}
 	z.headless = map[key]map[string]*api.Endpoints{}
 	z.apps = map[key]map[string]bool{}
@@ -116,6 +119,10 @@ func (z *zone) putService(svc *api.Service) {
 		z.vips[ip] = k
 	}
 
+	for _, alias := range svc.Effective.Aliases {
+		z.aliases[key{k.namespace, alias}] = k
+	}
+
 	app := key{k.namespace, svc.Effective.App}
 	if z.apps[app] == nil {
 		z.apps[app] = map[string]bool{}
@@ -139,6 +146,12 @@ func (z *zone) removeService(k key) {
 
 	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil && z.vips[ip] == k {
 		delete(z.vips, ip)
+	}
+
+	for _, alias := range svc.Effective.Aliases {
+		if name := (key{k.namespace, alias}); z.aliases[name] == k {
+			delete(z.aliases, name)
+		}
 	}
 
 	app := key{k.namespace, svc.Effective.App}
@@ -248,7 +261,7 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 	case kind == "app" && len(labels) == 2:
 		return z.hasAppNames(k.namespace), nil
 	case kind == "svc":
-		svc := z.services[k]
+		svc := cmp.Or(z.services[k], z.services[z.aliases[k]])
 		if svc == nil {
 			return false, nil
 		}
@@ -317,6 +330,10 @@ func (z *zone) hasAppNames(namespace string) bool {
 func (z *zone) lookupService(svc *api.Service, below []string, q dns.Question) (exists bool, records []dns.RR) {
 	if len(below) > 0 && below[0] == "tasks" {
 		return z.lookupTasks(svc, below[1:], q)
+	}
+
+	if len(below) == 0 && svc.Effective.IsHeadless() {
+		return z.lookupTasks(svc, nil, q)
 	}
 
 	exists, records = lookupPorts(listServiceTargets(svc), below, q)

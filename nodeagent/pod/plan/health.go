@@ -215,7 +215,7 @@ func (p *planner) clearRecoveredCrash(name string, r runtime.Status) {
 // signals it if it must be restarted.
 func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	c := p.container(name)
-	h := p.spec(name).Health
+	h := p.health(name)
 	ready := h.Readiness()
 	switch {
 	case !c.hasStarted(h):
@@ -254,7 +254,7 @@ func (s *state) describeFailingCheck(name string) string {
 	const format = "%s fails its %s check: %s"
 
 	c := s.container(name)
-	h := s.spec(name).Health
+	h := s.health(name)
 	ready := h.Readiness()
 	switch {
 	case !c.hasStarted(h):
@@ -271,7 +271,7 @@ func (s *state) describeFailingCheck(name string) string {
 // scheduleChecks runs the health checks of a running container that are due.
 func (p *planner) scheduleChecks(name string, r runtime.Status) {
 	c := p.container(name)
-	h := p.spec(name).Health
+	h := p.health(name)
 	if h == nil || !c.Termination.RequestedAt.IsZero() {
 		return
 	}

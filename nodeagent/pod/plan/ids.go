@@ -18,6 +18,9 @@ const (
 	LabelAttempt   = "clusterd.attempt"
 )
 
+// LabelImageCheck has the check of the image, in containers with health.from_image. See EncodeImageCheck.
+const LabelImageCheck = "clusterd.image-check"
+
 // RunID returns the runtime's ID for one run of a container. Each attempt has its own
 // ID, so remains of a failed start never prevent the next one.
 func RunID(podUID, container string, attempt int) string {

@@ -3,12 +3,15 @@
 package probe
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"syscall"
@@ -28,11 +31,22 @@ type Target struct {
 	PID       int    // any process of the pod, to explain a refused connection by the pod's listeners; may be 0
 	IP        string
 	Port      int
-	HTTP      string  // path
-	GRPC      *string // service
+	HTTP      string            // path
+	HTTPS     bool              // the request uses TLS
+	Headers   map[string]string // of the request; their values may be secret
+	GRPC      *string           // service
 }
 
 func (t Target) address() string { return net.JoinHostPort(t.IP, strconv.Itoa(t.Port)) }
+
+// origin returns the beginning of the URL of an HTTP check.
+func (t Target) origin() string {
+	if t.HTTPS {
+		return "https://" + t.address()
+	}
+
+	return "http://" + t.address()
+}
 
 func (t Target) String() string {
 	switch {
@@ -42,7 +56,7 @@ func (t Target) String() string {
 			path += "?" + sensitive.Mark(query)
 		}
 
-		return "GET http://" + t.address() + path
+		return "GET " + t.origin() + path
 	case t.GRPC != nil && *t.GRPC != "":
 		return "gRPC health of " + *t.GRPC + " at " + t.address()
 	case t.GRPC != nil:
@@ -110,14 +124,20 @@ func checkTCP(ctx context.Context, t Target) error {
 // checkHTTP accepts status codes from 200 to 399. It does not follow redirects, which may
 // lead anywhere, and opens a new connection for each check, like a new client.
 func checkHTTP(ctx context.Context, t Target) error {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.address()+t.HTTP, nil)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, t.origin()+t.HTTP, nil)
 	if err != nil {
 		return errors.New(sensitive.Mark(err.Error())) // it quotes the URL
 	}
 
 	r.Header.Set("User-Agent", "clusterd-health")
 
-	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
+	for name, value := range t.Headers {
+		r.Header.Set(name, value)
+	}
+
+	r.Host = cmp.Or(r.Header.Get("Host"), r.Host)
+
+	resp, err := newTransport(r.Host).RoundTrip(r)
 	if err != nil {
 		return describeRequestError(ctx, err)
 	}
@@ -136,6 +156,20 @@ func checkHTTP(ctx context.Context, t Target) error {
 	}
 
 	return &RejectedError{answer}
+}
+
+// newTransport returns the transport for one request to a host, which may have a port.
+//
+// As in Kubernetes, it accepts any certificate: the node connects to the address of its own pod, which no
+// certificate names. Servers that select their certificate by name get the host.
+func newTransport(host string) *http.Transport {
+	return &http.Transport{
+		DisableKeepAlives: true,
+		TLSClientConfig: &tls.Config{
+			InsecureSkipVerify: true,
+			ServerName:         (&url.URL{Host: host}).Hostname(),
+		},
+	}
 }
 
 // describeRequestError returns why an HTTP request has failed. The error of a malformed response quotes it.

@@ -71,6 +71,28 @@ func TestDialer(t *testing.T) {
 	}
 }
 
+// TestHTTPSAndHeaders uses a certificate that nobody trusts, and that is not for the host.
+func TestHTTPSAndHeaders(t *testing.T) {
+	srv := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		got := []string{r.Host, r.TLS.ServerName, r.Header.Get("Authorization"), r.UserAgent()}
+		if !slices.Equal(got, []string{"shop.test:8443", "shop.test", "Bearer hunter2", "probe"}) {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	defer srv.Close()
+
+	target := Target{
+		Port:    portOf(srv.Listener),
+		HTTP:    "/up",
+		HTTPS:   true,
+		Headers: map[string]string{"host": "shop.test:8443", "Authorization": "Bearer hunter2", "User-Agent": "probe"},
+	}
+	checkProbe(t, target, "")
+
+	delete(target.Headers, "host")
+	checkProbe(t, target, fmt.Sprintf("GET https://127.0.0.1:%d/up: answered 403 Forbidden", target.Port))
+}
+
 func portOf(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Port }
 
 // checkProbe probes a target on loopback. want is a part of the error, or empty for a healthy target.

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	client "github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/platforms"
@@ -89,17 +90,38 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		spec.Config.StopSignal = "" // each attempt to stop its containers would fail
 	}
 
+	check, err := readCheck(ctx, image)
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
+	}
+
 	described := runtime.Image{
 		Reference:  image.Name(),
 		Digest:     digest,
 		Size:       size,
 		StopSignal: spec.Config.StopSignal,
 		Env:        spec.Config.Env,
+		Check:      check,
 		IsPulled:   isPulled,
 	}
 	s.described.Store(digest, described)
 
 	return described, nil
+}
+
+// readCheck returns the HEALTHCHECK of an image, which containerd does not decode.
+func readCheck(ctx context.Context, image client.Image) (runtime.ImageCheck, error) {
+	descriptor, err := image.Config(ctx)
+	if err != nil {
+		return runtime.ImageCheck{}, err
+	}
+
+	config, err := content.ReadBlob(ctx, image.ContentStore(), descriptor)
+	if err != nil {
+		return runtime.ImageCheck{}, err
+	}
+
+	return runtime.ParseImageCheck(config), nil
 }
 
 // Images returns the images of the node. It leaves out images that cannot be read, such

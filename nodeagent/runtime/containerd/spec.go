@@ -46,6 +46,10 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		opts = append(opts, oci.WithImageConfigArgs(image, c.Args))
 	}
 
+	if c.Dir != "" {
+		opts = append(opts, oci.WithProcessCwd(c.Dir))
+	}
+
 	if c.Sandbox.Hostname != "" {
 		opts = append(opts, oci.WithEnv([]string{"HOSTNAME=" + c.Sandbox.Hostname}))
 		if c.Sandbox.UTS == "" {

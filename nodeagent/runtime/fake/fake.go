@@ -59,6 +59,7 @@ type Image struct {
 	Programs    []string // commands that exist in the image; empty: all
 	Users       []string // names in /etc/passwd; empty: all
 	StopSignal  string
+	Check       runtime.ImageCheck
 	Size        int64
 	CopyTime    time.Duration // of CopyFiles
 	Password    string        // that the registry requires
@@ -79,7 +80,13 @@ func Task() Image {
 // Toolbox returns an image whose containers use their args as the script, like the real
 // program toolbox in runtimetest.
 func Toolbox() Image {
-	return Image{ArgsReplace: true, Programs: []string{"/toolbox"}, Users: []string{"root"}, StopSignal: "SIGTERM"}
+	return Image{
+		ArgsReplace: true,
+		Programs:    []string{"/toolbox"},
+		Users:       []string{"root"},
+		StopSignal:  "SIGTERM",
+		Check:       runtime.ImageCheck{Command: []string{"/toolbox", "exit=0"}, Retries: 5},
+	}
 }
 
 // Named returns the image for a reference. The last part of the name selects its
@@ -335,6 +342,7 @@ func (image Image) describe(reference string) runtime.Image {
 		Digest:     cmp.Or(image.digest, fmt.Sprintf("sha256:%x", sum)),
 		Size:       cmp.Or(image.Size, 1<<20),
 		StopSignal: image.StopSignal,
+		Check:      image.Check,
 	}
 }
 

@@ -196,3 +196,34 @@ func (s *suite) kill(pid int) {
 		s.Fatal(err)
 	}
 }
+
+// workingDir requires that the program and commands start in the declared directory. The image does not have it, and
+// the container could not create it.
+func (s *suite) workingDir() {
+	const (
+		dir  = "/srv/new app"
+		step = "link=/proc/self/cwd"
+	)
+
+	c := s.container(step, "forever")
+	c.Dir = dir
+	c.Security.User = "1000"
+	c.Security.ReadOnlyRoot = true
+	s.start(s.create(c))
+	s.printed(c, dir)
+
+	var out strings.Builder
+
+	_, err := s.Runtime.Exec(s.Context(), c.ID, []string{"/toolbox", step}, false, runtime.ExecIO{Stdout: &out})
+	if err != nil || out.String() != dir+"\n" {
+		s.Errorf("a command runs in %q (%v), want %q", out.String(), err, dir)
+	}
+}
+
+func (s *suite) workingDirIsAFile() {
+	c := s.container("forever")
+	c.Dir = "/toolbox"
+
+	_, err := s.Runtime.Start(s.Context(), s.create(c))
+	s.wantError("start", err, runtime.ErrCannotStart)
+}

@@ -76,6 +76,7 @@ var commonParts = []part{
 	{"ExecTerminal", (*suite).execTerminal},
 	{"ExecEnds", (*suite).execEnds},
 	{"Images", (*suite).images},
+	{"ImageCheck", (*suite).imageCheck},
 	{"Handover", (*suite).handover},
 	{"Renamed", (*suite).renamed},
 	{"RuntimeCrash", (*suite).runtimeCrash},
@@ -554,6 +555,21 @@ func (s *suite) waitUntilClosed(events <-chan runtime.Event) {
 		case <-deadline:
 			s.Fatal("the channel of events stays open")
 		}
+	}
+}
+
+// imageCheck requires that the runtime reports the HEALTHCHECK of an image as a command that it can run.
+func (s *suite) imageCheck() {
+	want := runtime.ImageCheck{Command: []string{"/toolbox", "exit=0"}, Retries: 5}
+
+	image, err := s.Runtime.Image(s.Context(), s.Image)
+	if err != nil || !reflect.DeepEqual(image.Check, want) {
+		s.Fatalf("got the check %+v (%v), want %+v", image.Check, err, want)
+	}
+
+	code, err := s.Runtime.Exec(s.Context(), s.run("forever"), image.Check.Command, false, runtime.ExecIO{})
+	if err != nil || code != 0 {
+		s.Errorf("the check exited with code %d (%v), want 0", code, err)
 	}
 }
 

@@ -26,6 +26,8 @@ var kernelParts = []part{
 	{"FilesInMemory", (*suite).filesInMemory},
 	{"Ulimits", (*suite).ulimits},
 	{"InitProcess", (*suite).initProcess},
+	{"WorkingDir", (*suite).workingDir},
+	{"WorkingDirIsAFile", (*suite).workingDirIsAFile},
 	{"ExecLeavesNoProcesses", (*suite).execLeavesNoProcesses},
 	{"ExecKeepsBackground", (*suite).execKeepsBackground},
 }

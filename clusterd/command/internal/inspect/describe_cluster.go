@@ -20,6 +20,7 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 		"external", s.Status.External.FormatAddresses(),
 		"held by", s.Status.External.Node,
 		"dns", api.ServiceDNSName(s.Meta.Namespace, s.Meta.Name),
+		"aliases", strings.Join(s.Effective.Aliases, ", "),
 		"endpoints", fmt.Sprint(s.Status.Endpoints),
 		"message", cmp.Or(s.Status.Message, s.Status.External.Message)))
 

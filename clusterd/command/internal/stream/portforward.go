@@ -109,6 +109,10 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 
 // findTargetPort returns the port of the pods that belongs to a port of a service.
 func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
+	if svc.Effective.IsHeadless() {
+		return port, nil
+	}
+
 	podPorts := app.Effective.AllPorts()
 
 	var servicePorts []string

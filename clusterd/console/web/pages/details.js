@@ -204,7 +204,7 @@ export function Service({ namespace, name }) {
           <dt>App</dt>
           <dd><a href=${`/apps/${namespace}/${service.spec.app}`}>${service.spec.app}</a></dd>
           <dt>Address</dt>
-          <dd><code>${service.effective?.ip}</code></dd>
+          <dd>${service.effective?.ip ? html`<code>${service.effective.ip}</code>` : 'those of its pods'}</dd>
           <dt>Name</dt>
           <dd><code>${name}.${namespace}</code></dd>
           ${

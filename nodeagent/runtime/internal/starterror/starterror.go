@@ -35,6 +35,10 @@ var (
 	// mountError has the path in the container, and the last part of the error.
 	mountError  = regexp.MustCompile(`error mounting ".*?" to rootfs at "([^"]+)": .*?([^:]+)(?:: unknown)?$`)
 	rlimitError = regexp.MustCompile(`error setting rlimit type (\d+): ([^:]+)`)
+	// workingDirError has the path at which runc could not create the working directory, and the reason.
+	workingDirError = regexp.MustCompile(
+		`during container init: mkdir (.+): (not a directory|read-only file system|file exists|permission denied)`,
+	)
 	// ulimitNames are the names of ulimits by their number in Linux.
 	ulimitNames = []string{
 		"cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
@@ -102,6 +106,14 @@ func Explain(err error) error {
 				Message: "does not exist in the read-only mount above it, and cannot be created there",
 				Advice:  "create it in the volume, or choose a path outside the mount",
 			}
+		}
+	}
+
+	if match := workingDirError.FindStringSubmatch(err.Error()); match != nil {
+		return &runtime.SettingError{
+			Field:   "working_dir",
+			Message: fmt.Sprintf("cannot create %s: %s", match[1], match[2]),
+			Advice:  "set working_dir to a directory that the image or a mount has",
 		}
 	}
 

@@ -1,6 +1,6 @@
-// Package ipam allocates the addresses and node ports of services and the subnets of nodes.
+// Package ipam allocates the addresses, node ports and aliases of services, and the subnets of nodes.
 //
-// Each allocated address, port and subnet has a key in the store, and its value is the reference
+// Each allocated address, port, alias and subnet has a key in the store, whose value is the reference
 // of the owner. The transaction that writes the owner also writes the key, so nothing is
 // allocated twice. External addresses have one guard key instead, because their pool can change.
 package ipam
@@ -67,24 +67,42 @@ func subnetKey(subnet string) string {
 // reserve stores ref as the owner of key. It fails if another object is the owner. The error names
 // the resource, such as "subnet 10.244.3.0/24", and the path of the field that requests it.
 func reserve(t *state.Txn, key string, ref api.Ref, field, resource string) error {
+	owner, err := readOwner(t, key)
+
+	switch {
+	case err != nil || owner == ref:
+		return err
+	case owner != api.Ref{}:
+		return newTakenError(t, ref, owner, resource, api.FieldError{
+			Path:    field,
+			Message: "choose another, or remove the field to let the cluster choose",
+		})
+	}
+
+	t.Set(key, state.Marshal(ref))
+
+	return nil
+}
+
+// readOwner returns the owner of key, or the zero value if it is free.
+func readOwner(t *state.Txn, key string) (owner api.Ref, err error) {
 	o := t.Read(key)
 	if o == nil {
-		t.Set(key, state.Marshal(ref))
-		return nil
+		return api.Ref{}, nil
 	}
 
-	var owner api.Ref
 	if err := json.Unmarshal(o.Value, &owner); err != nil {
-		return fmt.Errorf("decode %s: %w", key, err)
+		return api.Ref{}, fmt.Errorf("decode %s: %w", key, err)
 	}
 
-	if owner == ref {
-		return nil
-	}
+	return owner, nil
+}
 
+// newTakenError returns the rejection of ref, which requests a resource that owner has.
+func newTakenError(t *state.Txn, ref, owner api.Ref, resource string, advice api.FieldError) error {
 	e := state.Conflict(api.Conflict, ref, "%s is used by %s", resource, auth.Describe(t.By, owner)).
 		BlockedBy(api.BlockedTaken, auth.HideUnreadable(t.By, owner))
-	e.Fields = api.Errors{{Path: field, Message: "choose another, or remove the field to let the cluster choose"}}
+	e.Fields = api.Errors{advice}
 
 	return e
 }
@@ -93,8 +111,8 @@ func reserve(t *state.Txn, key string, ref api.Ref, field, resource string) erro
 // get if their spec requests them.
 const reservedIPs = 10
 
-// AllocateService allocates the address and node ports of a service, and releases those that only
-// its previous version had. old is the previous version, or nil.
+// AllocateService allocates the address, node ports and aliases of a service, and releases those that
+// only its previous version had. old is the previous version, or nil.
 func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Service) error {
 	ref := svc.Ref()
 	previous := api.ServiceSpec{}
@@ -116,11 +134,20 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 		t.RemoveIfExists(vipKey(previous.IP))
 	}
 
+	if err := allocateAliases(t, svc, previous.Aliases); err != nil {
+		return err
+	}
+
 	return allocateNodePorts(t, svc, previous)
 }
 
 // allocateIP reserves the virtual IP of a service: the declared one, the previous one, or a free one.
+// A service without ports gets none.
 func (n Networks) allocateIP(t *state.Txn, svc *api.Service, previous string) error {
+	if svc.Effective.IsHeadless() {
+		return nil
+	}
+
 	ref := svc.Ref()
 
 	if declared := svc.Spec.IP; declared != "" {
@@ -205,10 +232,14 @@ func addToIP(a netip.Addr, n uint32) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// ReleaseService releases the address and node ports of a service.
+// ReleaseService releases the address, node ports and aliases of a service.
 func ReleaseService(t *state.Txn, svc *api.Service) {
 	if svc.Effective.IP != "" {
 		t.RemoveIfExists(vipKey(svc.Effective.IP))
+	}
+
+	for _, alias := range svc.Effective.Aliases {
+		t.RemoveIfExists(aliasKey(svc.Meta.Namespace, alias))
 	}
 
 	for _, p := range svc.Effective.Ports {

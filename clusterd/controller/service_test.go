@@ -1,0 +1,31 @@
+package controller
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// TestServiceWithoutPorts checks that such a service has the pods of an app that declares no ports either.
+func TestServiceWithoutPorts(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		tc.rollOut("db", `{"image":"good:1","replicas":2}`, 20*time.Second)
+
+		services := client.Of(tc.client, api.Services)
+		svc := &api.Service{Meta: api.Meta{Name: "db", Namespace: tc.ns}, Spec: api.ServiceSpec{App: "db"}}
+
+		if _, err := services.Create(tc.ctx, svc); err != nil {
+			t.Fatal(err)
+		}
+
+		synctest.Wait() // it does not return while the controller rewrites the slice
+
+		svc, err := services.Get(tc.ctx, tc.ns, "db")
+		if err != nil || svc.Status != (api.ServiceStatus{Endpoints: 2}) {
+			t.Errorf("got %+v (%v), want 2 endpoints", svc, err)
+		}
+	})
+}
