@@ -177,7 +177,7 @@ func listExamples(t *testing.T) (actions, lists []string) {
 		actions = append(actions, testkit.Path(fmt.Sprintf("examples/actions/%s/action.tf", name)))
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(schema.ResourceSchemas)) {
+	for _, name := range slices.Sorted(maps.Keys(schema.ListResourceSchemas)) {
 		lists = append(lists, testkit.Path(fmt.Sprintf("examples/list-resources/%s/list-resource.tfquery.hcl", name)))
 	}
 

@@ -104,6 +104,12 @@ func (r *kindResource[O]) followCreation(
 		return
 	}
 
+	// A tainted node would be deleted, and its machine could not join again. The next apply waits for the drain.
+	if r.awaitObject != nil {
+		fail.addWarning(&resp.Diagnostics)
+		return
+	}
+
 	mayBeHealthy := fail.unknownOutcome || fail.superseded
 	if mayBeHealthy && source != adopted {
 		fail.detail += "\n\n" + formatUntaintHint(r)

@@ -42,10 +42,10 @@ type directType struct {
 	hasWriteOnly bool // it has write-only attributes
 }
 
-// listDirectTypes returns all resource types by name. Each builds its schema when it is first needed.
+// listDirectTypes returns the resource types of kinds by name. Each builds its schema when it is first needed.
 func (p *clusterdProvider) listDirectTypes(ctx context.Context) map[string]func() *directType {
 	all := map[string]func() *directType{}
-	for _, newResource := range p.Resources(ctx) {
+	for _, newResource := range listKindResources() {
 		name := newResource().(directResource).getResourceType()
 		all[name] = sync.OnceValue(func() *directType { return p.newDirectType(ctx, newResource) })
 	}

@@ -95,6 +95,10 @@ func TestDirectAnswersOfAllKinds(t *testing.T) {
 	p, _ := newPlugin(t, attrs{"address": tftypes.NewValue(tftypes.String, tftypes.UnknownValue)})
 
 	for kind, schema := range p.schema.ResourceSchemas {
+		if kind == "clusterd_join" { // it is no kind, and the framework answers for it
+			continue
+		}
+
 		t.Run(kind, func(t *testing.T) {
 			config := attrs{"name": newString("default")}
 			r := &releasedResource{plugin: p, kind: kind, base: attrs{}, state: maps.Clone(config)}

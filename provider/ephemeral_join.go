@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/ephemeral"
 	"github.com/hashicorp/terraform-plugin-framework/ephemeral/schema"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -47,7 +48,7 @@ func (*ephemeralJoinToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, 
 	resp.Schema = schema.Schema{
 		MarkdownDescription: "Creates a token with which a machine joins the cluster. " +
 			"Pass it to a write-only attribute of the resource that creates the machine. " +
-			"Plan and state do not contain it. " +
+			"Plan and state do not contain it. For `user_data`, use the resource `clusterd_join`. " +
 			"It expires after `ttl` or when it was used `uses` times, and not at the end of the run, " +
 			"because the machine starts later. Terraform creates one token per plan and per apply.",
 		Attributes: map[string]schema.Attribute{
@@ -123,7 +124,8 @@ func (*ephemeralJoinToken) ValidateConfig(
 func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest, resp *ephemeral.OpenResponse) {
 	var m joinModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
-	e.cluster.requireClient(&resp.Diagnostics)
+
+	token := e.cluster.generateJoinToken(&resp.Diagnostics)
 
 	var labels map[string]string
 	if !m.NodeLabels.IsNull() {
@@ -134,25 +136,6 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 		return
 	}
 
-	if len(e.cluster.ca) == 0 {
-		resp.Diagnostics.AddError(
-			"Cannot create a join token without the cluster's CA certificate",
-			"Machines identify the cluster by the hash of its CA certificate, which is part of the token. "+
-				"Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. "+
-				"The certificate is the file ca.crt in the data directory of a server.",
-		)
-
-		return
-	}
-
-	pin, err := pki.ReadPin(e.cluster.ca)
-	if err != nil {
-		resp.Diagnostics.AddError("Invalid CA certificate", toSentence(err.Error()))
-		return
-	}
-
-	token := pki.NewJoinToken(pin)
-
 	uses := joinUses
 	if !m.Uses.IsNull() {
 		uses = int(m.Uses.ValueInt64())
@@ -160,7 +143,7 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 
 	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
 
-	_, err = client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
+	_, err := client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
 		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{
 			Role:        cmp.Or(m.Role.ValueString(), api.RoleNode),
@@ -180,4 +163,33 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 	m.Name = types.StringValue(token.ID)
 	m.Token = types.StringValue(token.Reveal())
 	resp.Diagnostics.Append(resp.Result.Set(ctx, m)...)
+}
+
+// generateJoinToken returns a new join token, which the cluster does not know yet. It adds an error if the provider
+// has no cluster, or lacks its CA certificate.
+func (c *cluster) generateJoinToken(diags *diag.Diagnostics) pki.JoinToken {
+	c.requireClient(diags)
+
+	if diags.HasError() {
+		return pki.JoinToken{}
+	}
+
+	if len(c.ca) == 0 {
+		diags.AddError(
+			"Cannot create a join token without the cluster's CA certificate",
+			"Machines identify the cluster by the hash of its CA certificate, which is part of the token. "+
+				"Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. "+
+				"The certificate is the file ca.crt in the data directory of a server.",
+		)
+
+		return pki.JoinToken{}
+	}
+
+	pin, err := pki.ReadPin(c.ca)
+	if err != nil {
+		diags.AddError("Invalid CA certificate", toSentence(err.Error()))
+		return pki.JoinToken{}
+	}
+
+	return pki.NewJoinToken(pin)
 }

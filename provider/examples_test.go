@@ -63,6 +63,8 @@ func testExamples(t *testing.T, c *cluster) {
 		switch e.kind {
 		case "clusterd_node": // TestNode applies it in its own cluster, because it removes a node
 			continue
+		case "clusterd_join": // TestJoin applies it, because it cannot be imported
+			continue
 		case "clusterd_namespace":
 			alone = append(alone, e)
 		default:

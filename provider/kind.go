@@ -55,7 +55,7 @@ type kindResource[O api.Any] struct {
 	customTimeouts reflect.Type
 	// awaitObject waits until the object exists, and returns it. It is set only for nodes,
 	// which the machines create.
-	awaitObject func(context.Context, *kindResource[O], O) (O, error)
+	awaitObject func(ctx context.Context, r *kindResource[O], declared O, plan hcl.Attributes) (O, error)
 	// prepareDeletion runs before an object is deleted.
 	prepareDeletion func(context.Context, *kindResource[O], O) error
 	// renameDoc is added to the documentation of name. It describes how to rename an object.

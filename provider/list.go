@@ -17,14 +17,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// ListResources returns a list resource for each resource, for terraform query:
+// ListResources returns a list resource for each kind, for terraform query:
 //
 //	list "clusterd_app" "shop" {
 //	  provider = clusterd
 //	  config { namespace = "shop" }
 //	}
-func (p *clusterdProvider) ListResources(ctx context.Context) (all []func() list.ListResource) {
-	for _, newResource := range p.Resources(ctx) {
+func (*clusterdProvider) ListResources(context.Context) (all []func() list.ListResource) {
+	for _, newResource := range listKindResources() {
 		all = append(all, func() list.ListResource { return newResource().(list.ListResource) })
 	}
 

@@ -125,8 +125,9 @@ func TestListResources(t *testing.T) {
 	t.Run("results equal imports", func(t *testing.T) {
 		p, _ := newPlugin(t, c.buildSettings())
 
-		for kind, schema := range p.schema.ResourceSchemas {
-			filters := p.schema.ListResourceSchemas[kind].ValueType().(tftypes.Object).AttributeTypes
+		for kind, listSchema := range p.schema.ListResourceSchemas {
+			schema := p.schema.ResourceSchemas[kind]
+			filters := listSchema.ValueType().(tftypes.Object).AttributeTypes
 
 			config := attrs{}
 			if filters["all_namespaces"] != nil {

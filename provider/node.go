@@ -8,19 +8,20 @@ import (
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // nodeTimeouts are the timeouts of a node.
 type nodeTimeouts struct {
-	Create api.Duration `json:"create,omitempty" doc:"Timeout until the machine has joined and is ready, and is drained if drain is set." default:"30m"`
+	Create api.Duration `json:"create,omitempty" doc:"Timeout until the machine is ready, unless wait is set, and then until it is drained if drain is set." default:"30m"`
 	Update api.Duration `json:"update,omitempty" doc:"Timeout until the node is drained if drain is set." default:"30m"`
 	Delete api.Duration `json:"delete,omitempty" doc:"Timeout until the node is drained and deleted." default:"10m"`
 }
 
 // newNode returns clusterd_node. Machines join by themselves: create waits for the machine,
-// and destroy drains and deletes the node.
+// and destroy drains and deletes the node, unless data would stay on it.
 func newNode() resource.Resource {
 	return &kindResource[*api.Node]{
 		kind:           api.Nodes,
@@ -31,10 +32,16 @@ func newNode() resource.Resource {
 				value: func(n *api.Node) string { return n.Status.Address },
 			},
 		},
+		options: map[string]schema.Attribute{nodeWait: schema.StringAttribute{
+			Optional: true,
+			MarkdownDescription: "How long the creation waits until the machine has joined and is ready, " +
+				"such as `10m`. It then fails with the cause, and taints nothing. Default: `timeouts.create`.",
+		}},
+		checkOptions:    checkNodeWait,
 		awaitObject:     awaitNode,
 		follow:          awaitDrained,
 		findProblem:     findDrainProblem,
-		prepareDeletion: drainBeforeDeletion,
+		prepareDeletion: evacuateNode,
 	}
 }
 
@@ -50,42 +57,6 @@ func findDrainProblem(n *api.Node) *failure {
 		summary:    "Node " + n.Meta.Name + ": the drain has not ended",
 		detail:     "It continues in the cluster: " + formatDrainProgress(n) + ".",
 	}
-}
-
-// awaitNode waits until the machine has joined and is ready.
-func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node) (*api.Node, error) {
-	var (
-		progress = "no machine with this name has joined; run nodeagent join on it"
-		ready    bool
-		node     *api.Node
-		err      error
-	)
-
-	for err == nil && !ready { // the watch of a node that does not exist ends without an error
-		err = r.watch(ctx, &api.Node{Meta: api.Meta{Name: o.Meta.Name}}, func(now *api.Node) bool {
-			node = now
-			if now != nil && now.Meta.UID != "" {
-				progress = fmt.Sprintf("it is %s", now.Status.Health.Verdict)
-				ready = now.Status.Health.Schedulable()
-			}
-
-			if ready && now.Status.Address == "" { // the health signal can arrive before the first report
-				progress = "nodeagent has not reported its address"
-				ready = false
-			}
-
-			return ready
-		})
-	}
-
-	switch {
-	case errors.Is(err, context.DeadlineExceeded):
-		return nil, fmt.Errorf("the node was not ready in time: %s", progress)
-	case err != nil:
-		return nil, err
-	}
-
-	return node, nil
 }
 
 // isDrained reports whether the drain of a node has ended or was not requested.
@@ -121,6 +92,31 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 	return f
 }
 
+// evacuateNode drains a node before its deletion, and returns an error if data stays on it. It checks
+// before the drain, too, so that no pod stops for a deletion that must fail.
+func evacuateNode(ctx context.Context, r *kindResource[*api.Node], n *api.Node) error {
+	if err := checkNoDataStays(ctx, r.cluster, n); err != nil {
+		return err
+	}
+
+	if err := drainBeforeDeletion(ctx, r, n); err != nil {
+		return err
+	}
+
+	drained, err := r.objects.Get(ctx, "", n.Meta.Name)
+
+	switch {
+	case api.Is(err, api.NotFound):
+		return nil
+	case err != nil:
+		return err
+	case drained.Spec.Drain == nil || !isDrained(drained):
+		return errors.New("its drain was cancelled or has started again; apply again to drain and delete it")
+	}
+
+	return checkNoDataStays(ctx, r.cluster, drained)
+}
+
 // drainBeforeDeletion drains a node and waits until its pods have moved.
 func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api.Node) error {
 	for n.Spec.Drain == nil {
@@ -137,6 +133,10 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		}
 
 		n = now
+	}
+
+	if isDrained(n) {
+		return nil // a watch would count as progress, and prolong the wait for a blocker
 	}
 
 	f := awaitDrained(ctx, r, n)

@@ -61,7 +61,7 @@ func TestNode(t *testing.T) {
 			ResourceName:            w9,
 			ImportState:             true,
 			ImportStateVerify:       true,
-			ImportStateVerifyIgnore: []string{"timeouts"},
+			ImportStateVerifyIgnore: []string{"timeouts", "wait"},
 		},
 		step(`  labels   = { zone = "b" }
   cordoned = true`, plancheck.ResourceActionUpdate),
@@ -109,6 +109,7 @@ func TestNodeAttributes(t *testing.T) {
 			`{"drain": {"deadline": "1m"}}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait"}}`,
 			`{"subnet": "` + n.Effective.Subnet + `"}`,
+			`{"wait": "2m"}`,
 			`{"adopt": true}`, `{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`,
 		},
 		replacements: []string{`{"name": "w10"}`},

@@ -39,6 +39,11 @@ type clusterdProvider struct {
 const providerName = "clusterd"
 
 func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
+	return append(listKindResources(), newJoin)
+}
+
+// listKindResources returns the resources that manage an object of a kind. Each is a kindResource.
+func listKindResources() []func() resource.Resource {
 	return []func() resource.Resource{
 		newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret,
 		newRole, newToken, newLogin,

@@ -35,10 +35,7 @@ func createOrTakeOver[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes,
 ) (written O, source origin, err error) {
 	if r.awaitObject != nil {
-		limited, cancel := context.WithTimeout(ctx, getTimeout(plan, operationCreate, rolloutTimeout))
-		defer cancel()
-
-		now, err := r.awaitObject(limited, r, o)
+		now, err := r.awaitObject(ctx, r, o, plan)
 		if err != nil {
 			return now, created, err
 		}

@@ -33,6 +33,9 @@ func TestEachValueOfEachExample(t *testing.T) {
 
 		if d.mode == "resource" {
 			e.checkTextIsNotQuoted()
+		}
+
+		if d.mode == "resource" && d.kind != "clusterd_join" { // its refresh reads nothing
 			e.checkDrift()
 		}
 	}

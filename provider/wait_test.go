@@ -49,6 +49,11 @@ func newExpiringHandler(o api.Any) http.HandlerFunc {
 			return
 		}
 
+		if strings.HasSuffix(r.URL.Path, "/volumes") && o.Ref().Kind == api.Nodes.Name { // the node has no data
+			_, _ = io.WriteString(w, `{"items":[]}`)
+			return
+		}
+
 		b, _ := json.Marshal(o)
 		if strings.HasSuffix(r.URL.Path, "s") {
 			_, _ = io.WriteString(w, `{"items":[`+string(b)+`]}`)
@@ -117,7 +122,7 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 			&api.Node{Kind: "Node", Meta: api.Meta{Name: "web"}},
 			func(ctx context.Context, c *cluster) error {
 				r := newConfiguredResource[*api.Node](newNode, c)
-				_, err := r.awaitObject(ctx, r, &api.Node{Meta: api.Meta{Name: "web"}})
+				_, err := r.awaitObject(ctx, r, &api.Node{Meta: api.Meta{Name: "web"}}, nil)
 
 				return err
 			},
@@ -168,7 +173,7 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 
 // listWaits lists the operations of all resource types that wait.
 func listWaits() (waits []string) {
-	for _, newResource := range (&clusterdProvider{}).Resources(context.Background()) {
+	for _, newResource := range listKindResources() {
 		r := newResource()
 		var is resource.MetadataResponse
 		r.Metadata(context.Background(), resource.MetadataRequest{ProviderTypeName: "clusterd"}, &is)

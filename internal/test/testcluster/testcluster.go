@@ -224,7 +224,14 @@ func (c *Cluster) AddNode(name string) *Node {
 		c.joinToken = c.NewJoinToken()
 	}
 
-	n, err := newNode(c.t, name, c.addrs(), c.joinToken, c.dir, c.log)
+	return c.JoinNode(name, c.addrs(), c.joinToken)
+}
+
+// JoinNode is like AddNode for a machine with its own settings: servers as host:port, and a join token.
+func (c *Cluster) JoinNode(name string, servers []string, token string) *Node {
+	c.t.Helper()
+
+	n, err := newNode(c.t, name, servers, token, c.dir, c.log)
 	if err != nil {
 		c.t.Fatalf("join %s: %v", name, err)
 	}

@@ -1,0 +1,281 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/listplanmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/mapplanmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringplanmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/types"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/cloudinit"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+)
+
+// joinResource is clusterd_join: a join token for one machine, inside the user data that uses it. Only a change of
+// its arguments changes the user data, because most clouds then replace the machine.
+type joinResource struct{ cluster *cluster }
+
+func newJoin() resource.Resource { return &joinResource{} }
+
+// joinResourceModel has the attributes of clusterd_join.
+type joinResourceModel struct {
+	Machine       types.String `tfsdk:"machine"`
+	Labels        types.Map    `tfsdk:"labels"`
+	Servers       types.List   `tfsdk:"servers"`
+	RepositoryURL types.String `tfsdk:"repository_url"`
+	RepositoryKey types.String `tfsdk:"repository_key"`
+	Version       types.String `tfsdk:"version"`
+	TTL           types.String `tfsdk:"ttl"`
+	ID            types.String `tfsdk:"id"`
+	ExpiresAt     types.String `tfsdk:"expires_at"`
+	UserData      types.String `tfsdk:"user_data"`
+}
+
+// Metadata satisfies resource.Resource.
+func (*joinResource) Metadata(_ context.Context, req resource.MetadataRequest, resp *resource.MetadataResponse) {
+	resp.TypeName = req.ProviderTypeName + "_join"
+}
+
+// Schema satisfies resource.Resource.
+func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
+	replaces := []planmodifier.String{stringplanmodifier.RequiresReplace()}
+
+	resp.Schema = schema.Schema{
+		MarkdownDescription: "Creates the cloud-init data with which one new machine installs `nodeagent` and joins. " +
+			"The state contains its join token, which works once, for this name, and until `ttl` has passed. " +
+			"It is never renewed. Changing any argument replaces the resource, and destroying it revokes the token. " +
+			"See [Machines](../guides/machines.md).",
+		Attributes: map[string]schema.Attribute{
+			"machine": schema.StringAttribute{
+				Required:            true,
+				PlanModifiers:       replaces,
+				MarkdownDescription: "Name of the node, whatever the host name of the machine is.",
+			},
+			"labels": schema.MapAttribute{
+				Optional:      true,
+				ElementType:   types.StringType,
+				PlanModifiers: []planmodifier.Map{mapplanmodifier.RequiresReplace()},
+				MarkdownDescription: "Labels that a new node has from its start. " +
+					"A `clusterd_node` replaces them with its own, so repeat them there.",
+			},
+			"servers": schema.ListAttribute{
+				Optional:      true,
+				ElementType:   types.StringType,
+				PlanModifiers: []planmodifier.List{listplanmodifier.RequiresReplace()},
+				MarkdownDescription: "Addresses at which the machine reaches the servers, as `host` or `host:port`. " +
+					"Default: those that the servers advertise when the resource is created.",
+			},
+			"repository_url": schema.StringAttribute{
+				Required:            true,
+				PlanModifiers:       replaces,
+				MarkdownDescription: "URL of the apt repository with `nodeagent`: the directory that contains `dists`.",
+			},
+			"repository_key": schema.StringAttribute{
+				Required:      true,
+				PlanModifiers: replaces,
+				MarkdownDescription: "OpenPGP public key that signs the repository: " +
+					"`filebase64()` of a binary keyring, or `file()` of an armored key. " +
+					"The machine accepts no other key for this repository.",
+			},
+			"version": schema.StringAttribute{
+				Optional: true,
+				Computed: true,
+				PlanModifiers: []planmodifier.String{
+					stringplanmodifier.UseStateForUnknown(),
+					stringplanmodifier.RequiresReplace(),
+				},
+				MarkdownDescription: "Version of `nodeagent` to install, such as `0.1.0`. " +
+					"Default: that of the cluster when the resource is created. Upgrades do not change it.",
+			},
+			"ttl": schema.StringAttribute{
+				Optional:            true,
+				PlanModifiers:       replaces,
+				MarkdownDescription: "Time in which the machine must join. Default: `" + string(joinTTL) + "`.",
+			},
+			"id": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "Name of the join token in the cluster.",
+			},
+			"expires_at": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "When the join token expires, in RFC 3339 format.",
+			},
+			"user_data": schema.StringAttribute{
+				Computed:            true,
+				Sensitive:           true,
+				MarkdownDescription: "The cloud-config for the machine. It has less than 16 KiB.",
+			},
+		},
+	}
+}
+
+// Configure satisfies resource.ResourceWithConfigure.
+func (r *joinResource) Configure(_ context.Context, req resource.ConfigureRequest, _ *resource.ConfigureResponse) {
+	r.cluster, _ = req.ProviderData.(*cluster)
+}
+
+// ValidateConfig satisfies resource.ResourceWithValidateConfig. It skips unknown values: Terraform validates
+// again during apply.
+func (*joinResource) ValidateConfig(
+	ctx context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse,
+) {
+	var m joinResourceModel
+	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
+	checkTTL(m.TTL, &resp.Diagnostics)
+
+	config := hcl.GetAttributes(req.Config.Raw)
+	report := func(name string, err error) {
+		if err != nil && hcl.IsSet(config[name]) && config[name].IsFullyKnown() {
+			addAttributeError(hcl.AttributeError{Path: path.Root(name), Message: err.Error()}, &resp.Diagnostics)
+		}
+	}
+
+	labels, servers := readLabelsAndServers(config)
+	_, serversErr := cloudinit.NormalizeServers(servers)
+	_, keyErr := cloudinit.DecodeKey(m.RepositoryKey.ValueString())
+
+	report("machine", api.CheckName(m.Machine.ValueString()))
+	report("labels", checkNodeLabels(labels))
+	report("servers", serversErr)
+	report("repository_url", cloudinit.CheckRepositoryURL(m.RepositoryURL.ValueString()))
+	report("repository_key", keyErr)
+	report("version", cloudinit.CheckVersion(m.Version.ValueString()))
+}
+
+// readLabelsAndServers returns the collections of a clusterd_join. Unknown values are empty.
+func readLabelsAndServers(v hcl.Attributes) (labels map[string]string, servers []string) {
+	dec := hcl.Decoder{Lenient: true}
+	dec.Decode(v["labels"], &labels, path.Root("labels"))
+	dec.Decode(v["servers"], &servers, path.Root("servers"))
+
+	return labels, servers
+}
+
+// checkNodeLabels returns the first reason for which a node cannot have the labels.
+func checkNodeLabels(labels map[string]string) error {
+	node := &api.Node{Meta: api.Meta{Name: "any", Labels: labels}}
+
+	violations, _ := errors.AsType[api.Errors](api.Nodes.Check(node))
+	if len(violations) == 0 {
+		return nil
+	}
+
+	first := violations[0]
+
+	return fmt.Errorf("label %s: %s", strings.TrimPrefix(first.Path, "meta.labels."), first.Message)
+}
+
+// Create creates the token. It first writes the user data, so that an error leaves no token behind.
+func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
+	var m joinResourceModel
+	resp.Diagnostics.Append(req.Plan.Get(ctx, &m)...)
+
+	token := r.cluster.generateJoinToken(&resp.Diagnostics)
+	if resp.Diagnostics.HasError() {
+		return
+	}
+
+	labels, servers := readLabelsAndServers(hcl.GetAttributes(req.Plan.Raw))
+	config := cloudinit.Config{
+		Machine:       m.Machine.ValueString(),
+		Token:         token,
+		Servers:       servers,
+		RepositoryURL: m.RepositoryURL.ValueString(),
+		RepositoryKey: m.RepositoryKey.ValueString(),
+		Version:       m.Version.ValueString(),
+	}
+
+	userData, err := r.renderUserData(ctx, &config)
+	if err != nil {
+		resp.Diagnostics.AddError("Cannot create the user data of "+config.Machine, toSentence(err.Error()))
+		return
+	}
+
+	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
+	spec := api.TokenSpec{
+		Role:       api.RoleNode,
+		Hash:       token.Hash(),
+		MaxUses:    joinUses,
+		Name:       config.Machine,
+		NodeLabels: labels,
+		ExpiresAt:  api.Now().Add(ttl.D()),
+	}
+
+	_, err = completeWrite(ctx, func(ctx context.Context) (*api.Token, error) {
+		return client.Of(r.cluster.client, api.Tokens).
+			Create(ctx, &api.Token{Meta: api.Meta{Name: token.ID}, Spec: spec})
+	})
+	if err != nil {
+		resp.Diagnostics.AddError("Cannot create the join token of "+config.Machine, toSentence(err.Error()))
+		return
+	}
+
+	m.ID = types.StringValue(token.ID)
+	m.Version = types.StringValue(config.Version)
+	m.ExpiresAt = types.StringValue(formatRFC3339(spec.ExpiresAt))
+	m.UserData = types.StringValue(userData)
+	resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
+}
+
+// renderUserData returns the user data. It first sets the servers and the version of the cluster in config, if that
+// has none.
+func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Config) (string, error) {
+	needsServers := len(config.Servers) == 0
+	if !needsServers && config.Version != "" {
+		return cloudinit.Render(*config)
+	}
+
+	servers, _, err := client.Of(r.cluster.client, api.Servers).List(ctx, "", nil)
+	if err != nil {
+		return "", fmt.Errorf("list the servers: %w; to do without that, set servers and version", err)
+	}
+
+	for _, s := range servers {
+		if needsServers {
+			config.Servers = append(config.Servers, s.Spec.Address)
+		}
+
+		if s.Status.Role == api.ServerLeader {
+			config.Version = cmp.Or(config.Version, strings.TrimPrefix(s.Status.Version, "v"))
+		}
+	}
+
+	if config.Version == "" {
+		return "", errors.New("no leader has reported the version of the cluster: apply again, or set version")
+	}
+
+	return cloudinit.Render(*config)
+}
+
+// Read keeps the state, also after the token was used, has expired or was removed.
+func (*joinResource) Read(context.Context, resource.ReadRequest, *resource.ReadResponse) {}
+
+// Update keeps the state. Only the sensitivity of an argument can change without a replacement.
+func (*joinResource) Update(context.Context, resource.UpdateRequest, *resource.UpdateResponse) {}
+
+// Delete revokes the token. A machine that has joined with it stays a member.
+func (r *joinResource) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
+	r.cluster.requireClient(&resp.Diagnostics)
+
+	if resp.Diagnostics.HasError() {
+		return
+	}
+
+	name, _ := hcl.GetAttributes(req.State.Raw).GetString("id")
+
+	err := client.Of(r.cluster.client, api.Tokens).Delete(ctx, "", name, "")
+	if err != nil && !api.Is(err, api.NotFound) {
+		resp.Diagnostics.AddError("Cannot revoke join token "+name, toSentence(err.Error()))
+	}
+}
