@@ -253,7 +253,7 @@ LINUX_ARCHS := $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
 release: ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
 	@packaging/release/check '$(VERSION)'
 	@set -e; for arch in $(LINUX_ARCHS); do ARCH=$$arch .ci/deps; packaging/runc/build dist/linux_$$arch $$arch; done
-	@$(MAKE) --no-print-directory cross $(NFPM)
+	@$(MAKE) --no-print-directory --silent cross $(NFPM)
 	@SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) packaging/release/assemble dist '$(VERSION)' dist/release $(PLATFORMS)
 	@packaging/release/notes '$(VERSION)' >dist/release/notes.md
 	@echo 'The release $(VERSION) is in dist/release. Nothing was published: see Releases in CONTRIBUTING.md.'

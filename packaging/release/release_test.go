@@ -349,14 +349,13 @@ func TestCheckNamesTheWayOut(t *testing.T) {
 	s.run("git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm first")
 	s.expectFailure("$SCRIPTS/check 1.0.0", "git tag -a")
 
-	s.run("for tag in v1.0.0 v1.1.0-rc1 v1.1.0 v1.2.0 v1.2; do git tag $tag; done")
+	s.run("for tag in v1.0.0 v1.1.0-rc1 v1.2.0 v1.2; do git tag $tag; done")
 	s.run("$SCRIPTS/check 1.0.0 && $SCRIPTS/check 1.1.0-rc1")
 
 	for script, want := range map[string]string{
 		"$SCRIPTS/check 2.0.0":                    "set VERSION to a tag",
 		"$SCRIPTS/check 1.2":                      "must look like v0.1.0",
 		"$SCRIPTS/check 1.2.0":                    `no section "## 1.2.0"`,
-		"$SCRIPTS/check 1.1.0":                    "put the date into its heading",
 		"SIGNING_KEY= $SCRIPTS/check 1.0.0":       "SIGNING_KEY is not set",
 		"SIGNING_KEY=nobody $SCRIPTS/check 1.0.0": "gpg --import",
 	} {
@@ -410,6 +409,7 @@ func TestNoticesNameLinkedModules(t *testing.T) {
 func TestDraftOnGitHub(t *testing.T) {
 	s := newShell(t)
 
+	s.write("CHANGELOG.md", "## 1.1.0 (unreleased)\n## 1.0.0 (2027-01-01)\n")
 	s.write("site/checksums.txt", "of the earlier release\n")
 	s.write("dist/release/assets/archive", "")
 	s.write("bin/make", `#!/bin/bash
@@ -431,5 +431,6 @@ esac
 		"make release 1.0.0, secret hidden, earlier none", "gh release create v1.0.0 --draft",
 		"notes.md dist/release/assets/archive")
 	s.run(setUp+"PUBLISHED=v1.0.0 $SCRIPTS/github 1.1.0-rc1", "earlier of the earlier release", "--prerelease")
+	s.expectFailure(setUp+"$SCRIPTS/github 1.1.0", "put the date into its heading")
 	s.expectFailure("SIGNING_SECRET= $SCRIPTS/github 1.0.0", "SIGNING_SECRET is not set")
 }
