@@ -60,7 +60,7 @@ const (
 // Reasons that the agent reports about the life cycle of a pod.
 const (
 	ReasonInitDone      Reason = "init_done"       // an init container has succeeded
-	ReasonNotCopied     Reason = "not_copied"      // a directory with from_image already has files
+	ReasonNotCopied     Reason = "not_copied"      // a directory with from_image has files, or its image lacks it
 	ReasonHealthy       Reason = "healthy"         // a container passes its health check
 	ReasonRestarted     Reason = "restarted"       // a container starts again, although it has not failed
 	ReasonNodeRebooted  Reason = "node_rebooted"   // its node was rebooted, and no container runs yet

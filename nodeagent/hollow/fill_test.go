@@ -17,6 +17,7 @@ func (c *cluster) createFilled(target, writers string) {
 
 	image := fake.Serve()
 	image.CopyTime = 10 * time.Second
+	image.Programs = []string{"/server"}
 	c.rt.AddImage("large:1", image)
 
 	_, err := client.Of(c.client, api.Volumes).Create(c.Context(), &api.Volume{
@@ -85,14 +86,31 @@ func TestSharedVolumeHasNoDefaultOwner(t *testing.T) {
 	}
 }
 
-func TestImageWithoutTheDirectoryCannotStart(t *testing.T) {
+func TestImageWithoutTheDirectoryStarts(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.createFilled("/missing", api.WritersPod)
+		c.after(10 * time.Second)
+
+		if st := c.get("web-1").Status; !st.Ready || st.Restarts() > 0 {
+			t.Errorf("got %+v, want a ready pod", st)
+		}
+
+		const want = "/missing is not copied from the image: the image has no such directory"
+
+		if got := c.events("web-1"); !strings.Contains(got, want) {
+			t.Errorf("events are\n%s\nwant %q", got, want)
+		}
+	})
+}
+
+func TestImageWithAFileThereCannotStart(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.createFilled("/server", api.WritersPod)
 		c.after(time.Minute)
 		c.wantNoContainers()
 
 		f := c.get("web-1").Status.Fatal
-		if f == nil || f.Reason != api.ReasonCannotStart || !strings.Contains(f.Message, "no such directory") {
+		if f == nil || f.Reason != api.ReasonCannotStart || !strings.Contains(f.Message, "has a file there") {
 			t.Errorf("got the cause %+v, want cannot_start", f)
 		}
 	})

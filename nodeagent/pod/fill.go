@@ -92,11 +92,15 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 			order.Into = dir
 			return w.cfg.Runtime.CopyFiles(ctx, order)
 		})
-		if isOccupied {
-			w.enqueue(func() { w.earlyEvents = append(w.earlyEvents, newNotCopiedEvent(c)) })
-		}
 
-		if err == nil || errors.Is(err, runtime.ErrCannotStart) || errors.Is(err, runtime.ErrNotFound) {
+		switch {
+		case isOccupied:
+			w.reportNotCopied(c, "volume "+c.Mount.Volume+" has files there")
+			return nil
+		case errors.Is(err, runtime.ErrNoDirectory): // as in Docker; the image of another writer may have it
+			w.reportNotCopied(c, "the image has no such directory")
+			return nil
+		case err == nil || errors.Is(err, runtime.ErrCannotStart) || errors.Is(err, runtime.ErrNotFound):
 			return err
 		}
 
@@ -108,12 +112,15 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 	}
 }
 
-func newNotCopiedEvent(c api.ImageCopy) api.Event {
-	return api.Event{
+// reportNotCopied adds an event with the cause for which a directory gets no files. Any goroutine may call it.
+func (w *worker) reportNotCopied(c api.ImageCopy, cause string) {
+	event := api.Event{
 		Reason:  api.ReasonNotCopied,
-		Message: fmt.Sprintf("%s is not copied from the image: volume %s has files there", c.Target, c.Mount.Volume),
+		Message: fmt.Sprintf("%s is not copied from the image: %s", c.Target, cause),
 		By:      "agent",
 	}
+
+	w.enqueue(func() { w.earlyEvents = append(w.earlyEvents, event) })
 }
 
 // handleFillError replaces the creation of a container after a failed copy. The next attempt copies again.

@@ -29,6 +29,8 @@ var (
 	ErrUnavailable = errors.New("image unavailable")
 	// ErrRefused means that the registry requires other credentials.
 	ErrRefused = errors.New("refused by the registry")
+	// ErrNoDirectory means that an image has nothing at the path of a directory to copy.
+	ErrNoDirectory = errors.New("the image has no such directory")
 	// ErrSandboxLost means that the runtime has lost something that the containers of a pod share, so a new
 	// container could not join the others. Remove all of them and call RemovePod. Then they can be created again.
 	ErrSandboxLost = errors.New("sandbox lost")
@@ -355,7 +357,7 @@ type Images interface {
 	RemoveImage(ctx context.Context, reference string) error
 	// CopyFiles copies a directory of an image, with owners, modes and times. It leaves out special files and
 	// extended attributes, and makes separate files of hard links. It returns ErrNotFound if the image is absent,
-	// and ErrCannotStart if that has no such directory.
+	// ErrNoDirectory if that has nothing at the path, and ErrCannotStart if it has something else than a directory.
 	CopyFiles(ctx context.Context, order FileCopy) error
 	// Import adds the named images of an OCI layout tar. An image that loses its name to
 	// an imported one can still be found by its digest. That also applies to Receive.

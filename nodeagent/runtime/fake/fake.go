@@ -527,7 +527,9 @@ func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
 	case !ok:
 		return fmt.Errorf("image %s: %w", order.Image, runtime.ErrNotFound)
 	case order.Dir == "/missing":
-		return &runtime.SettingError{Field: order.Dir, Message: "the image has no such directory"}
+		return runtime.ErrNoDirectory
+	case slices.Contains(image.Programs, order.Dir):
+		return &runtime.SettingError{Field: order.Dir, Message: "the image has a file there"}
 	}
 
 	for second := range int64(image.CopyTime / time.Second) {

@@ -287,7 +287,10 @@ func (s *suite) copiesFiles() {
 	}
 
 	order.Dir = "/missing"
-	s.wantError("missing directory", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrCannotStart)
+	s.wantError("missing directory", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrNoDirectory)
+
+	order.Dir = "/toolbox"
+	s.wantError("file", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrCannotStart)
 
 	order.Image = "absent:1"
 	s.wantError("absent image", s.Runtime.CopyFiles(s.Context(), order), runtime.ErrNotFound)

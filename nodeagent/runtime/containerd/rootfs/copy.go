@@ -25,10 +25,14 @@ func (v *View) CopyDir(ctx context.Context, order runtime.FileCopy) error {
 		return explain(order.Dir, err)
 	}
 
-	if len(dir.places) == 0 || !dir.is(unix.S_IFDIR) {
+	if len(dir.places) == 0 {
+		return runtime.ErrNoDirectory
+	}
+
+	if !dir.is(unix.S_IFDIR) {
 		return &runtime.SettingError{
 			Field:   order.Dir,
-			Message: "from_image is set, but the image has no such directory",
+			Message: "from_image is set, but the image has a file there",
 			Advice:  "remove from_image, or mount the volume where the image has its files",
 		}
 	}

@@ -50,9 +50,10 @@ func TestCopyStaysInsideImageAndTarget(t *testing.T) {
 	node := files{"secret": "of the node"}.create(t)
 
 	for name, test := range map[string]struct {
-		layers  []files
-		want    files
-		refusal string
+		layers    []files
+		want      files
+		isMissing bool
+		refusal   string
 	}{
 		"layers are merged": {
 			layers: []files{{"www/a": "new", "www/d/b": "b"}, {"www/a": "old", "www/d/c": "c", "other": ""}},
@@ -71,9 +72,9 @@ func TestCopyStaysInsideImageAndTarget(t *testing.T) {
 			want:   files{"d/planted": "x"},
 		},
 		"the directory is a link": {layers: []files{{"www": "-> /../srv", "srv/a": "a"}}, want: files{"a": "a"}},
-		"it leads to the node":    {layers: []files{{"www": "-> " + node}}, refusal: "no such directory"},
-		"it leads to /proc":       {layers: []files{{"www": "-> /proc/self/root"}}, refusal: "no such directory"},
-		"it is a file":            {layers: []files{{"www": "fifo"}}, refusal: "no such directory"},
+		"it leads to the node":    {layers: []files{{"www": "-> " + node}}, isMissing: true},
+		"it leads to /proc":       {layers: []files{{"www": "-> /proc/self/root"}}, isMissing: true},
+		"it is a file":            {layers: []files{{"www": "fifo"}}, refusal: "has a file there"},
 		"it is a loop":            {layers: []files{{"www": "-> www"}}, refusal: "links form a loop"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -83,7 +84,14 @@ func TestCopyStaysInsideImageAndTarget(t *testing.T) {
 			}
 
 			order := runtime.FileCopy{Dir: "/www", Into: t.TempDir(), Progress: func(runtime.DiskUsage) {}}
-			checkRefusal(t, view.CopyDir(t.Context(), order), test.refusal)
+			err = view.CopyDir(t.Context(), order)
+
+			switch {
+			case !test.isMissing:
+				checkRefusal(t, err, test.refusal)
+			case !errors.Is(err, runtime.ErrNoDirectory):
+				t.Errorf("got %v, want %v", err, runtime.ErrNoDirectory)
+			}
 
 			if got := readFiles(t, order.Into); !maps.Equal(got, test.want) {
 				t.Errorf("got %v, want %v", got, test.want)
