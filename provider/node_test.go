@@ -109,6 +109,7 @@ func TestNodeAttributes(t *testing.T) {
 			`{"drain": {"deadline": "1m"}}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait"}}`,
 			`{"subnet": "` + n.Effective.Subnet + `"}`,
+			`{"drain": {"deadline": "1m", "volumes": "wait", "reboot": "boot-1"}}`,
 			`{"wait": "2m"}`,
 			`{"adopt": true}`, `{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`,
 		},
