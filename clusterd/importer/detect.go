@@ -16,7 +16,7 @@ var (
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
 		`exp|expiry|expiration|lifetime|timeout|interval|enabled?|required|type|method|mode|algorithm|header|scheme|` +
-		`policy|provider|issuer|audience|encryption)|public_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
+		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
 	switchValue = regexp.MustCompile(`(?i)^(|true|false|yes|no|on|off|none|null|0|1|/run/secrets/[\w.-]+)$`)
 )
 
@@ -66,7 +66,10 @@ var secretPatterns = []struct {
 	{"password", regexp.MustCompile(`\b(?:mysql|mariadb)[\w-]*\s(?:[^\n]*?\s)?-p` + value)},
 	{"password", regexp.MustCompile(`\b(?:redis|valkey|keydb)-cli\s(?:[^\n]*?\s)?-a\s+` + value)},
 	{"password", regexp.MustCompile(`\b(?:mongo\w*|sshpass|login)\s(?:[^\n]*?\s)?-p\s*` + value)},
-	{"password", regexp.MustCompile(`\b(?:sqlcmd|mosquitto_\w+)\s(?:[^\n]*?\s)?-P\s*` + value)},
+	{
+		"password",
+		regexp.MustCompile(`\b(?:sqlcmd|mosquitto_\w+)\s(?:[^\n]*?\s)?-P\s*` + value),
+	}, //nolint:misspell // a program
 	{"password", regexp.MustCompile(`\bldap\w+\s(?:[^\n]*?\s)?-w\s*` + value)},
 	{"password", regexp.MustCompile(`\bcurl\s(?:[^\n]*?\s)?(?:-[a-zA-Z]*u|--user)[\s=]*["']?[^\s:]*:([^\s"']+)`)},
 	{"password", regexp.MustCompile(`(?i)\b(?:identified by|password)\s+'([^']+)'`)},

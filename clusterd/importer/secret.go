@@ -15,7 +15,7 @@ import (
 // the text, such as that of its environment variable, and owner that of its object. Finish does this for
 // containers. Other texts that contain the result must be values of secrets.
 func (r *Result) Hide(at Position, owner, name, text string) string {
-	if IsSecretValue(name, text) && !reference.MatchString(text) {
+	if IsSecretValue(name, text) && !strings.HasPrefix(text, "$(") {
 		return r.hideValue(at, owner, name, text)
 	}
 

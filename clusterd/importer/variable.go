@@ -21,6 +21,7 @@ type variable struct {
 
 var (
 	notInVariable = regexp.MustCompile(`[^a-z0-9]+`)
+	commitName    = regexp.MustCompile(`(?i)(version|tag|commit|sha|revision|digest)$`)
 	// reservedVariables are the names that Terraform does not accept for variables.
 	reservedVariables = []string{
 		"source", "version", "providers", "count", "for_each", "lifecycle", "depends_on", "locals", "provider",
@@ -32,7 +33,9 @@ var (
 // default, if its name, its default or one of its uses looks like a secret.
 func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 	value := api.Deref(v.Default)
-	isSecret := v.IsSecret || IsSecretValue(v.Name, value) || ContainsSecret(value)
+	isCommit := commitName.MatchString(v.Name) && hexWord.MatchString(value)
+
+	isSecret := v.IsSecret || IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit)
 	if v.Default == nil {
 		isSecret = v.IsSecret || IsSecretName(v.Name)
 	}

@@ -44,7 +44,8 @@ type Variable struct {
 // wherever a word is.
 func (m *Module) Embed(expr string) string {
 	if m.pattern == nil {
-		m.prefix = "x" + strings.ToLower(rand.Text()[:12])
+		// Digits between the letters would make some placeholders look like generated passwords.
+		m.prefix = "x" + strings.Map(func(r rune) rune { return max(r, 'a') }, strings.ToLower(rand.Text()[:12]))
 		m.pattern = regexp.MustCompile(m.prefix + `\d{6}`)
 	}
 

@@ -48,6 +48,12 @@ const (
 	defaultScratch api.Memory = "64Mi"
 )
 
+// Limits of a project, which bound the time and memory of an import.
+const (
+	maxServices   = 500
+	maxAddedBytes = 64 << 20 // by files and variables, counted at each use
+)
+
 type node = importer.Node
 
 // converter translates one project.
@@ -59,6 +65,7 @@ type converter struct {
 	dirs      map[string]string    // directory in the project for the relative paths of a file, by its name
 	loading   []string             // files that are being loaded, outermost first
 	loads     int                  // number of included and extended files so far
+	bytes     int                  // that files and variables have added to the input so far
 	env       map[string]*node     // of .env
 	variables map[string]string    // first placeholder of each variable
 	declared  map[[2]string]string // placeholders by name and default
@@ -94,6 +101,11 @@ func Import(project Project) (*importer.Result, error) {
 	}
 
 	c.listServices()
+
+	if err := c.result.Err(); err != nil {
+		return nil, err
+	}
+
 	c.convertServices()
 	c.reportRest()
 
@@ -126,6 +138,11 @@ func (c *converter) listServices() {
 	if len(c.services) == 0 {
 		c.result.Fail(importer.Position{File: c.root.File, Line: c.root.Line},
 			"has no services to import: name a Compose file with services, or select their profiles with --profile")
+	}
+
+	if len(c.services) > maxServices {
+		c.root.Get("services").Fail("must have at most %d services, got %d: split them", maxServices, len(c.services))
+		return
 	}
 
 	// Names that are valid come first, so that they stay.
@@ -179,6 +196,22 @@ func (c *converter) reportRest() {
 	}
 
 	c.result.ReportUnused(c.root, advise)
+}
+
+// reserve counts bytes that a file or variable adds to the input, and reports whether they are within the limit.
+// Exceeding it is a failure.
+func (c *converter) reserve(at importer.Position, bytes int) (isAllowed bool) {
+	const overhead = 100 // so that many empty ones count, too
+
+	wasAllowed := c.bytes <= maxAddedBytes
+	c.bytes += bytes + overhead
+
+	if wasAllowed && c.bytes > maxAddedBytes {
+		c.result.Fail(at, "files and variables add more than %d MiB to the project: use fewer or smaller ones",
+			maxAddedBytes>>20)
+	}
+
+	return c.bytes <= maxAddedBytes
 }
 
 // chooseMeta returns the metadata of a new object of a kind, with a free name that is close to the wanted one.

@@ -210,6 +210,7 @@ func TestSecretsAreNotPrinted(t *testing.T) {
       - B=${SMTP_PASSWORD:-hunter2o}
       - JAVA_OPTS=-Xmx1g -Ddb.password=hunter2p
       - "PASSWORD hunter2q"
+      - ROOT_PASSWORD={{hunter2y
       - SECRET_KEY=${Y:-${Z:-hunter2r}}-hunter2s
     healthcheck:
       test: redis-cli -a hunter2t ping
@@ -236,6 +237,33 @@ configs:
 
 	if strings.Contains(config, "clusterd_config") {
 		t.Errorf("got a config, whose data is in the state, want only secrets:\n%s", config)
+	}
+}
+
+func TestTagsOfImagesAreNoSecrets(t *testing.T) {
+	for _, tag := range []string{"${TOKEN_SERVICE_VERSION:-2}", "${TAG:-" + strings.Repeat("0a", 20) + "}"} {
+		_, _, err := render(t, newProject(map[string]string{"compose.yaml": "services: {a: {image: 'a:" + tag + "'}}"}))
+		if err != nil {
+			t.Errorf("%s: got %v, want no error", tag, err)
+		}
+	}
+}
+
+func TestAServiceThatItsAppNeedsDoesNotWaitForTheApp(t *testing.T) {
+	config, _, err := render(t, newProject(map[string]string{"compose.yaml": `services:
+  a: {image: a, environment: {PEER_HOST: b}, expose: [80]}
+  b: {image: b, command: "join a:7000"}
+  c: {image: c, command: "call http://a"}
+`}))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	got := strings.Join(strings.Fields(config), " ")
+	for _, want := range []string{`app = "a"`, `app = "b"`, `app = clusterd_app.c.name`, `tcp-7000 = { port = 7000 }`} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got\n%s\nwant it to contain %s", config, want)
+		}
 	}
 }
 
@@ -266,9 +294,11 @@ func TestInvalidInputFailsWithItsLine(t *testing.T) {
 		"extends: web":                        "compose.yaml:4: services.web.extends: leads back",
 		"extends: {file: ../a, service: web}": "compose.yaml:4: services.web.extends.file: cannot read",
 		"env_file: bad.env":                   "bad.env:2: is not a valid env file",
+		"env_file: bomb.env":                  "bomb.env: files and variables add more than",
 		"\ninclude: [compose.yaml]":           "compose.yaml:5: include[0]: the file includes itself",
 	} {
 		_, _, err := render(t, newProject(map[string]string{
+			"bomb.env":     "A=x\n" + strings.Repeat("A=$A$A\n", 60) + "A=",
 			"bad.env":      "A=1\nB='hunter2",
 			"compose.yaml": "services:\n  web:\n    image: web\n    " + line,
 		}))

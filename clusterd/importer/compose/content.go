@@ -58,6 +58,10 @@ func (c *converter) listFiles(root string) (files []projectFile, err error) {
 			return nil
 		}
 
+		if info, err := entry.Info(); err == nil && info.Size() > maxBytes {
+			return errTooLarge
+		}
+
 		data, err := c.readFile(name)
 		if err != nil {
 			return fmt.Errorf("a file cannot be read (%w)", err)

@@ -372,6 +372,8 @@ func (c *converter) readFile(name string) ([]byte, error) {
 		return nil, errors.New("it is not a regular file")
 	case info.Size() > importer.MaxFileSize:
 		return nil, fmt.Errorf("it is larger than %d MiB", importer.MaxFileSize>>20)
+	case !c.reserve(importer.Position{File: c.formatPath(name)}, int(info.Size())):
+		return nil, errors.New("the project is too large")
 	}
 
 	data, err := fs.ReadFile(c.Dir, name)

@@ -201,8 +201,12 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 	case isOnAllAddresses && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
 		p.nodePort = published
 	case p.protocol == "tcp" && slices.Contains(webPorts, p.number):
-		s.result.Report(n.Position, "is reachable only in the cluster: to publish it with HTTPS, add --route %s:%d=HOST",
-			s.node.Name, p.number)
+		s.result.Report(
+			n.Position,
+			"is reachable only in the cluster: to publish it with HTTPS, add --route %s:%d=HOST",
+			s.node.Name,
+			p.number,
+		)
 	default:
 		s.result.Report(n.Position, "is reachable only in the cluster: to publish it, "+
 			"set node_port or external in the service, or for HTTP add --route")

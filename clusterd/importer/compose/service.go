@@ -191,7 +191,10 @@ func (s *service) splitWords(n *node) []string {
 	// Compose splits the values of variables, too.
 	resolved, _ := s.result.Resolve(n.Value)
 	if split, err := parser.Parse(resolved); err == nil && len(split) != len(words) {
-		n.Report("has the current values of its variables, which are not one word each: to change them, edit the resource")
+		n.Report(
+			"has the current values of its variables, which are not one word each: to change them, edit the resource",
+		)
+
 		return split
 	}
 
@@ -222,7 +225,9 @@ func (s *service) readEnvironment() {
 		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
 			value = s.declare(shared, n.Name, &shared.Value)
 		case !n.IsSet():
-			n.Report("left out, because its value comes from the shell: set it in .env and import again, or add it to env")
+			n.Report(
+				"left out, because its value comes from the shell: set it in .env and import again, or add it to env",
+			)
 			continue
 		}
 

@@ -19,6 +19,7 @@ func (c *converter) readSize(n *node) api.Memory { return parseSize(n, c.readFix
 
 func parseSize(n *node, text string) api.Memory {
 	var bytes types.UnitBytes
+
 	if text == "" || text == "-1" {
 		return ""
 	}

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // loadDotEnv reads the defaults of variables.
@@ -44,31 +46,14 @@ func (c *converter) loadDotEnv() {
 
 var (
 	envKey       = regexp.MustCompile(`^\s*(?:export\s+)?([\w.-]+)`)
-	envErrorLine = regexp.MustCompile(`^line (\d+)`)
+	envErrorLine = regexp.MustCompile(`line (\d+):`)
 	// silenceDotEnv keeps the parser from logging what follows a $ in a password.
 	silenceDotEnv = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
 )
 
 // parseEnvFile returns the variables of an env file as scalars. They can refer to those of .env.
 func (c *converter) parseEnvFile(file File) (entries []*node) {
-	silenceDotEnv()
-
-	var missing []string
-
-	values, err := dotenv.UnmarshalWithLookup(strings.TrimPrefix(string(file.Data), "\ufeff"),
-		func(name string) (string, bool) {
-			if n := c.env[name]; n != nil {
-				return n.Value, true
-			}
-
-			missing = append(missing, name)
-
-			return "", false
-		})
-	if err != nil {
-		c.failEnvFile(file, err)
-		return nil
-	}
+	values := c.parseEnvValues(file)
 
 	lines := map[string]int{}
 	for i, line := range strings.Split(string(file.Data), "\n") {
@@ -82,17 +67,46 @@ func (c *converter) parseEnvFile(file File) (entries []*node) {
 		entries = append(entries, c.result.NewScalar(at, name, values[name]))
 	}
 
-	isUnset := func(name string) bool {
-		_, isSet := values[name]
-		return !isSet
-	}
-
-	if slices.ContainsFunc(missing, isUnset) {
-		c.result.Report(importer.Position{File: file.Name},
-			"refers to variables of the shell, which count as unset: set them in .env, or put the values in single quotes")
-	}
-
 	return entries
+}
+
+func (c *converter) parseEnvValues(file File) map[string]string {
+	silenceDotEnv()
+
+	at := importer.Position{File: file.Name}
+	values := map[string]string{}
+	usesShell := false
+
+	// Values that refer to earlier ones can grow exponentially.
+	lookup := func(name string) (string, bool) {
+		value, isSet := values[name]
+		if n := c.env[name]; n != nil {
+			value = n.Value
+			isSet = true
+		}
+
+		usesShell = usesShell || !isSet
+
+		if !c.reserve(at, len(value)) {
+			return "", true
+		}
+
+		return value, isSet
+	}
+
+	if err := dotenv.ParseWithFormat(bytes.NewReader(file.Data), "", values, lookup, dotenv.DotEnv); err != nil {
+		c.failEnvFile(file, err)
+		return nil
+	}
+
+	if usesShell {
+		c.result.Report(
+			at,
+			"refers to variables of the shell, which count as unset: set them in .env, or put the values in single quotes",
+		)
+	}
+
+	return values
 }
 
 // failEnvFile records an error of the parser, without the parts of the file that it quotes.
@@ -213,6 +227,10 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 // declare returns the placeholder of a variable. Terraform has one default for a variable, so each further
 // default is another variable. Secrets have no default.
 func (c *converter) declare(n *node, name string, value *string) (placeholder string) {
+	if !c.reserve(n.Position, len(api.Deref(value))) {
+		return ""
+	}
+
 	variant := "required"
 
 	isSecret := value != nil && importer.IsSecretValue(name, *value)

@@ -76,7 +76,10 @@ func (o composeOptions) readProject(files []string) (compose.Project, error) {
 	for _, text := range o.routes {
 		match := routeFlag.FindStringSubmatch(text)
 		if match == nil {
-			return project, fmt.Errorf("--route must be <service>[:<port>]=<host>, such as web=example.com, got %q", text)
+			return project, fmt.Errorf(
+				"--route must be <service>[:<port>]=<host>, such as web=example.com, got %q",
+				text,
+			)
 		}
 
 		port, _ := strconv.Atoi(match[2]) // 0 if it is not set
