@@ -16,7 +16,7 @@ import (
 
 // otherPrograms are the commands in the guides that are not clusterd.
 var otherPrograms = strings.Fields(`
-	apt-get cat cd chown cp curl docker echo etcdctl eval export git gpg gpgv install journalctl kill make mkdir mv
+	apt-get cat cd chown cp curl docker echo etcdctl eval export git gpg gpgv helm install journalctl kill make mkdir mv
 	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform while`)
 
 func newTestRoot() *cobra.Command {

@@ -37,3 +37,15 @@ func TestImportComposeSeparatesConfigurationFromFindings(t *testing.T) {
 		})
 	}
 }
+
+func TestImportKubernetesReadsStandardInput(t *testing.T) {
+	var out, errOut strings.Builder
+
+	in := strings.NewReader("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\nimmutable: true\n")
+	code := Main([]string{"import", "kubernetes", "-", "--namespace", "shop"}, in, &out, &errOut)
+
+	hasFinding := strings.Contains(errOut.String(), "stdin:4: immutable: left out")
+	if code != 0 || !strings.Contains(out.String(), `namespace = "shop"`) || !hasFinding {
+		t.Errorf("got exit code %d, output %q and errors %q, want a config in shop and a finding", code, &out, &errOut)
+	}
+}

@@ -98,6 +98,8 @@ var calls = map[string]struct {
 	"token create":        {args: []string{"--role", "reader"}},
 	"version":             {},
 	"snapshot save":       {args: []string{"-"}},
+	"import compose":      {local: "files"},
+	"import kubernetes":   {local: "files"},
 	"snapshot list":       {local: "files"},
 	"snapshot restore":    {local: "files"},
 	"snapshot inspect":    {local: "files"},

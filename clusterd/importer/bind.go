@@ -39,6 +39,8 @@ func (b *binder) bindContainer(c *api.Container) {
 		}
 	}
 
+	b.bindRequests(c.Health)
+
 	for _, command := range listExecCommands(b.owner, c) {
 		*command = b.bindExec(c, *command)
 	}

@@ -16,7 +16,7 @@ var (
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
 		`exp|expiry|expiration|lifetime|timeout|interval|enabled?|required|type|method|mode|algorithm|header|scheme|` +
-		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
+		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|label_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
 	switchValue = regexp.MustCompile(`(?i)^(|true|false|yes|no|on|off|none|null|0|1|/run/secrets/[\w.-]+)$`)
 )
 
@@ -66,10 +66,8 @@ var secretPatterns = []struct {
 	{"password", regexp.MustCompile(`\b(?:mysql|mariadb)[\w-]*\s(?:[^\n]*?\s)?-p` + value)},
 	{"password", regexp.MustCompile(`\b(?:redis|valkey|keydb)-cli\s(?:[^\n]*?\s)?-a\s+` + value)},
 	{"password", regexp.MustCompile(`\b(?:mongo\w*|sshpass|login)\s(?:[^\n]*?\s)?-p\s*` + value)},
-	{
-		"password",
-		regexp.MustCompile(`\b(?:sqlcmd|mosquitto_\w+)\s(?:[^\n]*?\s)?-P\s*` + value),
-	}, //nolint:misspell // a program
+	//nolint:misspell // a program
+	{"password", regexp.MustCompile(`\b(?:sqlcmd|mosquitto_\w+)\s(?:[^\n]*?\s)?-P\s*` + value)},
 	{"password", regexp.MustCompile(`\bldap\w+\s(?:[^\n]*?\s)?-w\s*` + value)},
 	{"password", regexp.MustCompile(`\bcurl\s(?:[^\n]*?\s)?(?:-[a-zA-Z]*u|--user)[\s=]*["']?[^\s:]*:([^\s"']+)`)},
 	{"password", regexp.MustCompile(`(?i)\b(?:identified by|password)\s+'([^']+)'`)},
@@ -94,6 +92,23 @@ func isRandom(word string) bool {
 	return isMixed || hexWord.MatchString(word)
 }
 
+// publicKey matches certificates and public keys, which look random and are no secrets.
+var publicKey = regexp.MustCompile(`-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY)-----[\w\s+/=]*|` +
+	`\b(ssh-(rsa|dss|ed25519)|ecdsa-sha2-\w+) AAAA[\w+/=]*`)
+
+// findRandomWords returns the words of a text that look generated.
+func findRandomWords(text string) (spans []span) {
+	text = publicKey.ReplaceAllStringFunc(text, func(key string) string { return strings.Repeat(" ", len(key)) })
+
+	for _, at := range longWord.FindAllStringIndex(text, -1) {
+		if isRandom(text[at[0]:at[1]]) {
+			spans = append(spans, span{at[0], at[1], "key"})
+		}
+	}
+
+	return spans
+}
+
 // findSecrets returns the parts of a text that look like secrets, in order and without overlaps.
 func findSecrets(text string) (spans []span) {
 	for _, p := range secretPatterns {
@@ -106,11 +121,7 @@ func findSecrets(text string) (spans []span) {
 		spans = append(spans, findNamedSecrets(pattern, text)...)
 	}
 
-	for _, at := range longWord.FindAllStringIndex(text, -1) {
-		if isRandom(text[at[0]:at[1]]) {
-			spans = append(spans, span{at[0], at[1], "key"})
-		}
-	}
+	spans = append(spans, findRandomWords(text)...)
 
 	// The program reads a variable of its environment, such as $PASSWORD or $(cat /run/secrets/db).
 	isReference := func(s span) bool { return s.start == s.end || reference.MatchString(text[s.start:s.end]) }
@@ -119,6 +130,20 @@ func findSecrets(text string) (spans []span) {
 }
 
 var reference = regexp.MustCompile(`^(\$+\{?[A-Z_][A-Z0-9_]*\}?[;,]?$|\$+\{\w+\}|\$+\(|` + "`" + `|\{\{)`)
+
+// syntax matches what only looks like a name with a value, from the two characters before the name.
+var syntax = regexp.MustCompile(`(?s)^(?:` +
+	`//[\w.-]+:\d{1,5}(?:/[^@]*)?|` + // a host with its port
+	`\$\{\w+:-\}.*|` + // a variable of the shell with an empty default
+	`..[\w.]+ ===?|` + // a comparison
+	`..[\w.]+(?: = |:)[A-Za-z_.]+\((?:[A-Za-z_]*\);?|\d,)?|` + // a call
+	`..PASSWORD :'\w+` + // a variable of psql
+	`)$`)
+
+// isSyntax reports whether the name and value from start to end of a text are part of a URL or a program.
+func isSyntax(text string, start, end int) bool {
+	return start >= 2 && syntax.MatchString(text[start-2:end])
+}
 
 // findNamedSecrets returns the values of a pattern of namedValues whose names suggest secrets.
 func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
@@ -136,8 +161,10 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		found.end += offset
 		content := text[found.start:found.end]
 
+		isValue := !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//")
+
 		switch {
-		case IsSecretValue(name, content) && !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//"):
+		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], found.end):
 			spans = append(spans, found)
 			offset += match[1]
 		case rescans < maxRescans || len(content) < 200: // the value can have further names, as in url=db?password=x

@@ -68,6 +68,14 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 		"--password-file /run/db --token-ttl=5m":        "",
 		"http://web:8080/users/a":                       "",
 		"mysqld --default-authentication-plugin=native": "",
+		"url: http://shop-auth:9999/verify":             "",
+		"url: http://token:9999/x@shop":                 "9999/x@shop",
+		"  password = Tr0ub(4dor)":                      "Tr0ub(4dor)",
+		`test -n "${SECRET_KEY:-}"`:                     "",
+		"if token == nil then":                          "",
+		"const token = readToken(request)":              "",
+		"ALTER USER a WITH PASSWORD :'pgpass';":         "",
+		"host ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOM":  "",
 	} {
 		got := ""
 		for _, s := range findSecrets(text) {

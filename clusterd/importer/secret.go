@@ -146,6 +146,10 @@ func (r *Result) protectSecrets() {
 			r.hideData(secret)
 		}
 
+		if config, isConfig := o.(*api.Config); isConfig {
+			r.hideConfig(config)
+		}
+
 		eachContainer(o, func(c *api.Container) { r.hideCommandsAndFiles(o, c) })
 	}
 
@@ -160,6 +164,10 @@ func (r *Result) protectSecrets() {
 	for _, o := range r.module.Objects {
 		b := binder{result: r, owner: o, values: values}
 		eachContainer(o, b.bindContainer)
+
+		if config, isConfig := o.(*api.Config); isConfig {
+			b.bindConfig(config)
+		}
 
 		if b.secret != nil {
 			r.positions[b.secret.Ref()] = r.positions[o.Ref()]
@@ -217,7 +225,7 @@ func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 }
 
 // Locate records where a field of an object comes from, for findings about its secrets. The fields are
-// env.NAME, args, health and files. The default is the position of the object.
+// env.NAME, args, health, files, and data.KEY of a config. The default is the position of the object.
 func (r *Result) Locate(object api.Ref, field string, at Position) {
 	object.Name += "/" + field
 	r.positions[object] = at

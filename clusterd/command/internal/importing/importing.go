@@ -18,7 +18,7 @@ func Command(env *cli.Env) *cobra.Command {
 		Short: "Translate files of other tools into Terraform configuration",
 	}
 
-	cmd.AddCommand(newComposeCommand(env))
+	cmd.AddCommand(newComposeCommand(env), newKubernetesCommand(env))
 
 	return cmd
 }

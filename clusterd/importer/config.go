@@ -1,0 +1,97 @@
+package importer
+
+import (
+	"encoding/base64"
+	"regexp"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// keyStore matches the names of binary files that have private keys.
+var keyStore = regexp.MustCompile(`(?i)keystore|\.(p12|pfx|key|keytab|jceks)$`)
+
+// hideConfig replaces the secrets in the values of a config by variables.
+func (r *Result) hideConfig(config *api.Config) {
+	owner := config.Meta.Name
+
+	for _, key := range sortedKeys(config.Spec.Data) {
+		config.Spec.Data[key] = r.Hide(r.locate(config, "data."+key), owner, key, config.Spec.Data[key])
+	}
+
+	for _, key := range sortedKeys(config.Spec.BinaryData) {
+		encoded := config.Spec.BinaryData[key]
+		decoded, _ := base64.StdEncoding.DecodeString(encoded) // the validation reports other text
+
+		if IsSecretName(key) || keyStore.MatchString(key) || ContainsSecret(string(decoded)) {
+			config.Spec.BinaryData[key] = r.hideValue(r.locate(config, "data."+key), owner, key, encoded)
+		}
+	}
+}
+
+// bindConfig moves the keys with secrets out of a config, and lets containers use them from the secret.
+func (b *binder) bindConfig(config *api.Config) {
+	moved := map[string]string{} // references to the secret, by those to the config
+
+	for _, key := range sortedKeys(config.Spec.Data) {
+		if value := b.result.hideRepetitions(config.Spec.Data[key], b.values); b.hasSecret(value) {
+			moved[config.Meta.Name+"/"+key] = b.store(key, value)
+			delete(config.Spec.Data, key)
+		}
+	}
+
+	for _, key := range sortedKeys(config.Spec.BinaryData) {
+		if value := config.Spec.BinaryData[key]; b.hasSecret(value) {
+			moved[config.Meta.Name+"/"+key] = b.storeBinary(key, value)
+			delete(config.Spec.BinaryData, key)
+		}
+	}
+
+	for _, o := range b.result.module.Objects {
+		if len(moved) > 0 && o.Ref().Namespace == config.Meta.Namespace {
+			eachContainer(o, func(c *api.Container) { followMovedKeys(c, moved) })
+		}
+	}
+}
+
+// storeBinary is like store, for base64 text.
+func (b *binder) storeBinary(key, value string) string {
+	reference := b.store(key, value)
+	delete(b.secret.Spec.Data, key)
+
+	if b.secret.Spec.BinaryData == nil {
+		b.secret.Spec.BinaryData = map[string]string{}
+	}
+
+	b.secret.Spec.BinaryData[key] = value
+
+	return reference
+}
+
+func followMovedKeys(c *api.Container, moved map[string]string) {
+	for name, reference := range c.Configs {
+		if moved[reference] == "" {
+			continue
+		}
+
+		if c.Secrets == nil {
+			c.Secrets = map[string]string{}
+		}
+
+		c.Secrets[name] = moved[reference]
+		delete(c.Configs, name)
+	}
+
+	for path, file := range c.Files {
+		if moved[file.Config] == "" {
+			continue
+		}
+
+		if file.Mode == "" {
+			file.Mode = "0444" // as it had from the config
+		}
+
+		file.Secret = moved[file.Config]
+		file.Config = ""
+		c.Files[path] = file
+	}
+}

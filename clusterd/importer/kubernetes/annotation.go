@@ -1,0 +1,334 @@
+package kubernetes
+
+import (
+	"cmp"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const nginxPrefix = "nginx.ingress.kubernetes.io/"
+
+// ingress is an Ingress with its annotations.
+type ingress struct {
+	*object
+	settings      api.RouteSettings // for all its rules
+	rewriteTarget string
+	usesRegex     bool
+	allowHTTP     bool
+	hasIssuer     bool   // cert-manager writes its certificate
+	isClosed      bool   // it has a protection that is not translated
+	hostVariable  string // placeholder for the rules without a host
+}
+
+func (in *ingress) isProtected() bool {
+	return in.settings.Auth != nil || in.settings.Allow != nil || in.settings.Deny != nil
+}
+
+// close makes the routes of the Ingress refuse all clients, because of a node that may keep some out.
+func (in *ingress) close(at *node, reason string) {
+	in.isClosed = true
+
+	at.Report("SECURITY: %s, so the route refuses all clients: set allow or auth as needed, then remove deny", reason)
+}
+
+// option returns an annotation of ingress-nginx, or nil. Charts often set it with the earlier prefix, too.
+func (in *ingress) option(name string) *node {
+	current := in.annotation(nginxPrefix + name)
+	earlier := in.annotation("ingress.kubernetes.io/" + name)
+
+	if current != nil && earlier != nil && current.Value == earlier.Value {
+		earlier.Use()
+	}
+
+	return current
+}
+
+// protectiveAnnotation matches the annotations of any ingress controller that can refuse clients.
+var protectiveAnnotation = regexp.MustCompile(`(?i)auth|allow-?list|white-?list|(deny|block|black)-?list|source|` +
+	`snippet|middleware|plugin|polic(y|ies)|modsecurity|owasp|waf|protect|jwt|oidc|login|cidr|security-group|` +
+	`internal|private|entrypoints|client-c|mtls|verify-client|tls\.options|access|acl|restrict|actions\.|conditions\.`)
+
+func (c *converter) readIngress(o *object) *ingress {
+	in := &ingress{object: o}
+	in.checkClass()
+
+	translated := map[*node]bool{}
+	for _, name := range sortedKeys(translations) {
+		if option := in.option(name); option != nil {
+			translated[option] = c.translateOption(in, name, option)
+		}
+	}
+
+	for _, option := range slices.Concat(c.convertAuth(in), c.convertCORS(in)) {
+		option.Use()
+		translated[option] = true
+	}
+
+	for _, annotation := range o.root.Get("metadata", "annotations").Entries() {
+		_, name, _ := strings.Cut(annotation.Name, "/")
+		isHarmless := translated[annotation] || bookkeepingAnnotation.MatchString(annotation.Name) ||
+			strings.HasSuffix(name, "access-log") || annotation.Kind == importer.Null
+
+		switch {
+		case strings.HasPrefix(annotation.Name, "cert-manager.io/") || annotation.Name == "kubernetes.io/tls-acme":
+			in.hasIssuer = true
+
+			annotation.Use()
+		case !isHarmless && protectiveAnnotation.MatchString(annotation.Name):
+			in.close(annotation, "this annotation is left out, and may protect the Ingress")
+		}
+	}
+
+	return in
+}
+
+// publicClass matches the ingress classes that serve all clients as their controllers are usually installed.
+var publicClass = regexp.MustCompile(`^((ingress-)?nginx|traefik|haproxy|contour|kong|gce|cilium|istio|caddy|default|` +
+	`(\w+-)?(public|external)(-\w+)?)?$`)
+
+// checkClass closes an Ingress whose controller may serve only a private network. The edge serves all routes alike.
+func (in *ingress) checkClass() {
+	scheme := in.annotation("alb.ingress.kubernetes.io/scheme")
+	isPublic := scheme.Text() == "internet-facing"
+
+	if scheme.IsSet() && !isPublic {
+		in.close(scheme, "the load balancer is not public")
+	}
+
+	for _, class := range []*node{in.root.Get("spec", "ingressClassName"), in.annotation("kubernetes.io/ingress.class")} {
+		if name := class.Text(); !isPublic && (!publicClass.MatchString(name) || restriction.MatchString(name)) {
+			in.close(class, "this ingress class may serve only a private network")
+		}
+	}
+}
+
+// translateOption applies an annotation. It reports one whose value is not valid here, and then returns false.
+func (c *converter) translateOption(in *ingress, name string, option *node) bool {
+	changed := *in
+	changed.settings = api.Clone(in.settings)
+	value := strings.TrimSpace(option.Text())
+
+	isValid := translations[name](&changed, value) &&
+		isValidRule(api.RoutePath{Path: "/", RouteSettings: changed.settings})
+	if !isValid || c.isSecret(value) {
+		option.Report("left out: %s", advise(option))
+		return false
+	}
+
+	*in = changed
+
+	return true
+}
+
+// translations apply the annotations of ingress-nginx that stand alone. They return false for an unknown value.
+var translations = map[string]func(in *ingress, value string) bool{
+	"rewrite-target": func(in *ingress, value string) bool {
+		in.rewriteTarget = value
+		return true
+	},
+	"use-regex": func(in *ingress, value string) bool {
+		in.usesRegex = value == "true"
+		return true
+	},
+	"ssl-redirect": func(in *ingress, value string) bool {
+		in.allowHTTP = value == "false" && in.option("force-ssl-redirect").Text() != "true"
+		return true
+	},
+	"whitelist-source-range": translateAllowList,
+	"allowlist-source-range": translateAllowList,
+	"denylist-source-range": func(in *ingress, value string) bool {
+		in.settings.Deny = splitList(value)
+		return true
+	},
+	"limit-rps": func(in *ingress, value string) bool {
+		in.settings.RateLimit = value + "/s"
+		return in.option("limit-rpm") == nil
+	},
+	"limit-rpm": func(in *ingress, value string) bool {
+		in.settings.RateLimit = value + "/m"
+		return true
+	},
+	"affinity": func(in *ingress, value string) bool {
+		in.settings.Sticky = new(true)
+		return value == "cookie"
+	},
+	"upstream-vhost": func(in *ingress, value string) bool {
+		in.settings.Rewrite = &api.RouteRewrite{Host: value}
+		return true
+	},
+	"proxy-request-buffering": func(in *ingress, value string) bool {
+		in.settings.Body = &api.RouteBody{Max: api.Deref(in.settings.Body).Max, Buffer: new(value == "on")}
+		return true
+	},
+	"proxy-body-size":  translateBodySize,
+	"backend-protocol": translateProtocol,
+
+	"force-ssl-redirect":      needsNoSetting,
+	"client-body-buffer-size": needsNoSetting,
+	"proxy-buffer-size":       needsNoSetting,
+	"proxy-buffering":         needsNoSetting,
+	"proxy-connect-timeout":   needsNoSetting,
+	"proxy-read-timeout":      isRaisedTimeout,
+	"proxy-send-timeout":      isRaisedTimeout,
+}
+
+func needsNoSetting(*ingress, string) bool { return true }
+
+// isRaisedTimeout reports whether a timeout is at least the default of ingress-nginx. Routes have none.
+func isRaisedTimeout(_ *ingress, value string) bool {
+	seconds, err := strconv.Atoi(value)
+	return err == nil && seconds >= 60
+}
+
+func translateAllowList(in *ingress, value string) bool {
+	isFirst := in.settings.Allow == nil
+	in.settings.Allow = splitList(value)
+
+	return isFirst && in.settings.Allow != nil
+}
+
+func translateBodySize(in *ingress, value string) bool {
+	size := strings.NewReplacer("k", "Ki", "m", "Mi", "g", "Gi").Replace(strings.ToLower(value))
+	if value != "0" {
+		in.settings.Body = &api.RouteBody{Max: api.Memory(size)}
+	}
+
+	return true
+}
+
+func translateProtocol(in *ingress, value string) bool {
+	switch strings.ToUpper(value) {
+	case "HTTPS", "GRPCS":
+		in.settings.Protocol = api.ProtocolHTTPS
+	case "HTTP", "GRPC":
+	default:
+		return false
+	}
+
+	return true
+}
+
+func splitList(text string) (items []string) {
+	for item := range strings.SplitSeq(text, ",") {
+		if item = strings.TrimSpace(item); item != "" {
+			items = append(items, item)
+		}
+	}
+
+	return items
+}
+
+// apply changes the settings of an Ingress, and reports whether it did so, which requires that they are valid.
+func (c *converter) apply(in *ingress, settings api.RouteSettings, options []*node) bool {
+	hasSecret := slices.ContainsFunc(options, func(n *node) bool { return n != nil && c.isSecret(n.Value) })
+	if hasSecret || !isValidRule(api.RoutePath{Path: "/", RouteSettings: settings}) {
+		return false
+	}
+
+	in.settings = settings
+
+	return true
+}
+
+// convertAuth translates basic auth or forward auth, and returns the annotations that it has translated.
+func (c *converter) convertAuth(in *ingress) (options []*node) {
+	settings := in.settings
+
+	if kind := in.option("auth-type"); kind != nil && kind.Value == "basic" {
+		secret := in.option("auth-secret")
+		if secret == nil || !nameSyntax.MatchString(secret.Value) {
+			return nil
+		}
+
+		settings.Auth = &api.RouteAuth{Basic: c.findName(kindSecret, in.namespace, secret.Value)}
+		options = []*node{kind, secret, in.option("auth-secret-type"), in.option("auth-realm")}
+
+		secret.Report("basic auth needs this secret with bcrypt hashes, and the plan warns until it has them: " +
+			"create them with htpasswd -B")
+	} else if address := in.option("auth-url"); address != nil {
+		signIn := in.option("auth-signin")
+		headers := in.option("auth-response-headers")
+
+		settings.Auth = c.convertForwardAuth(in, address.Value)
+		if settings.Auth == nil {
+			return nil
+		}
+
+		// The edge adds the parameter rd itself.
+		page, _, _ := strings.Cut(signIn.Text(), "?rd=")
+		settings.Auth.SignIn = strings.TrimPrefix(page, "https://$host")
+		settings.Auth.Headers = splitList(headers.Text())
+		options = []*node{address, signIn, headers}
+	}
+
+	if !c.apply(in, settings, options) {
+		return nil
+	}
+
+	return options
+}
+
+// convertForwardAuth returns the login for a URL of a Service in the namespace of the Ingress, or else nil.
+func (c *converter) convertForwardAuth(in *ingress, address string) *api.RouteAuth {
+	parsed, err := url.Parse(address)
+	if err != nil || parsed.Scheme != "http" || parsed.User != nil || strings.Contains(address, "$") {
+		return nil
+	}
+
+	name, domain, _ := strings.Cut(parsed.Hostname(), ".")
+
+	service := c.findService(in.namespace, name)
+	if service == nil || strings.TrimSuffix(domain, "."+api.ClusterDomain) != in.namespace+".svc" {
+		return nil
+	}
+
+	port, exists := selectPort(service.Spec, cmp.Or(parsed.Port(), "80"))
+	if !exists {
+		return nil
+	}
+
+	return &api.RouteAuth{Service: service.Meta.Name, Port: port, Path: parsed.RequestURI()}
+}
+
+// convertCORS translates the annotations for CORS, and returns those that it has translated.
+func (c *converter) convertCORS(in *ingress) (options []*node) {
+	read := func(name string) string {
+		option := in.option(name)
+		options = append(options, option)
+
+		return api.Deref(option).Value
+	}
+
+	if read("enable-cors") != "true" {
+		return options
+	}
+
+	cors := api.RouteCORS{
+		Origins: splitList(cmp.Or(read("cors-allow-origin"), "*")),
+		Methods: splitList(read("cors-allow-methods")),
+		Headers: splitList(read("cors-allow-headers")),
+		Expose:  splitList(read("cors-expose-headers")),
+	}
+
+	// Browsers send no credentials to a site that allows all origins.
+	cors.Credentials = omitZero(read("cors-allow-credentials") != "false" && !slices.Contains(cors.Origins, "*"))
+
+	if seconds := read("cors-max-age"); seconds != "" {
+		cors.MaxAge = api.Duration(seconds + "s")
+	}
+
+	settings := in.settings
+	settings.CORS = &cors
+
+	if !c.apply(in, settings, options) {
+		return nil
+	}
+
+	return options
+}

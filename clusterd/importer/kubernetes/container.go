@@ -1,0 +1,180 @@
+package kubernetes
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// convertContainer translates a container. Only those that keep running have ports and checks.
+func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) api.Container {
+	c.skipKeys(n, "terminationMessagePath", "terminationMessagePolicy")
+	require(n, "name").Use()
+
+	container := api.Container{
+		Image:      require(n, "image").Text(),
+		Command:    readWords(n.Get("command")),
+		Args:       readWords(n.Get("args")),
+		WorkingDir: n.Get("workingDir").Text(),
+		Security:   c.convertSecurity(w.pod.Get("spec", "securityContext"), n.Get("securityContext")),
+	}
+
+	if _, err := api.ParseImage(container.Image); err != nil {
+		n.Get("image").Fail("must be an image reference: use [registry/]name[:tag][@sha256:digest]")
+	}
+
+	if container.WorkingDir != "" {
+		container.WorkingDir = path.Join("/", container.WorkingDir)
+	}
+
+	if words := cmp.Or(n.Get("args"), n.Get("command")); words != nil {
+		c.result.Locate(w.ref, "args", words.Position)
+	}
+
+	w.texts = slices.Concat(w.texts, container.Command, container.Args)
+
+	c.convertEnvironment(w, n, &container)
+	c.convertResources(n, &container)
+	c.convertMounts(w, n, &container)
+
+	if keepsRunning {
+		container.Ports = convertPorts(w, n)
+		container.Health = c.convertProbes(w, n, container.Ports)
+	}
+
+	return container
+}
+
+func readWords(n *node) []string {
+	words := n.Texts()
+	for i := range words {
+		words[i] = unescapeDollars(words[i])
+	}
+
+	return words
+}
+
+var escapedDollar = regexp.MustCompile(`\$\$(\(` + api.VariableName + `\))?`)
+
+// unescapeDollars returns a text that expands here as it does in Kubernetes, where each $$ is a dollar sign.
+// Here it is one only before (NAME).
+func unescapeDollars(text string) string {
+	return escapedDollar.ReplaceAllStringFunc(text, func(match string) string {
+		if match == "$$" {
+			return "$"
+		}
+
+		return match
+	})
+}
+
+// convertResources sets what a container reserves and may use. As in Kubernetes, a limit is the default of a request.
+func (c *converter) convertResources(n *node, container *api.Container) {
+	const (
+		minMemory     = 4 << 20
+		generousLimit = 1 << 30
+	)
+
+	requests := n.Get("resources", "requests")
+	limits := api.Limits{
+		CPU:    readCPU(n.Get("resources", "limits", "cpu")),
+		Memory: readSize(n.Get("resources", "limits", "memory"), minMemory),
+	}
+
+	container.CPU = cmp.Or(readCPU(requests.Get("cpu")), limits.CPU)
+	container.Memory = cmp.Or(readSize(requests.Get("memory"), minMemory), limits.Memory)
+
+	switch {
+	case limits.Memory == "":
+		limits.Memory = api.Memory(api.Size(max(generousLimit, 2*container.Memory.Bytes())))
+		c.result.Report(importer.Position{File: n.File, Line: n.Line},
+			"the container has no memory limit, and gets %s: set memory and limits.memory to what it needs",
+			limits.Memory)
+	case limits.Memory.Bytes() == container.Memory.Bytes():
+		limits.Memory = ""
+	}
+
+	container.Limits = omitZero(limits)
+}
+
+// convertPorts returns the ports of a container. Their names are unique in the pod.
+func convertPorts(w *workload, n *node) (ports map[string]api.Port) {
+	all := w.template.AllPorts()
+	items := n.Get("ports").Items()
+
+	for _, item := range items {
+		number := readPortNumber(require(item, "containerPort"))
+		name := item.Get("name").Text()
+		port := api.Port(strconv.Itoa(number))
+
+		switch readChoice(item.Get("protocol"), "TCP", "UDP", "SCTP") {
+		case "UDP":
+			port += "/udp"
+		case "SCTP":
+			item.Report("left out: use TCP or UDP")
+			continue
+		}
+
+		if w.pod.Get("spec", "hostNetwork").Bool() {
+			item.Get("hostPort").Use()
+		}
+
+		if _, isTaken := w.ports[name]; !isTaken && name != "" {
+			set(&w.ports, name, number)
+		}
+
+		if !slices.Contains(slices.Collect(maps.Values(all)), port) {
+			key := chooseKey(all, cmp.Or(name, namePort(number, port.Protocol(), len(items))))
+			all[key] = port
+			set(&ports, key, port)
+		}
+	}
+
+	return ports
+}
+
+// namePort returns a name for one of count ports.
+func namePort(number int, protocol string, count int) string {
+	if count == 1 {
+		return "main"
+	}
+
+	return fmt.Sprintf("%s-%d", protocol, number)
+}
+
+func readPortNumber(n *node) int {
+	number := n.Int()
+	if number < 1 || number > 65535 {
+		n.Fail("must be a port from 1 to 65535")
+	}
+
+	return number
+}
+
+// findPort returns the number of a port of the pods that is given by name or number, or 0 for an unknown name.
+func (w *workload) findPort(n *node) int {
+	if text := n.Text(); strings.Trim(text, "0123456789") != "" {
+		return w.ports[text]
+	}
+
+	return readPortNumber(n)
+}
+
+// formatPort returns the name of a port, or else its number.
+func formatPort(ports map[string]api.Port, number int) string {
+	for _, name := range sortedKeys(ports) {
+		if ports[name].Number() == number {
+			return name
+		}
+	}
+
+	return strconv.Itoa(number)
+}

@@ -1,0 +1,115 @@
+package kubernetes
+
+import (
+	"regexp"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var variableName = regexp.MustCompile(`^` + api.VariableName + `$`)
+
+// convertEnvironment sets the variables of a container. As in Kubernetes, the last one of a name wins.
+func (c *converter) convertEnvironment(w *workload, n *node, container *api.Container) {
+	for _, source := range n.Get("envFrom").Items() {
+		kind, reference := findReference(source, "configMapRef", "secretRef")
+		if reference == nil {
+			continue
+		}
+
+		prefix := source.Get("prefix").Text()
+
+		from := c.findContent(w, kind, reference)
+		for _, key := range from.listKeys(w, reference) {
+			from.setVariable(w, container, prefix+key, key, reference)
+		}
+	}
+
+	for _, variable := range n.Get("env").Items() {
+		c.convertVariable(w, variable, container)
+	}
+}
+
+// findReference returns the one of two keys that is set, and the kind that it refers to.
+func findReference(n *node, configKey, secretKey string) (kind string, reference *node) {
+	if reference := n.Get(configKey); reference.IsSet() {
+		return kindConfigMap, reference
+	}
+
+	if reference := n.Get(secretKey); reference.IsSet() {
+		return kindSecret, reference
+	}
+
+	return "", nil
+}
+
+// fieldVariables are the variables with the values of the downward API.
+var fieldVariables = map[string]string{
+	"metadata.name":      "CLUSTERD_POD_NAME",
+	"metadata.namespace": "CLUSTERD_POD_NAMESPACE",
+	"spec.nodeName":      "CLUSTERD_NODE_NAME",
+	"status.hostIP":      "CLUSTERD_NODE_IP",
+	"status.hostIPs":     "CLUSTERD_NODE_IP",
+	"status.podIP":       "CLUSTERD_POD_IP",
+	"status.podIPs":      "CLUSTERD_POD_IP",
+
+	"metadata.labels['apps.kubernetes.io/pod-index']":                  "CLUSTERD_ORDINAL",
+	"metadata.annotations['batch.kubernetes.io/job-completion-index']": api.IndexEnv,
+}
+
+func (c *converter) convertVariable(w *workload, variable *node, container *api.Container) {
+	name := require(variable, "name").Text()
+	from := variable.Get("valueFrom")
+	kind, reference := findReference(from, "configMapKeyRef", "secretKeyRef")
+	field := from.Get("fieldRef", "fieldPath").Text()
+
+	switch {
+	case !variableName.MatchString(name):
+		variable.Report("left out: the name of a variable can have letters, digits, _, . and -; rename it")
+	case reference != nil:
+		c.findContent(w, kind, reference).setVariable(w, container, name, require(reference, "key").Text(), reference)
+	case fieldVariables[field] != "":
+		from.Use()
+		setVariable(container, name, "$("+fieldVariables[field]+")")
+	case from.IsSet():
+		from.Report("left out: no variable has this value; set it in env")
+	default:
+		value := unescapeDollars(variable.Get("value").Text())
+		w.texts = append(w.texts, value)
+
+		setVariable(container, name, value)
+		c.result.Locate(w.ref, "env."+name, variable.Position)
+	}
+}
+
+func setVariable(container *api.Container, name, value string) {
+	unsetVariable(container, name)
+	set(&container.Env, name, value)
+}
+
+func unsetVariable(container *api.Container, name string) {
+	delete(container.Env, name)
+	delete(container.Configs, name)
+	delete(container.Secrets, name)
+}
+
+// setVariable gives a container a variable with the value of a key.
+func (s content) setVariable(w *workload, container *api.Container, name, key string, at *node) {
+	if !variableName.MatchString(name) || slices.Contains(s.binaryKeys, key) {
+		at.Report("key %s is left out: a variable needs a valid name, and text; mount it as a file", key)
+		return
+	}
+
+	reference := s.useKey(w, key, at)
+	if reference == "" {
+		return
+	}
+
+	unsetVariable(container, name)
+
+	if s.kind == kindSecret {
+		set(&container.Secrets, name, reference)
+	} else {
+		set(&container.Configs, name, reference)
+	}
+}

@@ -1,0 +1,258 @@
+package kubernetes
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/hcl/v2"
+	"github.com/hashicorp/hcl/v2/hclsyntax"
+)
+
+var update = flag.Bool("update", false, "write the golden files")
+
+// canary is in each secret of the test inputs, in plain text or as base64 text.
+const canary = "canary"
+
+// translate returns the configuration and the findings for a file.
+func translate(t *testing.T, input string) (printed, findings string, err error) {
+	t.Helper()
+
+	result, err := Import([]File{{Name: "in.yaml", Data: []byte(input)}}, Options{})
+	if err != nil {
+		return "", "", err
+	}
+
+	var out, report strings.Builder
+	if err := result.Print(&out); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, finding := range result.Findings() {
+		fmt.Fprintln(&report, finding)
+	}
+
+	return out.String(), report.String(), nil
+}
+
+// readInputs returns the inputs in testdata, by their path without the extension.
+func readInputs(tb testing.TB) map[string]string {
+	tb.Helper()
+
+	files, err := ReadPath("testdata")
+	if err != nil || len(files) == 0 {
+		tb.Fatalf("got %d inputs and the error %v", len(files), err)
+	}
+
+	inputs := map[string]string{}
+	for _, file := range files {
+		inputs[strings.TrimSuffix(filepath.ToSlash(file.Name), ".yaml")] = string(file.Data)
+	}
+
+	return inputs
+}
+
+func TestGolden(t *testing.T) {
+	for name, input := range readInputs(t) {
+		t.Run(name, func(t *testing.T) {
+			printed, findings, err := translate(t, input)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			got := printed + "\n/* Findings\n" + findings + "*/\n"
+			if *update {
+				if err := os.WriteFile(name+".golden", []byte(got), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			want, err := os.ReadFile(name + ".golden")
+			if err != nil || got != string(want) {
+				t.Errorf("got\n%s\nwant %s.golden (error: %v); -update writes it", got, name, err)
+			}
+		})
+	}
+}
+
+func TestNoSecretIsPrinted(t *testing.T) {
+	input := readInputs(t)["testdata/secrets"]
+
+	check := func(input string) {
+		printed, findings, err := translate(t, input)
+
+		printed += fmt.Sprint(findings, err)
+		if strings.Contains(printed, canary) || strings.Contains(printed, "Y2FuYXJ5") {
+			t.Fatalf("got a secret in\n%s\nfor\n%s", printed, input)
+		}
+	}
+
+	check(input)
+
+	// Errors must not quote secrets either, so each line with one is damaged in several ways.
+	for line := range strings.Lines(input) {
+		if !strings.Contains(line, canary) && !strings.Contains(line, "Y2FuYXJ5") {
+			continue
+		}
+
+		for _, damage := range []string{": [", ": *", ": !", `: "`, ": {a: "} {
+			check(strings.Replace(input, line, strings.Replace(line, ": ", damage, 1), 1))
+		}
+
+		check(strings.Replace(input, line, line+line, 1))
+	}
+}
+
+const (
+	pod        = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  containers:\n"
+	webPod     = pod + "  - {name: web, image: nginx}\n"
+	webService = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {selector: {app: web}, ports: [{port: 80}]}\n"
+)
+
+func TestInvalidInputFailsWithItsLine(t *testing.T) {
+	for name, test := range map[string]struct{ input, want string }{
+		"no object":      {"replicas: 1\n", "in.yaml:1: is not an object of Kubernetes"},
+		"nothing":        {"# empty\n", "nothing to import"},
+		"no name":        {"apiVersion: v1\nkind: Secret\nmetadata: {}\n", "in.yaml:3: metadata: must have a name"},
+		"no template":    {"apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a}\nspec: {}\n", "in.yaml:4: spec: must"},
+		"no image":       {pod + "  - name: web\n", "in.yaml:6: spec.containers[0]: must have image"},
+		"wrong type":     {webPod + "  volumes: data\n", "in.yaml:7: spec.volumes: must be a list"},
+		"duplicate key":  {webPod + "kind: Job\n", "in.yaml:7: kind: is also set in line 2"},
+		"duplicate":      {webPod + "---\n" + webPod, "in.yaml:10: metadata.name: Pod web is also declared at in.yaml:1"},
+		"template":       {pod + "  - image: {{ .Values.image }}\n", "in.yaml:6"},
+		"unknown volume": {pod + "  - {name: a, image: b, volumeMounts: [{name: c, mountPath: /d}]}\n", "in.yaml:6"},
+		"quantity":       {pod + "  - {name: a, image: b, resources: {limits: {memory: 1GB}}}\n", "in.yaml:6"},
+		"base64":         {"apiVersion: v1\nkind: Secret\nmetadata: {name: a}\ndata: {b: '!'}\n", "in.yaml:4: data.b"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if _, _, err := translate(t, test.input); !strings.Contains(fmt.Sprint(err), test.want) {
+				t.Errorf("got the error %v, want %s", err, test.want)
+			}
+		})
+	}
+}
+
+func formatIngress(name, annotations, spec, path string) string {
+	return fmt.Sprintf(`---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: %s, annotations: {%s}}
+spec:
+  %s
+  rules:
+  - host: example.com
+    http: {paths: [{%s, backend: {service: {name: web, port: {number: 80}}}}]}
+`, name, strings.ReplaceAll(annotations, "nginx/", nginxPrefix), spec, path)
+}
+
+func TestRouteRefusesAllClientsIfAProtectionIsNotTranslated(t *testing.T) {
+	const (
+		root  = "path: /, pathType: Prefix"
+		allow = "nginx/whitelist-source-range: 10.0.0.0/8"
+	)
+
+	open := formatIngress("open", "", "", root)
+	annotate := func(annotations string) string { return formatIngress("a", annotations, "", root) }
+
+	for name, test := range map[string]struct {
+		input    string
+		isClosed bool
+	}{
+		"no protection":    {open, false},
+		"public class":     {formatIngress("a", "", "ingressClassName: nginx", root), false},
+		"allow list":       {annotate(allow), false},
+		"internal class":   {formatIngress("a", "", "ingressClassName: nginx-internal", root), true},
+		"unknown class":    {annotate("kubernetes.io/ingress.class: tailscale"), true},
+		"default of ALB":   {formatIngress("a", "", "ingressClassName: alb", root), true},
+		"outside auth":     {annotate("nginx/auth-url: 'https://sso.example.com/'"), true},
+		"digest":           {annotate("nginx/auth-type: digest, nginx/auth-secret: users"), true},
+		"certificates":     {annotate("nginx/auth-tls-secret: ca"), true},
+		"snippet":          {annotate("nginx/server-snippet: 'deny all;'"), true},
+		"invalid list":     {annotate("nginx/whitelist-source-range: office"), true},
+		"earlier prefix":   {annotate("ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8"), true},
+		"other controller": {annotate("traefik.ingress.kubernetes.io/router.middlewares: sso"), true},
+		"same path":        {open + annotate(allow), true},
+		"wider prefix":     {open + formatIngress("a", allow, "", "path: /admin"), true},
+		"invalid pattern":  {open + formatIngress("a", allow+", nginx/use-regex: 'true'", "", "path: '/(?!a)'"), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			printed, findings, err := translate(t, webPod+"---\n"+webService+test.input)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			isClosed := regexp.MustCompile(`deny += \["0.0.0.0/0", "::/0"\]`).MatchString(printed)
+			if isClosed != test.isClosed || strings.Contains(findings, "SECURITY") != test.isClosed {
+				t.Errorf("got\n%s\n%s\nwant closed = %t, with a finding about it", printed, findings, test.isClosed)
+			}
+		})
+	}
+}
+
+func TestRegularExpressionBecomesAPatternWithARewrite(t *testing.T) {
+	input := formatIngress("a", "nginx/use-regex: 'true', nginx/rewrite-target: /users/$1", "", "path: '/u/([^/]+)$'")
+
+	printed, findings, err := translate(t, webPod+"---\n"+webService+input)
+
+	got := strings.Join(strings.Fields(printed), " ")
+	if !strings.Contains(got, `pattern = "^/u/([^/]+)$"`) || !strings.Contains(got, `{ path = "/users/$1" }`) {
+		t.Errorf("got\n%s\n%s\nand the error %v, want a rule with a pattern and a rewrite", printed, findings, err)
+	}
+}
+
+func TestDollarsExpandAsInKubernetes(t *testing.T) {
+	for text, want := range map[string]string{
+		"$(HOST)":       "$(HOST)",
+		"$$(HOST)":      "$$(HOST)",
+		"$$(date +%s)":  "$(date +%s)",
+		"kill $$$$ $$A": "kill $$ $A",
+	} {
+		if got := unescapeDollars(text); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestDirectoryOfAChartIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "Chart.yaml"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := ReadPath(dir); !strings.Contains(fmt.Sprint(err), "helm template") {
+		t.Errorf("got the error %v, want one that names helm template", err)
+	}
+}
+
+func FuzzKubernetes(f *testing.F) {
+	for _, input := range readInputs(f) {
+		f.Add(input)
+
+		for document := range strings.SplitSeq(input, "---\n") {
+			f.Add(document)
+		}
+	}
+
+	f.Fuzz(func(t *testing.T, input string) {
+		printed, findings, err := translate(t, input)
+		if err != nil {
+			if !strings.HasPrefix(err.Error(), "in.yaml:") && !strings.Contains(err.Error(), "nothing to import") {
+				t.Fatalf("got an error without a line: %v", err)
+			}
+
+			return
+		}
+
+		if _, problems := hclsyntax.ParseConfig([]byte(printed), "main.tf", hcl.InitialPos); problems.HasErrors() {
+			t.Fatalf("got invalid HCL: %v\n%s", problems, printed)
+		}
+
+		if again, findingsAgain, _ := translate(t, input); again != printed || findingsAgain != findings {
+			t.Fatalf("got\n%s%s\nand then\n%s%s", printed, findings, again, findingsAgain)
+		}
+	})
+}

@@ -1,0 +1,166 @@
+package kubernetes
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const hookAnnotation = "helm.sh/hook"
+
+// hasHook reports whether an object is a Helm hook for one of the events.
+func hasHook(o *object, events ...string) bool {
+	for event := range strings.SplitSeq(o.annotation(hookAnnotation).Text(), ",") {
+		if slices.Contains(events, strings.TrimSpace(event)) {
+			return true
+		}
+	}
+
+	return false
+}
+
+func isPreHook(o *object) bool  { return hasHook(o, "pre-install", "pre-upgrade") }
+func isPostHook(o *object) bool { return hasHook(o, "post-install", "post-upgrade") }
+
+// isInstalled reports whether an installation or an upgrade creates an object. Hooks for tests, deletions and
+// rollbacks must not run at an apply.
+func isInstalled(o *object) bool {
+	phase := o.root.Peek("metadata").Peek("annotations").Peek("argocd.argoproj.io/hook")
+	if phase != nil && slices.Contains([]string{"PreDelete", "PostDelete", "SyncFail", "Skip"}, phase.Value) {
+		return false
+	}
+
+	return o.annotation(hookAnnotation).Text() == "" || isPreHook(o) || isPostHook(o)
+}
+
+// graph has the workloads that each workload waits for.
+type graph map[*workload][]*workload
+
+// reaches reports whether from is to, or waits for it.
+func (g graph) reaches(from, to *workload) bool {
+	seen := map[*workload]bool{from: true}
+
+	for queue := []*workload{from}; len(queue) > 0; queue = queue[1:] {
+		for _, next := range g[queue[0]] {
+			if !seen[next] {
+				seen[next] = true
+				queue = append(queue, next)
+			}
+		}
+	}
+
+	return seen[to]
+}
+
+// orderWorkloads makes each workload wait for the services that its settings name, and for hooks. Kubernetes
+// restarts pods until they find what they need, whereas an apply fails if that takes long.
+func (c *converter) orderWorkloads() {
+	type use struct {
+		client, server *workload
+		service        api.Ref
+	}
+
+	var uses []use
+
+	needs := graph{}
+	for _, w := range c.workloads {
+		for _, service := range c.findUsedServices(w) {
+			server := c.findApp(service)
+			uses = append(uses, use{w, server, service.ref})
+			needs[w] = append(needs[w], server)
+		}
+	}
+
+	waits := graph{}
+	for _, u := range uses {
+		c.result.DependOn(u.client.ref, u.service)
+
+		if needs.reaches(u.server, u.client) {
+			c.result.CreateEarly(u.service)
+		} else {
+			waits[u.client] = append(waits[u.client], u.server)
+		}
+	}
+
+	c.orderHooks(waits)
+}
+
+// findApp returns the workload behind a Service that has a counterpart.
+func (c *converter) findApp(service *object) *workload {
+	app := api.Apps.Ref(service.ref.Namespace, service.counterpart.(*api.Service).Spec.App)
+	return c.workloads[slices.IndexFunc(c.workloads, func(w *workload) bool { return w.ref == app })]
+}
+
+// hostInText matches what can be a host name: a whole value, a host in a URL or option, or a name with a port.
+var hostInText = regexp.MustCompile(`^([a-z0-9.-]+)$|(?://|@|-h |(?i:host)["']?[ =:]+["']?)([a-z0-9.-]+)|` +
+	`(?:^|[\s=,"'])([a-z0-9.-]+):\d`)
+
+// findUsedServices returns the services whose names are in the settings of a workload.
+func (c *converter) findUsedServices(w *workload) (services []*object) {
+	for _, text := range w.texts {
+		for _, match := range hostInText.FindAllStringSubmatch(text, -1) {
+			name, domain, _ := strings.Cut(cmp.Or(match[1:]...), ".")
+			namespace, _, _ := strings.Cut(domain, ".")
+
+			service := c.byID[id{kindService, cmp.Or(namespace, w.namespace), name}]
+			if service != nil && service.counterpart != nil && !slices.Contains(services, service) {
+				services = append(services, service)
+			}
+		}
+	}
+
+	return services
+}
+
+// step is when Helm creates a workload.
+type step struct {
+	phase  int // -1 before, 0 with and 1 after the objects of the release
+	weight int
+}
+
+func (s step) compare(other step) int {
+	return cmp.Or(s.phase-other.phase, cmp.Compare(s.weight, other.weight))
+}
+
+func findStep(w *workload) step {
+	weight, _ := strconv.Atoi(w.annotation("helm.sh/hook-weight").Text()) // as in Helm, other text is 0
+
+	switch {
+	case isPostHook(w.object):
+		return step{1, weight}
+	case isPreHook(w.object):
+		return step{-1, weight}
+	}
+
+	return step{}
+}
+
+// orderHooks makes workloads wait for those of earlier steps, unless these need them.
+func (c *converter) orderHooks(waits graph) {
+	steps := map[*workload]step{}
+	for _, w := range c.workloads {
+		steps[w] = findStep(w)
+	}
+
+	ordered := slices.Clone(c.workloads)
+	slices.SortStableFunc(ordered, func(a, b *workload) int { return steps[a].compare(steps[b]) })
+
+	for i, w := range ordered {
+		if steps[w].phase != 0 {
+			w.annotation(hookAnnotation).Report("the hook is part of each apply, with depends_on for its order, " +
+				"and runs again when it changes: remove it if it is only for upgrades, or only for installations")
+		}
+
+		for _, earlier := range slices.Backward(ordered[:i]) {
+			isEarlier := steps[earlier].compare(steps[w]) < 0
+			if isEarlier && !waits.reaches(earlier, w) && !waits.reaches(w, earlier) {
+				waits[w] = append(waits[w], earlier)
+				c.result.DependOn(w.ref, earlier.ref)
+			}
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package kubernetes
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (c *converter) convertPod(w *workload) {
+	spec := require(w.pod, "spec")
+	c.skipKeys(spec, "restartPolicy", "serviceAccount", "serviceAccountName", "os")
+	c.findVolumes(w)
+
+	containers := require(spec, "containers").Items()
+	if len(containers) == 0 {
+		spec.Get("containers").Fail("must have a container")
+		return
+	}
+
+	main := findMainContainer(w, containers)
+	w.template.Container = c.convertContainer(w, main, true)
+	w.template.Stop = convertStop(spec, main)
+
+	names := map[string]bool{api.MainContainer: true}
+	for _, sidecar := range containers {
+		if sidecar != main {
+			c.addSidecar(w, sidecar, names)
+			c.result.Report(sidecar.Position, "is a sidecar, which must be ready before the main container starts: "+
+				"if its check needs the main container, swap them")
+		}
+	}
+
+	c.convertInit(w, names)
+	c.convertPodSecurity(w, spec)
+	c.convertPull(w, spec)
+	w.template.Placement = c.convertPlacement(w, spec)
+	c.skipUnmounted(w)
+	simplifyScratch(w.template)
+
+	if len(w.absent) > 0 {
+		c.result.Report(w.absent[0].Position, "left out the optional keys of %s that the input does not have, "+
+			"%d in all: refer to them when you add them", w.name, len(w.absent))
+	}
+}
+
+func findMainContainer(w *workload, containers []*node) *node {
+	wanted := w.pod.Get("metadata", "annotations", "kubectl.kubernetes.io/default-container").Text()
+	isWanted := func(container *node) bool { return container.Get("name").Text() == wanted }
+
+	return containers[max(0, slices.IndexFunc(containers, isWanted))]
+}
+
+func (c *converter) addSidecar(w *workload, container *node, names map[string]bool) {
+	name := chooseKey(names, container.Get("name").Text())
+	names[name] = true
+
+	set(&w.template.Sidecars, name, c.convertContainer(w, container, true))
+}
+
+// convertInit adds the init containers. They run in alphabetical order here, so their names get a prefix
+// unless they are in that order already.
+func (c *converter) convertInit(w *workload, names map[string]bool) {
+	var (
+		steps      []api.Init
+		stepNames  []string
+		hasSidecar bool
+	)
+
+	for _, container := range w.pod.Get("spec", "initContainers").Items() {
+		if container.Get("restartPolicy").Text() == "Always" {
+			c.addSidecar(w, container, names)
+
+			hasSidecar = true
+
+			continue
+		}
+
+		if hasSidecar {
+			c.result.Report(container.Position, "runs before the sidecars start: check that it does not need them")
+		}
+
+		step := api.Init(c.convertContainer(w, container, false))
+		if step.Image == w.template.Image {
+			step.Image = ""
+		}
+
+		name := chooseKey(names, container.Get("name").Text())
+		names[name] = true
+		steps = append(steps, step)
+		stepNames = append(stepNames, name)
+	}
+
+	needsPrefix := !slices.IsSorted(stepNames)
+
+	for i, name := range stepNames {
+		if needsPrefix {
+			name = chooseKey(names, fmt.Sprintf("%c-%s", 'a'+i, name))
+		}
+
+		set(&w.template.Init, name, steps[i])
+	}
+}
+
+func convertStop(spec, main *node) *api.Stop {
+	const defaultGracePeriod = 30 // seconds, in Kubernetes
+
+	seconds := readBounded(spec.Get("terminationGracePeriodSeconds"), defaultGracePeriod, 0, hour)
+	lifecycle := main.Get("lifecycle")
+	lifecycle.Get("preStop", "sleep").Report("left out: a pod gets the signal after its requests have ended; " +
+		"nothing to do")
+
+	return &api.Stop{
+		Signal:      lifecycle.Get("stopSignal").Text(),
+		PreStop:     lifecycle.Get("preStop", "exec", "command").Texts(),
+		GracePeriod: cmp.Or(formatSeconds(seconds), "0s"),
+	}
+}
+
+// convertPull sets how the images are pulled. A pod has one policy, and one secret.
+func (c *converter) convertPull(w *workload, spec *node) {
+	var policies []string
+	for _, container := range slices.Concat(spec.Get("containers").Items(), spec.Get("initContainers").Items()) {
+		policies = append(policies, readChoice(container.Get("imagePullPolicy"), "IfNotPresent", "Always", "Never"))
+	}
+
+	switch {
+	case slices.Contains(policies, "Always"):
+		w.template.Pull = api.PullAlways
+	case slices.Equal(slices.Compact(policies), []string{"Never"}):
+		w.template.Pull = api.PullNever
+	}
+
+	secrets := spec.Get("imagePullSecrets").Items()
+
+	account := c.byID[id{kindAccount, w.namespace, cmp.Or(spec.Get("serviceAccountName").Text(), "default")}]
+	if len(secrets) == 0 && account != nil {
+		secrets = account.root.Get("imagePullSecrets").Items()
+	}
+
+	for i, secret := range secrets {
+		if i > 0 {
+			secret.Report("left out: pods have one pull_auth; put another into the defaults of the namespace")
+		} else if secret.Get("name").Text() != "" {
+			w.template.PullAuth = c.findContent(w, kindSecret, secret).name
+		}
+	}
+}

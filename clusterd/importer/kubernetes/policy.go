@@ -1,0 +1,244 @@
+package kubernetes
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// direction is one of the two lists of a NetworkPolicy.
+type direction struct {
+	policyType string
+	rules      string // key in the spec
+	peers      string // key in a rule, and name of the list in access
+}
+
+var (
+	incoming = direction{"Ingress", "ingress", "from"}
+	outgoing = direction{"Egress", "egress", "to"}
+)
+
+// everyPeer are the entries of access that together allow all connections.
+var everyPeer = []string{"*/*", "nodes", "outside"}
+
+// convertNetworkPolicies sets the access of the workloads. As in Kubernetes, the policies of a pod add up.
+// A peer or port that cannot be translated is refused.
+func (c *converter) convertNetworkPolicies() {
+	for _, o := range c.list(kindNetworkPolicy) {
+		c.convertNetworkPolicy(o)
+	}
+
+	for _, w := range c.workloads {
+		access := api.Deref(*w.access)
+		access.From = simplifyPeers(access.From)
+		access.To = simplifyPeers(access.To)
+		*w.access = omitZero(access)
+	}
+}
+
+func (c *converter) convertNetworkPolicy(o *object) {
+	spec := require(o.root, "spec")
+
+	selected := c.selectPods(o.namespace, spec.Get("podSelector"))
+	if len(selected) == 0 {
+		o.leaveOut("SECURITY: the NetworkPolicy is left out, because it selects no pods of the input: " +
+			"set access of their apps, or of the namespace")
+
+		return
+	}
+
+	types := spec.Get("policyTypes").Items()
+	hasType := func(d direction) bool {
+		if len(types) == 0 {
+			return d == incoming || len(spec.Get(d.rules).Items()) > 0
+		}
+
+		return slices.ContainsFunc(
+			types,
+			func(n *node) bool { return readChoice(n, "Ingress", "Egress") == d.policyType },
+		)
+	}
+
+	for _, w := range selected {
+		if w.template.HostNetwork != nil {
+			spec.Report("SECURITY: does not apply to %s, which has host_network: use the firewall of the nodes", w.ref)
+			continue
+		}
+
+		access := api.Deref(*w.access)
+		if hasType(incoming) {
+			access.From = c.appendRules(access.From, w, spec, incoming)
+		}
+
+		if hasType(outgoing) {
+			access.To = c.appendRules(access.To, w, spec, outgoing)
+		}
+
+		*w.access = &access
+	}
+
+	o.root.Peek("metadata").Get("name").Report("SECURITY: the NetworkPolicy becomes access of the apps and jobs " +
+		"of the input, by name: give those that you add later their own, or set access of the namespace")
+}
+
+// selectPods is like selectWorkloads, but a missing selector matches all pods.
+func (c *converter) selectPods(namespace string, selector *node) []*workload {
+	if selector.IsSet() {
+		return c.selectWorkloads(namespace, selector)
+	}
+
+	return slices.DeleteFunc(slices.Clone(c.workloads), func(w *workload) bool { return w.namespace != namespace })
+}
+
+// appendRules appends the entries for the rules of one direction. The result is not nil, which would allow all.
+func (c *converter) appendRules(entries []string, w *workload, spec *node, d direction) []string {
+	entries = append([]string{}, entries...)
+
+	for _, rule := range spec.Get(d.rules).Items() {
+		var peers []string
+		if len(rule.Get(d.peers).Items()) == 0 {
+			peers = everyPeer
+		}
+
+		for _, peer := range rule.Get(d.peers).Items() {
+			peers = slices.Concat(peers, c.convertPeer(w, peer))
+		}
+
+		for _, port := range listPolicyPorts(w, rule.Get("ports"), d) {
+			for _, peer := range peers {
+				if port != "" && strings.Contains(peer, ":") {
+					peer = "[" + peer + "]"
+				}
+
+				entries = append(entries, peer+port)
+			}
+		}
+	}
+
+	return entries
+}
+
+// listPolicyPorts returns the suffixes of entries, such as :80. The empty one allows all ports.
+func listPolicyPorts(w *workload, ports *node, d direction) (suffixes []string) {
+	if len(ports.Items()) == 0 {
+		return []string{""}
+	}
+
+	for _, item := range ports.Items() {
+		port := item.Get("port")
+		protocol := readChoice(item.Get("protocol"), "TCP", "UDP", "SCTP")
+		isOfPeer := d == outgoing && strings.Trim(port.Text(), "0123456789") != ""
+
+		switch {
+		case !port.IsSet() || isOfPeer || item.Get("endPort").IsSet() || protocol == "SCTP":
+			item.Report("left out, so these connections are refused: list each port by number in access.%s", d.peers)
+		case w.findPort(port) == 0: // as in Kubernetes, a name that the pods do not have allows nothing
+		case protocol == "UDP":
+			suffixes = append(suffixes, fmt.Sprintf(":%d/udp", w.findPort(port)))
+		default:
+			suffixes = append(suffixes, fmt.Sprintf(":%d", w.findPort(port)))
+		}
+	}
+
+	return suffixes
+}
+
+func (c *converter) convertPeer(w *workload, peer *node) (entries []string) {
+	if block := peer.Get("ipBlock"); block.IsSet() {
+		return convertBlock(block)
+	}
+
+	pods := peer.Get("podSelector")
+	namespaces := []string{w.namespace}
+	isAllPods := isEmptySelector(pods)
+
+	switch selector := peer.Get("namespaceSelector"); {
+	case !selector.IsSet() && !pods.IsSet():
+		peer.Fail("must have podSelector, namespaceSelector or ipBlock")
+	case !selector.IsSet():
+	case isEmptySelector(selector) && isAllPods:
+		return []string{"*/*"}
+	default:
+		namespaces = c.selectNamespaces(selector)
+	}
+
+	for _, namespace := range namespaces {
+		// The objects of the default namespace get that of the provider, whose name is not known here.
+		if isAllPods && namespace != defaultNamespace {
+			entries = append(entries, c.mapNamespace(namespace)+"/*")
+			continue
+		}
+
+		for _, other := range c.selectPods(namespace, pods) {
+			if namespace == w.namespace {
+				entries = append(entries, other.ref.Name)
+			} else {
+				entries = append(entries, cmp.Or(other.ref.Namespace, defaultNamespace)+"/"+other.ref.Name)
+			}
+		}
+	}
+
+	if len(entries) == 0 {
+		peer.Report("selects no pods of the input, so these connections are refused: name their apps in access. " +
+			"DNS needs no entry, and clients of routes are outside")
+	}
+
+	return entries
+}
+
+// selectNamespaces returns the namespaces that the input has or that the selector names, if they match it.
+func (c *converter) selectNamespaces(selector *node) (selected []string) {
+	const nameLabel = "kubernetes.io/metadata.name"
+
+	names := map[string]bool{selector.Get("matchLabels", nameLabel).Text(): true}
+	for _, o := range c.objects {
+		names[cmp.Or(o.namespace, o.name)] = true
+	}
+
+	delete(names, "")
+
+	for _, name := range sortedKeys(names) {
+		labels := readLabels(api.Deref(c.byID[id{kindNamespace, "", name}]).root.Get("metadata", "labels"))
+		labels[nameLabel] = name
+
+		if isSelected(labels, selector) {
+			selected = append(selected, name)
+		}
+	}
+
+	return selected
+}
+
+func convertBlock(block *node) []string {
+	network, err := netip.ParsePrefix(require(block, "cidr").Text())
+
+	switch {
+	case err != nil:
+		block.Fail("must have a cidr such as 10.0.0.0/8")
+	case len(block.Get("except").Items()) > 0:
+		block.Report("left out, so these connections are refused: access has no exceptions; " +
+			"list the networks or DNS names that are allowed")
+	case network.Bits() == 0:
+		return []string{"outside"}
+	default:
+		return []string{network.Masked().String()}
+	}
+
+	return nil
+}
+
+// simplifyPeers sorts entries and removes duplicates. It returns nil if they allow all connections.
+func simplifyPeers(entries []string) []string {
+	isMissing := func(peer string) bool { return !slices.Contains(entries, peer) }
+	if !slices.ContainsFunc(everyPeer, isMissing) {
+		return nil
+	}
+
+	slices.Sort(entries)
+
+	return slices.Compact(entries)
+}

@@ -1,0 +1,157 @@
+package kubernetes
+
+import (
+	"cmp"
+	"reflect"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// probe is a probe of Kubernetes. Its times are in seconds.
+type probe struct {
+	method    api.Check // without times
+	delay     int
+	period    int
+	timeout   int
+	threshold int
+}
+
+// Defaults of probes in Kubernetes. Only the period differs from that of a check.
+const (
+	defaultPeriod    = 10
+	defaultTimeout   = 1
+	defaultThreshold = 3
+)
+
+func (c *converter) convertProbes(w *workload, n *node, ports map[string]api.Port) *api.Health {
+	start := c.readProbe(w, n.Get("startupProbe"), ports)
+	ready := c.readProbe(w, n.Get("readinessProbe"), ports)
+	live := c.readProbe(w, n.Get("livenessProbe"), ports)
+
+	health := api.Health{Ready: ready.toCheck(), Live: live.toCheck()}
+
+	if ready.canReplace(live) {
+		health = toHealth(*health.Ready)
+
+		n.Get("livenessProbe").Report("the check for readiness also restarts the container, after three times as " +
+			"many failures: set health.live to restart it earlier")
+	}
+
+	if live != nil {
+		health.GracePeriod = formatSeconds(live.delay)
+	}
+
+	if start != nil {
+		// Checks begin at once here, so the delay becomes further attempts.
+		start.threshold += (start.delay + start.period - 1) / start.period
+		health.Start = start.toCheck()
+		health.Start.Threshold = &start.threshold
+	}
+
+	return omitZero(health)
+}
+
+// canReplace reports whether a readiness probe can be the only check, without an earlier restart than live causes.
+func (p *probe) canReplace(live *probe) bool {
+	if p == nil || live == nil || !reflect.DeepEqual(p.method, live.method) {
+		return false
+	}
+
+	return p.timeout >= live.timeout && 3*p.threshold*p.period >= live.threshold*live.period
+}
+
+func (p *probe) toCheck() *api.Check {
+	if p == nil {
+		return nil
+	}
+
+	check := api.Clone(p.method)
+	check.Interval = formatSeconds(p.period)
+
+	if p.timeout != defaultTimeout {
+		check.Timeout = formatSeconds(p.timeout)
+	}
+
+	if p.threshold != defaultThreshold {
+		check.Threshold = new(p.threshold)
+	}
+
+	return &check
+}
+
+func toHealth(check api.Check) api.Health {
+	return api.Health{
+		HTTP:      check.HTTP,
+		HTTPS:     check.HTTPS,
+		Headers:   check.Headers,
+		TCP:       check.TCP,
+		Exec:      check.Exec,
+		GRPC:      check.GRPC,
+		Port:      check.Port,
+		Interval:  check.Interval,
+		Timeout:   check.Timeout,
+		Threshold: check.Threshold,
+	}
+}
+
+// readProbe returns nil if the probe is not set or is left out.
+func (c *converter) readProbe(w *workload, n *node, ports map[string]api.Port) *probe {
+	if len(n.Entries()) == 0 {
+		return nil
+	}
+
+	p := &probe{
+		delay:     readBounded(n.Get("initialDelaySeconds"), 0, 0, day),
+		period:    cmp.Or(readBounded(n.Get("periodSeconds"), 0, 0, hour), defaultPeriod),
+		timeout:   cmp.Or(readBounded(n.Get("timeoutSeconds"), 0, 0, hour), defaultTimeout),
+		threshold: cmp.Or(readCount(n.Get("failureThreshold"), 0), defaultThreshold),
+	}
+
+	c.result.Locate(w.ref, "health", n.Position)
+
+	var port *node
+
+	switch {
+	case n.Get("exec").IsSet():
+		p.method.Exec = require(n, "exec", "command").Texts()
+		return p
+	case n.Get("httpGet").IsSet():
+		p.method = convertRequest(n.Get("httpGet"))
+		port = require(n, "httpGet", "port")
+	case n.Get("tcpSocket").IsSet():
+		p.method.TCP = new(true)
+		port = require(n, "tcpSocket", "port")
+	case n.Get("grpc").IsSet():
+		p.method.GRPC = new(n.Get("grpc", "service").Text())
+		port = require(n, "grpc", "port")
+	default:
+		n.Fail("must have exec, httpGet, tcpSocket or grpc")
+	}
+
+	number := w.findPort(port)
+	if number == 0 {
+		port.Fail("is not a port of the container: use a number, or a name in ports")
+		return nil
+	}
+
+	if usual, err := p.method.PortOf(ports); err != nil || usual != number {
+		p.method.Port = formatPort(ports, number)
+	}
+
+	return p
+}
+
+func convertRequest(request *node) api.Check {
+	check := api.Check{HTTP: "/" + strings.TrimPrefix(request.Get("path").Text(), "/")}
+
+	if readChoice(request.Get("scheme"), "HTTP", "HTTPS") == "HTTPS" {
+		check.HTTPS = new(true)
+	}
+
+	for _, header := range request.Get("httpHeaders").Items() {
+		set(&check.Headers, require(header, "name").Text(), header.Get("value").Text())
+	}
+
+	return check
+}

@@ -1,0 +1,175 @@
+package kubernetes
+
+import (
+	"cmp"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// allClients are the networks of all clients.
+var allClients = []string{"0.0.0.0/0", "::/0"}
+
+// buildRoute returns the route of a site, without its host.
+func (c *converter) buildRoute(s *site) api.RouteSpec {
+	var spec api.RouteSpec
+
+	for _, r := range s.rules {
+		isOfOtherIngress := func(other rule) bool { return other.ingress != r.ingress }
+		if r.isInexact && slices.ContainsFunc(s.rules, isOfOtherIngress) {
+			s.closeFor(r.ingress)
+		}
+	}
+
+	rules := make([]api.RoutePath, len(s.rules))
+	for i, r := range s.rules {
+		rules[i] = r.RoutePath
+
+		if s.isClosed {
+			rules[i].Deny = allClients
+		}
+	}
+
+	spec.Defaults = extractDefaults(rules)
+	confirmOpenRules(rules)
+
+	for _, r := range rules {
+		addRule(&spec, r)
+	}
+
+	if s.allowHTTP {
+		spec.HTTP = api.HTTPAllow
+	}
+
+	if s.tlsSecret != "" {
+		spec.TLS = &api.RouteTLS{Secret: s.tlsSecret}
+	} else {
+		c.result.Report(s.first.position(), "the route gets its certificate itself, by ACME if the network has an "+
+			"account, and redirects HTTP unless http is set: for a certificate of your own, set tls.secret")
+	}
+
+	if !s.isClosed && !s.first.isProtected() {
+		c.result.Report(s.first.position(), "the route serves all clients that reach the nodes: "+
+			"if the ingress controller or a firewall kept some out, set allow or auth")
+	}
+
+	return spec
+}
+
+// extractDefaults removes the settings that all rules have in common, and returns them. Ports and rewrites of
+// paths belong to their rules.
+func extractDefaults(rules []api.RoutePath) *api.RouteSettings {
+	var defaults api.RouteSettings
+
+	common := reflect.ValueOf(&defaults).Elem()
+	for i := range common.NumField() {
+		field := func(r *api.RoutePath) reflect.Value { return reflect.ValueOf(&r.RouteSettings).Elem().Field(i) }
+		differs := func(r api.RoutePath) bool {
+			return !reflect.DeepEqual(field(&r).Interface(), field(&rules[0]).Interface())
+		}
+
+		name := common.Type().Field(i).Name
+		if name == "Port" || name == "Rewrite" || slices.ContainsFunc(rules, differs) {
+			continue
+		}
+
+		common.Field(i).Set(field(&rules[0]))
+
+		for j := range rules {
+			field(&rules[j]).SetZero()
+		}
+	}
+
+	return omitZero(defaults)
+}
+
+// confirmOpenRules declares that rules lack the protections of other rules, as the API requires. In the input, a
+// protection also applies only to the paths of its Ingress.
+func confirmOpenRules(rules []api.RoutePath) {
+	hasAuth := slices.ContainsFunc(rules, func(r api.RoutePath) bool { return r.Auth != nil })
+	hasAllow := slices.ContainsFunc(rules, func(r api.RoutePath) bool { return r.Allow != nil })
+	hasDeny := slices.ContainsFunc(rules, func(r api.RoutePath) bool { return r.Deny != nil })
+
+	for i, r := range rules {
+		if hasAuth && r.Auth == nil {
+			rules[i].Auth = &api.RouteAuth{None: new(true)}
+		}
+
+		if hasAllow && r.Allow == nil {
+			rules[i].Allow = allClients
+		}
+
+		if hasDeny && r.Deny == nil {
+			rules[i].Deny = []string{}
+		}
+	}
+}
+
+// addRule adds a rule in its shortest form: as the service of the route, with its path as the key, or with a name.
+func addRule(spec *api.RouteSpec, r api.RoutePath) {
+	_, isTaken := spec.Paths[r.Path]
+
+	switch key := r.Path; {
+	case r.Service != "" && reflect.DeepEqual(r, api.RoutePath{Path: "/", Service: r.Service}):
+		spec.Service = r.Service
+	case r.Pattern != "" || isTaken:
+		set(&spec.Paths, chooseKey(spec.Paths, cmp.Or(r.Service, "rule")), r)
+	default:
+		r.Path = ""
+		set(&spec.Paths, key, r)
+	}
+}
+
+// isValidRule reports whether the API accepts a rule.
+func isValidRule(r api.RoutePath) bool {
+	sample := api.RouteSpec{Hosts: []string{"example.com"}, Service: "sample"}
+	addRule(&sample, r)
+
+	return sample.Validate() == nil
+}
+
+var (
+	plainPath = regexp.MustCompile(`^[\w/.~-]*$`)
+	// strippedPrefix matches the usual way to remove a prefix, together with the target /$2.
+	strippedPrefix = regexp.MustCompile(`^(/[\w/.~-]*)\(/\|\$\)\(\.\*\)$`)
+)
+
+// convertMatch returns a rule with the path or pattern of a path of an Ingress, and with its rewrite.
+func (in *ingress) convertMatch(n *node, text, pathType string) (match api.RoutePath, isInexact bool) {
+	hasRewrite := in.rewriteTarget != "" && in.rewriteTarget != text
+	stripped := strippedPrefix.FindStringSubmatch(text)
+
+	// ingress-nginx ignores the case of all paths of a host that has a regular expression.
+	isInexact = in.usesRegex || in.rewriteTarget != ""
+
+	switch {
+	case stripped != nil && in.rewriteTarget == "/$2":
+		match.Path = stripped[1]
+		match.Rewrite = &api.RouteRewrite{Prefix: "/"}
+	case pathType == "Exact":
+		match.Path = text
+		match.Exact = new(true)
+	case isInexact && !plainPath.MatchString(text):
+		match.Pattern = "^" + text
+
+		n.Get("path").Report("is a pattern, which longer prefixes win over, and in which case matters: " +
+			"check the order of the rules")
+	case pathType == "Prefix" || text == "/":
+		match.Path = cmp.Or(strings.TrimRight(text, "/"), "/")
+	default:
+		match.Path = cmp.Or(strings.TrimRight(strings.TrimSuffix(text, "/*"), "/"), "/")
+		isInexact = true
+
+		n.Get("path").Report("is a prefix of whole segments, so /api does not match /api-docs: " +
+			"set pattern if it must")
+	}
+
+	if hasRewrite && match.Rewrite == nil {
+		match.Rewrite = &api.RouteRewrite{Path: in.rewriteTarget}
+	}
+
+	return match, isInexact && text != "/"
+}

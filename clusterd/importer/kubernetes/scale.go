@@ -1,0 +1,134 @@
+package kubernetes
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (c *converter) convertAutoscaler(o *object) {
+	spec := require(o.root, "spec")
+	target := require(spec, "scaleTargetRef")
+	target.Use()
+
+	scaled := c.byID[id{target.Get("kind").Text(), o.namespace, target.Get("name").Text()}]
+
+	app, isApp := api.Deref(scaled).counterpart.(*api.App)
+	if !isApp || app.Spec.PerNode != nil || app.Spec.Scale != nil {
+		o.leaveOut("left out: the input has no app that it can scale; set scale of the app")
+		return
+	}
+
+	scale := api.Scale{
+		Max:        readCount(require(spec, "maxReplicas"), 1),
+		UpWindow:   readWindow(spec.Get("behavior", "scaleUp")),
+		DownWindow: readWindow(spec.Get("behavior", "scaleDown")),
+	}
+
+	// With 0, an app would sleep until a route gets a request.
+	least := readBounded(spec.Get("minReplicas"), 1, 1, api.MaxReplicas)
+	if least != 1 {
+		scale.Min = &least
+	}
+
+	convertMetrics(spec, &scale)
+
+	if !scale.UsesResources() {
+		app.Spec.Replicas = &least
+
+		o.leaveOut("left out: the app has the minimum number of pods; set scale with cpu, memory or requests")
+
+		return
+	}
+
+	app.Spec.Replicas = nil
+	app.Spec.Scale = &scale
+}
+
+func readWindow(behavior *node) api.Duration {
+	return formatSeconds(readBounded(behavior.Get("stabilizationWindowSeconds"), 0, 0, hour))
+}
+
+func convertMetrics(spec *node, scale *api.Scale) {
+	const defaultCPU = 80 // percent
+
+	metrics := spec.Get("metrics").Items()
+	if len(metrics) == 0 {
+		scale.CPU = new(readCount(spec.Get("targetCPUUtilizationPercentage"), defaultCPU))
+	}
+
+	targets := map[string]**int{"cpu": &scale.CPU, "memory": &scale.Memory}
+
+	for _, metric := range metrics {
+		resource := metric.Get("resource")
+		percent := cmp.Or(resource.Get("target", "averageUtilization"), resource.Get("targetAverageUtilization"))
+
+		if target := targets[resource.Get("name").Text()]; target != nil && percent.IsSet() {
+			*target = new(percent.Int())
+
+			metric.Use()
+		} else {
+			metric.Report("left out: set scale.cpu or scale.memory in percent, or scale.requests")
+		}
+	}
+}
+
+func (c *converter) convertBudget(o *object) {
+	spec := require(o.root, "spec")
+
+	selected := c.selectWorkloads(o.namespace, spec.Get("selector"))
+	if len(selected) != 1 || selected[0].app() == nil || selected[0].app().PerNode != nil {
+		o.leaveOut("left out: it does not select one app with replicas; set update.min_available of each app")
+		return
+	}
+
+	app := selected[0].app()
+
+	replicas := 1
+	if count := cmp.Or(app.Replicas, api.Deref(app.Scale).Min); count != nil {
+		replicas = *count
+	}
+
+	available := readShare(spec.Get("minAvailable"), replicas)
+	if unavailable := spec.Get("maxUnavailable"); unavailable.IsSet() {
+		available = max(0, replicas-readShare(unavailable, replicas))
+	}
+
+	update := api.Deref(app.Update)
+
+	most := replicas
+	if api.Clone(*app).WithDefaults().Update.Surge.IsNone() {
+		most = max(0, replicas-1)
+	}
+
+	if available > most {
+		c.result.Report(
+			spec.Position,
+			"update.min_available is %d instead of %d, so that a rollout can replace a pod: "+
+				"raise replicas to keep more",
+			most,
+			available,
+		)
+	}
+
+	update.MinAvailable = new(min(available, most))
+	app.Update = &update
+}
+
+// readShare returns a number of pods, which can be a percentage of total that is rounded up.
+func readShare(n *node, total int) int {
+	digits, isPercentage := strings.CutSuffix(n.Text(), "%")
+	if !isPercentage {
+		return readCount(n, 0)
+	}
+
+	percent, err := strconv.Atoi(digits)
+	if err != nil || percent < 0 || percent > 100 {
+		n.Fail("must be a number, or a percentage such as 50%%")
+		return 0
+	}
+
+	return (total*percent + 99) / 100
+}

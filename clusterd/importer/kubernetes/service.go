@@ -1,0 +1,195 @@
+package kubernetes
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (c *converter) convertService(o *object) {
+	spec := require(o.root, "spec")
+	c.skipKeys(spec, "clusterIPs", "ipFamilies", "healthCheckNodePort")
+
+	kind := readChoice(spec.Get("type"), "ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
+	if kind == "ExternalName" {
+		o.leaveOut("left out: a service leads to an app; give clients the external name, or set url in a route")
+		return
+	}
+
+	w := c.selectApp(o, spec)
+	if w == nil {
+		return
+	}
+
+	service := api.Services.Make()
+	service.Spec.App = w.ref.Name
+	c.add(o, service)
+
+	if o.ref.Name != o.name && api.CheckAlias(o.name) == nil {
+		service.Spec.Aliases = []string{o.name}
+	}
+
+	if address := spec.Get("clusterIP"); address.Text() != "None" {
+		c.skip(address)
+	} else if !c.isBackend(o) {
+		spec.Get("ports").Use() // clients connect to the pods, at any port
+		return
+	}
+
+	if readChoice(spec.Get("sessionAffinity"), "None", "ClientIP") == "ClientIP" {
+		service.Spec.Affinity = api.AffinityClientIP
+	}
+
+	ports := require(spec, "ports").Items()
+	for _, port := range ports {
+		if kind != "NodePort" {
+			c.skip(port.Get("nodePort"))
+		}
+
+		c.addServicePort(w, service, port, len(ports), kind == "NodePort")
+	}
+
+	if kind == "LoadBalancer" {
+		convertLoadBalancer(o, &service.Spec)
+	}
+
+	isLocal := spec.Get("externalTrafficPolicy").Text() == "Local"
+	service.Spec.KeepClientAddress = omitZero(isLocal)
+}
+
+// selectApp returns the app that gets the connections of a service, or nil after it has left out the service.
+func (c *converter) selectApp(o *object, spec *node) *workload {
+	selector := spec.Get("selector")
+
+	var selected []*workload
+
+	for _, w := range c.workloads {
+		canServe := w.namespace == o.namespace && w.app() != nil
+		if canServe && len(selector.Entries()) > 0 && hasLabels(w.labels, selector) {
+			selected = append(selected, w)
+		}
+	}
+
+	if len(selected) == 0 {
+		o.leaveOut("left out: the Service selects no app of the input; add its workload, or write a clusterd_service")
+		return nil
+	}
+
+	hasTarget := func(w *workload) bool {
+		return slices.ContainsFunc(spec.Get("ports").Items(), func(port *node) bool {
+			return slices.Contains(slices.Collect(maps.Values(w.ports)), w.findPort(findTarget(port)))
+		})
+	}
+
+	w := selected[max(0, slices.IndexFunc(selected, hasTarget))]
+	if len(selected) > 1 {
+		selector.Report("selects %d apps, but a service has one, %s: for a canary, set update.canary of that app",
+			len(selected), w.ref.Name)
+	}
+
+	return w
+}
+
+// findTarget returns the port of the pods for a port of a Service.
+func findTarget(port *node) *node {
+	if target := port.Get("targetPort"); target.Text() != "" && target.Text() != "0" {
+		return target
+	}
+
+	return port.Get("port")
+}
+
+func (c *converter) addServicePort(w *workload, service *api.Service, n *node, count int, hasNodePort bool) {
+	port := api.ServicePort{Port: readPortNumber(require(n, "port"))}
+	target := w.findPort(findTarget(n))
+	protocol := strings.ToLower(cmp.Or(readChoice(n.Get("protocol"), "TCP", "UDP", "SCTP"), "TCP"))
+
+	switch {
+	case target == 0:
+		n.Report("left out: app %s has no port with the name of targetPort; declare it, and add this port", w.ref.Name)
+		return
+	case protocol == "sctp":
+		n.Report("left out: use TCP or UDP")
+		return
+	case protocol == "udp":
+		port.Protocol = protocol
+	}
+
+	if hasNodePort {
+		port.NodePort = new(c.chooseNodePort(n))
+	}
+
+	name := chooseKey(service.Spec.Ports, cmp.Or(n.Get("name").Text(), namePort(port.Port, protocol, count)))
+	set(&service.Spec.Ports, name, port)
+
+	ports := w.template.AllPorts()
+	if usual, _ := service.Spec.TargetPort(name, ports); usual != target { // fails only with a target
+		port.Target = formatPort(ports, target)
+		service.Spec.Ports[name] = port
+	}
+}
+
+// chooseNodePort returns the node port of a port of a Service, or the first one that the input does not have.
+func (c *converter) chooseNodePort(port *node) int {
+	if fixed := port.Get("nodePort"); fixed.Int() != 0 {
+		if fixed.Int() < api.MinNodePort || fixed.Int() > api.MaxNodePort {
+			fixed.Report("the plan warns until node_ports.allow of the network has this port: add it there")
+		}
+
+		return fixed.Int()
+	}
+
+	isTaken := map[int]bool{}
+
+	for _, o := range c.list(kindService) {
+		for _, other := range o.root.Get("spec", "ports").Items() {
+			isTaken[other.Get("nodePort").Int()] = true
+		}
+	}
+
+	c.lastNodePort = max(c.lastNodePort+1, api.MinNodePort)
+	for isTaken[c.lastNodePort] {
+		c.lastNodePort++
+	}
+
+	c.result.Report(port.Position, "has no nodePort, and gets %d: choose another if that is in use", c.lastNodePort)
+
+	return c.lastNodePort
+}
+
+// restriction matches annotations, and their values, that can keep a load balancer from the public.
+var restriction = regexp.MustCompile(
+	`(?i)internal|intranet|private|source-range|allow|security-group|firewall|acl|pool`,
+)
+
+// convertLoadBalancer gives a service an external address, unless the input limits its clients.
+func convertLoadBalancer(o *object, service *api.ServiceSpec) {
+	spec := o.root.Get("spec")
+
+	var limits []*node
+	if ranges := spec.Get("loadBalancerSourceRanges"); len(ranges.Items()) > 0 {
+		limits = append(limits, ranges)
+	}
+
+	if class := spec.Get("loadBalancerClass"); class.Text() != "" {
+		limits = append(limits, class)
+	}
+
+	for _, annotation := range o.root.Get("metadata", "annotations").Entries() {
+		isOfTool := bookkeepingAnnotation.MatchString(annotation.Name)
+		if !isOfTool && restriction.MatchString(annotation.Name+" "+annotation.Value) {
+			limits = append(limits, annotation)
+		}
+	}
+
+	for _, limit := range limits {
+		limit.Report("SECURITY: the service has no external address, because this may limit its clients: " +
+			"list them in access.from of the app, and set external = true")
+	}
+
+	service.External = omitZero(len(limits) == 0 && len(service.Ports) > 0)
+}

@@ -1,0 +1,213 @@
+package kubernetes
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// set sets a key of a map that may be nil.
+func set[V any](m *map[string]V, key string, value V) {
+	if *m == nil {
+		*m = map[string]V{}
+	}
+
+	(*m)[key] = value
+}
+
+// omitZero returns nil for a zero value, so that the attribute is not printed.
+func omitZero[T any](value T) *T {
+	if reflect.ValueOf(value).IsZero() {
+		return nil
+	}
+
+	return &value
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// readCount returns a number that is not negative, or fallback if it is not set.
+func readCount(n *node, fallback int) int {
+	if !n.IsSet() {
+		return fallback
+	}
+
+	count := n.Int()
+	if count < 0 || count > math.MaxInt32 {
+		n.Fail("must be between 0 and %d, got %d", math.MaxInt32, count)
+		return fallback
+	}
+
+	return count
+}
+
+// readBounded is like readCount, but reports a number beyond the bounds of the API, and returns the closest one.
+func readBounded(n *node, fallback, least, most int) int {
+	count := readCount(n, fallback)
+	if !n.IsSet() {
+		return count
+	}
+
+	bounded := min(max(count, least), most)
+	if bounded != count {
+		n.Report("is %d instead of %d, because it must be between %d and %d here: check whether that is enough",
+			bounded, count, least, most)
+	}
+
+	return bounded
+}
+
+// readChoice returns a text that is empty or one of the accepted ones.
+func readChoice(n *node, accepted ...string) string {
+	text := n.Text()
+	if text != "" && !slices.Contains(accepted, text) {
+		n.Fail("must be one of %s", strings.Join(accepted, ", "))
+		return ""
+	}
+
+	return text
+}
+
+// Durations in seconds.
+const (
+	hour = 3600
+	day  = 24 * hour
+)
+
+// formatSeconds returns a duration such as 30s or 5m. It is empty for 0.
+func formatSeconds(seconds int) api.Duration {
+	switch {
+	case seconds == 0:
+		return ""
+	case seconds%hour == 0:
+		return api.Duration(fmt.Sprintf("%dh", seconds/hour))
+	case seconds%60 == 0:
+		return api.Duration(fmt.Sprintf("%dm", seconds/60))
+	}
+
+	return api.Duration(fmt.Sprintf("%ds", seconds))
+}
+
+var (
+	quantitySyntax = regexp.MustCompile(`^\+?([0-9.]+(?:[eE][+-]?\d+)?)([numkMGTP]|[KMGTP]i)?$`)
+	quantityUnits  = map[string]float64{
+		"n": 1e-9, "u": 1e-6, "m": 1e-3, "": 1, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12, "P": 1e15,
+		"Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40, "Pi": 1 << 50,
+	}
+)
+
+// readQuantity returns an amount such as 500m or 1Gi in cores or bytes, or 0 if it is not set.
+func readQuantity(n *node) float64 {
+	if !n.IsSet() {
+		return 0
+	}
+
+	if match := quantitySyntax.FindStringSubmatch(n.Text()); match != nil {
+		number, err := strconv.ParseFloat(match[1], 64)
+		if amount := number * quantityUnits[match[2]]; err == nil && amount < 1<<52 {
+			return amount
+		}
+	}
+
+	n.Fail("must be an amount such as 500m, 2 or 1Gi")
+
+	return 0
+}
+
+// readCPU returns an amount of CPU. It is empty for 0.
+func readCPU(n *node) api.CPU {
+	cores := readQuantity(n)
+	if cores == 0 {
+		return ""
+	}
+
+	return api.CPU(api.Cores(max(1, int64(math.Round(cores*1000)))))
+}
+
+// readSize returns a size as it is written, if the API accepts that. It is empty for 0, and else at least least bytes.
+func readSize(n *node, least int64) api.Memory {
+	size := int64(math.Ceil(readQuantity(n)))
+
+	switch written := api.Memory(n.Text()); {
+	case size == 0:
+		return ""
+	case size < least:
+		n.Report("is raised to %s, the minimum here: check the unit", api.Size(least))
+		return api.Memory(api.Size(least))
+	case written.Bytes() > 0:
+		return written
+	}
+
+	return api.Memory(api.Size(size))
+}
+
+// readLabels returns a mapping of texts.
+func readLabels(n *node) map[string]string {
+	labels := map[string]string{}
+	for _, entry := range n.Entries() {
+		labels[entry.Name] = entry.Text()
+	}
+
+	return labels
+}
+
+// hasLabels reports whether labels has all entries of a mapping.
+func hasLabels(labels map[string]string, wanted *node) bool {
+	for key, want := range readLabels(wanted) {
+		if value, exists := labels[key]; !exists || value != want {
+			return false
+		}
+	}
+
+	return true
+}
+
+// isSelected reports whether labels match a label selector. An empty selector matches all labels.
+func isSelected(labels map[string]string, selector *node) bool {
+	matches := hasLabels(labels, selector.Get("matchLabels"))
+
+	for _, entry := range selector.Entries() {
+		if entry.Name != "matchLabels" && entry.Name != "matchExpressions" {
+			entry.Fail("is not part of a selector: use matchLabels or matchExpressions")
+		}
+	}
+
+	for _, expression := range selector.Get("matchExpressions").Items() {
+		value, exists := labels[require(expression, "key").Text()]
+		isListed := slices.Contains(expression.Get("values").Texts(), value) && exists
+
+		outcomes := map[string]bool{"In": isListed, "NotIn": !isListed, "Exists": exists, "DoesNotExist": !exists}
+		matches = outcomes[readChoice(require(expression, "operator"), sortedKeys(outcomes)...)] && matches
+	}
+
+	return matches
+}
+
+// isEmptySelector reports whether a label selector matches everything.
+func isEmptySelector(selector *node) bool {
+	isSelected(nil, selector) // uses and checks its keys
+
+	return len(selector.Get("matchLabels").Entries())+len(selector.Get("matchExpressions").Items()) == 0
+}
+
+// chooseKey returns a valid name that is close to wanted, and not a key of the map.
+func chooseKey[V any](m map[string]V, wanted string) string {
+	base := importer.ToName(wanted)
+
+	key := base
+	for i := 2; ; i++ {
+		if _, isTaken := m[key]; !isTaken {
+			return key
+		}
+
+		key = api.Label(base, fmt.Sprintf("-%d", i))
+	}
+}

@@ -1,0 +1,276 @@
+package kubernetes
+
+import (
+	"cmp"
+	"path"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const minVolume = 16 << 20
+
+func (c *converter) convertClaim(o *object) {
+	volume := api.Volumes.Make()
+	volume.Spec.Size = c.readClaim(o.root)
+
+	c.add(o, volume)
+}
+
+// readClaim returns the size of a PersistentVolumeClaim, or of a template for one.
+func (c *converter) readClaim(claim *node) api.Memory {
+	spec := require(claim, "spec")
+	spec.Get("accessModes").Use()
+
+	size := require(spec, "resources", "requests", "storage")
+	size.Report("the volume starts empty: if the application has data, copy it")
+
+	return cmp.Or(readSize(size, minVolume), api.Memory(api.Size(minVolume)))
+}
+
+// chooseWriters shares a volume to which several pods write.
+func (c *converter) chooseWriters(o *object) {
+	writers := 0
+
+	for _, w := range c.workloads {
+		w.template.EachWrittenVolume(func(_, volume string) {
+			if w.namespace == o.namespace && volume == o.ref.Name {
+				writers += countPods(w)
+			}
+		})
+	}
+
+	if volume, isVolume := o.counterpart.(*api.Volume); isVolume && writers > 1 {
+		volume.Spec.Writers = api.WritersNode
+
+		c.result.Report(o.position(), "several pods write to this volume, so they all run on its node: "+
+			`to spread them, use a driver for shared files and writers = "cluster"`)
+	}
+}
+
+// countPods returns how many pods of a workload can run at once. It is 2 for one on each node.
+func countPods(w *workload) int {
+	if job, isJob := w.counterpart.(*api.Job); isJob {
+		return job.Spec.Width()
+	}
+
+	if w.app().PerNode != nil {
+		return 2
+	}
+
+	return max(1, w.app().MostReplicas())
+}
+
+// findVolumes indexes what the containers of a workload can mount. A volume that none mounts has no effect.
+func (c *converter) findVolumes(w *workload) {
+	for _, volume := range w.pod.Get("spec", "volumes").Items() {
+		set(&w.volumes, require(volume, "name").Text(), volume)
+	}
+
+	if w.kind == kindStatefulSet {
+		for _, template := range w.root.Get("spec", "volumeClaimTemplates").Items() {
+			c.skipMetadata(template.Get("metadata"))
+			c.skipKeys(template, "apiVersion", "kind", "status")
+			set(&w.volumes, require(template, "metadata", "name").Text(), template)
+		}
+	}
+}
+
+// skipUnmounted skips the volumes that no container mounts.
+func (c *converter) skipUnmounted(w *workload) {
+	for _, name := range sortedKeys(w.volumes) {
+		if !w.isMounted[name] {
+			c.skip(w.volumes[name])
+		}
+	}
+}
+
+func (c *converter) convertMounts(w *workload, n *node, container *api.Container) {
+	for _, mount := range n.Get("volumeMounts").Items() {
+		name := require(mount, "name").Text()
+		target := path.Join("/", require(mount, "mountPath").Text())
+		volume := w.volumes[name]
+
+		switch {
+		case volume == nil:
+			mount.Fail("must name one of the volumes of the pod")
+		case isKernelPath(target):
+			mount.Report("left out: the kernel has this path; mount it elsewhere, or set security.devices")
+		case isFileVolume(volume):
+			c.convertFiles(w, mount, volume, container)
+		default:
+			if storage := c.convertStorage(w, mount, volume); storage != nil {
+				set(&container.Mounts, target, *storage)
+			}
+		}
+
+		set(&w.isMounted, name, true)
+	}
+}
+
+// isKernelPath reports whether the API refuses mounts at a clean, absolute path.
+func isKernelPath(target string) bool {
+	var sample api.AppSpec
+	sample.Image = "sample"
+	sample.Mounts = map[string]api.Mount{target: {Scratch: emptyScratch}}
+
+	return sample.Validate() != nil
+}
+
+func readSubPath(mount *node) string {
+	return strings.TrimPrefix(path.Join("/", mount.Get("subPath").Text()), "/")
+}
+
+// convertStorage translates the mount of a volume that is not made of keys. It returns nil if that is left out.
+func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount {
+	var m api.Mount
+
+	name := mount.Get("name").Text()
+	subPath := readSubPath(mount)
+	claim := volume.Get("persistentVolumeClaim")
+	m.ReadOnly = omitZero(mount.Get("readOnly").Bool())
+
+	switch {
+	case volume.Peek("metadata") != nil:
+		m.Volume = c.findName(kindClaim, w.namespace, name+"-"+w.name)
+		m.Size = c.readClaim(volume)
+	case claim.IsSet():
+		m.Volume = c.findClaim(w, require(claim, "claimName"))
+		m.ReadOnly = cmp.Or(omitZero(claim.Get("readOnly").Bool()), m.ReadOnly)
+	case volume.Get("hostPath").IsSet():
+		m.Host = convertHostPath(volume.Get("hostPath"), subPath)
+		if m.Host == "" {
+			mount.Use()
+			return nil
+		}
+	case volume.Peek("emptyDir") != nil || volume.Get("ephemeral").IsSet() || len(volume.Children) == 1:
+		convertScratch(volume, &m)
+
+		m.Name = w.nameScratch(name, subPath, mount)
+	default:
+		volume.Report("left out with its mounts: use a clusterd_volume with a driver, a file or a variable")
+		mount.Use()
+
+		return nil
+	}
+
+	if m.Volume != "" {
+		m.Path = subPath
+	}
+
+	if m.Host == "" && path.Ext(subPath) != "" {
+		mount.Get("subPath").Report("is mounted as a directory: if it is a file, mount the directory that has it")
+	}
+
+	return &m
+}
+
+func (c *converter) findClaim(w *workload, name *node) string {
+	volume := c.findName(kindClaim, w.namespace, name.Text())
+	if c.byID[id{kindClaim, w.namespace, name.Text()}] == nil {
+		name.Report("the input does not have this claim, so the plan warns and pods wait: add the clusterd_volume %s",
+			volume)
+	}
+
+	return volume
+}
+
+// convertHostPath returns the path on the node, or "" for one that cannot be mounted.
+func convertHostPath(hostPath *node, subPath string) string {
+	source := path.Join("/", require(hostPath, "path").Text(), subPath)
+
+	switch kind := hostPath.Get("type").Text(); {
+	case kind == "Socket" || strings.HasSuffix(source, ".sock"):
+		hostPath.Report("left out: sockets of nodes cannot be mounted; run the program outside the cluster")
+		return ""
+	case strings.HasSuffix(kind, "Device"):
+		hostPath.Report("left out: list the device in security.devices")
+		return ""
+	case strings.HasSuffix(kind, "OrCreate"):
+		hostPath.Get("type").Report("left out: create the path on the nodes")
+	}
+
+	return source
+}
+
+// Sizes of scratch space that the input does not limit.
+const (
+	diskScratch   api.Memory = "1Gi"
+	memoryScratch api.Memory = "64Mi"
+	emptyScratch  api.Memory = "1Mi" // the minimum, for a directory that stays empty
+)
+
+func convertScratch(volume *node, m *api.Mount) {
+	size := volume.Get("emptyDir", "sizeLimit")
+	fallback := diskScratch
+
+	if ephemeral := volume.Get("ephemeral"); ephemeral.IsSet() {
+		size = ephemeral.Get("volumeClaimTemplate", "spec", "resources", "requests", "storage")
+		ephemeral.Report("is scratch space on the disk of the node: for other storage, use a clusterd_volume")
+	}
+
+	if volume.Get("emptyDir", "medium").Text() != "" {
+		m.Memory = new(true)
+		fallback = memoryScratch
+	}
+
+	m.Scratch = readSize(size, emptyScratch.Bytes())
+	if m.Scratch == "" {
+		m.Scratch = fallback
+		volume.Get("name").Report("the emptyDir has no size, and gets %s: set scratch to what it needs", fallback)
+	}
+}
+
+// nameScratch returns the name of the scratch space for a directory in an emptyDir.
+func (w *workload) nameScratch(volume, subPath string, mount *node) string {
+	source := path.Join(volume, subPath)
+
+	for other := range w.scratchNames {
+		if strings.HasPrefix(source, other+"/") || strings.HasPrefix(other, source+"/") {
+			mount.Report("has scratch space of its own, because a subPath cannot be shared with its parent: " +
+				"if containers exchange files there, mount the same directory in both")
+		}
+	}
+
+	if w.scratchNames[source] == "" {
+		taken := map[string]bool{}
+		for _, name := range w.scratchNames {
+			taken[name] = true
+		}
+
+		set(&w.scratchNames, source, chooseKey(taken, source))
+	}
+
+	return w.scratchNames[source]
+}
+
+// simplifyScratch removes the names of scratch spaces that their paths identify.
+func simplifyScratch(template *api.PodTemplate) {
+	isNeeded := map[string]bool{}
+	targets := map[string]string{} // by name
+	names := map[string]string{}   // by target
+
+	template.EachMount(func(_, target string, m api.Mount) {
+		if m.Scratch == "" {
+			return
+		}
+
+		otherTarget, hasTarget := targets[m.Name]
+		otherName, hasName := names[target]
+		isAtTwoPaths := hasTarget && otherTarget != target
+		sharesPath := hasName && otherName != m.Name
+
+		isNeeded[m.Name] = isNeeded[m.Name] || isAtTwoPaths || sharesPath
+		targets[m.Name] = target
+		names[target] = cmp.Or(otherName, m.Name)
+	})
+
+	for _, mounts := range template.AllMounts() {
+		for target, m := range mounts {
+			if !isNeeded[m.Name] {
+				m.Name = ""
+				mounts[target] = m
+			}
+		}
+	}
+}

@@ -1,0 +1,239 @@
+package kubernetes
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// workload is an object of the input that runs pods.
+type workload struct {
+	*object
+	pod    *node // with metadata and spec
+	labels map[string]string
+
+	template *api.PodTemplate // in its counterpart
+	access   **api.Access     // in its counterpart
+	ports    map[string]int   // numbers by name in the input
+	texts    []string         // all that its programs get as settings, including secrets
+	absent   []*node          // optional references that the input does not resolve
+
+	volumes      map[string]*node  // volumes and volumeClaimTemplates, by name
+	isMounted    map[string]bool   // by name of the volume
+	scratchNames map[string]string // by name of the emptyDir and subPath
+}
+
+// app returns the spec of a workload that is an app, or nil.
+func (w *workload) app() *api.AppSpec {
+	if app, isApp := w.counterpart.(*api.App); isApp {
+		return &app.Spec
+	}
+
+	return nil
+}
+
+func isWorkload(kind string) bool {
+	return counterparts[kind] == api.Apps.Name || counterparts[kind] == api.Jobs.Name
+}
+
+// findWorkloads reads the labels of all pods, so that each workload can select the others.
+func (c *converter) findWorkloads() {
+	for _, o := range c.objects {
+		if !isWorkload(o.kind) {
+			continue
+		}
+
+		w := &workload{object: o, pod: o.root}
+
+		switch o.kind {
+		case kindPod:
+		case kindCronJob:
+			w.pod = require(o.root, "spec", "jobTemplate", "spec", "template")
+		default:
+			w.pod = require(o.root, "spec", "template")
+		}
+
+		if o.kind != kindPod {
+			c.skipMetadata(w.pod.Get("metadata"))
+			c.skipKeys(w.pod.Get("metadata"), "name", "namespace")
+		}
+
+		w.labels = readLabels(w.pod.Get("metadata", "labels"))
+		c.workloads = append(c.workloads, w)
+	}
+}
+
+// selectWorkloads returns the workloads of a namespace whose pods match a label selector.
+func (c *converter) selectWorkloads(namespace string, selector *node) (selected []*workload) {
+	isSelected(nil, selector) // uses and checks its keys, also if there is no workload
+
+	for _, w := range c.workloads {
+		if w.namespace == namespace && selector.IsSet() && isSelected(w.labels, selector) {
+			selected = append(selected, w)
+		}
+	}
+
+	return selected
+}
+
+func (c *converter) convertWorkload(w *workload) {
+	spec := w.root.Get("spec")
+
+	if w.ref.Kind == api.Apps.Name {
+		app := api.Apps.Make()
+		w.template = &app.Spec.PodTemplate
+		w.access = &app.Spec.Access
+
+		c.add(w.object, app)
+		c.convertPod(w)
+		c.convertApp(w, spec, &app.Spec)
+
+		return
+	}
+
+	job := api.Jobs.Make()
+	w.template = &job.Spec.PodTemplate
+	w.access = &job.Spec.Access
+
+	c.add(w.object, job)
+	c.convertPod(w)
+
+	switch w.kind {
+	case kindPod:
+		if spec.Get("restartPolicy").Text() == "Never" {
+			job.Spec.Retries = new(0)
+		}
+	case kindCronJob:
+		c.convertSchedule(spec, &job.Spec)
+		c.convertJob(spec.Get("jobTemplate", "spec"), &job.Spec)
+	default:
+		c.convertJob(spec, &job.Spec)
+	}
+}
+
+func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
+	c.skipKeys(spec, "selector", "revisionHistoryLimit")
+
+	if w.kind == kindDaemonSet {
+		app.PerNode = new(true)
+	} else if replicas := readCount(spec.Get("replicas"), 1); replicas != 1 {
+		app.Replicas = &replicas
+	}
+
+	if w.kind == kindStatefulSet {
+		app.Stateful = &api.Stateful{}
+
+		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") == "Parallel" {
+			app.Stateful.Order = api.OrderParallel
+		}
+
+		if service := spec.Get("serviceName"); service.Text() != "" {
+			service.Report("pods have names like db-0.db.NAMESPACE.app.cluster.local, with the name of the app: " +
+				"change settings that name single pods")
+		}
+	}
+
+	app.Update = convertUpdate(spec, app)
+}
+
+func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
+	const defaultDeadline = 600
+
+	update := api.Update{HealthyFor: formatSeconds(readBounded(spec.Get("minReadySeconds"), 0, 0, day))}
+
+	if deadline := readBounded(spec.Get("progressDeadlineSeconds"), 0, 1, day); deadline != defaultDeadline {
+		update.Deadline = formatSeconds(deadline)
+	}
+
+	strategy := cmp.Or(spec.Get("strategy"), spec.Get("updateStrategy"))
+
+	switch readChoice(strategy.Get("type"), "RollingUpdate", "Recreate", "OnDelete") {
+	case "Recreate":
+		update.Strategy = api.StrategyRecreate
+	case "OnDelete":
+		strategy.Report("left out: each change replaces the pods; apply changes only when they may restart")
+	default:
+		convertWaves(strategy.Get("rollingUpdate"), app, &update)
+	}
+
+	return omitZero(update)
+}
+
+// convertWaves sets how many pods a rollout replaces at once. New pods start first, unless the input or the app
+// rules that out, so maxUnavailable matters only then.
+func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
+	surge := api.Count(rolling.Get("maxSurge").Text())
+	unavailable := api.Count(rolling.Get("maxUnavailable").Text())
+
+	canSurge := app.Stateful == nil && app.PerNode == nil && app.Writes() == ""
+	forbidsSurge := surge != "" && surge.IsNone()
+
+	switch {
+	case canSurge && forbidsSurge:
+		update.Surge = "0"
+	case canSurge:
+		if surge != "25%" {
+			update.MaxParallel = surge
+		}
+
+		return
+	case surge != "" && !forbidsSurge:
+		rolling.Report(
+			"an old pod stops before its replacement starts, because it has a volume or a node of its own: " +
+				"check that the app may be unavailable",
+		)
+
+		return
+	}
+
+	if !unavailable.IsNone() && unavailable != "1" {
+		update.MaxParallel = unavailable
+	}
+}
+
+func (c *converter) convertJob(spec *node, job *api.JobSpec) {
+	c.skipKeys(spec, "selector", "ttlSecondsAfterFinished")
+
+	parallelism := readBounded(spec.Get("parallelism"), 1, 1, api.MaxCompletions)
+	if parallelism != 1 {
+		job.Parallelism = &parallelism
+	}
+
+	// Without completions, all pods run at once and each must succeed.
+	if completions := readBounded(spec.Get("completions"), parallelism, 1, api.MaxCompletions); completions != 1 {
+		job.Completions = &completions
+	}
+
+	if limit := spec.Get("backoffLimit"); limit.IsSet() {
+		job.Retries = new(readBounded(limit, 0, 0, api.MaxRetries))
+	}
+
+	job.Deadline = formatSeconds(readBounded(spec.Get("activeDeadlineSeconds"), 0, 1, 365*day))
+
+	if spec.Get("suspend").Bool() {
+		job.Suspend = new(true)
+	}
+
+	if readChoice(spec.Get("completionMode"), "NonIndexed", "Indexed") == "Indexed" {
+		setVariable(&job.Container, "JOB_COMPLETION_INDEX", "$("+api.IndexEnv+")")
+	}
+}
+
+func (c *converter) convertSchedule(spec *node, job *api.JobSpec) {
+	c.skipKeys(spec, "successfulJobsHistoryLimit", "failedJobsHistoryLimit")
+	c.skipMetadata(spec.Get("jobTemplate", "metadata"))
+	c.skip(spec.Get("jobTemplate", "metadata", "name"))
+
+	job.Schedule = strings.ReplaceAll(require(spec, "schedule").Text(), "?", "*")
+	job.TimeZone = spec.Get("timeZone").Text()
+	job.CatchUp = formatSeconds(readBounded(spec.Get("startingDeadlineSeconds"), 0, 1, 7*day))
+
+	if policy := readChoice(spec.Get("concurrencyPolicy"), "Allow", "Forbid", "Replace"); policy != "Forbid" {
+		job.Concurrency = cmp.Or(strings.ToLower(policy), api.ConcurrencyAllow)
+	}
+
+	if spec.Get("suspend").Bool() {
+		job.Suspend = new(true)
+	}
+}
