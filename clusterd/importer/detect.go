@@ -137,6 +137,8 @@ var syntax = regexp.MustCompile(`(?s)^(?:` +
 	`\$\{\w+:-\}.*|` + // a variable of the shell with an empty default
 	`..[\w.]+ ===?|` + // a comparison
 	`..[\w.]+(?: = |:)[A-Za-z_.]+\((?:[A-Za-z_]*\);?|\d,)?|` + // a call
+	`..(?i:auth): (?:/[a-z0-9.-]+)+/?|` + // a path
+	`..\w+:\[\[:\w+:\]\].*|` + // a regular expression
 	`..PASSWORD :'\w+` + // a variable of psql
 	`)$`)
 

@@ -72,6 +72,8 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 		"url: http://token:9999/x@shop":                 "9999/x@shop",
 		"  password = Tr0ub(4dor)":                      "Tr0ub(4dor)",
 		`test -n "${SECRET_KEY:-}"`:                     "",
+		"# Auth: /v1/verify":                            "",
+		"sed '/- key:[[:space:]]*$/d'":                  "",
 		"if token == nil then":                          "",
 		"const token = readToken(request)":              "",
 		"ALTER USER a WITH PASSWORD :'pgpass';":         "",

@@ -114,9 +114,8 @@ func (c *converter) translateOption(in *ingress, name string, option *node) bool
 	changed.settings = api.Clone(in.settings)
 	value := strings.TrimSpace(option.Text())
 
-	isValid := translations[name](&changed, value) &&
-		isValidRule(api.RoutePath{Path: "/", RouteSettings: changed.settings})
-	if !isValid || c.isSecret(value) {
+	isKnown := translations[name](&changed, value)
+	if !isKnown || !c.canPrint(changed.settings, []*node{option}) {
 		option.Report("left out: %s", advise(option))
 		return false
 	}
@@ -224,16 +223,10 @@ func splitList(text string) (items []string) {
 	return items
 }
 
-// apply changes the settings of an Ingress, and reports whether it did so, which requires that they are valid.
-func (c *converter) apply(in *ingress, settings api.RouteSettings, options []*node) bool {
+// canPrint reports whether settings are valid, and the annotations that they come from have no secret.
+func (c *converter) canPrint(settings api.RouteSettings, options []*node) bool {
 	hasSecret := slices.ContainsFunc(options, func(n *node) bool { return n != nil && c.isSecret(n.Value) })
-	if hasSecret || !isValidRule(api.RoutePath{Path: "/", RouteSettings: settings}) {
-		return false
-	}
-
-	in.settings = settings
-
-	return true
+	return !hasSecret && isValidRule(api.RoutePath{Path: "/", RouteSettings: settings})
 }
 
 // convertAuth translates basic auth or forward auth, and returns the annotations that it has translated.
@@ -267,11 +260,30 @@ func (c *converter) convertAuth(in *ingress) (options []*node) {
 		options = []*node{address, signIn, headers}
 	}
 
-	if !c.apply(in, settings, options) {
+	if !c.canPrint(settings, options) {
 		return nil
 	}
 
+	in.settings = settings
+
+	reportForwardAuth(in)
+
 	return options
+}
+
+// reportForwardAuth reports what the plan of a route with forward auth warns about.
+func reportForwardAuth(in *ingress) {
+	auth := api.Deref(in.settings.Auth)
+
+	if auth.Service != "" {
+		in.option("auth-url").Report("the first plan warns that service %s does not exist yet: nothing to do",
+			auth.Service)
+	}
+
+	if auth.SignIn != "" {
+		in.option("auth-signin").Report("the plan warns if this page needs the login itself: " +
+			"give it a rule with auth = { none = true }")
+	}
 }
 
 // convertForwardAuth returns the login for a URL of a Service in the namespace of the Ingress, or else nil.
@@ -326,9 +338,11 @@ func (c *converter) convertCORS(in *ingress) (options []*node) {
 	settings := in.settings
 	settings.CORS = &cors
 
-	if !c.apply(in, settings, options) {
+	if !c.canPrint(settings, options) {
 		return nil
 	}
+
+	in.settings = settings
 
 	return options
 }
