@@ -161,9 +161,9 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 
 .PHONY: soak
 soak: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
-soak: build images-test installed $(OAUTH2) .cache/bind ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, and all servers stopped (OFF=5m)
+soak: build images-test installed $(OAUTH2) .cache/bind ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, oauth2-proxy, gunicorn and uWSGI beside nginx, mixed runtimes, imported stacks, and all servers stopped (OFF=5m)
 	@go run ./examples/images -out $(IMAGES) wsgi
-	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestHTTP3Failover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestRecoverWholeCluster$$|TestPostgresModuleBackups$$|TestMovesUnderKills$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestBackups$$|TestOAuth2Proxy$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$|TestDrivers$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestHTTP3Failover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestRecoverWholeCluster$$|TestPostgresModuleBackups$$|TestMovesUnderKills$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestBackups$$|TestOAuth2Proxy$$|TestSynchronousServers$$|TestMachine$$|TestWorkloads$$|TestRuntimes$$|TestDrivers$$|TestImportedStack$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 	CLUSTERD_SOAK=1 go test -count 1 -timeout 0 -v -run TestShadowUnderWrites $(ASROOT) ./nodeagent/volume
 	@$(MAKE) --no-print-directory soak-containerd
 	@$(MAKE) --no-print-directory soak-containerd SUITE=trixie

@@ -38,6 +38,7 @@ resource "clusterd_app" "monitor" {
     "/host/run"  = { host = "/run", read_only = true }
     "/host/sys"  = { host = "/sys", read_only = true }
     "/host/lib"  = { host = "/var/lib" }
+    "/host/os"   = { host = "/etc/os-release", read_only = true }
   }
 }
 `)
@@ -82,6 +83,10 @@ resource "clusterd_app" "db" {
 	)
 	if !strings.HasPrefix(output, "0\n") || strings.Count(output, "Read-only file system") != 2 {
 		t.Errorf("the read-only agent can access volumes, or write:\n%s", output)
+	}
+
+	if release := c.try("exec", beside, "-n", "ops", "--", "cat", "/host/os"); !strings.Contains(release, "NAME=") {
+		t.Errorf("the file behind the link /etc/os-release has %q, want the name of the system", release)
 	}
 
 	start := time.Now()

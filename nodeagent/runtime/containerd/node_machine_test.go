@@ -500,6 +500,7 @@ func toolbox(change func(*v1.Config)) (v1.Image, error) {
 	config.Architecture = goruntime.GOARCH
 
 	config.Config.Entrypoint = []string{"/toolbox"}
+
 	config.Config.StopSignal = "SIGTERM"
 	config.Config.Healthcheck = &v1.HealthConfig{Test: []string{"CMD", "/toolbox", "exit=0"}, Retries: 5}
 	config.Config.Env = []string{"PATH=/usr/bin:/bin"}
