@@ -73,7 +73,8 @@ func TestArchiveHasNoSecret(t *testing.T) {
 	lists := map[string]string{
 		"/v1/apps": `{"meta":{"name":"storefront"},
 			"spec":{"image":"shop:7","env":{"PASSWORD":"MARKenv","NAME":"storefront"},"args":["--key=MARK4rg"],
-				"health":{"http":"/ready?key=MARKquery","live":{"exec":["check","MARK-of-a-long-check"]}},
+				"health":{"http":"/ready?key=MARKquery","headers":{"Authorization":"Bearer MARK-of-a-probe"},
+					"live":{"exec":["check","MARK-of-a-long-check"]}},
 				"sidecars":{"proxy":{"files":{"/a":{"content":"user bob\npassword MARKf1le\n"}}}},
 				"stop":{"pre_stop":["MARK\"quoted"]}},
 			"status":{"message":"check MARK-of-a…: exited with code 1: wrong key MARK4rg for storefront",
