@@ -139,6 +139,7 @@ var syntax = regexp.MustCompile(`(?s)^(?:` +
 	`..[\w.]+(?: = |:)[A-Za-z_.]+\((?:[A-Za-z_]*\);?|\d,)?|` + // a call
 	`..(?i:auth): (?:/[a-z0-9.-]+)+/?|` + // a path
 	`..\w+:\[\[:\w+:\]\].*|` + // a regular expression
+	`..[\w.]+["']?\s*[=:]\s*process\.env\.\w+[;,]?|` + // a variable of the environment in JavaScript
 	`..PASSWORD :'\w+` + // a variable of psql
 	`)$`)
 

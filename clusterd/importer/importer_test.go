@@ -74,6 +74,7 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 		`test -n "${SECRET_KEY:-}"`:                     "",
 		"# Auth: /v1/verify":                            "",
 		"sed '/- key:[[:space:]]*$/d'":                  "",
+		"  password: process.env.DB_PASSWORD,":          "",
 		"if token == nil then":                          "",
 		"const token = readToken(request)":              "",
 		"ALTER USER a WITH PASSWORD :'pgpass';":         "",
