@@ -232,11 +232,14 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 	}
 
 	declareJob := func() {
-		tc.applyJob("tick", fmt.Sprintf(
+		_, err := tc.tryApplyJob("tick", fmt.Sprintf(
 			`{"image":"exit-0-after-%ds","schedule":"* * * * *","concurrency":%q,"completions":%d,"parallelism":2,`+
 				`"cpu":"50m","memory":"16Mi"}`,
 			1+rng.IntN(20), overlap, 2+rng.IntN(3),
 		))
+		if err != nil && !api.Is(err, api.Conflict) { // the quota has no room
+			tc.t.Fatal(err)
+		}
 	}
 	declareJob()
 

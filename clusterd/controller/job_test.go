@@ -27,15 +27,22 @@ func (tc *testCluster) getJob(name string) *api.Job {
 // applyJob applies a job.
 func (tc *testCluster) applyJob(name, spec string) *api.Job {
 	tc.t.Helper()
-	j := new(api.Job)
-	body := json.RawMessage(fmt.Sprintf(`{"spec":%s}`, spec))
 
-	err := tc.client.Call(tc.ctx, http.MethodPut, client.Path(api.Jobs.Info(), tc.ns, name), nil, body, j)
+	j, err := tc.tryApplyJob(name, spec)
 	if err != nil {
 		tc.t.Fatal(err)
 	}
 
 	return j
+}
+
+// tryApplyJob is applyJob for a write that the API may refuse.
+func (tc *testCluster) tryApplyJob(name, spec string) (*api.Job, error) {
+	j := new(api.Job)
+	body := json.RawMessage(fmt.Sprintf(`{"spec":%s}`, spec))
+	err := tc.client.Call(tc.ctx, http.MethodPut, client.Path(api.Jobs.Info(), tc.ns, name), nil, body, j)
+
+	return j, err
 }
 
 // waitForRun waits until the latest run of a job has ended, and returns it.
