@@ -174,9 +174,10 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		}
 	}()
 
+	powers := &api.Powers{MaxPriority: new(80)}
 	tc.setNamespace(api.NamespaceSpec{
 		Quota:  &api.Quota{CPU: "1150m", Replicas: new(10 + rng.IntN(4)), Storage: "3Gi"},
-		Powers: &api.Powers{MaxPriority: new(80)},
+		Powers: powers,
 	})
 
 	stopAudit := tc.startAudit(nodes)
@@ -306,6 +307,12 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		tc.changeNode(node.name, func(*api.Node) {})
 	}
 
+	// An app that the quota has refused would otherwise never get a pod, or one that replaces a failing image.
+	tc.setNamespace(api.NamespaceSpec{
+		Quota:  &api.Quota{CPU: "3", Replicas: new(30), Storage: "3Gi"},
+		Powers: powers,
+	})
+
 	tc.waitFor("all workloads are as declared", 15*time.Minute, func() bool {
 		all := true
 		for _, name := range names {
@@ -317,8 +324,7 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 				continue
 			}
 
-			isComplete := a.Status.Ready == api.Desired(a) || a.Status.Refused != nil
-			all = all && a.Status.Rollout.Phase.Terminal() && isComplete
+			all = all && a.Status.Rollout.Phase.Terminal() && a.Status.Ready == api.Desired(a)
 		}
 
 		return all
