@@ -83,11 +83,7 @@ func (b *binder) store(key, value string) string {
 
 // setVariable gives a container an environment variable with a secret.
 func (b *binder) setVariable(c *api.Container, name string, v *variable) {
-	if c.Secrets == nil {
-		c.Secrets = map[string]string{}
-	}
-
-	c.Secrets[name] = b.store(ToKey(name), v.placeholder)
+	Put(&c.Secrets, name, b.store(ToKey(name), v.placeholder))
 }
 
 var shellName = regexp.MustCompile(`^[A-Za-z_]\w*$`)

@@ -57,12 +57,7 @@ func (b *binder) bindConfig(config *api.Config) {
 func (b *binder) storeBinary(key, value string) string {
 	reference := b.store(key, value)
 	delete(b.secret.Spec.Data, key)
-
-	if b.secret.Spec.BinaryData == nil {
-		b.secret.Spec.BinaryData = map[string]string{}
-	}
-
-	b.secret.Spec.BinaryData[key] = value
+	Put(&b.secret.Spec.BinaryData, key, value)
 
 	return reference
 }
@@ -73,11 +68,7 @@ func followMovedKeys(c *api.Container, moved map[string]string) {
 			continue
 		}
 
-		if c.Secrets == nil {
-			c.Secrets = map[string]string{}
-		}
-
-		c.Secrets[name] = moved[reference]
+		Put(&c.Secrets, name, moved[reference])
 		delete(c.Configs, name)
 	}
 

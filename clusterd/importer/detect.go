@@ -39,7 +39,7 @@ func ContainsSecret(text string) bool { return len(findSecrets(text)) > 0 }
 // span is the part of a text that is a secret.
 type span struct {
 	start, end int
-	name       string // what it is, such as password
+	name       string // the kind of secret, such as password
 }
 
 // value matches a value, with or without quotes, in one of three groups.

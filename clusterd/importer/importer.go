@@ -24,6 +24,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
+// File is a file of the input.
+type File struct {
+	Name string // for findings and errors
+	Data []byte
+}
+
 // Position is a place in the input.
 type Position struct {
 	File string
@@ -249,6 +255,15 @@ func (r *Result) formatDefault(placeholder string) string {
 	quoted := toJSON(*v.Default)
 
 	return quoted[1 : len(quoted)-1]
+}
+
+// Put sets a key in a map, which it creates if needed.
+func Put[V any](m *map[string]V, key string, value V) {
+	if *m == nil {
+		*m = map[string]V{}
+	}
+
+	(*m)[key] = value
 }
 
 func toJSON(v any) string {

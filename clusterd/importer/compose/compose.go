@@ -18,10 +18,7 @@ import (
 )
 
 // File is an input that the user has named.
-type File struct {
-	Name string // for findings
-	Data []byte
-}
+type File = importer.File
 
 // Project is the input of Import.
 type Project struct {
@@ -29,7 +26,7 @@ type Project struct {
 	Dir       fs.FS    // directory of the first file
 	DirName   string   // its path, for findings
 	EnvFile   *File    // defaults of variables; nil for .env in Dir
-	Profiles  []string // whose services are imported; * for all
+	Profiles  []string // the profiles to import; * for all
 	Namespace string   // empty for that of the provider
 	Routes    []Route
 }

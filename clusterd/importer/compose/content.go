@@ -67,7 +67,8 @@ func (c *converter) listFiles(root string) (files []projectFile, err error) {
 			return fmt.Errorf("a file cannot be read (%w)", err)
 		}
 
-		if size += len(data); size > maxBytes || len(files) == maxFiles {
+		size += len(data)
+		if size > maxBytes || len(files) == maxFiles {
 			return errTooLarge
 		}
 
@@ -79,7 +80,7 @@ func (c *converter) listFiles(root string) (files []projectFile, err error) {
 	return files, err
 }
 
-// classify decides how a file is stored. Binary files count as secret, because nothing tells that they are not.
+// classify decides how a file is stored. Binary files count as secret, because they cannot be searched for one.
 func (c *converter) classify(name string, data []byte) projectFile {
 	info, err := fs.Stat(c.Dir, name)
 	isBinary := !utf8.Valid(data) || bytes.IndexByte(data, 0) >= 0
@@ -143,7 +144,7 @@ func (s *contentStore) addFile(name string, file projectFile) api.File {
 		key += "_"
 	}
 
-	put(&s.keys, key, true)
+	importer.Put(&s.keys, key, true)
 
 	var stored api.File
 
@@ -168,7 +169,7 @@ func (s *contentStore) addConfig(key, value string) api.File {
 		s.result.Add(s.at, s.config)
 	}
 
-	put(&s.config.Spec.Data, key, value)
+	importer.Put(&s.config.Spec.Data, key, value)
 
 	return api.File{Config: s.config.Meta.Name + "/" + key}
 }
@@ -181,9 +182,9 @@ func (s *contentStore) addSecret(key, value string, isBinary bool) api.File {
 	}
 
 	if isBinary {
-		put(&s.secret.Spec.BinaryData, key, value)
+		importer.Put(&s.secret.Spec.BinaryData, key, value)
 	} else {
-		put(&s.secret.Spec.Data, key, value)
+		importer.Put(&s.secret.Spec.Data, key, value)
 	}
 
 	// As in Compose, because many programs read the file after they have changed their user.
@@ -210,7 +211,8 @@ func (s *service) mountDeclared(section string, n *node) {
 		return
 	}
 
-	if target = cmp.Or(target, name); section == "secrets" && !path.IsAbs(target) {
+	target = cmp.Or(target, name)
+	if section == "secrets" && !path.IsAbs(target) {
 		target = "/run/secrets/" + target
 	}
 
@@ -223,7 +225,8 @@ func (s *service) mountDeclared(section string, n *node) {
 
 // readMode reads permissions: a text is octal, and so is a number with a leading 0.
 func (s *service) readMode(n *node) string {
-	if n = s.fix(n); n == nil {
+	n = s.fix(n)
+	if n == nil {
 		return ""
 	}
 

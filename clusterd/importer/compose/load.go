@@ -38,7 +38,7 @@ func (c *converter) load() {
 	c.reportOverrideFile()
 }
 
-// reportOverrideFile reports a file that docker compose would add by itself.
+// reportOverrideFile reports a file that docker compose would read without being asked.
 func (c *converter) reportOverrideFile() {
 	first := filepath.Base(c.Files[0].Name)
 

@@ -167,7 +167,7 @@ func (s *service) setMount(m mount, value api.Mount) bool {
 	}
 
 	return s.clearPath(m.node, m.target) &&
-		s.apply(m.node, func(spec *api.AppSpec) { put(&spec.Mounts, m.target, value) })
+		s.apply(m.node, func(spec *api.AppSpec) { importer.Put(&spec.Mounts, m.target, value) })
 }
 
 // clearPath removes what the container has at a path and below it. It reports n if the path is below a file.
@@ -345,6 +345,6 @@ func (s *service) addProjectFiles(m mount, name string, isDir bool) {
 
 func (s *service) setFile(n *node, target string, file api.File) {
 	if s.clearPath(n, target) {
-		s.apply(n, func(spec *api.AppSpec) { put(&spec.Files, target, file) })
+		s.apply(n, func(spec *api.AppSpec) { importer.Put(&spec.Files, target, file) })
 	}
 }

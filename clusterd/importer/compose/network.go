@@ -309,8 +309,8 @@ func (s *service) addService() {
 			servicePort.NodePort = &p.nodePort
 		}
 
-		put(&s.spec.Ports, s.namePort(p), api.Port(own))
-		put(&service.Spec.Ports, s.namePort(p), servicePort)
+		importer.Put(&s.spec.Ports, s.namePort(p), api.Port(own))
+		importer.Put(&service.Spec.Ports, s.namePort(p), servicePort)
 	}
 
 	s.result.Add(s.node.Position, service)

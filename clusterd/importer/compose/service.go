@@ -67,15 +67,6 @@ func ensure[T any](pointer **T) *T {
 	return *pointer
 }
 
-// put sets a key in a map, which it creates if needed.
-func put[V any](m *map[string]V, key string, value V) {
-	if *m == nil {
-		*m = map[string]V{}
-	}
-
-	(*m)[key] = value
-}
-
 // readWorkload reads all that the app or job has, except ports.
 func (s *service) readWorkload() {
 	s.readImage()
@@ -231,7 +222,7 @@ func (s *service) readEnvironment() {
 			continue
 		}
 
-		put(&s.spec.Env, n.Name, escapeReferences(value))
+		importer.Put(&s.spec.Env, n.Name, escapeReferences(value))
 		s.result.Locate(s.ref(), "env."+n.Name, n.Position)
 	}
 }

@@ -242,7 +242,7 @@ func (s *service) readDevice(n *node) {
 
 func (s *service) readKernelSettings() {
 	for _, n := range s.node.Get("sysctls").Entries() {
-		s.apply(n, func(spec *api.AppSpec) { put(&spec.Sysctls, n.Name, n.Text()) })
+		s.apply(n, func(spec *api.AppSpec) { importer.Put(&spec.Sysctls, n.Name, n.Text()) })
 	}
 
 	readLimit := func(n *node) string { return strings.Replace(s.readFixed(n), "-1", "unlimited", 1) }
@@ -255,6 +255,6 @@ func (s *service) readKernelSettings() {
 			limits = []string{readLimit(n)}
 		}
 
-		s.apply(n, func(spec *api.AppSpec) { put(&spec.Ulimits, n.Name, strings.Join(limits, ":")) })
+		s.apply(n, func(spec *api.AppSpec) { importer.Put(&spec.Ulimits, n.Name, strings.Join(limits, ":")) })
 	}
 }

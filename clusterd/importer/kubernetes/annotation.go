@@ -101,7 +101,8 @@ func (in *ingress) checkClass() {
 		in.close(scheme, "the load balancer is not public")
 	}
 
-	for _, class := range []*node{in.root.Get("spec", "ingressClassName"), in.annotation("kubernetes.io/ingress.class")} {
+	classes := []*node{in.root.Get("spec", "ingressClassName"), in.annotation("kubernetes.io/ingress.class")}
+	for _, class := range classes {
 		if name := class.Text(); !isPublic && (!publicClass.MatchString(name) || restriction.MatchString(name)) {
 			in.close(class, "this ingress class may serve only a private network")
 		}
@@ -215,7 +216,8 @@ func translateProtocol(in *ingress, value string) bool {
 
 func splitList(text string) (items []string) {
 	for item := range strings.SplitSeq(text, ",") {
-		if item = strings.TrimSpace(item); item != "" {
+		item = strings.TrimSpace(item)
+		if item != "" {
 			items = append(items, item)
 		}
 	}

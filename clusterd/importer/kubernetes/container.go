@@ -128,13 +128,13 @@ func convertPorts(w *workload, n *node) (ports map[string]api.Port) {
 		}
 
 		if _, isTaken := w.ports[name]; !isTaken && name != "" {
-			set(&w.ports, name, number)
+			importer.Put(&w.ports, name, number)
 		}
 
 		if !slices.Contains(slices.Collect(maps.Values(all)), port) {
 			key := chooseKey(all, cmp.Or(name, namePort(number, port.Protocol(), len(items))))
 			all[key] = port
-			set(&ports, key, port)
+			importer.Put(&ports, key, port)
 		}
 	}
 

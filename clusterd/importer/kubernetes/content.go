@@ -24,7 +24,7 @@ func (c *converter) convertConfigMap(o *object) {
 	}
 
 	for _, entry := range o.root.Get("binaryData").Entries() {
-		set(&config.Spec.BinaryData, entry.Name, base64.StdEncoding.EncodeToString(decode(entry)))
+		importer.Put(&config.Spec.BinaryData, entry.Name, base64.StdEncoding.EncodeToString(decode(entry)))
 		c.result.Locate(o.ref, "data."+entry.Name, entry.Position)
 	}
 
@@ -68,12 +68,12 @@ func (c *converter) convertSecret(o *object) {
 
 	for _, key := range sortedKeys(values) {
 		value := values[key]
-		set(&o.values, key, value.text)
+		importer.Put(&o.values, key, value.text)
 
 		if utf8.ValidString(value.text) && !strings.ContainsRune(value.text, 0) {
 			secret.Spec.Data[key] = c.declareSecret(o, key, value, "")
 		} else {
-			set(&secret.Spec.BinaryData, key, c.declareSecret(o, key, value, ", as base64 text"))
+			importer.Put(&secret.Spec.BinaryData, key, c.declareSecret(o, key, value, ", as base64 text"))
 		}
 	}
 

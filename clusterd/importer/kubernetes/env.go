@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -84,7 +85,7 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 
 func setVariable(container *api.Container, name, value string) {
 	unsetVariable(container, name)
-	set(&container.Env, name, value)
+	importer.Put(&container.Env, name, value)
 }
 
 func unsetVariable(container *api.Container, name string) {
@@ -108,8 +109,8 @@ func (s content) setVariable(w *workload, container *api.Container, name, key st
 	unsetVariable(container, name)
 
 	if s.kind == kindSecret {
-		set(&container.Secrets, name, reference)
+		importer.Put(&container.Secrets, name, reference)
 	} else {
-		set(&container.Configs, name, reference)
+		importer.Put(&container.Configs, name, reference)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -28,13 +29,13 @@ func (c *converter) convertFiles(w *workload, mount, volume *node, container *ap
 			file.Mode = "0444"
 		}
 
-		set(&container.Files, path.Join(target, strings.TrimPrefix(name, subPath)), file)
+		importer.Put(&container.Files, path.Join(target, strings.TrimPrefix(name, subPath)), file)
 	}
 
 	switch {
 	case len(files) == 0 && subPath == "":
 		name := w.nameScratch(mount.Get("name").Text(), "", mount)
-		set(&container.Mounts, target, api.Mount{Scratch: emptyScratch, Name: name, ReadOnly: new(true)})
+		importer.Put(&container.Mounts, target, api.Mount{Scratch: emptyScratch, Name: name, ReadOnly: new(true)})
 	case len(files) == 0:
 		mount.Report("left out: the volume has no file at this subPath; add it to files")
 	case subPath == "":

@@ -20,10 +20,7 @@ import (
 )
 
 // File is an input with YAML or JSON documents.
-type File struct {
-	Name string // for findings and errors
-	Data []byte
-}
+type File = importer.File
 
 // Options are the settings of an import.
 type Options struct {

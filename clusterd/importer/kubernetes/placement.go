@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -62,7 +63,7 @@ func addNodeLabel(labels *map[string]string, at *node, key, value string) {
 	case exists && other != value:
 		at.Report("left out: placement has one condition for label %s; combine them", key)
 	default:
-		set(labels, key, value)
+		importer.Put(labels, key, value)
 		at.Report("nodes have only the labels that you give them, and the plan warns if no node fits: "+
 			"set the label %s, or remove it from placement", key)
 	}
@@ -139,7 +140,7 @@ func (c *converter) convertPodAffinity(w *workload, affinity *node, placement *a
 			continue
 		}
 
-		set(&placement.Affinity, selected[0].ref.Name, domain)
+		importer.Put(&placement.Affinity, selected[0].ref.Name, domain)
 		term.Get("topologyKey").Report("the plan warns that no pod fits until app %s runs: nothing to do",
 			selected[0].ref.Name)
 	}
@@ -160,7 +161,7 @@ func (c *converter) convertAntiAffinity(w *workload, affinity *node, placement *
 				term.Get("topologyKey").Report("each pod needs a %s of its own, and the plan warns if there are "+
 					"too few: add nodes, or remove placement.one_per", domain)
 			case other != w && other.ref.Kind == api.Apps.Name:
-				set(&placement.AntiAffinity, other.ref.Name, domain)
+				importer.Put(&placement.AntiAffinity, other.ref.Name, domain)
 			default:
 				term.Report("left out in part: placement has one one_per, and anti_affinity names only apps; check it")
 			}

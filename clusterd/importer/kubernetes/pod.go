@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -56,7 +57,7 @@ func (c *converter) addSidecar(w *workload, container *node, names map[string]bo
 	name := chooseKey(names, container.Get("name").Text())
 	names[name] = true
 
-	set(&w.template.Sidecars, name, c.convertContainer(w, container, true))
+	importer.Put(&w.template.Sidecars, name, c.convertContainer(w, container, true))
 }
 
 // convertInit adds the init containers. They run in alphabetical order here, so their names get a prefix
@@ -99,7 +100,7 @@ func (c *converter) convertInit(w *workload, names map[string]bool) {
 			name = chooseKey(names, fmt.Sprintf("%c-%s", 'a'+i, name))
 		}
 
-		set(&w.template.Init, name, steps[i])
+		importer.Put(&w.template.Init, name, steps[i])
 	}
 }
 

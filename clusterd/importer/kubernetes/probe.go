@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -150,7 +151,7 @@ func convertRequest(request *node) api.Check {
 	}
 
 	for _, header := range request.Get("httpHeaders").Items() {
-		set(&check.Headers, require(header, "name").Text(), header.Get("value").Text())
+		importer.Put(&check.Headers, require(header, "name").Text(), header.Get("value").Text())
 	}
 
 	return check

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -116,10 +117,10 @@ func addRule(spec *api.RouteSpec, r api.RoutePath) {
 	case r.Service != "" && reflect.DeepEqual(r, api.RoutePath{Path: "/", Service: r.Service}):
 		spec.Service = r.Service
 	case r.Pattern != "" || isTaken:
-		set(&spec.Paths, chooseKey(spec.Paths, cmp.Or(r.Service, "rule")), r)
+		importer.Put(&spec.Paths, chooseKey(spec.Paths, cmp.Or(r.Service, "rule")), r)
 	default:
 		r.Path = ""
-		set(&spec.Paths, key, r)
+		importer.Put(&spec.Paths, key, r)
 	}
 }
 

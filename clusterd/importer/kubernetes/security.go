@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -104,7 +105,7 @@ func (c *converter) convertPodSecurity(w *workload, spec *node) {
 	}
 
 	for _, sysctl := range spec.Get("securityContext", "sysctls").Items() {
-		set(&w.template.Sysctls, require(sysctl, "name").Text(), require(sysctl, "value").Text())
+		importer.Put(&w.template.Sysctls, require(sysctl, "name").Text(), require(sysctl, "value").Text())
 	}
 
 	if policy := spec.Get("dnsPolicy"); policy != nil && policy.Value == "ClusterFirstWithHostNet" {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -124,7 +125,7 @@ func (c *converter) addServicePort(w *workload, service *api.Service, n *node, c
 	}
 
 	name := chooseKey(service.Spec.Ports, cmp.Or(n.Get("name").Text(), namePort(port.Port, protocol, count)))
-	set(&service.Spec.Ports, name, port)
+	importer.Put(&service.Spec.Ports, name, port)
 
 	ports := w.template.AllPorts()
 	if usual, _ := service.Spec.TargetPort(name, ports); usual != target { // fails only with a target

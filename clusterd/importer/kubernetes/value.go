@@ -14,15 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// set sets a key of a map that may be nil.
-func set[V any](m *map[string]V, key string, value V) {
-	if *m == nil {
-		*m = map[string]V{}
-	}
-
-	(*m)[key] = value
-}
-
 // omitZero returns nil for a zero value, so that the attribute is not printed.
 func omitZero[T any](value T) *T {
 	if reflect.ValueOf(value).IsZero() {

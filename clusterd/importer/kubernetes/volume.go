@@ -5,6 +5,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -64,14 +65,14 @@ func countPods(w *workload) int {
 // findVolumes indexes what the containers of a workload can mount. A volume that none mounts has no effect.
 func (c *converter) findVolumes(w *workload) {
 	for _, volume := range w.pod.Get("spec", "volumes").Items() {
-		set(&w.volumes, require(volume, "name").Text(), volume)
+		importer.Put(&w.volumes, require(volume, "name").Text(), volume)
 	}
 
 	if w.kind == kindStatefulSet {
 		for _, template := range w.root.Get("spec", "volumeClaimTemplates").Items() {
 			c.skipMetadata(template.Get("metadata"))
 			c.skipKeys(template, "apiVersion", "kind", "status")
-			set(&w.volumes, require(template, "metadata", "name").Text(), template)
+			importer.Put(&w.volumes, require(template, "metadata", "name").Text(), template)
 		}
 	}
 }
@@ -100,11 +101,11 @@ func (c *converter) convertMounts(w *workload, n *node, container *api.Container
 			c.convertFiles(w, mount, volume, container)
 		default:
 			if storage := c.convertStorage(w, mount, volume); storage != nil {
-				set(&container.Mounts, target, *storage)
+				importer.Put(&container.Mounts, target, *storage)
 			}
 		}
 
-		set(&w.isMounted, name, true)
+		importer.Put(&w.isMounted, name, true)
 	}
 }
 
@@ -238,7 +239,7 @@ func (w *workload) nameScratch(volume, subPath string, mount *node) string {
 			taken[name] = true
 		}
 
-		set(&w.scratchNames, source, chooseKey(taken, source))
+		importer.Put(&w.scratchNames, source, chooseKey(taken, source))
 	}
 
 	return w.scratchNames[source]
