@@ -32,6 +32,7 @@ type shell struct {
 func newShell(t *testing.T) *shell {
 	t.Helper()
 	t.Parallel()
+	testkit.SkipIfRacing(t, "it tests scripts")
 	testkit.Require(t, testkit.Linux, testkit.Program("gpg", "gpgv", "zip", "unzip", "dpkg-deb", "git"))
 
 	s := &shell{t: t, dir: t.TempDir()}
