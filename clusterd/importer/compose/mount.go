@@ -235,6 +235,10 @@ func (s *service) findVolume(m mount) *volume {
 func (s *service) mountNewVolume(m mount, key, name, cause string) {
 	v := s.volumes[key]
 	if v == nil {
+		if name == "." {
+			name = "project"
+		}
+
 		v = s.addVolume(m.node.Position, key, name)
 	}
 
