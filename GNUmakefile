@@ -180,11 +180,11 @@ soak-containerd: build images-test installed ## Run the tests of the runtime on 
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
 
 .PHONY: test-upgrade
-test-upgrade: build images ## Test upgrades and downgrades of servers and nodes from an earlier build (PREVIOUS=REVISION) under load
+test-upgrade: build images ## Test upgrades and downgrades of servers and nodes from an earlier build (PREVIOUS=REVISION), and clusterd upgrade, under load
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) --no-print-directory -C .cache/previous build VERSION=$(PREVIOUS)
-	CLUSTERD_SOAK=1 CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin go test -count 1 -timeout 0 -v -run 'TestTwoBuilds$$' $(ASROOT) ./internal/test/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin go test -count 1 -timeout 0 -v -run 'TestTwoBuilds$$|TestUpgradeCommand$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: fuzz
 fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -52,7 +54,7 @@ func readFile(t *testing.T, path string) string {
 }
 
 func TestUnitsAreValid(t *testing.T) {
-	paths, err := filepath.Glob("systemd/*.service")
+	paths, err := filepath.Glob("systemd/*.[ps][ae]*") // .path and .service
 	if err != nil || len(paths) < 3 {
 		t.Fatalf("got units %v, %v, want at least 3", paths, err)
 	}
@@ -169,6 +171,26 @@ func TestOnlyShutdownStopsPods(t *testing.T) {
 	tie := regexp.MustCompile(`(?m)^(Requires|Requisite|BindsTo|PartOf|Upholds|StopPropagatedFrom)=.*`).FindString(pods)
 	if tie != "" {
 		t.Errorf("%s would stop all pods when the agent restarts", tie)
+	}
+}
+
+// TestRequestsStartTheHelper checks that each daemon starts a path unit for the file that its helper removes.
+func TestRequestsStartTheHelper(t *testing.T) {
+	for daemon, dir := range map[maintenance.Daemon]maintenance.Dir{
+		maintenance.Server: "/var/lib/clusterd/server",
+		maintenance.Node:   "/run/clusterd/agent",
+	} {
+		helper := daemon.HelperUnit()
+
+		for unit, want := range map[string]string{
+			string(daemon) + ".service": "Wants=.* " + helper + ".path",
+			helper + ".path":            "PathExists=" + dir.RequestPath(),
+			helper + ".service":         "ExecStart=/usr/bin/" + string(daemon) + " maintain --dir " + string(dir),
+		} {
+			if !regexp.MustCompile("(?m)^" + want + "$").MatchString(readFile(t, "systemd/"+unit)) {
+				t.Errorf("%s has no line %s", unit, want)
+			}
+		}
 	}
 }
 
@@ -304,6 +326,11 @@ func TestPackages(t *testing.T) {
 		out, err := exec.Command("dpkg-deb", "--field", path, "Installed-Size").Output()
 		if size, _ := strconv.Atoi(strings.TrimSpace(string(out))); err != nil || size <= 0 {
 			t.Errorf("%s: Installed-Size is %q (%v), want a positive number", path, out, err)
+		}
+
+		out, err = exec.Command("dpkg-deb", "--field", path, "Clusterd-Level").Output()
+		if err != nil || strings.TrimSpace(string(out)) != strconv.Itoa(api.Level) {
+			t.Errorf("%s: Clusterd-Level is %q (%v), want %d", path, out, err, api.Level)
 		}
 	}
 

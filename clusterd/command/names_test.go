@@ -26,6 +26,7 @@ var commandsForKinds = map[string]struct{ args, kinds string }{
 	"node cordon":      {"NAME", "node"},
 	"node uncordon":    {"NAME", "node"},
 	"node drain":       {"NAME", "node"},
+	"node reboot":      {"NAME", "node"},
 	"node undrain":     {"NAME", "node"},
 	"node confirm-off": {"NAME", "node"},
 	"node label":       {"NAME a=b", "node"},

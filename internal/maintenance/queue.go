@@ -119,7 +119,7 @@ func (q *Queue) describePending(request Request) api.MaintenanceStatus {
 	return api.MaintenanceStatus{
 		Request: request.MaintenanceRequest,
 		Phase:   api.MaintenancePending,
-		Message: "waiting for systemd to start " + q.daemon.HelperUnit() + ".service",
+		Message: "starting " + q.daemon.HelperUnit() + ".service",
 	}
 }
 

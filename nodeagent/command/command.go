@@ -14,6 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance/helper"
 )
 
 // Main runs the command line of the process and returns its exit code.
@@ -58,6 +60,7 @@ func newRootCommand() *cobra.Command {
 		newContainerdCommand(),
 		newWireGuardCommand(),
 		newHollowCommand(),
+		helper.NewCommand(maintenance.Node, defaultRunDir),
 		newVersionCommand(),
 	)
 

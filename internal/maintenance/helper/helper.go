@@ -45,7 +45,12 @@ func NewCommand(daemon maintenance.Daemon, defaultDir string) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&cfg.dir, "dir", defaultDir, "directory with the request")
 	flags.StringVar(&cfg.sources, "sources", "/etc/apt/sources.list.d/clusterd.sources", "the only source list of apt")
-	flags.StringVar(&cfg.cache, "cache-dir", filepath.Join("/var/cache", daemon.HelperUnit()), "directory for downloads")
+	flags.StringVar(
+		&cfg.cache,
+		"cache-dir",
+		filepath.Join("/var/cache", daemon.HelperUnit()),
+		"directory for downloads",
+	)
 	flags.DurationVar(&cfg.startTimeout, "start-timeout", 5*time.Minute, "how long the daemon may take to start")
 	flags.DurationVar(&cfg.healthyFor, "healthy-for", 10*time.Second, "how long the daemon must then keep running")
 

@@ -68,6 +68,11 @@ func Programs(dir string, packages ...string) error {
 	return build(dir, missing)
 }
 
+// Version builds programs of this module that report another version, and puts them into dir.
+func Version(dir, version string, packages ...string) error {
+	return build(dir, packages, "-ldflags=-s -w -X "+module+"internal/daemon.version="+version)
+}
+
 func findPrebuilt(pkg string) (program string, ok bool) {
 	dir := os.Getenv("CLUSTERD_TEST_BIN")
 	program = filepath.Join(dir, path.Base(pkg))

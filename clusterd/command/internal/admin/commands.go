@@ -8,6 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/fleet"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance/helper"
 )
 
 // commands creates the commands of this package, which share the environment.
@@ -28,6 +31,12 @@ func Commands(env *cli.Env) []*cobra.Command {
 			c.newRoleCommand(),
 			c.newTokenCommand(),
 		),
-		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.newSnapshotCommand(), c.newRecoverCommand()),
+		cli.InGroup(cli.GroupOperate,
+			newServerCommand(env),
+			fleet.NewUpgradeCommand(env),
+			c.newSnapshotCommand(),
+			c.newRecoverCommand(),
+			helper.NewCommand(maintenance.Server, defaultDataDir),
+		),
 	)
 }

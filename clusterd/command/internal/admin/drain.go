@@ -71,6 +71,7 @@ clusterd node undrain cancels it.`,
 func startDrain(n *api.Node, deadline time.Duration, volumes string) bool {
 	drain := api.Deref(n.Spec.Drain)
 	drain.Volumes = cmp.Or(volumes, drain.Volumes)
+	drain.Reboot = "" // a reboot must not end a drain that somebody has asked for
 
 	if deadline > 0 {
 		drain.Deadline = api.Duration(deadline.String())

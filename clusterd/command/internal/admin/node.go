@@ -11,18 +11,23 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/fleet"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 func (c commands) newNodeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Cordon, drain, label and taint nodes"}
+	reboot := fleet.NewRebootCommand(c.Env)
+	reboot.ValidArgsFunction = c.completeNode
+
+	cmd := &cobra.Command{Use: "node", Short: "Cordon, drain, reboot, label and taint nodes"}
 	cmd.AddCommand(
 		c.newCordonCommand(),
 		c.newUncordonCommand(),
 		c.newDrainCommand(),
 		c.newUndrainCommand(),
+		reboot,
 		c.newLabelCommand(),
 		c.newTaintCommand(),
 		c.newConfirmOffCommand(),

@@ -137,6 +137,12 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 			append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.WaitingFor...))
 	}
 
+	if api.Deref(n.Spec.Drain).Reboot != "" {
+		d.printSection("Reboot", []string{
+			"the node is drained for a reboot; if that command has ended, resume it: clusterd node reboot " + n.Meta.Name,
+		})
+	}
+
 	if err := d.printWaitingApps(ctx, n); err != nil {
 		return err
 	}

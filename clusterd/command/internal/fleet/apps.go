@@ -1,0 +1,67 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// listAppsOn returns the apps that have ready pods on a node.
+func (o operator) listAppsOn(ctx context.Context, node string) (apps []*api.App, err error) {
+	pods, _, err := client.Of(o.client, api.Pods).List(ctx, "", client.By("node", node))
+	if err != nil {
+		return nil, err
+	}
+
+	for _, pod := range pods {
+		isListed := slices.ContainsFunc(apps, func(app *api.App) bool {
+			return app.Meta.Namespace == pod.Meta.Namespace && app.Meta.Name == pod.Spec.App
+		})
+		if pod.Spec.App == "" || !pod.Status.Ready || isListed {
+			continue
+		}
+
+		app, err := client.Of(o.client, api.Apps).Get(ctx, pod.Meta.Namespace, pod.Spec.App)
+
+		switch {
+		case err == nil:
+			apps = append(apps, app)
+		case !api.Is(err, api.NotFound):
+			return nil, err
+		}
+	}
+
+	return apps, nil
+}
+
+// awaitApps waits until each app has as many ready pods as before, or as it needs now.
+func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
+	for _, previous := range before {
+		err := o.await(ctx, func(ctx context.Context) (string, error) {
+			app, err := client.Of(o.client, api.Apps).Get(ctx, previous.Meta.Namespace, previous.Meta.Name)
+			if api.Is(err, api.NotFound) {
+				return "", nil
+			}
+
+			if err != nil {
+				return "", err
+			}
+
+			want := min(previous.Status.Ready, app.Status.Desired)
+			if app.Status.Ready >= want {
+				return "", nil
+			}
+
+			return fmt.Sprintf("the pods of an app, of which %d are ready instead of %d: see clusterd why app/%s -n %s",
+				app.Status.Ready, want, app.Meta.Name, app.Meta.Namespace), nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
