@@ -10,7 +10,8 @@ import (
 var (
 	wordBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 	// secretName matches names in the form of toVariableName.
-	secretName = regexp.MustCompile(`passw(or)?d|passphrase|secret|token|credential|` +
+	secretName = regexp.MustCompile(`passw(or)?d|passphrase|passcode|pswd|mnemonic|secret|token|credential|` +
+		`(db|admin|root|user|smtp)_pass_|(api|master|encryption|signing)_key_|` +
 		`(api|access|private|license|master|app)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
 		`(pass|pwd|_keys?|^key|auth|cookie|authorization|webhook(_url)?)(_?\d*|_base|_data|_hash)$`)
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
@@ -45,6 +46,9 @@ type span struct {
 // value matches a value, with or without quotes, in one of three groups.
 const value = `(?:"((?:[^"\\\n]|\\.)*)"|'([^'\n]*)'|([^\s"']+))`
 
+// argument is like value, for a word that the next command of a script can follow.
+const argument = `(?:"([^"\n]*)"|'([^'\n]*)'|([^\s"';]+))`
+
 // namedValues match a name in their first group, and its value in a later one.
 var namedValues = []*regexp.Regexp{
 	regexp.MustCompile(`([A-Za-z][\w.-]*)["']?[ \t]*(?:=>|=|:)[ \t]*(?:(?i:bearer|basic|token) +)?` + value),
@@ -52,6 +56,14 @@ var namedValues = []*regexp.Regexp{
 	regexp.MustCompile(`(?im)(?:^[ \t]*|\s)(requirepass|masterauth)[ \t]+` + value),
 	regexp.MustCompile(`(?im)^[ \t]*([\w.-]*(?:password|secret|token))[ \t]+` + value + `;?[ \t]*$`),
 	regexp.MustCompile(`<([\w.-]+)>([^<]+)</`),
+	// An attribute of XML, an item of a list in YAML, a constant of PHP, and JSON in a string.
+	regexp.MustCompile(`\b(?:name|key)="([\w.-]+)"\s+value=` + value),
+	regexp.MustCompile(`\bname: +["']?([\w.-]+)["']?\s+value: +` + value),
+	regexp.MustCompile(`\bdefine\(\s*["'](\w+)["']\s*,\s*(?:"([^"\n]*)"|'([^'\n]*)')`),
+	regexp.MustCompile(`\\"([\w.-]+)\\"\s*:\s*\\"([^"\\]*)`),
+	// Values of YAML with several words, and on a line of their own.
+	regexp.MustCompile(`(?im)^[ \t]*([\w.-]*(?:password|passphrase)): +(\w[^\s]*(?: +[^\s#]+)+)`),
+	regexp.MustCompile(`([\w.-]+): +[|>][+-]?\n[ \t]+(\S+)[ \t]*(?:\n|$)`),
 }
 
 // secretPatterns match a secret in the first group that matches.
@@ -62,7 +74,15 @@ var secretPatterns = []struct {
 	{"private_key", regexp.MustCompile(`(?s)(-----BEGIN [A-Z ]*PRIVATE KEY.*?(?:-----END [A-Z ]*-----|$))`)},
 	{"password", regexp.MustCompile(`://[^\s:/@]*:([^\s]+)@`)},
 	{"password", regexp.MustCompile(`[\w-]:([^\s:]+)@(?:tcp|unix)\(`)},
+	{"password", regexp.MustCompile(`=[^;\n]*;(?i:pwd|password)=([^;"'\n]+)`)},
+	{"password", regexp.MustCompile(`jdbc:oracle:\w+:\w+/([^\s@]+)@`)},
 	{"token", regexp.MustCompile(`://([\w-]{20,})@`)},
+	{"token", regexp.MustCompile(`[?&]sig=([^\s&"']+)`)},
+	{"token", regexp.MustCompile(`(?:hooks\.slack\.com/\w+|discord(?:app)?\.com/api/webhooks)/([\w/-]+)`)},
+	{"token", regexp.MustCompile(`api\.telegram\.org/bot([\w:-]+)`)},
+	{"password", regexp.MustCompile(`\bmc (?:alias set|config host add) +\w\S* +\S+ +\S+ +` + argument)},
+	{"password", regexp.MustCompile(`\brabbitmqctl +(?:add_user|change_password) +\S+ +` + argument)},
+	{"password", regexp.MustCompile(`:([^\s"']+)["']? *\| *chpasswd\b`)},
 	{"password", regexp.MustCompile(`\b(?:mysql|mariadb)[\w-]*\s(?:[^\n]*?\s)?-p` + value)},
 	{"password", regexp.MustCompile(`\b(?:redis|valkey|keydb)-cli\s(?:[^\n]*?\s)?-a\s+` + value)},
 	{"password", regexp.MustCompile(`\b(?:mongo\w*|sshpass|login)\s(?:[^\n]*?\s)?-p\s*` + value)},
@@ -73,7 +93,7 @@ var secretPatterns = []struct {
 	{"password", regexp.MustCompile(`(?i)\b(?:identified by|password)\s+'([^']+)'`)},
 	{"password", regexp.MustCompile(`(\$(?:2[aby]|apr1|argon2\w*|[156])\$[\w$./+=,]{12,})`)},
 	{"token", regexp.MustCompile(`\b(?:Bearer|Basic) +([\w.~+/=-]{12,})`)},
-	{"token", regexp.MustCompile(`\b(eyJ[\w-]{8,}\.[\w-]+\.[\w-]*|AKIA[A-Z0-9]{16})`)},
+	{"token", regexp.MustCompile(`\b(eyJ[\w-]{8,}\.[\w-]+\.[\w-]*|AKIA[A-Z0-9]{16}|AIza[\w-]{30,})`)},
 	{"token", regexp.MustCompile(`\b((?:gh[pousr]_|github_pat_|glpat-|xox[abps]-|sk[-_]|hv[sb]\.)[\w-]{16,})`)},
 }
 
@@ -162,14 +182,15 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		found := findGroup(match[4:], name)
 		found.start += offset
 		found.end += offset
+		found.end = findParameterEnd(text, offset+match[2], found)
 		content := text[found.start:found.end]
 
-		isValue := !strings.HasPrefix(content, "--") && !strings.HasPrefix(content, "//")
+		isValue := !notValue.MatchString(content)
 
 		switch {
 		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], found.end):
 			spans = append(spans, found)
-			offset += match[1]
+			offset = found.end
 		case rescans < maxRescans || len(content) < 200: // the value can have further names, as in url=db?password=x
 			rescans++
 			offset += match[3]
@@ -179,6 +200,24 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 	}
 
 	return spans
+}
+
+// notValue matches what follows a name without being its value: an option, the rest of a URL, or a block of YAML.
+var notValue = regexp.MustCompile(`^(--|//|[|>][+-]?$)`)
+
+// findParameterEnd returns where a value ends, if its name is a parameter of a URL or a connection string. Users
+// set the variable to the secret alone, so further parameters must not be a part of it.
+func findParameterEnd(text string, nameStart int, found span) int {
+	if nameStart == 0 || text[found.start-1] != '=' {
+		return found.end
+	}
+
+	separator := map[byte]string{'?': "&", '&': "&", ';': ";"}[text[nameStart-1]]
+	if length := strings.Index(text[found.start:found.end], separator); length > 0 {
+		return found.start + length
+	}
+
+	return found.end
 }
 
 // findGroup returns the first group that has matched, from pairs of indexes.

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -241,9 +242,15 @@ func (r *Result) checkSample(o api.Any, unknown string) api.Errors {
 	}
 
 	violations, _ := errors.AsType[api.Errors](kind.Check(sample))
+	for i, f := range violations {
+		violations[i].Message = loginPassword.ReplaceAllString(f.Message, ":…@")
+	}
 
 	return violations
 }
+
+// loginPassword matches the password of USER:PASSWORD@HOST. The API quotes invalid values, such as images.
+var loginPassword = regexp.MustCompile(`:[^\s:\[]+@`)
 
 // formatDefault returns the default of a placeholder as part of a JSON string, or "" if it has none.
 func (r *Result) formatDefault(placeholder string) string {

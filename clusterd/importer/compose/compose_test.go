@@ -240,6 +240,61 @@ configs:
 	}
 }
 
+func TestErrorsDoNotQuoteLogins(t *testing.T) {
+	for _, image := range []string{"https://a:hunter2@example.com/b", "a:hunter2@example.com/b"} {
+		_, _, err := render(t, newProject(map[string]string{"compose.yaml": "services: {a: {image: '" + image + "'}}"}))
+		if err == nil || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: got %v, want an error without the password", image, err)
+		}
+	}
+}
+
+func TestRestrictionsAreKept(t *testing.T) {
+	const (
+		networks = "networks: {open: {}, closed: {internal: true}}\n"
+		public   = "node_port"
+		readOnly = "read_only"
+	)
+
+	for _, c := range []struct {
+		keys      string
+		attribute string
+		isSet     bool
+	}{
+		{`ports: ["30000:80"]`, public, true},
+		{`ports: ["30000:80"], networks: [closed, open]`, public, true},
+		{`ports: ["30000:80"], networks: [closed]`, public, false},
+		{`ports: ["30000:80"], network_mode: none`, public, false},
+		{`ports: ["127.0.0.1:30000:80"]`, public, false},
+		{`ports: ["${IP}:30000:80"]`, public, false},
+		{`ports: [{target: 80, published: 30000, host_ip: "${IP}"}]`, public, false},
+		{`expose: [30000]`, public, false},
+		{`volumes: ["/srv:/srv:${MODE:-rw}"]`, readOnly, false},
+		{`volumes: ["${DIR}:/srv"]`, readOnly, false},
+		{`volumes: ["/srv:/srv:${MODE}"]`, readOnly, true},
+		{`volumes: [{type: bind, source: /srv, target: /srv}]`, readOnly, false},
+		{`volumes: [{type: bind, source: /srv, target: /srv, read_only: "${RO}"}]`, readOnly, true},
+	} {
+		input := networks + "services: {a: {image: a, " + c.keys + "}}"
+
+		config, _, err := render(t, newProject(map[string]string{"compose.yaml": input}))
+		if err != nil || strings.Contains(config, c.attribute) != c.isSet {
+			t.Errorf("%s: got %v and\n%s\nwant %s: %t", c.keys, err, config, c.attribute, c.isSet)
+		}
+	}
+}
+
+func TestRawEnvFilesKeepQuotesAndDollarSigns(t *testing.T) {
+	config, _, err := render(t, newProject(map[string]string{
+		"raw.env":      "# comment\r\nA='a$b #c\r\n",
+		"compose.yaml": "services: {a: {image: a, env_file: [{path: raw.env, format: raw}]}}",
+	}))
+
+	if want := `{ A = "'a$b #c" }`; err != nil || !strings.Contains(config, want) {
+		t.Errorf("got %v and\n%s\nwant it to contain %s", err, config, want)
+	}
+}
+
 func TestTagsOfImagesAreNoSecrets(t *testing.T) {
 	for _, tag := range []string{"${TOKEN_SERVICE_VERSION:-2}", "${TAG:-" + strings.Repeat("0a", 20) + "}"} {
 		_, _, err := render(t, newProject(map[string]string{"compose.yaml": "services: {a: {image: 'a:" + tag + "'}}"}))

@@ -58,6 +58,8 @@ func (s *service) readMounts() {
 	}
 }
 
+const unknownMode = "is read-only, because a variable without a value decides that: set it in .env, and import again"
+
 func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 	if n.Kind == importer.Mapping {
 		return s.parseLongMount(n)
@@ -77,6 +79,12 @@ func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 	if s.result.HasPlaceholder(config.Target) {
 		s.resolve(n, config.Target)
 		return m, false
+	}
+
+	if options := strings.TrimPrefix(text, config.Source); s.result.HasPlaceholder(options) {
+		n.Report(unknownMode)
+
+		config.ReadOnly = true
 	}
 
 	// Labels of SELinux and hints for Docker Desktop need no counterpart.
@@ -104,7 +112,13 @@ func (s *service) parseLongMount(n *node) (m mount, isKnown bool) {
 		kind:       s.readFixed(n.Get("type")),
 		source:     n.Get("source").Text(),
 		target:     path.Clean(s.readFixed(n.Get("target"))),
-		isReadOnly: s.fix(n.Get("read_only")).Bool(),
+		isReadOnly: true,
+	}
+
+	if _, isResolved := s.result.Resolve(n.Get("read_only").Text()); isResolved {
+		m.isReadOnly = s.fix(n.Get("read_only")).Bool()
+	} else {
+		n.Get("read_only").Report(unknownMode)
 	}
 
 	if _, isResolved := s.result.Resolve(m.source); isResolved {

@@ -142,11 +142,12 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 		n.Get("name").Use() // for people
 
 		published, _ := s.result.Resolve(n.Get("published").Text())
+		hostIP, _ := s.resolve(n.Get("host_ip"), n.Get("host_ip").Text()) // an unknown one must not become all addresses
 
 		return []types.ServicePortConfig{{
 			Target:    uint32(min(max(s.fix(n.Get("target")).Int(), 0), 1<<16)),
 			Published: published,
-			HostIP:    s.readFixed(n.Get("host_ip")),
+			HostIP:    hostIP,
 			Protocol:  cmp.Or(s.readFixed(n.Get("protocol")), "tcp"),
 		}}
 	}
@@ -196,7 +197,7 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 
 	switch {
 	case s.isRouted(*p):
-	case address.IsLoopback():
+	case address.IsLoopback(), s.isIsolated():
 		s.result.Report(n.Position, "is reachable only in the cluster: from your machine, use clusterd port-forward")
 	case isOnAllAddresses && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
 		p.nodePort = published
@@ -211,6 +212,27 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 		s.result.Report(n.Position, "is reachable only in the cluster: to publish it, "+
 			"set node_port or external in the service, or for HTTP add --route")
 	}
+}
+
+// isIsolated reports whether the service has no network that leads outside. Docker publishes none of its ports.
+func (s *service) isIsolated() bool {
+	if mode, isKnown := s.result.Resolve(api.Deref(s.node.Peek("network_mode")).Value); mode != "" {
+		return mode == "none" || !isKnown
+	}
+
+	leadsOutside := func(network *node) bool {
+		internal := s.root.Peek("networks").Peek(network.Name).Peek("internal")
+		value, _ := s.result.Resolve(api.Deref(internal).Value)
+
+		return value == "" || strings.EqualFold(value, "false")
+	}
+
+	networks := listChildren(s.node.Peek("networks"))
+	if len(networks) == 0 {
+		networks = []*node{{Name: "default"}}
+	}
+
+	return !slices.ContainsFunc(networks, leadsOutside)
 }
 
 // findRoutedPort returns the number of the port to which a route leads, or 0.

@@ -231,12 +231,19 @@ func (s *service) readEnvironment() {
 func (s *service) readEnvFile(item *node) []*node {
 	n := item
 	isRequired := true
+	parse := s.parseEnvFile
 
 	if item.Kind == importer.Mapping {
 		n = item.Get("path")
 
 		if required := s.fix(item.Get("required")); required != nil {
 			isRequired = required.Bool()
+		}
+
+		if format := item.Get("format"); format.IsSet() && format.Value == "raw" {
+			format.Use()
+
+			parse = s.parseRawEnvFile
 		}
 	}
 
@@ -251,7 +258,7 @@ func (s *service) readEnvFile(item *node) []*node {
 		return nil
 	}
 
-	return s.parseEnvFile(File{Name: s.formatPath(name), Data: data})
+	return parse(File{Name: s.formatPath(name), Data: data})
 }
 
 func (s *service) readDependencies() {

@@ -70,6 +70,29 @@ func (c *converter) parseEnvFile(file File) (entries []*node) {
 	return entries
 }
 
+// parseRawEnvFile returns the variables of an env file in which quotes and dollar signs have no meaning.
+func (c *converter) parseRawEnvFile(file File) (entries []*node) {
+	for i, line := range strings.Split(strings.TrimPrefix(string(file.Data), "\ufeff"), "\n") {
+		line = strings.TrimLeft(strings.TrimSuffix(line, "\r"), " \t")
+		if line == "" || line[0] == '#' {
+			continue
+		}
+
+		at := importer.Position{File: file.Name, Line: i + 1}
+
+		name, value, hasValue := strings.Cut(line, "=")
+		if !hasValue || !variableName.MatchString(name) {
+			c.result.Report(at, "left out: write NAME=value")
+			continue
+		}
+
+		at.Key = name
+		entries = append(entries, c.result.NewScalar(at, name, value))
+	}
+
+	return entries
+}
+
 func (c *converter) parseEnvValues(file File) map[string]string {
 	silenceDotEnv()
 

@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -78,9 +79,18 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 		value := unescapeDollars(variable.Get("value").Text())
 		w.texts = append(w.texts, value)
 
+		if hasVariable(container, name) && strings.Contains(value, "$("+name+")") {
+			variable.Report("refers to an earlier variable of its name, which it replaces here: write the whole value")
+		}
+
 		setVariable(container, name, value)
 		c.result.Locate(w.ref, "env."+name, variable.Position)
 	}
+}
+
+func hasVariable(container *api.Container, name string) bool {
+	_, isInEnv := container.Env[name]
+	return isInEnv || container.Configs[name] != "" || container.Secrets[name] != ""
 }
 
 func setVariable(container *api.Container, name, value string) {

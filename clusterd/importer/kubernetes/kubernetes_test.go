@@ -79,6 +79,50 @@ func TestGolden(t *testing.T) {
 	}
 }
 
+const podWithEnv = `apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec: {containers: [{name: web, image: web, env: [%s]}]}
+`
+
+func TestPrivateLoadBalancersGetNoExternalAddress(t *testing.T) {
+	const service = `---
+apiVersion: v1
+kind: Service
+metadata: {name: web, annotations: {%s}}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}], %s}
+`
+
+	for _, c := range []struct {
+		annotations, spec string
+		isPublic          bool
+	}{
+		{"", "", true},
+		{"", "loadBalancerIP: 203.0.113.1", true},
+		{"", "loadBalancerIP: 10.0.0.1", false},
+		{"metallb.io/loadBalancerIPs: '203.0.113.1, fd00::1'", "", false},
+		{awsPrefix + "type: nlb", "", true},
+		{awsPrefix + "type: nlb-ip", "", false},
+		{awsPrefix + "type: external", "", false},
+		{awsPrefix + "type: external, " + awsPrefix + "scheme: internet-facing", "", true},
+	} {
+		printed, findings, err := translate(t, fmt.Sprintf(podWithEnv+service, "", c.annotations, c.spec))
+
+		isPublic := strings.Contains(printed, "external")
+		if err != nil || isPublic != c.isPublic || strings.Contains(findings, "SECURITY") == c.isPublic {
+			t.Errorf("%+v: got %v and\n%s%s", c, err, printed, findings)
+		}
+	}
+}
+
+func TestAVariableThatExtendsAnEarlierOneIsReported(t *testing.T) {
+	_, findings, err := translate(t, fmt.Sprintf(podWithEnv, `{name: A, value: a}, {name: A, value: "$(A):b"}`))
+
+	if want := "env[1]: refers to an earlier variable"; err != nil || !strings.Contains(findings, want) {
+		t.Errorf("got %v and\n%s\nwant %q", err, findings, want)
+	}
+}
+
 func TestNoSecretIsPrinted(t *testing.T) {
 	input := readInputs(t)["testdata/secrets"]
 

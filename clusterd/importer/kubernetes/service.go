@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -180,11 +181,21 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 		limits = append(limits, class)
 	}
 
+	if address := spec.Get("loadBalancerIP"); address.IsSet() && hasPrivateAddress(address.Value) {
+		limits = append(limits, address)
+	}
+
 	for _, annotation := range o.root.Get("metadata", "annotations").Entries() {
 		isOfTool := bookkeepingAnnotation.MatchString(annotation.Name)
-		if !isOfTool && restriction.MatchString(annotation.Name+" "+annotation.Value) {
+		isLimit := restriction.MatchString(annotation.Name+" "+annotation.Value) || hasPrivateAddress(annotation.Value)
+
+		if !isOfTool && isLimit {
 			limits = append(limits, annotation)
 		}
+	}
+
+	if len(limits) == 0 && isInternalOnAWS(o) {
+		limits = append(limits, o.annotation(awsPrefix+"type"))
 	}
 
 	for _, limit := range limits {
@@ -193,4 +204,23 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 	}
 
 	service.External = omitZero(len(limits) == 0 && len(service.Ports) > 0)
+}
+
+// hasPrivateAddress reports whether a list with commas has an IP address of a private network.
+func hasPrivateAddress(list string) bool {
+	return slices.ContainsFunc(splitList(list), func(item string) bool {
+		address, err := netip.ParseAddr(item)
+		return err == nil && address.IsPrivate()
+	})
+}
+
+const awsPrefix = "service.beta.kubernetes.io/aws-load-balancer-"
+
+// isInternalOnAWS reports whether a Service is for the AWS Load Balancer Controller, and lacks the scheme that
+// makes it public. The type external only selects that controller.
+func isInternalOnAWS(o *object) bool {
+	kind := api.Deref(o.annotation(awsPrefix + "type")).Value
+	scheme := api.Deref(o.annotation(awsPrefix + "scheme")).Value
+
+	return (kind == "external" || kind == "nlb-ip") && scheme != "internet-facing"
 }
