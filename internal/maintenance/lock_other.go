@@ -2,7 +2,10 @@
 
 package maintenance
 
-import "errors"
+import (
+	"errors"
+	"os"
+)
 
 const untrustedFlags = 0
 
@@ -12,3 +15,8 @@ func (d Dir) Lock() (unlock func(), err error) {
 }
 
 func (Dir) isUnlocked() bool { return true }
+
+func (Dir) giveToDaemon(*os.File) error { return nil }
+
+// IsDpkgLocked returns false: only Linux has dpkg.
+func IsDpkgLocked() bool { return false }

@@ -3,9 +3,11 @@
 package maintenance
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"syscall"
 )
 
@@ -13,7 +15,7 @@ const untrustedFlags = syscall.O_NOFOLLOW | syscall.O_NONBLOCK
 
 // Lock shows that the helper runs, until unlock is called or its process ends. It waits for another holder.
 func (d Dir) Lock() (unlock func(), err error) {
-	file, err := openRegular(d.lockPath(), os.O_RDONLY|os.O_CREATE)
+	file, err := d.openLock()
 	if err != nil {
 		return nil, err
 	}
@@ -24,6 +26,50 @@ func (d Dir) Lock() (unlock func(), err error) {
 	}
 
 	return func() { _ = file.Close() }, nil
+}
+
+// openLock opens the lock file. Only the daemon can read a new one, because each reader can lock it.
+func (d Dir) openLock() (*os.File, error) {
+	file, err := openRegular(d.lockPath(), os.O_RDONLY|os.O_CREATE|os.O_EXCL)
+	if errors.Is(err, os.ErrExist) {
+		return openRegular(d.lockPath(), os.O_RDONLY)
+	}
+
+	if err != nil {
+		return nil, err
+	}
+
+	if err := d.giveToDaemon(file); err != nil {
+		_ = file.Close()
+		return nil, err
+	}
+
+	return file, nil
+}
+
+// giveToDaemon makes the owner of the directory the owner of a file. The helper must have just created the file:
+// any other may be a hard link to a file of root.
+func (d Dir) giveToDaemon(file *os.File) error {
+	info, err := os.Stat(string(d))
+	if err != nil {
+		return err
+	}
+
+	return file.Chown(int(info.Sys().(*syscall.Stat_t).Uid), -1)
+}
+
+// IsDpkgLocked reports whether it is certain that a program such as apt changes the packages of the machine.
+func IsDpkgLocked() bool {
+	file, err := os.Open(filepath.Join(cmp.Or(os.Getenv("DPKG_ADMINDIR"), "/var/lib/dpkg"), "lock-frontend"))
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+
+	lock := syscall.Flock_t{Type: syscall.F_WRLCK}
+	err = syscall.FcntlFlock(file.Fd(), syscall.F_GETLK, &lock)
+
+	return err == nil && lock.Type != syscall.F_UNLCK
 }
 
 // isUnlocked reports whether it is certain that no helper runs.

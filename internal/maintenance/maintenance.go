@@ -85,14 +85,28 @@ func (d Dir) ReadRequest() (request Request, err error) {
 	return request, err
 }
 
-// WriteResult replaces the progress that the daemon reports.
+// WriteResult replaces the progress that the daemon reports. Other users cannot read it, because it can quote the journal.
 func (d Dir) WriteResult(result api.MaintenanceStatus) error {
 	data, err := json.Marshal(result)
 	if err != nil {
 		return fmt.Errorf("encode the result: %w", err)
 	}
 
-	return atomicfile.WritePublic(d.resultPath(), data)
+	file, err := atomicfile.Create(d.resultPath())
+	if err != nil {
+		return err
+	}
+	defer file.Discard()
+
+	if _, err := file.Write(data); err != nil {
+		return err
+	}
+
+	if err := d.giveToDaemon(file.File); err != nil {
+		return err
+	}
+
+	return file.Commit()
 }
 
 // ReadStart returns a text that changes with each start of the daemon, or "" if there is none.
@@ -128,7 +142,7 @@ func readFile(path string) ([]byte, error) {
 
 // openRegular opens a regular file. It follows no link, and does not wait for the writer of a pipe.
 func openRegular(path string, flags int) (*os.File, error) {
-	file, err := os.OpenFile(path, flags|untrustedFlags, 0o644)
+	file, err := os.OpenFile(path, flags|untrustedFlags, 0o600)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // config has the settings of the helper. None of them comes from the daemon.
@@ -123,14 +124,36 @@ func (j *job) carryOut(ctx context.Context) (api.MaintenancePhase, error) {
 	case api.MaintenanceInstall:
 		return j.upgrade(ctx)
 	case api.MaintenanceReboot:
-		j.reportStep("rebooting")
-
-		if _, err := j.execute(ctx, "systemctl", "reboot"); err != nil {
+		if err := j.reboot(ctx); err != nil {
 			return api.MaintenanceRefused, err
 		}
 	}
 
 	return api.MaintenanceDone, nil
+}
+
+// reboot reboots the machine when no packages are being installed, because half a kernel may not boot. It waits for
+// that until the request expires.
+func (j *job) reboot(ctx context.Context) error {
+	if maintenance.IsDpkgLocked() {
+		j.reportStep("waiting for apt or dpkg to finish")
+	}
+
+	for maintenance.IsDpkgLocked() {
+		if j.request.IsExpired(time.Now()) {
+			return errors.New("apt or dpkg is running, and a reboot would interrupt it: try again when it has finished")
+		}
+
+		if err := wait.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
+	}
+
+	j.reportStep("rebooting")
+
+	_, err := j.execute(ctx, "systemctl", "reboot")
+
+	return err
 }
 
 // upgrade installs the requested version. If that fails or does not keep running, it installs the previous one.

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -198,6 +200,56 @@ func TestReboot(t *testing.T) {
 				t.Errorf("got the calls %q, want %q", got, c.want)
 			}
 		})
+	}
+}
+
+func TestRebootDoesNotInterruptDpkg(t *testing.T) {
+	m := newMachine(t, maintenance.Node)
+	m.shell("mkdir -p var/lib/dpkg")
+
+	file, err := os.Create(filepath.Join(m.root, "var/lib/dpkg/lock-frontend"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+
+	// Unlike the lock of dpkg, this kind also conflicts with those of the same process.
+	if err := unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
+		t.Fatal(err)
+	}
+
+	request := newRequest(api.MaintenanceReboot, "")
+	request.CreatedAt = time.Now().Add(time.Second - maintenance.RequestTTL)
+
+	if got := m.carryOut(request); got.Phase != api.MaintenanceRefused || m.shell("cat calls") != "" {
+		t.Errorf("while dpkg runs: got %+v, want a refusal without a reboot", got)
+	}
+
+	if err := unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK}); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := m.carryOut(newRequest(api.MaintenanceReboot, "")); m.shell("cat calls") != "reboot" {
+		t.Errorf("after dpkg: got %+v, want a reboot", got)
+	}
+}
+
+func TestOnlyTheDaemonGetsTheFilesOfTheHelper(t *testing.T) {
+	testkit.Require(t, testkit.Root)
+
+	m := newMachine(t, maintenance.Server)
+	m.shell("chown 1 shared")
+	m.carryOut(newRequest(api.MaintenanceCheck, ""))
+
+	if got, want := m.shell("stat -c '%u %a' shared/*"), "1 600\n1 600"; got != want {
+		t.Errorf("got the owners and modes %q, want %q", got, want)
+	}
+
+	m.shell("touch of-root; ln -f of-root shared/maintenance.lock; ln -f of-root shared/maintenance-result.json")
+	m.carryOut(newRequest(api.MaintenanceCheck, ""))
+
+	if got := m.shell("stat -c '%u %s' of-root"); got != "0 0" {
+		t.Errorf("got the owner and size %q for a file of root with hard links, want it unchanged", got)
 	}
 }
 
