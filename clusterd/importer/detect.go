@@ -212,12 +212,24 @@ func findParameterEnd(text string, nameStart int, found span) int {
 		return found.end
 	}
 
-	separator := map[byte]string{'?': "&", '&': "&", ';': ";"}[text[nameStart-1]]
-	if length := strings.Index(text[found.start:found.end], separator); length > 0 {
-		return found.start + length
+	next := nextParameters[text[nameStart-1]]
+	if next == nil {
+		return found.end
+	}
+
+	if at := next.FindStringIndex(text[found.start:found.end]); at != nil {
+		return found.start + at[0]
 	}
 
 	return found.end
+}
+
+// nextParameters match the start of the next parameter, by the character before the current one. In a connection
+// string, a name can have spaces, and the last value can end with a semicolon.
+var nextParameters = map[byte]*regexp.Regexp{
+	'?': regexp.MustCompile(`&[\w.-]+=`),
+	'&': regexp.MustCompile(`&[\w.-]+=`),
+	';': regexp.MustCompile(`;([A-Za-z]+(=|$)|$)`),
 }
 
 // findGroup returns the first group that has matched, from pairs of indexes.

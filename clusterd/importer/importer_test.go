@@ -67,6 +67,7 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 		"jdbc:mysql://db/a?password=x&ssl=true&token=y": "xy",
 		"Name=a;AccountKey=x;Suffix=b":                  "x",
 		"Server=db;Pwd=two words;Encrypt=true":          "two words",
+		"Server=db;Password={a;b};User Id=sa":           "{a;b}",
 		"run --password=a;b&c":                          "a;b&c",
 		"jdbc:oracle:thin:scott/tiger@db:1521/a":        "tiger",
 		"https://a.example.com/b?sv=1&sig=x&se=2":       "x",

@@ -142,7 +142,10 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 		n.Get("name").Use() // for people
 
 		published, _ := s.result.Resolve(n.Get("published").Text())
-		hostIP, _ := s.resolve(n.Get("host_ip"), n.Get("host_ip").Text()) // an unknown one must not become all addresses
+		hostIP, _ := s.resolve(
+			n.Get("host_ip"),
+			n.Get("host_ip").Text(),
+		) // an unknown one must not become all addresses
 
 		return []types.ServicePortConfig{{
 			Target:    uint32(min(max(s.fix(n.Get("target")).Int(), 0), 1<<16)),
