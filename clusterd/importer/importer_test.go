@@ -162,3 +162,13 @@ func TestNamesBecomeValidAndStayDistinct(t *testing.T) {
 		t.Errorf("got %v, want %s", got, want)
 	}
 }
+
+// Placeholders are random. One that ended with pwd would turn the port in ${HOST}:5432 into a secret.
+func TestPlaceholdersCannotSpellTheNameOfASecret(t *testing.T) {
+	for range 100 {
+		placeholder := NewResult().Declare(Position{}, Variable{Name: "HOST"})
+		if strings.ContainsAny(placeholder, "aeioup") {
+			t.Fatalf("got the placeholder %s, want no vowel and no p: each name of a secret has one", placeholder)
+		}
+	}
+}

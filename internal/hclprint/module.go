@@ -44,14 +44,23 @@ type Variable struct {
 // wherever a word is.
 func (m *Module) Embed(expr string) string {
 	if m.pattern == nil {
-		// Digits between the letters would make some placeholders look like generated passwords.
-		m.prefix = "x" + strings.Map(func(r rune) rune { return max(r, 'a') }, strings.ToLower(rand.Text()[:12]))
+		m.prefix = newPrefix()
 		m.pattern = regexp.MustCompile(m.prefix + `\d{6}`)
 	}
 
 	m.expressions = append(m.expressions, expr)
 
 	return fmt.Sprintf("%s%06d", m.prefix, len(m.expressions)-1)
+}
+
+// newPrefix returns a random prefix for placeholders. Its letters cannot spell a word such as token or pwd, and it
+// has no digits. Otherwise an import would now and then take a placeholder for a secret, or for the name of one.
+func newPrefix() string {
+	const letters = "bcdfghjklmnqrvxz"
+
+	toLetter := func(r rune) rune { return rune(letters[int(r)%len(letters)]) }
+
+	return "x" + strings.Map(toLetter, rand.Text()[:12])
 }
 
 // EmbedFile returns a placeholder for the contents of a file, by its path in the module with slashes.
