@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -267,6 +268,11 @@ func (m *machine) build(version string) []string {
 	debs, err := filepath.Glob(filepath.Join(out, "*.deb"))
 	if err != nil || len(debs) != 2 {
 		m.t.Fatalf("got packages %v, %v, want 2", debs, err)
+	}
+
+	// Upgrades and new machines ask apt for this version.
+	if want := "_" + debversion.Convert(version) + "_all.deb"; !strings.HasSuffix(debs[0], want) {
+		m.t.Errorf("got the package %s, want one that ends with %s", debs[0], want)
 	}
 
 	return debs

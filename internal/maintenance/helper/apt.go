@@ -7,27 +7,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"time"
 )
 
 // downloadTimeout limits the download of the index, and that of a package.
 const downloadTimeout = 15 * time.Minute
 
-var (
-	commitsAfterTag = regexp.MustCompile(`-([0-9]+)-g([0-9a-f]+)`)
-	levelField      = regexp.MustCompile(`(?mi)^Clusterd-Level: *([0-9]+) *$`)
-)
-
-// toDebianVersion returns the version of the packages of a release: 0.1.0-rc1 is 0.1.0~rc1, which sorts before 0.1.0.
-func toDebianVersion(version string) string {
-	version = commitsAfterTag.ReplaceAllString(version, "+$1.g$2")
-	if clean, ok := strings.CutSuffix(version, "-dirty"); ok {
-		version = clean + "+dirty"
-	}
-
-	return strings.ReplaceAll(version, "-", "~")
-}
+var levelField = regexp.MustCompile(`(?mi)^Clusterd-Level: *([0-9]+) *$`)
 
 // runApt runs apt-get or apt-cache. They see only clusterd's source list, and keep its index apart from that of the
 // machine. No setting of the machine can make them accept an unsigned package.

@@ -1,5 +1,5 @@
 // Package helper installs a version of a daemon, or reboots its machine, when the daemon asks for it. It runs as
-// root in a systemd service of its own, so it outlives the daemon's restart, and can undo a failed installation.
+// root in a separate systemd service, so it outlives the daemon's restart, and can undo a failed installation.
 //
 // The daemon may be compromised. All that it can choose is a version from the machine's signed repository.
 package helper
@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
@@ -158,7 +159,7 @@ func (j *job) reboot(ctx context.Context) error {
 
 // upgrade installs the requested version. If that fails or does not keep running, it installs the previous one.
 func (j *job) upgrade(ctx context.Context) (api.MaintenancePhase, error) {
-	target := toDebianVersion(j.request.Version)
+	target := debversion.Convert(j.request.Version)
 
 	previous, err := j.prepare(ctx, target)
 	if err != nil {

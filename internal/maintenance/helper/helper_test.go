@@ -315,15 +315,3 @@ func TestSourcesMustBePinned(t *testing.T) {
 		}
 	}
 }
-
-func TestDebianVersion(t *testing.T) {
-	for version, want := range map[string]string{
-		"0.1.0":                      "0.1.0",
-		"0.1.0-rc1":                  "0.1.0~rc1",
-		"0.1.0-rc1-3-g1a2b3c4-dirty": "0.1.0~rc1+3.g1a2b3c4+dirty",
-	} {
-		if got := toDebianVersion(version); got != want {
-			t.Errorf("%s: got %s, want %s", version, got, want)
-		}
-	}
-}

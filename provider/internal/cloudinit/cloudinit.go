@@ -19,6 +19,7 @@ import (
 	"text/template"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -67,7 +68,7 @@ func Render(c Config) (string, error) {
 		"Servers": strings.Join(servers, ","),
 		"URL":     c.RepositoryURL,
 		"Key":     base64.StdEncoding.EncodeToString(key),
-		"Version": toDebianVersion(c.Version),
+		"Version": debversion.Convert(c.Version),
 	})
 	if err != nil {
 		return "", fmt.Errorf("write the user data: %w", err)
@@ -185,26 +186,4 @@ func CheckVersion(version string) error {
 	}
 
 	return nil
-}
-
-var (
-	commitsPattern = regexp.MustCompile(`-([0-9]+)-g([0-9a-f]+)`) // what git describe adds to a tag
-	releasePattern = regexp.MustCompile(`^[0-9].*\.`)
-)
-
-// toDebianVersion returns the version that packaging/build gives the packages of a version.
-func toDebianVersion(version string) string {
-	version = strings.TrimPrefix(version, "v")
-	version = commitsPattern.ReplaceAllString(version, "+$1.g$2")
-
-	if clean, isDirty := strings.CutSuffix(version, "-dirty"); isDirty {
-		version = clean + "+dirty"
-	}
-
-	version = strings.ReplaceAll(version, "-", "~")
-	if !releasePattern.MatchString(version) {
-		return "0~git." + version
-	}
-
-	return version
 }

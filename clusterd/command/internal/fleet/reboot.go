@@ -84,7 +84,8 @@ func (r *reboot) run(ctx context.Context) error {
 		return err
 	}
 
-	if r.bootID = api.Deref(node.Spec.Drain).Reboot; r.bootID != "" {
+	r.bootID = api.Deref(node.Spec.Drain).Reboot
+	if r.bootID != "" {
 		fmt.Fprintf(r.Err, "resuming the reboot of %s\n", r.node)
 	} else if err := r.prepare(ctx, node); err != nil {
 		return fmt.Errorf("%s cannot reboot, and nothing has changed: %w", r.node, err)
