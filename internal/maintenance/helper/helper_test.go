@@ -52,6 +52,15 @@ func newMachine(t *testing.T, daemon maintenance.Daemon) *machine {
 	t.Setenv("DPKG_ADMINDIR", filepath.Join(root, "var/lib/dpkg"))
 	m.shell("mkdir shared; touch calls")
 
+	// The real systemctl would reboot the machine of the developer.
+	if found, err := exec.LookPath("systemctl"); err != nil || filepath.Dir(found) != standIns {
+		t.Fatalf(
+			"got systemctl at %q (error: %v), want the stand-in: make the files in testdata executable",
+			found,
+			err,
+		)
+	}
+
 	return m
 }
 

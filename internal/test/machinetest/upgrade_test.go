@@ -166,6 +166,15 @@ func runProgram(t *testing.T, program string, args ...string) {
 // startHelpers does for each member what the path unit of its package does. It returns a directory that has the
 // programs of each version in a directory.
 func (c *cluster) startHelpers(t *testing.T) (packages string) {
+	// The real programs would change and reboot the machine of the developer.
+	for _, program := range []string{"systemctl", "apt-get"} {
+		if _, err := exec.LookPath(
+			testkit.Path("internal/test/machinetest/testdata/maintenance/" + program),
+		); err != nil {
+			t.Fatalf("cannot run the stand-in for %s: %v", program, err)
+		}
+	}
+
 	packages = t.TempDir()
 	runProgram(t, "cp", "-r", c.bin, filepath.Join(packages, installedVersion))
 	runProgram(t, "cp", "-r", c.bin, filepath.Join(packages, nextVersion))
