@@ -137,7 +137,12 @@ func checkHTTP(ctx context.Context, t Target) error {
 
 	r.Host = cmp.Or(r.Header.Get("Host"), r.Host)
 
-	resp, err := newTransport(r.Host).RoundTrip(r)
+	// A transport goes on to connect after its request has ended. A pod that never completes the handshake would
+	// keep one connection of the agent for each check.
+	transport := newTransport(r.Host)
+	defer transport.CloseIdleConnections()
+
+	resp, err := transport.RoundTrip(r)
 	if err != nil {
 		return describeRequestError(ctx, err)
 	}

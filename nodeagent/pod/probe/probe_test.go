@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -91,6 +92,55 @@ func TestHTTPSAndHeaders(t *testing.T) {
 
 	delete(target.Headers, "host")
 	checkProbe(t, target, fmt.Sprintf("GET https://127.0.0.1:%d/up: answered 403 Forbidden", target.Port))
+}
+
+// TestCheckOfSilentPodLeavesNoConnection uses a pod that accepts connections and never answers, like a paused one.
+func TestCheckOfSilentPodLeavesNoConnection(t *testing.T) {
+	for name, target := range map[string]Target{
+		"HTTP":  {HTTP: "/up"},
+		"HTTPS": {HTTP: "/up", HTTPS: true},
+		"gRPC":  {GRPC: new("")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			listener, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer listener.Close()
+
+			target.IP = "127.0.0.1"
+			target.Port = portOf(listener)
+
+			ctx, endCheck := context.WithCancel(t.Context())
+			defer endCheck()
+
+			result := make(chan error, 1)
+
+			go func() { result <- (Dialer{}).Probe(ctx, target) }()
+
+			conn, err := listener.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+
+			_ = conn.SetReadDeadline(time.Now().Add(testkit.Timeout))
+
+			if _, err := conn.Read(make([]byte, 1)); err != nil {
+				t.Fatal(err)
+			}
+
+			endCheck()
+
+			if err := <-result; err == nil {
+				t.Error("got a healthy pod, want an error")
+			}
+
+			if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Error("got an open connection after the check, want it closed")
+			}
+		})
+	}
 }
 
 func portOf(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Port }
