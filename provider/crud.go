@@ -424,8 +424,13 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 		return nil, err
 	}
 
-	if current.GetMeta().Claim != meta.Claim {
-		return current.GetMeta(), nil
+	claim := meta.Claim
+	if r.isUnclaimedNode(current.GetMeta()) {
+		claim = ""
+	}
+
+	if current.GetMeta().Claim != claim {
+		return r.keepObject(ctx, current, claim)
 	}
 
 	if r.prepareDeletion != nil {
@@ -436,19 +441,31 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 
 	getCache(r.cluster, r.kind, meta.Namespace).invalidate(meta.Name)
 
-	now, err := r.objects.DeleteClaimed(ctx, meta.Namespace, meta.Name, current.GetMeta().UID, meta.Claim)
+	now, err := r.objects.DeleteClaimed(ctx, meta.Namespace, meta.Name, current.GetMeta().UID, claim)
 	switch {
 	case api.Is(err, api.NotFound):
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case now.GetMeta().Claim != meta.Claim:
+	case now.GetMeta().Claim != claim:
 		return now.GetMeta(), nil
 	case isDefaultNamespace(r.getRef(meta)):
 		return nil, nil // it was reset
 	}
 
 	return nil, awaitGone(ctx, r, now)
+}
+
+// keepObject is deleteObject for an object that no longer has the claim of the resource.
+func (r *kindResource[O]) keepObject(ctx context.Context, current O, claim api.Claim) (kept *api.Meta, err error) {
+	isAdopted := !claim.IsRelated(current.GetMeta().Claim)
+	if isAdopted && r.checkHandover != nil {
+		if err := r.checkHandover(ctx, r, current); err != nil {
+			return nil, err
+		}
+	}
+
+	return current.GetMeta(), nil
 }
 
 // errDeletionCancelled ends the wait for a deletion that a user has cancelled.

@@ -142,12 +142,11 @@ func (*joinResource) ValidateConfig(
 	}
 
 	labels, servers := readLabelsAndServers(config)
-	_, serversErr := cloudinit.NormalizeServers(servers)
 	_, keyErr := cloudinit.DecodeKey(m.RepositoryKey.ValueString())
 
 	report("machine", api.CheckName(m.Machine.ValueString()))
 	report("labels", checkNodeLabels(labels))
-	report("servers", serversErr)
+	report("servers", checkJoinServers(servers))
 	report("repository_url", cloudinit.CheckRepositoryURL(m.RepositoryURL.ValueString()))
 	report("repository_key", keyErr)
 	report("version", cloudinit.CheckVersion(m.Version.ValueString()))
@@ -160,6 +159,17 @@ func readLabelsAndServers(v hcl.Attributes) (labels map[string]string, servers [
 	dec.Decode(v["servers"], &servers, path.Root("servers"))
 
 	return labels, servers
+}
+
+// checkJoinServers accepts an empty list, which is the usual default of a variable. It stands for the default.
+func checkJoinServers(servers []string) error {
+	if len(servers) == 0 {
+		return nil
+	}
+
+	_, err := cloudinit.NormalizeServers(servers)
+
+	return err
 }
 
 // checkNodeLabels returns the first reason for which a node cannot have the labels.

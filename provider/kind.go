@@ -58,6 +58,8 @@ type kindResource[O api.Any] struct {
 	awaitObject func(ctx context.Context, r *kindResource[O], declared O, plan hcl.Attributes) (O, error)
 	// prepareDeletion runs before an object is deleted.
 	prepareDeletion func(context.Context, *kindResource[O], O) error
+	// checkHandover returns an error if a resource must not be destroyed although another state manages its object.
+	checkHandover func(context.Context, *kindResource[O], O) error
 	// renameDoc is added to the documentation of name. It describes how to rename an object.
 	renameDoc string
 	// describeBlocker returns what the deletion of an object is waiting for.

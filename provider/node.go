@@ -42,6 +42,7 @@ func newNode() resource.Resource {
 		follow:          awaitDrained,
 		findProblem:     findDrainProblem,
 		prepareDeletion: evacuateNode,
+		checkHandover:   checkNodeHandover,
 	}
 }
 

@@ -122,3 +122,20 @@ func checkNodeTakeover(ctx context.Context, r *kindResource[*api.Node], declared
 
 	return nil
 }
+
+// checkNodeHandover refuses to destroy the resource of a node with data that another state has adopted. The node
+// would be neither drained nor deleted, and Terraform would go on to destroy the machine.
+func checkNodeHandover(ctx context.Context, r *kindResource[*api.Node], n *api.Node) error {
+	volumes, err := listLocalVolumes(ctx, r.cluster, n)
+	if err != nil {
+		return err
+	}
+
+	if data := describeNodeData(n, volumes); data != "" {
+		return fmt.Errorf("another Terraform state has adopted it, and its machine has the only copy of the data "+
+			"of %s. To remove the machine, destroy the node in that state first. "+
+			"To keep the machine, run terraform state rm for this resource", data)
+	}
+
+	return nil
+}

@@ -5,6 +5,7 @@ package provider_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -110,6 +111,67 @@ resource "clusterd_app" "db" {
 	)
 }
 
+// TestNodeWithAnotherClaimKeepsData checks that the destruction of a resource also fails for a node with data that
+// no longer has its claim. Terraform would destroy the machine next.
+func TestNodeWithAnotherClaimKeepsData(t *testing.T) {
+	t.Parallel()
+
+	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1})}
+	volumes := client.Of(c.Client(), api.Volumes)
+
+	_, err := volumes.Create(t.Context(), &api.Volume{
+		Meta: api.Meta{Namespace: "default", Name: "data"},
+		Spec: api.VolumeSpec{Size: "64Mi", Node: "w1"},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	container := api.Container{Image: "redis:7", Mounts: map[string]api.Mount{"/data": {Volume: "data"}}}
+
+	_, err = client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
+		Meta: api.Meta{Namespace: "default", Name: "db"},
+		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: container}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	c.Await("the volume is on w1", func(ctx context.Context) (bool, error) {
+		v, err := volumes.Get(ctx, "default", "data")
+		return err == nil && v.Status.Node == "w1", err
+	})
+
+	settings := c.buildSettings()
+	settings["dependency_timeout"] = newString("0s")
+	p, _ := newPlugin(t, settings)
+
+	state := p.newValue(p.getSchema("clusterd_node").ValueType(), attrs{
+		"id":    newString("w1"),
+		"name":  newString("w1"),
+		"claim": newString("earlier.1"),
+	})
+
+	checkRefusal := func(when, want string) {
+		t.Helper()
+
+		diags := p.change("clusterd_node", state, nil).Diagnostics
+
+		got := formatDiagnostics(diags)
+		if !slices.ContainsFunc(diags, isError) || !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want an error with %q", when, got, want)
+		}
+	}
+
+	checkRefusal("after a restore or a new join", "only copy of the data of volume default/data")
+
+	if got := formatDiagnostics(p.create("clusterd_node", attrs{"name": newString("w1")}).Diagnostics); got != "" {
+		t.Fatalf("manage the node in another state: got %q, want no diagnostics", got)
+	}
+
+	checkRefusal("after an adoption", "terraform state rm")
+}
+
 // TestNodeIsNotTaintedByItsDrain checks that a drain that outlasts the creation is a warning. An error would taint
 // the resource, and the next apply would delete the node.
 func TestNodeIsNotTaintedByItsDrain(t *testing.T) {
@@ -157,6 +219,7 @@ func TestNodeNamesMissingPermissions(t *testing.T) {
 resource "clusterd_join" "w2" {
   machine        = "w2"
   labels         = { zone = "a" }
+  servers        = []
   repository_url = "https://example.com"
   repository_key = ` + publicKey + "\n}"
 	)

@@ -145,6 +145,12 @@ func isUnmanaged[O api.Any](r *kindResource[O], o O) bool {
 	return isCreatedByCluster && o.GetMeta().Claim == ""
 }
 
+// isUnclaimedNode reports whether m is that of a node that no resource has written. A resource that has it in its
+// state still manages it: the machine has joined again, or a snapshot from before the creation was restored.
+func (r *kindResource[O]) isUnclaimedNode(m *api.Meta) bool {
+	return r.awaitObject != nil && m.Claim == ""
+}
+
 // isDefaultNamespace reports whether ref is the namespace that the cluster has created. It is
 // managed without adopt, and destroying its resource only resets it.
 func isDefaultNamespace(ref api.Ref) bool {
@@ -204,7 +210,7 @@ func warnOfKept[O api.Any](r *kindResource[O], claim api.Claim, kept *api.Meta, 
 // and that update stores the claim of the object.
 func refreshClaim[O api.Any](r *kindResource[O], prior hcl.Attributes, m *api.Meta, diags *diag.Diagnostics) {
 	switch claim := getClaim(prior); {
-	case claim == "" || claim == m.Claim:
+	case claim == "" || claim == m.Claim || r.isUnclaimedNode(m):
 	case claim.IsRelated(m.Claim):
 		prior["claim"] = hcl.NewString(string(claim.Superseded()))
 	default:
