@@ -67,11 +67,14 @@ clusterd node undrain cancels it.`,
 }
 
 // startDrain declares a drain, and reports whether the node has changed. Zero values keep the settings of
-// a drain in progress.
+// a drain in progress, unless it is that of a reboot.
 func startDrain(n *api.Node, deadline time.Duration, volumes string) bool {
 	drain := api.Deref(n.Spec.Drain)
+	if drain.Reboot != "" { // a reboot must not end a drain that somebody has asked for, or keep its volumes
+		drain = api.Drain{}
+	}
+
 	drain.Volumes = cmp.Or(volumes, drain.Volumes)
-	drain.Reboot = "" // a reboot must not end a drain that somebody has asked for
 
 	if deadline > 0 {
 		drain.Deadline = api.Duration(deadline.String())

@@ -65,3 +65,24 @@ func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 
 	return nil
 }
+
+// checkPodsOn is the condition that all pods of apps on a node are ready, except those that stop.
+func (o operator) checkPodsOn(ctx context.Context, node string) (string, error) {
+	pods, _, err := client.Of(o.client, api.Pods).List(ctx, "", client.By("node", node))
+	if err != nil {
+		return "", err
+	}
+
+	for _, pod := range pods {
+		isEnding := pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded()
+		if pod.Spec.App != "" && !pod.Status.Ready && !isEnding {
+			return fmt.Sprintf(
+				"a pod to be ready: see clusterd why pod/%s -n %s",
+				pod.Meta.Name,
+				pod.Meta.Namespace,
+			), nil
+		}
+	}
+
+	return "", nil
+}

@@ -29,6 +29,7 @@ type simulation struct {
 	servers  []*api.Server
 	pods     []*api.Pod // on each node
 	volumes  []*api.Volume
+	ofServer map[string]api.MaintenanceStatus // by name
 	app      api.App
 	verdicts map[api.MaintenanceAction]api.MaintenancePhase // how requests end; done by default
 	requests []string                                       // such as "w1 reboot"
@@ -81,6 +82,13 @@ func (s *simulation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		response = map[string]any{"items": list, "revision": 1}
 	case strings.Contains(r.URL.Path, "/apps/"):
 		response = s.app
+	case strings.HasPrefix(r.URL.Path, "/v1/servers/"):
+		name := strings.Split(r.URL.Path, "/")[3]
+		response = s.ofServer[name]
+
+		if r.Method == http.MethodPost {
+			s.requests = append(s.requests, "server "+name)
+		}
 	default:
 		response = s.serveNode(r)
 	}
@@ -257,6 +265,60 @@ func TestUpgradeStopsIfPodsAreNoLongerReady(t *testing.T) {
 	})
 }
 
+func TestUpgradeDoesNotResumePastTheNodeThatItBroke(t *testing.T) {
+	for name, c := range map[string]struct {
+		setBroken func(s *simulation, isBroken bool)
+		text      string
+	}{
+		"pod": {func(s *simulation, isBroken bool) { s.pods[0].Status.Ready = !isBroken }, "a pod to be ready"},
+		"node": {
+			func(s *simulation, isBroken bool) {
+				s.nodes["w1"].Status.Health.Verdict = api.VerdictReady
+				if isBroken {
+					s.nodes["w1"].Status.Health.Verdict = api.VerdictNotReady
+				}
+			},
+			"node/w1 to be ready",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(_ *testing.T, s *simulation) {
+				s.addPod()
+				s.want(s.upgrade(time.Hour, "yes\n"), "stopped at node/w1", "w1 install 2.0.0")
+
+				c.setBroken(s, true)
+				s.want(s.upgrade(time.Hour, "yes\n"), c.text, "w1 install 2.0.0")
+
+				c.setBroken(s, false)
+				s.want(s.upgrade(time.Hour, "yes\n"), "Upgrade complete", bothInstalled)
+			})
+		})
+	}
+}
+
+func TestLastNodeCanBeSkipped(t *testing.T) {
+	s := state{Version: "2.0.0", Skip: []string{"w2"}, Maintenance: map[string]api.MaintenanceStatus{
+		"node/w1": {Version: "2.0.0", Request: api.MaintenanceRequest{Version: "2.0.0"}},
+	}}
+
+	for name, version := range map[string]string{"w1": "2.0.0", "w2": "2.0.0", "w3": "1.0.0"} {
+		s.Nodes = append(s.Nodes, &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Version: version}})
+	}
+
+	if got := computePlan(s).lastNode; got != "" {
+		t.Errorf("got the last node %q, want none", got)
+	}
+}
+
+func TestUpgradeRestartsNoServerWhileAnotherReboots(t *testing.T) {
+	simulate(t, func(_ *testing.T, s *simulation) {
+		s.addServers(api.ServerVoter)
+		s.nodes["w2"].Spec.Drain = &api.Drain{Reboot: "boot"}
+
+		s.want(s.upgrade(time.Hour, "yes\n"), "waiting for the reboot of node/w2", "")
+	})
+}
+
 const rebooted = "w1 check, w1 reboot"
 
 func TestRebootRestoresTheNode(t *testing.T) {
@@ -284,6 +346,15 @@ func TestRebootResumesWithoutASecondReboot(t *testing.T) {
 	}
 }
 
+func TestRebootOfADrainedNodeDoesNotOfferToResume(t *testing.T) {
+	simulate(t, func(_ *testing.T, s *simulation) {
+		s.nodes["w1"].Spec.Drain = &api.Drain{}
+		s.nodes["w1"].Status.Drain = &api.DrainStatus{Phase: api.DrainDone}
+
+		s.want(s.reboot(time.Minute), "Another run would reboot it again", rebooted)
+	})
+}
+
 func TestRebootThatDoesNotHappenLeavesNoDrain(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare        func(*simulation)
@@ -307,6 +378,22 @@ func TestRebootThatDoesNotHappenLeavesNoDrain(t *testing.T) {
 				s.nodes["w2"].Spec.Drain = &api.Drain{Reboot: "boot"}
 			},
 			"node/w2 is a server too", "",
+		},
+		"another server reboots after a drain by hand": {
+			func(s *simulation) {
+				s.addServers(api.ServerVoter)
+				s.nodes["w2"].Spec.Drain = &api.Drain{}
+				s.nodes["w2"].status.Request.Action = api.MaintenanceReboot
+				s.nodes["w2"].status.Phase = api.MaintenanceDone
+			},
+			"node/w2 is a server too", "",
+		},
+		"its own server installs": {
+			func(s *simulation) {
+				s.addServers(api.ServerVoter)
+				s.ofServer = map[string]api.MaintenanceStatus{"w1": {Phase: api.MaintenanceRunning}}
+			},
+			"server/w1, which is busy", "",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

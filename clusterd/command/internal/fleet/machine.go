@@ -117,6 +117,19 @@ func (o operator) fetchStatus(ctx context.Context, m machine) (status api.Mainte
 	return status, err
 }
 
+// peekStatus is fetchStatus for a machine that need not answer. It then returns the zero value.
+func (o operator) peekStatus(ctx context.Context, m machine) api.MaintenanceStatus {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout/3)
+	defer cancel()
+
+	status, err := o.fetchStatus(ctx, m)
+	if err != nil {
+		return api.MaintenanceStatus{}
+	}
+
+	return status
+}
+
 var errResultLost = errors.New("the result is lost, because the machine has rebooted or got another request")
 
 // task takes one request to a machine, and follows it. If somebody has made the same request, it follows that.

@@ -44,6 +44,9 @@ type plan struct {
 	current  int      // number of machines that have the version
 	skipped  []string // nodes that keep another version, each with the reason
 	warnings []string
+	// lastNode is the name of the node that an earlier run has upgraded last, or "". That run may have stopped
+	// because the version broke it.
+	lastNode string
 }
 
 // computePlan returns the steps that take all machines to a version. Machines that have it are left out, so the
@@ -83,7 +86,27 @@ func computePlan(s state) plan {
 		return cmp.Or(cmp.Compare(a.stage, b.stage), cmp.Compare(a.machine.String(), b.machine.String()))
 	})
 
+	if len(p.steps) > 0 && p.steps[0].stage == stageNode {
+		p.lastNode = findLastUpgraded(s, p.steps[0].machine.name)
+	}
+
 	return p
+}
+
+// findLastUpgraded returns the name of the node that was upgraded right before the node next. It returns "" if there
+// is none, or if it is skipped.
+func findLastUpgraded(s state, next string) (last string) {
+	for _, node := range s.Nodes {
+		if node.Status.Version == s.Version && node.Meta.Name < next {
+			last = max(last, node.Meta.Name)
+		}
+	}
+
+	if s.Maintenance[nodeNamed(last).String()].Request.Version != s.Version {
+		return ""
+	}
+
+	return last
 }
 
 // addStep adds the step of a machine, unless it is certain that the machine runs the version.

@@ -26,6 +26,7 @@ type reboot struct {
 	node       machine
 	bootID     string // of the boot that ends
 	hasDrained bool   // this run has started the drain
+	wasDrained bool   // by somebody else, so nothing records the reboot
 	task       *task
 }
 
@@ -43,7 +44,7 @@ cordoned or drained before stays so. A machine that is also a server reboots onl
 while all other servers are healthy.
 
 An interrupt before the reboot cancels the drain. After it, run the command again to
-resume: it does not reboot twice.`,
+resume: it does not reboot twice, unless the node was drained before.`,
 		Example: `  clusterd node reboot w2
   clusterd node reboot w2 --deadline 1m`,
 		Args: cobra.ExactArgs(1),
@@ -84,6 +85,8 @@ func (r *reboot) run(ctx context.Context) error {
 		return err
 	}
 
+	r.wasDrained = isDrainedByOthers(node)
+
 	r.bootID = api.Deref(node.Spec.Drain).Reboot
 	if r.bootID != "" {
 		fmt.Fprintf(r.Err, "resuming the reboot of %s\n", r.node)
@@ -100,7 +103,7 @@ func (r *reboot) run(ctx context.Context) error {
 
 	fmt.Fprintf(r.Out, "%s has rebooted, and is ready\n", r.node)
 
-	if node.Spec.Cordoned || isDrainedByOthers(node) {
+	if node.Spec.Cordoned || r.wasDrained {
 		fmt.Fprintf(r.Out, "%s takes no pods, as before the reboot\n", r.node)
 		return nil
 	}
@@ -287,25 +290,70 @@ func (r *reboot) checkOtherServers(ctx context.Context, node *api.Node) (string,
 		return "", nil
 	}
 
-	nodes, _, err := client.Of(r.client, api.Nodes).List(ctx, "", nil)
+	other, err := r.findRebootingServer(ctx, others)
 	if err != nil {
 		return "", err
 	}
 
-	for _, server := range others {
-		for _, other := range nodes {
-			if api.Deref(other.Spec.Drain).Reboot != "" && isSameMachine(other, server) {
-				return "", fmt.Errorf("%s is a server too, and reboots: wait for it, or run clusterd node reboot %s",
-					other.Ref(), other.Meta.Name)
-			}
-		}
+	if other != nil {
+		return "", fmt.Errorf("%s is a server too, and reboots: wait for it, or run clusterd node reboot %s",
+			other.Ref(), other.Meta.Name)
+	}
 
+	for _, server := range others {
 		if waitingFor, err := r.checkServer(ctx, server); waitingFor != "" || err != nil {
 			return waitingFor, err
 		}
 	}
 
-	return "", nil
+	return r.describeOwnInstallation(ctx, node, servers), nil
+}
+
+// describeOwnInstallation returns the request that the server on the machine of a node works on, or "". A reboot
+// would end an installation without its check and its rollback. A server that is down does not hold up a reboot.
+func (r *reboot) describeOwnInstallation(ctx context.Context, node *api.Node, servers []*api.Server) string {
+	for _, server := range servers {
+		if !isSameMachine(node, server) {
+			continue
+		}
+
+		m := serverNamed(server.Meta.Name)
+		if status := r.peekStatus(ctx, m); status.IsBusy() {
+			return fmt.Sprintf("%s, which is busy with the request %q", m, status.Request)
+		}
+	}
+
+	return ""
+}
+
+// findRebootingServer returns a node that is the machine of one of the servers, and is drained for a reboot or has
+// accepted one. It returns nil if there is none.
+func (o operator) findRebootingServer(ctx context.Context, servers []*api.Server) (*api.Node, error) {
+	nodes, _, err := client.Of(o.client, api.Nodes).List(ctx, "", nil)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, node := range nodes {
+		isServer := slices.ContainsFunc(servers, func(s *api.Server) bool { return isSameMachine(node, s) })
+		if isServer && o.isRebooting(ctx, node) {
+			return node, nil
+		}
+	}
+
+	return nil, nil
+}
+
+// isRebooting reports whether clusterd node reboot works on a node. A drain that was there before the command does
+// not record the reboot, so only the machine knows of it.
+func (o operator) isRebooting(ctx context.Context, node *api.Node) bool {
+	if !isDrainedByOthers(node) {
+		return node.Spec.Drain != nil
+	}
+
+	status := o.peekStatus(ctx, nodeNamed(node.Meta.Name))
+
+	return status.Request.Action == api.MaintenanceReboot && status.Phase != api.MaintenanceRefused
 }
 
 // isSameMachine reports whether a node and a server have a name or an address in common.
@@ -353,6 +401,11 @@ func (r *reboot) cleanUp(ctx context.Context) {
 
 	if r.hasDrained && !r.task.mayHaveSent && r.updateNode(ctx, r.endDrain) == nil {
 		fmt.Fprintf(r.Err, "%s was not rebooted, and its drain is cancelled.\n", r.node)
+		return
+	}
+
+	if r.wasDrained {
+		fmt.Fprintf(r.Err, "%s may reboot, and stays drained as before. Another run would reboot it again.\n", r.node)
 		return
 	}
 

@@ -90,6 +90,12 @@ func (u *upgrade) run(ctx context.Context) error {
 		return err
 	}
 
+	if p.lastNode != "" {
+		if err := u.awaitLastNode(ctx, p.lastNode); err != nil {
+			return u.explainStop(ctx, nodeNamed(p.lastNode), len(p.steps), err)
+		}
+	}
+
 	for i, next := range p.steps {
 		fmt.Fprintf(u.Err, "upgrading %s (%d of %d)\n", next.machine, i+1, len(p.steps))
 
@@ -219,6 +225,29 @@ func (u *upgrade) confirm(ctx context.Context) error {
 	return nil
 }
 
+// awaitLastNode waits until the node of plan.lastNode and its pods are ready. Otherwise a version that breaks nodes
+// would break one more with each run. Their state before the upgrade is unknown, so all must be ready.
+func (u *upgrade) awaitLastNode(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, u.timeout)
+	defer cancel()
+
+	fmt.Fprintf(u.Err, "checking %s, which was upgraded last; to go on without it, use --skip %s\n",
+		nodeNamed(name), name)
+
+	return u.await(ctx, func(ctx context.Context) (string, error) {
+		node, err := client.Of(u.client, api.Nodes).Get(ctx, "", name)
+		if err != nil {
+			return "", err
+		}
+
+		if waitingFor := describeUnready(node); waitingFor != "" {
+			return waitingFor, nil
+		}
+
+		return u.checkPodsOn(ctx, name)
+	})
+}
+
 // upgradeMachine installs the version on a machine, and waits until that is as healthy as before.
 func (u *upgrade) upgradeMachine(ctx context.Context, m machine) error {
 	ctx, cancel := context.WithTimeout(ctx, u.timeout)
@@ -233,6 +262,10 @@ func (u *upgrade) upgradeMachine(ctx context.Context, m machine) error {
 
 // upgradeServer relies on the server to refuse the request while another one is down or restarts.
 func (u *upgrade) upgradeServer(ctx context.Context, m machine) error {
+	if err := u.await(ctx, u.checkNoServerReboots); err != nil {
+		return err
+	}
+
 	if err := u.install(ctx, m); err != nil {
 		return err
 	}
@@ -249,6 +282,23 @@ func (u *upgrade) upgradeServer(ctx context.Context, m machine) error {
 
 		return u.checkServer(ctx, server)
 	})
+}
+
+// checkNoServerReboots is the condition that no server is about to go down with its machine. Such a server still
+// answers, so the others do not refuse a request.
+func (u *upgrade) checkNoServerReboots(ctx context.Context) (string, error) {
+	servers, _, err := client.Of(u.client, api.Servers).List(ctx, "", nil)
+	if err != nil {
+		return "", err
+	}
+
+	node, err := u.findRebootingServer(ctx, servers)
+	if node == nil {
+		return "", err
+	}
+
+	return fmt.Sprintf("the reboot of %s, which is a server: to resume it, run clusterd node reboot %s",
+		node.Ref(), node.Meta.Name), nil
 }
 
 func (u *upgrade) upgradeNode(ctx context.Context, m machine) error {
