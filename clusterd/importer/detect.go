@@ -170,9 +170,10 @@ func isSyntax(text string, start, end int) bool {
 
 // findNamedSecrets returns the values of a pattern of namedValues whose names suggest secrets.
 func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
-	const maxRescans = 1000 // each one can read the rest of a line again
+	// A value can have further names, as in url=db?password=x, so it is read again. The budget keeps that linear.
+	budget := min(50*len(text), 1<<20) // bytes
 
-	for offset, rescans := 0, 0; offset < len(text); {
+	for offset := 0; offset < len(text); {
 		match := pattern.FindStringSubmatchIndex(text[offset:])
 		if match == nil {
 			break
@@ -182,7 +183,17 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		found := findGroup(match[4:], name)
 		found.start += offset
 		found.end += offset
-		found.end = findParameterEnd(text, offset+match[2], found)
+
+		const shortValue = 200 // bytes
+		if length := found.end - found.start; length > shortValue {
+			budget -= length
+		}
+
+		canRescan := budget > 0 || found.end-found.start <= shortValue
+		if canRescan {
+			found.end = findParameterEnd(text, offset+match[2], found)
+		}
+
 		content := text[found.start:found.end]
 
 		isValue := !notValue.MatchString(content)
@@ -191,9 +202,11 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], found.end):
 			spans = append(spans, found)
 			offset = found.end
-		case rescans < maxRescans || len(content) < 200: // the value can have further names, as in url=db?password=x
-			rescans++
+		case canRescan:
 			offset += match[3]
+		case secretName.MatchString(strings.ToLower(content)):
+			spans = append(spans, found)
+			offset += match[1]
 		default:
 			offset += match[1]
 		}

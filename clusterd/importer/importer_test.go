@@ -111,6 +111,18 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 	}
 }
 
+// A search that reads the rest of the line again for each parameter returns a span for each, after minutes.
+func TestTheRestOfALineWithTooManyParametersIsOneSecret(t *testing.T) {
+	for _, parameter := range []string{"&a=b", "&token=b"} {
+		text := "url?x=y" + strings.Repeat(parameter, 2000) + "&password=hunter2"
+
+		spans := findSecrets(text)
+		if len(spans) == 0 || len(spans) > 200 || spans[len(spans)-1].end != len(text) {
+			t.Errorf("%s: got %d secrets, want a few, of which the last has the password", parameter, len(spans))
+		}
+	}
+}
+
 func TestSecretsOfContainersBecomeVariables(t *testing.T) {
 	r := NewResult()
 	app := api.Apps.Make()
