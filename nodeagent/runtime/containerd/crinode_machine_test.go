@@ -170,10 +170,16 @@ func (n *criNode) startOther(tb testing.TB, socket string) {
 func (n *criNode) open(tb testing.TB) {
 	tb.Helper()
 
-	var err error
+	// An agent that was killed while it started a keeper leaves its port to that child, until the child's exec.
+	// On a node, the supervisor starts the agent again.
+	testkit.EventuallyNoError(tb, "the runtime opens", func() error {
+		opened, err := cri.Open(n.config)
+		if err == nil {
+			n.Runtime = opened
+		}
 
-	n.Runtime, err = cri.Open(n.config)
-	must(tb, err)
+		return err
+	})
 	n.waitUntilReady(tb)
 }
 
