@@ -10,6 +10,7 @@ package compose
 
 import (
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 
@@ -154,7 +155,8 @@ func (c *converter) listServices() {
 
 	for _, route := range c.Routes {
 		if c.byName[route.Service] == nil {
-			c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: correct --route", route.Service)
+			c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: let --route name one of %s",
+				route.Service, strings.Join(slices.Sorted(maps.Keys(c.byName)), ", "))
 		}
 	}
 }

@@ -364,6 +364,33 @@ func TestInvalidInputFailsWithItsLine(t *testing.T) {
 	}
 }
 
+func TestARouteToAnUnknownServiceListsTheServices(t *testing.T) {
+	_, _, err := render(t, newProject(map[string]string{
+		"compose.yaml": "services: {front: {image: a}, db: {image: b}}",
+		"routes":       "web shop.example.com",
+	}))
+
+	const want = `has no service "web": let --route name one of db, front`
+	if got := fmt.Sprint(err); !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestARouteReportsThePowerThatItsNamespaceNeeds(t *testing.T) {
+	for namespace, needsPower := range map[string]bool{"": false, "default": false, "shop": true} {
+		project := newProject(map[string]string{
+			"compose.yaml": "services: {web: {image: a, expose: [80]}}",
+			"routes":       "web shop.example.com",
+		})
+		project.Namespace = namespace
+
+		_, findings, err := render(t, project)
+		if err != nil || strings.Contains(findings, "powers.hosts") != needsPower {
+			t.Errorf("namespace %q: got %v and\n%s\nwant powers.hosts: %t", namespace, err, findings, needsPower)
+		}
+	}
+}
+
 func TestLinksOutOfTheProjectAreNotRead(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside.env")
 	if err := os.WriteFile(outside, []byte("A=leaked"), 0o600); err != nil {

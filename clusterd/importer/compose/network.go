@@ -357,5 +357,11 @@ func (s *service) addRoutes() {
 		}
 
 		s.result.Add(s.node.Position, route)
+
+		// Only the namespace default may claim hosts from the start.
+		if s.Namespace != "" && s.Namespace != "default" {
+			s.result.Report(s.node.Position, "the plan warns until namespace %s may claim the host %s: "+
+				"add it to powers.hosts there", s.Namespace, wanted.Host)
+		}
 	}
 }
