@@ -412,7 +412,7 @@ func TestHostPath(t *testing.T) {
 
 	for path, want := range map[string]string{
 		"/allowed/etc": "symbolic link", "/allowed/etc/ssl": "symbolic link", "/link/logs": "symbolic link",
-		"/allowed/none": "does not exist", "/allowed/logs/file": "not a directory",
+		"/allowed/none": "does not exist", "/allowed/logs/file/below": "does not exist",
 	} {
 		if _, err := host(dir + path); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", path, err, want)

@@ -108,7 +108,8 @@ func TestDecodeNestedObjects(t *testing.T) {
 		"unsupported key": {
 			"health",
 			o(Attributes{"htpp": str("/")}),
-			"health.htpp: unsupported attribute; supported are http, tcp, exec, grpc, port, interval, timeout, grace_period, threshold, start, ready, live",
+			"health.htpp: unsupported attribute; supported are http, https, headers, tcp, exec, grpc, from_image, " +
+				"port, interval, timeout, grace_period, threshold, start, ready, live",
 		},
 		"unsupported null key": {
 			"stop",

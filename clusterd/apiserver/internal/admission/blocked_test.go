@@ -33,6 +33,7 @@ var finalRejections = map[string]int{
 	"checkEscalation":         1,
 	"checkDerivedWrite":       1,
 	"checkNodePorts":          1, // the daemons of every machine listen on the same ports
+	"reserveAlias":            1, // the alias is the service's own name
 	"checkPool":               1,
 	"SetDelegator":            1,
 	"refuse":                  1, // of the network's own settings
