@@ -69,12 +69,9 @@ func (s *suite) publishForUpgrade() error {
 
 // testRebootCommand runs clusterd node reboot on the machine itself. So the reboot ends it, and it has to resume.
 func (s *suite) testRebootCommand() error {
-	const (
-		readBoot = "cat /proc/sys/kernel/random/boot_id"
-		reboot   = "clusterd node reboot s1 --deadline 30s" // no other node can take the pods
-	)
+	const reboot = "clusterd node reboot s1 --deadline 30s" // no other node can take the pods
 
-	before, err := s.run(readBoot)
+	before, err := s.run(readBootID)
 	if err != nil {
 		return err
 	}
@@ -89,14 +86,14 @@ func (s *suite) testRebootCommand() error {
 		return err
 	}
 
-	after, err := s.run(readBoot)
+	after, err := s.run(readBootID)
 	if err != nil {
 		return err
 	}
 
 	s.check("the node shows the unfinished reboot", s.prints("clusterd get nodes", ",reboot"))
 	s.checkNow("the command resumes without a second reboot",
-		s.prints(reboot+" && "+readBoot, "has rebooted", strings.TrimSpace(after))())
+		s.prints(reboot+" && "+readBootID, "has rebooted", strings.TrimSpace(after))())
 	s.check("the first app runs after clusterd node reboot", s.runs("default", "hello"))
 	s.check("the first app serves after clusterd node reboot", s.serves)
 

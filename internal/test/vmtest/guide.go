@@ -38,13 +38,7 @@ func (s *suite) install() error {
 		s.prints("apt-cache policy clusterd nodeagent", "Installed: "+firstVersion, siteURL+"/apt stable/main")())
 	s.check("systemd accepts the units", s.succeeds("systemd-analyze verify clusterd.service nodeagent.service"))
 
-	if err := s.follow("Start the server"); err != nil {
-		return err
-	}
-
-	s.check("the server creates a cluster", s.succeeds("test -s /var/lib/clusterd/server/admin.token"))
-
-	if err := s.follow("Use the cluster"); err != nil {
+	if err := s.createCluster(); err != nil {
 		return err
 	}
 
@@ -61,6 +55,19 @@ func (s *suite) install() error {
 	})
 
 	return nil
+}
+
+// createCluster starts the first server of a new cluster, and gives the operator its address and token.
+func (s *suite) createCluster() error {
+	s.cluster = nil
+
+	if err := s.follow("Start the server"); err != nil {
+		return err
+	}
+
+	s.check("the server creates a cluster", s.succeeds("test -s /var/lib/clusterd/server/admin.token"))
+
+	return s.follow("Use the cluster")
 }
 
 // checkNodeIsReady returns nil if the machine's node accepts pods.

@@ -83,6 +83,7 @@ build_initrd() {
 install_debian
 download_packages containerd containerd
 download_packages docker docker.io ufw
+download_packages cloud-init cloud-init
 configure_machine
 cp "$tree"/boot/vmlinuz-* "$out/vmlinuz"
 build_initrd

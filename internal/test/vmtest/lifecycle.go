@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -155,18 +154,12 @@ func (s *suite) reboot() error {
 
 	s.check("an app with a stop signal runs", s.runs("stops", "declared"))
 
-	boot, err := s.run("cat /proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return err
-	}
-
 	edgeHasStopped, err := s.watchEdgeAtShutdown()
 	if err != nil {
 		return err
 	}
 
-	_, _ = s.run("systemctl reboot") // the connection may end before the command
-	if err := s.machine.awaitBoot(s.ctx, strings.TrimSpace(boot)); err != nil {
+	if err := s.machine.reboot(s.ctx); err != nil {
 		return err
 	}
 

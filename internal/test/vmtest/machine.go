@@ -112,6 +112,21 @@ func (m *machine) boot(ctx context.Context) error {
 	return m.awaitBoot(ctx, "")
 }
 
+// readBootID is a script that prints the ID of the machine's current boot.
+const readBootID = "cat /proc/sys/kernel/random/boot_id"
+
+// reboot shuts the machine down in order, and waits until it has booted again.
+func (m *machine) reboot(ctx context.Context) error {
+	boot, err := m.run(ctx, readBootID)
+	if err != nil {
+		return err
+	}
+
+	_, _ = m.run(ctx, "systemctl reboot") // the connection may end before the command
+
+	return m.awaitBoot(ctx, strings.TrimSpace(boot))
+}
+
 // awaitBoot waits until the machine has booted. previousBoot is the ID of the boot before it.
 func (m *machine) awaitBoot(ctx context.Context, previousBoot string) error {
 	ctx, cancel := context.WithTimeout(ctx, bootLimit)
@@ -120,7 +135,7 @@ func (m *machine) awaitBoot(ctx context.Context, previousBoot string) error {
 	for {
 		m.disconnect()
 
-		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; cat /proc/sys/kernel/random/boot_id")
+		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; "+readBootID)
 		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
 
 		hasStarted := state == "running" || state == "degraded"

@@ -52,6 +52,7 @@ var steps = []struct {
 	{"cri", (*suite).testCRI},
 	{"docker", (*suite).testDocker},
 	{"removal", (*suite).testRemoval},
+	{"cloud-init", (*suite).testCloudInit},
 }
 
 // options are the flags of the command.
