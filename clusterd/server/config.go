@@ -17,11 +17,12 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
 )
 
 // Default ports and networks.
 const (
-	DefaultPort       = "7443"
+	DefaultPort       = hostport.APIPort
 	DefaultPeerPort   = "7444"
 	DefaultGossipPort = "7946"
 	DefaultPods       = apiserver.DefaultPods

@@ -11,6 +11,15 @@ import (
 	"time"
 )
 
+// APIPort is the default port of a server's API.
+const APIPort = "7443"
+
+// NormalizeServer returns the address of a server as host:port. It may have the prefix https://, and may lack
+// the port.
+func NormalizeServer(address string) string {
+	return WithPort(strings.TrimPrefix(address, "https://"), APIPort)
+}
+
 // WithPort returns address as host:port. An address without a port gets this one.
 func WithPort(address, port string) string {
 	if _, _, err := net.SplitHostPort(address); err == nil {

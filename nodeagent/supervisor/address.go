@@ -166,13 +166,10 @@ func (s *Supervisor) awaitAddress(ctx context.Context) error {
 	return err
 }
 
-// serverPort is the default port of the API.
-const serverPort = "7443"
-
 // listServers returns the configured servers as host:port.
 func (c JoinConfig) listServers() (all []string) {
 	for _, entry := range strings.FieldsFunc(c.Server, func(r rune) bool { return r == ',' || r == ' ' }) {
-		all = append(all, hostport.WithPort(strings.TrimPrefix(entry, "https://"), serverPort))
+		all = append(all, hostport.NormalizeServer(entry))
 	}
 
 	return all

@@ -27,9 +27,6 @@ import (
 // MaxSize is the limit of user data in bytes. It is that of AWS, the lowest among the large clouds.
 const MaxSize = 16 << 10
 
-// serverPort is the port of a server whose address has none.
-const serverPort = "7443"
-
 // Config is what a machine needs to join.
 type Config struct {
 	Machine       string // name of the node
@@ -88,7 +85,7 @@ var hostPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
 // One must be a name or an IPv4 address, because a node takes its own address from the route to it.
 func NormalizeServers(addresses []string) (servers []string, err error) {
 	for _, address := range addresses {
-		server := hostport.WithPort(strings.TrimPrefix(address, "https://"), serverPort)
+		server := hostport.NormalizeServer(address)
 		if !isServerAddress(server) {
 			return nil, fmt.Errorf(
 				"must have hosts with an optional port, such as 10.0.0.1, s1.example.com:7443 or [fd00::1]:7443, got %q",
