@@ -105,7 +105,7 @@ func (r *kindResource[O]) followCreation(
 	}
 
 	// A tainted node would be deleted, and its machine could not join again. The next apply waits for the drain.
-	if r.awaitObject != nil {
+	if r.isNode() {
 		fail.addWarning(&resp.Diagnostics)
 		return
 	}

@@ -117,7 +117,7 @@ func checkExisting[O api.Any](
 	// During apply, Terraform plans a replacement again like a create. An error would leave the previous
 	// resource deposed, so the note of a replacement avoids it. Nodes are often replaced and have no
 	// protection to lift, so only checkRename fails for them.
-	if loss := describeLoss(ctx, r.cluster, now); loss != "" && r.awaitObject == nil {
+	if loss := describeLoss(ctx, r.cluster, now); loss != "" && !r.isNode() {
 		if isNoted, _ := hasNote(ctx, r, o, now); !isNoted {
 			diags.AddAttributeError(path.Root("name"), summary+", and has "+loss,
 				describeLastWrite(m)+" Nothing was changed. To start empty, delete it first, or use -replace."+advice)

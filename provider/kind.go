@@ -110,6 +110,8 @@ func (r *kindResource[O]) getSpecType() reflect.Type { return r.kind.Info().Spec
 
 func (r *kindResource[O]) isNamespaced() bool { return r.kind.Scope == api.Namespaced }
 
+func (r *kindResource[O]) isNode() bool { return r.kind.Name == api.Nodes.Name }
+
 // formatObject returns the kind and the name of an object for messages: app shop/web.
 func (r *kindResource[O]) formatObject(m *api.Meta) string {
 	return strings.ToLower(r.kind.Name) + " " + formatID(m)

@@ -141,14 +141,14 @@ func takeOver[O api.Any](
 
 // isUnmanaged reports whether the cluster has created an object, and no resource manages it.
 func isUnmanaged[O api.Any](r *kindResource[O], o O) bool {
-	isCreatedByCluster := r.awaitObject != nil || isDefaultNamespace(r.getRef(o.GetMeta()))
+	isCreatedByCluster := r.isNode() || isDefaultNamespace(r.getRef(o.GetMeta()))
 	return isCreatedByCluster && o.GetMeta().Claim == ""
 }
 
 // isUnclaimedNode reports whether m is that of a node that no resource has written. A resource that has it in its
 // state still manages it: the machine has joined again, or a snapshot from before the creation was restored.
 func (r *kindResource[O]) isUnclaimedNode(m *api.Meta) bool {
-	return r.awaitObject != nil && m.Claim == ""
+	return r.isNode() && m.Claim == ""
 }
 
 // isDefaultNamespace reports whether ref is the namespace that the cluster has created. It is

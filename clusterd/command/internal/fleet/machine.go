@@ -235,10 +235,15 @@ func (o operator) checkServer(ctx context.Context, server *api.Server) (string, 
 	case isTransient(err):
 		return fmt.Sprintf("%s to answer: %s", m, err), nil
 	case err == nil && status.IsBusy():
-		return fmt.Sprintf("%s, which is busy with the request %q", m, status.Request), nil
+		return describeBusy(m, status), nil
 	}
 
 	return "", err
+}
+
+// describeBusy returns what is awaited of a machine that carries out a request.
+func describeBusy(m machine, status api.MaintenanceStatus) string {
+	return fmt.Sprintf("%s, which is busy with the request %q", m, status.Request)
 }
 
 // describeUnready returns what is awaited of a node that is not ready, or "".

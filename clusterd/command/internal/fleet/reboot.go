@@ -319,7 +319,7 @@ func (r *reboot) describeOwnInstallation(ctx context.Context, node *api.Node, se
 
 		m := serverNamed(server.Meta.Name)
 		if status := r.peekStatus(ctx, m); status.IsBusy() {
-			return fmt.Sprintf("%s, which is busy with the request %q", m, status.Request)
+			return describeBusy(m, status)
 		}
 	}
 
