@@ -1,19 +1,20 @@
 package kubernetes
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/hashicorp/hcl/v2"
 	"github.com/hashicorp/hcl/v2/hclsyntax"
-)
+	"golang.org/x/tools/txtar"
 
-var update = flag.Bool("update", false, "write the golden files")
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
+)
 
 // canary is in each secret of the test inputs, in plain text or as base64 text.
 const canary = "canary"
@@ -39,44 +40,27 @@ func translate(t *testing.T, input string) (printed, findings string, err error)
 	return out.String(), report.String(), nil
 }
 
-// readInputs returns the inputs in testdata, by their path without the extension.
-func readInputs(tb testing.TB) map[string]string {
+// readInput returns the manifests of an archive in testdata.
+func readInput(tb testing.TB, name string) string {
 	tb.Helper()
 
-	files, err := ReadPath("testdata")
-	if err != nil || len(files) == 0 {
-		tb.Fatalf("got %d inputs and the error %v", len(files), err)
+	archive, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
+	if err != nil {
+		tb.Fatal(err)
 	}
 
-	inputs := map[string]string{}
-	for _, file := range files {
-		inputs[strings.TrimSuffix(filepath.ToSlash(file.Name), ".yaml")] = string(file.Data)
-	}
-
-	return inputs
+	return string(archive.Files[0].Data)
 }
 
-func TestGolden(t *testing.T) {
-	for name, input := range readInputs(t) {
-		t.Run(name, func(t *testing.T) {
-			printed, findings, err := translate(t, input)
-			if err != nil {
-				t.Fatal(err)
-			}
+func TestManifestsGiveTheirGoldenConfiguration(t *testing.T) {
+	golden.Plans(t, "testdata", func(t *testing.T, given map[string][]byte) string {
+		printed, findings, err := translate(t, string(given["in.yaml"]))
+		if err != nil {
+			t.Fatal(err)
+		}
 
-			got := printed + "\n/* Findings\n" + findings + "*/\n"
-			if *update {
-				if err := os.WriteFile(name+".golden", []byte(got), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-
-			want, err := os.ReadFile(name + ".golden")
-			if err != nil || got != string(want) {
-				t.Errorf("got\n%s\nwant %s.golden (error: %v); -update writes it", got, name, err)
-			}
-		})
-	}
+		return printed + "\n" + findings
+	})
 }
 
 const podWithEnv = `apiVersion: v1
@@ -124,7 +108,7 @@ func TestAVariableThatExtendsAnEarlierOneIsReported(t *testing.T) {
 }
 
 func TestNoSecretIsPrinted(t *testing.T) {
-	input := readInputs(t)["testdata/secrets"]
+	input := readInput(t, "secrets")
 
 	check := func(input string) {
 		printed, findings, err := translate(t, input)
@@ -261,6 +245,19 @@ func TestDollarsExpandAsInKubernetes(t *testing.T) {
 	}
 }
 
+func TestOnlyTheManifestsOfADirectoryAreRead(t *testing.T) {
+	dir := t.TempDir()
+
+	tree := fstest.MapFS{"a.yaml": {}, "sub/b.json": {}, ".git/c.yaml": {}, "README.md": {}}
+	if err := os.CopyFS(dir, tree); err != nil {
+		t.Fatal(err)
+	}
+
+	if files, err := ReadPath(dir); err != nil || len(files) != 2 {
+		t.Errorf("got %v and the error %v, want a.yaml and sub/b.json", files, err)
+	}
+}
+
 func TestDirectoryOfAChartIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "Chart.yaml"), nil, 0o600); err != nil {
@@ -273,7 +270,8 @@ func TestDirectoryOfAChartIsRefused(t *testing.T) {
 }
 
 func FuzzKubernetes(f *testing.F) {
-	for _, input := range readInputs(f) {
+	for _, name := range []string{"access", "dump", "pods", "secrets", "shop"} {
+		input := readInput(f, name)
 		f.Add(input)
 
 		for document := range strings.SplitSeq(input, "---\n") {
