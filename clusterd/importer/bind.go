@@ -19,7 +19,7 @@ type binder struct {
 
 func (b *binder) bindContainer(c *api.Container) {
 	// Variables that are only a secret come first, so that the others can refer to them.
-	for _, name := range sortedKeys(c.Env) {
+	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = b.result.hideRepetitions(c.Env[name], b.values)
 
 		if v := b.result.placeholders[c.Env[name]]; v != nil && v.IsSecret {
@@ -29,7 +29,7 @@ func (b *binder) bindContainer(c *api.Container) {
 	}
 
 	toReference := func(name string) string { return "$(" + name + ")" }
-	for _, name := range sortedKeys(c.Env) {
+	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = b.replaceSecrets(c, c.Env[name], toReference)
 	}
 
@@ -45,7 +45,7 @@ func (b *binder) bindContainer(c *api.Container) {
 		*command = b.bindExec(c, *command)
 	}
 
-	for _, target := range sortedKeys(c.Files) {
+	for _, target := range SortedKeys(c.Files) {
 		file := c.Files[target]
 
 		if content := b.result.hideRepetitions(file.Content, b.values); b.hasSecret(content) {
@@ -91,7 +91,7 @@ var shellName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 // findVariable returns the name of an environment variable of the container with a secret. It adds one if
 // there is none.
 func (b *binder) findVariable(c *api.Container, v *variable) string {
-	for _, name := range sortedKeys(c.Secrets) {
+	for _, name := range SortedKeys(c.Secrets) {
 		secret, key, _ := api.ContentKey(c.Secrets[name])
 
 		isOwn := b.secret != nil && secret == b.secret.Meta.Name

@@ -14,11 +14,11 @@ var keyStore = regexp.MustCompile(`(?i)keystore|\.(p12|pfx|key|keytab|jceks)$`)
 func (r *Result) hideConfig(config *api.Config) {
 	owner := config.Meta.Name
 
-	for _, key := range sortedKeys(config.Spec.Data) {
+	for _, key := range SortedKeys(config.Spec.Data) {
 		config.Spec.Data[key] = r.Hide(r.locate(config, "data."+key), owner, key, config.Spec.Data[key])
 	}
 
-	for _, key := range sortedKeys(config.Spec.BinaryData) {
+	for _, key := range SortedKeys(config.Spec.BinaryData) {
 		encoded := config.Spec.BinaryData[key]
 		decoded, _ := base64.StdEncoding.DecodeString(encoded) // the validation reports other text
 
@@ -32,14 +32,14 @@ func (r *Result) hideConfig(config *api.Config) {
 func (b *binder) bindConfig(config *api.Config) {
 	moved := map[string]string{} // references to the secret, by those to the config
 
-	for _, key := range sortedKeys(config.Spec.Data) {
+	for _, key := range SortedKeys(config.Spec.Data) {
 		if value := b.result.hideRepetitions(config.Spec.Data[key], b.values); b.hasSecret(value) {
 			moved[config.Meta.Name+"/"+key] = b.store(key, value)
 			delete(config.Spec.Data, key)
 		}
 	}
 
-	for _, key := range sortedKeys(config.Spec.BinaryData) {
+	for _, key := range SortedKeys(config.Spec.BinaryData) {
 		if value := config.Spec.BinaryData[key]; b.hasSecret(value) {
 			moved[config.Meta.Name+"/"+key] = b.storeBinary(key, value)
 			delete(config.Spec.BinaryData, key)

@@ -264,15 +264,6 @@ func (r *Result) formatDefault(placeholder string) string {
 	return quoted[1 : len(quoted)-1]
 }
 
-// Put sets a key in a map, which it creates if needed.
-func Put[V any](m *map[string]V, key string, value V) {
-	if *m == nil {
-		*m = map[string]V{}
-	}
-
-	(*m)[key] = value
-}
-
 func toJSON(v any) string {
 	raw, err := json.Marshal(v)
 	if err != nil {

@@ -2,7 +2,6 @@ package importer
 
 import (
 	"cmp"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -184,7 +183,7 @@ func (r *Result) hideData(secret *api.Secret) {
 	at := r.positions[secret.Ref()]
 
 	for _, data := range []map[string]string{secret.Spec.Data, secret.Spec.BinaryData} {
-		for _, key := range sortedKeys(data) {
+		for _, key := range SortedKeys(data) {
 			name := secret.Meta.Name + "_" + key
 
 			switch {
@@ -200,7 +199,7 @@ func (r *Result) hideData(secret *api.Secret) {
 }
 
 func (r *Result) hideEnvironment(o api.Any, c *api.Container) {
-	for _, name := range sortedKeys(c.Env) {
+	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
 	}
 }
@@ -217,7 +216,7 @@ func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 		r.hideWords(r.locate(o, "health"), owner, *command)
 	}
 
-	for _, path := range sortedKeys(c.Files) {
+	for _, path := range SortedKeys(c.Files) {
 		file := c.Files[path]
 		file.Content = r.Hide(r.locate(o, "files"), owner, "", file.Content)
 		c.Files[path] = file
@@ -259,13 +258,13 @@ func eachContainer(o api.Any, visit func(*api.Container)) {
 
 	visit(&template.Container)
 
-	for _, name := range sortedKeys(template.Init) {
+	for _, name := range SortedKeys(template.Init) {
 		c := api.Container(template.Init[name])
 		visit(&c)
 		template.Init[name] = api.Init(c)
 	}
 
-	for _, name := range sortedKeys(template.Sidecars) {
+	for _, name := range SortedKeys(template.Sidecars) {
 		c := template.Sidecars[name]
 		visit(&c)
 		template.Sidecars[name] = c
@@ -292,5 +291,3 @@ func listExecCommands(o api.Any, c *api.Container) (commands []*[]string) {
 
 	return commands
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

@@ -10,7 +10,6 @@ package compose
 
 import (
 	"io/fs"
-	"maps"
 	"slices"
 	"strings"
 
@@ -156,7 +155,7 @@ func (c *converter) listServices() {
 	for _, route := range c.Routes {
 		if c.byName[route.Service] == nil {
 			c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: let --route name one of %s",
-				route.Service, strings.Join(slices.Sorted(maps.Keys(c.byName)), ", "))
+				route.Service, strings.Join(importer.SortedKeys(c.byName), ", "))
 		}
 	}
 }

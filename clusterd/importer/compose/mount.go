@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
-	"maps"
 	"path"
-	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/format"
@@ -47,7 +45,7 @@ func (s *service) readMounts() {
 	}
 
 	// Outer paths come first, so that inner ones replace their files.
-	for _, target := range slices.Sorted(maps.Keys(mounts)) {
+	for _, target := range importer.SortedKeys(mounts) {
 		s.addMount(mounts[target])
 	}
 
@@ -351,7 +349,7 @@ func (s *service) addProjectFiles(m mount, name string, isDir bool) {
 	case err != nil:
 		m.node.Report("left out, because %v: put it into the image, or into a volume", err)
 	default:
-		for _, relative := range slices.Sorted(maps.Keys(files.byPath)) {
+		for _, relative := range importer.SortedKeys(files.byPath) {
 			s.setFile(m.node, path.Join(m.target, relative), files.byPath[relative])
 		}
 

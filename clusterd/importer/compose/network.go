@@ -3,7 +3,6 @@ package compose
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -267,7 +266,7 @@ var (
 func (s *service) readMentions() {
 	texts := slices.Concat(s.spec.Command, s.spec.Args)
 
-	for _, name := range slices.Sorted(maps.Keys(s.spec.Env)) {
+	for _, name := range importer.SortedKeys(s.spec.Env) {
 		texts = append(texts, s.spec.Env[name])
 
 		if hostVariable.MatchString(name) {

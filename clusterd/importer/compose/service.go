@@ -339,28 +339,14 @@ func (s *service) addDependencies() {
 // needsOwnName reports whether the app may wait for its own name, itself or through others. Its service
 // must then exist before it is healthy.
 func (s *service) needsOwnName() bool {
-	return s.reaches(s, map[*service]bool{}, func(from *service) []*service {
+	return importer.CanReach(s, s, func(from *service) []*service {
 		return slices.Concat(from.dependencies, s.mentions[from])
 	})
 }
 
-// reaches reports whether a path of at least one step leads to the target.
-func (s *service) reaches(target *service, seen map[*service]bool, listNext func(*service) []*service) bool {
-	for _, next := range listNext(s) {
-		isNew := !seen[next]
-		seen[next] = true
-
-		if next == target || (isNew && next.reaches(target, seen, listNext)) {
-			return true
-		}
-	}
-
-	return false
-}
-
 func (c *converter) checkCycles() {
 	for _, s := range c.services {
-		if s.reaches(s, map[*service]bool{}, func(from *service) []*service { return from.dependencies }) {
+		if importer.CanReach(s, s, func(from *service) []*service { return from.dependencies }) {
 			s.node.Fail("depends on itself through depends_on or links: remove one of the dependencies")
 			return
 		}

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"maps"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,7 +35,7 @@ func (c *converter) loadDotEnv() {
 	}
 
 	// Known secrets are also found where no name gives them away.
-	for _, name := range slices.Sorted(maps.Keys(c.env)) {
+	for _, name := range importer.SortedKeys(c.env) {
 		if n := c.env[name]; n.Value != "" && importer.IsSecretName(name) {
 			c.declare(n, name, &n.Value)
 		}
@@ -62,7 +60,7 @@ func (c *converter) parseEnvFile(file File) (entries []*node) {
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(values)) {
+	for _, name := range importer.SortedKeys(values) {
 		at := importer.Position{File: file.Name, Line: lines[name], Key: name}
 		entries = append(entries, c.result.NewScalar(at, name, values[name]))
 	}

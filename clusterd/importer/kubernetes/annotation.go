@@ -59,7 +59,7 @@ func (c *converter) readIngress(o *object) *ingress {
 	in.checkClass()
 
 	translated := map[*node]bool{}
-	for _, name := range sortedKeys(translations) {
+	for _, name := range importer.SortedKeys(translations) {
 		if option := in.option(name); option != nil {
 			translated[option] = c.translateOption(in, name, option)
 		}

@@ -170,7 +170,7 @@ func (w *workload) findPort(n *node) int {
 
 // formatPort returns the name of a port, or else its number.
 func formatPort(ports map[string]api.Port, number int) string {
-	for _, name := range sortedKeys(ports) {
+	for _, name := range importer.SortedKeys(ports) {
 		if ports[name].Number() == number {
 			return name
 		}

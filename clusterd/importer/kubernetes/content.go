@@ -66,7 +66,7 @@ func (c *converter) convertSecret(o *object) {
 	secret := api.Secrets.Make()
 	secret.Spec.Data = map[string]string{}
 
-	for _, key := range sortedKeys(values) {
+	for _, key := range importer.SortedKeys(values) {
 		value := values[key]
 		importer.Put(&o.values, key, value.text)
 
@@ -134,7 +134,7 @@ func (c *converter) splitDockerConfig(values map[string]secretValue) {
 		return
 	}
 
-	registry := sortedKeys(config.Auths)[0]
+	registry := importer.SortedKeys(config.Auths)[0]
 	login := config.Auths[registry]
 	username, password, _ := strings.Cut(string(login.Auth), ":")
 
@@ -187,8 +187,8 @@ func (c *converter) findContent(w *workload, kind string, reference *node) conte
 	}
 
 	found.object = o
-	found.keys = sortedKeys(api.MergeData(data, binary))
-	found.binaryKeys = sortedKeys(binary)
+	found.keys = importer.SortedKeys(api.MergeData(data, binary))
+	found.binaryKeys = importer.SortedKeys(binary)
 
 	return found
 }

@@ -320,7 +320,7 @@ func (c *converter) findService(namespace, name string) *api.Service {
 func selectPort(service api.ServiceSpec, wanted string) (name string, exists bool) {
 	usual, _ := api.RouteSettings{}.SelectPort(service) // empty if there is none
 
-	for _, name := range sortedKeys(service.Ports) {
+	for _, name := range importer.SortedKeys(service.Ports) {
 		port := service.Ports[name]
 
 		isWanted := name == importer.ToName(wanted) || strconv.Itoa(port.Port) == wanted

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -40,21 +41,7 @@ func isInstalled(o *object) bool {
 // graph has the workloads that each workload waits for.
 type graph map[*workload][]*workload
 
-// reaches reports whether from is to, or waits for it.
-func (g graph) reaches(from, to *workload) bool {
-	seen := map[*workload]bool{from: true}
-
-	for queue := []*workload{from}; len(queue) > 0; queue = queue[1:] {
-		for _, next := range g[queue[0]] {
-			if !seen[next] {
-				seen[next] = true
-				queue = append(queue, next)
-			}
-		}
-	}
-
-	return seen[to]
-}
+func (g graph) listNext(w *workload) []*workload { return g[w] }
 
 // orderWorkloads makes each workload wait for the services that its settings name, and for hooks. Kubernetes
 // restarts pods until they find what they need, whereas an apply fails if that takes long.
@@ -79,7 +66,7 @@ func (c *converter) orderWorkloads() {
 	for _, u := range uses {
 		c.result.DependOn(u.client.ref, u.service)
 
-		if needs.reaches(u.server, u.client) {
+		if importer.CanReach(u.server, u.client, needs.listNext) {
 			c.result.CreateEarly(u.service)
 		} else {
 			waits[u.client] = append(waits[u.client], u.server)
@@ -156,8 +143,11 @@ func (c *converter) orderHooks(waits graph) {
 		}
 
 		for _, earlier := range slices.Backward(ordered[:i]) {
-			isEarlier := steps[earlier].compare(steps[w]) < 0
-			if isEarlier && !waits.reaches(earlier, w) && !waits.reaches(w, earlier) {
+			if steps[earlier] == steps[w] {
+				continue
+			}
+
+			if !importer.CanReach(earlier, w, waits.listNext) && !importer.CanReach(w, earlier, waits.listNext) {
 				waits[w] = append(waits[w], earlier)
 				c.result.DependOn(w.ref, earlier.ref)
 			}

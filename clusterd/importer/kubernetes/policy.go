@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -201,7 +202,7 @@ func (c *converter) selectNamespaces(selector *node) (selected []string) {
 
 	delete(names, "")
 
-	for _, name := range sortedKeys(names) {
+	for _, name := range importer.SortedKeys(names) {
 		labels := readLabels(api.Deref(c.byID[id{kindNamespace, "", name}]).root.Get("metadata", "labels"))
 		labels[nameLabel] = name
 

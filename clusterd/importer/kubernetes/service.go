@@ -71,7 +71,7 @@ func (c *converter) selectApp(o *object, spec *node) *workload {
 
 	for _, w := range c.workloads {
 		canServe := w.namespace == o.namespace && w.app() != nil
-		if canServe && len(selector.Entries()) > 0 && hasLabels(w.labels, selector) {
+		if canServe && len(selector.Entries()) > 0 && api.SelectsAll(readLabels(selector), w.labels) {
 			selected = append(selected, w)
 		}
 	}

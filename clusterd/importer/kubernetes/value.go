@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"fmt"
-	"maps"
 	"math"
 	"reflect"
 	"regexp"
@@ -22,8 +21,6 @@ func omitZero[T any](value T) *T {
 
 	return &value
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // readCount returns a number that is not negative, or fallback if it is not set.
 func readCount(n *node, fallback int) int {
@@ -150,20 +147,9 @@ func readLabels(n *node) map[string]string {
 	return labels
 }
 
-// hasLabels reports whether labels has all entries of a mapping.
-func hasLabels(labels map[string]string, wanted *node) bool {
-	for key, want := range readLabels(wanted) {
-		if value, exists := labels[key]; !exists || value != want {
-			return false
-		}
-	}
-
-	return true
-}
-
 // isSelected reports whether labels match a label selector. An empty selector matches all labels.
 func isSelected(labels map[string]string, selector *node) bool {
-	matches := hasLabels(labels, selector.Get("matchLabels"))
+	matches := api.SelectsAll(readLabels(selector.Get("matchLabels")), labels)
 
 	for _, entry := range selector.Entries() {
 		if entry.Name != "matchLabels" && entry.Name != "matchExpressions" {
@@ -176,7 +162,7 @@ func isSelected(labels map[string]string, selector *node) bool {
 		isListed := slices.Contains(expression.Get("values").Texts(), value) && exists
 
 		outcomes := map[string]bool{"In": isListed, "NotIn": !isListed, "Exists": exists, "DoesNotExist": !exists}
-		matches = outcomes[readChoice(require(expression, "operator"), sortedKeys(outcomes)...)] && matches
+		matches = outcomes[readChoice(require(expression, "operator"), importer.SortedKeys(outcomes)...)] && matches
 	}
 
 	return matches

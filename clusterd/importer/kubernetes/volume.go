@@ -79,7 +79,7 @@ func (c *converter) findVolumes(w *workload) {
 
 // skipUnmounted skips the volumes that no container mounts.
 func (c *converter) skipUnmounted(w *workload) {
-	for _, name := range sortedKeys(w.volumes) {
+	for _, name := range importer.SortedKeys(w.volumes) {
 		if !w.isMounted[name] {
 			c.skip(w.volumes[name])
 		}
