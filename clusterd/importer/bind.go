@@ -9,6 +9,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+var variableReference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
+
+// EscapeReferences keeps nodes from replacing $(NAME) in a variable or an argument.
+func EscapeReferences(text string) string { return variableReference.ReplaceAllString(text, "$$$0") }
+
 // binder moves the secret variables out of the containers of one app or job, into a secret of its own.
 type binder struct {
 	result *Result

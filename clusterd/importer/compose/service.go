@@ -158,7 +158,7 @@ func (s *service) readWords(n *node) (words []string) {
 	}
 
 	for i := range words {
-		words[i] = escapeReferences(words[i])
+		words[i] = importer.EscapeReferences(words[i])
 	}
 
 	return words
@@ -192,11 +192,6 @@ func (s *service) splitWords(n *node) []string {
 	return words
 }
 
-var reference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
-
-// escapeReferences keeps nodes from replacing $(NAME), which has no meaning in Compose.
-func escapeReferences(text string) string { return reference.ReplaceAllString(text, "$$$0") }
-
 var variableName = regexp.MustCompile(`^` + api.VariableName + `$`)
 
 func (s *service) readEnvironment() {
@@ -222,7 +217,7 @@ func (s *service) readEnvironment() {
 			continue
 		}
 
-		importer.Put(&s.spec.Env, n.Name, escapeReferences(value))
+		importer.Put(&s.spec.Env, n.Name, importer.EscapeReferences(value))
 		s.result.Locate(s.ref(), "env."+n.Name, n.Position)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,8 +20,6 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 
 	container := api.Container{
 		Image:      require(n, "image").Text(),
-		Command:    readWords(n.Get("command")),
-		Args:       readWords(n.Get("args")),
 		WorkingDir: n.Get("workingDir").Text(),
 		Security:   c.convertSecurity(w.pod.Get("spec", "securityContext"), n.Get("securityContext")),
 	}
@@ -39,41 +36,20 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 		c.result.Locate(w.ref, "args", words.Position)
 	}
 
+	c.convertEnvironment(w, n, &container)
+	container.Command = convertWords(n.Get("command"), &container)
+	container.Args = convertWords(n.Get("args"), &container)
 	w.texts = slices.Concat(w.texts, container.Command, container.Args)
 
-	c.convertEnvironment(w, n, &container)
 	c.convertResources(n, &container)
 	c.convertMounts(w, n, &container)
 
 	if keepsRunning {
 		container.Ports = convertPorts(w, n)
-		container.Health = c.convertProbes(w, n, container.Ports)
+		container.Health = c.convertProbes(w, n, &container)
 	}
 
 	return container
-}
-
-func readWords(n *node) []string {
-	words := n.Texts()
-	for i := range words {
-		words[i] = unescapeDollars(words[i])
-	}
-
-	return words
-}
-
-var escapedDollar = regexp.MustCompile(`\$\$(\(` + api.VariableName + `\))?`)
-
-// unescapeDollars returns a text that expands here as it does in Kubernetes, where each $$ is a dollar sign.
-// Here it is one only before (NAME).
-func unescapeDollars(text string) string {
-	return escapedDollar.ReplaceAllStringFunc(text, func(match string) string {
-		if match == "$$" {
-			return "$"
-		}
-
-		return match
-	})
 }
 
 // convertResources sets what a container reserves and may use. As in Kubernetes, a limit is the default of a request.

@@ -28,7 +28,14 @@ func (c *converter) convertEnvironment(w *workload, n *node, container *api.Cont
 	}
 
 	for _, variable := range n.Get("env").Items() {
+		name := require(variable, "name").Text()
+		isReplacement := hasVariable(container, name)
 		c.convertVariable(w, variable, container)
+
+		if isReplacement && isReferenced(container, name) {
+			c.result.Report(variable.Position, "replaces an earlier variable, so references no longer get "+
+				"the earlier value: rename one of them")
+		}
 	}
 }
 
@@ -76,12 +83,8 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 	case from.IsSet():
 		from.Report("left out: no variable has this value; set it in env")
 	default:
-		value := unescapeDollars(variable.Get("value").Text())
+		value := convertReferences(variable.Get("value"), container)
 		w.texts = append(w.texts, value)
-
-		if hasVariable(container, name) && strings.Contains(value, "$("+name+")") {
-			variable.Report("refers to an earlier variable of its name, which it replaces here: write the whole value")
-		}
 
 		setVariable(container, name, value)
 		c.result.Locate(w.ref, "env."+name, variable.Position)
@@ -91,6 +94,17 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 func hasVariable(container *api.Container, name string) bool {
 	_, isInEnv := container.Env[name]
 	return isInEnv || container.Configs[name] != "" || container.Secrets[name] != ""
+}
+
+// isReferenced reports whether a variable of the container has $(NAME) in its value.
+func isReferenced(container *api.Container, name string) bool {
+	for _, value := range container.Env {
+		if strings.Contains(value, "$("+name+")") {
+			return true
+		}
+	}
+
+	return false
 }
 
 func setVariable(container *api.Container, name, value string) {

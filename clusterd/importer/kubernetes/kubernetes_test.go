@@ -99,14 +99,6 @@ spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}], %s}
 	}
 }
 
-func TestAVariableThatExtendsAnEarlierOneIsReported(t *testing.T) {
-	_, findings, err := translate(t, fmt.Sprintf(podWithEnv, `{name: A, value: a}, {name: A, value: "$(A):b"}`))
-
-	if want := "env[1]: refers to an earlier variable"; err != nil || !strings.Contains(findings, want) {
-		t.Errorf("got %v and\n%s\nwant %q", err, findings, want)
-	}
-}
-
 func TestNoSecretIsPrinted(t *testing.T) {
 	input := readInput(t, "secrets")
 
@@ -232,17 +224,59 @@ func TestRegularExpressionBecomesAPatternWithARewrite(t *testing.T) {
 	}
 }
 
-func TestDollarsExpandAsInKubernetes(t *testing.T) {
+// checkContains checks that the configuration or the findings for an input have a text. It returns the findings.
+func checkContains(t *testing.T, input, want string) string {
+	t.Helper()
+
+	printed, findings, err := translate(t, input)
+	if got := strings.Join(strings.Fields(printed+findings), " "); !strings.Contains(got, want) {
+		t.Errorf("got %v and\n%s%s\nwant %s", err, printed, findings, want)
+	}
+
+	return findings
+}
+
+func TestReferencesExpandAsInKubernetes(t *testing.T) {
 	for text, want := range map[string]string{
-		"$(HOST)":       "$(HOST)",
-		"$$(HOST)":      "$$(HOST)",
+		"$(A)$(A)$":     "$(A)$(A)$",
+		"$$(A)":         "$$(A)",
+		"$$$$(A)":       "$$$(A)",
 		"$$(date +%s)":  "$(date +%s)",
 		"kill $$$$ $$A": "kill $$ $A",
+		"$(ps $$)":      "$(ps $$)",
+		"$(cat $(A))":   "$(cat $$(A))",
+		"$(hostname)":   "$$(hostname)",
+		"$( $$":         "$( $",
 	} {
-		if got := unescapeDollars(text); got != want {
-			t.Errorf("%s: got %s, want %s", text, got, want)
+		input := pod + "  - {name: a, image: a, env: [{name: A, value: a}], args: ['" + text + "']}"
+
+		if findings := checkContains(t, input, `args = ["`+want+`"]`); strings.Contains(findings, "args") {
+			t.Errorf("%s: got\n%s\nwant no finding about args", text, findings)
 		}
 	}
+}
+
+func TestReferencesThatExpandDifferentlyAreReported(t *testing.T) {
+	const (
+		a = "{name: A, value: a}, "
+		b = "{name: B, value: $(A)}, "
+	)
+
+	for name, test := range map[string]struct{ keys, want string }{
+		"later variable": {"env: [" + b + a + "]", "env[0].value: has $(NAME) without"},
+		"image":          {"env: [{name: PATH, value: '/a:$(PATH)'}]", "env[0].value: has $(NAME) without"},
+		"service link":   {"args: [$(DB_SERVICE_HOST)]", "args[0]: has $(NAME) without"},
+		"dollar sign":    {"env: [" + a + "], args: [$$$(A)]", "args[0]: has a dollar sign"},
+		"extended":       {"env: [" + a + "{name: A, value: $(A)b}]", "env[1]: replaces an earlier"},
+		"replaced":       {"env: [" + a + b + a + "]", "env[2]: replaces an earlier"},
+		"probe":          {"env: [" + a + "], startupProbe: {exec: {command: [$(A)]}}", "command[0]: has $(NAME)"},
+	} {
+		t.Run(name, func(t *testing.T) { checkContains(t, pod+"  - {name: a, image: a, "+test.keys+"}", test.want) })
+	}
+}
+
+func TestProbesUnescapeDollarSigns(t *testing.T) {
+	checkContains(t, pod+"  - {name: a, image: a, startupProbe: {exec: {command: [$$A]}}}", `exec = ["$A"]`)
 }
 
 func TestOnlyTheManifestsOfADirectoryAreRead(t *testing.T) {

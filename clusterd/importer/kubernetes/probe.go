@@ -25,10 +25,10 @@ const (
 	defaultThreshold = 3
 )
 
-func (c *converter) convertProbes(w *workload, n *node, ports map[string]api.Port) *api.Health {
-	start := c.readProbe(w, n.Get("startupProbe"), ports)
-	ready := c.readProbe(w, n.Get("readinessProbe"), ports)
-	live := c.readProbe(w, n.Get("livenessProbe"), ports)
+func (c *converter) convertProbes(w *workload, n *node, container *api.Container) *api.Health {
+	start := c.readProbe(w, n.Get("startupProbe"), container)
+	ready := c.readProbe(w, n.Get("readinessProbe"), container)
+	live := c.readProbe(w, n.Get("livenessProbe"), container)
 
 	health := api.Health{Ready: ready.toCheck(), Live: live.toCheck()}
 
@@ -97,7 +97,7 @@ func toHealth(check api.Check) api.Health {
 }
 
 // readProbe returns nil if the probe is not set or is left out.
-func (c *converter) readProbe(w *workload, n *node, ports map[string]api.Port) *probe {
+func (c *converter) readProbe(w *workload, n *node, container *api.Container) *probe {
 	if len(n.Entries()) == 0 {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (c *converter) readProbe(w *workload, n *node, ports map[string]api.Port) *
 
 	switch {
 	case n.Get("exec").IsSet():
-		p.method.Exec = require(n, "exec", "command").Texts()
+		p.method.Exec = convertProbeCommand(require(n, "exec", "command"), container)
 		return p
 	case n.Get("httpGet").IsSet():
 		p.method = convertRequest(n.Get("httpGet"))
@@ -136,8 +136,8 @@ func (c *converter) readProbe(w *workload, n *node, ports map[string]api.Port) *
 		return nil
 	}
 
-	if usual, err := p.method.PortOf(ports); err != nil || usual != number {
-		p.method.Port = formatPort(ports, number)
+	if usual, err := p.method.PortOf(container.Ports); err != nil || usual != number {
+		p.method.Port = formatPort(container.Ports, number)
 	}
 
 	return p

@@ -216,7 +216,7 @@ func (c *converter) convertJob(spec *node, job *api.JobSpec) {
 	}
 
 	if readChoice(spec.Get("completionMode"), "NonIndexed", "Indexed") == "Indexed" {
-		setVariable(&job.Container, "JOB_COMPLETION_INDEX", "$("+api.IndexEnv+")")
+		setVariable(&job.Container, indexVariable, "$("+api.IndexEnv+")")
 	}
 }
 
