@@ -19,7 +19,7 @@ func isFileVolume(volume *node) bool {
 func (c *converter) convertFiles(w *workload, mount, volume *node, container *api.Container) {
 	mount.Get("readOnly").Use() // files always are
 
-	target := path.Join("/", mount.Get("mountPath").Text())
+	target := readMountPath(mount)
 	subPath := readSubPath(mount)
 	files := c.listFiles(w, volume, subPath)
 

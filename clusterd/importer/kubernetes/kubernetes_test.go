@@ -279,6 +279,45 @@ func TestProbesUnescapeDollarSigns(t *testing.T) {
 	checkContains(t, pod+"  - {name: a, image: a, startupProbe: {exec: {command: [$$A]}}}", `exec = ["$A"]`)
 }
 
+func TestSettingsOfContainersAreKeptOrReported(t *testing.T) {
+	const sidecar = webPod + "  - name: b\n    image: b\n    "
+
+	for name, test := range map[string]struct{ input, want string }{
+		"delay of readiness": {
+			sidecar + "readinessProbe: {tcpSocket: {port: 1}, initialDelaySeconds: 9}",
+			"initialDelaySeconds: left out",
+		},
+		"key of a merged probe": {
+			sidecar + "readinessProbe: {tcpSocket: {port: 1}}\n    livenessProbe: {tcpSocket: {port: 1, host: db}}",
+			"tcpSocket.host: left out",
+		},
+		"pull policies": {sidecar + "imagePullPolicy: Never", "Never is left out"},
+		"port name in two containers": {pod + `
+  - {name: a, image: a, ports: [{name: http, containerPort: 1}]}
+  - {name: b, image: b, ports: [{name: http, containerPort: 2}], readinessProbe: {tcpSocket: {port: http}}}`,
+			`ready = { tcp = true, interval = "10s" }`,
+		},
+		"file in a later directory": {sidecar + `
+    volumeMounts: [{name: inner, mountPath: /etc/a, subPath: a}, {name: outer, mountPath: /etc}]
+  volumes:
+  - {name: inner, configMap: {name: inner}}
+  - {name: outer, configMap: {name: outer, items: [{key: a, path: a}]}}`,
+			`config = "inner/a"`,
+		},
+		"index in an init container": {`
+apiVersion: batch/v1
+kind: Job
+metadata: {name: a}
+spec:
+  completionMode: Indexed
+  template: {spec: {containers: [{name: a, image: a}], initContainers: [{name: b, image: b}]}}`,
+			"only the main container gets",
+		},
+	} {
+		t.Run(name, func(t *testing.T) { checkContains(t, test.input, test.want) })
+	}
+}
+
 func TestOnlyTheManifestsOfADirectoryAreRead(t *testing.T) {
 	dir := t.TempDir()
 

@@ -133,6 +133,11 @@ func (c *converter) convertPull(w *workload, spec *node) {
 		w.template.Pull = api.PullNever
 	}
 
+	if slices.Contains(policies, "Never") && w.template.Pull != api.PullNever {
+		c.result.Report(spec.Position, "imagePullPolicy Never is left out, because a pod has one policy: "+
+			`to pull none of its images, set pull = "never"`)
+	}
+
 	secrets := spec.Get("imagePullSecrets").Items()
 
 	account := c.byID[id{kindAccount, w.namespace, cmp.Or(spec.Get("serviceAccountName").Text(), "default")}]

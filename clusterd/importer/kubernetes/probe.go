@@ -26,17 +26,22 @@ const (
 )
 
 func (c *converter) convertProbes(w *workload, n *node, container *api.Container) *api.Health {
-	start := c.readProbe(w, n.Get("startupProbe"), container)
-	ready := c.readProbe(w, n.Get("readinessProbe"), container)
-	live := c.readProbe(w, n.Get("livenessProbe"), container)
+	start := c.readProbe(w, n, "startupProbe", container)
+	ready := c.readProbe(w, n, "readinessProbe", container)
+	live := c.readProbe(w, n, "livenessProbe", container)
 
 	health := api.Health{Ready: ready.toCheck(), Live: live.toCheck()}
 
 	if ready.canReplace(live) {
 		health = toHealth(*health.Ready)
 
-		n.Get("livenessProbe").Report("the check for readiness also restarts the container, after three times as " +
-			"many failures: set health.live to restart it earlier")
+		c.result.Report(n.Get("livenessProbe").Position, "the check for readiness also restarts the container, "+
+			"after three times as many failures: set health.live to restart it earlier")
+	}
+
+	if ready != nil && ready.delay > 0 {
+		n.Get("readinessProbe", "initialDelaySeconds").Report("left out: the first success makes the container " +
+			"ready; let the check fail until it can serve")
 	}
 
 	if live != nil {
@@ -97,7 +102,8 @@ func toHealth(check api.Check) api.Health {
 }
 
 // readProbe returns nil if the probe is not set or is left out.
-func (c *converter) readProbe(w *workload, n *node, container *api.Container) *probe {
+func (c *converter) readProbe(w *workload, parent *node, key string, container *api.Container) *probe {
+	n := parent.Get(key)
 	if len(n.Entries()) == 0 {
 		return nil
 	}
@@ -130,7 +136,7 @@ func (c *converter) readProbe(w *workload, n *node, container *api.Container) *p
 		n.Fail("must have exec, httpGet, tcpSocket or grpc")
 	}
 
-	number := w.findPort(port)
+	number := findProbePort(w, parent, port)
 	if number == 0 {
 		port.Fail("is not a port of the container: use a number, or a name in ports")
 		return nil
@@ -141,6 +147,17 @@ func (c *converter) readProbe(w *workload, n *node, container *api.Container) *p
 	}
 
 	return p
+}
+
+// findProbePort is like findPort, but prefers the ports of the container. Others in the pod can have the same names.
+func findProbePort(w *workload, container, port *node) int {
+	for _, item := range container.Get("ports").Items() {
+		if name := item.Get("name").Text(); name != "" && name == port.Text() {
+			return item.Get("containerPort").Int()
+		}
+	}
+
+	return w.findPort(port)
 }
 
 func convertRequest(request *node) api.Check {

@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -87,9 +88,13 @@ func (c *converter) skipUnmounted(w *workload) {
 }
 
 func (c *converter) convertMounts(w *workload, n *node, container *api.Container) {
-	for _, mount := range n.Get("volumeMounts").Items() {
+	// Outer paths come first, so that inner ones replace their files.
+	mounts := slices.Clone(n.Get("volumeMounts").Items())
+	slices.SortStableFunc(mounts, func(a, b *node) int { return strings.Compare(readMountPath(a), readMountPath(b)) })
+
+	for _, mount := range mounts {
 		name := require(mount, "name").Text()
-		target := path.Join("/", require(mount, "mountPath").Text())
+		target := readMountPath(mount)
 		volume := w.volumes[name]
 
 		switch {
@@ -117,6 +122,8 @@ func isKernelPath(target string) bool {
 
 	return sample.Validate() != nil
 }
+
+func readMountPath(mount *node) string { return path.Join("/", require(mount, "mountPath").Text()) }
 
 func readSubPath(mount *node) string {
 	return strings.TrimPrefix(path.Join("/", mount.Get("subPath").Text()), "/")
@@ -228,8 +235,8 @@ func (w *workload) nameScratch(volume, subPath string, mount *node) string {
 
 	for other := range w.scratchNames {
 		if strings.HasPrefix(source, other+"/") || strings.HasPrefix(other, source+"/") {
-			mount.Report("has scratch space of its own, because a subPath cannot be shared with its parent: " +
-				"if containers exchange files there, mount the same directory in both")
+			mount.Get("name").Report("has scratch space of its own, because a subPath cannot be shared with its " +
+				"parent: if containers exchange files there, mount the same directory in both")
 		}
 	}
 

@@ -217,6 +217,10 @@ func (c *converter) convertJob(spec *node, job *api.JobSpec) {
 
 	if readChoice(spec.Get("completionMode"), "NonIndexed", "Indexed") == "Indexed" {
 		setVariable(&job.Container, indexVariable, "$("+api.IndexEnv+")")
+
+		if len(job.Init)+len(job.Sidecars) > 0 {
+			spec.Get("completionMode").Report("only the main container gets %s: read the index there", indexVariable)
+		}
 	}
 }
 
