@@ -284,6 +284,39 @@ func TestRestrictionsAreKept(t *testing.T) {
 	}
 }
 
+func TestOverridesAreAppliedOrReported(t *testing.T) {
+	for _, c := range []struct {
+		keys    string
+		text    string
+		hasText bool
+	}{
+		{"command: null", "serve", false},
+		{"command: []", "serve", false},
+		{"environment: {A: null}", "from-file", false},
+		{"environment: [A]", "from-file", false},
+		{"environment: {B: null}", "from-base", false},
+		{"environment: {B: ''}", `B = ""`, true},
+		{"environment: null", "from-base", true},
+		{"depends_on: !reset []", "depends_on", false},
+		{"stop_grace_period: 0s", `grace_period = "0s"`, true},
+		{`command: "run ${X:-'a b'}"`, `["run", "a b"]`, true},
+		{`command: "run ${X:-a}"`, `["run", var.x]`, true},
+		{"volumes: ['./a.env:/a']", "becomes read-only", true},
+		{"volumes: ['./a.env:/a:ro']", "becomes read-only", false},
+	} {
+		config, findings, err := render(t, newProject(map[string]string{
+			"a.env": "A=from-file",
+			"compose.yaml": `services:
+  a: {image: a, command: [serve], env_file: a.env, environment: {B: from-base}, depends_on: [b]}
+  b: {image: b}`,
+			"compose.override.yaml": "services: {a: {" + c.keys + "}}",
+		}))
+		if err != nil || strings.Contains(config+findings, c.text) != c.hasText {
+			t.Errorf("%s: got %v and\n%s%s\nwant %s: %t", c.keys, err, config, findings, c.text, c.hasText)
+		}
+	}
+}
+
 func TestRawEnvFilesKeepQuotesAndDollarSigns(t *testing.T) {
 	config, _, err := render(t, newProject(map[string]string{
 		"raw.env":      "# comment\r\nA='a$b #c\r\n",

@@ -225,7 +225,7 @@ func merge(base, override *node) *node {
 	isReplaced := hasTag || base.Kind != override.Kind || isCommand(override)
 
 	switch {
-	case override.Tag == "!!null" && base.Kind != importer.Scalar:
+	case override.Tag == "!!null" && base.Kind != importer.Scalar && !isCommand(base):
 		return base
 	case isReplaced || base.Kind == importer.Scalar:
 		return override

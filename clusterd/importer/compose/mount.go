@@ -353,8 +353,8 @@ func (s *service) addProjectFiles(m mount, name string, isDir bool) {
 			s.setFile(m.node, path.Join(m.target, relative), files.byPath[relative])
 		}
 
-		if isDir && !m.isReadOnly {
-			s.result.Report(m.node.Position, "becomes read-only files: if the program keeps data there, use a volume")
+		if !m.isReadOnly {
+			s.result.Report(m.node.Position, "becomes read-only: if the program keeps data there, use a volume")
 		}
 	}
 }

@@ -179,11 +179,16 @@ func (s *service) splitWords(n *node) []string {
 		n.Report(`ends before its first ; & | < or >, as in Compose: to run a script, use ["sh", "-c", "…"]`)
 	}
 
-	// Compose splits the values of variables, too.
+	isSameWord := func(word, want string) bool {
+		resolved, _ := s.result.Resolve(word)
+		return resolved == want
+	}
+
+	// Compose splits and unquotes the values of variables, too.
 	resolved, _ := s.result.Resolve(n.Value)
-	if split, err := parser.Parse(resolved); err == nil && len(split) != len(words) {
+	if split, err := parser.Parse(resolved); err == nil && !slices.EqualFunc(words, split, isSameWord) {
 		n.Report(
-			"has the current values of its variables, which are not one word each: to change them, edit the resource",
+			"has the current values of its variables, which are not plain words: to change them, edit the resource",
 		)
 
 		return split
@@ -211,9 +216,11 @@ func (s *service) readEnvironment() {
 		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
 			value = s.declare(shared, n.Name, &shared.Value)
 		case !n.IsSet():
+			delete(s.spec.Env, n.Name) // it also overrides env_file
 			n.Report(
 				"left out, because its value comes from the shell: set it in .env and import again, or add it to env",
 			)
+
 			continue
 		}
 

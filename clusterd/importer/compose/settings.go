@@ -156,8 +156,9 @@ func (s *service) readLifecycle() {
 		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Stop).Signal = signal })
 	}
 
-	if period := s.readDuration(s.node.Get("stop_grace_period")); period != "" {
-		s.apply(s.node.Get("stop_grace_period"), func(spec *api.AppSpec) { ensure(&spec.Stop).GracePeriod = period })
+	if n := s.fix(s.node.Get("stop_grace_period")); n != nil {
+		period := cmp.Or(s.readDuration(n), "0s")
+		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Stop).GracePeriod = period })
 	}
 
 	if s.fix(s.node.Get("init")).Bool() {
