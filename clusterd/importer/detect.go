@@ -11,8 +11,8 @@ var (
 	wordBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 	// secretName matches names in the form of toVariableName.
 	secretName = regexp.MustCompile(`passw(or)?d|passphrase|passcode|pswd|mnemonic|secret|token|credential|` +
-		`(db|admin|root|user|smtp)_pass_|(api|master|encryption|signing)_key_|` +
-		`(api|access|private|license|master|app)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
+		`(db|admin|root|user|smtp)_pass_|(api|master|encryption|signing)_key_|auth_?(code|users)$|` +
+		`(api|access|private|license|master|app|auth)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
 		`(pass|pwd|_keys?|^key|auth|cookie|authorization|webhook(_url)?)(_?\d*|_base|_data|_hash)$`)
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +

@@ -88,6 +88,7 @@ func TestSecretsAreFoundInTexts(t *testing.T) {
 		"password: two words # comment\n":               "two words",
 		"password: |\n  x\nuser: a\n":                   "x",
 		"DB_PASS_PROD=x ENCRYPTION_KEY_V2=y A_PSWD=z":   "xyz",
+		"AUTH_USERS=x AUTHCODE=y TS_AUTHKEY=z":          "xyz",
 		"redis-server --requirepass $REDIS_PASSWORD":    "",
 		"--password-file /run/db --token-ttl=5m":        "",
 		"http://web:8080/users/a":                       "",
@@ -163,6 +164,22 @@ func TestSecretsOfContainersBecomeVariables(t *testing.T) {
 
 	if strings.Contains(got, "hunter2") || strings.Contains(got, "words") {
 		t.Errorf("got a secret in\n%s", &out)
+	}
+}
+
+func TestASecretIsPrintedOnlyIfItConsistsOfReferences(t *testing.T) {
+	for text, isHidden := range map[string]bool{
+		"$(A)":         false,
+		"$(A):$(B)":    false,
+		"$(A):hunter2": true,
+		"hunter2/$(A)": true,
+		"$(hunter2":    true,
+	} {
+		r := NewResult()
+
+		if got := r.Hide(Position{}, "web", "PASSWORD", text); r.HasPlaceholder(got) != isHidden {
+			t.Errorf("%s: got %s, want it hidden: %t", text, got, isHidden)
+		}
 	}
 }
 

@@ -14,11 +14,19 @@ import (
 // the text, such as that of its environment variable, and owner that of its object. Finish does this for
 // containers. Other texts that contain the result must be values of secrets.
 func (r *Result) Hide(at Position, owner, name, text string) string {
-	if IsSecretValue(name, text) && !strings.HasPrefix(text, "$(") {
-		return r.hideValue(at, owner, name, text)
+	literal := variableReference.ReplaceAllString(text, "")
+	hasReferences := literal != text
+	hasOnlyReferences := hasReferences && !strings.ContainsFunc(literal, isLetterOrDigit)
+
+	if !IsSecretValue(name, text) || hasOnlyReferences {
+		return r.hideSpans(at, owner, text, findSecrets(text))
 	}
 
-	return r.hideSpans(at, owner, text, findSecrets(text))
+	if hasReferences {
+		r.Report(at, "has $(NAME), which is not expanded in a secret: give its variable the final value")
+	}
+
+	return r.hideValue(at, owner, name, text)
 }
 
 func (r *Result) hideSpans(at Position, owner, text string, spans []span) string {
