@@ -2,7 +2,6 @@ package importer
 
 import (
 	"cmp"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,11 +14,19 @@ import (
 // the text, such as that of its environment variable, and owner that of its object. Finish does this for
 // containers. Other texts that contain the result must be values of secrets.
 func (r *Result) Hide(at Position, owner, name, text string) string {
-	if IsSecretValue(name, text) && !strings.HasPrefix(text, "$(") {
-		return r.hideValue(at, owner, name, text)
+	literal := variableReference.ReplaceAllString(text, "")
+	hasReferences := literal != text
+	hasOnlyReferences := hasReferences && !strings.ContainsFunc(literal, isLetterOrDigit)
+
+	if !IsSecretValue(name, text) || hasOnlyReferences {
+		return r.hideSpans(at, owner, text, findSecrets(text))
 	}
 
-	return r.hideSpans(at, owner, text, findSecrets(text))
+	if hasReferences {
+		r.Report(at, "has $(NAME), which is not expanded in a secret: give its variable the final value")
+	}
+
+	return r.hideValue(at, owner, name, text)
 }
 
 func (r *Result) hideSpans(at Position, owner, text string, spans []span) string {
@@ -184,7 +191,7 @@ func (r *Result) hideData(secret *api.Secret) {
 	at := r.positions[secret.Ref()]
 
 	for _, data := range []map[string]string{secret.Spec.Data, secret.Spec.BinaryData} {
-		for _, key := range sortedKeys(data) {
+		for _, key := range SortedKeys(data) {
 			name := secret.Meta.Name + "_" + key
 
 			switch {
@@ -200,7 +207,7 @@ func (r *Result) hideData(secret *api.Secret) {
 }
 
 func (r *Result) hideEnvironment(o api.Any, c *api.Container) {
-	for _, name := range sortedKeys(c.Env) {
+	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
 	}
 }
@@ -217,7 +224,7 @@ func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 		r.hideWords(r.locate(o, "health"), owner, *command)
 	}
 
-	for _, path := range sortedKeys(c.Files) {
+	for _, path := range SortedKeys(c.Files) {
 		file := c.Files[path]
 		file.Content = r.Hide(r.locate(o, "files"), owner, "", file.Content)
 		c.Files[path] = file
@@ -259,13 +266,13 @@ func eachContainer(o api.Any, visit func(*api.Container)) {
 
 	visit(&template.Container)
 
-	for _, name := range sortedKeys(template.Init) {
+	for _, name := range SortedKeys(template.Init) {
 		c := api.Container(template.Init[name])
 		visit(&c)
 		template.Init[name] = api.Init(c)
 	}
 
-	for _, name := range sortedKeys(template.Sidecars) {
+	for _, name := range SortedKeys(template.Sidecars) {
 		c := template.Sidecars[name]
 		visit(&c)
 		template.Sidecars[name] = c
@@ -292,5 +299,3 @@ func listExecCommands(o api.Any, c *api.Container) (commands []*[]string) {
 
 	return commands
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

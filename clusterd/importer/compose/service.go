@@ -158,7 +158,7 @@ func (s *service) readWords(n *node) (words []string) {
 	}
 
 	for i := range words {
-		words[i] = escapeReferences(words[i])
+		words[i] = importer.EscapeReferences(words[i])
 	}
 
 	return words
@@ -179,11 +179,16 @@ func (s *service) splitWords(n *node) []string {
 		n.Report(`ends before its first ; & | < or >, as in Compose: to run a script, use ["sh", "-c", "…"]`)
 	}
 
-	// Compose splits the values of variables, too.
+	isSameWord := func(word, want string) bool {
+		resolved, _ := s.result.Resolve(word)
+		return resolved == want
+	}
+
+	// Compose splits and unquotes the values of variables, too.
 	resolved, _ := s.result.Resolve(n.Value)
-	if split, err := parser.Parse(resolved); err == nil && len(split) != len(words) {
+	if split, err := parser.Parse(resolved); err == nil && !slices.EqualFunc(words, split, isSameWord) {
 		n.Report(
-			"has the current values of its variables, which are not one word each: to change them, edit the resource",
+			"has the current values of its variables, which are not plain words: to change them, edit the resource",
 		)
 
 		return split
@@ -191,11 +196,6 @@ func (s *service) splitWords(n *node) []string {
 
 	return words
 }
-
-var reference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
-
-// escapeReferences keeps nodes from replacing $(NAME), which has no meaning in Compose.
-func escapeReferences(text string) string { return reference.ReplaceAllString(text, "$$$0") }
 
 var variableName = regexp.MustCompile(`^` + api.VariableName + `$`)
 
@@ -216,13 +216,15 @@ func (s *service) readEnvironment() {
 		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
 			value = s.declare(shared, n.Name, &shared.Value)
 		case !n.IsSet():
+			delete(s.spec.Env, n.Name) // it also overrides env_file
 			n.Report(
 				"left out, because its value comes from the shell: set it in .env and import again, or add it to env",
 			)
+
 			continue
 		}
 
-		importer.Put(&s.spec.Env, n.Name, escapeReferences(value))
+		importer.Put(&s.spec.Env, n.Name, importer.EscapeReferences(value))
 		s.result.Locate(s.ref(), "env."+n.Name, n.Position)
 	}
 }
@@ -339,28 +341,14 @@ func (s *service) addDependencies() {
 // needsOwnName reports whether the app may wait for its own name, itself or through others. Its service
 // must then exist before it is healthy.
 func (s *service) needsOwnName() bool {
-	return s.reaches(s, map[*service]bool{}, func(from *service) []*service {
+	return importer.CanReach(s, s, func(from *service) []*service {
 		return slices.Concat(from.dependencies, s.mentions[from])
 	})
 }
 
-// reaches reports whether a path of at least one step leads to the target.
-func (s *service) reaches(target *service, seen map[*service]bool, listNext func(*service) []*service) bool {
-	for _, next := range listNext(s) {
-		isNew := !seen[next]
-		seen[next] = true
-
-		if next == target || (isNew && next.reaches(target, seen, listNext)) {
-			return true
-		}
-	}
-
-	return false
-}
-
 func (c *converter) checkCycles() {
 	for _, s := range c.services {
-		if s.reaches(s, map[*service]bool{}, func(from *service) []*service { return from.dependencies }) {
+		if importer.CanReach(s, s, func(from *service) []*service { return from.dependencies }) {
 			s.node.Fail("depends on itself through depends_on or links: remove one of the dependencies")
 			return
 		}

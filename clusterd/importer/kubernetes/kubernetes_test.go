@@ -1,19 +1,20 @@
 package kubernetes
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/hashicorp/hcl/v2"
 	"github.com/hashicorp/hcl/v2/hclsyntax"
-)
+	"golang.org/x/tools/txtar"
 
-var update = flag.Bool("update", false, "write the golden files")
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
+)
 
 // canary is in each secret of the test inputs, in plain text or as base64 text.
 const canary = "canary"
@@ -39,44 +40,27 @@ func translate(t *testing.T, input string) (printed, findings string, err error)
 	return out.String(), report.String(), nil
 }
 
-// readInputs returns the inputs in testdata, by their path without the extension.
-func readInputs(tb testing.TB) map[string]string {
+// readInput returns the manifests of an archive in testdata.
+func readInput(tb testing.TB, name string) string {
 	tb.Helper()
 
-	files, err := ReadPath("testdata")
-	if err != nil || len(files) == 0 {
-		tb.Fatalf("got %d inputs and the error %v", len(files), err)
+	archive, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
+	if err != nil {
+		tb.Fatal(err)
 	}
 
-	inputs := map[string]string{}
-	for _, file := range files {
-		inputs[strings.TrimSuffix(filepath.ToSlash(file.Name), ".yaml")] = string(file.Data)
-	}
-
-	return inputs
+	return string(archive.Files[0].Data)
 }
 
-func TestGolden(t *testing.T) {
-	for name, input := range readInputs(t) {
-		t.Run(name, func(t *testing.T) {
-			printed, findings, err := translate(t, input)
-			if err != nil {
-				t.Fatal(err)
-			}
+func TestManifestsGiveTheirGoldenConfiguration(t *testing.T) {
+	golden.Plans(t, "testdata", func(t *testing.T, given map[string][]byte) string {
+		printed, findings, err := translate(t, string(given["in.yaml"]))
+		if err != nil {
+			t.Fatal(err)
+		}
 
-			got := printed + "\n/* Findings\n" + findings + "*/\n"
-			if *update {
-				if err := os.WriteFile(name+".golden", []byte(got), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-
-			want, err := os.ReadFile(name + ".golden")
-			if err != nil || got != string(want) {
-				t.Errorf("got\n%s\nwant %s.golden (error: %v); -update writes it", got, name, err)
-			}
-		})
-	}
+		return printed + "\n" + findings
+	})
 }
 
 const podWithEnv = `apiVersion: v1
@@ -115,16 +99,8 @@ spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}], %s}
 	}
 }
 
-func TestAVariableThatExtendsAnEarlierOneIsReported(t *testing.T) {
-	_, findings, err := translate(t, fmt.Sprintf(podWithEnv, `{name: A, value: a}, {name: A, value: "$(A):b"}`))
-
-	if want := "env[1]: refers to an earlier variable"; err != nil || !strings.Contains(findings, want) {
-		t.Errorf("got %v and\n%s\nwant %q", err, findings, want)
-	}
-}
-
 func TestNoSecretIsPrinted(t *testing.T) {
-	input := readInputs(t)["testdata/secrets"]
+	input := readInput(t, "secrets")
 
 	check := func(input string) {
 		printed, findings, err := translate(t, input)
@@ -248,16 +224,110 @@ func TestRegularExpressionBecomesAPatternWithARewrite(t *testing.T) {
 	}
 }
 
-func TestDollarsExpandAsInKubernetes(t *testing.T) {
+// checkContains checks that the configuration or the findings for an input have a text. It returns the findings.
+func checkContains(t *testing.T, input, want string) string {
+	t.Helper()
+
+	printed, findings, err := translate(t, input)
+	if got := strings.Join(strings.Fields(printed+findings), " "); !strings.Contains(got, want) {
+		t.Errorf("got %v and\n%s%s\nwant %s", err, printed, findings, want)
+	}
+
+	return findings
+}
+
+func TestReferencesExpandAsInKubernetes(t *testing.T) {
 	for text, want := range map[string]string{
-		"$(HOST)":       "$(HOST)",
-		"$$(HOST)":      "$$(HOST)",
+		"$(A)$(A)$":     "$(A)$(A)$",
+		"$$(A)":         "$$(A)",
+		"$$$$(A)":       "$$$(A)",
 		"$$(date +%s)":  "$(date +%s)",
 		"kill $$$$ $$A": "kill $$ $A",
+		"$(ps $$)":      "$(ps $$)",
+		"$(cat $(A))":   "$(cat $$(A))",
+		"$(hostname)":   "$$(hostname)",
+		"$( $$":         "$( $",
 	} {
-		if got := unescapeDollars(text); got != want {
-			t.Errorf("%s: got %s, want %s", text, got, want)
+		input := pod + "  - {name: a, image: a, env: [{name: A, value: a}], args: ['" + text + "']}"
+
+		if findings := checkContains(t, input, `args = ["`+want+`"]`); strings.Contains(findings, "args") {
+			t.Errorf("%s: got\n%s\nwant no finding about args", text, findings)
 		}
+	}
+}
+
+func TestReferencesThatExpandDifferentlyAreReported(t *testing.T) {
+	const (
+		a = "{name: A, value: a}, "
+		b = "{name: B, value: $(A)}, "
+	)
+
+	for name, test := range map[string]struct{ keys, want string }{
+		"later variable": {"env: [" + b + a + "]", "env[0].value: has $(NAME) without"},
+		"image":          {"env: [{name: PATH, value: '/a:$(PATH)'}]", "env[0].value: has $(NAME) without"},
+		"service link":   {"args: [$(DB_SERVICE_HOST)]", "args[0]: has $(NAME) without"},
+		"dollar sign":    {"env: [" + a + "], args: [$$$(A)]", "args[0]: has a dollar sign"},
+		"extended":       {"env: [" + a + "{name: A, value: $(A)b}]", "env[1]: replaces an earlier"},
+		"replaced":       {"env: [" + a + b + a + "]", "env[2]: replaces an earlier"},
+		"probe":          {"env: [" + a + "], startupProbe: {exec: {command: [$(A)]}}", "command[0]: has $(NAME)"},
+	} {
+		t.Run(name, func(t *testing.T) { checkContains(t, pod+"  - {name: a, image: a, "+test.keys+"}", test.want) })
+	}
+}
+
+func TestProbesUnescapeDollarSigns(t *testing.T) {
+	checkContains(t, pod+"  - {name: a, image: a, startupProbe: {exec: {command: [$$A]}}}", `exec = ["$A"]`)
+}
+
+func TestSettingsOfContainersAreKeptOrReported(t *testing.T) {
+	const sidecar = webPod + "  - name: b\n    image: b\n    "
+
+	for name, test := range map[string]struct{ input, want string }{
+		"delay of readiness": {
+			sidecar + "readinessProbe: {tcpSocket: {port: 1}, initialDelaySeconds: 9}",
+			"initialDelaySeconds: left out",
+		},
+		"key of a merged probe": {
+			sidecar + "readinessProbe: {tcpSocket: {port: 1}}\n    livenessProbe: {tcpSocket: {port: 1, host: db}}",
+			"tcpSocket.host: left out",
+		},
+		"pull policies": {sidecar + "imagePullPolicy: Never", "Never is left out"},
+		"port name in two containers": {pod + `
+  - {name: a, image: a, ports: [{name: http, containerPort: 1}]}
+  - {name: b, image: b, ports: [{name: http, containerPort: 2}], readinessProbe: {tcpSocket: {port: http}}}`,
+			`ready = { tcp = true, interval = "10s" }`,
+		},
+		"file in a later directory": {sidecar + `
+    volumeMounts: [{name: inner, mountPath: /etc/a, subPath: a}, {name: outer, mountPath: /etc}]
+  volumes:
+  - {name: inner, configMap: {name: inner}}
+  - {name: outer, configMap: {name: outer, items: [{key: a, path: a}]}}`,
+			`config = "inner/a"`,
+		},
+		"index in an init container": {`
+apiVersion: batch/v1
+kind: Job
+metadata: {name: a}
+spec:
+  completionMode: Indexed
+  template: {spec: {containers: [{name: a, image: a}], initContainers: [{name: b, image: b}]}}`,
+			"only the main container gets",
+		},
+	} {
+		t.Run(name, func(t *testing.T) { checkContains(t, test.input, test.want) })
+	}
+}
+
+func TestOnlyTheManifestsOfADirectoryAreRead(t *testing.T) {
+	dir := t.TempDir()
+
+	tree := fstest.MapFS{"a.yaml": {}, "sub/b.json": {}, ".git/c.yaml": {}, "README.md": {}}
+	if err := os.CopyFS(dir, tree); err != nil {
+		t.Fatal(err)
+	}
+
+	if files, err := ReadPath(dir); err != nil || len(files) != 2 {
+		t.Errorf("got %v and the error %v, want a.yaml and sub/b.json", files, err)
 	}
 }
 
@@ -273,7 +343,8 @@ func TestDirectoryOfAChartIsRefused(t *testing.T) {
 }
 
 func FuzzKubernetes(f *testing.F) {
-	for _, input := range readInputs(f) {
+	for _, name := range []string{"access", "dump", "pods", "secrets", "shop"} {
+		input := readInput(f, name)
 		f.Add(input)
 
 		for document := range strings.SplitSeq(input, "---\n") {
