@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -84,9 +85,7 @@ func TestNodeAlone(t *testing.T) {
 			t.Fatalf("flush %s: %v", f.what, err)
 		}
 
-		took := measureWait(t, f.what+" are as before", func() bool {
-			return slices.Equal(listNetworkState(t, w1), was)
-		})
+		took := awaitNetworkState(t, w1, f.what+" are as before", was)
 		t.Logf("%s were restored %s after the flush", f.what, took.Round(time.Millisecond))
 		reached(f.what + " flushed")
 	}
@@ -100,8 +99,7 @@ func TestNodeAlone(t *testing.T) {
 		}
 	}
 
-	took := measureWait(t, "routes and rules that were flushed without the agent are restored",
-		func() bool { return slices.Equal(listNetworkState(t, w1), was) })
+	took := awaitNetworkState(t, w1, "routes and rules that were flushed without the agent are restored", was)
 	t.Logf("routes and rules were restored %s after the agent was killed and both were flushed",
 		took.Round(time.Millisecond))
 	reached("agent killed, all flushed")
@@ -248,6 +246,22 @@ func flushRoutes(t testing.TB, m *networktest.Machine) error {
 	return nil
 }
 
+// awaitNetworkState returns the time until listNetworkState returns want.
+func awaitNetworkState(t testing.TB, m *networktest.Machine, what string, want []string) time.Duration {
+	t.Helper()
+
+	start := time.Now()
+	testkit.EventuallyNoError(t, what, func() error {
+		if diff := cmp.Diff(want, listNetworkState(t, m)); diff != "" {
+			return fmt.Errorf("the network differs (-want +got):\n%s", diff)
+		}
+
+		return nil
+	})
+
+	return time.Since(start)
+}
+
 // listNetworkState returns the routes of a machine, and the number of entries in its nftables.
 func listNetworkState(t testing.TB, m *networktest.Machine) (out []string) {
 	t.Helper()
@@ -288,6 +302,10 @@ func listNetworkState(t testing.TB, m *networktest.Machine) (out []string) {
 		}
 
 		for _, s := range sets {
+			if s.Dynamic { // packets add its elements, some of them at random
+				continue
+			}
+
 			elements, err := n.GetSetElements(s)
 			out = append(out, fmt.Sprintf("set %s %s: %d elements %v", table.Name, s.Name, len(elements), err))
 		}
