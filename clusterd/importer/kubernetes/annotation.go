@@ -30,6 +30,10 @@ func (in *ingress) isProtected() bool {
 	return in.settings.Auth != nil || in.settings.Allow != nil || in.settings.Deny != nil
 }
 
+// ignoresCase reports whether the Ingress makes ingress-nginx match all paths of its hosts as regular expressions
+// that ignore case, including the paths of other Ingresses.
+func (in *ingress) ignoresCase() bool { return in.usesRegex || in.rewriteTarget != "" }
+
 // close makes the routes of the Ingress refuse all clients, because of a node that may keep some out.
 func (in *ingress) close(at *node, reason string) {
 	in.isClosed = true
@@ -52,7 +56,33 @@ func (in *ingress) option(name string) *node {
 // protectiveAnnotation matches the annotations of any ingress controller that can refuse clients.
 var protectiveAnnotation = regexp.MustCompile(`(?i)auth|allow-?list|white-?list|(deny|block|black)-?list|source|` +
 	`snippet|middleware|plugin|polic(y|ies)|modsecurity|owasp|waf|protect|jwt|oidc|login|cidr|security-group|` +
-	`internal|private|entrypoints|client-c|mtls|verify-client|tls\.options|access|acl|restrict|actions\.|conditions\.`)
+	`internal|private|entrypoints|client-c|mtls|verify-client|tls\.options|access|acl|restrict|actions\.|` +
+	`conditions\.|(permanent|temporal|request)-redirect$|redirect-to$|backend-config$|skipper-|` +
+	`konghq\.com/(methods|headers)`)
+
+// backendAnnotation matches the annotations that ingress controllers read from a Service.
+var backendAnnotation = regexp.MustCompile(
+	`ingress\.kubernetes\.io/|^(konghq\.com|haproxy\.(org|com))/|backend-config$`,
+)
+
+// checkBackend closes an Ingress whose controller may take a protection from a Service.
+func (in *ingress) checkBackend(service *object) {
+	for _, annotation := range service.root.Get("metadata", "annotations").Entries() {
+		if backendAnnotation.MatchString(annotation.Name) && protectiveAnnotation.MatchString(annotation.Name) {
+			in.close(annotation, "this annotation is left out, and may protect Ingress "+in.name)
+		}
+	}
+}
+
+// parseSwitch parses a boolean as ingress-nginx does, which also accepts values such as True and 0.
+func parseSwitch(text string, fallback bool) bool {
+	value, err := strconv.ParseBool(text)
+	if err != nil {
+		return fallback
+	}
+
+	return value
+}
 
 func (c *converter) readIngress(o *object) *ingress {
 	in := &ingress{object: o}
@@ -103,7 +133,9 @@ func (in *ingress) checkClass() {
 
 	classes := []*node{in.root.Get("spec", "ingressClassName"), in.annotation("kubernetes.io/ingress.class")}
 	for _, class := range classes {
-		if name := class.Text(); !isPublic && (!publicClass.MatchString(name) || restriction.MatchString(name)) {
+		// The parameters of a class override the scheme, and other controllers ignore it.
+		looksPublic := isPublic || publicClass.MatchString(class.Text())
+		if !looksPublic || restriction.MatchString(class.Text()) {
 			in.close(class, "this ingress class may serve only a private network")
 		}
 	}
@@ -133,11 +165,11 @@ var translations = map[string]func(in *ingress, value string) bool{
 		return true
 	},
 	"use-regex": func(in *ingress, value string) bool {
-		in.usesRegex = value == "true"
+		in.usesRegex = parseSwitch(value, false)
 		return true
 	},
 	"ssl-redirect": func(in *ingress, value string) bool {
-		in.allowHTTP = value == "false" && in.option("force-ssl-redirect").Text() != "true"
+		in.allowHTTP = !parseSwitch(value, true) && !parseSwitch(in.option("force-ssl-redirect").Text(), false)
 		return true
 	},
 	"whitelist-source-range": translateAllowList,
@@ -319,7 +351,7 @@ func (c *converter) convertCORS(in *ingress) (options []*node) {
 		return api.Deref(option).Value
 	}
 
-	if read("enable-cors") != "true" {
+	if !parseSwitch(read("enable-cors"), false) {
 		return options
 	}
 
@@ -331,7 +363,8 @@ func (c *converter) convertCORS(in *ingress) (options []*node) {
 	}
 
 	// Browsers send no credentials to a site that allows all origins.
-	cors.Credentials = omitZero(read("cors-allow-credentials") != "false" && !slices.Contains(cors.Origins, "*"))
+	allowsCredentials := parseSwitch(read("cors-allow-credentials"), true)
+	cors.Credentials = omitZero(allowsCredentials && !slices.Contains(cors.Origins, "*"))
 
 	if seconds := read("cors-max-age"); seconds != "" {
 		cors.MaxAge = api.Duration(seconds + "s")
@@ -345,6 +378,11 @@ func (c *converter) convertCORS(in *ingress) (options []*node) {
 	}
 
 	in.settings = settings
+
+	if cors.Methods == nil || cors.Headers == nil {
+		in.option("enable-cors").Report("allows all methods and headers by default, whereas ingress-nginx allows " +
+			"only common ones: to limit them, set cors.methods and cors.headers")
+	}
 
 	return options
 }

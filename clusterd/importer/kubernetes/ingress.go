@@ -34,7 +34,7 @@ func (c *converter) convertIngresses() {
 	var sites []*site
 
 	for _, o := range c.list(kindIngress) {
-		if o.annotation(nginxPrefix+"canary").Text() == "true" {
+		if parseSwitch(o.annotation(nginxPrefix+"canary").Text(), false) {
 			o.leaveOut("left out: for a canary, set services with weights or when in a rule of the route")
 			continue
 		}
@@ -297,6 +297,10 @@ func (c *converter) convertBackend(in *ingress, backend *node, match api.RoutePa
 	}
 
 	r.Service = c.findName(kindService, in.namespace, name.Text())
+
+	if service := c.byID[id{kindService, in.namespace, name.Text()}]; service != nil {
+		in.checkBackend(service)
+	}
 
 	if service := c.findService(in.namespace, name.Text()); service == nil {
 		backend.Report("the input has no such service, so the plan warns and the apply fails: " +

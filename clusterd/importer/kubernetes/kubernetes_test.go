@@ -171,11 +171,13 @@ spec:
 
 func TestRouteRefusesAllClientsIfAProtectionIsNotTranslated(t *testing.T) {
 	const (
-		root  = "path: /, pathType: Prefix"
-		allow = "nginx/whitelist-source-range: 10.0.0.0/8"
+		root   = "path: /, pathType: Prefix"
+		allow  = "nginx/whitelist-source-range: 10.0.0.0/8"
+		scheme = "alb.ingress.kubernetes.io/scheme: internet-facing"
 	)
 
 	open := formatIngress("open", "", "", root)
+	admin := formatIngress("admin", allow, "", "path: /admin, pathType: Prefix")
 	annotate := func(annotations string) string { return formatIngress("a", annotations, "", root) }
 
 	for name, test := range map[string]struct {
@@ -195,6 +197,11 @@ func TestRouteRefusesAllClientsIfAProtectionIsNotTranslated(t *testing.T) {
 		"invalid list":     {annotate("nginx/whitelist-source-range: office"), true},
 		"earlier prefix":   {annotate("ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8"), true},
 		"other controller": {annotate("traefik.ingress.kubernetes.io/router.middlewares: sso"), true},
+		"redirect":         {annotate("nginx/permanent-redirect: 'https://example.org'"), true},
+		"scheme and class": {formatIngress("a", scheme, "ingressClassName: alb-internal", root), true},
+		"public ALB":       {formatIngress("a", scheme, "ingressClassName: alb", root), false},
+		"protected prefix": {open + admin, false},
+		"ignored case":     {annotate("nginx/use-regex: 'True'") + admin, true},
 		"same path":        {open + annotate(allow), true},
 		"wider prefix":     {open + formatIngress("a", allow, "", "path: /admin"), true},
 		"invalid pattern":  {open + formatIngress("a", allow+", nginx/use-regex: 'true'", "", "path: '/(?!a)'"), true},
@@ -211,6 +218,62 @@ func TestRouteRefusesAllClientsIfAProtectionIsNotTranslated(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRouteRefusesAllClientsIfItsServiceHasAProtection(t *testing.T) {
+	for annotation, isClosed := range map[string]bool{
+		"cloud.google.com/backend-config":     true,
+		"alb.ingress.kubernetes.io/auth-type": true,
+		"konghq.com/plugins":                  true,
+		"haproxy.org/allow-list":              true,
+		"konghq.com/protocol":                 false,
+		"example.com/source":                  false,
+	} {
+		service := strings.Replace(webService, "name: web", "name: web, annotations: {"+annotation+": a}", 1)
+
+		printed, findings, err := translate(t, webPod+"---\n"+service+formatIngress("a", "", "", "path: /"))
+		if err != nil || strings.Contains(printed, "deny") != isClosed {
+			t.Errorf("%s: got %v and\n%s%s\nwant closed = %t", annotation, err, printed, findings, isClosed)
+		}
+	}
+}
+
+func TestAnnotationsAreKeptOrReported(t *testing.T) {
+	const (
+		deny = "nginx/denylist-source-range: 10.0.0.0/8"
+		cors = "nginx/enable-cors: 'True', nginx/cors-allow-origin: 'https://a.example'"
+	)
+
+	for name, test := range map[string]struct{ annotations, want string }{
+		"deny list of a closed route": {deny + ", nginx/server-snippet: a", "set deny to this list"},
+		"only a deny list":            {deny, "the route serves all clients"},
+		"canary":                      {"nginx/canary: 'True'", "left out: for a canary"},
+		"defaults of CORS":            {cors, "allows all methods and headers"},
+		"no credentials": {
+			cors + ", nginx/cors-allow-credentials: 'False'",
+			`{ origins = ["https://a.example"] }`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			checkContains(t, webPod+"---\n"+webService+formatIngress("a", test.annotations, "", "path: /"), test.want)
+		})
+	}
+}
+
+func TestAutoscalerKeepsAWindowOfZero(t *testing.T) {
+	checkContains(t, `
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: a}
+spec: {template: {spec: {containers: [{name: a, image: a, resources: {requests: {cpu: 1}}}]}}}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: a}
+spec:
+  scaleTargetRef: {kind: Deployment, name: a}
+  maxReplicas: 2
+  behavior: {scaleDown: {stabilizationWindowSeconds: 0}}`, `down_window = "0s"`)
 }
 
 func TestRegularExpressionBecomesAPatternWithARewrite(t *testing.T) {

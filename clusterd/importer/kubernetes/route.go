@@ -18,9 +18,13 @@ var allClients = []string{"0.0.0.0/0", "::/0"}
 func (c *converter) buildRoute(s *site) api.RouteSpec {
 	var spec api.RouteSpec
 
+	ignoresCase := slices.ContainsFunc(s.rules, func(r rule) bool { return r.ingress.ignoresCase() })
+
 	for _, r := range s.rules {
+		isInexact := r.isInexact || (ignoresCase && r.Path != "/")
+
 		isOfOtherIngress := func(other rule) bool { return other.ingress != r.ingress }
-		if r.isInexact && slices.ContainsFunc(s.rules, isOfOtherIngress) {
+		if isInexact && slices.ContainsFunc(s.rules, isOfOtherIngress) {
 			s.closeFor(r.ingress)
 		}
 	}
@@ -31,6 +35,9 @@ func (c *converter) buildRoute(s *site) api.RouteSpec {
 
 		if s.isClosed {
 			rules[i].Deny = allClients
+
+			r.ingress.option("denylist-source-range").Report("SECURITY: left out while the route refuses all " +
+				"clients: to open the route, set deny to this list instead of removing it")
 		}
 	}
 
@@ -52,12 +59,19 @@ func (c *converter) buildRoute(s *site) api.RouteSpec {
 			"account, and redirects HTTP unless http is set: for a certificate of your own, set tls.secret")
 	}
 
-	if !s.isClosed && !s.first.isProtected() {
-		c.result.Report(s.first.position(), "the route serves all clients that reach the nodes: "+
-			"if the ingress controller or a firewall kept some out, set allow or auth")
-	}
+	c.reportOpenRules(s)
 
 	return spec
+}
+
+// reportOpenRules reports each Ingress of a site whose paths have neither a login nor an allow list.
+func (c *converter) reportOpenRules(s *site) {
+	for _, r := range s.rules {
+		if settings := r.ingress.settings; !s.isClosed && settings.Auth == nil && settings.Allow == nil {
+			c.result.Report(r.ingress.position(), "the route serves all clients that reach the nodes: "+
+				"if the ingress controller or a firewall kept some out, set allow or auth")
+		}
+	}
 }
 
 // extractDefaults removes the settings that all rules have in common, and returns them. Ports and rewrites of
@@ -142,9 +156,7 @@ var (
 func (in *ingress) convertMatch(n *node, text, pathType string) (match api.RoutePath, isInexact bool) {
 	hasRewrite := in.rewriteTarget != "" && in.rewriteTarget != text
 	stripped := strippedPrefix.FindStringSubmatch(text)
-
-	// ingress-nginx ignores the case of all paths of a host that has a regular expression.
-	isInexact = in.usesRegex || in.rewriteTarget != ""
+	isInexact = in.ignoresCase()
 
 	switch {
 	case stripped != nil && in.rewriteTarget == "/$2":

@@ -48,7 +48,12 @@ func (c *converter) convertAutoscaler(o *object) {
 }
 
 func readWindow(behavior *node) api.Duration {
-	return formatSeconds(readBounded(behavior.Get("stabilizationWindowSeconds"), 0, 0, hour))
+	window := behavior.Get("stabilizationWindowSeconds")
+	if !window.IsSet() {
+		return ""
+	}
+
+	return cmp.Or(formatSeconds(readBounded(window, 0, 0, hour)), "0s")
 }
 
 func convertMetrics(spec *node, scale *api.Scale) {
@@ -111,6 +116,12 @@ func (c *converter) convertBudget(o *object) {
 			most,
 			available,
 		)
+	}
+
+	isRelative := spec.Get("maxUnavailable").IsSet() || strings.HasSuffix(spec.Get("minAvailable").Text(), "%")
+	if isRelative && app.Scale != nil {
+		c.result.Report(spec.Position, "update.min_available is computed for scale.min, and does not grow with "+
+			"the app: check whether that is enough")
 	}
 
 	update.MinAvailable = new(min(available, most))
