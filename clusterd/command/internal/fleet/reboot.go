@@ -235,7 +235,7 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 	return r.checkOtherServers(ctx, node)
 }
 
-// isEmptyEnough reports whether the drain of a node can achieve no more. pods and volumes are those on the node.
+// isEmptyEnough reports whether a drain has moved everything it can. pods and volumes are those on the node.
 // The shutdown stops the remaining pods as they declare.
 func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool {
 	if node.Status.Drain.Phase == api.DrainDone {
