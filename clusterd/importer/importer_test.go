@@ -174,6 +174,7 @@ func TestASecretIsPrintedOnlyIfItConsistsOfReferences(t *testing.T) {
 		"$(A):hunter2": true,
 		"hunter2/$(A)": true,
 		"$(hunter2":    true,
+		"$$(hunter2)":  true,
 	} {
 		r := NewResult()
 

@@ -14,8 +14,9 @@ import (
 // the text, such as that of its environment variable, and owner that of its object. Finish does this for
 // containers. Other texts that contain the result must be values of secrets.
 func (r *Result) Hide(at Position, owner, name, text string) string {
-	literal := variableReference.ReplaceAllString(text, "")
-	hasReferences := literal != text
+	withoutEscapes := strings.ReplaceAll(text, "$$(", "(") // an escaped reference is plain text
+	literal := variableReference.ReplaceAllString(withoutEscapes, "")
+	hasReferences := literal != withoutEscapes
 	hasOnlyReferences := hasReferences && !strings.ContainsFunc(literal, isLetterOrDigit)
 
 	if !IsSecretValue(name, text) || hasOnlyReferences {
