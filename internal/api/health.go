@@ -14,7 +14,7 @@ import (
 type Health struct {
 	HTTP        string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
 	HTTPS       *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
-	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". Whoever can read the pod can read them."`
+	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". They are not secret: every reader of the pod sees them."`
 	TCP         *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
 	Exec        []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
 	GRPC        *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
@@ -33,7 +33,7 @@ type Health struct {
 type Check struct {
 	HTTP      string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy."`
 	HTTPS     *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
-	Headers   map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". Whoever can read the pod can read them."`
+	Headers   map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". They are not secret: every reader of the pod sees them."`
 	TCP       *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
 	Exec      []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
 	GRPC      *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
