@@ -40,6 +40,21 @@ func WithName(name string, r Runner) Runner {
 	})
 }
 
+// WithDependency runs two tasks like Run, but stops dependency only after r has returned.
+func WithDependency(r, dependency Runner) Runner {
+	return Func(func(ctx context.Context) error {
+		needed, release := context.WithCancel(context.WithoutCancel(ctx))
+
+		runDependency := func(context.Context) error { return dependency.Run(needed) }
+		runDependent := func(ctx context.Context) error {
+			defer release()
+			return r.Run(ctx)
+		}
+
+		return Run(ctx, Func(runDependent), Func(runDependency))
+	})
+}
+
 // Run runs the tasks until all have returned. The first error cancels the others and is
 // returned. A task may return nil early. An end by cancellation of ctx is not an error.
 func Run(ctx context.Context, tasks ...Runner) error {

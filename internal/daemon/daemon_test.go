@@ -108,3 +108,29 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 }
+
+func TestDependencyStopsLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stopped := make(chan string, 2)
+		newTask := func(name string, cleanup time.Duration) Func {
+			return func(ctx context.Context) error {
+				<-ctx.Done()
+				time.Sleep(cleanup)
+				stopped <- name
+
+				return nil
+			}
+		}
+
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Minute, cancel)
+
+		if err := WithDependency(newTask("agent", time.Second), newTask("containerd", 0)).Run(ctx); err != nil {
+			t.Fatal(err)
+		}
+
+		if first := <-stopped; first != "agent" {
+			t.Errorf("%s stopped first, want agent", first)
+		}
+	})
+}

@@ -181,7 +181,7 @@ func (s *Supervisor) runAtAddress(ctx context.Context, member membership.Members
 		"runtime", s.cfg.Runtime.String(),
 		"version", daemon.Version())
 
-	return s.runChildren(ctx, g, append(children, daemon.Func(s.followAddress)))
+	return s.runChildren(ctx, g, children, daemon.Func(s.followAddress))
 }
 
 // isolateMounts hides the mounts of pods from the host mounts of other pods. That is impossible
@@ -201,24 +201,22 @@ func (s *Supervisor) isolateMounts() error {
 
 // newChildren returns the agent, which inherits the sockets of the resolver, and containerd
 // unless the node uses that of the machine.
-func (s *Supervisor) newChildren(resolverSockets []*os.File) ([]daemon.Runner, error) {
+func (s *Supervisor) newChildren(resolverSockets []*os.File) (daemon.Runner, error) {
 	settings, err := json.Marshal(s.cfg.Config)
 	if err != nil {
 		return nil, fmt.Errorf("encode the settings of the agent: %w", err)
 	}
 
-	children := []daemon.Runner{
-		&child{
-			name:   "agent",
-			args:   []string{"agent"},
-			stdin:  settings,
-			output: s.output.writer,
-			files:  resolverSockets,
-			log:    s.log,
-		},
+	agent := &child{
+		name:   "agent",
+		args:   []string{"agent"},
+		stdin:  settings,
+		output: s.output.writer,
+		files:  resolverSockets,
+		log:    s.log,
 	}
 	if s.cfg.Runtime.Kind.UsesInstalledContainerd() {
-		return children, nil
+		return agent, nil
 	}
 
 	args, err := s.cfg.ContainerdDirs().Prepare()
@@ -226,18 +224,21 @@ func (s *Supervisor) newChildren(resolverSockets []*os.File) ([]daemon.Runner, e
 		return nil, fmt.Errorf("prepare containerd: %w", err)
 	}
 
-	return append(children, &child{
+	containerd := &child{
 		name:       "containerd",
 		args:       args,
 		output:     s.output.writer,
 		log:        s.log,
 		findDamage: s.cfg.ContainerdDirs().FindDamage,
-	}), nil
+	}
+
+	// A stopping agent needs containerd to end the commands of its checks.
+	return daemon.WithDependency(agent, containerd), nil
 }
 
 // runChildren runs the children, and gossip for as long as they run. Gossip ends last, so
 // that other members do not consider the node dead while its pods are running.
-func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children []daemon.Runner) error {
+func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children ...daemon.Runner) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 
