@@ -87,10 +87,11 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 		mux:   mux,
 		since: time.Now(),
 		client: &http.Client{Transport: &http.Transport{
-			DialContext:           func(context.Context, string, string) (net.Conn, error) { return mux.Open() },
-			DisableKeepAlives:     true, // streams are cheap, so each request gets its own
-			DisableCompression:    true,
-			ResponseHeaderTimeout: 0, // no limit: the caller's context decides
+			DialContext:            func(context.Context, string, string) (net.Conn, error) { return mux.Open() },
+			DisableKeepAlives:      true, // streams are cheap, so each request gets its own
+			DisableCompression:     true,
+			ResponseHeaderTimeout:  0,         // no limit: the caller's context decides
+			MaxResponseHeaderBytes: 256 << 10, // a node may pass on the header of a pod
 		}},
 	}
 	if !h.add(node, l) {

@@ -213,3 +213,26 @@ func TestNamespacesChangeOnOwnThreads(t *testing.T) {
 		}
 	}
 }
+
+// TestTransportsLimitHeaders covers the clients of pods, nodes and the stores of teams, which are not trusted. The
+// default limit of 10 MB becomes more than 100 MB of memory if the header has many lines.
+func TestTransportsLimitHeaders(t *testing.T) {
+	for _, p := range packages(t) {
+		dir := strings.TrimPrefix(p.ImportPath, module)
+		if !strings.HasPrefix(dir, "nodeagent/") && dir != "internal/tunnel" {
+			continue
+		}
+
+		for _, name := range p.GoFiles {
+			content, err := os.ReadFile(filepath.Join(p.Dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			source := string(content)
+			if strings.Count(source, "&http.Transport{") > strings.Count(source, "MaxResponseHeaderBytes:") {
+				t.Errorf("%s/%s has an http.Transport without MaxResponseHeaderBytes", dir, name)
+			}
+		}
+	}
+}

@@ -64,11 +64,13 @@ func newInstance(handle *detached.Process, socket string) *instance {
 		}
 	}
 
+	transport := &http.Transport{DialContext: dial, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10}
+
 	return &instance{
 		Process:      handle,
 		socket:       socket,
 		stopWatching: func() {},
-		client:       &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
+		client:       &http.Client{Transport: transport},
 	}
 }
 

@@ -121,6 +121,10 @@ func checkTCP(ctx context.Context, t Target) error {
 	return conn.Close()
 }
 
+// maxAnswerSize limits the header of an answer, and a gRPC message, in bytes. With the defaults of the libraries, one
+// answer of a pod could take more than 100 MB of the agent's memory.
+const maxAnswerSize = 64 << 10
+
 // checkHTTP accepts status codes from 200 to 399. It does not follow redirects, which may
 // lead anywhere, and opens a new connection for each check, like a new client.
 func checkHTTP(ctx context.Context, t Target) error {
@@ -169,7 +173,8 @@ func checkHTTP(ctx context.Context, t Target) error {
 // certificate names. Servers that select their certificate by name get the host.
 func newTransport(host string) *http.Transport {
 	return &http.Transport{
-		DisableKeepAlives: true,
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: maxAnswerSize,
 		TLSClientConfig: &tls.Config{
 			InsecureSkipVerify: true,
 			ServerName:         (&url.URL{Host: host}).Hostname(),
@@ -192,6 +197,8 @@ func checkGRPC(ctx context.Context, t Target) error {
 	conn, err := grpc.NewClient("passthrough:///"+t.address(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithNoProxy(),
+		grpc.WithMaxHeaderListSize(maxAnswerSize),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerSize)),
 		grpc.WithUserAgent("clusterd-health"),
 	)
 	if err != nil {

@@ -20,6 +20,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -69,6 +71,35 @@ func TestDialer(t *testing.T) {
 	err := Dialer{}.Probe(ctx, Target{IP: "127.0.0.1", Port: open, HTTP: "/slow"})
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("error without an answer = %v, want %v", err, context.DeadlineExceeded)
+	}
+}
+
+func TestLargeAnswersAreRefused(t *testing.T) {
+	large := strings.Repeat("x", 2*maxAnswerSize)
+
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Padding", large)
+	}))
+	defer srv.Close()
+
+	answerWith := func(header metadata.MD, message any) Target {
+		server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+			return errors.Join(stream.SetHeader(header), stream.SendMsg(message))
+		}))
+
+		return Target{Port: serveGRPC(t, server), GRPC: new("")}
+	}
+	serving := &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}
+
+	for name, test := range map[string]struct {
+		target Target
+		want   string
+	}{
+		"HTTP header":  {Target{Port: portOf(srv.Listener), HTTP: "/"}, "headers exceeded"},
+		"gRPC header":  {answerWith(metadata.Pairs("padding", large), serving), "gRPC health"},
+		"gRPC message": {answerWith(nil, wrapperspb.String(large)), "larger than max"},
+	} {
+		t.Run(name, func(t *testing.T) { checkProbe(t, test.target, test.want) })
 	}
 }
 

@@ -41,7 +41,7 @@ func startProxy(dial func(context.Context, string) (net.Conn, error)) (stop func
 
 	silent := log.New(io.Discard, "", 0) // the program reports what fails
 	p := &proxy{dial: dial}
-	transport := &http.Transport{DialContext: p.connect, DisableCompression: true}
+	transport := &http.Transport{DialContext: p.connect, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10}
 	p.plain = &httputil.ReverseProxy{Rewrite: func(*httputil.ProxyRequest) {}, Transport: transport, ErrorLog: silent}
 	server := &http.Server{Handler: p, ErrorLog: silent}
 
