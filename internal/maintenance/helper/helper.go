@@ -185,8 +185,11 @@ func (j *job) upgrade(ctx context.Context) (api.MaintenancePhase, error) {
 	return api.MaintenanceRolledBack, fmt.Errorf("%w\nThe machine went back to %s", cause, previous)
 }
 
+// describeRepair returns the way out. The machine's index may lack the version, because the helper has its own.
 func (j *job) describeRepair() string {
-	return fmt.Sprintf("read journalctl -u %[1]s on the machine, and run apt-get install %[1]s=VERSION", j.daemon)
+	const format = "read journalctl -u %[1]s on the machine, and run apt-get update && apt-get install %[1]s=VERSION"
+
+	return fmt.Sprintf(format, j.daemon)
 }
 
 // prepare checks and downloads all that the upgrade and its rollback need. It returns the installed version.

@@ -239,6 +239,11 @@ systemctl stop nodeagent nodeagent-pods
 		return err
 	}
 
+	// clusterd upgrade has its own index, so that of the machine lacks the installed version.
+	if _, err := s.run("apt-get update -qq"); err != nil {
+		return err
+	}
+
 	const likeServer = "nodeagent=$(dpkg-query -W -f '${Version}' clusterd)"
 	if _, err := s.run(aptGet + "install " + likeServer + " && systemctl enable nodeagent"); err != nil {
 		return err
