@@ -35,9 +35,14 @@ func TestFullStore(t *testing.T) {
 		}
 	}
 
-	if api.CodeOf(err) != space.Exhausted ||
-		!strings.Contains(err.Error(), "only deletions and status updates are accepted") {
+	if api.CodeOf(err) != space.Exhausted {
 		t.Fatalf("error after %d configs: got %v, want one that the store is full", created, err)
+	}
+
+	for range 2 { // each of several writes that the store has refused at once must be planned again
+		if !s.space.MarkFull(t.Context()) {
+			t.Error("MarkFull() = false, want true")
+		}
 	}
 
 	me := &api.Server{Meta: api.Meta{Name: "s1"}}

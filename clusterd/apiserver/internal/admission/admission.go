@@ -122,8 +122,10 @@ func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn
 			return nil
 		}
 
+		wasFull := c.Space.IsFull()
+
 		revision, err := c.Committer.Commit(ctx, by, recorded)
-		if errors.Is(err, store.ErrFull) && c.Space.BecameFull(ctx) { // a full store gets smaller writes
+		if errors.Is(err, store.ErrFull) && !wasFull && c.Space.MarkFull(ctx) { // a full store gets smaller writes
 			revision, err = c.Committer.Commit(ctx, by, recorded)
 		}
 

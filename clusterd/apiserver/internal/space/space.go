@@ -55,11 +55,11 @@ func (m *Monitor) Last() *store.Space { return m.last.Load() }
 // accepted.
 func (m *Monitor) IsFull() bool { return m.full.Load() }
 
-// BecameFull measures the space again after the store has refused a write as too large. It returns
-// true if the store counts as nearly full from now on.
-func (m *Monitor) BecameFull(ctx context.Context) bool {
+// MarkFull measures the space again after the store has refused a write as too large. It returns
+// true if the store now counts as nearly full, also if another write or a measurement has noticed that first.
+func (m *Monitor) MarkFull(ctx context.Context) bool {
 	manager, ok := m.Store.(store.SpaceManager)
-	if !ok || m.IsFull() {
+	if !ok {
 		return false
 	}
 
@@ -70,8 +70,9 @@ func (m *Monitor) BecameFull(ctx context.Context) bool {
 
 	m.last.Store(&usage)
 	m.disarmed.Store(false)
+	m.full.Store(true)
 
-	return !m.full.Swap(true)
+	return true
 }
 
 // isNearlyFull reports whether the store uses more than 90 % of its quota. The quota limits the
