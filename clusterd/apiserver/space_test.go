@@ -1,12 +1,16 @@
 package apiserver
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -35,14 +39,9 @@ func TestFullStore(t *testing.T) {
 		}
 	}
 
-	if api.CodeOf(err) != space.Exhausted {
+	if api.CodeOf(err) != space.Exhausted ||
+		!strings.Contains(err.Error(), "only deletions and status updates are accepted") {
 		t.Fatalf("error after %d configs: got %v, want one that the store is full", created, err)
-	}
-
-	for range 2 { // each of several writes that the store has refused at once must be planned again
-		if !s.space.MarkFull(t.Context()) {
-			t.Error("MarkFull() = false, want true")
-		}
 	}
 
 	me := &api.Server{Meta: api.Meta{Name: "s1"}}
@@ -93,4 +92,48 @@ func TestFullStore(t *testing.T) {
 
 		return err
 	})
+}
+
+// measuredStore is a store whose measurements find a fixed size, in percent of its quota.
+type measuredStore struct {
+	store.Store
+	size int64
+}
+
+func (m measuredStore) Space(context.Context) (store.Space, error) {
+	return store.Space{Size: m.size, InUse: m.size, Quota: 100}, nil
+}
+
+func (measuredStore) Defragment(context.Context) error   { return nil }
+func (measuredStore) DisarmAlarms(context.Context) error { return nil }
+
+func TestRefusedWriteIsPlannedAgainForAFullStore(t *testing.T) {
+	for name, size := range map[string]int64{"a measurement notices it first": 99, "a measurement finds space": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, stop := run(t, Config{Store: measuredStore{Store: store.NewMemory()}})
+				defer s.Close()
+				defer stop()
+
+				synctest.Wait()
+
+				attempts := 0
+
+				_, err := s.admission.Commit(t.Context(), state.Caller{Identity: ann}, func(*admission.Txn) error {
+					if err := s.space.Measure(t.Context(), measuredStore{size: size}); err != nil {
+						return err
+					}
+
+					if attempts++; attempts == 1 || !s.space.IsFull() {
+						return store.ErrFull
+					}
+
+					return nil
+				})
+				if err != nil {
+					t.Errorf("got %v after %d attempts, want a second one that sees a full store", err, attempts)
+				}
+			})
+		})
+	}
 }

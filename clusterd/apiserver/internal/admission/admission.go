@@ -122,11 +122,9 @@ func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn
 			return nil
 		}
 
-		wasFull := c.Space.IsFull()
-
 		revision, err := c.Committer.Commit(ctx, by, recorded)
-		if errors.Is(err, store.ErrFull) && !wasFull && c.Space.MarkFull(ctx) { // a full store gets smaller writes
-			revision, err = c.Committer.Commit(ctx, by, recorded)
+		if errors.Is(err, store.ErrFull) { // a full store gets smaller writes
+			c.Space.RetryAsFull(ctx, func() { revision, err = c.Committer.Commit(ctx, by, recorded) })
 		}
 
 		if size > 0 { // also after an error: a write that timed out may have been committed

@@ -41,8 +41,9 @@ type Monitor struct {
 	StepDown func(context.Context) (bool, error)
 	Log      hclog.Logger
 
-	last atomic.Pointer[store.Space]
-	full atomic.Bool
+	last    atomic.Pointer[store.Space]
+	full    atomic.Bool
+	retries atomic.Int32 // number of running calls of RetryAsFull
 	// disarmed is true if the store's alarms were disarmed since it was last full. With an alarm, it
 	// refuses all writes except deletions, even if its quota is raised.
 	disarmed atomic.Bool
@@ -53,26 +54,32 @@ func (m *Monitor) Last() *store.Space { return m.last.Load() }
 
 // IsFull reports whether the store is nearly full. Then only deletions and status updates are
 // accepted.
-func (m *Monitor) IsFull() bool { return m.full.Load() }
+func (m *Monitor) IsFull() bool { return m.full.Load() || m.retries.Load() > 0 }
 
-// MarkFull measures the space again after the store has refused a write as too large. It returns
-// true if the store now counts as nearly full, also if another write or a measurement has noticed that first.
-func (m *Monitor) MarkFull(ctx context.Context) bool {
+// RetryAsFull marks the store as nearly full after it has refused a write, and calls retry. IsFull is true until
+// retry returns, even if a measurement finds space. It does nothing if the store cannot be measured.
+func (m *Monitor) RetryAsFull(ctx context.Context, retry func()) {
 	manager, ok := m.Store.(store.SpaceManager)
 	if !ok {
-		return false
+		return
 	}
 
-	usage, err := manager.Space(ctx)
-	if err != nil {
-		return false
+	if !m.full.Load() {
+		usage, err := manager.Space(ctx)
+		if err != nil {
+			return
+		}
+
+		m.last.Store(&usage)
+		m.full.Store(true)
 	}
 
-	m.last.Store(&usage)
 	m.disarmed.Store(false)
-	m.full.Store(true)
 
-	return true
+	m.retries.Add(1)
+	defer m.retries.Add(-1)
+
+	retry()
 }
 
 // isNearlyFull reports whether the store uses more than 90 % of its quota. The quota limits the
@@ -136,7 +143,7 @@ func (m *Monitor) Measure(ctx context.Context, manager store.SpaceManager) error
 
 	m.record(usage)
 
-	if !m.IsFull() && !m.disarmed.Load() {
+	if !isNearlyFull(usage) && !m.disarmed.Load() {
 		if err := manager.DisarmAlarms(ctx); err != nil {
 			return err
 		}
