@@ -328,6 +328,16 @@ func TestRawEnvFilesKeepQuotesAndDollarSigns(t *testing.T) {
 	}
 }
 
+func TestFilesThatDotEnvSelectsAreReported(t *testing.T) {
+	for _, name := range []string{"COMPOSE_FILE", "COMPOSE_ENV_FILES"} {
+		project := newProject(map[string]string{".env": name + "=prod", "compose.yaml": "services: {a: {image: a}}"})
+
+		if _, findings, err := render(t, project); !strings.Contains(findings, ".env:1: "+name+": has no effect") {
+			t.Errorf("got %v and\n%s\nwant a finding about %s", err, findings, name)
+		}
+	}
+}
+
 func TestTagsOfImagesAreNoSecrets(t *testing.T) {
 	for _, tag := range []string{"${TOKEN_SERVICE_VERSION:-2}", "${TAG:-" + strings.Repeat("0a", 20) + "}"} {
 		_, _, err := render(t, newProject(map[string]string{"compose.yaml": "services: {a: {image: 'a:" + tag + "'}}"}))

@@ -35,11 +35,14 @@ func (c *converter) load() {
 
 	removeResets(c.root)
 	c.validate()
-	c.reportOverrideFile()
+	c.reportImplicitFiles()
 }
 
-// reportOverrideFile reports a file that docker compose would read without being asked.
-func (c *converter) reportOverrideFile() {
+// reportImplicitFiles reports the files that docker compose would read without being asked.
+func (c *converter) reportImplicitFiles() {
+	c.env["COMPOSE_FILE"].Report("has no effect: name each of its files in the command, in the same order")
+	c.env["COMPOSE_ENV_FILES"].Report("has no effect: join its files, and name the result with --env-file")
+
 	first := filepath.Base(c.Files[0].Name)
 
 	for _, extension := range []string{".yaml", ".yml"} {

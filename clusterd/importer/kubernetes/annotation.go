@@ -287,9 +287,7 @@ func (c *converter) convertAuth(in *ingress) (options []*node) {
 			return nil
 		}
 
-		// The edge adds the parameter rd itself.
-		page, _, _ := strings.Cut(signIn.Text(), "?rd=")
-		settings.Auth.SignIn = strings.TrimPrefix(page, "https://$host")
+		settings.Auth.SignIn = convertSignIn(signIn)
 		settings.Auth.Headers = splitList(headers.Text())
 		options = []*node{address, signIn, headers}
 	}
@@ -303,6 +301,20 @@ func (c *converter) convertAuth(in *ingress) (options []*node) {
 	reportForwardAuth(in)
 
 	return options
+}
+
+// requestedURL matches the usual ways to write the URL of the request with variables of nginx.
+var requestedURL = regexp.MustCompile(`^((https|\$scheme)://\$(http_|best_http_)?host)?\$(escaped_)?request_uri$`)
+
+// convertSignIn returns the login page without the parameter rd, which the edge adds itself.
+func convertSignIn(n *node) string {
+	page, rest, hasTarget := strings.Cut(n.Text(), "?rd=")
+	if hasTarget && !requestedURL.MatchString(rest) {
+		n.Report("the query is left out, because the edge sets rd to the URL of the request: " +
+			"add other parameters to auth.sign_in")
+	}
+
+	return strings.TrimPrefix(page, "https://$host")
 }
 
 // reportForwardAuth reports what the plan of a route with forward auth warns about.

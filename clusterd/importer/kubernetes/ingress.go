@@ -104,6 +104,8 @@ func (c *converter) addIngress(sites []*site, in *ingress) []*site {
 	hosts := spec.Get("rules").Items()
 	if len(hosts) == 0 {
 		hosts = []*node{nil}
+	} else if fallback.IsSet() {
+		c.result.Report(fallback.Position, "serves only the hosts of this Ingress: add a route for any other host")
 	}
 
 	for _, n := range hosts {
@@ -188,8 +190,25 @@ func (c *converter) addRules(s *site, in *ingress, rules []rule) {
 		}
 	}
 
+	c.mergeTLS(s, in)
+}
+
+// mergeTLS adds the settings of an Ingress that a route has only once for all its rules.
+func (c *converter) mergeTLS(s *site, in *ingress) {
+	if in.allowHTTP != s.first.allowHTTP {
+		c.result.Report(in.position(), "Ingress %s has the same host and another ssl-redirect, so all paths "+
+			`redirect to HTTPS: to serve all by HTTP too, set http = "allow"`, s.first.name)
+	}
+
 	s.allowHTTP = (s.allowHTTP || s.first == in) && in.allowHTTP
-	s.tlsSecret = cmp.Or(s.tlsSecret, c.findCertificate(in, s.host))
+
+	secret := c.findCertificate(in, s.host)
+	s.tlsSecret = cmp.Or(s.tlsSecret, secret)
+
+	if secret != "" && secret != s.tlsSecret {
+		c.result.Report(in.position(), "its certificate is left out, because an earlier Ingress has another one "+
+			"for the host: check tls.secret")
+	}
 }
 
 func (r rule) hasSamePath(other rule) bool {

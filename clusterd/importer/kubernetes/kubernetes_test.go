@@ -260,6 +260,41 @@ func TestAnnotationsAreKeptOrReported(t *testing.T) {
 	}
 }
 
+func TestSettingsThatARouteCannotKeepAreReported(t *testing.T) {
+	login := func(query string) string {
+		const options = "nginx/auth-url: 'http://web.default.svc/', nginx/auth-signin: 'https://$host/start?%s'"
+		return formatIngress("a", fmt.Sprintf(options, query), "", "path: /")
+	}
+
+	certified := func(name string) string {
+		return "---\n{apiVersion: v1, kind: Secret, metadata: {name: " + name + "}, stringData: {tls.crt: pem}}\n" +
+			formatIngress(name, "", "tls: [{secretName: "+name+"}]", "path: /"+name)
+	}
+
+	usual := login("rd=$escaped_request_uri")
+	plain := formatIngress("plain", "nginx/ssl-redirect: 'false'", "", "path: /plain")
+	fallback := formatIngress("a", "", "defaultBackend: {service: {name: web, port: {number: 80}}}", "path: /")
+
+	for name, test := range map[string]struct{ input, want string }{
+		"fixed page after the login": {login("rd=/home"), "the query is left out"},
+		"parameter of the login":     {login("rd=$request_uri&tenant=a"), "the query is left out"},
+		"HTTP in the first Ingress":  {plain + usual, "another ssl-redirect"},
+		"HTTP in the second Ingress": {usual + plain, "another ssl-redirect"},
+		"two certificates":           {certified("a") + certified("b"), "its certificate is left out"},
+		"default backend":            {fallback, "serves only the hosts of this Ingress"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			backend := webPod + "---\n" + webService
+			checkContains(t, backend+test.input, test.want)
+
+			findings := checkContains(t, backend+usual+certified("b"), "/start")
+			if strings.Contains(findings, test.want) {
+				t.Errorf("got\n%s\nwant no such finding for the usual settings", findings)
+			}
+		})
+	}
+}
+
 func TestAutoscalerKeepsAWindowOfZero(t *testing.T) {
 	checkContains(t, `
 apiVersion: apps/v1
