@@ -18,6 +18,8 @@ func TestContainerValidation(t *testing.T) {
 		{`"health": {"headers": {"A": "1"}, "ready": {"http": "/"}}`, "health.headers: requires http"},
 		{`"health": {"live": {"http": "/", "headers": {"A": "1\r\nB: 2"}}}`, "health.live.headers.A: must be one line"},
 		{`"health": {"http": "/", "headers": {"Host": "a", "host": "b"}}`, "health.headers.host: is the same header"},
+		{`"health": {"http": "/", "headers": {"host": "https://a/"}}`, "health.headers.host: must be a host"},
+		{`"health": {"http": "/", "headers": {"Host": "[::1]:8080"}}`, ""},
 
 		{`"health": {"from_image": true, "interval": "5s", "start": {"tcp": true}}`, ""},
 		{`"health": {"from_image": true, "tcp": true}`, "health.from_image: cannot be combined"},

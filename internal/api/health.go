@@ -158,6 +158,10 @@ func (c Check) validateRequest() error {
 			errs.Addf(FieldPath("headers", name), "is the same header as %s: remove one of them", other)
 		}
 
+		if strings.EqualFold(name, "Host") && strings.ContainsAny(c.Headers[name], " \t/\\?#@\"<>{}|^`") {
+			errs.Addf(FieldPath("headers", name), "must be a host with an optional port, such as shop.example.com")
+		}
+
 		spellings[strings.ToLower(name)] = name
 	}
 
