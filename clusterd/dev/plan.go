@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
@@ -88,9 +89,6 @@ const (
 	MaxNodes    = 100 // limited by the addresses in a subnet
 	MaxServers  = 7   // more would not increase availability
 )
-
-// apiPort is the port of each server's API.
-const apiPort = 7443
 
 // networks returns all networks. The first has the servers and this machine.
 func (p Plan) networks() []netip.Prefix { return append([]netip.Prefix{p.Subnet}, p.Routed...) }
@@ -175,7 +173,7 @@ func (p Plan) nodes() (nodes []Member) {
 }
 
 // apiAddress returns the host and the port of a server's API.
-func (m Member) apiAddress() string { return netip.AddrPortFrom(m.Addr, apiPort).String() }
+func (m Member) apiAddress() string { return hostport.NormalizeServer(m.Addr.String()) }
 
 func (m Member) url() string { return "https://" + m.apiAddress() }
 
