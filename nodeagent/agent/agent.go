@@ -274,7 +274,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.cfg.Nodes != nil {
 		wg.Go(func() { a.followNodes(ctx) })
 	} else {
-		wg.Go(func() { a.writeStatus(ctx) })
+		a.cfg.StatusChanged.Notify()
 	}
 
 	wg.Go(func() { a.writeStatusChanges(ctx) })
@@ -328,7 +328,7 @@ func (a *Agent) followNodes(ctx context.Context) {
 		}
 
 		if own >= 0 && !a.isCurrentStatus(all[own].Status) {
-			a.writeStatus(ctx)
+			a.cfg.StatusChanged.Notify()
 		}
 	})
 }
@@ -405,7 +405,8 @@ func (a *Agent) writeStatus(ctx context.Context) {
 	})
 }
 
-// writeStatusChanges writes the node's status whenever it has changed.
+// writeStatusChanges writes the node's status whenever it has changed. It is the only writer, so that an older
+// status cannot overtake a newer one.
 func (a *Agent) writeStatusChanges(ctx context.Context) {
 	for {
 		select {
