@@ -233,14 +233,19 @@ func (p *nodePods) selectPods() map[string]*api.Pod {
 	return podOf
 }
 
-// fill creates pods of the revision on nodes that have none, and stops those on nodes that have to be emptied.
-// It leaves other nodes unchanged.
-func (p *nodePods) fill(rev revision) {
-	for _, pod := range p.pods.running() {
+// stopEvicted stops those of the pods whose nodes have to be emptied.
+func (p *nodePods) stopEvicted(pods []*api.Pod) {
+	for _, pod := range pods {
 		if eviction := p.evictions[pod]; eviction.IsForced && !slices.Contains(p.nodes, nodeOf(pod)) {
 			p.stopPod(pod, eviction.Reason, eviction.Message)
 		}
 	}
+}
+
+// fill creates pods of the revision on nodes that have none, and stops those on nodes that have to be emptied.
+// It leaves other nodes unchanged.
+func (p *nodePods) fill(rev revision) {
+	p.stopEvicted(p.pods.running())
 
 	hasPod := map[string]bool{}
 	for _, pod := range p.pods.all {

@@ -29,6 +29,10 @@ func (p *planner) updatePods() {
 			p.stopPod(pod, oldRevision, "old revision")
 		}
 
+		if p.nodePods != nil {
+			p.nodePods.stopEvicted(p.pods.current)
+		}
+
 		return // new pods start when all others have ended
 	}
 
