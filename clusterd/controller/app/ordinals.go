@@ -73,7 +73,7 @@ func (o *ordinals) updatePods() {
 		first = o.desired - canary
 	}
 
-	o.stopSurplus()
+	o.stopSurplus(o.minAvailable)
 	o.growVolumes()
 	o.fill(o.listDue(), func(ordinal int) revision {
 		if ordinal < first {
@@ -90,8 +90,8 @@ func (o *ordinals) updatePods() {
 }
 
 // stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. Ready pods
-// keep running while too few others are ready.
-func (o *ordinals) stopSurplus() {
+// keep running while fewer than minReady others are ready.
+func (o *ordinals) stopSurplus(minReady int) {
 	isSurplus := func(pod *api.Pod) bool { return ordinalOf(pod) >= o.desired }
 	pods := workload.Filter(o.pods.outdated, isSurplus)
 	slices.SortFunc(pods, compareLastFirst)
@@ -103,7 +103,7 @@ func (o *ordinals) stopSurplus() {
 	ready := len(workload.Ready(o.pods.running()))
 	for _, pod := range pods {
 		if pod.Status.Ready {
-			if ready <= o.minAvailable {
+			if ready <= minReady {
 				return
 			}
 

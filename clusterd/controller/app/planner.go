@@ -245,6 +245,11 @@ func (p *planner) observeRevisions() {
 		p.healthyFor = 0
 		p.stableFor = 0
 	}
+
+	if p.hasFailedRollback() {
+		p.healthyFor = recoveryTime
+		p.stableFor = recoveryTime
+	}
 }
 
 // observeLimits sets the limits on the number of pods.

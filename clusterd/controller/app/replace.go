@@ -18,6 +18,8 @@ const (
 	maxBackoff = 5 * time.Minute
 	// failureMemory is how long a failure counts for the backoff.
 	failureMemory = 10 * time.Minute
+	// recoveryTime is how long the pods of a failed rollback must be ready before other pods stop for them.
+	recoveryTime = time.Minute
 )
 
 // maintainPods replaces failed and evicted pods while no rollout is in progress. After a failed
@@ -49,11 +51,35 @@ func (p *planner) maintainPods() {
 		p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 
 		if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
-			p.ordinals.stopSurplus()
+			p.ordinals.stopSurplus(p.minAvailable)
+		} else if n := p.countRolledBackSurplus(); n > 0 {
+			p.ordinals.stopSurplus(p.Status.Ready - n)
 		}
 	default:
 		p.fillReplicas(rev)
+
+		for _, pod := range workload.Ready(p.sortOutdated())[:p.countRolledBackSurplus()] {
+			p.stopPod(pod, oldRevision, "old revision")
+		}
 	}
+}
+
+// countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
+// failed rollback have recovered. It requeues the app for the time when the next one has.
+func (p *planner) countRolledBackSurplus() int {
+	serving := len(workload.Ready(p.pods.outdated))
+	if !p.hasFailedRollback() || serving == 0 || len(p.Stop) > 0 || len(p.evictions) > 0 {
+		return 0
+	}
+
+	p.requeueUntilHealthy(p.pods.current)
+
+	return min(serving, max(0, p.countHealthy(p.pods.current)+serving-p.desired))
+}
+
+// hasFailedRollback reports whether a rollout of the last healthy revision has failed.
+func (p *planner) hasFailedRollback() bool {
+	return p.isResize && p.Status.Rollout.Phase == api.RolloutFailed
 }
 
 // fillReplicas creates missing pods of the revision, and replaces evicted ones.
