@@ -37,15 +37,21 @@ func chooseCount(full, short int) int {
 	return full
 }
 
-// runSeeds runs a subtest for each seed of getSeeds, until one fails.
+// runSeeds runs a subtest for each seed of getSeeds, until several have failed.
 func runSeeds(t *testing.T, count int, run func(t *testing.T, seed uint64)) {
 	t.Helper()
 
+	const maxFailures = 5 // one long run shows several faults, without a report for each seed
+
+	failures := 0
+
 	first, n := getSeeds(t, count)
-	for seed := first; seed < first+n; seed++ {
+	for seed := first; seed < first+n && failures < maxFailures; seed++ {
 		ok := t.Run(fmt.Sprint(seed), func(t *testing.T) { run(t, seed) })
 		if !ok {
-			t.Fatalf("replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run %s", seed, t.Name())
+			failures++
+
+			t.Errorf("replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run %s", seed, t.Name())
 		}
 	}
 }
