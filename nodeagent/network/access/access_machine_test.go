@@ -337,12 +337,18 @@ func TestRulesAreRestored(t *testing.T) {
 		c.expect(refused, denied, server.ip, 80)
 		c.expect(allowed, client, server.ip, 80)
 	}
-	n.mu.Lock()
-	isIntact, err := n.kernel.isIntact()
-	n.mu.Unlock()
+	isIntact := func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
 
-	if !isIntact {
-		t.Errorf("the new tables count as damaged: %v", err)
+		ok, err := n.kernel.isIntact()
+		must(t, err)
+
+		return ok
+	}
+
+	if !isIntact() {
+		t.Error("the new tables count as damaged")
 	}
 
 	for _, damage := range []string{
@@ -351,7 +357,9 @@ func TestRulesAreRestored(t *testing.T) {
 		"flush map ip clusterd_access from_owners",
 	} {
 		n.Shell(t, "nft %s", damage)
-		c.waitFor(refused, denied, server.ip, 80)
+		// A refusal would not show that the repair has ended, because the stand-in of a table refuses, too.
+		testkit.Eventually(t, "the tables are restored after "+damage, isIntact)
+		check()
 	}
 
 	n.stop()
