@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
+	"slices"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -121,7 +122,7 @@ func Apply(
 	writes []Write,
 	onWritten func(api.Ref, int64),
 ) error {
-	for part := range splitWrites(writes) {
+	for part := range splitWrites(writes, preconditions) {
 		ops := make([]api.BatchWrite, len(part))
 		for i, w := range part {
 			ops[i] = w.Op
@@ -142,8 +143,13 @@ func Apply(
 	return nil
 }
 
-// splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes.
-func splitWrites(writes []Write) iter.Seq[[]Write] {
+// splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes. A write to an object of
+// the preconditions can make later parts fail, so it stays with all writes after it if they fit in one part.
+func splitWrites(writes []Write, preconditions []api.BatchPrecondition) iter.Seq[[]Write] {
+	tail := slices.IndexFunc(writes, func(w Write) bool {
+		return slices.ContainsFunc(preconditions, func(p api.BatchPrecondition) bool { return p.Ref == w.Ref })
+	})
+
 	return func(yield func([]Write) bool) {
 		first := 0
 		objects := 0
@@ -153,7 +159,10 @@ func splitWrites(writes []Write) iter.Seq[[]Write] {
 			objects += n
 			bytes += size
 
-			if i > first && (objects > maxObjects || bytes > maxBytes) {
+			isFull := objects > maxObjects || bytes > maxBytes
+			splitsTail := i == tail && !fitInOnePart(writes[first:])
+
+			if i > first && (isFull || splitsTail) {
 				if !yield(writes[first:i]) {
 					return
 				}
@@ -168,6 +177,17 @@ func splitWrites(writes []Write) iter.Seq[[]Write] {
 			yield(writes[first:])
 		}
 	}
+}
+
+func fitInOnePart(writes []Write) bool {
+	var objects, bytes int
+	for _, w := range writes {
+		n, size := w.size()
+		objects += n
+		bytes += size
+	}
+
+	return objects <= maxObjects && bytes <= maxBytes
 }
 
 // size returns how many objects the write changes, and their total size in bytes.

@@ -2,6 +2,7 @@ package batch
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -36,7 +37,7 @@ func TestWritesAreSplit(t *testing.T) {
 	for name, writes := range map[string][]Write{"CreatePods": CreatePods(pods), "Create": single} {
 		t.Run(name, func(t *testing.T) {
 			created := 0
-			for part := range splitWrites(writes) {
+			for part := range splitWrites(writes, nil) {
 				size := 0
 				for _, w := range part {
 					objects, bytes := w.size()
@@ -53,5 +54,29 @@ func TestWritesAreSplit(t *testing.T) {
 				t.Errorf("%d pods are created, want %d", created, len(pods))
 			}
 		})
+	}
+}
+
+// TestLastWritesStayTogether checks that the status of a rollback is written with the config that it restores,
+// however many pods stop before them.
+func TestLastWritesStayTogether(t *testing.T) {
+	status := Write{Ref: api.Apps.Ref("default", "web")}
+	restore := Write{Ref: api.Configs.Ref("default", "web")}
+
+	for stops := range 2*maxObjects + 1 {
+		writes := append(make([]Write, stops), status, restore)
+		parts := slices.Collect(splitWrites(writes, []api.BatchPrecondition{{Ref: status.Ref}}))
+
+		if got := len(slices.Concat(parts...)); got != len(writes) {
+			t.Fatalf("the parts have %d writes, want %d", got, len(writes))
+		}
+
+		if want := (len(writes)-1)/maxObjects + 1; len(parts) != want {
+			t.Fatalf("%d writes have %d parts, want %d", len(writes), len(parts), want)
+		}
+
+		if len(parts[len(parts)-1]) < 2 {
+			t.Fatalf("after %d stops, the status and the config are in two parts", stops)
+		}
 	}
 }
