@@ -67,14 +67,20 @@ func (p *planner) maintainPods() {
 // countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
 // failed rollback have recovered. It requeues the app for the time when the next one has.
 func (p *planner) countRolledBackSurplus() int {
-	serving := len(workload.Ready(p.pods.outdated))
-	if !p.hasFailedRollback() || serving == 0 || len(p.Stop) > 0 || len(p.evictions) > 0 {
+	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || len(p.Stop) > 0 || len(p.evictions) > 0 {
 		return 0
 	}
 
-	p.requeueUntilHealthy(p.pods.current)
+	p.requeueUntilHealthy(p.pods.running())
 
-	return min(serving, max(0, p.countHealthy(p.pods.current)+serving-p.desired))
+	recovered := p.countHealthy(p.pods.current)
+	if recovered == 0 && p.desired > 0 {
+		return 0
+	}
+
+	serving := p.countHealthy(p.pods.outdated) // a pod that has just become ready may crash again
+
+	return min(serving, max(0, recovered+serving-p.desired))
 }
 
 // hasFailedRollback reports whether a rollout of the last healthy revision has failed.
