@@ -30,16 +30,25 @@ type faults struct {
 	killEvery int           // writes after which the leader is killed
 	killAt    int           // number of the write after which the leader is killed
 
-	mu     sync.Mutex
-	rng    *rand.Rand
-	writes int
-	deaths wait.Signal // the leader is killed
+	mu           sync.Mutex
+	rng          *rand.Rand
+	writes       int
+	stalledUntil time.Time
+	deaths       wait.Signal // the leader is killed
 }
 
 // wrap puts the faults in front of the API that the controllers see.
 func (s *faults) wrap(_ *testCluster, next http.Handler) http.Handler {
 	s.next = next
 	return s
+}
+
+// stallWatches hides all changes from the controllers for a while.
+func (s *faults) stallWatches(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.stalledUntil = time.Now().Add(d)
 }
 
 func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -102,9 +111,9 @@ func (w *faultyWatch) Write(b []byte) (int, error) {
 	s := w.faults
 	s.mu.Lock()
 
-	lag := time.Duration(0)
+	lag := max(0, time.Until(s.stalledUntil))
 	if s.delay > 0 {
-		lag = time.Duration(s.rng.Int64N(int64(s.delay)))
+		lag += time.Duration(s.rng.Int64N(int64(s.delay)))
 	}
 
 	s.mu.Unlock()

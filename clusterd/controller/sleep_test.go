@@ -68,8 +68,9 @@ func (e *fakeEdges) wrap(tc *testCluster, next http.Handler) http.Handler {
 // runSleepyCluster runs f with the app web behind a route, after its first rollout.
 func runSleepyCluster(t *testing.T, s *faults, spec string, f func(*testCluster, *fakeEdges)) {
 	edges := new(fakeEdges)
+	wrap := func(tc *testCluster, next http.Handler) http.Handler { return edges.wrap(tc, s.wrap(tc, next)) }
 
-	runFaultyCluster(t, 2, s, edges.wrap, func(tc *testCluster) {
+	runFaultyCluster(t, 2, s, wrap, func(tc *testCluster) {
 		tc.putSpec(api.Services.Info(), "web", `{"app":"web","ports":{"http":{"port":80}}}`)
 		tc.putSpec(api.Routes.Info(), "web", `{"service":"web","hosts":["web.test"],"http":"only"}`)
 		tc.requirePhase(tc.rollOut("web", spec, time.Minute), api.RolloutComplete)
@@ -195,6 +196,21 @@ func TestPodStaysUntilEdgesConfirmTheSleep(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWakeKeepsPodWhileTheCacheIsStale(t *testing.T) {
+	s := new(faults)
+	runSleepyCluster(t, s, fmt.Sprintf(sleepySpec, "good:1", 3, ""), func(tc *testCluster, edges *fakeEdges) {
+		edges.change(func() { edges.isBehind = true })
+		tc.waitForStored("the app sleeps", 11*time.Minute, func() bool { return tc.getApp("web").Status.IsSleeping() })
+		time.Sleep(time.Second)
+
+		s.stallWatches(15 * time.Second)
+		tc.wakeWeb()
+		edges.change(func() { edges.isBehind = false })
+		time.Sleep(10 * time.Second)
+		tc.requireReady("", 1)
+	})
 }
 
 func TestWokenPodPrefersTheNodeWithItsImage(t *testing.T) {

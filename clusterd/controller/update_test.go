@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,6 +51,27 @@ func (tc *testCluster) countPerNode(image string) map[string]int {
 	}
 
 	return on
+}
+
+func TestAbortCountsWhileTheCacheIsStale(t *testing.T) {
+	s := new(faults)
+	runFaultyCluster(t, 2, s, s.wrap, func(tc *testCluster) {
+		const spec = `{"image":%q,"update":{"healthy_for":"10s"}}`
+		tc.rollOut("web", fmt.Sprintf(spec, "good:1"), time.Minute)
+		uid := tc.listPods()[0].Meta.UID
+
+		generation := tc.applyApp("web", fmt.Sprintf(spec, "good:2"))
+		tc.waitFor("the new pod is ready", time.Minute, func() bool { return tc.countReady("") == 2 })
+		time.Sleep(time.Second)
+
+		s.stallWatches(15 * time.Second)
+		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
+		tc.requireFailure(tc.waitForRollout("web", generation, time.Minute), api.RolloutRolledBack, api.Aborted)
+		tc.waitFor("only the first pod is left", time.Minute, func() bool {
+			pods := tc.listPods()
+			return len(pods) == 1 && pods[0].Meta.UID == uid
+		})
+	})
 }
 
 func TestCanaryHoldsPromotesAborts(t *testing.T) {

@@ -399,12 +399,8 @@ func requireUnchanged(ref api.Ref, app *api.App) []api.BatchPrecondition {
 		return nil
 	}
 
-	unchanged := api.BatchPrecondition{Ref: ref, UID: app.Meta.UID, Generation: app.Meta.Generation}
-	if app.Effective.Stateful != nil { // epochs depend on the status, too
-		unchanged.Revision = app.Meta.Revision
-	}
-
-	return []api.BatchPrecondition{unchanged}
+	// The generation is not enough, because intents, wakes and epochs are in the status.
+	return []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID, Revision: app.Meta.Revision}}
 }
 
 // readDeclaredSpec returns the spec of an app as the user wrote it. It returns batch.ErrStale if the app has
