@@ -65,12 +65,11 @@ func (c commands) runForApp(ctx context.Context, args []string, run appAction) e
 
 // setIntent changes the app's intent: requests for its rollouts that leave the declared
 // spec unchanged.
-func (a *appCommand) setIntent(ctx context.Context, change func(*api.Intent)) error {
+func (a *appCommand) setIntent(ctx context.Context, change func(*api.Intent)) (*api.App, error) {
 	next := *a.app
 	change(&next.Status.Intent)
-	_, err := client.Of(a.client, api.Apps).PutPart(ctx, &next, "intent")
 
-	return err
+	return client.Of(a.client, api.Apps).PutPart(ctx, &next, "intent")
 }
 
 // replaceSpec writes the spec that change returns for the declared one, and follows the

@@ -139,7 +139,7 @@ func (a *appCommand) promote(ctx context.Context) error {
 			a.app.Ref(), canary.Generation, formatPhase(canary.Phase))
 	}
 
-	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number }); err != nil {
+	if _, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number }); err != nil {
 		return err
 	}
 
@@ -172,8 +172,18 @@ func (a *appCommand) abort(ctx context.Context) error {
 			a.app.Ref(), rollout.Generation, formatPhase(rollout.Phase))
 	}
 
-	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Abort = rollout.Number }); err != nil {
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Abort = rollout.Number })
+	if err != nil {
 		return err
+	}
+
+	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
+	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
+
+	if !isCurrent && api.Deref(now.Cause).Reason != api.Aborted {
+		return fmt.Errorf(
+			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
+			a.app.Ref(), rollout.Generation, a.app.Meta.Name)
 	}
 
 	fmt.Fprintf(a.Out, "%s: aborted the rollout of generation %d\n", a.app.Ref(), rollout.Generation)

@@ -86,7 +86,7 @@ only if a tag points to a new image.`
 // restart requests a restart, and follows its rollout.
 func (a *appCommand) restart(ctx context.Context) error {
 	now := api.Now()
-	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Restart = now }); err != nil {
+	if _, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Restart = now }); err != nil {
 		return err
 	}
 
