@@ -183,6 +183,7 @@ func (s *simulation) run(
 	err := command(ctx, operator{Env: env, client: client.InProcess(s)})
 
 	env.Close()
+	synctest.Wait() // a request that the command has given up may still read the simulation
 
 	return fmt.Sprintf("%s%serror: %v", &stdout, &stderr, err)
 }
