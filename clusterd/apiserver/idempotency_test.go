@@ -205,7 +205,7 @@ func TestRetriesAreLinearizable(t *testing.T) {
 				all.Go(func() { history.RunClient(ctx, cl, id) })
 			}
 
-			all.Go(func() { historytest.Watch(ctx, t, c) })
+			all.Go(func() { history.Watch(ctx, t, c) })
 
 			for range 8 {
 				time.Sleep(500 * time.Millisecond)

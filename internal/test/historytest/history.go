@@ -145,7 +145,8 @@ func (h *History) NextRound() { h.round.Add(1) }
 
 // SetPower tells whether the servers have power. A machine without power answers
 // nothing, but a simulated one may: after the kernel has shut a file system down, a sync
-// that was in progress can still report success. Answers without power count as unknown.
+// that was in progress can still report success. Answers without power count as unknown,
+// and a watch resumes after the last event that it received with power.
 func (h *History) SetPower(on bool) { h.powerOff.Store(!on) }
 
 // RunClient sends random requests until ctx ends. cl must not use ctx, so that the last

@@ -11,9 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-// Watch watches all objects of a history, and fails the test if a change is missing. A
+// Watch watches all objects of the history, and fails the test if a change is missing. A
 // watch that cannot continue where it stopped must return an error.
-func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
+func (h *History) Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 	tokens := client.Of(cl, api.Tokens)
 
 	last := map[string]api.Meta{}
@@ -22,7 +22,7 @@ func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 	for ctx.Err() == nil {
 		if from == 0 {
 			items, rev, err := tokens.List(ctx, "", nil)
-			if err != nil {
+			if err != nil || h.powerOff.Load() {
 				_ = wait.Sleep(ctx, 20*time.Millisecond) // the loop checks the context
 				continue
 			}
@@ -41,7 +41,7 @@ func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 				from = 0
 			}
 
-			if err != nil {
+			if err != nil || h.powerOff.Load() {
 				break
 			}
 

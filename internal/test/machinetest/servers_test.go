@@ -248,7 +248,7 @@ func (c *cluster) write(t *testing.T) *writers {
 	}
 
 	watcher := c.connect(t, 1)
-	w.all.Go(func() { historytest.Watch(ctx, t, watcher) })
+	w.all.Go(func() { w.Watch(ctx, t, watcher) })
 
 	return w
 }

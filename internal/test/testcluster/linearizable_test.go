@@ -58,7 +58,7 @@ func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int
 		all.Go(func() { history.RunClient(ctx, cl, n) })
 	}
 
-	all.Go(func() { historytest.Watch(ctx, t, c.Client()) })
+	all.Go(func() { history.Watch(ctx, t, c.Client()) })
 
 	for round := range rounds {
 		seen := history.Len()
