@@ -310,7 +310,11 @@ func (b *backupTest) testScrubFails(t *testing.T) {
 	}
 	defer image.Close()
 
-	if _, err := image.WriteAt([]byte("past"), v.Effective.Size.Bytes()-4); err != nil {
+	// The chunk must get no mark, and the database may write to any data block. ext4 reserves this place, after
+	// the superblock of its second group, for growing.
+	const unusedOffset = 128<<20 + 32<<10
+
+	if _, err := image.WriteAt([]byte("past"), unusedOffset); err != nil {
 		t.Fatal(err)
 	}
 
