@@ -77,7 +77,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 	defer context.AfterFunc(r.Context(), func() { mux.Close() })()
 
 	go func() {
-		if sendHeartbeats(mux.Ping, mux.CloseChan()) {
+		if sendHeartbeats(mux.Ping, func() bool { return hasUnansweredProbe(conn) }, mux.CloseChan()) {
 			h.log.Debug("node does not respond to heartbeats", "node", node)
 			mux.Close()
 		}
@@ -119,14 +119,24 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 // and false when the connection has ended. If this server was late itself, because it is overloaded
 // or its machine was suspended, the response may have arrived without being read. In that
 // case it sends the next one at once; otherwise the server would lose all nodes at once.
-func sendHeartbeats(ping func() (time.Duration, error), ended <-chan struct{}) bool {
-	const late = time.Second
+//
+// A heartbeat waits while the kernel is probing the machine, because it would restart the timeout.
+func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, ended <-chan struct{}) bool {
+	const (
+		late    = time.Second
+		recheck = 100 * time.Millisecond
+	)
 
 	for delay := heartbeatInterval; ; {
 		select {
 		case <-ended:
 			return false
 		case <-time.After(delay):
+		}
+
+		if isProbing() {
+			delay = recheck
+			continue
 		}
 
 		began := time.Now()

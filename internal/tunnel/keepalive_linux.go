@@ -9,11 +9,31 @@ import (
 )
 
 // detectPeerFailure configures TCP keepalive, so that the kernel closes the connection if
-// the other machine does not respond: after two seconds, or up to three and a half if data
+// the other machine does not respond: after two seconds, or up to four if data
 // is sent in the meantime, which restarts the timeout. Keepalive works however busy the
 // machines are. It does not detect a process that hangs, unless that leaves much data
 // unread for this long.
 func detectPeerFailure(conn net.Conn) {
+	const lost = 1500 * time.Millisecond // the second probe is later than this
+
+	controlTCP(conn, func(c *net.TCPConn, fd int) {
+		_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(lost.Milliseconds()))
+	})
+}
+
+// hasUnansweredProbe reports whether the kernel waits for the answer to a keepalive probe.
+func hasUnansweredProbe(conn net.Conn) (isUnanswered bool) {
+	controlTCP(conn, func(_ *net.TCPConn, fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		isUnanswered = err == nil && info.Probes > 0
+	})
+
+	return isUnanswered
+}
+
+// controlTCP calls use with the socket under conn, unless conn is closed or a pipe within this process.
+func controlTCP(conn net.Conn, use func(c *net.TCPConn, fd int)) {
 	if b, ok := conn.(*bufferedConn); ok {
 		conn = b.Conn
 	}
@@ -24,15 +44,10 @@ func detectPeerFailure(conn net.Conn) {
 
 	c, ok := conn.(*net.TCPConn)
 	if !ok {
-		return // a pipe within this process
+		return
 	}
 
-	const lost = 1500 * time.Millisecond // the second probe is later than this
-
-	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})
 	if raw, err := c.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(lost.Milliseconds()))
-		})
+		_ = raw.Control(func(fd uintptr) { use(c, int(fd)) })
 	}
 }

@@ -6,3 +6,5 @@ import "net"
 
 // detectPeerFailure does nothing: servers and nodes run on Linux.
 func detectPeerFailure(net.Conn) {}
+
+func hasUnansweredProbe(net.Conn) bool { return false }

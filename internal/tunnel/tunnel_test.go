@@ -393,6 +393,7 @@ func TestLateServerPingsAgain(t *testing.T) {
 			{heartbeatTimeout, yamux.ErrTimeout},
 		}
 		pings := 0
+		never := func() bool { return false }
 
 		began := time.Now()
 		failed := sendHeartbeats(func() (time.Duration, error) {
@@ -401,7 +402,7 @@ func TestLateServerPingsAgain(t *testing.T) {
 			time.Sleep(a.after)
 
 			return a.after, a.err
-		}, nil)
+		}, never, nil)
 		want := 3*heartbeatInterval + 2*heartbeatTimeout + time.Minute + 3*time.Second
 		if !failed || pings != len(answers) || time.Since(began) != want {
 			t.Errorf("got failed = %t after %d pings and %s, want true after %d and %s",
@@ -411,8 +412,23 @@ func TestLateServerPingsAgain(t *testing.T) {
 		over := make(chan struct{})
 		close(over)
 
-		if sendHeartbeats(func() (time.Duration, error) { return 0, yamux.ErrSessionShutdown }, over) {
+		if sendHeartbeats(func() (time.Duration, error) { return 0, yamux.ErrSessionShutdown }, never, over) {
 			t.Error("a closed connection counts as failed")
+		}
+	})
+}
+
+func TestHeartbeatWaitsForProbe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const answeredAfter = heartbeatInterval + time.Second
+
+		began := time.Now()
+		isProbing := func() bool { return time.Since(began) < answeredAfter }
+
+		sendHeartbeats(func() (time.Duration, error) { return 0, yamux.ErrTimeout }, isProbing, nil)
+
+		if got := time.Since(began); got != answeredAfter {
+			t.Errorf("got the first heartbeat after %s, want %s", got, answeredAfter)
 		}
 	})
 }
