@@ -1,6 +1,10 @@
 package controller
 
 import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -194,6 +198,57 @@ func TestFailedReleaseKeepsSecret(t *testing.T) {
 						ro.Contents["secret/db"] != two.Spec.Hash || ro.Number > 5 {
 						t.Errorf("%s has image %s and rollout %+v, want good:1, complete with version %s",
 							name, app.Spec.Image, ro, two.Spec.Hash)
+					}
+				}
+			})
+		})
+	}
+}
+
+// TestChangeUsesEarlierContents writes a config and a secret, and then changes a workload that uses them, as one
+// terraform apply does. The controllers see each kind with a different delay.
+func TestChangeUsesEarlierContents(t *testing.T) {
+	const spec = `{"image":"good:%d","configs":{"LEVEL":"web/level"},"secrets":{"URL":"db/url"}%s}`
+
+	usedByNextRun := func(tc *testCluster) map[string]string {
+		time.Sleep(30 * time.Second)
+		return slices.MaxFunc(tc.listPodsOfJob("migrate"), workload.CompareAge).Spec.Contents
+	}
+
+	tests := map[string]func(tc *testCluster, round int) (used map[string]string){
+		"app": func(tc *testCluster, round int) map[string]string {
+			tc.rollOut("api", fmt.Sprintf(spec, round, ""), time.Minute)
+
+			ro := tc.getApp("api").Status.Rollout
+			if ro.Reason != "" {
+				tc.t.Errorf("generation %d needed another rollout: %s", ro.Generation, ro.Reason)
+			}
+
+			return ro.Contents
+		},
+		"job": func(tc *testCluster, round int) map[string]string {
+			tc.applyJob("migrate", fmt.Sprintf(spec, round, ""))
+
+			return usedByNextRun(tc)
+		},
+		"requested run": func(tc *testCluster, _ int) map[string]string {
+			tc.applyJob("migrate", fmt.Sprintf(spec, 1, `,"schedule":"@yearly"`))
+			tc.requestRun("migrate")
+
+			return usedByNextRun(tc)
+		},
+	}
+	for name, change := range tests {
+		t.Run(name, func(t *testing.T) {
+			s := &faults{rng: rand.New(rand.NewPCG(1, 1)), delay: time.Second}
+			runCluster(t, 1, s.wrap, func(tc *testCluster) {
+				for round := range 8 {
+					want := map[string]string{
+						"config/web": tc.putConfig(fmt.Sprint(round)),
+						"secret/db":  tc.putSecret(map[string]string{"url": fmt.Sprint(round)}).Spec.Hash,
+					}
+					if got := change(tc, round); !maps.Equal(got, want) {
+						t.Errorf("change %d uses the versions %v, want %v", round, got, want)
 					}
 				}
 			})

@@ -239,6 +239,21 @@ func (c *Cache[O]) WaitForRevision(ctx context.Context, revision int64) error {
 	}
 }
 
+// WaitForObject waits until the cache has an object at least as new as the API has it now. It
+// costs one read, and returns at once if the API has no such object.
+func (c *Cache[O]) WaitForObject(ctx context.Context, namespace, name string) error {
+	o, err := c.client.Get(ctx, namespace, name)
+	if api.Is(err, api.NotFound) {
+		return nil
+	}
+
+	if err != nil {
+		return fmt.Errorf("read %s: %w", c.kind.Ref(namespace, name), err)
+	}
+
+	return c.WaitForRevision(ctx, o.GetMeta().Revision)
+}
+
 // OnChange calls f for every existing object, and then for every change, in order and one
 // at a time. was or is is nil for a created or deleted object. f may read caches, and must
 // not block. stop removes f.

@@ -38,9 +38,9 @@ func (p *planner) cancelRequestedRuns() {
 // startRuns starts the runs that are due.
 func (p *planner) startRuns() {
 	st := &p.status
-	if suffix := st.Intent.Run; suffix != "" && suffix != st.LastIntent {
-		st.LastIntent = suffix
-		p.startRequestedRun(suffix)
+	if isRunRequested(st) {
+		st.LastIntent = st.Intent.Run
+		p.startRequestedRun(st.Intent.Run)
 	}
 
 	if p.spec.Schedule == "" {
@@ -54,6 +54,11 @@ func (p *planner) startRuns() {
 
 	st.Revision = ""
 	p.decideTicks()
+}
+
+// isRunRequested reports whether a user has requested a run that no plan has handled yet.
+func isRunRequested(st *api.JobStatus) bool {
+	return st.Intent.Run != "" && st.Intent.Run != st.LastIntent
 }
 
 // startRequestedRun starts the run that a user has requested, even if the job is suspended.

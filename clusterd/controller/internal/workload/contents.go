@@ -118,6 +118,31 @@ func DeletedVersion(versions []*api.Content) (last *api.Content) {
 	return last
 }
 
+// AwaitContents waits until the caches have the configs and secrets whose current version the template
+// uses. Each cache follows the cluster independently, so without it a rollout or run could miss a
+// version that the user wrote before requesting it.
+func AwaitContents(ctx context.Context, caches *reconcile.Caches, namespace string, t api.PodTemplate) error {
+	followed := map[api.Ref]bool{}
+	for _, use := range t.ContentUses() {
+		if use.Version == "" {
+			followed[api.ContentRef(namespace, use.Of)] = true
+		}
+	}
+
+	for ref := range followed {
+		waitFor := caches.Configs.WaitForObject
+		if ref.Kind == api.Secrets.Name {
+			waitFor = caches.Secrets.WaitForObject
+		}
+
+		if err := waitFor(ctx, namespace, ref.Name); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
 // CheckVersionsCached returns batch.ErrStale if the cache does not have a version yet that the template
 // needs: one that it names and that exists, or the current one of a secret, whose keys are then unknown.
 func CheckVersionsCached(
