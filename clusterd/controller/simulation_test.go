@@ -95,7 +95,7 @@ func TestSimulation(t *testing.T) {
 // skipIfRacing skips tests that simulate thousands of hours under the race detector.
 func skipIfRacing(t *testing.T) {
 	t.Helper()
-	testkit.SkipIfRacing(t, `the race detector aborts such long simulations with "CHECK failed: tsan_rtl"`)
+	testkit.SkipIfRacing(t, "such simulations take too long with the race detector")
 }
 
 // TestSimulationFindsBrokenLease checks that the simulation finds two pods of one ordinal if the
