@@ -226,6 +226,18 @@ func TestChangeUsesEarlierContents(t *testing.T) {
 
 			return ro.Contents
 		},
+		"restart": func(tc *testCluster, _ int) map[string]string {
+			tc.applyApp("api", fmt.Sprintf(spec, 1, ""))
+			at := tc.restartApp("api")
+			time.Sleep(time.Minute)
+
+			st := tc.getApp("api").Status
+			if len(st.History) > 0 && st.History[0].Restarted.Equal(at) {
+				tc.t.Errorf("the restart needed another rollout: %s", st.Rollout.Reason)
+			}
+
+			return st.Rollout.Contents
+		},
 		"job": func(tc *testCluster, round int) map[string]string {
 			tc.applyJob("migrate", fmt.Sprintf(spec, round, ""))
 

@@ -178,7 +178,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		return 0, c.resolveUncertainty(ctx, ref)
 	}
 
-	if app.Status.ObservedGeneration < app.Meta.Generation {
+	if isRolloutRequested(app) {
 		if err := workload.AwaitContents(ctx, c.caches, ref.Namespace, app.Effective.PodTemplate); err != nil {
 			return 0, err
 		}

@@ -111,7 +111,8 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		return 0, c.removeOrphans(ctx, ref, pods)
 	}
 
-	if job.Status.ObservedGeneration < job.Meta.Generation || isRunRequested(&job.Status) {
+	isChanged := job.Status.ObservedGeneration < job.Meta.Generation
+	if !job.Meta.IsDeleting() && (isChanged || isRunRequested(&job.Status)) {
 		if err := workload.AwaitContents(ctx, c.caches, ref.Namespace, job.Effective.PodTemplate); err != nil {
 			return 0, err
 		}
