@@ -120,7 +120,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 // or its machine was suspended, the response may have arrived without being read. In that
 // case it sends the next one at once; otherwise the server would lose all nodes at once.
 //
-// A heartbeat waits while the kernel is probing the machine, because it would restart the timeout.
+// A heartbeat waits while the kernel is probing the machine, because data restarts the TCP user timeout.
 func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, ended <-chan struct{}) bool {
 	const (
 		late    = time.Second
