@@ -38,6 +38,7 @@ func (p *Proxy) findBackend(key backendKey) *backend { return p.table.Load().bac
 func (p *Proxy) openBackend(b *backend) {
 	b.pods.Timeouts = p.podTimeouts
 	b.pods.Nodes = p.nodes
+	b.pods.Gate = p.gate
 	b.pods.TLS = b.tls.newConfig()
 
 	if b.outside != "" {

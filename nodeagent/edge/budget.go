@@ -24,6 +24,10 @@ const (
 	mirrorShare    = 5
 	responseShare  = 25 // of the disk, for the responses of a namespace; uploads get namespaceShare
 
+	// quicClientShare is small because one packet can open all streams of a connection, and the gate cannot
+	// stop that halfway. Browsers that are refused use TCP.
+	quicClientShare = 2
+
 	// Most clusters have few services with websockets.
 	webSocketNamespaceShare = 90
 	webSocketBackendShare   = 75

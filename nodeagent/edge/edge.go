@@ -13,7 +13,7 @@
 //
 // A request is an exchange, which handler.go leads through these steps:
 //
-//	connect  serve.go, http3.go, tls.go, clientcert.go; overload.go and gc.go watch the memory
+//	connect  serve.go, conn.go, http3.go, tls.go, clientcert.go; overload.go and gc.go watch the memory
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go, follow.go and outside.go
@@ -56,7 +56,8 @@ type Config struct {
 	// MaxSockets bounds the connections of clients and to pods. Websockets may open half as many
 	// again. The default depends on the limit of open files and the machine's memory.
 	MaxSockets int
-	// MaxMemory is the number of bytes in use above which the proxy closes connections.
+	// MaxMemory is the number of bytes in use above which the proxy closes connections. The process needs twice
+	// as much, and a GOMEMLIMIT of 3/2 of it.
 	MaxMemory int64
 	// SocketMemory returns the bytes in the kernel's buffers. It is required with MaxMemory.
 	SocketMemory func() int64
@@ -123,7 +124,7 @@ type Proxy struct {
 	held        wait.Signal   // notified when a request waits for one
 
 	clients limit.Connections
-	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
+	gate    *limit.Gate // for all reads from clients and pods; paused while memory is freed
 
 	altSvc      []string // value of the header that announces HTTP/3
 	quicOverlap time.Duration
@@ -167,6 +168,7 @@ func New(config Config) *Proxy {
 		holdTimeout:    defaultHold,
 		held:           wait.NewSignal(),
 	}
+	p.gate = limit.NewGate(p.isHeapFull)
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.checkOutside = func(a netip.Addr) error { return p.table.Load().checkOutside(a) }
 	p.table.Store(&table{})

@@ -19,7 +19,7 @@ func PaceGC() { paceGC(0) }
 func paceGC(previous int) {
 	const goMinHeap = 4 << 20 // is multiplied by GOGC, too
 
-	percent := 100 * int(max(1, minHeapGrowth/max(readLiveMemory(), goMinHeap)))
+	percent := 100 * int(max(1, minHeapGrowth/max(readMemory(liveHeap), goMinHeap)))
 	if percent != previous {
 		debug.SetGCPercent(percent)
 	}

@@ -28,6 +28,8 @@ const (
 	quicOverlap = 2 * quicShutdownTimeout
 	// quicKeepAlive is shorter than the time after which NAT devices forget a UDP flow.
 	quicKeepAlive = 15 * time.Second
+	// maxUniStreams leaves room for extensions beside the three streams that HTTP/3 needs (RFC 9114, 6.2).
+	maxUniStreams = 16
 )
 
 // unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
@@ -51,6 +53,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 	cfg := quicsocket.Config{
 		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
 		IsShared:   func() bool { return time.Since(start) < p.quicOverlap || p.isStopping.Load() },
+		AfterRead:  p.newPacketGate(ctx),
 	}
 
 	for ctx.Err() == nil {
@@ -128,6 +131,7 @@ func (p *Proxy) listenQUIC(transport *quic.Transport) (*quic.Listener, error) {
 	return transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
 		HandshakeIdleTimeout:       p.headerTimeout / 2, // a whole handshake may take twice as long
 		KeepAlivePeriod:            quicKeepAlive,
+		MaxIncomingUniStreams:      maxUniStreams,
 		InitialStreamReceiveWindow: streamWindow,
 		MaxStreamReceiveWindow:     streamWindow,
 		MaxConnectionReceiveWindow: 4 * streamWindow,
@@ -143,11 +147,16 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 		return nil, errors.New("HTTP/3 is disabled")
 	}
 
-	if p.pause.Load() != nil {
+	if p.gate.IsPaused() {
 		return nil, errors.New("out of memory")
 	}
 
-	release := p.admitConnection(peer)
+	share := quicClientShare
+	if t.trustedProxies.contains(peer) {
+		share = 100
+	}
+
+	release := p.admitConnection(peer, share)
 	if release == nil {
 		return nil, errors.New("too many connections")
 	}

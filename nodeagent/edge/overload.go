@@ -4,8 +4,6 @@ package edge
 
 import (
 	"context"
-	"crypto/tls"
-	"net"
 	"net/netip"
 	"runtime"
 	runtimemetrics "runtime/metrics"
@@ -39,6 +37,7 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+		case <-p.gate.Paused:
 		}
 
 		forMemory := p.freeMemory()
@@ -55,14 +54,12 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 
 // freeMemory closes connections until the proxy is within MaxMemory, and returns their number.
 func (p *Proxy) freeMemory() (closed int) {
-	if !p.isOutOfMemory() {
+	if !p.gate.IsPaused() && !p.isOutOfMemory() {
 		return 0
 	}
 
-	resume := make(chan struct{})
-	p.pause.Store(&resume)
-	defer close(resume)
-	defer p.pause.Store(nil)
+	p.gate.Pause()
+	defer p.gate.Resume()
 
 	runtime.GC()
 
@@ -95,12 +92,53 @@ func (p *Proxy) freeSlots() (closed int) {
 }
 
 func (p *Proxy) isOutOfMemory() bool {
-	return p.config.MaxMemory > 0 && readLiveMemory()+p.config.SocketMemory() > p.config.MaxMemory
+	return p.config.MaxMemory > 0 && readMemory(liveHeap)+p.config.SocketMemory() > p.config.MaxMemory
 }
 
-// readLiveMemory returns the bytes that the last garbage collection could not free.
-func readLiveMemory() int64 {
-	samples := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+// isHeapFull reports whether the proxy may be out of memory. Only a garbage collection can tell.
+//
+// The collector keeps the heap of a healthy proxy below 3/2 of MaxMemory, so garbage alone pauses no reader.
+// The sockets may take another eighth.
+func (p *Proxy) isHeapFull() bool {
+	heap := readMemory(allocatedHeap)
+	if p.config.MaxMemory == 0 || heap < p.config.MaxMemory { // saves the system call for the sockets
+		return false
+	}
+
+	socketExcess := max(0, p.config.SocketMemory()-p.config.MaxMemory/8)
+
+	return heap+socketExcess > p.config.MaxMemory*3/2
+}
+
+// newPacketGate returns the function that holds back the reader of QUIC packets, until ctx ends.
+//
+// Other goroutines process the packets, and each packet can open all streams of a connection. The reader yields to
+// them before it has queued more than the memory can take.
+func (p *Proxy) newPacketGate(ctx context.Context) func(packets int) {
+	const maxBytesPerPacket = 2 << 20
+
+	var queuedBytes int64
+
+	return func(packets int) {
+		queuedBytes += int64(packets) * maxBytesPerPacket
+		if queuedBytes > p.config.MaxMemory/8 {
+			queuedBytes = 0
+			runtime.Gosched()
+		}
+
+		_ = p.gate.Wait(ctx.Done())
+	}
+}
+
+// Metrics of the runtime for the size of the heap.
+const (
+	liveHeap      = "/gc/heap/live:bytes"                // what the last garbage collection could not free
+	allocatedHeap = "/memory/classes/heap/objects:bytes" // now, with the garbage
+)
+
+// readMemory returns the bytes of the heap and of all stacks.
+func readMemory(heapMetric string) int64 {
+	samples := []runtimemetrics.Sample{{Name: heapMetric}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	runtimemetrics.Read(samples)
 
 	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
@@ -108,19 +146,6 @@ func readLiveMemory() int64 {
 
 // connectionKey is the key of the *limit.Connection in the context of a request.
 type connectionKey struct{}
-
-func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Context {
-	if encrypted, ok := c.(*tls.Conn); ok {
-		c = encrypted.NetConn()
-	}
-
-	client := c.(*clientConn)
-	ctx, client.cancel = context.WithCancel(ctx)
-	client.closed = ctx.Done()
-	p.clients.Add(&client.load)
-
-	return context.WithValue(ctx, connectionKey{}, &client.load)
-}
 
 func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Context {
 	load := &limit.Connection{

@@ -79,3 +79,24 @@ func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 
 	testkit.Eventually(t, "a new client is served", func() bool { return isServed(1) })
 }
+
+func TestAnAddressGetsFewQUICConnections(t *testing.T) {
+	f := startProxy(t, newProxy(Config{MaxSockets: 250})) // 150 connections
+	f.setPaths("")
+	f.startService("web", echo)
+
+	for i, wantsAnswer := range []bool{true, true, true, false} {
+		f.useProtocol(3)
+
+		got := flatten(f.client.Get("https://shop.test/"))
+		if hasAnswer := got.Get("Status") == "200"; hasAnswer != wantsAnswer {
+			t.Errorf("connection %d: got %v, want an answer: %t", i+1, got, wantsAnswer)
+		}
+	}
+
+	f.useProtocol(2)
+
+	if got := flatten(f.client.Get("https://shop.test/")); got.Get("Status") != "200" {
+		t.Errorf("got %v, want an answer by TCP", got)
+	}
+}

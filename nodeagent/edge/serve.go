@@ -4,7 +4,6 @@ package edge
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/pires/go-proxyproto"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
@@ -69,8 +67,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	}
 
 	if listeners.HTTPS != nil {
-		plain := clientListener{Listener: listeners.HTTPS, proxy: p}
-		encrypted := tls.NewListener(plain, p.newTLSConfig("h2", "http/1.1"))
+		encrypted := clientListener{Listener: listeners.HTTPS, proxy: p, tls: p.newTLSConfig("h2", "http/1.1")}
 		group.Go(func() error { return serveTCP(ctx, server, encrypted) })
 	}
 
@@ -83,11 +80,11 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 
 // newServer returns the server for HTTP/1.1 and HTTP/2. Its requests end with the context requests.
 func (p *Proxy) newServer(requests context.Context) *http.Server {
-	// Anyone can cause the messages of the server, such as a failed handshake.
+	// Anyone can cause the messages of the server, such as those about invalid frames.
 	errorLog := p.config.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 
 	server := &http.Server{
-		Handler:           http.HandlerFunc(p.serveHTTP),
+		Handler:           http.HandlerFunc(p.serveTCPRequest),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ConnContext:       p.withTCPConnection,
 		ReadHeaderTimeout: p.headerTimeout,
@@ -105,8 +102,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		DisableGeneralOptionsHandler: true,
 	}
 	server.Protocols.SetHTTP1(true)
-	server.Protocols.SetHTTP2(true)
-	server.Protocols.SetUnencryptedHTTP2(true)
+	server.Protocols.SetUnencryptedHTTP2(true) // also for TLS, which clientConn hides
 
 	return server
 }
@@ -156,11 +152,11 @@ func (t *table) selectClientShare(a netip.Addr) int {
 }
 
 // admitConnection takes a slot for a connection. It returns the function that releases the
-// slot, or nil if the peer has too many.
-func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
+// slot, or nil if the peer has its share, in percent.
+func (p *Proxy) admitConnection(peer netip.Addr, share int) (release func()) {
 	key := limit.ClientKey(peer)
 
-	hasSlot := p.connections.Acquire(key, p.table.Load().selectClientShare(peer))
+	hasSlot := p.connections.Acquire(key, share)
 	if !hasSlot {
 		p.metrics.refused.Inc()
 		return nil
@@ -172,105 +168,4 @@ func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
 		p.metrics.connections.Dec()
 		p.connections.Release(key)
 	}
-}
-
-// clientListener limits the connections of each client, and reads the PROXY protocol.
-type clientListener struct {
-	net.Listener
-	proxy *Proxy
-}
-
-func (l clientListener) Accept() (net.Conn, error) {
-	for {
-		socket, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-
-		peer := parseAddress(socket.RemoteAddr().String())
-		release := l.proxy.admitConnection(peer)
-		if release == nil {
-			socket.Close()
-			continue
-		}
-
-		return l.proxy.newClientConn(socket, peer, release), nil
-	}
-}
-
-// newClientConn wraps an admitted connection. Closing the result calls release once.
-func (p *Proxy) newClientConn(socket net.Conn, peer netip.Addr, release func()) *clientConn {
-	limit.BoundSendQueue(socket)
-	p.open.Add(1)
-
-	c := &clientConn{
-		Conn:   socket,
-		socket: socket,
-		proxy:  p,
-		release: sync.OnceFunc(func() {
-			release()
-			p.open.Done()
-		}),
-	}
-	c.load.Peer = peer
-	c.load.Abort = c.abort
-
-	if p.table.Load().expectsProxyHeader(peer) {
-		c.Conn = proxyproto.NewConn(socket,
-			proxyproto.WithPolicy(proxyproto.REQUIRE),
-			proxyproto.SetReadHeaderTimeout(p.headerTimeout))
-	}
-
-	return c
-}
-
-// clientConn releases its slot when it is closed.
-type clientConn struct {
-	net.Conn
-	socket  net.Conn
-	proxy   *Proxy
-	load    limit.Connection
-	release func()
-	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
-	closed  <-chan struct{}    // closed by cancel
-}
-
-// Read holds data back while memory is freed. Clients could otherwise fill it faster.
-func (c *clientConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if resume := c.proxy.pause.Load(); resume != nil && n > 0 {
-		select {
-		case <-*resume:
-		case <-c.closed:
-		}
-	}
-
-	return n, err
-}
-
-// abort resets the connection, so that the kernel drops unsent data.
-func (c *clientConn) abort() {
-	if tcp, ok := c.socket.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0)
-	}
-
-	c.Close()
-}
-
-func (c *clientConn) Close() error {
-	defer c.release()
-	defer c.cancel()
-
-	c.proxy.clients.Remove(&c.load)
-
-	return c.Conn.Close()
-}
-
-// CloseWrite lets net/http end a response while the client still sends.
-func (c *clientConn) CloseWrite() error {
-	if tcp, ok := c.socket.(*net.TCPConn); ok {
-		return tcp.CloseWrite()
-	}
-
-	return nil
 }

@@ -3,40 +3,216 @@
 package process
 
 import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"strconv"
+	"strings"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/quicvarint"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestOneClientCannotExhaustTheMemory sends headers that take many times their size, and never end.
+// attack opens a connection, and returns the function that fills the memory of the edge through it.
+type attack func(*testing.T) (send func())
+
+// TestOneClientCannotExhaustTheMemory sends headers that take many times their size, on all connections at once.
 // It runs without the race detector, whose own memory would count towards the edge's limit.
 func TestOneClientCannotExhaustTheMemory(t *testing.T) {
+	const connections = 200 // that one address may open with this memory
+
+	request := newEndlessHeader("GET / HTTP/1.1")
+	attacks := map[string]attack{
+		"http1":          attackTCP("", request),
+		"http1 with TLS": attackTCP("http/1.1", request),
+		"http2":          attackTCP("", newCookieStreams()),
+		"http2 with TLS": attackTCP("h2", newCookieStreams()),
+		"http3":          attackQUIC,
+		"responses":      attackTCP("", []byte("GET /endless HTTP/1.1\r\nHost: localhost\r\n\r\n")),
+	}
+
+	for name, connect := range attacks {
+		t.Run(name, func(t *testing.T) {
+			var senders sync.WaitGroup
+			t.Cleanup(senders.Wait)
+
+			n := startSmallEdge(t)
+
+			var sends []func()
+			for range connections {
+				sends = append(sends, connect(t))
+			}
+
+			for _, send := range sends {
+				senders.Go(send)
+			}
+
+			// On a busy machine, the headers may time out before they have filled the memory.
+			timeout := time.Now().Add(10 * time.Second)
+			testkit.Eventually(t, "the edge sheds load, or the attack is over", func() bool {
+				return n.readMetric("clusterd_edge_connections_shed_total") > 0 || time.Now().After(timeout)
+			})
+			testkit.Eventually(t, "another client is served", func() bool { return post() == "a" })
+
+			if starts := n.group.starts.Load(); starts != 1 {
+				t.Errorf("the edge was started %d times, want once", starts)
+			}
+		})
+	}
+}
+
+// startSmallEdge starts an edge with 128 MiB and a certificate. Its pod never ends the response to /endless.
+func startSmallEdge(t *testing.T) *node {
+	server := httptest.NewTLSServer(nil)
+	server.Close()
+
+	key, err := x509.MarshalPKCS8PrivateKey(server.TLS.Certificates[0].PrivateKey)
+	check(t, err)
+
 	n := newNode(t)
 	n.cfg.Settings.Memory = 128 << 20
+	n.route.Effective.Hosts = append(n.route.Effective.Hosts, certifiedHost)
+	n.route.Status.Certificate = &api.Certificate{Fingerprint: "1"}
+	n.chain = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
+	n.key.Store(string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
+
+	response := newEndlessHeader("HTTP/1.1 200 OK")
+	n.paths = map[string]http.HandlerFunc{"/endless": func(w http.ResponseWriter, _ *http.Request) {
+		if c, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			defer c.Close()
+
+			_, _ = c.Write(response)
+			_, _ = io.Copy(io.Discard, c)
+		}
+	}}
+
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 
-	request := []byte("GET / HTTP/1.1\r\n")
-	for i := int64(0); len(request) < 64<<10; i++ {
-		request = append(strconv.AppendInt(request, i, 36), ":\n"...)
+	return n
+}
+
+// certifiedHost is a name in the certificate of httptest.
+const certifiedHost = "example.com"
+
+var attackerIP = net.IPv4(127, 0, 0, 2)
+
+func newAttackerTLS(protocol string) *tls.Config {
+	return &tls.Config{
+		ServerName:                  certifiedHost,
+		NextProtos:                  []string{protocol},
+		InsecureSkipVerify:          true,
+		DynamicRecordSizingDisabled: true,
+	}
+}
+
+// attackTCP sends data, and reads nothing. It uses TLS if it has a protocol to negotiate.
+func attackTCP(protocol string, data []byte) attack {
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: attackerIP}}
+	dial := func() (net.Conn, error) {
+		if protocol == "" {
+			return dialer.Dial("tcp", "127.0.0.1:80")
+		}
+
+		return tls.DialWithDialer(dialer, "tcp", "127.0.0.1:443", newAttackerTLS(protocol))
 	}
 
-	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	for range 240 {
-		if c, err := attacker.Dial("tcp", "127.0.0.1:80"); err == nil {
-			defer c.Close()
-			_, _ = c.Write(request)
+	return func(t *testing.T) func() {
+		c, err := dial()
+		check(t, err)
+		t.Cleanup(func() { c.Close() })
+
+		return func() { _, _ = c.Write(data) }
+	}
+}
+
+// attackQUIC opens all streams of a connection at once, and then sends most of a large header on each.
+func attackQUIC(t *testing.T) (send func()) {
+	const headersFrame, size = 1, 64 << 10
+
+	socket, err := net.ListenUDP("udp", &net.UDPAddr{IP: attackerIP})
+	check(t, err)
+	t.Cleanup(func() { socket.Close() })
+
+	edge := &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 443}
+
+	c, err := quic.Dial(t.Context(), socket, edge, newAttackerTLS("h3"), nil)
+	if err != nil { // the address has its share
+		return func() {}
+	}
+
+	t.Cleanup(func() { _ = c.CloseWithError(0, "") })
+
+	return func() {
+		var streams []*quic.Stream
+		for range 100 {
+			if stream, err := c.OpenStream(); err == nil {
+				_, _ = stream.Write(quicvarint.Append([]byte{headersFrame}, size))
+				streams = append(streams, stream)
+			}
+		}
+
+		header := make([]byte, size-1)
+		for _, stream := range streams {
+			_, _ = stream.Write(header)
 		}
 	}
+}
 
-	testkit.Eventually(t, "the edge sheds load or crashes", func() bool {
-		return n.readMetric("clusterd_edge_connections_shed_total") > 0 || n.group.starts.Load() > 1
-	})
-	wantAnswer(t, "a")
-
-	if starts := n.group.starts.Load(); starts != 1 {
-		t.Errorf("the edge was started %d times, want once", starts)
+// newEndlessHeader returns the start of an HTTP/1.1 message with as many fields as fit into 64 KiB.
+func newEndlessHeader(firstLine string) []byte {
+	message := []byte(firstLine + "\r\n")
+	for i := int64(0); len(message) < 64<<10; i++ {
+		message = append(strconv.AppendInt(message, i, 36), ":\n"...)
 	}
+
+	return message
+}
+
+// newCookieStreams returns an HTTP/2 connection that accepts no response bodies. Each of its requests has 60 kB of
+// cookies, which HPACK compresses to 20 bytes.
+func newCookieStreams() []byte {
+	connection := bytes.NewBufferString(http2.ClientPreface)
+	framer := http2.NewFramer(connection, nil)
+	_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
+
+	fields := []hpack.HeaderField{
+		{Name: ":method", Value: "GET"},
+		{Name: ":scheme", Value: "https"},
+		{Name: ":authority", Value: "unknown.test"},
+		{Name: ":path", Value: "/"},
+	}
+	for range 20 {
+		fields = append(fields, hpack.HeaderField{Name: "cookie", Value: strings.Repeat("a", 3000)})
+	}
+
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+
+	for i := range uint32(128) {
+		block.Reset()
+
+		for _, field := range fields {
+			_ = encoder.WriteField(field)
+		}
+
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: 2*i + 1, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: true,
+		})
+	}
+
+	return connection.Bytes()
 }

@@ -47,8 +47,10 @@ type node struct {
 	cfg       Config
 	timeout   func() time.Duration
 	stopAgent func()
-	work      func(pod string) // is called before each response
+	work      func(pod string)            // is called before each response
+	paths     map[string]http.HandlerFunc // that the pod answers in another way
 	route     *api.Route
+	chain     string       // that the servers return
 	key       atomic.Value // that the servers return; "": they fail
 }
 
@@ -80,7 +82,7 @@ func newNode(t *testing.T) *node {
 				w.WriteHeader(http.StatusForbidden)
 			}
 
-			_ = json.NewEncoder(w).Encode(api.KeyPair{Key: key})
+			_ = json.NewEncoder(w).Encode(api.KeyPair{Chain: n.chain, Key: key})
 		})),
 	}
 	t.Cleanup(func() {
@@ -115,6 +117,11 @@ func (n *node) startAgent(pod string, revision int64) {
 // feed gives the agent all objects, with a new pod that responds with its name.
 func (n *node) feed(pod string, revision int64) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if handler := n.paths[r.URL.Path]; handler != nil {
+			handler(w, r)
+			return
+		}
+
 		_, _ = io.Copy(io.Discard, r.Body)
 		n.work(pod)
 		fmt.Fprint(w, pod)

@@ -31,6 +31,8 @@ type Config struct {
 	IsExternal func(netip.Addr) bool
 	// IsShared reports whether another process may have connections on the socket.
 	IsShared func() bool
+	// AfterRead may block to hold back the packets that were read.
+	AfterRead func(packets int)
 }
 
 // NewTransports returns a transport for the addresses of the node, and one for the external addresses.
@@ -94,6 +96,8 @@ func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
+	c.cfg.AfterRead(n)
 
 	for i := range messages[:n] {
 		m := &messages[i]

@@ -19,6 +19,7 @@ func TestPacketsOfAnotherProcessAreDroppedWhileItMayRun(t *testing.T) {
 
 	isShared := false
 	conn := NewTransports(socket, Config{
+		AfterRead:  func(int) {},
 		IsExternal: func(netip.Addr) bool { return false },
 		IsShared:   func() bool { return isShared },
 	})[0].Conn.(*nodeConn)

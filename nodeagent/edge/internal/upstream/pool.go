@@ -16,6 +16,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
 // Target identifies the port of a ready pod.
@@ -46,9 +48,10 @@ var DefaultTimeouts = Timeouts{
 
 // Pool has the ready pods behind one port of a service. The zero value has none.
 type Pool struct {
-	// Timeouts and Nodes apply to all pods. Assign them before the first call of Set. Nodes may be nil.
+	// Timeouts, Nodes and Gate apply to all pods. Assign them before the first call of Set. Nodes and Gate may be nil.
 	Timeouts Timeouts
 	Nodes    *Nodes
+	Gate     *limit.Gate
 	// TLS encrypts the connections, unless it is nil. Assign it before the first call of Set.
 	TLS *tls.Config
 	// Dial replaces the connections to pods, unless it is nil. Assign it before the first call of Set.

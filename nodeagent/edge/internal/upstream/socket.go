@@ -30,6 +30,7 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: t
 // that pauses while it reads an upload, or whose listen queue is full.
 type socket struct {
 	*net.TCPConn
+	gated     net.Conn // the same connection behind the pool's gate
 	raw       syscall.RawConn
 	pod       *Pod
 	node      *node
@@ -54,7 +55,7 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 
 	p.busy.Store(nil)
 
-	s := &socket{TCPConn: c.(*net.TCPConn), pod: p, node: p.findNode()}
+	s := &socket{TCPConn: c.(*net.TCPConn), gated: p.pool.Gate.Wrap(c), pod: p, node: p.findNode()}
 	s.raw, _ = s.SyscallConn() // fails only for a nil connection
 	limit.BoundSendQueue(s)
 
@@ -102,13 +103,15 @@ func (s *socket) giveUp() {
 
 // Read names the reason if checkPeer has closed the socket.
 func (s *socket) Read(p []byte) (int, error) {
-	n, err := s.TCPConn.Read(p)
+	n, err := s.gated.Read(p)
 	if err != nil && s.isGivenUp.Load() {
 		err = errNodeDead
 	}
 
 	return n, err
 }
+
+func (s *socket) Close() error { return s.gated.Close() }
 
 // relax lets a long-lived stream survive short network outages.
 func (s *socket) relax() {

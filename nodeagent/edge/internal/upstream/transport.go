@@ -120,7 +120,7 @@ func (p *Pod) dialPlain(ctx context.Context) (net.Conn, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 	}
 
-	return c, nil
+	return p.pool.Gate.Wrap(c), nil
 }
 
 // dialTLS makes the handshake itself, so that its errors are known to have lost no request.

@@ -1,0 +1,187 @@
+//go:build linux
+
+package edge
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/pires/go-proxyproto"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+// clientListener limits the TCP connections of each client.
+type clientListener struct {
+	net.Listener
+	proxy *Proxy
+	tls   *tls.Config // nil for plain HTTP
+}
+
+func (l clientListener) Accept() (net.Conn, error) {
+	for {
+		socket, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+
+		peer := parseAddress(socket.RemoteAddr().String())
+		release := l.proxy.admitConnection(peer, l.proxy.table.Load().selectClientShare(peer))
+		if release == nil {
+			socket.Close()
+			continue
+		}
+
+		return l.newConn(socket, peer, release), nil
+	}
+}
+
+// newConn wraps an admitted connection. Closing the result calls release once.
+func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()) *clientConn {
+	p := l.proxy
+
+	limit.BoundSendQueue(socket)
+	p.open.Add(1)
+
+	c := &clientConn{
+		Conn:   p.gate.Wrap(socket),
+		socket: socket,
+		proxy:  p,
+		release: sync.OnceFunc(func() {
+			release()
+			p.open.Done()
+		}),
+	}
+	c.load.Peer = peer
+	c.load.Abort = c.abort
+
+	if p.table.Load().expectsProxyHeader(peer) {
+		c.Conn = proxyproto.NewConn(c.Conn,
+			proxyproto.WithPolicy(proxyproto.REQUIRE),
+			proxyproto.SetReadHeaderTimeout(p.headerTimeout))
+	}
+
+	if l.tls != nil {
+		c.encrypted = tls.Server(c.Conn, l.tls)
+		c.Conn = p.gate.Wrap(c.encrypted)
+	}
+
+	return c
+}
+
+// clientConn is the plain text of a client's TCP connection. It releases its slot when it is closed.
+//
+// It hides TLS from net/http, which recognizes HTTP/2 by its preface then. That allows a gate above TLS:
+// one record can open all streams of a connection, with headers that HPACK expands to 8 MB.
+type clientConn struct {
+	net.Conn
+	socket  net.Conn
+	proxy   *Proxy
+	load    limit.Connection
+	release func()
+	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
+
+	encrypted *tls.Conn            // nil for plain HTTP
+	tlsState  *tls.ConnectionState // set by the first Read
+	wasRead   bool
+}
+
+// clientConnKey is the key of the *clientConn in the context of a request.
+type clientConnKey struct{}
+
+func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Context {
+	client := c.(*clientConn)
+	ctx, client.cancel = context.WithCancel(ctx)
+	p.clients.Add(&client.load)
+
+	ctx = context.WithValue(ctx, clientConnKey{}, client)
+
+	return context.WithValue(ctx, connectionKey{}, &client.load)
+}
+
+// serveTCPRequest gives a request the TLS state of its connection, and answers it.
+func (p *Proxy) serveTCPRequest(w http.ResponseWriter, r *http.Request) {
+	r.TLS = r.Context().Value(clientConnKey{}).(*clientConn).tlsState
+	p.serveHTTP(w, r)
+}
+
+// Read makes the TLS handshake when it is first called.
+func (c *clientConn) Read(p []byte) (n int, err error) {
+	if c.wasRead {
+		return c.Conn.Read(p)
+	}
+
+	c.wasRead = true
+
+	if err = c.shakeHands(); err == nil {
+		n, err = c.Conn.Read(p)
+	}
+
+	// If its wait for the preface times out, net/http waits once more, and serves the request as a canceled one.
+	if err != nil && n == 0 {
+		c.Close()
+	}
+
+	return n, err
+}
+
+func (c *clientConn) shakeHands() error {
+	if c.encrypted == nil {
+		return nil
+	}
+
+	_ = c.SetDeadline(time.Now().Add(c.proxy.headerTimeout))
+
+	if err := c.encrypted.Handshake(); err != nil {
+		if other, ok := errors.AsType[tls.RecordHeaderError](err); ok && other.Conn != nil {
+			_, _ = io.WriteString(other.Conn, "HTTP/1.0 400 Bad Request\r\n\r\nThis port needs HTTPS.\n")
+		}
+
+		c.proxy.config.Log.Debug("TLS handshake failed", "client", c.RemoteAddr(), "error", err)
+
+		return err
+	}
+
+	c.tlsState = new(c.encrypted.ConnectionState())
+	_ = c.SetWriteDeadline(time.Time{})
+
+	return c.SetReadDeadline(time.Now().Add(c.proxy.headerTimeout))
+}
+
+// abort resets the connection, so that the kernel drops unsent data.
+func (c *clientConn) abort() {
+	if tcp, ok := c.socket.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
+
+	c.socket.Close() // or TLS would wait until it has sent an alert
+	c.Close()
+}
+
+func (c *clientConn) Close() error {
+	defer c.release()
+	defer c.cancel()
+	defer c.proxy.clients.Remove(&c.load)
+
+	return c.Conn.Close()
+}
+
+// CloseWrite lets net/http end a response while the client still sends.
+func (c *clientConn) CloseWrite() error {
+	if c.encrypted != nil {
+		return c.encrypted.CloseWrite()
+	}
+
+	if tcp, ok := c.socket.(*net.TCPConn); ok {
+		return tcp.CloseWrite()
+	}
+
+	return nil
+}
