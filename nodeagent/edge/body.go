@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 )
@@ -69,8 +68,13 @@ func (x *exchange) outlastUploader() (context.Context, context.CancelFunc) {
 
 	ctx, cancel := context.WithCancel(context.WithoutCancel(x.in.Context()))
 	context.AfterFunc(x.in.Context(), func() {
-		_ = wait.Sleep(ctx, x.proxy.closeGrace) // ends early with the request
-		cancel()
+		defer cancel()
+
+		select {
+		case <-ctx.Done():
+		case <-time.After(x.proxy.closeGrace):
+		case <-ctx.Value(clientConnKey{}).(*clientConn).aborted: // or its memory would be taken from other clients
+		}
 	})
 
 	return ctx, cancel

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pires/go-proxyproto"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
@@ -51,9 +52,10 @@ func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()
 	p.open.Add(1)
 
 	c := &clientConn{
-		Conn:   p.gate.Wrap(socket),
-		socket: socket,
-		proxy:  p,
+		Conn:    p.gate.Wrap(socket),
+		socket:  socket,
+		proxy:   p,
+		aborted: wait.NewSignal(),
 		release: sync.OnceFunc(func() {
 			release()
 			p.open.Done()
@@ -70,6 +72,7 @@ func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()
 
 	if l.tls != nil {
 		c.encrypted = tls.Server(c.Conn, l.tls)
+		c.needsHandshake = true
 		c.Conn = p.gate.Wrap(c.encrypted)
 	}
 
@@ -78,8 +81,8 @@ func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()
 
 // clientConn is the plain text of a client's TCP connection. It releases its slot when it is closed.
 //
-// It hides TLS from net/http, which recognizes HTTP/2 by its preface then. That allows a gate above TLS:
-// one record can open all streams of a connection, with headers that HPACK expands to 8 MB.
+// It hides TLS from net/http, which recognizes HTTP/2 by its preface then, whatever ALPN says. That allows a gate
+// above TLS: one record can open all streams of a connection, with headers that HPACK expands to 8 MB.
 type clientConn struct {
 	net.Conn
 	socket  net.Conn
@@ -87,10 +90,11 @@ type clientConn struct {
 	load    limit.Connection
 	release func()
 	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
+	aborted wait.Signal        // ends an upload that outlasts the connection
 
-	encrypted *tls.Conn            // nil for plain HTTP
-	tlsState  *tls.ConnectionState // set by the first Read
-	wasRead   bool
+	encrypted      *tls.Conn            // nil for plain HTTP
+	tlsState       *tls.ConnectionState // set by the first Read
+	needsHandshake bool
 }
 
 // clientConnKey is the key of the *clientConn in the context of a request.
@@ -113,30 +117,19 @@ func (p *Proxy) serveTCPRequest(w http.ResponseWriter, r *http.Request) {
 }
 
 // Read makes the TLS handshake when it is first called.
-func (c *clientConn) Read(p []byte) (n int, err error) {
-	if c.wasRead {
-		return c.Conn.Read(p)
+func (c *clientConn) Read(p []byte) (int, error) {
+	if c.needsHandshake {
+		c.needsHandshake = false // after a failure, TLS returns the same error for each read
+
+		if err := c.runHandshake(); err != nil {
+			return 0, err
+		}
 	}
 
-	c.wasRead = true
-
-	if err = c.shakeHands(); err == nil {
-		n, err = c.Conn.Read(p)
-	}
-
-	// If its wait for the preface times out, net/http waits once more, and serves the request as a canceled one.
-	if err != nil && n == 0 {
-		c.Close()
-	}
-
-	return n, err
+	return c.Conn.Read(p)
 }
 
-func (c *clientConn) shakeHands() error {
-	if c.encrypted == nil {
-		return nil
-	}
-
+func (c *clientConn) runHandshake() error {
 	_ = c.SetDeadline(time.Now().Add(c.proxy.headerTimeout))
 
 	if err := c.encrypted.Handshake(); err != nil {
@@ -163,6 +156,7 @@ func (c *clientConn) abort() {
 
 	c.socket.Close() // or TLS would wait until it has sent an alert
 	c.Close()
+	c.aborted.Notify()
 }
 
 func (c *clientConn) Close() error {

@@ -4,15 +4,13 @@ package edge
 
 import (
 	"bufio"
-	"crypto/tls"
-	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/netip"
-	"os"
 	"testing"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestPlainHTTPOnThePortOfHTTPS(t *testing.T) {
@@ -26,24 +24,24 @@ func TestPlainHTTPOnThePortOfHTTPS(t *testing.T) {
 	}
 }
 
-// TestSilentClientTimesOutOnce stands for the connections that browsers open in advance.
-func TestSilentClientTimesOutOnce(t *testing.T) {
-	for name, config := range map[string]*tls.Config{"http": nil, "https": {}} {
-		t.Run(name, func(t *testing.T) {
-			p := newProxy(Config{})
-			p.headerTimeout = time.Millisecond
+func TestShedUploadEndsWithoutGrace(t *testing.T) {
+	p := newProxy(Config{})
+	p.closeGrace = time.Hour
 
-			client, socket := net.Pipe()
-			defer client.Close()
+	f := startProxy(t, p)
+	f.setPaths("")
 
-			isReleased := false
-			c := clientListener{proxy: p, tls: config}.newConn(socket, netip.Addr{}, func() { isReleased = true })
-			p.withTCPConnection(t.Context(), c)
-			_ = c.SetReadDeadline(time.Now())
+	steps := make(chan bool, 2)
+	f.startService("web", func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.ReadAll(r.Body)
+		steps <- true
+		<-r.Context().Done()
+		steps <- true
+	})
 
-			if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) || !isReleased {
-				t.Errorf("got the error %v and a free slot: %t, want a timeout that frees it", err, isReleased)
-			}
-		})
-	}
+	f.open("POST / HTTP/1.1\r\nHost: shop.test\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+	testkit.Receive(t, "the pod has the upload", steps)
+
+	p.clients.Shed(func(netip.Addr, int64) bool { return false })
+	testkit.Receive(t, "the request to the pod ends", steps)
 }

@@ -123,8 +123,9 @@ type Proxy struct {
 	holdTimeout time.Duration // for a sleeping app to get a pod
 	held        wait.Signal   // notified when a request waits for one
 
-	clients limit.Connections
-	gate    *limit.Gate // for all reads from clients and pods; paused while memory is freed
+	clients         limit.Connections
+	gate            *limit.Gate // for reads from clients and pods; paused while memory is freed
+	quicConnections atomic.Int64
 
 	altSvc      []string // value of the header that announces HTTP/3
 	quicOverlap time.Duration

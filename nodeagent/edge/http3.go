@@ -53,7 +53,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 	cfg := quicsocket.Config{
 		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
 		IsShared:   func() bool { return time.Since(start) < p.quicOverlap || p.isStopping.Load() },
-		AfterRead:  p.newPacketGate(ctx),
+		AfterRead:  p.newPacketGate(),
 	}
 
 	for ctx.Err() == nil {
@@ -148,6 +148,7 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 	}
 
 	if p.gate.IsPaused() {
+		p.metrics.refused.Inc()
 		return nil, errors.New("out of memory")
 	}
 

@@ -37,7 +37,7 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-		case <-p.gate.Paused:
+		case <-p.gate.Pauses:
 		}
 
 		forMemory := p.freeMemory()
@@ -110,23 +110,25 @@ func (p *Proxy) isHeapFull() bool {
 	return heap+socketExcess > p.config.MaxMemory*3/2
 }
 
-// newPacketGate returns the function that holds back the reader of QUIC packets, until ctx ends.
+// newPacketGate returns the function that holds back the reader of QUIC packets.
 //
-// Other goroutines process the packets, and each packet can open all streams of a connection. The reader yields to
-// them before it has queued more than the memory can take.
-func (p *Proxy) newPacketGate(ctx context.Context) func(packets int) {
-	const maxBytesPerPacket = 2 << 20
+// Other goroutines process the packets, and each packet can open all streams of a connection. If there are enough
+// connections to fill the memory that way, the reader yields to them. That makes a crash unlikely, not impossible.
+func (p *Proxy) newPacketGate() func(packets int) {
+	const bytesOfAllStreams = 2 << 20
 
-	var queuedBytes int64
+	safeCount := p.config.MaxMemory / bytesOfAllStreams
+
+	var queued int64
 
 	return func(packets int) {
-		queuedBytes += int64(packets) * maxBytesPerPacket
-		if queuedBytes > p.config.MaxMemory/8 {
-			queuedBytes = 0
+		queued += int64(packets)
+		if safeCount > 0 && queued > safeCount/8 && p.quicConnections.Load() > safeCount {
+			queued = 0
 			runtime.Gosched()
 		}
 
-		_ = p.gate.Wait(ctx.Done())
+		_ = p.gate.Wait(nil) // shedLoad outlives the reader
 	}
 }
 
@@ -153,7 +155,11 @@ func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Co
 		Abort: func() { _ = c.CloseWithError(quic.ApplicationErrorCode(http3.ErrCodeExcessiveLoad), "") },
 	}
 	p.clients.Add(load)
-	context.AfterFunc(c.Context(), func() { p.clients.Remove(load) })
+	p.quicConnections.Add(1)
+	context.AfterFunc(c.Context(), func() {
+		p.clients.Remove(load)
+		p.quicConnections.Add(-1)
+	})
 
 	return context.WithValue(ctx, connectionKey{}, load)
 }

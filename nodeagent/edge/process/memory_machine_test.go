@@ -27,7 +27,7 @@ import (
 )
 
 // attack opens a connection, and returns the function that fills the memory of the edge through it.
-type attack func(*testing.T) (send func())
+type attack func(*testing.T) (send func(), err error)
 
 // TestOneClientCannotExhaustTheMemory sends headers that take many times their size, on all connections at once.
 // It runs without the race detector, whose own memory would count towards the edge's limit.
@@ -53,7 +53,13 @@ func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 
 			var sends []func()
 			for range connections {
-				sends = append(sends, connect(t))
+				if send, err := connect(t); err == nil { // HTTP/3 is refused after a few
+					sends = append(sends, send)
+				}
+			}
+
+			if len(sends) == 0 {
+				t.Fatal("the attacker got no connection")
 			}
 
 			for _, send := range sends {
@@ -130,17 +136,20 @@ func attackTCP(protocol string, data []byte) attack {
 		return tls.DialWithDialer(dialer, "tcp", "127.0.0.1:443", newAttackerTLS(protocol))
 	}
 
-	return func(t *testing.T) func() {
+	return func(t *testing.T) (func(), error) {
 		c, err := dial()
-		check(t, err)
+		if err != nil {
+			return nil, err
+		}
+
 		t.Cleanup(func() { c.Close() })
 
-		return func() { _, _ = c.Write(data) }
+		return func() { _, _ = c.Write(data) }, nil
 	}
 }
 
 // attackQUIC opens all streams of a connection at once, and then sends most of a large header on each.
-func attackQUIC(t *testing.T) (send func()) {
+func attackQUIC(t *testing.T) (send func(), err error) {
 	const headersFrame, size = 1, 64 << 10
 
 	socket, err := net.ListenUDP("udp", &net.UDPAddr{IP: attackerIP})
@@ -150,8 +159,8 @@ func attackQUIC(t *testing.T) (send func()) {
 	edge := &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 443}
 
 	c, err := quic.Dial(t.Context(), socket, edge, newAttackerTLS("h3"), nil)
-	if err != nil { // the address has its share
-		return func() {}
+	if err != nil {
+		return nil, err
 	}
 
 	t.Cleanup(func() { _ = c.CloseWithError(0, "") })
@@ -169,7 +178,7 @@ func attackQUIC(t *testing.T) (send func()) {
 		for _, stream := range streams {
 			_, _ = stream.Write(header)
 		}
-	}
+	}, nil
 }
 
 // newEndlessHeader returns the start of an HTTP/1.1 message with as many fields as fit into 64 KiB.

@@ -17,8 +17,8 @@ const checkInterval = time.Millisecond
 // The readers themselves check whether to pause. A goroutine that polls would wait for the CPU behind
 // hundreds of them, while they use up the memory.
 type Gate struct {
-	// Paused is notified when a reader has paused the gate. The receiver must call Resume.
-	Paused wait.Signal
+	// Pauses is notified when a reader has paused the gate. The receiver must call Resume.
+	Pauses wait.Signal
 
 	shouldPause func() bool
 	createdAt   time.Time
@@ -28,7 +28,7 @@ type Gate struct {
 
 // NewGate returns an open gate. Readers call shouldPause concurrently, about once in a millisecond.
 func NewGate(shouldPause func() bool) *Gate {
-	return &Gate{Paused: wait.NewSignal(), shouldPause: shouldPause, createdAt: time.Now()}
+	return &Gate{Pauses: wait.NewSignal(), shouldPause: shouldPause, createdAt: time.Now()}
 }
 
 // Pause makes readers wait until Resume.
@@ -70,13 +70,14 @@ func (g *Gate) check() {
 
 	if g.shouldPause() {
 		g.Pause()
-		g.Paused.Notify()
+		g.Pauses.Notify()
 	}
 
 	g.nextCheck.Store(int64(now + checkInterval))
 }
 
-// Wrap returns a connection whose reads wait for the gate. Closing it ends their wait. A nil gate returns c.
+// Wrap returns a connection whose reads wait for the gate, also beyond their deadline. Closing it ends their wait.
+// A nil gate returns c.
 func (g *Gate) Wrap(c net.Conn) net.Conn {
 	if g == nil {
 		return c

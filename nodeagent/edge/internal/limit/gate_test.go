@@ -26,7 +26,7 @@ func TestGateHoldsReadsBack(t *testing.T) {
 			}()
 
 			_, _ = client.Write([]byte("a"))
-			testkit.Receive(t, "the reader pauses the gate", gate.Paused)
+			testkit.Receive(t, "the reader pauses the gate", gate.Pauses)
 
 			if want == nil {
 				hasMemory.Store(true)

@@ -119,6 +119,8 @@ func (c *http1Conn) writeRequest(req *http.Request) bool {
 // readResponse returns the final response, and gives informational ones to informer.
 func (c *http1Conn) readResponse(req *http.Request, informer Informer) (*http.Response, error) {
 	c.limit.N = maxHeaderBytes
+	c.reader = c.gated
+
 	for {
 		// ReadResponse would replace the errors of the socket.
 		if _, err := c.in.Peek(1); err != nil {
@@ -128,6 +130,8 @@ func (c *http1Conn) readResponse(req *http.Request, informer Informer) (*http.Re
 		resp, err := http.ReadResponse(c.in, req)
 		if err != nil || resp.StatusCode >= http.StatusOK || resp.StatusCode == http.StatusSwitchingProtocols {
 			c.limit.N = math.MaxInt64
+			c.reader = c.TCPConn // a body that waited for the gate would pile up in the kernel
+
 			return resp, err
 		}
 

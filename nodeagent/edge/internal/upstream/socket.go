@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"sync/atomic"
 	"syscall"
@@ -30,7 +31,8 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: t
 // that pauses while it reads an upload, or whose listen queue is full.
 type socket struct {
 	*net.TCPConn
-	gated     net.Conn // the same connection behind the pool's gate
+	gated     net.Conn  // the same connection behind the pool's gate
+	reader    io.Reader // gated, or TCPConn for data that takes no memory
 	raw       syscall.RawConn
 	pod       *Pod
 	node      *node
@@ -56,6 +58,7 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 	p.busy.Store(nil)
 
 	s := &socket{TCPConn: c.(*net.TCPConn), gated: p.pool.Gate.Wrap(c), pod: p, node: p.findNode()}
+	s.reader = s.gated
 	s.raw, _ = s.SyscallConn() // fails only for a nil connection
 	limit.BoundSendQueue(s)
 
@@ -103,7 +106,7 @@ func (s *socket) giveUp() {
 
 // Read names the reason if checkPeer has closed the socket.
 func (s *socket) Read(p []byte) (int, error) {
-	n, err := s.gated.Read(p)
+	n, err := s.reader.Read(p)
 	if err != nil && s.isGivenUp.Load() {
 		err = errNodeDead
 	}
