@@ -153,6 +153,9 @@ func (j *job) reboot(ctx context.Context) error {
 	j.reportStep("rebooting")
 
 	_, err := j.execute(ctx, "systemctl", "reboot")
+	if errors.Is(err, context.Canceled) {
+		return nil // the shutdown has stopped this service before systemctl returned
+	}
 
 	return err
 }

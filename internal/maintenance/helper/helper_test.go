@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -114,7 +115,10 @@ func (m *machine) carryOut(request maintenance.Request) api.MaintenanceStatus {
 func (m *machine) runHelper() error {
 	m.t.Helper()
 
-	result := run(m.t.Context(), m.config, io.Discard)
+	ctx, stop := signal.NotifyContext(m.t.Context(), syscall.SIGTERM)
+	defer stop()
+
+	result := run(ctx, m.config, io.Discard)
 
 	if _, err := os.Lstat(maintenance.Dir(m.dir).RequestPath()); !errors.Is(err, os.ErrNotExist) {
 		m.t.Errorf("the request is still there (%v), so systemd would start the helper for ever", err)
@@ -207,6 +211,23 @@ func TestReboot(t *testing.T) {
 
 			if got := m.shell("cat calls"); got != c.want {
 				t.Errorf("got the calls %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// A refusal ends the drain, so it must not be reported for a machine that is going down.
+func TestRebootIsRefusedOnlyIfSystemdRefuses(t *testing.T) {
+	for behavior, want := range map[string]api.MaintenancePhase{
+		"refuses":      api.MaintenanceRefused,
+		"stops-caller": api.MaintenanceDone,
+	} {
+		t.Run(behavior, func(t *testing.T) {
+			m := newMachine(t, maintenance.Node)
+			m.shell("touch " + behavior)
+
+			if got := m.carryOut(newRequest(api.MaintenanceReboot, "")); got.Phase != want {
+				t.Errorf("got %+v, want the phase %s", got, want)
 			}
 		})
 	}
