@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 )
 
 // killTimeout is how long processes may take to end after SIGKILL.
@@ -38,7 +39,7 @@ func (s processScope) killAll() (killed int, err error) {
 		}
 
 		if emptyLists == emptyListsNeeded {
-			return len(seen), nil
+			return len(seen), waitForExits(seen, deadline)
 		}
 
 		for _, pid := range pids {
@@ -55,6 +56,30 @@ func (s processScope) killAll() (killed int, err error) {
 
 		time.Sleep(10 * time.Millisecond)
 	}
+}
+
+// waitForExits waits until all threads of killed processes have ended. A process leaves its network namespace,
+// and with it the scope, before it has released its ports and files.
+func waitForExits(pids map[int]bool, deadline time.Time) error {
+	for pid := range pids {
+		process, err := detached.Open(pid)
+		if errors.Is(err, detached.ErrExited) {
+			continue
+		}
+
+		if err != nil {
+			return err
+		}
+
+		hasExited := process.WaitForExit(time.Until(deadline))
+		process.Release()
+
+		if !hasExited {
+			return fmt.Errorf("process %d is still running %s after SIGKILL", pid, killTimeout)
+		}
+	}
+
+	return nil
 }
 
 // removeCgroups removes a cgroup with its children. It retries, because the kernel needs
