@@ -29,8 +29,12 @@ func (p *planner) updatePods() {
 			p.stopPod(pod, oldRevision, "old revision")
 		}
 
-		if p.nodePods != nil {
+		switch {
+		case p.nodePods != nil:
 			p.nodePods.stopEvicted(p.pods.current)
+		case p.ordinals == nil: // surplus ordinals count as outdated
+			current, _ := p.evictions.split(p.pods.current)
+			p.stopSurplusPods(p.target, current, p.desired)
 		}
 
 		return // new pods start when all others have ended
