@@ -24,6 +24,8 @@ type lockFile string
 // leftLine is the second line of the lock file once the cluster has confirmed that the node has left.
 const leftLine = "left"
 
+var errLocked = errors.New("another nodeagent is running")
+
 func lockFileIn(runDir string) lockFile { return lockFile(filepath.Join(runDir, "nodeagent.pid")) }
 
 // acquire makes sure that this is the only supervisor of the node. Closing the file releases the lock.
@@ -36,8 +38,8 @@ func (l lockFile) acquire() (*os.File, error) {
 	if err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		file.Close()
 
-		return nil, fmt.Errorf("another nodeagent is running with --run-dir %s: stop it, or use another directory",
-			filepath.Dir(string(l)))
+		return nil, fmt.Errorf("%w with --run-dir %s: stop it, or use another directory",
+			errLocked, filepath.Dir(string(l)))
 	}
 
 	if err := l.write(strconv.Itoa(os.Getpid())); err != nil {

@@ -3,6 +3,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,8 +25,11 @@ const (
 	stopReportTimeout = 5 * time.Second
 )
 
+var errNoPods = errors.New("no pod is running")
+
 // StopPods stops all pods of the node gracefully, and prints those that it waits for. If pods run
-// without a supervisor, it runs one until they have stopped.
+// without a supervisor, it runs one until they have stopped. That can begin at any time:
+// "systemctl stop nodeagent nodeagent-pods" calls StopPods while the supervisor is exiting.
 func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 	if _, err := os.Stat(membership.IdentityDir(s.cfg.DataDir)); errors.Is(err, fs.ErrNotExist) {
 		return nil // the machine has not joined a cluster
@@ -35,31 +39,48 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 		return fmt.Errorf("create the run directory: %w", err)
 	}
 
-	if _, err := s.lock.findHolder(); err == nil {
-		return requestStop(ctx, s.cfg.RunDir, out)
-	}
-
-	if monitors, err := s.findMonitors(); err != nil || len(monitors) == 0 {
-		return err // no pod is running
-	}
-
-	if err := s.usePreviousRuntime(); err != nil {
-		return err
-	}
-
-	ctx, stop := context.WithCancelCause(ctx)
+	ctx, stop := context.WithCancel(ctx)
 	done := make(chan error, 1)
 
 	go func() {
-		err := s.Run(ctx)
-		stop(err)
-		done <- err
+		done <- s.takeOver(ctx)
+		stop()
 	}()
 
 	err := requestStop(ctx, s.cfg.RunDir, out)
-	stop(nil)
+	stop()
 
-	return errors.Join(err, <-done)
+	takeOverErr := <-done
+	switch {
+	case errors.Is(takeOverErr, errNoPods):
+		return nil
+	case takeOverErr != nil && !errors.Is(takeOverErr, context.Canceled):
+		return takeOverErr
+	}
+
+	return err
+}
+
+// takeOver waits until the node has no supervisor, and then runs one until ctx ends. It returns errNoPods
+// if none is needed.
+func (s *Supervisor) takeOver(ctx context.Context) error {
+	for {
+		if err := s.lock.waitForRelease(ctx); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+
+		if monitors, err := s.findMonitors(); err != nil || len(monitors) == 0 {
+			return cmp.Or(err, errNoPods)
+		}
+
+		if err := s.usePreviousRuntime(); err != nil {
+			return err
+		}
+
+		if err := s.Run(ctx); !errors.Is(err, errLocked) { // systemd may have started one first
+			return err
+		}
+	}
 }
 
 // requestStop makes the agent stop all pods and waits until none is left.

@@ -4,11 +4,17 @@ package supervisor
 
 import (
 	"context"
+	"io"
+	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 
 // stop-pods returns once no pod is running, and prints the pods that it waits for.
@@ -56,4 +62,41 @@ func TestStopPodsWaitsForTheAgent(t *testing.T) {
 			t.Error("a request without an answer has succeeded")
 		}
 	})
+}
+
+// stopPodsWhileSupervisorExits returns the result of a StopPods whose request the supervisor does not answer.
+func stopPodsWhileSupervisorExits(t *testing.T, s *Supervisor) error {
+	t.Helper()
+
+	if err := os.MkdirAll(membership.IdentityDir(s.cfg.DataDir), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	lock := mustAcquire(t, s.lock)
+	runDir := s.cfg.RunDir
+	done := make(chan error, 1)
+	go func() { done <- s.StopPods(t.Context(), io.Discard) }()
+
+	testkit.Eventually(t, "the stop is requested", func() bool { return shutdown.IsRequested(runDir) })
+	lock.Close()
+
+	return testkit.Receive(t, "StopPods returns", done)
+}
+
+func TestStopPodsReplacesSupervisorThatExits(t *testing.T) {
+	s := newTestSupervisor(t, JoinConfig{})
+	s.cfg.Runtime.Kind = choice.Builtin
+	s.cfg.Log.Level = "info"
+	startShim(t, s)
+
+	// The identity is empty, so the new supervisor ends before it changes the machine.
+	if err := stopPodsWhileSupervisorExits(t, s); err == nil || !strings.Contains(err.Error(), "token") {
+		t.Errorf("error = %v, want that of a new supervisor, which needs a token", err)
+	}
+}
+
+func TestStopPodsNeedsNoSupervisorWithoutPods(t *testing.T) {
+	if err := stopPodsWhileSupervisorExits(t, newTestSupervisor(t, JoinConfig{})); err != nil {
+		t.Error(err)
+	}
 }

@@ -221,7 +221,9 @@ func (s *suite) testCRI() error {
 
 // leaveCRI checks what stopped pods and a removed package leave behind. It then restores the built-in runtime.
 func (s *suite) leaveCRI() error {
+	// systemctl stops the first unit before it knows of the second. A frozen agent makes that stop slow.
 	s.checkNow("stopped pods leave no sandbox, process, unit or mount", s.succeeds(`set -e
+pkill -STOP -fx '/usr/bin/nodeagent agent'
 systemctl stop nodeagent nodeagent-pods
 ! {
 	ctr -n k8s.io containers list -q
