@@ -51,7 +51,8 @@ func (s *Supervisor) chooseRuntime() error {
 
 	if hasPods && !s.cfg.Runtime.HasContainersOf(previous) {
 		return fmt.Errorf("the runtime cannot change from %s to %s while pods run (processes %s): "+
-			"change it back, or stop them with systemctl stop nodeagent nodeagent-pods, or with nodeagent stop-pods",
+			"change it back, or stop them with systemctl stop nodeagent nodeagent-pods, "+
+			"or with nodeagent stop-pods and then start-pods",
 			previous, s.cfg.Runtime, strings.Join(monitors, ", "))
 	}
 

@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	// stopAnswerTimeout is how long the agent may take to start and answer.
-	stopAnswerTimeout = time.Minute
+	// stopAnswerTimeout is how long one agent may take to exit, and the next one to start and answer.
+	stopAnswerTimeout = 90 * time.Second
+	// takeOverDelay lets systemd restart a crashed supervisor, which has the environment of its unit.
+	takeOverDelay = 2 * time.Second
 	// stopReportTimeout is how long stopped pods wait for the API server to store their end.
 	stopReportTimeout = 5 * time.Second
 )
@@ -50,15 +52,17 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 	err := requestStop(ctx, s.cfg.RunDir, out)
 	stop()
 
-	takeOverErr := <-done
-	switch {
-	case errors.Is(takeOverErr, errNoPods):
-		return nil
-	case takeOverErr != nil && !errors.Is(takeOverErr, context.Canceled):
-		return takeOverErr
+	if takeOverErr := <-done; errors.Is(err, context.Canceled) {
+		err = cmp.Or(takeOverErr, err)
 	}
 
-	return err
+	if err != nil && !errors.Is(err, errNoPods) {
+		return err
+	}
+
+	fmt.Fprintln(out, "all pods have stopped")
+
+	return nil
 }
 
 // takeOver waits until the node has no supervisor, and then runs one until ctx ends. It returns errNoPods
@@ -73,11 +77,15 @@ func (s *Supervisor) takeOver(ctx context.Context) error {
 			return cmp.Or(err, errNoPods)
 		}
 
+		if err := wait.Sleep(ctx, takeOverDelay); err != nil {
+			return err
+		}
+
 		if err := s.usePreviousRuntime(); err != nil {
 			return err
 		}
 
-		if err := s.Run(ctx); !errors.Is(err, errLocked) { // systemd may have started one first
+		if err := s.Run(ctx); !errors.Is(err, errLocked) {
 			return err
 		}
 	}
@@ -109,7 +117,6 @@ func requestStop(ctx context.Context, runDir string, out io.Writer) error {
 
 		isReportOver := progress.Unreported == 0 || time.Since(stoppedAt) > stopReportTimeout
 		if !stoppedAt.IsZero() && isReportOver {
-			fmt.Fprintln(out, "all pods have stopped")
 			return nil
 		}
 

@@ -64,39 +64,67 @@ func TestStopPodsWaitsForTheAgent(t *testing.T) {
 	})
 }
 
-// stopPodsWhileSupervisorExits returns the result of a StopPods whose request the supervisor does not answer.
-func stopPodsWhileSupervisorExits(t *testing.T, s *Supervisor) error {
+// stopPodsWhileSupervisorExits starts StopPods, and ends the supervisor before it answers.
+func stopPodsWhileSupervisorExits(t *testing.T, s *Supervisor) <-chan error {
 	t.Helper()
 
+	s.cfg.Runtime.Kind = choice.Builtin
+	s.cfg.Log.Level = "info"
+
+	// The identity is empty, so a new supervisor fails before it changes the machine.
 	if err := os.MkdirAll(membership.IdentityDir(s.cfg.DataDir), 0o700); err != nil {
 		t.Fatal(err)
 	}
 
 	lock := mustAcquire(t, s.lock)
-	runDir := s.cfg.RunDir
 	done := make(chan error, 1)
 	go func() { done <- s.StopPods(t.Context(), io.Discard) }()
 
-	testkit.Eventually(t, "the stop is requested", func() bool { return shutdown.IsRequested(runDir) })
+	testkit.Eventually(t, "the stop is requested", func() bool { return shutdown.IsRequested(s.cfg.RunDir) })
 	lock.Close()
 
-	return testkit.Receive(t, "StopPods returns", done)
+	return done
 }
 
 func TestStopPodsReplacesSupervisorThatExits(t *testing.T) {
 	s := newTestSupervisor(t, JoinConfig{})
-	s.cfg.Runtime.Kind = choice.Builtin
-	s.cfg.Log.Level = "info"
 	startShim(t, s)
 
-	// The identity is empty, so the new supervisor ends before it changes the machine.
-	if err := stopPodsWhileSupervisorExits(t, s); err == nil || !strings.Contains(err.Error(), "token") {
+	err := testkit.Receive(t, "StopPods returns", stopPodsWhileSupervisorExits(t, s))
+	if err == nil || !strings.Contains(err.Error(), "token") {
 		t.Errorf("error = %v, want that of a new supervisor, which needs a token", err)
 	}
 }
 
+func TestStopPodsUsesRestartedSupervisor(t *testing.T) {
+	s := newTestSupervisor(t, JoinConfig{})
+	startShim(t, s)
+
+	synctest.Test(t, func(t *testing.T) {
+		done := stopPodsWhileSupervisorExits(t, s)
+		time.Sleep(time.Second) // RestartSec of the unit
+		mustAcquire(t, s.lock)
+		time.Sleep(2 * takeOverDelay)
+
+		if err := shutdown.WriteProgress(s.cfg.RunDir, shutdown.Progress{}); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestStopPodsNeedsNoSupervisorWithoutPods(t *testing.T) {
-	if err := stopPodsWhileSupervisorExits(t, newTestSupervisor(t, JoinConfig{})); err != nil {
+	s := newTestSupervisor(t, JoinConfig{})
+	s.cfg.Shim = "absent-shim"
+
+	if err := testkit.Receive(t, "StopPods returns", stopPodsWhileSupervisorExits(t, s)); err != nil {
 		t.Error(err)
+	}
+
+	if !shutdown.IsRequested(s.cfg.RunDir) {
+		t.Error("the next agent would accept pods")
 	}
 }

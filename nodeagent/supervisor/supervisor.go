@@ -74,7 +74,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		}
 	}
 
-	// Before the lock: systemd repeats a refused start, and StopPods must not take that for a running supervisor.
+	// Before the lock: systemd repeats a refused start, and that must not keep StopPods from taking over.
 	if err := s.chooseRuntime(); err != nil {
 		return err
 	}

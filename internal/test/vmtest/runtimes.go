@@ -221,9 +221,11 @@ func (s *suite) testCRI() error {
 
 // leaveCRI checks what stopped pods and a removed package leave behind. It then restores the built-in runtime.
 func (s *suite) leaveCRI() error {
-	// systemctl stops the first unit before it knows of the second. A frozen agent makes that stop slow.
+	// The supervisor may be exiting when systemctl stops the second unit. A frozen agent makes sure of that.
 	s.checkNow("stopped pods leave no sandbox, process, unit or mount", s.succeeds(`set -e
 pkill -STOP -fx '/usr/bin/nodeagent agent'
+systemctl stop --no-block nodeagent
+timeout 60 sh -c 'while systemctl -q is-active nodeagent; do sleep 0.1; done'
 systemctl stop nodeagent nodeagent-pods
 ! {
 	ctr -n k8s.io containers list -q
