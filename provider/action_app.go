@@ -88,7 +88,7 @@ func promoteApp(ctx context.Context, r *appResource, app *api.App) *failure {
 }
 
 // awaitRollout waits for the rollout of an action. It returns the last state of the app, and a failure unless the
-// rollout is complete. find works like findOutcome.
+// rollout is complete and served. find works like findOutcome.
 func awaitRollout(
 	ctx context.Context, r *appResource, app *api.App, name string, find func(*api.App) (bool, *api.Rollout),
 ) (*api.App, *failure) {
@@ -109,7 +109,7 @@ func awaitRollout(
 	case rollout == nil || rollout.Phase == api.RolloutSuperseded:
 		return last, newSupersededActionFailure(r, last, name)
 	case rollout.Phase == api.RolloutComplete:
-		return last, nil
+		return last, awaitServed(ctx, r, last)
 	case isAwaitingPromotion(rollout):
 		return last, newPromotionNotice(last)
 	default:

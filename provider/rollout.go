@@ -19,7 +19,7 @@ const revertTimeout = 30 * time.Second
 
 type appResource = kindResource[*api.App]
 
-// followRollout waits until the rollout of the app's generation has ended.
+// followRollout waits until the rollout of the app's generation has ended, and the nodes route to its pods.
 func followRollout(ctx context.Context, r *appResource, written *api.App) *failure {
 	generation := written.Meta.Generation
 
@@ -41,7 +41,7 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	case rollout == nil:
 		return newSupersededFailure("App "+formatID(&written.Meta), generation, &last.Meta)
 	case rollout.Phase == api.RolloutComplete:
-		return nil
+		return awaitServed(ctx, r, last)
 	case isAwaitingPromotion(rollout):
 		return newPromotionNotice(last)
 	}

@@ -23,6 +23,8 @@ import (
 //	  app   = clusterd_app.web.name
 //	  ports = { http = { port = 80, node_port = 30080 } }
 //	}
+//
+// Apply waits until the nodes serve it.
 func newService() resource.Resource {
 	return &kindResource[*api.Service]{
 		kind: api.Services,
@@ -60,11 +62,11 @@ func newService() resource.Resource {
 		},
 		findWarning: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 			status := func(s *api.Service) api.ExternalStatus { return s.Status.External }
-			if f := awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status); f != nil {
-				return f
-			}
+			unannounced := awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status)
+			targetProblem := findTargetProblem(ctx, r, s)
+			unserved := awaitServed(ctx, r, s)
 
-			return findTargetProblem(ctx, r, s)
+			return cmp.Or(unannounced, targetProblem, unserved)
 		},
 	}
 }

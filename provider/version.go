@@ -63,6 +63,8 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		f := v.followApp(versionCtx, apps, app)
 		switch {
 		case f == nil:
+			unserved := awaitServed(ctx, apps, app)
+			pending = cmp.Or(pending, unserved)
 		case f.awaitsPromotion:
 			pending = f // a user has to promote it; continue with the other apps
 		case f.superseded:

@@ -117,7 +117,10 @@ func listAttempts(s *Server) (all []attempt) {
 			case api.Routes.Name:
 				try(api.VerbRead, "GET", one+"/edges", "")
 				try(api.VerbRead, "GET", one+"/series", "")
+			case api.Services.Name:
+				try(api.VerbRead, "GET", one+"/served", "")
 			case api.Apps.Name:
+				try(api.VerbRead, "GET", one+"/served", "")
 				try(api.VerbRead, "GET", one+"/series", "")
 			case api.Configs.Name:
 				try(api.VerbRead, "GET", one+"/versions/x", "")

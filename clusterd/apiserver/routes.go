@@ -83,6 +83,7 @@ func (s *Server) routes() []route {
 		s.podRoutes(),
 		s.identityRoutes(),
 		s.edgeRoutes(),
+		s.servedRoutes(),
 		s.seriesRoutes(),
 		s.nodeRoutes(),
 		s.demandRoutes(),
@@ -277,6 +278,25 @@ func (s *Server) identityRoutes() []route {
 			doc:        doc{summary: "Read the public keys that verify identity tokens", media: "application/json"},
 		},
 	}
+}
+
+// servedRoutes returns the routes that wait until the nodes serve a service or an app.
+func (s *Server) servedRoutes() (all []route) {
+	for _, k := range []*state.Kind{state.Apps, state.Services} {
+		all = append(all, route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/served",
+			kind:       k,
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeServed,
+			doc: doc{
+				summary: "Wait up to 20 seconds until the nodes route to the ready pods, and resolve their names",
+				out:     reflect.TypeFor[api.ServedAnswer](),
+			},
+		})
+	}
+
+	return all
 }
 
 // seriesRoutes returns the routes for the last hour of apps and routes.

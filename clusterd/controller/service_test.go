@@ -24,8 +24,30 @@ func TestServiceWithoutPorts(t *testing.T) {
 		synctest.Wait() // it does not return while the controller rewrites the slice
 
 		svc, err := services.Get(tc.ctx, tc.ns, "db")
-		if err != nil || svc.Status != (api.ServiceStatus{Endpoints: 2}) {
+		if err != nil || svc.Status != (api.ServiceStatus{ObservedGeneration: 1, Endpoints: 2}) {
 			t.Errorf("got %+v (%v), want 2 endpoints", svc, err)
+		}
+	})
+}
+
+// Nodes acknowledge only endpoints, so each change of a service must write a slice, also without pods.
+func TestChangedServiceWritesOneSlice(t *testing.T) {
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		for i, alias := range []string{"first", "second"} {
+			svc, err := client.Of(tc.client, api.Services).Put(tc.ctx, &api.Service{
+				Meta: api.Meta{Name: "db", Namespace: tc.ns},
+				Spec: api.ServiceSpec{App: "db", Aliases: []string{alias}},
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			time.Sleep(time.Minute)
+
+			slice, err := client.Of(tc.client, api.EndpointSlices).Get(tc.ctx, tc.ns, "db-0")
+			if err != nil || slice.Spec.ServiceRevision != svc.Meta.Revision || slice.Meta.Generation != int64(i+1) {
+				t.Errorf("got %+v (%v), want generation %d for revision %d", slice, err, i+1, svc.Meta.Revision)
+			}
 		}
 	})
 }

@@ -19,3 +19,10 @@ type DrainedAnswer struct {
 	Waiting []string `json:"waiting,omitempty" doc:"Nodes that may still send new connections to it."`
 	Pending []string `json:"pending,omitempty" doc:"Nodes whose edges have requests that the pod has not begun to answer."`
 }
+
+// ServedAnswer is the response to GET …/served of a service or an app.
+type ServedAnswer struct {
+	Served  bool     `json:"served" doc:"The nodes route to the current endpoints, and resolve their names."`
+	Waiting int      `json:"waiting,omitempty" doc:"Number of nodes that have not acknowledged the endpoints. 0 if the leader has not written them yet."`
+	Nodes   []string `json:"nodes,omitempty" doc:"The first 5 of these nodes, if the caller may read the pods of the namespace."`
+}

@@ -231,6 +231,8 @@ func (s ServiceSpec) TargetPort(name string, ports map[string]Port) (int, error)
 
 // ServiceStatus is written by the service controller.
 type ServiceStatus struct {
+	ObservedGeneration int64 `json:"observed_generation,omitempty" doc:"Generation of the spec that this status and the endpoints describe."`
+
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
 	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready or deleting. port_missing: at least one pod does not have a port of the service."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
@@ -278,6 +280,8 @@ type EndpointsSpec struct {
 	Service   string     `json:"service,omitempty" doc:"Service in the same namespace."`
 	App       string     `json:"app,omitempty" doc:"App in the same namespace. Set instead of service for the DNS name of the app itself, which has no virtual IP address."`
 	Addresses []Endpoint `json:"addresses,omitempty" doc:"Pods of the slice."`
+
+	ServiceRevision int64 `json:"service_revision,omitempty" doc:"Only in the first write after a change of the service: its revision. A node acknowledges this write once it has that revision of the service, too."`
 
 	ReportsDemand bool           `json:"reports_demand,omitempty" doc:"The app scales by requests, so edges report those of the service."`
 	WakePorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`

@@ -26,7 +26,8 @@ type ServiceSink interface {
 	Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64)
 	// Service takes in a put or delete. A bookmark follows when the sink has all changes up to its revision.
 	Service(api.WatchEvent[*api.Service])
-	// Endpoints is like Service, for endpoint slices.
+	// Endpoints is like Service, for endpoint slices. Its revision is 0, and bookmarks are delayed, while the
+	// sink lacks a service for which slices were written. So a revision of the endpoints includes their services.
 	Endpoints(api.WatchEvent[*api.Endpoints])
 }
 
@@ -39,8 +40,16 @@ type Services struct {
 	sinks  []ServiceSink
 	saver  *statefile.Saver[savedServices]
 
-	mu      sync.Mutex
-	current savedServices
+	mu       sync.Mutex
+	current  savedServices
+	progress progress
+}
+
+// progress relates the watches of services and endpoints, either of which may be ahead.
+type progress struct {
+	services int64 // the sinks have all changes of services up to this revision
+	required int64 // the newest revision of a service for which they have a slice
+	bookmark int64 // revision of the delayed bookmark of the endpoints; 0 if there is none
 }
 
 // savedServices is the content of the file. Both lists are sorted by namespace and name.
@@ -77,16 +86,18 @@ func (s *Services) Run(ctx context.Context) error {
 
 // follow lists both kinds, and then watches them. It returns when a watch cannot be resumed.
 func (s *Services) follow(ctx context.Context) error {
-	services, servicesRevision, err := client.Of(s.client, api.Services).List(ctx, "", nil)
-	if err != nil {
-		return fmt.Errorf("list services: %w", err)
-	}
-
 	endpoints, endpointsRevision, err := client.Of(s.client, api.EndpointSlices).List(ctx, "", nil)
 	if err != nil {
 		return fmt.Errorf("list endpoints: %w", err)
 	}
 
+	// The services come second, so that they are at least as new as their endpoints.
+	services, servicesRevision, err := client.Of(s.client, api.Services).List(ctx, "", nil)
+	if err != nil {
+		return fmt.Errorf("list services: %w", err)
+	}
+
+	s.progress = progress{services: servicesRevision}
 	s.reset(services, endpoints, endpointsRevision)
 	s.saver.Save(s.copyCurrent)
 
@@ -151,20 +162,50 @@ func (s *Services) handleService(event api.WatchEvent[*api.Service]) {
 	for _, sink := range s.sinks {
 		sink.Service(event)
 	}
+
+	s.progress.services = max(s.progress.services, event.ResumeFrom())
+	s.releaseBookmark()
 }
 
 func (s *Services) handleEndpoints(event api.WatchEvent[*api.Endpoints]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if isChange(event) {
-		s.current.Endpoints = applyEvent(s.current.Endpoints, event)
-		s.saver.Save(s.copyCurrent)
+	if !isChange(event) {
+		s.progress.bookmark = event.Revision
+		s.releaseBookmark()
+
+		return
+	}
+
+	s.current.Endpoints = applyEvent(s.current.Endpoints, event)
+	s.saver.Save(s.copyCurrent)
+
+	if event.Type == api.EventPut {
+		s.progress.required = max(s.progress.required, event.Object.Spec.ServiceRevision)
+	}
+
+	if s.progress.services < s.progress.required {
+		event.Revision = 0
 	}
 
 	for _, sink := range s.sinks {
 		sink.Endpoints(event)
 	}
+}
+
+// releaseBookmark passes the last bookmark of the endpoints to the sinks, unless their services are behind.
+// The caller holds mu.
+func (s *Services) releaseBookmark() {
+	if s.progress.bookmark == 0 || s.progress.services < s.progress.required {
+		return
+	}
+
+	for _, sink := range s.sinks {
+		sink.Endpoints(api.WatchEvent[*api.Endpoints]{Type: api.EventBookmark, Revision: s.progress.bookmark})
+	}
+
+	s.progress.bookmark = 0
 }
 
 // copyCurrent returns the next content of the file.

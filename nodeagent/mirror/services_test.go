@@ -309,3 +309,45 @@ func TestServicesAreSavedWhenTheServerIsLost(t *testing.T) {
 		}
 	})
 }
+
+func TestRevisionOfEndpointsWaitsForTheirService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := newServer()
+		sink := &fakeSink{}
+		delayed := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasSuffix(r.URL.Path, "/services") && r.URL.Query().Has("watch") {
+				time.Sleep(time.Second)
+			}
+
+			server.ServeHTTP(w, r)
+		})
+		expect := func(want ...string) {
+			t.Helper()
+			synctest.Wait()
+
+			if got := sink.take(); !slices.Equal(got, want) {
+				t.Errorf("got the calls %q, want %q", got, want)
+			}
+		}
+
+		server.put("pods", "other", nil)
+
+		services := NewServices(client.InProcess(delayed), t.TempDir(), hclog.NewNullLogger(), sink)
+
+		var running sync.WaitGroup
+		running.Go(func() { _ = services.Run(t.Context()) })
+		t.Cleanup(running.Wait)
+
+		expect("bookmark endpoints at 1", "reset 0 services, 0 endpoints at 1")
+
+		slice := newEndpoints()
+		slice.Spec.ServiceRevision = 2
+
+		server.put("services", "dns", newService())
+		server.put("endpoints", "dns-0", slice)
+		expect("put endpoints dns-0 at 0")
+
+		time.Sleep(time.Second)
+		expect("bookmark endpoints at 3", "put service dns at 2")
+	})
+}

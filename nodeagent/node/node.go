@@ -128,7 +128,8 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 // Run runs the subsystems until ctx ends or one of them fails. Containers and the edge keep
 // running after that.
 func (n *Node) Run(ctx context.Context) error {
-	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log, n.proxy, n.announcer, n.resolver, n.edge)
+	// The resolver precedes the proxy, which acknowledges the changes for both.
+	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.announcer, n.edge)
 
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", n.networks),

@@ -29,6 +29,8 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 		return p
 	}
 
+	p.status.ObservedGeneration = svc.Meta.Generation
+
 	isListed := map[string]bool{} // by pod UID
 	for _, s := range existing {
 		for _, a := range s.Spec.Addresses {
@@ -79,6 +81,10 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 // newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
 func newSliceSpec(svc *api.Service, app *api.App) api.EndpointsSpec {
 	spec := api.EndpointsSpec{Service: svc.Meta.Name}
+	if svc.Status.ObservedGeneration != svc.Meta.Generation {
+		spec.ServiceRevision = svc.Meta.Revision
+	}
+
 	if app == nil || app.Meta.IsDeleting() {
 		return spec
 	}

@@ -116,10 +116,12 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 		wakesApp := n == 0 && len(t.spec.WakePorts) > 0 // edges need the slice even without a pod
 
 		switch {
+		case n == 0 && t.spec.ServiceRevision != 0: // nodes acknowledge a changed service through this write
+			p.put = append(p.put, next)
 		case current == nil && len(list) == 0 && !wakesApp:
 		case len(list) == 0 && n > 0:
 			p.remove = append(p.remove, current)
-		case current == nil || !reflect.DeepEqual(current.Spec, next.Spec):
+		case current == nil || !hasSameContent(current.Spec, next.Spec):
 			p.put = append(p.put, next)
 		}
 	}
@@ -129,6 +131,12 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 			p.remove = append(p.remove, s)
 		}
 	}
+}
+
+// hasSameContent reports whether two slices differ at most in ServiceRevision, which describes only one write.
+func hasSameContent(a, b api.EndpointsSpec) bool {
+	a.ServiceRevision = b.ServiceRevision
+	return reflect.DeepEqual(a, b)
 }
 
 // keepEndpoints returns the endpoints that stay in each of the existing slices, by its number, and the names of

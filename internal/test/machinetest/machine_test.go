@@ -103,7 +103,7 @@ func testApply(t *testing.T, c *cluster, m *module) {
 		t.Errorf("%d pods on %d nodes, want 3 on 3", len(pods), len(on))
 	}
 
-	for _, url := range c.waitForNodePort(t, webPort) {
+	for _, url := range c.nodeURLs(t, webPort) {
 		waitForPages(t, url, 3)
 	}
 }

@@ -25,7 +25,6 @@ func TestNetworks(t *testing.T) {
 	hcl := formatWebApp("nginx:1.0", 4, "")
 	m := c.terraform(t, hcl)
 	m.apply(t)
-	c.waitForNodePort(t, webPort)
 
 	check := func(name, pathsOfW1, pathsOfW4 string) {
 		t.Run(name, func(t *testing.T) {

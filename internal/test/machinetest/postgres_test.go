@@ -362,14 +362,12 @@ func testConfig(t *testing.T, c *cluster) {
 		}
 	}
 
-	urls := c.waitForNodePort(t, 30085)
 	pages("page one\n")
 
-	l := startLoad(urls...)
+	l := startLoad(c.nodeURLs(t, 30085)...)
 	good := formatSite(`return 200 "page two\n";`)
 	m.write(t, good)
 	m.apply(t)
-	testkit.Eventually(t, "the previous pods have ended", func() bool { return len(c.pods(t, "site")) == 2 })
 	pages("page two\n")
 	m.mustBeEmpty(t)
 

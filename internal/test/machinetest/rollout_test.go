@@ -28,7 +28,7 @@ func testUpdates(t *testing.T, c *cluster) {
   env = { UPDATE = "%d" }`
 	m := c.terraform(t, formatServedApp("often", "nginx:1.0", 3, port, fmt.Sprintf(fast, 0)))
 	m.apply(t)
-	l := startLoadOf(8, c.waitForNodePort(t, port)...)
+	l := startLoadOf(8, c.nodeURLs(t, port)...)
 	f := c.watchAvailability(t, "often")
 	image := "nginx:1.0"
 	start := time.Now()
@@ -69,7 +69,7 @@ func testCanary(t *testing.T, c *cluster) {
 	more := `update = { healthy_for = "1s", canary = 1 }`
 	m := c.terraform(t, formatServedApp("canary", "nginx:1.0", 3, port, more))
 	m.apply(t)
-	l := startLoad(c.waitForNodePort(t, port)...)
+	l := startLoad(c.nodeURLs(t, port)...)
 	f := c.watchAvailability(t, "canary")
 
 	try := func(image string) {
@@ -146,7 +146,7 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	m.write(t, bad)
 	before := m.planChanges(t)
 
-	l := startLoad(c.waitForNodePort(t, port)...)
+	l := startLoad(c.nodeURLs(t, port)...)
 	f := c.watchAvailability(t, "ten")
 
 	// Each request checks the progress, so the rollout cannot pass the middle unnoticed.
@@ -206,7 +206,7 @@ func testSlowPod(t *testing.T, c *cluster) {
 	const port = 30085
 	m := c.terraform(t, formatServedApp("slow", "nginx:1.0", 1, port, ""))
 	m.apply(t)
-	address := strings.Trim(strings.TrimPrefix(c.waitForNodePort(t, port)[0], "http:"), "/")
+	address := strings.Trim(strings.TrimPrefix(c.nodeURLs(t, port)[0], "http:"), "/")
 	pod := c.pods(t, "slow")[0]
 
 	workers := slices.DeleteFunc(processes(t, "nginx: worker"), func(pid int) bool {
@@ -256,7 +256,7 @@ func testDrain(t *testing.T, c *cluster) {
 	m := c.terraform(t, formatServedApp("single", "nginx:1.0", 1, port, `update = { healthy_for = "1s" }`))
 	m.apply(t)
 	was := c.pods(t, "single")[0]
-	l := startLoad(c.waitForNodePort(t, port)...)
+	l := startLoad(c.nodeURLs(t, port)...)
 	f := c.watchAvailability(t, "single")
 
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)

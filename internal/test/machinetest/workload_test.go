@@ -88,21 +88,6 @@ func (c *cluster) nodeURLs(t testing.TB, port int) (urls []string) {
 	return urls
 }
 
-// waitForNodePort is nodeURLs for a new service. It waits until each node answers, because apply does not.
-func (c *cluster) waitForNodePort(t testing.TB, port int) []string {
-	t.Helper()
-
-	urls := c.nodeURLs(t, port)
-	for _, url := range urls {
-		testkit.EventuallyNoError(t, url+" answers", func() error {
-			_, err := getPage(t.Context(), url, requestTimeout())
-			return err
-		})
-	}
-
-	return urls
-}
-
 // nodeURLsWithout is nodeURLs for all nodes but one.
 func (c *cluster) nodeURLsWithout(t testing.TB, port int, node string) []string {
 	t.Helper()

@@ -24,11 +24,16 @@ const maxReportBytes = 128 << 10
 type proxyReports struct {
 	mu      sync.Mutex
 	byNode  map[string]api.AppliedReport
-	changed chan struct{} // closed and replaced after each change
+	overdue map[string]int64 // by node: a revision that it has not acknowledged within servedTimeout
+	changed chan struct{}    // closed and replaced after each change
 }
 
 func newProxyReports() *proxyReports {
-	return &proxyReports{byNode: map[string]api.AppliedReport{}, changed: make(chan struct{})}
+	return &proxyReports{
+		byNode:  map[string]api.AppliedReport{},
+		overdue: map[string]int64{},
+		changed: make(chan struct{}),
+	}
 }
 
 func (p *proxyReports) set(node string, report api.AppliedReport) {

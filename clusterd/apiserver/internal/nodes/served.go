@@ -1,0 +1,249 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
+
+const (
+	servedTimeout = 10 * time.Second // for the controller to write endpoints, and again for nodes to acknowledge them
+	maxNamedNodes = 5                // in an api.ServedAnswer
+)
+
+// ServeServed answers GET …/served of a service or an app. It responds as soon as the controller has written the
+// endpoints and the nodes have acknowledged them, or after a timeout.
+func (m *Manager) ServeServed(w http.ResponseWriter, r *httpapi.Request) error {
+	if r.By.Role == state.RoleNode {
+		return api.Errorf(api.Denied, "a node cannot wait for the services of other nodes")
+	}
+
+	object, snap, err := m.findObject(r, r.Action(api.VerbRead, nil))
+	if err != nil {
+		return err
+	}
+
+	r.ReleaseSlots()
+
+	endpoints, err := m.waitForEndpoints(r.Context(), snap, object)
+	if err != nil {
+		return err
+	}
+
+	var answer api.ServedAnswer
+
+	if len(endpoints.outdated) == 0 {
+		behind, err := m.waitForProxies(r.Context(), snap, endpoints.revision)
+		if err != nil {
+			return err
+		}
+
+		answer = api.ServedAnswer{Served: len(behind) == 0, Waiting: len(behind)}
+
+		// GET …/pods/{name}/drained shows the same names.
+		if auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: object.Meta.Namespace}) {
+			answer.Nodes = behind[:min(len(behind), maxNamedNodes)]
+		}
+	}
+
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
+
+	return nil
+}
+
+// pause sleeps between two checks, longer as the wait goes on. In a large cluster, polling costs less than a
+// check after every write and report.
+func pause(ctx context.Context, began time.Time) error {
+	return wait.Sleep(ctx, min(2*time.Millisecond+time.Since(began)/5, 200*time.Millisecond))
+}
+
+// waitForEndpoints waits until the endpoints have the changes that they lack in snap. It ignores later changes,
+// because the pods of a large app may never stop changing.
+func (m *Manager) waitForEndpoints(
+	ctx context.Context, snap *state.Snapshot, object *state.Object,
+) (endpointsState, error) {
+	began := time.Now()
+
+	endpoints, err := checkEndpoints(snap, object)
+	for err == nil && len(endpoints.outdated) > 0 && time.Since(began) < servedTimeout {
+		if err := pause(ctx, began); err != nil {
+			return endpoints, err
+		}
+
+		awaited := endpoints.outdated
+		snap = cmp.Or(m.Cache.Current(), snap)
+		endpoints, err = checkEndpoints(snap, object)
+		maps.DeleteFunc(endpoints.outdated, func(uid string, _ bool) bool { return !awaited[uid] })
+	}
+
+	return endpoints, err
+}
+
+// waitForProxies waits until the connected nodes have acknowledged a revision. It returns the others, sorted.
+func (m *Manager) waitForProxies(ctx context.Context, snap *state.Snapshot, revision int64) ([]string, error) {
+	for began := time.Now(); ; {
+		snap = cmp.Or(m.Cache.Current(), snap)
+		behind := slices.DeleteFunc(m.Connected(), func(node string) bool {
+			applied := m.AppliedRevision(node) // 0 for a simulated node without a proxy
+			return applied == 0 || applied >= revision || readHealth(snap, node).Gone()
+		})
+
+		hasTimedOut := time.Since(began) >= servedTimeout
+		if hasTimedOut {
+			m.applied.markOverdue(behind, revision)
+		}
+
+		if hasTimedOut || !slices.ContainsFunc(behind, m.applied.isResponsive) {
+			slices.Sort(behind)
+			return behind, nil
+		}
+
+		if err := pause(ctx, began); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// markOverdue records that nodes have not acknowledged a revision in time. No request waits for them until they
+// have, so a hung node delays an apply once, and not for each of its resources.
+func (p *proxyReports) markOverdue(nodes []string, revision int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, node := range nodes {
+		p.overdue[node] = revision
+	}
+}
+
+// isResponsive reports whether a node has no overdue acknowledgement.
+func (p *proxyReports) isResponsive(node string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	return p.byNode[node].Revision >= p.overdue[node]
+}
+
+// readHealth returns the health of a node. A deleted node has left.
+func readHealth(snap *state.Snapshot, name string) api.NodeHealth {
+	node, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
+	if err != nil || node == nil {
+		return api.NodeHealth{Verdict: api.VerdictLeft}
+	}
+
+	return node.Status.Health
+}
+
+// endpointsState is how far the controller has written the endpoint slices of a service or an app.
+type endpointsState struct {
+	revision int64           // of the newest slice
+	outdated map[string]bool // UIDs of the services and pods whose last change the slices lack
+}
+
+// checkEndpoints returns the state of the slices of a service, or of those of an app and all its services.
+func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState, error) {
+	result := endpointsState{outdated: map[string]bool{}}
+
+	object = snap.Get(object.Key)
+	if object == nil {
+		return result, nil
+	}
+
+	typed, err := object.Shared()
+	if err != nil {
+		return result, err
+	}
+
+	var services []*api.Service
+
+	switch o := typed.(type) {
+	case *api.Service:
+		services = append(services, o)
+	case *api.App:
+		services, err = viewWhere(snap, api.Services, o.Meta.Namespace, "app", o.Meta.Name)
+
+		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil
+		if hasOwnSlices {
+			err = cmp.Or(err, result.addSlices(snap, &o.Meta, "app", o.Meta.Name, ""))
+		}
+	}
+
+	for _, s := range services {
+		if s.Status.ObservedGeneration < s.Meta.Generation {
+			result.outdated[s.Meta.UID] = true
+		}
+
+		err = cmp.Or(err, result.addSlices(snap, &s.Meta, "service", s.Effective.App, s.Status.Reason))
+	}
+
+	return result, err
+}
+
+// addSlices compares the slices of one owner, which it finds by an index, with the pods of an app. reason is that
+// of the owner's status. It does not expect the ready pods that the service controller may leave out.
+func (e *endpointsState) addSlices(snap *state.Snapshot, owner *api.Meta, index, app string, reason api.Reason) error {
+	owned, err := viewWhere(snap, api.EndpointSlices, owner.Namespace, index, owner.Name)
+	if err != nil {
+		return err
+	}
+
+	pods, err := viewWhere(snap, api.Pods, owner.Namespace, "app", app)
+	if err != nil {
+		return err
+	}
+
+	routed := map[string]bool{}
+	for _, slice := range owned {
+		e.revision = max(e.revision, slice.Meta.Revision)
+
+		for _, address := range slice.Spec.Addresses {
+			if !address.Draining {
+				routed[address.UID] = true
+			}
+		}
+	}
+
+	listsAllPods := reason != api.ReasonPortMissing && reason != api.ReasonSleeping
+
+	for _, pod := range pods {
+		isEnding := pod.Meta.IsDeleting() || pod.Status.Phase == api.PhaseStopping || pod.Status.Phase.HasEnded()
+
+		switch {
+		case isEnding || !pod.Status.Ready || pod.Status.IP == "":
+		case routed[pod.Meta.UID]:
+			delete(routed, pod.Meta.UID)
+		case listsAllPods && readHealth(snap, pod.Spec.Node).Reason != api.PodsUnreachable:
+			e.outdated[pod.Meta.UID] = true
+		}
+	}
+
+	maps.Copy(e.outdated, routed) // these pods no longer serve
+
+	return nil
+}
+
+// viewWhere returns the objects of a namespace whose index has a value. Callers must not change them.
+func viewWhere[O api.Any](snap *state.Snapshot, k *api.Kind[O], namespace, index, value string) (all []O, err error) {
+	snap.EachWhere(state.Kinds[k.Plural], index, value, func(o *state.Object) bool {
+		if o.Meta.Namespace != namespace {
+			return true
+		}
+
+		var typed O
+		if typed, err = state.View[O](o); err == nil {
+			all = append(all, typed)
+		}
+
+		return err == nil
+	})
+
+	return all, err
+}
