@@ -19,10 +19,12 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if !s.isSynced {
+	if !s.isSynced || len(pods) == 0 {
 		return 0, func(bool) {}
 	}
 
+	// Pending pods of the app get free room first, so it must not count for the new ones, too.
+	pending := s.state.AssignNodes(s.copyPendingSiblings(pods[0]))
 	assigned := s.state.AssignNodes(pods)
 	unfit = len(pods) - len(assigned)
 
@@ -30,12 +32,34 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 		return unfit, func(created bool) { s.confirmAssigned(assigned, created) }
 	}
 
+	for _, uid := range append(pending, assigned...) {
+		s.state.RemovePod(uid)
+	}
+
 	for _, pod := range pods {
-		s.state.RemovePod(pod.Meta.UID)
 		pod.Spec.Node = ""
 	}
 
 	return unfit, func(bool) {}
+}
+
+// copyPendingSiblings returns copies of the pods of a pod's app that the next plan has to place.
+func (s *Scheduler) copyPendingSiblings(pod *api.Pod) (siblings []*api.Pod) {
+	seen := 0
+
+	for c := range s.queue.inOrder() {
+		isSibling := c.Pod.Meta.Namespace == pod.Meta.Namespace && c.Pod.Spec.App == pod.Spec.App
+		if isSibling && !s.state.IsPlaced(c.Pod.Meta.UID) {
+			siblings = append(siblings, new(*c.Pod))
+		}
+
+		seen++
+		if seen == planSize {
+			break
+		}
+	}
+
+	return siblings
 }
 
 // confirmAssigned ends the assignment of nodes to pods. It releases the resources of pods that were not created. Pods

@@ -119,6 +119,23 @@ func TestAssignNodesAfterPendingPods(t *testing.T) {
 	}
 }
 
+// TestAssignNodesLeavesRoomForPendingPods is a rollout that plans before the scheduler has used room that became free.
+func TestAssignNodesLeavesRoomForPendingPods(t *testing.T) {
+	s := newTestScheduler(1)
+	pods := newPods("a", 4)
+	s.queue.put(placement.NewCandidate(pods[0]))
+
+	if unfit, _ := s.AssignNodes(pods[1:]); unfit != 1 || countAssigned(pods) != 0 {
+		t.Errorf("%d pods fit no node and %d have one, want 1 and 0", unfit, countAssigned(pods))
+	}
+
+	s.queue.remove(pods[0].Meta.UID)
+
+	if unfit, _ := s.AssignNodes(pods[1:]); unfit != 0 {
+		t.Errorf("without the pending pod, %d pods fit no node, want 0", unfit)
+	}
+}
+
 // TestAssignNodesReleasesUnseenPods checks that resources are released if a pod was created and deleted while
 // the cache could not follow the cluster.
 func TestAssignNodesReleasesUnseenPods(t *testing.T) {

@@ -298,6 +298,12 @@ func (s *State) RemovePod(uid string) Changes {
 	return RoomFreed | PodsChanged
 }
 
+// IsPlaced reports whether a pod counts on a node, even if it is not bound yet.
+func (s *State) IsPlaced(uid string) bool {
+	_, ok := s.placed[uid]
+	return ok
+}
+
 // IsBound reports whether the state has a pod that exists and has its node.
 func (s *State) IsBound(uid string) bool { return s.placed[uid].isBound() }
 
