@@ -289,7 +289,7 @@ func (c *cluster) abortRollout(t *testing.T, namespace, name string, generation 
 	t.Cleanup(wg.Wait)
 
 	wg.Go(func() {
-		if err := apps.Follow(t.Context(), app, &client.Backoff{}, hasStarted); err != nil || app == nil {
+		if err := client.Follow(t.Context(), apps, app, &client.Backoff{}, hasStarted); err != nil || app == nil {
 			t.Errorf("app %s did not start to roll out generation %d (%v)", name, generation, err)
 			return
 		}

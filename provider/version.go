@@ -45,12 +45,12 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		return nil
 	}
 
-	stored, isCurrent, err := r.objects.AwaitVersion(ctx, written, r.newBackoff(ctx, written))
+	stored, isCurrent, err := client.AwaitVersion(ctx, r.objects, written, r.newBackoff(ctx, written))
 	if err != nil {
 		return newWatchFailure(capitalize(v.object), process, err)
 	}
 
-	versionCtx, done := r.objects.WhileCurrent(ctx, written, r.newBackoff(ctx, written))
+	versionCtx, done := client.WhileCurrent(ctx, r.objects, written, r.newBackoff(ctx, written))
 	defer done()
 
 	var pending, superseded *failure

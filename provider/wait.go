@@ -80,7 +80,7 @@ const outageLimit = 5 * time.Minute
 func (r *kindResource[O]) watch(ctx context.Context, o O, handle func(O) (done bool)) error {
 	defer r.cluster.waiter.BeginWork()()
 
-	return r.objects.Follow(ctx, o, r.newBackoff(ctx, o), handle)
+	return client.Follow(ctx, r.objects, o, r.newBackoff(ctx, o), handle)
 }
 
 // newBackoff returns how a wait for o continues while the cluster does not respond.

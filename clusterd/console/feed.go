@@ -180,7 +180,7 @@ func watch[O api.Any](
 		known:     map[string]bool{},
 	}
 
-	err := client.Of(f.client, kind).ListAndWatch(ctx, namespace, filter, client.Handlers[O]{
+	err := client.ListAndWatch(ctx, client.Of(f.client, kind), namespace, filter, client.Handlers[O]{
 		Listed:  rows.replaceAll,
 		Changed: rows.handleEvent,
 		Failed:  rows.handleFailure,

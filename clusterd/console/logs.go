@@ -94,7 +94,7 @@ func (m *logMerger) followPods(ctx context.Context) error {
 		filter = client.By("job", m.log.Job)
 	}
 
-	err := client.Of(m.client, api.Pods).ListAndWatch(ctx, m.log.Namespace, filter, client.Handlers[*api.Pod]{
+	err := client.ListAndWatch(ctx, client.Of(m.client, api.Pods), m.log.Namespace, filter, client.Handlers[*api.Pod]{
 		Listed: func(pods []*api.Pod, _ int64) {
 			for _, pod := range pods {
 				follow(pod)

@@ -68,7 +68,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 
 	return []daemon.Runner{
 		caches,
-		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, caches) }),
+		daemon.Func(func(ctx context.Context) error { return observeCluster(ctx, s.metrics, caches) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
 			return controller.Run(ctx, controller.Config{

@@ -76,8 +76,8 @@ func (m *metrics) ObserveRequest(verb, kind string, code int, took time.Duration
 }
 
 // observeCluster updates the metrics of pods, rollouts and nodes while this server is the
-// leader.
-func (m *metrics) observeCluster(ctx context.Context, caches *reconcile.Caches) error {
+// leader. As a method, it would make each importer of this package compile the generic caches again.
+func observeCluster(ctx context.Context, m *metrics, caches *reconcile.Caches) error {
 	pending := newLabelCounter(m.pending)
 	nodes := newLabelCounter(m.nodes)
 	timer := newPodTimer(m, time.Now())

@@ -40,7 +40,7 @@ func TestFollowStopsOnFinalErrors(t *testing.T) {
 				reported := 0
 				b := &Backoff{Report: func(error) { reported++ }}
 
-				err := Of(c, api.Apps).Follow(t.Context(), &api.App{Meta: api.Meta{Name: "web"}}, b,
+				err := Follow(t.Context(), Of(c, api.Apps), &api.App{Meta: api.Meta{Name: "web"}}, b,
 					func(now *api.App) bool { return now.Meta.Revision == 4 })
 				if code < api.Internal && code != api.Gone && code != api.TooMany {
 					if !api.Is(err, code) || !strings.Contains(err.Error(), "no luck") ||
@@ -73,8 +73,9 @@ func TestFollowReportsOutage(t *testing.T) {
 				defer cancel()
 
 				began := time.Now()
-				err := Of(c, api.Apps).Follow(
+				err := Follow(
 					ctx,
+					Of(c, api.Apps),
 					&api.App{Meta: api.Meta{Name: "web"}},
 					&Backoff{GiveUpAfter: limit},
 					func(*api.App) bool { return false },
@@ -123,7 +124,7 @@ func TestFollowPollsWhileOnlyTheWatchFails(t *testing.T) {
 				backoff := &Backoff{GiveUpAfter: time.Minute}
 				hasChanged := func(current *api.App) bool { return current.Meta.Revision > 1 }
 
-				err := Of(c, api.Apps).Follow(t.Context(), app, backoff, hasChanged)
+				err := Follow(t.Context(), Of(c, api.Apps), app, backoff, hasChanged)
 				if took := time.Since(start); err != nil || took > changeAfter+15*time.Second {
 					t.Errorf("got %v after %s, want the change within 15s after %s", err, took, changeAfter)
 				}
@@ -160,7 +161,7 @@ func TestFollowWatchesAnObjectWhoseRevisionIsCompacted(t *testing.T) {
 		job := &api.Job{Meta: api.Meta{Name: "backup", Revision: 7}}
 		hasChanged := func(current *api.Job) bool { return current.Meta.Revision == 91 }
 
-		err := Of(c, api.Jobs).Follow(ctx, job, &Backoff{}, hasChanged)
+		err := Follow(ctx, Of(c, api.Jobs), job, &Backoff{}, hasChanged)
 		if err != nil || reads != 1 {
 			t.Errorf("got %v after %d reads, want the change after 1", err, reads)
 		}

@@ -14,7 +14,7 @@ var errFollowDone = errors.New("the object is no longer followed")
 // Follow calls visit with each state of one object, beginning with o, until visit returns
 // true. If the object is deleted, Follow calls visit with the zero value.
 // It reconnects with backoff, polls while only the watch fails, and returns the error of backoff.Wait.
-func (k *Kind[O]) Follow(ctx context.Context, o O, backoff *Backoff, visit func(O) bool) error {
+func Follow[O api.Any](ctx context.Context, k *Kind[O], o O, backoff *Backoff, visit func(O) bool) error {
 	if visit(o) {
 		return nil
 	}

@@ -17,6 +17,9 @@ import (
 )
 
 // Kind reads and writes the objects of one kind.
+//
+// Go compiles its methods again in each package that uses a kind. So Follow, ListAndWatch and others that need
+// further generic types are functions.
 type Kind[O api.Any] struct {
 	client  *Client
 	kind    *api.Kind[O]

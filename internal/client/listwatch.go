@@ -22,21 +22,21 @@ type Handlers[O api.Any] struct {
 
 // ListAndWatch lists the matching objects of a namespace, or of all namespaces when it is empty, and then
 // watches them: see Watcher. It returns the error of ctx, or the error that h.Backoff does not retry.
-func (k *Kind[O]) ListAndWatch(ctx context.Context, namespace string, filter Filter, h Handlers[O]) error {
-	return k.NewWatcher(namespace, filter, h).Run(ctx)
+func ListAndWatch[O api.Any](ctx context.Context, k *Kind[O], namespace string, filter Filter, h Handlers[O]) error {
+	return NewWatcher(k, namespace, filter, h).Run(ctx)
 }
 
 // KeepWatching is ListAndWatch for a caller that lists the objects itself. It starts after the revision from,
 // and returns an api.Gone error if the server no longer has the last revision. It does not call h.Listed.
-func (k *Kind[O]) KeepWatching(ctx context.Context, namespace string, filter Filter, from int64, h Handlers[O]) error {
-	watcher := k.NewWatcher(namespace, filter, h)
+func KeepWatching[O api.Any](ctx context.Context, k *Kind[O], namespace string, filter Filter, from int64, h Handlers[O]) error {
+	watcher := NewWatcher(k, namespace, filter, h)
 	watcher.List = nil
 
 	return watcher.Resume(ctx, from)
 }
 
 // NewWatcher returns the Watcher that ListAndWatch runs, for callers that replace a part of it.
-func (k *Kind[O]) NewWatcher(namespace string, filter Filter, h Handlers[O]) Watcher[api.WatchEvent[O]] {
+func NewWatcher[O api.Any](k *Kind[O], namespace string, filter Filter, h Handlers[O]) Watcher[api.WatchEvent[O]] {
 	return Watcher[api.WatchEvent[O]]{
 		List: func(ctx context.Context) (int64, error) {
 			all, revision, err := k.List(ctx, namespace, filter)

@@ -140,7 +140,7 @@ func TestListAndWatch(t *testing.T) {
 				failures := 0
 				apps := Of(newScriptedClient(t, tc.replies, &requests), api.Apps)
 
-				err := apps.ListAndWatch(t.Context(), "shop", nil, Handlers[*api.App]{
+				err := ListAndWatch(t.Context(), apps, "shop", nil, Handlers[*api.App]{
 					Listed:  func([]*api.App, int64) {},
 					Changed: func(api.WatchEvent[*api.App]) {},
 					Failed:  func(error, bool) { failures++ },
@@ -173,7 +173,7 @@ func TestListAndWatchWithoutBackoff(t *testing.T) {
 		outages := 0
 		apps := Of(newScriptedClient(t, nil, &requests), api.Apps)
 
-		err := apps.ListAndWatch(ctx, "shop", nil, Handlers[*api.App]{
+		err := ListAndWatch(ctx, apps, "shop", nil, Handlers[*api.App]{
 			Failed: func(_ error, first bool) {
 				if first {
 					outages++

@@ -13,12 +13,12 @@ var ErrSuperseded = errors.New("superseded by a newer version")
 
 // AwaitVersion waits until the cluster reports the keys of a written config or secret, and returns the
 // version with them. isCurrent is false if another version has replaced it.
-func (k *Kind[O]) AwaitVersion(
-	ctx context.Context, written O, backoff *Backoff,
+func AwaitVersion[O api.Any](
+	ctx context.Context, k *Kind[O], written O, backoff *Backoff,
 ) (version api.ContentCandidate, isCurrent bool, err error) {
 	hash := api.VersionOf(written)
 
-	err = k.Follow(ctx, written, backoff, func(now O) bool {
+	err = Follow(ctx, k, written, backoff, func(now O) bool {
 		isCurrent = api.VersionOf(now) == hash
 		if !isCurrent {
 			return true
@@ -39,8 +39,9 @@ func (k *Kind[O]) AwaitVersion(
 
 // WhileCurrent returns a context that ends with the cause ErrSuperseded once a written config or secret has
 // another version. Callers must call done.
-func (k *Kind[O]) WhileCurrent(
+func WhileCurrent[O api.Any](
 	ctx context.Context,
+	k *Kind[O],
 	written O,
 	backoff *Backoff,
 ) (current context.Context, done func()) {
@@ -51,7 +52,7 @@ func (k *Kind[O]) WhileCurrent(
 		defer close(watched)
 
 		isOther := func(now O) bool { return api.VersionOf(now) != api.VersionOf(written) }
-		if k.Follow(current, written, backoff, isOther) == nil {
+		if Follow(current, k, written, backoff, isOther) == nil {
 			end(ErrSuperseded)
 		}
 	}()

@@ -3,29 +3,30 @@ package reconcile
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Cache holds all objects of one kind, decoded once, and follows the cluster with list and
 // watch. Returned objects are shared: callers must not change them.
 type Cache[O api.Any] struct {
 	kind   *api.Kind[O]
-	client *client.Kind[O]
 	log    hclog.Logger
 	synced chan struct{} // closed after the first list
+
+	// These functions hide the types client.Kind and reflector. Go compiles the methods of each generic type
+	// that a Cache mentions once for every kind, in every package that uses Caches.
+	get func(ctx context.Context, namespace, name string) (O, error)
+	run func(ctx context.Context) error
 
 	feed        sync.Mutex // serializes changes and calls of handlers
 	handlers    map[int]func(was, is O)
@@ -61,7 +62,6 @@ func (a id) compare(b id) int {
 func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Cache[O] {
 	cache := &Cache[O]{
 		kind:     k,
-		client:   client.Of(c, k),
 		log:      log.Named(k.Plural),
 		synced:   make(chan struct{}),
 		handlers: map[int]func(was, is O){},
@@ -73,6 +73,10 @@ func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Ca
 	for name := range k.Indexes {
 		cache.indexes[name] = map[string]map[id]O{}
 	}
+
+	objects := client.Of(c, k)
+	cache.get = objects.Get
+	cache.run = (&reflector[O]{cache: cache, client: objects}).run
 
 	return cache
 }
@@ -242,7 +246,7 @@ func (c *Cache[O]) WaitForRevision(ctx context.Context, revision int64) error {
 // WaitForObject waits until the cache has an object at least as new as the API has it now. It
 // costs one read, and returns at once if the API has no such object.
 func (c *Cache[O]) WaitForObject(ctx context.Context, namespace, name string) error {
-	o, err := c.client.Get(ctx, namespace, name)
+	o, err := c.get(ctx, namespace, name)
 	if api.Is(err, api.NotFound) {
 		return nil
 	}
@@ -305,226 +309,9 @@ func (c *Cache[O]) Each() Source {
 
 // Run keeps the cache up to date until ctx ends, and then returns nil.
 func (c *Cache[O]) Run(ctx context.Context) error {
-	watcher := client.Watcher[api.WatchEvent[O]]{
-		List: c.load,
-		Watch: func(ctx context.Context, from int64) iter.Seq2[api.WatchEvent[O], error] {
-			return c.client.Watch(ctx, "", nil, from)
-		},
-		Changed: c.handleEvent,
-		Retry: &watchRetry{
-			Backoff: wait.Backoff{Min: minBackoff, Max: maxWatchBackoff},
-			log:     c.log,
-		},
-	}
-
-	_ = watcher.Run(ctx) // it ends only with ctx
+	_ = c.run(ctx) // it ends only with ctx
 
 	return nil
-}
-
-const maxWatchBackoff = 2 * time.Second
-
-// errLoad marks the errors of load, which are worth a warning. A broken watch is not.
-var errLoad = errors.New("list all objects")
-
-// watchRetry is the client.RetryPolicy of a cache: it retries every error.
-type watchRetry struct {
-	wait.Backoff
-
-	log hclog.Logger
-}
-
-func (r *watchRetry) Wait(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-
-	level := hclog.Debug
-	if errors.Is(err, errLoad) {
-		level = hclog.Warn
-	}
-
-	delay := r.Next()
-	r.log.Log(level, "watch failed", "error", err, "retry_in", delay)
-
-	return wait.Sleep(ctx, delay)
-}
-
-// load replaces the content of the cache by all objects of the cluster, and returns their revision.
-func (c *Cache[O]) load(ctx context.Context) (revision int64, err error) {
-	if c.isSynced() {
-		c.log.Warn("watch fell behind, listing all objects")
-	}
-
-	objects, revision, err := c.listByWatch(ctx)
-	if err == nil {
-		err = c.replace(objects, revision)
-	}
-
-	if err != nil {
-		return 0, fmt.Errorf("%w: %w", errLoad, err)
-	}
-
-	return revision, nil
-}
-
-// listByWatch returns all objects. A watch from revision 0 begins with them, followed by a bookmark.
-// Unlike a list, it shares the objects with a server in the same process instead of encoding them.
-// The Watcher continues at the bookmark with a second watch, which the server starts from its history.
-func (c *Cache[O]) listByWatch(ctx context.Context) (objects []O, revision int64, err error) {
-	for event, err := range c.client.Watch(ctx, "", nil, 0) {
-		if err != nil {
-			return nil, 0, err
-		}
-
-		switch event.Type {
-		case api.EventPut:
-			objects = append(objects, event.Object)
-		case api.EventDelete: // deleted after the watch started
-			objects = slices.DeleteFunc(objects, func(o O) bool { return idOf(o) == idOf(event.Object) })
-		case api.EventBookmark:
-			return objects, event.Revision, nil
-		}
-	}
-
-	return nil, 0, api.Errorf(api.Unready, "watch of %s ended", c.kind.Plural)
-}
-
-func (c *Cache[O]) isSynced() bool {
-	select {
-	case <-c.synced:
-		return true
-	default:
-		return false
-	}
-}
-
-// replace replaces the content of the cache by items, which are all objects of the cluster
-// at a revision.
-func (c *Cache[O]) replace(items []O, revision int64) error {
-	c.feed.Lock()
-	defer c.feed.Unlock()
-
-	c.mu.RLock()
-	isBehind := revision < c.revision
-	c.mu.RUnlock()
-
-	if isBehind {
-		return api.Errorf(api.Unready, "the server's data is older than the cache")
-	}
-
-	seen := make(map[id]bool, len(items))
-	for _, o := range items {
-		seen[idOf(o)] = true
-		c.apply(o, revision)
-	}
-
-	for _, o := range c.List() {
-		if key := idOf(o); !seen[key] {
-			c.remove(key)
-		}
-	}
-
-	c.advance(revision)
-
-	if !c.isSynced() {
-		close(c.synced)
-	}
-
-	return nil
-}
-
-// handleEvent applies one event of the watch. It never fails.
-func (c *Cache[O]) handleEvent(event api.WatchEvent[O]) error {
-	c.feed.Lock()
-	defer c.feed.Unlock()
-
-	switch event.Type {
-	case api.EventPut:
-		c.apply(event.Object, event.Object.GetMeta().Revision)
-	case api.EventDelete:
-		c.remove(idOf(event.Object))
-	}
-
-	c.advance(event.ResumeFrom())
-
-	return nil
-}
-
-// apply stores o, as the store has it at the revision asOf, and calls the handlers. After a restore, the revision of
-// o can be lower than that in the cache. The caller holds feed.
-func (c *Cache[O]) apply(o O, asOf int64) {
-	key := idOf(o)
-
-	c.mu.Lock()
-
-	was := c.objects[key]
-
-	var known int64
-	if !was.IsNil() {
-		known = was.GetMeta().Revision
-	}
-
-	isCurrent := known == o.GetMeta().Revision || known > asOf
-	if !was.IsNil() && isCurrent {
-		c.mu.Unlock()
-		return // a list after an interrupted watch contains many unchanged objects
-	}
-
-	c.reindex(key, was, o)
-	c.objects[key] = o
-	c.mu.Unlock()
-
-	c.notify(was, o)
-}
-
-// remove deletes an object and calls the handlers. The caller holds feed.
-func (c *Cache[O]) remove(key id) {
-	c.mu.Lock()
-
-	was, exists := c.objects[key]
-	if !exists {
-		c.mu.Unlock()
-		return
-	}
-
-	var none O
-	c.reindex(key, was, none)
-	delete(c.objects, key)
-	c.mu.Unlock()
-
-	c.notify(was, none)
-}
-
-// reindex moves an object in all indexes. was or is may be nil. The caller holds mu.
-func (c *Cache[O]) reindex(k id, was, is O) {
-	c.listed.Store(nil)
-
-	for name, of := range c.kind.Indexes {
-		var before, after []string
-		if !was.IsNil() {
-			before = []string{of(was)}
-		}
-
-		if !is.IsNil() {
-			after = []string{of(is)}
-		}
-
-		c.updateIndex(name, k, before, after, is)
-	}
-
-	for name, of := range c.indexed {
-		var before, after []string
-		if !was.IsNil() {
-			before = of(was)
-		}
-
-		if !is.IsNil() {
-			after = of(is)
-		}
-
-		c.updateIndex(name, k, before, after, is)
-	}
 }
 
 // updateIndex removes an object from the index values before, and adds it to the values
@@ -545,30 +332,5 @@ func (c *Cache[O]) updateIndex(name string, k id, before, after []string, is O) 
 		}
 
 		values[v][k] = is
-	}
-}
-
-func (c *Cache[O]) notify(was, is O) {
-	for key := range c.nextHandler {
-		if f := c.handlers[key]; f != nil {
-			f(was, is)
-		}
-	}
-}
-
-// advance records that the cache includes all changes up to revision, and wakes those who wait for that.
-func (c *Cache[O]) advance(revision int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	if revision <= c.revision {
-		return
-	}
-
-	c.revision = revision
-
-	if c.waiting != nil {
-		close(c.waiting)
-		c.waiting = nil
 	}
 }

@@ -168,7 +168,7 @@ func TestIndexWithManyValues(t *testing.T) {
 		for i := range rapid.IntRange(1, 30).Draw(t, "changes") {
 			p := newPod(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "name"))
 			if rapid.Bool().Draw(t, "remove") {
-				cache.remove(id{p.Meta.Namespace, p.Meta.Name})
+				newReflector(cache).remove(id{p.Meta.Namespace, p.Meta.Name})
 				continue
 			}
 
@@ -177,7 +177,7 @@ func TestIndexWithManyValues(t *testing.T) {
 				"letters": rapid.SampledFrom([]string{"", "x", "y", "xy", "yy"}).Draw(t, "letters"),
 			}
 
-			cache.apply(p, p.Meta.Revision)
+			newReflector(cache).apply(p, p.Meta.Revision)
 		}
 
 		cache.AddIndex("late", letters)
@@ -224,11 +224,11 @@ func TestCacheRejectsOlderList(t *testing.T) {
 	a.Meta.Revision = 3
 	b.Meta.Revision = 7
 
-	if err := cache.replace([]*api.Pod{a, b}, 8); err != nil {
+	if err := newReflector(cache).replace([]*api.Pod{a, b}, 8); err != nil {
 		t.Fatal(err)
 	}
 
-	if err := cache.replace([]*api.Pod{a}, 5); !api.Is(err, api.Unready) {
+	if err := newReflector(cache).replace([]*api.Pod{a}, 5); !api.Is(err, api.Unready) {
 		t.Errorf("an older list: got %v, want api.Unready", err)
 	}
 
@@ -245,7 +245,7 @@ func TestCacheFollowsRestore(t *testing.T) {
 		pod := newPod("a")
 		pod.Meta.Revision = list.pod
 
-		if err := cache.replace([]*api.Pod{pod}, list.store); err != nil {
+		if err := newReflector(cache).replace([]*api.Pod{pod}, list.store); err != nil {
 			t.Fatal(err)
 		}
 
@@ -494,4 +494,8 @@ func TestQueueKeepsEarliestTime(t *testing.T) {
 			t.Errorf("both refs were due after %s, want 2s", d)
 		}
 	})
+}
+
+func newReflector(cache *Cache[*api.Pod]) *reflector[*api.Pod] {
+	return &reflector[*api.Pod]{cache: cache}
 }

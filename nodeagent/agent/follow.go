@@ -16,7 +16,7 @@ import (
 func follow[O api.Any](ctx context.Context, c *client.Client, k *api.Kind[O], filter client.Filter, log hclog.Logger,
 	setAll func([]O, int64), change func(api.WatchEvent[O])) {
 	// It returns only when ctx ends.
-	_ = client.Of(c, k).ListAndWatch(ctx, "", filter, client.Handlers[O]{
+	_ = client.ListAndWatch(ctx, client.Of(c, k), "", filter, client.Handlers[O]{
 		Listed:  setAll,
 		Changed: change,
 		Failed:  logRetries(log.With("kind", k.Plural), "objects not followed"),

@@ -196,7 +196,7 @@ func (m *Member) Seeds(ctx context.Context) []string {
 func (m *Member) acknowledge(ctx context.Context) error {
 	isAcknowledged := false // the servers know that all changes so far are applied
 
-	watcher := client.Of(m.client, api.EndpointSlices).NewWatcher("", nil, client.Handlers[*api.Endpoints]{
+	watcher := client.NewWatcher(client.Of(m.client, api.EndpointSlices), "", nil, client.Handlers[*api.Endpoints]{
 		Listed: func([]*api.Endpoints, int64) { isAcknowledged = false },
 	})
 	watcher.Changed = func(event api.WatchEvent[*api.Endpoints]) error {

@@ -93,7 +93,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 		}
 	}
 
-	return client.Of(m.client, m.kind).ListAndWatch(ctx, "", nil, client.Handlers[O]{
+	return client.ListAndWatch(ctx, client.Of(m.client, m.kind), "", nil, client.Handlers[O]{
 		Listed: func(all []O, revision int64) {
 			objects = sortByName(all)
 			publish(revision)

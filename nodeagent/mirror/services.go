@@ -123,7 +123,7 @@ func watch[O api.Any](
 	// case: the node then reports its applied revision, which a restarted server does not know.
 	passBookmark := true
 
-	return client.Of(s.client, kind).KeepWatching(ctx, "", nil, from, client.Handlers[O]{
+	return client.KeepWatching(ctx, client.Of(s.client, kind), "", nil, from, client.Handlers[O]{
 		Changed: func(event api.WatchEvent[O]) {
 			isBookmark := event.Type == api.EventBookmark
 			if !isBookmark || passBookmark {

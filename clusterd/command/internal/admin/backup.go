@@ -79,7 +79,7 @@ func (c commands) followVolume(
 
 	defer c.SetWaiting("")
 
-	err := client.Of(cl, api.Volumes).Follow(ctx, v, c.NewBackoff(), func(current *api.Volume) bool {
+	err := client.Follow(ctx, client.Of(cl, api.Volumes), v, c.NewBackoff(), func(current *api.Volume) bool {
 		if current == nil || current.Meta.IsDeleting() || api.VolumeDataID(current) != api.VolumeDataID(v) {
 			result = fmt.Errorf("%s was deleted, or has got other data", v.Ref())
 			return true

@@ -117,7 +117,7 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 
 	var result error
 
-	err := client.Of(cl, api.Nodes).Follow(ctx, n, c.NewBackoff(), func(current *api.Node) bool {
+	err := client.Follow(ctx, client.Of(cl, api.Nodes), n, c.NewBackoff(), func(current *api.Node) bool {
 		switch {
 		case current == nil || current.Meta.UID != n.Meta.UID:
 			result = fmt.Errorf("%s was deleted during the drain", n.Ref())

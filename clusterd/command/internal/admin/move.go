@@ -59,7 +59,7 @@ func (c commands) followMove(ctx context.Context, volumes *client.Kind[*api.Volu
 		printed string
 	)
 
-	err := volumes.Follow(ctx, v, c.NewBackoff(), func(current *api.Volume) bool {
+	err := client.Follow(ctx, volumes, v, c.NewBackoff(), func(current *api.Volume) bool {
 		switch {
 		case current == nil || current.Meta.UID != v.Meta.UID:
 			result = fmt.Errorf("%s was deleted during its move", v.Ref())

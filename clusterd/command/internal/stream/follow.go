@@ -29,7 +29,7 @@ func (l *logPrinter) awaitRunToFollow(ctx context.Context, job *api.Job) (*api.J
 
 	var run api.Run
 
-	err := client.Of(l.client, api.Jobs).Follow(ctx, job, l.env.NewBackoff(), func(current *api.Job) bool {
+	err := client.Follow(ctx, client.Of(l.client, api.Jobs), job, l.env.NewBackoff(), func(current *api.Job) bool {
 		job = current
 		if current == nil {
 			return true
@@ -68,7 +68,7 @@ func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run)
 
 	deleted := false
 	removed := false
-	err := client.Of(l.client, api.Jobs).Follow(ctx, job, l.env.NewBackoff(), func(current *api.Job) bool {
+	err := client.Follow(ctx, client.Of(l.client, api.Jobs), job, l.env.NewBackoff(), func(current *api.Job) bool {
 		deleted = current == nil
 		if deleted {
 			return true
@@ -111,7 +111,7 @@ func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run)
 
 // awaitAppDeletion waits until an app is deleted. After that it gets no new pods.
 func (l *logPrinter) awaitAppDeletion(ctx context.Context, app *api.App) error {
-	err := client.Of(l.client, api.Apps).Follow(ctx, app, l.env.NewBackoff(), func(current *api.App) bool {
+	err := client.Follow(ctx, client.Of(l.client, api.Apps), app, l.env.NewBackoff(), func(current *api.App) bool {
 		if current == nil {
 			return true
 		}
@@ -135,7 +135,7 @@ func (l *logPrinter) awaitPodStart(ctx context.Context, name string) error {
 	}
 	defer l.env.SetWaiting("")
 
-	err = client.Of(l.client, api.Pods).Follow(ctx, pod, l.env.NewBackoff(), func(current *api.Pod) bool {
+	err = client.Follow(ctx, client.Of(l.client, api.Pods), pod, l.env.NewBackoff(), func(current *api.Pod) bool {
 		pod = current
 		if current == nil || client.HasLog(current) || current.Status.Phase.HasEnded() {
 			return true

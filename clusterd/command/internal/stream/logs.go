@@ -348,7 +348,7 @@ func (l *logPrinter) followPods(
 		ended <- err
 	}()
 
-	watcher := client.Of(l.client, api.Pods).NewWatcher(l.namespace, selection.filter, client.Handlers[*api.Pod]{
+	watcher := client.NewWatcher(client.Of(l.client, api.Pods), l.namespace, selection.filter, client.Handlers[*api.Pod]{
 		Listed: func(pods []*api.Pod, _ int64) {
 			for _, pod := range pods {
 				printPod(pod)

@@ -141,7 +141,7 @@ func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api
 		result  error
 	)
 
-	err := client.Of(a.client, api.Apps).Follow(ctx, a.app, a.NewBackoff(), func(app *api.App) bool {
+	err := client.Follow(ctx, client.Of(a.client, api.Apps), a.app, a.NewBackoff(), func(app *api.App) bool {
 		if app == nil || app.Meta.UID != a.app.Meta.UID {
 			result = fmt.Errorf("%s was deleted", a.app.Ref())
 			return true

@@ -162,7 +162,7 @@ func (f *runFollower) awaitState(ctx context.Context, isReached func(api.Run) bo
 	ref := f.job.Ref()
 	isDeleted := false
 
-	err = f.jobs.Follow(ctx, f.job, f.env.NewBackoff(), func(job *api.Job) bool {
+	err = client.Follow(ctx, f.jobs, f.job, f.env.NewBackoff(), func(job *api.Job) bool {
 		isDeleted = job == nil
 		if isDeleted {
 			return true

@@ -85,7 +85,7 @@ func (c commands) cancelRuns(ctx context.Context, jobs *client.Kind[*api.Job], n
 func (c commands) awaitCancelled(ctx context.Context, jobs *client.Kind[*api.Job], job *api.Job, runs []string) error {
 	defer c.SetWaiting("")
 
-	return jobs.Follow(ctx, job, c.NewBackoff(), func(current *api.Job) bool {
+	return client.Follow(ctx, jobs, job, c.NewBackoff(), func(current *api.Job) bool {
 		for ; current != nil && len(runs) > 0; runs = runs[1:] {
 			phase := api.RunCancelled // of a run that has left the history
 

@@ -146,7 +146,7 @@ func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) err
 
 	secrets := client.Of(a.client, api.Secrets)
 
-	version, isCurrent, err := secrets.AwaitVersion(ctx, written, a.NewBackoff())
+	version, isCurrent, err := client.AwaitVersion(ctx, secrets, written, a.NewBackoff())
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) err
 		}
 	}
 
-	current, done := secrets.WhileCurrent(ctx, written, a.NewBackoff())
+	current, done := client.WhileCurrent(ctx, secrets, written, a.NewBackoff())
 	defer done()
 
 	err = a.followRollout(current, find)
