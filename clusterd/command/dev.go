@@ -122,9 +122,11 @@ func (c *devCommands) openAny() (localCluster, error) {
 		return c.openMachines()
 	}
 
-	// Users whose simulated cluster was removed may have no root.
-	wasSimulated := simulated.HasProvider() && !dev.Exists(c.name)
-	if simulated.Exists() || wasSimulated {
+	// Users without root need none to learn that there is no cluster.
+	hasNoTrace := os.Geteuid() != 0 && !dev.HasProvider(c.name)
+	isAbsent := !dev.Exists(c.name) && (simulated.HasProvider() || hasNoTrace)
+
+	if simulated.Exists() || isAbsent {
 		return simulated, nil
 	}
 

@@ -74,9 +74,9 @@ func (c *Cluster) Plan() (Plan, error) {
 	return p, p.Check()
 }
 
-// preparePlan creates the plan and the directories of a new cluster, or adds members to an
-// existing one. It never reduces the number of members.
-func (c *Cluster) preparePlan(size Size) (Plan, error) {
+// computePlan returns the plan of a new cluster, or that of an existing one with more members.
+// It never reduces the number of members.
+func (c *Cluster) computePlan(size Size) (Plan, error) {
 	if size.Networks < 0 || size.Networks > MaxNetworks {
 		return Plan{}, fmt.Errorf("--networks must be between 1 and %d, got %d", MaxNetworks, size.Networks)
 	}
@@ -113,11 +113,7 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 	p.Nodes = max(p.Nodes, size.Nodes)
 	p.Servers = max(p.Servers, size.Servers)
 
-	if err := p.Check(); err != nil {
-		return p, err
-	}
-
-	return p, c.savePlan(p)
+	return p, p.Check()
 }
 
 // newPlan returns the plan of a new cluster: free networks, and no members yet.

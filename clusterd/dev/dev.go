@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -22,6 +21,11 @@ const (
 func Exists(name string) bool {
 	return hasFile(filepath.Join(Root, name)) || hasFile(filepath.Join(runRoot, name))
 }
+
+// HasProvider reports whether the provider for a cluster with real nodes is installed.
+func HasProvider(name string) bool { return hasFile(getTerraformDir(name)) }
+
+func getTerraformDir(name string) string { return filepath.Join(Root, "terraform", name) }
 
 // Config selects a local cluster and the programs that it runs.
 type Config struct {
@@ -48,15 +52,23 @@ const (
 
 // newExitError returns an error with the last log lines of a member that should be running.
 func newExitError(name, logFile string) error {
-	b, err := os.ReadFile(logFile)
-	if errors.Is(err, fs.ErrNotExist) {
+	if !hasFile(logFile) {
 		return fmt.Errorf("%s is not running", name)
 	}
 
-	lines := strings.Split(string(bytes.TrimSpace(b)), "\n")
+	return fmt.Errorf("%s ended; %s", name, quoteLog(logFile))
+}
 
-	return fmt.Errorf("%s ended; last lines of its log %s:\n  %s",
-		name, logFile, strings.Join(lines[max(0, len(lines)-8):], "\n  "))
+// quoteLog returns the end of a log for an error. A path is not enough, because a failed start removes the file.
+func quoteLog(logFile string) string {
+	content, err := os.ReadFile(logFile)
+	if err != nil {
+		return err.Error()
+	}
+
+	lines := strings.Split(string(bytes.TrimSpace(content)), "\n")
+
+	return "last lines of its log " + logFile + ":\n  " + strings.Join(lines[max(0, len(lines)-12):], "\n  ")
 }
 
 func hasFile(path string) bool {

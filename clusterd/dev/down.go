@@ -28,6 +28,8 @@ func (c *Cluster) Down(_ context.Context, purge bool) error {
 		return err
 	}
 
+	existed := hasFile(c.dir)
+
 	removed, err := c.downWithRetries()
 	if purge {
 		err = errors.Join(err, os.RemoveAll(c.terraformDir()))
@@ -48,7 +50,7 @@ func (c *Cluster) Down(_ context.Context, purge bool) error {
 
 	cgroup.RemoveIfEmpty(cgroup.Root, "/clusterd") // another cluster may use it
 
-	if removed == (Removed{}) {
+	if !existed && removed == (Removed{}) {
 		c.cfg.Printf("cluster %s does not exist, nothing to remove", c.name)
 		return nil
 	}

@@ -139,7 +139,7 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
+	if err := saveNewPlan(c); err != nil {
 		t.Fatal(err)
 	}
 
@@ -180,7 +180,7 @@ func TestDownPurge(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
+	if err := saveNewPlan(c); err != nil {
 		t.Fatal(err)
 	}
 
@@ -216,7 +216,7 @@ func TestNewClusterNeedsEmptyDir(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err == nil || !strings.Contains(err.Error(), "thesis.tex") {
+	if err := saveNewPlan(c); err == nil || !strings.Contains(err.Error(), "thesis.tex") {
 		t.Errorf("got error %v, want one that names the existing file", err)
 	}
 }
@@ -232,4 +232,13 @@ clusterd0	0000590A	00000000	0001	0	0	0	00FFFFFF	0	0	0
 	if got := fmt.Sprint(parseRoutes(table)); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+}
+
+func saveNewPlan(c *Cluster) error {
+	p, err := c.computePlan(Size{Nodes: 1, Servers: 1})
+	if err != nil {
+		return err
+	}
+
+	return c.savePlan(p)
 }

@@ -67,7 +67,7 @@ func (l layout) dockerSocket(node Member) string {
 
 // terraformDir contains the provider for Terraform. Down keeps it, except with purge:
 // Terraform can then still start the provider, which reports that the cluster was removed.
-func (l layout) terraformDir() string { return filepath.Join(Root, "terraform", l.name) }
+func (l layout) terraformDir() string { return getTerraformDir(l.name) }
 
 // cgroupOf returns the parent cgroup of a member, or of all members for an empty name.
 func (l layout) cgroupOf(member string) string {

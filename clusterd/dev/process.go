@@ -61,7 +61,7 @@ func (c *Cluster) startInNamespace(m Member, files processFiles, path string, ar
 
 	err = process.WritePIDFile(files.pid)
 	if errors.Is(err, detached.ErrExited) {
-		return fmt.Errorf("%s of %s ended immediately; see its log %s", program, m.Name, files.log)
+		return fmt.Errorf("%s of %s ended immediately; %s", program, m.Name, quoteLog(files.log))
 	}
 
 	return err

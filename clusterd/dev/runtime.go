@@ -156,7 +156,7 @@ func (c *Cluster) awaitRuntimeDaemon(ctx context.Context, node Member, daemon ru
 		}
 
 		if wait.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("%s does not answer: %w; see its log %s", name, err, files.log)
+			return fmt.Errorf("%s does not answer: %w; %s", name, err, quoteLog(files.log))
 		}
 	}
 }

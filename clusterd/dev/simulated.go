@@ -81,7 +81,7 @@ func (s *Simulated) Exists() bool { return hasFile(s.dir) }
 func (s *Simulated) HasProvider() bool { return hasFile(s.terraformDir) }
 
 // Up starts the cluster unless it is running, and waits until all nodes are ready. A cluster that has stopped
-// starts empty.
+// starts empty. If a new cluster fails to start, Up removes it.
 func (s *Simulated) Up(ctx context.Context, size Size) error {
 	switch {
 	case size.Nodes < 1 || size.Nodes > MaxNodes:
@@ -92,6 +92,17 @@ func (s *Simulated) Up(ctx context.Context, size Size) error {
 		return errors.New("--runtime does not work with --simulated, because no container runs")
 	}
 
+	isNew := !s.Exists()
+
+	err := s.up(ctx, size)
+	if err != nil && isNew && s.Exists() {
+		return errors.Join(err, s.Down(context.WithoutCancel(ctx), false))
+	}
+
+	return err
+}
+
+func (s *Simulated) up(ctx context.Context, size Size) error {
 	isRunning, err := isLocked(s.lockFile())
 	if err != nil {
 		return err
@@ -195,7 +206,7 @@ func (s *Simulated) awaitNodes(ctx context.Context, plan simulatedPlan, ended <-
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-limited.Done():
-			return fmt.Errorf("only %d of %d nodes are ready; see the log %s", ready, plan.Nodes, s.logFile())
+			return fmt.Errorf("only %d of %d nodes are ready; %s", ready, plan.Nodes, quoteLog(s.logFile()))
 		case <-time.After(pollInterval):
 		}
 	}

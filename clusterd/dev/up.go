@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,45 +19,66 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/privileges"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-// Up creates the cluster, or starts its stopped members, and waits until all nodes are ready.
+// Up creates the cluster, or starts its stopped members, and waits until all nodes are ready. If a new cluster
+// fails to start, Up removes it. A cluster that existed before keeps its data.
 func (c *Cluster) Up(ctx context.Context, size Size) error {
+	if err := privileges.Check(); err != nil {
+		return fmt.Errorf("this machine cannot run containers: %w\n"+
+			"Run this as root on a machine, or in a container that was started with --privileged --cgroupns host.\n"+
+			"For a cluster without containers: clusterd dev up --simulated", err)
+	}
+
 	unlock, err := lock()
 	if err != nil {
 		return err
 	}
 
-	p, err := c.up(ctx, size)
-	unlock()
+	isNew := !hasFile(c.planFile()) && !Exists(c.name)
+	hadProvider := hasFile(c.terraformDir())
 
+	p, err := c.computePlan(size)
 	if err != nil {
+		unlock()
 		return err
 	}
 
-	return c.awaitNodes(ctx, p, p.nodes())
+	err = c.start(ctx, p)
+	unlock()
+
+	if err == nil {
+		err = c.awaitNodes(ctx, p, p.nodes())
+	}
+
+	if err != nil && isNew {
+		return errors.Join(err, c.Down(ctx, !hadProvider))
+	}
+
+	return err
 }
 
-func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
-	p, err := c.preparePlan(size)
-	if err != nil {
-		return p, err
+// start saves the plan, and starts all members that are not running.
+func (c *Cluster) start(ctx context.Context, p Plan) error {
+	if err := c.savePlan(p); err != nil {
+		return err
 	}
 
 	if err := configureTerraform(c.terraformDir(), c.cfg.Bin); err != nil {
-		return p, err
+		return err
 	}
 
 	if err := createHub(c.hub(), p); err != nil {
-		return p, err
+		return err
 	}
 
 	// Existing servers need a majority of each other to start. New servers join afterwards, one at a time.
 	existing := slices.DeleteFunc(p.servers(), func(server Member) bool { return !c.isMember(server) })
 	if err := c.startServers(ctx, p, existing...); err != nil {
-		return p, err
+		return err
 	}
 
 	for _, server := range p.servers() {
@@ -65,17 +87,17 @@ func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
 		}
 
 		if err := c.startServers(ctx, p, server); err != nil {
-			return p, err
+			return err
 		}
 	}
 
 	for _, node := range p.nodes() {
 		if err := c.startMember(ctx, p, node); err != nil {
-			return p, err
+			return err
 		}
 	}
 
-	return p, nil
+	return nil
 }
 
 // startServers starts servers together, and waits until they answer.
@@ -315,7 +337,7 @@ func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 		}
 
 		if wait.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("server %s does not answer: %w; see its log %s", m.Name, lastErr, c.logFile(m))
+			return fmt.Errorf("server %s does not answer: %w; %s", m.Name, lastErr, quoteLog(c.logFile(m)))
 		}
 	}
 }
@@ -399,7 +421,7 @@ func (c *Cluster) awaitNodes(ctx context.Context, p Plan, nodes []Member) error 
 		}
 
 		if wait.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("%s; see its log in %s", problem, c.logDir())
+			return fmt.Errorf("%s; %s", problem, quoteLog(c.logFile(pending[len(pending)-1])))
 		}
 
 		nodes = pending
