@@ -6,12 +6,11 @@
 //
 // It needs apt-get and dpkg-deb, and npm for Bun, but neither root nor an image registry. It
 // extracts the packages without running their scripts. The result is cached, and the same packages
-// always give an identical image.
+// always give an identical image. On other systems, nginx comes from its official image.
 package main
 
 import (
 	"cmp"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -19,12 +18,15 @@ import (
 	"slices"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
 )
 
 // recipe describes how to build the images of a program.
 type recipe struct {
 	owner       string // on Docker Hub; empty for official images
 	packages    []string
+	executable  string                  // a file that the packages must contain; may be empty
+	official    string                  // the image to use if the packages are not available; may be empty
 	postInstall func(root string) error // does the work of the packages' scripts
 	tags        []string
 	applyTag    func(root, tag string) error // applies the differences of a tag; may be nil
@@ -38,20 +40,21 @@ func main() {
 	flag.Parse()
 
 	for _, name := range flag.Args() {
-		if err := buildImages(*out, name); err != nil {
+		program, ok := recipes[name]
+		if !ok {
+			fmt.Fprintf(os.Stderr, "images: unknown image %s: use nginx, postgres, bun, apt or wsgi\n", name)
+			os.Exit(2)
+		}
+
+		if err := buildImages(*out, name, program); err != nil {
 			fmt.Fprintf(os.Stderr, "images: %s: %s\n", name, err)
 			os.Exit(1)
 		}
 	}
 }
 
-// buildImages builds the images of the recipe with this name, unless they exist.
-func buildImages(out, name string) error {
-	program, ok := recipes[name]
-	if !ok {
-		return errors.New("unknown image: use nginx, postgres, bun, apt or wsgi")
-	}
-
+// buildImages builds the images of a recipe, unless they exist.
+func buildImages(out, name string, program recipe) error {
 	isMissing := func(tag string) bool {
 		_, err := os.Stat(archivePath(out, name, tag))
 		return err != nil
@@ -62,6 +65,17 @@ func buildImages(out, name string) error {
 		return nil
 	}
 
+	err := buildFromPackages(out, name, program)
+	if err == nil || program.official == "" {
+		return err
+	}
+
+	fmt.Printf("images: pulling %s, because Debian's packages are not available: %s\n", program.official, err)
+
+	return buildFromRegistry(out, name, program)
+}
+
+func buildFromPackages(out, name string, program recipe) error {
 	root, err := os.MkdirTemp("", "rootfs-*")
 	if err != nil {
 		return err
@@ -75,10 +89,19 @@ func buildImages(out, name string) error {
 		return err
 	}
 
+	if !exists(filepath.Join(root, program.executable)) {
+		return fmt.Errorf("the packages of this system lack /%s", program.executable)
+	}
+
 	if err := completeRoot(root); err != nil {
 		return err
 	}
 
+	return writeTags(out, name, program, empty.Image, root)
+}
+
+// writeTags writes an image for each tag of a recipe: base, and the files in root as a further layer.
+func writeTags(out, name string, program recipe, base v1.Image, root string) error {
 	if err := program.postInstall(root); err != nil {
 		return err
 	}
@@ -91,7 +114,7 @@ func buildImages(out, name string) error {
 		}
 
 		ref := "docker.io/" + cmp.Or(program.owner, "library") + "/" + name + ":" + tag
-		if err := writeImage(root, ref, archivePath(out, name, tag), program.config); err != nil {
+		if err := writeImage(base, root, ref, archivePath(out, name, tag), program.config); err != nil {
 			return fmt.Errorf("%s: %w", tag, err)
 		}
 

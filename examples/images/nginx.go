@@ -20,10 +20,12 @@ var indexHTML string
 var colors = map[string]string{"1.0": "#0b7285", "2.0": "#d9480f"}
 
 var nginx = recipe{
-	packages: []string{"nginx", "nginx-common"},
-	tags:     []string{"1.0", "2.0"},
+	packages:   []string{"nginx", "nginx-common"},
+	executable: "usr/sbin/nginx",
+	official:   "docker.io/library/nginx:1.28",
+	tags:       []string{"1.0", "2.0"},
 	postInstall: func(root string) error {
-		for _, d := range []string{"var/lib/nginx", "var/log/nginx", "srv/www"} {
+		for _, d := range []string{"etc/nginx", "var/lib/nginx", "var/log/nginx", "srv/www"} {
 			if err := os.MkdirAll(filepath.Join(root, d), 0o755); err != nil {
 				return err
 			}

@@ -21,8 +21,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
-// writeImage writes root as an image called ref to an OCI layout tar at path.
-func writeImage(root, ref, path string, config v1.Config) error {
+// writeImage writes base with the layer root as an image called ref to an OCI layout tar at path.
+func writeImage(base v1.Image, root, ref, path string, config v1.Config) error {
 	rootfs, err := os.CreateTemp("", "layer-*")
 	if err != nil {
 		return err
@@ -33,12 +33,13 @@ func writeImage(root, ref, path string, config v1.Config) error {
 		return err
 	}
 
-	layer, err := tarball.LayerFromFile(rootfs.Name(), tarball.WithMediaType(types.OCILayer))
+	layer, err := tarball.LayerFromFile(rootfs.Name(), tarball.WithMediaType(types.OCILayer),
+		tarball.WithCompressedCaching)
 	if err != nil {
 		return err
 	}
 
-	img, err := newImage(layer, config)
+	img, err := newImage(base, layer, config)
 	if err != nil {
 		return err
 	}
@@ -85,9 +86,9 @@ func writeArchive(dir, path string) error {
 	return archive.Commit()
 }
 
-// newImage returns the image with its only layer and its configuration.
-func newImage(layer v1.Layer, config v1.Config) (v1.Image, error) {
-	img := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
+// newImage returns base with one more layer, and another configuration.
+func newImage(base v1.Image, layer v1.Layer, config v1.Config) (v1.Image, error) {
+	img := mutate.ConfigMediaType(mutate.MediaType(base, types.OCIManifestSchema1), types.OCIConfigJSON)
 
 	img, err := mutate.AppendLayers(img, layer)
 	if err != nil {
