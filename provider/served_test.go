@@ -15,9 +15,7 @@ import (
 
 // TestApplyWaitsForProxies adds a node that has no proxy at first, and then one that hangs.
 func TestApplyWaitsForProxies(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits 10 seconds for a hung proxy")
-	}
+	testkit.SkipIfShort(t, "it waits 10 seconds for a hung proxy")
 
 	t.Parallel()
 

@@ -14,12 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/provider"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
 // TestEachValueOfEachExample makes each value of each example unknown in turn, and then sensitive.
 func TestEachValueOfEachExample(t *testing.T) {
+	testkit.SkipIfShort(t, "it computes a plan for each value")
 	t.Parallel()
 
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}

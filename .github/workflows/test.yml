@@ -18,12 +18,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test, test-race, lint check-generated check-cross]
+        targets: [test test-all SKIP_PASSED=yes, test-all RACE=yes, lint check]
     uses: ./.github/workflows/make.yml
     with:
       targets: ${{ matrix.targets }}
 
-  # `make test` has the oldest Terraform that we support.
+  # `make test-all` has the oldest Terraform that we support.
   provider:
     strategy:
       fail-fast: false

@@ -57,8 +57,8 @@ func run(t *testing.T, cfg Config) (s *Server, stop func()) {
 }
 
 // countSeeds returns how many seeds a random test tries.
-func countSeeds() uint64 {
-	if testing.Short() {
+func countSeeds(t *testing.T) uint64 {
+	if testkit.IsShort(t) {
 		return 2
 	}
 

@@ -150,7 +150,7 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 // TestGroupedWritesHideNothing checks that a watcher sees each generation and each deletion,
 // also when many writes of an object wait together.
 func TestGroupedWritesHideNothing(t *testing.T) {
-	for seed := range countSeeds() {
+	for seed := range countSeeds(t) {
 		inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 			configs := client.Of(client.InProcess(s.InProcess(system)), api.Configs)
 			ctx, cancel := context.WithCancel(t.Context())

@@ -194,7 +194,7 @@ func TestIdempotencyRecordsExpire(t *testing.T) {
 // TestRetriesAreLinearizable checks that the history of clients is linearizable although responses get
 // lost and some requests are executed late.
 func TestRetriesAreLinearizable(t *testing.T) {
-	for seed := range countSeeds() {
+	for seed := range countSeeds(t) {
 		var history historytest.History
 		bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 			network := &unreliableNetwork{server: s.InProcess(ann), random: rand.New(rand.NewPCG(3, seed))}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
@@ -173,11 +174,11 @@ func TestControllersTolerateFaults(t *testing.T) {
 
 	for _, scenarioName := range slices.Sorted(maps.Keys(scenarios)) {
 		for name, addFaults := range faultCombinations {
-			if testing.Short() && name != "everything" {
+			if testkit.IsShort(t) && name != "everything" {
 				continue
 			}
 
-			for seed := range uint64(countSeeds(scenarioName)) {
+			for seed := range uint64(countSeeds(t, scenarioName)) {
 				t.Run(fmt.Sprintf("%s/%s/%d", scenarioName, name, seed), func(t *testing.T) {
 					s := &faults{rng: rand.New(rand.NewPCG(seed, 1))}
 					addFaults(s)
@@ -190,9 +191,9 @@ func TestControllersTolerateFaults(t *testing.T) {
 
 // countSeeds returns how often a scenario runs with each combination of faults. The most complex
 // controllers run more often.
-func countSeeds(scenarioName string) int {
+func countSeeds(t *testing.T, scenarioName string) int {
 	if scenarioName == "app" || scenarioName == "app, stateful" || scenarioName == "job" {
-		return chooseCount(3, 1)
+		return chooseCount(t, 3, 1)
 	}
 
 	return 1
@@ -217,7 +218,7 @@ func TestCrashBetweenAnyTwoWrites(t *testing.T) {
 	t.Parallel()
 
 	names := slices.Sorted(maps.Keys(scenarios))
-	if testing.Short() {
+	if testkit.IsShort(t) {
 		names = []string{"app", "job"}
 	}
 
@@ -241,7 +242,7 @@ func TestCrashBetweenAnyTwoWrites(t *testing.T) {
 
 // chooseCrashes returns the first of the writes after which the leader is killed, and the distance to the next.
 func chooseCrashes(t *testing.T, writes int) (first, stride int) {
-	seed, n := getSeeds(t, chooseCount(5, 1))
+	seed, n := getSeeds(t, chooseCount(t, 5, 1))
 
 	switch {
 	case os.Getenv("CLUSTERD_SEED") != "":

@@ -281,7 +281,7 @@ func TestEachTickOnce(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	for seed := range uint64(chooseCount(12, 1)) {
+	for seed := range uint64(chooseCount(t, 12, 1)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
 			s := &faults{

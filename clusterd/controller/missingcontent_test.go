@@ -154,7 +154,7 @@ func TestRolloutLacksMissingConfig(t *testing.T) {
 // TestJobUsesLastVersion checks that a job with a deleted secret uses its last version, which is kept
 // while an app or job refers to the secret. The controllers see each kind with a different delay.
 func TestJobUsesLastVersion(t *testing.T) {
-	for seed := range uint64(chooseCount(8, 2)) {
+	for seed := range uint64(chooseCount(t, 8, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &faults{rng: rand.New(rand.NewPCG(seed, 3)), delay: time.Duration(seed) * 300 * time.Millisecond}
 			testJobUsesLastVersion(t, s.wrap)

@@ -29,8 +29,8 @@ import (
 // The store, the machines and the clock are values. After every step it checks what must always be true.
 
 // chooseCount returns how many seeds a campaign runs: few with -short.
-func chooseCount(full, short int) int {
-	if testing.Short() {
+func chooseCount(t *testing.T, full, short int) int {
+	if testkit.IsShort(t) {
 		return short
 	}
 
@@ -82,7 +82,7 @@ func TestSimulation(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	first, n := getSeeds(t, chooseCount(500, 50))
+	first, n := getSeeds(t, chooseCount(t, 500, 50))
 	for seed := first; seed < first+n; seed++ {
 		if simulate(simConfig{seed: seed, margin: apiserver.LeaseMargin}).broken != "" {
 			s := simulate(simConfig{seed: seed, margin: apiserver.LeaseMargin, hasTrace: true})

@@ -1,44 +1,59 @@
-#!/bin/bash
-# Runs nginx with Terraform on a local cluster with three nodes.
-#   demo.sh up      start the cluster, or any missing parts of it
+#!/bin/sh
+# Runs nginx with Terraform on a local cluster with three nodes, for `make demo`.
+#   demo.sh up      build what is needed, and then start
+#   demo.sh start   start the cluster, or any missing parts of it, and apply the example
 #   demo.sh down    remove the cluster and the Terraform state
-# TERRAFORM=tofu selects OpenTofu.
-# It needs the files that `make build images` creates. `make demo` does everything.
-set -euo pipefail
+# If this machine cannot run containers, or with SIMULATED=yes, the nodes are simulated.
+set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 clusterd=$root/bin/clusterd
-terraform=${TERRAFORM:-terraform}
-export CLUSTERD_DEV=demo # whichever cluster the calling shell uses
+export CLUSTERD_DEV="${DEMO_NAME:-demo}" # whichever cluster the calling shell uses
+export CHECKPOINT_DISABLE=1 TF_IN_AUTOMATION=1
 
-if [[ -t 1 ]]; then
-	color=() bold=$'\033[1m' plain=$'\033[0m'
+cd "$root"
+. .ci/local.sh
+
+if [ -t 1 ]; then
+	color='' bold=$(printf '\033[1m') plain=$(printf '\033[0m')
 else
-	color=(-no-color) bold='' plain=''
+	color=-no-color bold='' plain=''
 fi
 
 say() { printf '\n%s== %s%s\n' "$bold" "$*" "$plain"; }
 
-down() {
-	"$clusterd" dev down --purge
-	cd "$here"
-	rm -rf route-ca.crt .terraform .terraform.lock.hcl terraform.tfstate terraform.tfstate.backup .terraform.tfstate.lock.info
+# quietly COMMAND... shows the output only after a failure.
+quietly() { output=$("$@" 2>&1) || { printf '%s\n' "$output"; exit 1; }; }
+
+# choose_nodes sets obstacle, which is empty for real nodes.
+choose_nodes() {
+	if [ -t 0 ] && [ "${SIMULATED-}" != yes ] && [ "$(uname -s)" = Linux ] && [ "$(id -u)" != 0 ]; then
+		sudo -p 'Real containers need root. Password of %p, or Ctrl-D for simulated nodes: ' true 2>/dev/null || true
+	fi
+
+	obstacle=$(find_obstacle 'sudo -n')
+	[ -z "$obstacle" ] || print_notice
 }
 
-up() {
+print_notice() { echo "${bold}No container runs: the nodes are simulated, because $obstacle$plain"; }
+
+start() {
+	cd "$here"
+	if [ -z "$obstacle" ]; then start_real; else start_simulated; fi
+}
+
+start_real() {
 	say "Starting a cluster with one server and three nodes, each in its own network namespace"
-	"$clusterd" dev up --nodes 3
+	"$clusterd" dev up --nodes 3 || { echo 'For a demo without containers: make demo SIMULATED=yes' >&2; exit 1; }
 	env=$("$clusterd" dev env)
 	eval "$env"
 
 	say "Loading the images onto every node"
-	"$clusterd" image load "$root"/.cache/images/nginx-{1.0,2.0}.tar
+	quietly "$clusterd" image load "$root/.cache/images/nginx-1.0.tar" "$root/.cache/images/nginx-2.0.tar"
 
-	say "Running ${terraform##*/} apply in examples/nginx"
-	cd "$here"
-	export TF_IN_AUTOMATION=1
-	init=$("$terraform" init -input=false -no-color 2>&1) || { echo "$init"; exit 1; }
-	"$terraform" apply -input=false -auto-approve "${color[@]}"
+	say "Running ${TERRAFORM##*/} apply in examples/nginx"
+	quietly "$TERRAFORM" init -input=false $color
+	"$TERRAFORM" apply -input=false -auto-approve $color
 
 	say "The cluster"
 	"$clusterd" get nodes
@@ -50,62 +65,93 @@ up() {
 	"$clusterd" get routes
 
 	say "Sending requests to the service until every replica has answered"
-	answers
-	say "What to try next"
-	next
-	say "The app answers at $("$terraform" output -raw url)"
+	request_replicas
+	print_tour
 	request_route
 }
 
-# request_route prints and sends an HTTPS request. The host has no DNS record, so curl gets
-# the address of a node.
-request_route() {
-	local url address
-	url=$("$terraform" output -raw url) address=$("$terraform" output -raw address)
-	"$clusterd" route ca >route-ca.crt
-	set -- curl --cacert "$here/route-ca.crt" --connect-to "::$address:" "$url"
-	echo "  $*"
-	"$@" -fsS --noproxy '*' --max-time 5 -o /dev/null -w '  HTTP/%{http_version} %{http_code}\n'
-	echo "  For a browser, add \"$address ${url#https://}\" to /etc/hosts. It warns, because the cluster's own authority signed the certificate."
+# start_simulated shows neither the plan nor the outputs, because their addresses would not answer.
+start_simulated() {
+	say "Starting a cluster with one server and three simulated nodes"
+	quietly "$clusterd" dev up --nodes 3 --simulated
+	env=$("$clusterd" dev env 2>/dev/null)
+	eval "$env"
+
+	say "Running ${TERRAFORM##*/} apply in examples/nginx"
+	quietly "$TERRAFORM" init -input=false $color
+	quietly "$TERRAFORM" apply -input=false -auto-approve -no-color
+	printf '%s\n' "$output" | grep -E '^(clusterd_|Apply complete)'
+
+	say "The cluster"
+	"$clusterd" get apps
+	echo
+	"$clusterd" get pods
+
+	print_tour
+	echo
+	print_notice
 }
 
-# answers sends requests to the service until every pod of the app has answered.
-answers() {
-	local want url page pod
-	local -A seen=()
-	want=$("$clusterd" get pods | awk '$2 == "1/1" && /^web-/ { n++ } END { print n + 0 }')
-	mapfile -t urls < <("$terraform" output -json urls | tr -d '[]"' | tr ',' '\n')
-	for try in $(seq 200); do
-		url=${urls[$((try % ${#urls[@]}))]}
-		page=$(curl -sS --max-time 5 "$url")
-		pod=$(sed -n 's/.*answered by <b>\(.*\)<\/b>.*/\1/p' <<<"$page")
-		if [[ -n $pod && -z ${seen[$pod]-} ]]; then
-			seen[$pod]=1
-			echo "$url  $(sed -n 's/.*<h1>\(.*\)<\/h1>.*/\1/p' <<<"$page"), answered by $pod"
-		fi
-		[[ ${#seen[@]} -lt $want ]] || return 0
+# request_replicas sends requests to the service on each node, until every pod of the app has answered.
+request_replicas() {
+	waiting=$("$clusterd" get pods | awk '$2 == "1/1" && /^web-/ { print $1 }')
+	urls=$("$TERRAFORM" output -json urls | tr '][",' '    ')
+
+	for _ in $(seq 70); do
+		for url in $urls; do
+			page=$(curl -fsS --noproxy '*' --max-time 30 "$url")
+			pod=$(echo "$page" | sed -n 's/.*answered by <b>\(.*\)<\/b>.*/\1/p')
+			if echo "$waiting" | grep -qx "$pod"; then
+				echo "$url  $(echo "$page" | sed -n 's/.*<h1>\(.*\)<\/h1>.*/\1/p'), answered by $pod"
+				waiting=$(echo "$waiting" | grep -vx "$pod") || return 0
+			fi
+		done
 	done
-	echo "only ${#seen[@]} of $want replicas answered" >&2
+
+	echo "these replicas did not answer:" $waiting >&2
 	return 1
 }
 
-next() {
-	sed "s|^  terraform |  $terraform |" <<'TRY'
-  eval "$(bin/clusterd dev env)"; export PATH=$PWD/bin:$PATH
-  cd examples/nginx
-  terraform plan                               # no changes
-  terraform apply -var image=nginx:2.0         # a rolling update; watch it with: clusterd get pods -w
-  terraform apply -var image=nginx:nope        # fails with the cause; the previous version keeps serving
-  terraform apply -var image=nginx:2.0 -var replicas=5
-  clusterd describe app web
-  clusterd logs -f app/web
-  clusterd dev node stop 2                     # like a power failure; then: clusterd get nodes -w
-  clusterd dev node start 2
-  make demo-down                               # in the root of the repository: removes everything
-TRY
+# request_route prints and sends an HTTPS request. The host has no DNS record, so curl gets the address of a node.
+request_route() {
+	url=$("$TERRAFORM" output -raw url)
+	address=$("$TERRAFORM" output -raw address)
+	"$clusterd" route ca >route-ca.crt
+
+	say "The app answers at $url"
+	set -- curl --cacert "$here/route-ca.crt" --connect-to "::$address:" "$url"
+	echo "  $*"
+	"$@" -fsS --noproxy '*' --max-time 30 -o /dev/null -w '  HTTP/%{http_version} %{http_code}\n'
+	echo "  For a browser, add \"$address ${url#https://}\" to /etc/hosts. It warns, because the cluster's own authority signed the certificate."
+}
+
+print_tour() {
+	terraform=${TERRAFORM#"$root/bin/"}
+	suggest() { printf '  %-44s # %s\n' "$1" "$2"; }
+
+	say "What to try next"
+	echo '  eval "$(bin/clusterd dev env)"; export PATH="$PWD/bin:$PATH"; cd examples/nginx'
+	suggest "$terraform plan" 'no changes'
+	suggest "$terraform apply -var image=nginx:2.0" 'a rolling update; watch it with: clusterd get pods -w'
+	suggest "$terraform apply -var image=nginx:missing" 'fails with the cause, and the previous version stays'
+	suggest 'clusterd describe app web' 'its rollouts, pods and events'
+	if [ -z "$obstacle" ]; then
+		suggest 'clusterd logs -f app/web' 'the logs of all replicas'
+		suggest 'clusterd dev node stop 2' 'like a power failure; then: clusterd get nodes -w'
+		suggest 'clusterd dev node start 2' 'the node returns'
+	fi
+	suggest 'make -C ../.. demo-down' 'removes the cluster'
+}
+
+down() {
+	"$clusterd" dev down --purge
+	cd "$here"
+	rm -rf route-ca.crt .terraform .terraform.lock.hcl terraform.tfstate terraform.tfstate.backup .terraform.tfstate.lock.info
 }
 
 case ${1-} in
-up | down) "$1" ;;
-*) echo "usage: $0 up|down" >&2; exit 2 ;;
+up) choose_nodes; prepare_cluster "$obstacle"; start ;;
+start) choose_nodes; start ;;
+down) down ;;
+*) echo "usage: $0 up|start|down" >&2; exit 2 ;;
 esac

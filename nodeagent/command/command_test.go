@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 		os.Exit(Main())
 	}
 
-	os.Exit(m.Run())
+	testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun")
 }
 
 func TestLeaveWithoutSupervisor(t *testing.T) {

@@ -157,7 +157,7 @@ func startProcess(b *testing.B, name, command string, backend process) process {
 	words := strings.Fields(fill(command))
 	cmd := exec.CommandContext(b.Context(), words[0], words[1:]...)
 	cmd.Dir = dir
-	cmd.Env = []string{"HOME=" + dir, "GOMAXPROCS=2"}
+	cmd.Env = []string{"HOME=" + dir, "GOMAXPROCS=2", "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	log := must(os.Create(filepath.Join(dir, "log")))
@@ -165,7 +165,7 @@ func startProcess(b *testing.B, name, command string, backend process) process {
 
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
-		b.Fatalf("%v: make bench-edge installs it", err)
+		b.Fatalf("%v: make bench PART=edge provides it", err)
 	}
 
 	b.Cleanup(func() { _ = cmd.Wait() })
@@ -212,7 +212,7 @@ func (p process) load(b *testing.B, scheme string) (rate, cost float64) {
 }
 
 const (
-	nginxCommand = "/usr/sbin/nginx -e stderr -p @DIR -c conf"
+	nginxCommand = "nginx -e stderr -p @DIR -c conf"
 	edgeCommand  = "@SELF edge @HTTP @TLS @POD "
 )
 
@@ -221,7 +221,7 @@ const (
 func BenchmarkProxyCPU(b *testing.B) {
 	backend := startProcess(b, "backend", nginxCommand, process{})
 	proxies := []process{
-		startProcess(b, "haproxy", "/usr/sbin/haproxy -f conf", backend),
+		startProcess(b, "haproxy", "haproxy -f conf", backend),
 		startProcess(b, "nginx", nginxCommand, backend),
 		startProcess(b, "caddy", "caddy run --adapter caddyfile --config conf", backend),
 		startProcess(b, "bare", "@SELF bare @HTTP @TLS @POD", backend),

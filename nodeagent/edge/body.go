@@ -37,10 +37,11 @@ func newBodyStore(config Config, files int) *spool.Store {
 	const memoryPerFile = 40 << 10
 
 	return spool.NewStore(spool.Config{
-		Memory: int64(files) * memoryPerFile,
-		Disk:   config.BufferDisk,
-		Files:  files,
-		Dir:    config.BufferDir,
+		Memory:   int64(files) * memoryPerFile,
+		Disk:     config.BufferDisk,
+		Files:    files,
+		Dir:      config.BufferDir,
+		ReadDisk: config.readDisk,
 	})
 }
 

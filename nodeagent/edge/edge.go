@@ -36,6 +36,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
@@ -64,6 +65,8 @@ type Config struct {
 	// BufferDir is the directory for the unnamed files of large bodies, which take up to BufferDisk bytes.
 	BufferDir  string
 	BufferDisk int64
+	// readDisk replaces diskspace.Read for BufferDir in tests.
+	readDisk func(dir string) (diskspace.Usage, error)
 	// Resolver is the DNS server for the names of targets outside the cluster.
 	Resolver netip.AddrPort
 	// IsOnLoopback is set if the node has a loopback address. Only then may pods have one.

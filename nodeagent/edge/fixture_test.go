@@ -59,6 +59,7 @@ func newProxy(config Config) *Proxy {
 	config.IsOnLoopback = true
 	config.BufferDir = os.TempDir() // the files have no names
 	config.BufferDisk = 1 << 30
+	config.readDisk = testkit.ReadEmptyDisk
 	p := New(config)
 	p.mirrorTimeout = testkit.Timeout
 	p.streamPause = 2 * testkit.Timeout

@@ -362,11 +362,11 @@ func TestGatewayAPI(t *testing.T) {
 	t.Parallel()
 
 	for _, feature := range gatewayFeatures {
-		t.Run(feature.name, func(t *testing.T) {
-			if feature.unsupported != "" {
-				t.Skip("not supported: " + feature.unsupported)
-			}
+		if feature.unsupported != "" {
+			continue
+		}
 
+		t.Run(feature.name, func(t *testing.T) {
 			f := start(t)
 			f.startService("web", echo)
 			f.startService("api", echo)

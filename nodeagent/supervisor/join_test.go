@@ -125,7 +125,7 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 		t.Error("without a ready server: mustJoinAgain = true, want false")
 	}
 
-	if testing.Short() {
+	if testkit.IsShort(t) {
 		return
 	}
 

@@ -152,7 +152,7 @@ func (h *history) refresh(opts ShadowOptions) ShadowResult {
 // The audit makes a write that the kernel hides from the program an alarm. Reading eBPF maps provokes that.
 func TestShadowUnderWrites(t *testing.T) {
 	writes := 10_000
-	if os.Getenv("CLUSTERD_SOAK") != "" {
+	if testkit.IsLong {
 		writes = 1_000_000
 	}
 

@@ -65,6 +65,7 @@ type Saver struct {
 	cfg       Config
 	startedAt time.Time
 	hasSaved  wait.Signal
+	readDisk  func(dir string) (diskspace.Usage, error)
 
 	mu         sync.Mutex
 	saved      file // the newest
@@ -84,7 +85,7 @@ const (
 
 // NewSaver returns a Saver that does nothing until Run.
 func NewSaver(cfg Config) *Saver {
-	return &Saver{cfg: cfg, startedAt: time.Now(), hasSaved: wait.NewSignal()}
+	return &Saver{cfg: cfg, startedAt: time.Now(), hasSaved: wait.NewSignal(), readDisk: diskspace.Read}
 }
 
 // Run saves snapshots until ctx ends. Failures are in Status, and never end it.
@@ -246,7 +247,7 @@ func (s *Saver) save(ctx context.Context, path string) error {
 // checkSpace returns an error unless the disk of dir has room for so many copies of the store. It leaves the
 // reserve of the daemons, and what etcd needs for its log and for one more copy when it defragments.
 func (s *Saver) checkSpace(dir string, copies int64) error {
-	usage, err := diskspace.Read(dir)
+	usage, err := s.readDisk(dir)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}

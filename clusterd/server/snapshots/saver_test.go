@@ -94,6 +94,7 @@ func runFor(t *testing.T, cfg Config, d time.Duration) *Saver {
 	defer cancel()
 
 	saver := NewSaver(cfg)
+	saver.readDisk = testkit.ReadEmptyDisk
 	saver.Run(ctx)
 
 	return saver
@@ -228,6 +229,7 @@ func TestNewClusterKeepsSnapshotsInTheRepository(t *testing.T) {
 		check(t, os.WriteFile(cfg.SecretFile, []byte(secret.String()), 0o600))
 
 		saver := NewSaver(cfg)
+		saver.readDisk = testkit.ReadEmptyDisk
 		check(t, saver.saveIfDue(ctx))
 
 		return saver, server

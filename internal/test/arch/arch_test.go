@@ -207,7 +207,7 @@ func TestNamespacesChangeOnOwnThreads(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			if changes.Match(source) && bytes.Contains(source, []byte("runtime.LockOSThread()")) {
+			if bytes.Contains(source, []byte("runtime.LockOSThread()")) && changes.Match(source) {
 				t.Errorf("%s locks a thread and changes namespaces: use thread.Run", path)
 			}
 		}
@@ -232,6 +232,30 @@ func TestTransportsLimitHeaders(t *testing.T) {
 			source := string(content)
 			if strings.Count(source, "&http.Transport{") > strings.Count(source, "MaxResponseHeaderBytes:") {
 				t.Errorf("%s/%s has an http.Transport without MaxResponseHeaderBytes", dir, name)
+			}
+		}
+	}
+}
+
+// TestTestsUseTestkit checks that tests leave two decisions to testkit: what -short leaves out, and what root may do.
+func TestTestsUseTestkit(t *testing.T) {
+	rules := map[*regexp.Regexp]string{
+		regexp.MustCompile(`testing\.Short\(`):     "use testkit.SkipIfShort or IsShort, so that CI runs the rest",
+		regexp.MustCompile(`Gete?uid\(\) [!=]= 0`): "require testkit.Root, because root in a container may do little",
+	}
+
+	for _, p := range packages(t) {
+		tests, _ := filepath.Glob(filepath.Join(p.Dir, "*_test.go")) // the pattern is valid
+		for _, path := range tests {
+			source, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			for pattern, advice := range rules {
+				if found := pattern.Find(source); found != nil {
+					t.Errorf("%s has %s: %s", path, found, advice)
+				}
 			}
 		}
 	}

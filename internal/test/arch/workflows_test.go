@@ -66,7 +66,9 @@ func TestWorkflowsOnlyCallMake(t *testing.T) {
 		}
 	}
 
-	for _, target := range strings.Fields("test test-provider soak chaos fuzz test-vm vulncheck release-draft") {
+	const wanted = "test test-all test-provider soak chaos fuzz test-vm vulncheck release-draft"
+
+	for target := range strings.FieldsSeq(wanted) {
 		if !called[target] {
 			t.Errorf("no workflow calls make %s", target)
 		}

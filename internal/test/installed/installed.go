@@ -27,7 +27,7 @@ func listSuites() []string { return append(strings.Fields(os.Getenv(SuiteVariabl
 func Programs() error {
 	for _, suite := range listSuites() {
 		if _, err := os.Stat(findRoot(suite)); err != nil {
-			return fmt.Errorf("needs Debian's containerd, Docker and firewalls: run make installed SUITE=%s", suite)
+			return fmt.Errorf("needs Debian's daemons, such as containerd: run make .cache/installed/%s", suite)
 		}
 	}
 
@@ -42,14 +42,18 @@ func Env() []string {
 	}
 
 	path = append(path, os.Getenv("PATH"), "/usr/sbin")
-	env := append(os.Environ(), "PATH="+strings.Join(path, ":"))
+	libraries := FindLibraries()
 
-	extensions, _ := filepath.Glob(findRoot("default") + "/usr/lib/*/xtables") // one, named after the architecture
-	for _, dir := range extensions {
-		env = append(env, "XTABLES_LIBDIR="+dir, "LD_LIBRARY_PATH="+filepath.Dir(dir))
-	}
+	return append(os.Environ(),
+		"PATH="+strings.Join(path, ":"),
+		"LD_LIBRARY_PATH="+libraries,
+		"XTABLES_LIBDIR="+libraries+"/xtables")
+}
 
-	return env
+// FindLibraries returns the directory of the unpacked libraries and modules, which is named after the architecture.
+func FindLibraries() string {
+	dirs, _ := filepath.Glob(findRoot("default") + "/usr/lib/*-linux-gnu") // the pattern is valid
+	return strings.Join(dirs, ":")
 }
 
 // Command returns a command for a program such as iptables or ctr. For ufw and firewall-cmd, see Firewall.

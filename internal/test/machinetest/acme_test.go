@@ -35,7 +35,7 @@ func (s *shop) testACME(t *testing.T) {
 	authority := acmetest.Start(t, acmetest.Config{Address: findOwnAddress(t, s.w1.String()), HTTPPort: 80})
 
 	times := make([]time.Duration, 1)
-	if isSoak() {
+	if testkit.IsLong {
 		times = make([]time.Duration, 5)
 	}
 
@@ -67,7 +67,7 @@ func (s *shop) testACME(t *testing.T) {
 	median := times[len(times)/2]
 	t.Logf("from terraform apply to HTTPS on both nodes, median of %d: %s", len(times), median)
 
-	if isSoak() && median > 5*time.Second {
+	if testkit.IsLong && median > 5*time.Second {
 		t.Errorf("HTTPS answered after a median of %s, want at most 5s", median)
 	}
 }

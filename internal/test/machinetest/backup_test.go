@@ -42,7 +42,7 @@ func TestBackups(t *testing.T) {
 	t.Run("restore", func(t *testing.T) { b.testRestore(t, load) })
 	t.Run("store fails", b.testStoreFails)
 
-	if isSoak() {
+	if testkit.IsLong {
 		t.Run("restic killed", b.testResticKilled)
 		t.Run("agent killed", b.testAgentKilled)
 		t.Run("move", b.testMove)
@@ -52,7 +52,7 @@ func TestBackups(t *testing.T) {
 		t.Errorf("the database has %d transactions, want at least %d", got, confirmed)
 	}
 
-	if isSoak() {
+	if testkit.IsLong {
 		t.Run("scrub fails", b.testScrubFails)
 		t.Run("in place", b.testRestoreInPlace)
 		t.Run("directory", b.testDirectory)
@@ -67,7 +67,7 @@ func TestBackups(t *testing.T) {
 
 func startBackupTest(t *testing.T) *backupTest {
 	nodes := 1
-	if isSoak() {
+	if testkit.IsLong {
 		nodes = 2
 	}
 

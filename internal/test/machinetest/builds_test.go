@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -12,16 +12,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestTwoBuilds upgrades servers and nodes one by one from an earlier build, whose programs
+// TestUpgradeBuilds upgrades servers and nodes one by one from an earlier build, whose programs
 // are in CLUSTERD_PREVIOUS. One of each is downgraded in between. Meanwhile there are about
 // 200 writes per second and requests to pods. The history must be linearizable, no
 // acknowledged write lost, no request failed, and no container restarted.
-func TestTwoBuilds(t *testing.T) {
-	skipUnlessSoak(t)
-
+func TestUpgradeBuilds(t *testing.T) {
 	old := os.Getenv("CLUSTERD_PREVIOUS")
 	if old == "" {
-		t.Skip("needs the programs of an earlier build: run make test-upgrade")
+		t.Fatal("needs the programs of an earlier build: run make test-upgrade")
 	}
 
 	current := requirePrograms(t)

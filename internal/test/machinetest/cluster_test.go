@@ -323,7 +323,16 @@ func checkDuration(t testing.TB, what string, took, limit time.Duration) {
 	t.Helper()
 	t.Logf("%s: %s", what, took.Round(100*time.Millisecond))
 
-	if isSoak() && took > limit {
+	if testkit.IsLong && took > limit {
 		t.Errorf("%s: %s, want at most %s", what, took, limit)
 	}
+}
+
+// chooseRounds returns how often a test repeats a fault: more often in `make soak`.
+func chooseRounds(normal, long int) int {
+	if testkit.IsLong {
+		return long
+	}
+
+	return normal
 }

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -20,7 +20,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
 // faultDuration is longer than a dead node takes to be detected, and shorter than the minute
@@ -32,8 +31,6 @@ const faultDuration = 20 * time.Second
 // dead while their pods respond. Their health must contain the reason, no request may fail,
 // and no pod may be replaced or restarted.
 func TestDegradedNodeIsNotDead(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startCluster(t, "alive")
 	c.startFleet(t, 30098)
 	c.waitForPods(t, 6)
@@ -214,42 +211,6 @@ func findCgroup(pid int, root string) string {
 	}
 
 	return "/"
-}
-
-// dropPackets drops matching packets at these hooks of a machine until the test ends.
-func dropPackets(t *testing.T, m *networktest.Machine, hooks []nftables.ChainHook, matches ...[]expr.Any) {
-	t.Helper()
-	table := &nftables.Table{Name: "fault", Family: nftables.TableFamilyIPv4}
-
-	err := changeNFTables(t, m, func(n *nftables.Conn) {
-		n.AddTable(table)
-
-		for i, hook := range hooks {
-			chain := n.AddChain(&nftables.Chain{
-				Name:     fmt.Sprint("hook", i),
-				Table:    table,
-				Type:     nftables.ChainTypeFilter,
-				Hooknum:  &hook,
-				Priority: nftables.ChainPriorityFirst,
-			})
-			for _, match := range matches {
-				n.AddRule(&nftables.Rule{
-					Table: table,
-					Chain: chain,
-					Exprs: append(slices.Clone(match), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}),
-				})
-			}
-		}
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	t.Cleanup(func() {
-		if err := changeNFTables(t, m, func(n *nftables.Conn) { n.DelTable(table) }); err != nil {
-			t.Errorf("end the fault: %v", err)
-		}
-	})
 }
 
 // matchIP matches the address at an offset of the IP header: 12 is the source, 16 the

@@ -108,8 +108,11 @@ func TestDrivers(t *testing.T) {
 		c.waitForSize(t, 128<<20)
 	})
 	t.Run("FUSE process killed", c.testFUSEKilled)
-	t.Run("partition", c.testDiskPartition)
-	t.Run("reboot", c.testReboot)
+
+	if testkit.IsLong {
+		t.Run("partition", c.testDiskPartition)
+		t.Run("reboot", c.testReboot)
+	}
 
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
 
@@ -202,8 +205,6 @@ func (c driverCluster) testFUSEKilled(t *testing.T) {
 
 // testDiskPartition cuts off the node of the disk, whose app is not stateful.
 func (c driverCluster) testDiskPartition(t *testing.T) {
-	skipUnlessSoak(t)
-
 	earlier := c.listWriters(t)
 	first := c.pods(t, "db")[0]
 	c.must(t, "dev", "link", nodeNumber(first.Spec.Node), "down", "--name", c.name)
@@ -217,8 +218,6 @@ func (c driverCluster) testDiskPartition(t *testing.T) {
 }
 
 func (c driverCluster) testReboot(t *testing.T) {
-	skipUnlessSoak(t)
-
 	earlier := c.listWriters(t)
 	node := c.pods(t, "db")[0].Spec.Node
 	c.must(t, "dev", "node", "stop", nodeNumber(node), "--name", c.name)

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -13,8 +13,6 @@ import (
 // acknowledged and no data is lost, and that the servers continue when there is space
 // again.
 func TestAllDisksFull(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "full", 1, 3)
 	servers := []string{"s1", "s2", "s3"}
 	for _, server := range servers {

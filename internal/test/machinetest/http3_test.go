@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -33,8 +33,6 @@ resource "clusterd_route" "quic" {
 
 // TestHTTP3Failover measures how long a connected HTTP/3 client waits after a power cut.
 func TestHTTP3Failover(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startCluster(t, "http3")
 	node := netip.MustParseAddr(c.nodes(t)[0].Status.Address).As4()
 	address := netip.AddrFrom4([4]byte{node[0], node[1], node[2], 240})

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -16,8 +16,6 @@ import (
 // TestImportedStack imports one application from a Compose file and from manifests, and applies the output without
 // an edit. Its worker asks PostgreSQL, and writes the answer into a volume that its web server shares.
 func TestImportedStack(t *testing.T) {
-	skipUnlessSoak(t)
-
 	t.Run("compose", func(t *testing.T) {
 		testImportedStack(t, "compose", "compose.yaml", "--route", "web="+shopHost)
 	})

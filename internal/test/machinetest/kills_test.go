@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -23,9 +23,9 @@ import (
 // Other pods must keep running without failed requests, and no process, mount or cgroup of
 // a deleted pod may remain.
 func TestKills(t *testing.T) {
-	kills, _ := strconv.Atoi(os.Getenv("CLUSTERD_KILLS"))
-	if kills == 0 {
-		t.Skip("a long campaign: run make chaos")
+	kills, err := strconv.Atoi(os.Getenv("CLUSTERD_KILLS"))
+	if err != nil {
+		kills = 30
 	}
 
 	seed, err := strconv.ParseUint(os.Getenv("CLUSTERD_SEED"), 10, 64)

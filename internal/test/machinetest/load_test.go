@@ -37,7 +37,7 @@ type failure struct {
 // requestTimeout is how long a request under load may take. It is strict only for `make soak`: beside other tests,
 // a slow response is no fault of the cluster.
 func requestTimeout() time.Duration {
-	if isSoak() {
+	if testkit.IsLong {
 		return 3 * time.Second
 	}
 

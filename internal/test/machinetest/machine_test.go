@@ -570,7 +570,7 @@ func testNodeFailure(t *testing.T, c *cluster) {
 	t.Logf("reported as dead after %s", time.Since(stopped))
 
 	// No request may fail once the other nodes know of the failure. make soak gives them a second.
-	if isSoak() {
+	if testkit.IsLong {
 		time.Sleep(time.Second)
 	} else {
 		c.waitForReplacements(t, "web", 3, victim)

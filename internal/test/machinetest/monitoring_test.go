@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -27,7 +27,7 @@ import (
 func TestMonitoring(t *testing.T) {
 	t.Parallel()
 
-	testkit.Require(t, testkit.Program("prometheus", "promtool", "rsyslogd"))
+	testkit.Require(t, installed.Programs)
 
 	c := startClusterWith(t, "monitor", 1, 1)
 	c.loadAs(t, "1.0", "nginx:1.27")
@@ -96,7 +96,7 @@ func startInBackground(t *testing.T, dir, program string, args ...string) {
 		t.Fatal(err)
 	}
 
-	cmd := exec.Command(program, args...)
+	cmd := installed.Command("", program, args...)
 
 	cmd.Dir = dir
 	cmd.Stdout = output
@@ -141,7 +141,9 @@ input(type="imfile" file="%[2]s/*_*_*/*/*.log" tag="pods" addMetadata="on" rules
 		t.Fatal(err)
 	}
 
-	startInBackground(t, dir, "rsyslogd", "-n", "-f", path, "-i", filepath.Join(dir, "rsyslog.pid"))
+	startInBackground(t, dir, "rsyslogd", "-n", "-f", path,
+		"-M", filepath.Join(installed.FindLibraries(), "rsyslog"),
+		"-i", filepath.Join(dir, "rsyslog.pid"))
 
 	return to
 }
@@ -156,7 +158,7 @@ func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 
 	examples := testkit.Path("examples/monitoring")
 	for _, args := range [][]string{{"check", "rules", "rules.yml"}, {"test", "rules", "rules_test.yml"}} {
-		cmd := exec.Command("promtool", args...)
+		cmd := installed.Command("", "promtool", args...)
 		cmd.Dir = examples
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -18,8 +18,6 @@ import (
 // agent of the source, that of the target, and the leader, in each step. The database must never run twice, and
 // must keep all that it has confirmed.
 func TestMovesUnderKills(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "moves", 2, 3)
 	c.loadImages(t, "postgres-15")
 	c.terraform(t, formatBenchDatabase("db", "256Mi", "")).apply(t)

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -28,8 +28,6 @@ import (
 // pods from local data after a power failure. All nodes must then reach all pods. When the
 // server is back, no container may be restarted.
 func TestNodeAlone(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startCluster(t, "alone")
 	c.startFleet(t, 30097)
 	c.waitForPods(t, 6)
@@ -156,59 +154,6 @@ func TestNodeAlone(t *testing.T) {
 	}
 
 	reached("the server is back")
-}
-
-// machine returns the network of a machine, so that a test can change it.
-func (c *cluster) machine(t testing.TB, member string) *networktest.Machine {
-	t.Helper()
-	return networktest.At(t, "/run/clusterd/dev/"+c.name+"/netns/"+member)
-}
-
-// findParts returns the processes of a node's agent or containerd.
-func (c *cluster) findParts(t testing.TB, node, part string) (pids []int) {
-	t.Helper()
-
-	supervisors := c.supervisors(t, node)
-	for _, pid := range processes(t, "nodeagent "+part) {
-		if slices.Contains(supervisors, findParent(pid)) {
-			pids = append(pids, pid)
-		}
-	}
-
-	return pids
-}
-
-func (c *cluster) supervisors(t testing.TB, node string) []int {
-	t.Helper()
-	return processes(t, "nodeagent run ", "/"+c.name+"/"+node+" ")
-}
-
-// killAgent kills a node's agent with SIGKILL.
-func (c *cluster) killAgent(t testing.TB, node string) {
-	t.Helper()
-
-	pids := c.findParts(t, node, "agent")
-	if len(pids) != 1 {
-		t.Fatalf("%s has the agents %v, want one", node, pids)
-	}
-
-	if err := syscall.Kill(pids[0], syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// changeNFTables changes the nftables of a machine in one transaction.
-func changeNFTables(t testing.TB, m *networktest.Machine, change func(*nftables.Conn)) error {
-	t.Helper()
-
-	n, err := nftables.New(nftables.WithNetNSFd(m.FD()))
-	if err != nil {
-		return err
-	}
-
-	change(n)
-
-	return n.Flush()
 }
 
 // listRoutes returns the IPv4 routes of the main table.

@@ -13,18 +13,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestNodeFailures cuts the power of nodes ten times. It measures the median and maximum
+// TestNodeFailures cuts the power of nodes repeatedly. It measures the median and maximum
 // time until the node is reported as dead, and until its pods are replaced.
 func TestNodeFailures(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startCluster(t, "deaths")
 	c.startFleet(t, 30095)
 
 	nodes := client.Of(c.connect(t, 0), api.Nodes)
 	pods := client.Of(c.connect(t, 0), api.Pods)
 	var reported, replaced []time.Duration
-	for range 10 {
+	for range chooseRounds(2, 10) {
 		c.waitForPods(t, 6)
 		victim := c.pods(t, "steady")[0].Spec.Node
 		died := time.Now()
@@ -51,13 +49,11 @@ func TestNodeFailures(t *testing.T) {
 
 	for what, took := range map[string][]time.Duration{"dead": reported, "pods replaced": replaced} {
 		slices.Sort(took)
-		t.Logf("%s after: median %s, worst %s", what, took[5], took[9])
+		t.Logf("%s after: median %s, worst %s", what, took[len(took)/2], slices.Max(took))
 	}
 
-	if reported[9] > 5*time.Second || replaced[9] > 10*time.Second {
-		t.Errorf("got up to %s until the node is dead, want 5s, and %s until its pods are replaced, want 10s",
-			reported[9], replaced[9])
-	}
+	checkDuration(t, "the slowest verdict", slices.Max(reported), 5*time.Second)
+	checkDuration(t, "the slowest replacement", slices.Max(replaced), 10*time.Second)
 }
 
 // waitForPods waits until this many pods are ready and no pod is stopping.

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -125,8 +125,6 @@ resource "clusterd_route" "sso" {
 
 // TestOAuth2Proxy protects an app with the real oauth2-proxy and a real OIDC provider, and one path with basic auth.
 func TestOAuth2Proxy(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "oauth2", 2, 1)
 	c.loadImages(t, "nginx-1.0")
 	c.must(t, "image", "load", writeOAuth2ProxyImage(t))

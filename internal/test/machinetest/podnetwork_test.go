@@ -3,6 +3,7 @@
 package machinetest
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
 // testPodNetworkCut drops the packets between the pods of two nodes, like a cloud network
@@ -83,4 +85,54 @@ func matchSubnet(offset uint32, subnet netip.Prefix) []expr.Any {
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 3},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: subnet.Addr().AsSlice()[:3]},
 	}
+}
+
+// dropPackets drops matching packets at these hooks of a machine until the test ends.
+func dropPackets(t *testing.T, m *networktest.Machine, hooks []nftables.ChainHook, matches ...[]expr.Any) {
+	t.Helper()
+	table := &nftables.Table{Name: "fault", Family: nftables.TableFamilyIPv4}
+
+	err := changeNFTables(t, m, func(n *nftables.Conn) {
+		n.AddTable(table)
+
+		for i, hook := range hooks {
+			chain := n.AddChain(&nftables.Chain{
+				Name:     fmt.Sprint("hook", i),
+				Table:    table,
+				Type:     nftables.ChainTypeFilter,
+				Hooknum:  &hook,
+				Priority: nftables.ChainPriorityFirst,
+			})
+			for _, match := range matches {
+				n.AddRule(&nftables.Rule{
+					Table: table,
+					Chain: chain,
+					Exprs: append(slices.Clone(match), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}),
+				})
+			}
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() {
+		if err := changeNFTables(t, m, func(n *nftables.Conn) { n.DelTable(table) }); err != nil {
+			t.Errorf("end the fault: %v", err)
+		}
+	})
+}
+
+// changeNFTables changes the nftables of a machine in one transaction.
+func changeNFTables(t testing.TB, m *networktest.Machine, change func(*nftables.Conn)) error {
+	t.Helper()
+
+	n, err := nftables.New(nftables.WithNetNSFd(m.FD()))
+	if err != nil {
+		return err
+	}
+
+	change(n)
+
+	return n.Flush()
 }

@@ -17,11 +17,9 @@ import (
 // system is shut down, so data that was not synced is lost. All acknowledged writes must
 // exist after each start, and pods must not be affected.
 func TestPowerLoss(t *testing.T) {
-	skipUnlessSoak(t)
-
 	times, err := strconv.Atoi(os.Getenv("CLUSTERD_CUTS"))
 	if err != nil {
-		times = 10
+		times = chooseRounds(3, 10)
 	}
 
 	c := startClusterWith(t, "power", 1, 1)

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -21,7 +21,6 @@ const repositoryPassword = "a-long-random-password" // as in the guide
 // TestRecoverWholeCluster runs the shop of its guide, and destroys all machines with their disks. The commands of
 // the guide "Storage" then bring it back from S3, without the node that had the database.
 func TestRecoverWholeCluster(t *testing.T) {
-	skipUnlessSoak(t)
 	testkit.Require(t, testkit.Program("restic"))
 
 	etc := t.TempDir()
@@ -228,7 +227,6 @@ func (c *cluster) systemEnv(t *testing.T) []string {
 // TestPostgresModuleBackups backs up the module postgres, tests the backup, and starts a copy from it. The test of
 // a backup with a damaged table must fail.
 func TestPostgresModuleBackups(t *testing.T) {
-	skipUnlessSoak(t)
 	testkit.Require(t, testkit.Program("restic"))
 
 	c := startClusterWith(t, "pgback", 1, 1)

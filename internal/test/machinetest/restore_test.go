@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -20,8 +20,6 @@ import (
 // three servers are wiped, `recover` continues with the third, and the others join again.
 // Pods must not be affected.
 func TestServersReplaced(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "replaced", 3, 3)
 	c.startFleet(t, 30099)
 	c.env = append(c.env, "TF_VAR_url="+canaries[0])
@@ -163,21 +161,6 @@ func (c *cluster) wipe(t testing.TB, servers ...string) {
 			t.Fatal(err)
 		}
 	}
-}
-
-// serverAddress returns the address of a server, based on the number in its name.
-func (c *cluster) serverAddress(t testing.TB, server string) string {
-	t.Helper()
-
-	for line := range strings.Lines(c.must(t, "dev", "status", "--name", c.name)) {
-		if f := strings.Fields(line); len(f) > 1 && f[0] == server {
-			return f[1]
-		}
-	}
-
-	t.Fatalf("there is no server %s", server)
-
-	return ""
 }
 
 // listObjects lists the objects of users and their derived objects with UIDs and generations.

@@ -88,7 +88,7 @@ func TestRoutes(t *testing.T) {
 	rollouts := 1
 	restarts := 2
 	powerCuts := 1
-	if isSoak() {
+	if testkit.IsLong {
 		rollouts = 20
 		restarts = 8
 		powerCuts = 5
@@ -101,7 +101,7 @@ func TestRoutes(t *testing.T) {
 	_ = t.Run("HTTPS", s.testHTTPS) &&
 		t.Run("ACME", s.testACME) &&
 		t.Run("sleep", s.testSleep) &&
-		t.Run("wildcard", s.testWildcard) &&
+		(!testkit.IsLong || t.Run("wildcard", s.testWildcard)) &&
 		t.Run("rollouts", func(t *testing.T) { s.testRollouts(t, rollouts) }) &&
 		t.Run("restarts", func(t *testing.T) { s.testRestarts(t, restarts) }) &&
 		t.Run("upgrade", func(t *testing.T) { s.testUpgrade(t, nextBuild) }) &&
@@ -285,7 +285,7 @@ func (s *shop) testPowerCuts(t *testing.T, count int) {
 	median := slowest[count/2]
 	t.Logf("slowest request, median of %d power cuts: %s", count, median)
 
-	if isSoak() && median > 4*time.Second {
+	if testkit.IsLong && median > 4*time.Second {
 		t.Errorf("the slowest request took a median of %s, want at most 4s", median)
 	}
 }
@@ -308,7 +308,7 @@ func (s *shop) testWithoutServers(t *testing.T) {
 	// Pods wait for a server before they start. A response of any kind shows that the edge has its certificate.
 	testkit.Eventually(t, "the route answers after a reboot", func() bool {
 		body, err := askShop(s.newTransport(s.w1), http.MethodGet)
-		return err == nil || (!isSoak() && body != "")
+		return err == nil || (!testkit.IsLong && body != "")
 	})
 	s.must(t, "dev", "server", "start", "1", "--name", s.name)
 }
@@ -388,7 +388,7 @@ func (s *shop) startLoad(t *testing.T, nodes ...netip.Addr) *load {
 	// Beside other tests, the rate drops when responses are slow. More and more TLS handshakes would
 	// otherwise use up the CPU.
 	open := make(chan struct{}, 10)
-	if isSoak() {
+	if testkit.IsLong {
 		open = make(chan struct{}, 500)
 	}
 

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -33,7 +33,6 @@ type mixed struct{ *cluster }
 
 // TestRuntimes tests a cluster whose nodes have different container runtimes. Each step removes its workloads.
 func TestRuntimes(t *testing.T) {
-	skipUnlessSoak(t)
 	testkit.Require(t, installed.Programs)
 
 	for _, variable := range installed.Env() {
@@ -100,8 +99,6 @@ func (c mixed) findDaemon(t *testing.T, node, program string) *detached.Process 
 }
 
 func (c mixed) startStoppedParts(t *testing.T) { c.must(t, "dev", "up", "--name", c.name) }
-
-func (m *module) destroy(t *testing.T) { m.must(t, "destroy", "-auto-approve", "-no-color") }
 
 func (c mixed) testStatus(t *testing.T) {
 	want := map[string]string{builtinNode: "builtin", dockerNode: "docker", criNode: "cri"}

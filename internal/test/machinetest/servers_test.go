@@ -22,24 +22,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// skipUnlessSoak skips tests that take minutes, unless they are enabled.
-func skipUnlessSoak(t *testing.T) {
-	t.Helper()
-
-	if !isSoak() {
-		t.Skip("a long campaign: run make soak")
-	}
-}
-
-func isSoak() bool { return os.Getenv("CLUSTERD_SOAK") != "" }
-
 // TestLeaders kills, disconnects and stops the leader of three servers, and fills its disk,
 // with about 200 writes per second. Each time the others must continue within seconds. At
 // the end the history must be linearizable, no acknowledged write lost, watches complete,
 // and pods unaffected.
 func TestLeaders(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "leaders", 3, 3)
 	for _, server := range []string{"s1", "s2", "s3"} {
 		c.ownDisk(t, server, 2000)
@@ -76,16 +63,13 @@ func TestLeaders(t *testing.T) {
 
 	t.Run("killed", func(t *testing.T) {
 		var took []time.Duration
-		for range 5 {
+		for range chooseRounds(1, 5) {
 			took = append(took, fault(t, func(leader string) { c.signal(t, leader, syscall.SIGKILL) }, start))
 		}
 
 		slices.Sort(took)
-		t.Logf("kill -9 of the leader: no write for %s, median %s", took, took[2].Round(time.Millisecond))
-
-		if took[2] > 3*time.Second {
-			t.Errorf("writes continued after %s, want at most 3s", took[2])
-		}
+		t.Logf("kill -9 of the leader: no write for %s", took)
+		checkDuration(t, "the median outage", took[len(took)/2], 3*time.Second)
 	})
 	t.Run("cut off", func(t *testing.T) {
 		took := fault(t, func(leader string) {
@@ -341,4 +325,19 @@ func (c *cluster) freeDisk(t testing.TB, server string) {
 	if err := os.Remove(filepath.Join(c.disk(server), "filler")); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// serverAddress returns the address of a server, based on the number in its name.
+func (c *cluster) serverAddress(t testing.TB, server string) string {
+	t.Helper()
+
+	for line := range strings.Lines(c.must(t, "dev", "status", "--name", c.name)) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == server {
+			return f[1]
+		}
+	}
+
+	t.Fatalf("there is no server %s", server)
+
+	return ""
 }

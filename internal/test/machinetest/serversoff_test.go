@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -21,8 +21,6 @@ import (
 // an agent must have no effect on pods. When the servers are back, no container may be
 // restarted.
 func TestServersOff(t *testing.T) {
-	skipUnlessSoak(t)
-
 	off, err := time.ParseDuration(os.Getenv("CLUSTERD_OFF"))
 	if err != nil {
 		off = 5 * time.Minute

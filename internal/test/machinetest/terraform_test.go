@@ -117,3 +117,5 @@ func (m *module) planChanges(t testing.TB) []string {
 }
 
 var changeSign = regexp.MustCompile(`^[~+-] `)
+
+func (m *module) destroy(t *testing.T) { m.must(t, "destroy", "-auto-approve", "-no-color") }

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -31,8 +31,6 @@ const (
 // stand-ins for apt and systemd in testdata/maintenance. A broken package must stop the upgrade at its first
 // machine. No acknowledged write may be lost, no request fail, and no upgrade restart a container.
 func TestUpgradeCommand(t *testing.T) {
-	skipUnlessSoak(t)
-
 	const port = 30096
 
 	c := startClusterWith(t, "upgrade", 3, 3)

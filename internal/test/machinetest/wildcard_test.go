@@ -58,11 +58,9 @@ ns.wild.test. 60 IN A %s
 `
 
 // testWildcard orders and renews the certificate for a host and its wildcard by DNS-01, with Debian's BIND. The
-// authority has no address for them. In make test, the route controller does that with a name server in memory.
+// authority has no address for them. The tests of the route controller do that with a name server in memory.
 func (s *shop) testWildcard(t *testing.T) {
 	const wrongKey = "YSB3cm9uZyBrZXk="
-
-	skipUnlessSoak(t)
 
 	address := findOwnAddress(t, s.w1.String())
 	installed.StartBIND(t, address, wildcardZone, map[string]string{"wild.test": fmt.Sprintf(wildcardRecords, address)})

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux && long
 
 package machinetest
 
@@ -98,8 +98,6 @@ resource "clusterd_service" "nginx" {
 // TestSynchronousServers sends the same requests to gunicorn and uWSGI through nginx and through the edges. The
 // edges must lose none. One of them is on the node of the pod, and the other is not.
 func TestSynchronousServers(t *testing.T) {
-	skipUnlessSoak(t)
-
 	c := startClusterWith(t, "wsgi", 2, 1)
 	c.loadImages(t, "nginx-1.0", "wsgi-12")
 	c.terraform(t, wsgiConfig).apply(t)

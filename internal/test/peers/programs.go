@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Programs of the servers, the nodes and the command line, without runc.
@@ -58,8 +59,8 @@ func (cfg config) check(selected []measurement) error {
 		return fmt.Errorf("%s lacks %s. %s", cfg.kubernetes, strings.Join(missing, ", "), programSources)
 	}
 
-	if os.Geteuid() != 0 {
-		return errors.New("the clusters need root: use make bench-peers, which calls sudo")
+	if err := testkit.Root(); err != nil {
+		return fmt.Errorf("the comparison %w", err)
 	}
 
 	return checkKernelLimits()

@@ -6,24 +6,38 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/privileges"
 )
 
 // isolatedVariable is set in the environment after Isolate has restarted the test program.
 const isolatedVariable = "CLUSTERD_TEST_ISOLATED"
 
+var checkPrivileges = sync.OnceValue(privileges.Check)
+
+// Root requires the privileges to run containers on Linux.
+func Root() error {
+	if err := checkPrivileges(); err != nil {
+		return fmt.Errorf("needs root on a machine or in a privileged container: %w", err)
+	}
+
+	return nil
+}
+
 // Isolate moves the test program into its own network and mount namespaces. The network has only loopback,
 // so no packet leaves the machine. All mounts are shared, as under systemd. Links, rules and mounts that
 // remain after the tests disappear with the namespaces.
 //
-// It restarts the program, so call it first in TestMain. Without root it does nothing, since such tests
-// cannot change the network or mount file systems.
+// It restarts the program, so call it first in TestMain. It does nothing if the requirement Root is missing,
+// because the tests that need isolation do not run then.
 func Isolate() {
-	if os.Geteuid() != 0 || os.Getenv(isolatedVariable) != "" {
+	if os.Getenv(isolatedVariable) != "" || Root() != nil {
 		return
 	}
 

@@ -42,12 +42,21 @@ func SkipIfShort(t testing.TB, why string) {
 	}
 }
 
-// SkipIfRacing leaves a test out of `make test-race`. why is a clause, such as "it sends one request at a time".
+// IsShort is testing.Short for a test that does less with -short. Its mark tells .ci/run to run the whole test, too.
+func IsShort(t testing.TB) bool {
+	if testing.Short() {
+		t.Attr("shortened", "true")
+	}
+
+	return testing.Short()
+}
+
+// SkipIfRacing leaves a test out of `go test -race`. why is a clause, such as "it sends one request at a time".
 func SkipIfRacing(t testing.TB, why string) {
 	t.Helper()
 
 	if isRacing {
-		t.Skipf("only make test runs this test: %s", why)
+		t.Skipf("the race detector skips this test: %s", why)
 	}
 }
 
@@ -55,15 +64,6 @@ func SkipIfRacing(t testing.TB, why string) {
 func Linux() error {
 	if runtime.GOOS != "linux" {
 		return errors.New("needs Linux")
-	}
-
-	return nil
-}
-
-// Root requires root on Linux.
-func Root() error {
-	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
-		return errors.New("needs root on Linux: run make test")
 	}
 
 	return nil

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
 )
 
 // Main runs the tests of a package, and fails if a goroutine is left after all of them have passed.
@@ -49,6 +51,11 @@ func waitForGoroutines(options []goleak.Option) error {
 			return err
 		}
 	}
+}
+
+// ReadEmptyDisk replaces diskspace.Read, so that a test does not depend on the free space of this machine.
+func ReadEmptyDisk(string) (diskspace.Usage, error) {
+	return diskspace.Usage{Size: 100 << 30, Free: 100 << 30}, nil
 }
 
 // Path returns the absolute path of a file of the repository, such as "docs/guides/shop.md".

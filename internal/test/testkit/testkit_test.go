@@ -97,7 +97,7 @@ func TestRequire(t *testing.T) {
 			t.Setenv("CI", c.ci)
 
 			want := c.want
-			if testing.Short() {
+			if IsShort(t) {
 				want = "skipped: -short"
 			}
 

@@ -25,7 +25,7 @@ import (
 // temporary mounts of the whole process, and their shims share /run/containerd/s.
 
 // runtimeVariable gives all tests an installed daemon: "containerd", or "docker" for the one that dockerd starts.
-// It needs -parallel 1. See make soak-containerd.
+// It needs -parallel 1. See make soak.
 const runtimeVariable = "CLUSTERD_TEST_RUNTIME"
 
 // installedDaemon is a containerd of the machine.
@@ -191,19 +191,6 @@ func TestPodsSurviveDocker(t *testing.T) {
 	p.checkLacksUserNamespaces()
 }
 
-func TestPodsSurviveDockerWithItsOwnContainerd(t *testing.T) {
-	requireSoak(t)
-
-	docker := startDockerWithContainerd(t)
-	p := newPodOn(t, newInstalledMachine(t, describeDocker(docker)))
-
-	p.checkSurvives(func() {
-		p.m.crash(t, func() {})
-		docker.Run(t, "system", "prune", "--all", "--force", "--volumes")
-	})
-	p.checkLacksUserNamespaces()
-}
-
 // checkLacksUserNamespaces is for a containerd whose directories only root can enter. The root of a pod is another
 // user.
 func (p *pod) checkLacksUserNamespaces() {
@@ -212,18 +199,6 @@ func (p *pod) checkLacksUserNamespaces() {
 	c := p.container("mapped", "exit=0")
 	c.Sandbox.User = "/proc/self/ns/user"
 	wantError(p.t, "a user namespace", p.m.runtime.Create(p.t.Context(), c), "as a service of its own")
-}
-
-func TestPodsSurviveAnUpgrade(t *testing.T) {
-	later := os.Getenv(installed.SuiteVariable)
-	if later == "" {
-		t.Skip("make soak runs this test, with a later suite of Debian")
-	}
-
-	t.Setenv(installed.SuiteVariable, "")
-
-	p := newPodOn(t, newInstalledMachine(t, startInstalled(t, "containerd")))
-	p.checkSurvives(func() { p.m.crash(t, func() { t.Setenv(installed.SuiteVariable, later) }) })
 }
 
 // systemd gives a service its own mount namespace for settings such as PrivateTmp, as a slave of the machine's.

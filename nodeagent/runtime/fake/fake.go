@@ -102,13 +102,13 @@ func Toolbox() Image {
 //	uses-300                  serves, and uses 300 thousandths of a core and 64 MiB
 //	toolbox                   see Toolbox
 //	migrate, report           exit with code 0 after a second
-//	missing                   is in no registry
+//	missing, NAME:missing     is in no registry
 //	private                   requires the password "sesame"
 //
 // Images with other names serve.
 func Named(reference string) (Image, bool) {
 	name, _, _ := strings.Cut(path.Base(reference), "@")
-	name, _, _ = strings.Cut(name, ":")
+	name, tag, _ := strings.Cut(name, ":")
 	verb, after, _ := strings.Cut(name, "-after-")
 	delay := "wait=" + cmp.Or(after, "0s")
 
@@ -117,7 +117,7 @@ func Named(reference string) (Image, bool) {
 	milli, uses := strings.CutPrefix(verb, "uses-")
 
 	switch {
-	case name == "missing":
+	case name == "missing" || tag == "missing":
 		return Image{}, false
 	case name == "private":
 		image := Serve()

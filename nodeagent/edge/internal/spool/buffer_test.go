@@ -14,7 +14,14 @@ import (
 	"testing/synctest"
 
 	"pgregory.net/rapid"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func newTestStore(config Config) *Store {
+	config.ReadDisk = testkit.ReadEmptyDisk
+	return NewStore(config)
+}
 
 var everything = Owner{NamespaceShare: 100, ClientShare: 100}
 
@@ -43,7 +50,7 @@ func TestReadersGetTheSource(t *testing.T) {
 
 	rapid.Check(t, func(t *rapid.T) {
 		config := Config{Memory: int64(sizes.Draw(t, "memory")), Disk: int64(sizes.Draw(t, "disk")), Files: 9, Dir: dir}
-		store := NewStore(config)
+		store := newTestStore(config)
 		data := all[:sizes.Draw(t, "size")]
 		length := rapid.SampledFrom([]int64{-1, int64(len(data))}).Draw(t, "length")
 		b := store.NewBuffer(iotest.HalfReader(bytes.NewReader(data)), length, everything)
@@ -87,7 +94,7 @@ func TestReadersGetTheSource(t *testing.T) {
 
 func TestOwnersGetAShareOfTheDisk(t *testing.T) {
 	dir := t.TempDir()
-	store := NewStore(Config{Disk: 4 << 20, Files: 16, Dir: dir})
+	store := newTestStore(Config{Disk: 4 << 20, Files: 16, Dir: dir})
 	newOwner := func(namespace string, client byte) Owner {
 		return Owner{
 			Namespace:      namespace,
@@ -137,7 +144,7 @@ func TestOwnersGetAShareOfTheDisk(t *testing.T) {
 func TestMemoryAndFilesAreBounded(t *testing.T) {
 	const buffers = 100
 
-	store := NewStore(Config{Memory: 1 << 20, Disk: 1 << 30, Files: 2, Dir: t.TempDir()})
+	store := newTestStore(Config{Memory: 1 << 20, Disk: 1 << 30, Files: 2, Dir: t.TempDir()})
 
 	var memory, files int
 
@@ -161,7 +168,7 @@ func TestMemoryAndFilesAreBounded(t *testing.T) {
 func TestNewReaderGetsTheResultOfAPendingRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source, client := io.Pipe()
-		b := NewStore(Config{}).NewBuffer(source, -1, everything)
+		b := newTestStore(Config{}).NewBuffer(source, -1, everything)
 		defer b.Close()
 
 		b.Record(1)

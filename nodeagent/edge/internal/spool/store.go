@@ -27,12 +27,15 @@ type Config struct {
 	Files int
 	// Dir is the directory in which the files are created.
 	Dir string
+	// ReadDisk measures the file system of Dir. The default is diskspace.Read.
+	ReadDisk func(dir string) (diskspace.Usage, error)
 }
 
 // Store divides memory and disk among buffers. Memory goes to the first that ask, because the others
 // can use files. The disk is divided into blocks, of which an Owner gets only a share.
 type Store struct {
 	dir       string
+	readDisk  func(dir string) (diskspace.Usage, error)
 	blockSize int64
 
 	memory     *semaphore.Weighted
@@ -50,11 +53,16 @@ type Owner struct {
 
 // NewStore returns an empty store.
 func NewStore(config Config) *Store {
+	if config.ReadDisk == nil {
+		config.ReadDisk = diskspace.Read
+	}
+
 	// Each file takes at least one block, so the number of blocks also bounds the files.
 	blocks := min(config.Disk/maxTail, int64(config.Files))
 
 	return &Store{
 		dir:        config.Dir,
+		readDisk:   config.ReadDisk,
 		blockSize:  config.Disk / max(blocks, 1),
 		memory:     semaphore.NewWeighted(config.Memory),
 		clients:    limit.NewShares[netip.Addr](int(blocks)),
@@ -95,7 +103,7 @@ func (f *file) append(data []byte) error {
 		f.blocks++
 	}
 
-	usage, err := diskspace.Read(f.store.dir)
+	usage, err := f.store.readDisk(f.store.dir)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -105,9 +106,7 @@ func TestCopyStaysInsideImageAndTarget(t *testing.T) {
 }
 
 func TestCopyKeepsOwnersAndOmitsRemovedFiles(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, to set owners and to create whiteouts")
-	}
+	testkit.Require(t, testkit.Root) // to set owners, and to create whiteouts
 
 	top := files{"www/a": "a"}.create(t)
 	bottom := files{"www/removed": "x"}.create(t)

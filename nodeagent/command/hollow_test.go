@@ -1,6 +1,6 @@
 //go:build linux
 
-package supervisor
+package command
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
 )
 
 // Simulated nodes run pods like others, and one gossip member represents all of them.
@@ -36,11 +37,11 @@ func TestHollowNodes(t *testing.T) {
 		Proxied: true,
 	}
 
-	join := JoinConfig{Server: cluster.Addr(), Token: cluster.NewJoinToken()}
+	join := supervisor.JoinConfig{Server: cluster.Addr(), Token: cluster.NewJoinToken()}
 
 	ctx, end := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- RunHollow(ctx, group, join, hclog.NewNullLogger(), hclog.NewNullLogger()) }()
+	go func() { ended <- supervisor.RunHollow(ctx, group, join, hclog.NewNullLogger(), hclog.NewNullLogger()) }()
 
 	verdicts := func(ctx context.Context) (of map[api.Verdict]int, why string, err error) {
 		all, _, err := client.Of(cluster.Client(), api.Nodes).List(ctx, "", nil)
