@@ -26,12 +26,11 @@ SHIM := -tags no_grpc ./nodeagent/clusterd-shim
 WITH_NODE := $(filter linux,$(shell go env GOOS))
 ARCH      := $(shell go env GOARCH)
 
-# TERRAFORM selects the program of the demo, of its walk in the tests, and of `make test-provider`: a name or a path.
-TERRAFORM_PROGRAM = $(or $(TERRAFORM),$(shell . .ci/local.sh; find_terraform),terraform)
+# TERRAFORM selects the program of demo, test, test-provider, fmt and lint: a name or a path.
+TERRAFORM_PROGRAM = $(or $(TERRAFORM),$(shell . .ci/local.sh; find_terraform),$(abspath $(wildcard bin/tofu)),terraform)
 
 # Tests with real containers and networks run as root.
-SUDO   := $(if $(filter 0,$(shell id -u)),,sudo -E)
-ASROOT := $(if $(SUDO),-exec "$(SUDO) env 'PATH=$$PATH:/usr/sbin:/sbin'")
+ASROOT := -exec "'$(CURDIR)/.ci/as-root'"
 
 # Tools are installed below .cache when a target needs them.
 GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
@@ -87,7 +86,7 @@ demo-down: ## Remove the demo completely
 	@examples/nginx/demo.sh down
 
 .PHONY: test
-test: ## Run the short tests, and one walk from apply to rollback; works on any machine
+test: ## Run the short tests, and an end-to-end test from apply to rollback; works on any machine
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
 
 .PHONY: build
@@ -101,12 +100,12 @@ build: ## Build all programs into bin/
 fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
 	$(GOLANGCI) fmt ./...
 	$(GOLANGCI) run --enable-only wsl_v5 --fix ./...
-	terraform fmt -recursive examples
+	'$(TERRAFORM_PROGRAM)' fmt -recursive examples
 	$(PRETTIER) --write
 
 .PHONY: lint
 lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the format
-	@terraform fmt -check -recursive examples || { echo 'not formatted: run make fmt'; exit 1; }
+	@'$(TERRAFORM_PROGRAM)' fmt -check -recursive examples || { echo 'not formatted: run make fmt'; exit 1; }
 	@$(PRETTIER) --check || { echo 'not formatted: run make fmt'; exit 1; }
 	$(GOLANGCI) run ./...
 
@@ -122,18 +121,18 @@ help: ## List these tasks
 ##@ Setup
 
 .PHONY: deps
-deps: ## Install the Debian packages for builds and all tests, and unpack their daemons (ARCH=arm64)
-	@.ci/deps containers tests $(ARCH)
-	@$(MAKE) -s .cache/installed/default
+deps: ## Install the Debian packages for builds and all tests, and unpack their daemons (FOR=containers ARCH=arm64)
+	@.ci/deps $(or $(FOR),containers tests) $(ARCH)
+	$(if $(FOR),,@$(MAKE) -s .cache/installed/default)
 
-BUILD_IMAGES := GOGC=400 go run ./examples/images -out .cache/images
+BUILD_IMAGES := umask 022; GOGC=400 go run ./examples/images -out .cache/images
 
 .PHONY: images
-images: ## Build example images into .cache/images (IMAGES=nginx); images-test builds those of all tests
+images: ## Build example images into .cache/images (IMAGES=nginx)
 	@$(BUILD_IMAGES) $(or $(IMAGES),nginx)
 
 .PHONY: images-test
-images-test:
+images-test: ## Build the images of all tests
 	@$(BUILD_IMAGES) nginx postgres bun apt
 
 .PHONY: dev
@@ -196,12 +195,11 @@ LONG_TEST := go test -tags long -count 1 -timeout 0 $(ASROOT)
 .PHONY: soak
 soak: $(addprefix soak-,$(or $(PART),machines $(if $(RUN),,runtimes))) ## Test crashes, partitions, full disks and recovery under load (PART='machines runtimes' RUN=REGEXP CUTS=10 OFF=5m)
 
-# TestKills belongs to chaos, and the upgrades to test-upgrade.
 .PHONY: soak-machines
 soak-machines: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
 soak-machines: deps build images-test $(OAUTH2) .cache/bind
 	@$(BUILD_IMAGES) wsgi
-	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(RUN)' -skip '^TestKills|^TestUpgrade' ./internal/test/machinetest ./nodeagent/volume
+	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(RUN)' ./internal/test/machinetest ./nodeagent/volume
 
 # Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.
 .PHONY: soak-runtimes
@@ -222,7 +220,7 @@ chaos: deps build images ## Run long simulations of partitions and crashes (SEED
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestDriverAccidents$$' ./clusterd/controller
 	go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(or $(SEEDS),300) * 34 ))
-	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -v -run '^TestKills' ./internal/test/machinetest
+	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -tags long,chaos -v -run TestKills ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
@@ -232,7 +230,7 @@ test-upgrade: deps build images ## Test upgrades and downgrades under load, from
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) -C .cache/previous build VERSION=$(PREVIOUS)
-	CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin $(LONG_TEST) -v -run '^TestUpgrade' ./internal/test/machinetest
+	CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin $(LONG_TEST) -tags long,upgrade -v -run TestUpgrade ./internal/test/machinetest
 
 VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
@@ -260,7 +258,7 @@ bench-core: deps build images
 bench-edge: PROXIES := $(CURDIR)/.cache/proxies/usr
 bench-edge: .cache/proxies
 	go test -run '^$$' -bench Proxy -benchtime 5x -timeout 10m \
-		-exec "$(SUDO) env 'PATH=$(PROXIES)/bin:$(PROXIES)/sbin:$$PATH' 'LD_LIBRARY_PATH=$(PROXIES)/lib/$$(uname -m)-linux-gnu'" ./nodeagent/edge
+		-exec "'$(CURDIR)/.ci/as-root' env 'PATH=$(PROXIES)/bin:$(PROXIES)/sbin:$$PATH' 'LD_LIBRARY_PATH=$(PROXIES)/lib/$$(uname -m)-linux-gnu'" ./nodeagent/edge
 
 # Tracking, a move and backups of 2 GiB of PostgreSQL under pgbench, beside cp.
 .PHONY: bench-storage

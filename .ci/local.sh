@@ -90,8 +90,8 @@ run_step() (
 	fi
 )
 
-# prepare_cluster OBSTACLE installs and builds what a cluster needs: with an obstacle, a simulated one.
-# It sets TERRAFORM.
+# prepare_cluster installs and builds what a cluster needs: a simulated one if the variable obstacle is set.
+# It sets TERRAFORM, and also obstacle if packages or images are not available.
 prepare_cluster() {
 	TERRAFORM=$(find_terraform)
 	export TERRAFORM
@@ -99,10 +99,13 @@ prepare_cluster() {
 	# With the version from git, each commit would link all programs again.
 	export VERSION="${VERSION:-dev}"
 
-	if [ -z "$1" ]; then
-		.ci/deps containers || { echo 'SIMULATED=yes needs no packages.' >&2; exit 1; }
+	if [ -z "$obstacle" ]; then
+		.ci/deps containers && run_step 'Building the example images' make -s images ||
+			obstacle='packages or images are not available. For real containers, fix the error above.'
+	fi
+
+	if [ -z "$obstacle" ]; then
 		run_step 'Building clusterd, the provider and nodeagent; the first build takes minutes' make -s build
-		run_step 'Building the example images' make -s images
 	else
 		run_step 'Building clusterd and the provider; the first build takes minutes' make -s build WITH_NODE=
 	fi

@@ -53,7 +53,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 	versionCtx, done := client.WhileCurrent(ctx, r.objects, written, r.newBackoff(ctx, written))
 	defer done()
 
-	var pending, superseded *failure
+	var pending, superseded, unserved *failure
 	for _, app := range users {
 		if at := v.findUnusableKey(app, stored); isCurrent && at != "" {
 			pending = v.newRemovedKeyNotice(app, at)
@@ -63,8 +63,9 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		f := v.followApp(versionCtx, apps, app)
 		switch {
 		case f == nil:
-			unserved := awaitServed(ctx, apps, app)
-			pending = cmp.Or(pending, unserved)
+			if unserved == nil { // one timeout is enough
+				unserved = awaitServed(ctx, apps, app)
+			}
 		case f.awaitsPromotion:
 			pending = f // a user has to promote it; continue with the other apps
 		case f.superseded:
@@ -79,7 +80,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		}
 	}
 
-	return cmp.Or(superseded, pending)
+	return cmp.Or(superseded, pending, unserved)
 }
 
 // newRemovedKeyNotice returns the notice that the attribute at of an app refers to a key that the version

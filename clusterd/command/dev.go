@@ -122,7 +122,7 @@ func (c *devCommands) openAny() (localCluster, error) {
 		return c.openMachines()
 	}
 
-	// Users without root need none to learn that there is no cluster.
+	// Do not call sudo only to report that the cluster does not exist.
 	hasNoTrace := os.Geteuid() != 0 && !dev.HasProvider(c.name)
 	isAbsent := !dev.Exists(c.name) && (simulated.HasProvider() || hasNoTrace)
 

@@ -32,6 +32,15 @@ choose_nodes() {
 	fi
 
 	obstacle=$(find_obstacle 'sudo -n')
+
+	# A cluster keeps its kind of nodes.
+	if [ -z "$obstacle" ] && [ -d "${XDG_CACHE_HOME:-$HOME/.cache}/clusterd/simulated/$CLUSTERD_DEV" ]; then
+		obstacle='an earlier demo has started them. For real containers, run make demo-down first.'
+	elif [ -n "$obstacle" ] && [ -d "/var/lib/clusterd/dev/$CLUSTERD_DEV" ]; then
+		echo "The demo already has real nodes, but $obstacle For simulated nodes, run make demo-down first." >&2
+		exit 1
+	fi
+
 	[ -z "$obstacle" ] || print_notice
 }
 
@@ -70,7 +79,7 @@ start_real() {
 	request_route
 }
 
-# start_simulated shows neither the plan nor the outputs, because their addresses would not answer.
+# start_simulated shows no plan, outputs or IP addresses of pods, because no address would answer.
 start_simulated() {
 	say "Starting a cluster with one server and three simulated nodes"
 	quietly "$clusterd" dev up --nodes 3 --simulated
@@ -85,7 +94,7 @@ start_simulated() {
 	say "The cluster"
 	"$clusterd" get apps
 	echo
-	"$clusterd" get pods
+	"$clusterd" get pods | awk 'NR == 1 { width = index($0, "  IP ") } { print substr($0, 1, width) }'
 
 	print_tour
 	echo
@@ -150,7 +159,7 @@ down() {
 }
 
 case ${1-} in
-up) choose_nodes; prepare_cluster "$obstacle"; start ;;
+up) choose_nodes; prepare_cluster; start ;;
 start) choose_nodes; start ;;
 down) down ;;
 *) echo "usage: $0 up|start|down" >&2; exit 2 ;;

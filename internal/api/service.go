@@ -343,3 +343,9 @@ func (s EndpointsSpec) addressesColumn() string {
 
 	return dash(strings.Join(out, ","))
 }
+
+// AcceptsConnections reports whether the services of a pod may send it new connections.
+func AcceptsConnections(p *Pod) bool {
+	isEnding := p.Meta.IsDeleting() || p.Status.Phase == PhaseStopping || p.Status.Phase.HasEnded()
+	return p.Status.Ready && p.Status.IP != "" && !isEnding
+}

@@ -28,7 +28,14 @@ func ListAndWatch[O api.Any](ctx context.Context, k *Kind[O], namespace string, 
 
 // KeepWatching is ListAndWatch for a caller that lists the objects itself. It starts after the revision from,
 // and returns an api.Gone error if the server no longer has the last revision. It does not call h.Listed.
-func KeepWatching[O api.Any](ctx context.Context, k *Kind[O], namespace string, filter Filter, from int64, h Handlers[O]) error {
+func KeepWatching[O api.Any](
+	ctx context.Context,
+	k *Kind[O],
+	namespace string,
+	filter Filter,
+	from int64,
+	h Handlers[O],
+) error {
 	watcher := NewWatcher(k, namespace, filter, h)
 	watcher.List = nil
 

@@ -19,16 +19,16 @@ func startShim(t *testing.T, s *Supervisor) string {
 
 	s.cfg.Shim = filepath.Join(t.TempDir(), "test-shim")
 
-	sleep, err := exec.LookPath("sleep")
+	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	if err := os.Symlink(sleep, s.cfg.Shim); err != nil {
+	if err := os.Symlink(self, s.cfg.Shim); err != nil {
 		t.Fatal(err)
 	}
 
-	shim := exec.Command(s.cfg.Shim, "600")
+	shim := exec.Command(s.cfg.Shim, "test-shim")
 	if err := shim.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -19,12 +19,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestMain lets the test program run as the child of TestChildIsRestarted.
+// TestMain lets the test program run as the child of TestChildIsRestarted, or as a shim.
 func TestMain(m *testing.M) {
 	testkit.Isolate()
 
 	if len(os.Args) == 3 && os.Args[1] == "test-child" {
 		os.Exit(runTestChild(os.Args[2]))
+	}
+
+	if len(os.Args) == 2 && os.Args[1] == "test-shim" {
+		time.Sleep(10 * time.Minute)
+		return
 	}
 
 	testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun")

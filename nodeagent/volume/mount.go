@@ -212,7 +212,7 @@ func createLoopDevice(file *os.File) (*os.File, error) {
 			return nil, err
 		}
 
-		loop, err := os.OpenFile(fmt.Sprintf("/dev/loop%d", number), os.O_RDWR, 0)
+		loop, err := openLoopDevice(number)
 		if err != nil {
 			return nil, err
 		}
@@ -230,6 +230,20 @@ func createLoopDevice(file *os.File) (*os.File, error) {
 	}
 
 	return nil, errors.New("no free loop device")
+}
+
+// openLoopDevice opens /dev/loopN. It creates the file if needed, because new devices do not appear in a container.
+func openLoopDevice(number int) (*os.File, error) {
+	path := fmt.Sprintf("/dev/loop%d", number)
+
+	if id, err := os.ReadFile(fmt.Sprintf("/sys/block/loop%d/dev", number)); err == nil {
+		var major, minor uint32
+		if _, err := fmt.Sscanf(string(id), "%d:%d", &major, &minor); err == nil {
+			_ = unix.Mknod(path, unix.S_IFBLK|0o600, int(unix.Mkdev(major, minor))) // usually it exists
+		}
+	}
+
+	return os.OpenFile(path, os.O_RDWR, 0)
 }
 
 // isBackedBy reports whether a loop device uses the file.

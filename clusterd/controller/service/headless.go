@@ -33,7 +33,7 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 			UID:      pod.Meta.UID,
 			Node:     pod.Spec.Node,
 			IP:       pod.Status.IP,
-			Draining: !pod.Status.Ready || isStopping(pod),
+			Draining: !api.AcceptsConnections(pod),
 		}
 		if pod.Spec.Ordinal != nil {
 			e.Host = pod.Spec.Hostname(pod.Meta.Name)

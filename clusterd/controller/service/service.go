@@ -116,15 +116,8 @@ func isStopping(pod *api.Pod) bool {
 // isEndpoint reports whether a pod belongs in the endpoint slices of its services. A stopping pod does if
 // it is listed there already.
 func isEndpoint(pod *api.Pod, isListed bool) bool {
-	if pod.Status.IP == "" || pod.Status.Phase.HasEnded() {
-		return false
-	}
-
-	if isStopping(pod) {
-		return isListed
-	}
-
-	return pod.Status.Ready
+	isDraining := isListed && isStopping(pod) && pod.Status.IP != "" && !pod.Status.Phase.HasEnded()
+	return isDraining || api.AcceptsConnections(pod)
 }
 
 // newEndpoint returns the endpoint of a pod. problem names the first port of the service that the pod

@@ -53,7 +53,11 @@ func Env() []string {
 // FindLibraries returns the directory of the unpacked libraries and modules, which is named after the architecture.
 func FindLibraries() string {
 	dirs, _ := filepath.Glob(findRoot("default") + "/usr/lib/*-linux-gnu") // the pattern is valid
-	return strings.Join(dirs, ":")
+	if len(dirs) == 0 {
+		return ""
+	}
+
+	return dirs[0]
 }
 
 // Command returns a command for a program such as iptables or ctr. For ufw and firewall-cmd, see Firewall.

@@ -214,10 +214,8 @@ func (e *endpointsState) addSlices(snap *state.Snapshot, owner *api.Meta, index,
 	listsAllPods := reason != api.ReasonPortMissing && reason != api.ReasonSleeping
 
 	for _, pod := range pods {
-		isEnding := pod.Meta.IsDeleting() || pod.Status.Phase == api.PhaseStopping || pod.Status.Phase.HasEnded()
-
 		switch {
-		case isEnding || !pod.Status.Ready || pod.Status.IP == "":
+		case !api.AcceptsConnections(pod):
 		case routed[pod.Meta.UID]:
 			delete(routed, pod.Meta.UID)
 		case listsAllPods && readHealth(snap, pod.Spec.Node).Reason != api.PodsUnreachable:

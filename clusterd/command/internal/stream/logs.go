@@ -348,19 +348,24 @@ func (l *logPrinter) followPods(
 		ended <- err
 	}()
 
-	watcher := client.NewWatcher(client.Of(l.client, api.Pods), l.namespace, selection.filter, client.Handlers[*api.Pod]{
-		Listed: func(pods []*api.Pod, _ int64) {
-			for _, pod := range pods {
-				printPod(pod)
-			}
+	watcher := client.NewWatcher(
+		client.Of(l.client, api.Pods),
+		l.namespace,
+		selection.filter,
+		client.Handlers[*api.Pod]{
+			Listed: func(pods []*api.Pod, _ int64) {
+				for _, pod := range pods {
+					printPod(pod)
+				}
+			},
+			Changed: func(event api.WatchEvent[*api.Pod]) {
+				if event.Type == api.EventPut {
+					printPod(event.Object)
+				}
+			},
+			Backoff: l.env.NewBackoff(),
 		},
-		Changed: func(event api.WatchEvent[*api.Pod]) {
-			if event.Type == api.EventPut {
-				printPod(event.Object)
-			}
-		},
-		Backoff: l.env.NewBackoff(),
-	})
+	)
 	if err := watcher.Resume(ctx, revision); ctx.Err() == nil {
 		return err
 	}

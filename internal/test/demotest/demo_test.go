@@ -1,6 +1,6 @@
 //go:build unix
 
-package walktest
+package demotest
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -28,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestWalkWithContainers(t *testing.T) {
+func TestDemoWithContainers(t *testing.T) {
 	testkit.Require(t, testkit.Root, testkit.Program("curl"), testkit.Image("nginx-1.0", "nginx-2.0"))
 
 	c := newCheckout(t, "nodeagent", "nodeagent/clusterd-shim")
@@ -40,7 +41,7 @@ func TestWalkWithContainers(t *testing.T) {
 	wantText(t, page, "nginx 1.0")
 }
 
-func TestWalkSimulated(t *testing.T) {
+func TestDemoSimulated(t *testing.T) {
 	c := newCheckout(t)
 	out := c.must(t, "SIMULATED=yes ./demo.sh start")
 
@@ -132,17 +133,21 @@ func (c checkout) run(ctx context.Context, script string) (string, error) {
 	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
 	cmd.Dir = filepath.Join(c.dir, "examples/nginx")
 	cmd.WaitDelay = 30 * time.Second
-	cmd.Env = []string{
-		"PATH=" + filepath.Join(c.dir, "bin") + ":" + os.Getenv("PATH"),
-		"HOME=" + c.dir,
-		"TERRAFORM=" + terraform,
-		"EXAMPLE=" + testkit.Path("examples/nginx"),
-		"DEMO_NAME=" + c.name,
-		"CLUSTERD_DEV=" + c.name,
+
+	inherited := slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "CLUSTERD_") || strings.HasPrefix(variable, "TF_")
+	})
+	cmd.Env = append(inherited,
+		"PATH="+filepath.Join(c.dir, "bin")+":"+os.Getenv("PATH"),
+		"XDG_CACHE_HOME="+c.dir,
+		"TERRAFORM="+terraform,
+		"EXAMPLE="+testkit.Path("examples/nginx"),
+		"DEMO_NAME="+c.name,
+		"CLUSTERD_DEV="+c.name,
 		"CLUSTERD_DEV_LAYERS_SIZE=128Mi",
 		"CHECKPOINT_DISABLE=1",
 		"TF_DISABLE_PLUGIN_TLS=1", // its keys take half of Terraform's time
-	}
+	)
 
 	out, err := cmd.CombinedOutput()
 

@@ -1,6 +1,6 @@
 //go:build linux
 
-package walktest
+package demotest
 
 import (
 	"os"
