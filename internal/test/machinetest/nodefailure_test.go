@@ -16,6 +16,8 @@ import (
 // TestNodeFailures cuts the power of nodes repeatedly. It measures the median and maximum
 // time until the node is reported as dead, and until its pods are replaced.
 func TestNodeFailures(t *testing.T) {
+	t.Parallel()
+
 	c := startCluster(t, "deaths")
 	c.startFleet(t, 30095)
 

@@ -17,6 +17,8 @@ import (
 // system is shut down, so data that was not synced is lost. All acknowledged writes must
 // exist after each start, and pods must not be affected.
 func TestPowerLoss(t *testing.T) {
+	t.Parallel()
+
 	times, err := strconv.Atoi(os.Getenv("CLUSTERD_CUTS"))
 	if err != nil {
 		times = chooseRounds(3, 10)

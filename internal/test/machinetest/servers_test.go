@@ -175,7 +175,7 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 		}
 	}
 
-	for n := range 3 {
+	for n := range chooseRounds(1, 3) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		cmd := exec.CommandContext(ctx, "nsenter", "--net=/run/clusterd/dev/"+c.name+"/netns/"+server,
 			filepath.Join(c.bin, "clusterd"), "role", "set", fmt.Sprintf("deposed-%d", n), "--rule", "read nodes")
