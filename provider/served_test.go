@@ -39,7 +39,7 @@ func TestApplyWaitsForProxies(t *testing.T) {
 	go func() { done <- node.Run(t.Context()) }()
 
 	t.Cleanup(func() {
-		<-done
+		_ = <-done
 		node.Close()
 	})
 
