@@ -3,7 +3,6 @@ package provider
 import (
 	"context"
 	"fmt"
-	"reflect"
 	"strings"
 	"time"
 
@@ -18,15 +17,7 @@ import (
 // isProtected reports whether the spec of o protects it from deletion.
 func isProtected[O api.Any](k *api.Kind[O], o O) bool {
 	k.Default(o)
-
-	field := reflect.ValueOf(o.GetEffective()).Elem().FieldByName("DeletionProtection")
-	if !field.IsValid() {
-		return false
-	}
-
-	on, _ := field.Interface().(*bool)
-
-	return api.Deref(on)
+	return api.HasDeletionProtection(o)
 }
 
 // isUnprotected reports whether a user has lifted the protection of an object for a while, or the

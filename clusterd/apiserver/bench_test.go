@@ -147,7 +147,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 	watch := func(field, value string) *state.Watcher {
 		selector := state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}
 
-		w, ok := s.cache.Watch(selector, snap.Revision, state.RareBookmarks)
+		w, ok := s.cache.Watch(selector, snap.Revision)
 		if !ok {
 			b.Fatal("the watch did not start")
 		}
@@ -158,7 +158,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 	var interested []*state.Watcher
 	for range 100 {
 		selector := state.Selector{Kind: state.Pods, Namespace: "default"}
-		w, _ := s.cache.Watch(selector, snap.Revision, state.RareBookmarks)
+		w, _ := s.cache.Watch(selector, snap.Revision)
 		interested = append(interested, w)
 	}
 

@@ -577,6 +577,9 @@ type request = httpapi.Request
 // the leader, until ctx ends. See leadership.Leadership.Terms.
 func (s *Server) LeaderTerms(ctx context.Context) iter.Seq[int64] { return s.leadership.Terms(ctx) }
 
+// Feed returns the transactions that change some kinds. Without any, it has all kinds but events.
+func (s *Server) Feed(kinds ...api.AnyKind) *state.Feed { return state.NewFeed(s.cache, kinds...) }
+
 // Leases returns the run leases that this server grants while it is the leader.
 func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 

@@ -190,8 +190,8 @@ func TestWatchWithoutFrom(t *testing.T) {
 			t.Errorf("events are %v, want %s", got, want)
 		}
 
-		if d := time.Since(start); d != 2*reviewInterval {
-			t.Errorf("two bookmarks took %s, want %s", d, 2*reviewInterval)
+		if d, want := time.Since(start), 2*state.BookmarkIntervals*reviewInterval; d != want {
+			t.Errorf("two bookmarks took %s, want %s", d, want)
 		}
 	})
 }
@@ -263,7 +263,7 @@ func TestHistoryExpires(t *testing.T) {
 		}
 
 		canContinue := func(from int64) bool {
-			w, ok := s.cache.Watch(state.Selector{Kind: state.Apps}, from, state.RareBookmarks)
+			w, ok := s.cache.Watch(state.Selector{Kind: state.Apps}, from)
 			if ok {
 				w.Close()
 			}

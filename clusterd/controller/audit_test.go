@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"testing/synctest"
@@ -12,7 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -30,8 +29,6 @@ type auditor struct {
 	fail func(format string, args ...any)
 
 	mu         sync.Mutex
-	entries    []entry
-	seen       map[string]int64 // by kind: all changes up to this revision are known
 	pods       map[string]*api.Pod
 	apps       map[string]*api.App
 	jobs       map[string]*api.Job
@@ -41,20 +38,11 @@ type auditor struct {
 	charges    map[string]api.Charge // charges by namespace at the previous revision
 	known      map[string]*api.Pod   // all pods that ever existed, by UID
 
-	drainedUntil map[string]time.Time // by node: when its last drain was cancelled; zero while it is drained
-}
-
-// entry is one change of an object. All changes of a revision are applied together.
-type entry struct {
-	revision int64
-	apply    func()
-	created  *api.Pod // the pod, if it may be new
 }
 
 func newAuditor(fail func(format string, args ...any)) *auditor {
 	return &auditor{
 		fail:       fail,
-		seen:       map[string]int64{},
 		pods:       map[string]*api.Pod{},
 		apps:       map[string]*api.App{},
 		jobs:       map[string]*api.Job{},
@@ -63,130 +51,78 @@ func newAuditor(fail func(format string, args ...any)) *auditor {
 		volumes:    map[string]*api.Volume{},
 		charges:    map[string]api.Charge{},
 		known:      map[string]*api.Pod{},
-
-		drainedUntil: map[string]time.Time{},
 	}
 }
 
-// follow watches all kinds until ctx ends.
-func (audit *auditor) follow(ctx context.Context, c *client.Client) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-
-	wg.Go(func() { watchKind(ctx, audit, c, api.Apps, storeIn(audit.apps), audit.apps) })
-	wg.Go(func() { watchKind(ctx, audit, c, api.Jobs, storeIn(audit.jobs), audit.jobs) })
-	wg.Go(func() { watchKind(ctx, audit, c, api.Nodes, storeIn(audit.nodes), audit.nodes) })
-	wg.Go(func() { watchKind(ctx, audit, c, api.Namespaces, storeIn(audit.namespaces), audit.namespaces) })
-	wg.Go(func() { watchKind(ctx, audit, c, api.Volumes, storeIn(audit.volumes), audit.volumes) })
-	wg.Go(func() { watchKind(ctx, audit, c, api.Pods, audit.newPodEntry, audit.pods) })
-}
-
-func key(o api.Any) string { return o.GetMeta().Namespace + "/" + o.GetMeta().Name }
-
-// storeIn returns a function that returns the change which stores an object in a map.
-func storeIn[O api.Any](objects map[string]O) func(O) entry {
-	return func(o O) entry {
-		return entry{apply: func() { objects[key(o)] = o }}
-	}
-}
-
-// watchKind records the changes of one kind.
-func watchKind[O api.Any](
-	ctx context.Context,
-	audit *auditor,
-	c *client.Client,
-	k *api.Kind[O],
-	put func(O) entry,
-	in map[string]O,
-) {
-	audit.mu.Lock()
-	audit.seen[k.Plural] = 0
-	audit.mu.Unlock()
-
-	for ev, err := range client.Of(c, k).Watch(ctx, "", nil, 0) {
+// follow checks each transaction until ctx ends.
+func (audit *auditor) follow(ctx context.Context, feed reconcile.Feed) {
+	for revision := int64(0); ; {
+		set, err := feed.Next(ctx, revision)
 		if err != nil {
 			if ctx.Err() == nil {
-				audit.fail("watch %s: %s", k.Plural, err)
+				audit.fail("read changes: %s", err)
 			}
 
 			return
 		}
 
-		audit.mu.Lock()
-		switch ev.Type {
-		case api.EventPut:
-			e := put(ev.Object)
-			e.revision = ev.Revision
-			audit.entries = append(audit.entries, e)
-		case api.EventDelete:
-			remove := func() { delete(in, key(ev.Object)) }
-			audit.entries = append(audit.entries, entry{revision: ev.Revision, apply: remove})
-		case api.EventBookmark:
-			audit.seen[k.Plural] = ev.Revision
-		}
-
-		audit.mu.Unlock()
+		audit.apply(set)
+		revision = set.Revision
 	}
 }
 
-// newPodEntry returns the change of a pod, which is compared with its previous state.
-func (audit *auditor) newPodEntry(p *api.Pod) entry {
-	audit.known[p.Meta.UID] = p
-	e := entry{created: p}
-	e.apply = func() {
-		previous := audit.pods[key(p)]
-		switch {
-		case previous == nil || previous.Meta.UID != p.Meta.UID:
-			return
-		case !previous.Status.Phase.MayBecome(p.Status.Phase):
-			audit.fail("%s went from %s to %s", p.Meta.Name, previous.Status.Phase, p.Status.Phase)
-		case previous.Spec.Node != "" && previous.Spec.Node != p.Spec.Node:
-			audit.fail("%s went from node %s to %q", p.Meta.Name, previous.Spec.Node, p.Spec.Node)
-		}
-	}
-
-	return e
-}
-
-// settle applies all revisions that are known completely, and checks each.
-func (audit *auditor) settle() {
+func (audit *auditor) apply(set api.ChangeSet) {
 	audit.mu.Lock()
 	defer audit.mu.Unlock()
 
-	known := slices.Min(slices.Collect(maps.Values(audit.seen)))
-	slices.SortStableFunc(audit.entries, func(a, b entry) int { return cmp.Compare(a.revision, b.revision) })
+	var created []*api.Pod
+	for i, w := range set.Writes {
+		storeIn(audit.apps, api.Apps, w)
+		storeIn(audit.jobs, api.Jobs, w)
+		storeIn(audit.nodes, api.Nodes, w)
+		storeIn(audit.namespaces, api.Namespaces, w)
+		storeIn(audit.volumes, api.Volumes, w)
+		storeIn(audit.pods, api.Pods, w)
 
-	for len(audit.entries) > 0 && audit.entries[0].revision <= known {
-		revision := audit.entries[0].revision
-		var created []*api.Pod
-		for len(audit.entries) > 0 && audit.entries[0].revision == revision {
-			e := audit.entries[0]
-			audit.entries = audit.entries[1:]
-			e.apply()
-
-			if p := e.created; p != nil {
-				if previous := audit.pods[key(p)]; previous == nil || previous.Meta.UID != p.Meta.UID {
-					created = append(created, p)
-				}
-
-				audit.pods[key(p)] = p
+		if pod, isPod := w.Object.(*api.Pod); isPod {
+			if previous := audit.known[pod.Meta.UID]; previous != nil {
+				audit.checkChange(previous, pod)
+			} else {
+				created = append(created, pod)
 			}
+
+			audit.known[pod.Meta.UID] = pod
 		}
 
-		audit.check(created)
+		endsTransaction := i+1 == len(set.Writes) || set.Writes[i+1].Revision != w.Revision
+		if endsTransaction && !set.IsComplete {
+			audit.check(created)
+			created = nil
+		}
+	}
+}
+
+// storeIn applies a write to the objects of a kind, if it has that kind.
+func storeIn[O api.Any](objects map[string]O, k *api.Kind[O], w api.ObjectWrite) {
+	switch key := w.Ref.Namespace + "/" + w.Ref.Name; {
+	case w.Ref.Kind != k.Name:
+	case w.Object == nil:
+		delete(objects, key)
+	default:
+		objects[key] = w.Object.(O)
+	}
+}
+
+func (audit *auditor) checkChange(previous, p *api.Pod) {
+	switch {
+	case !previous.Status.Phase.MayBecome(p.Status.Phase):
+		audit.fail("%s went from %s to %s", p.Meta.Name, previous.Status.Phase, p.Status.Phase)
+	case previous.Spec.Node != "" && previous.Spec.Node != p.Spec.Node:
+		audit.fail("%s went from node %s to %q", p.Meta.Name, previous.Spec.Node, p.Spec.Node)
 	}
 }
 
 func (audit *auditor) check(created []*api.Pod) {
-	for _, n := range audit.nodes {
-		until, wasDrained := audit.drainedUntil[n.Meta.Name]
-		if n.Spec.Drain != nil {
-			audit.drainedUntil[n.Meta.Name] = time.Time{}
-		} else if wasDrained && until.IsZero() {
-			audit.drainedUntil[n.Meta.Name] = n.Meta.WrittenAt
-		}
-	}
-
 	for _, p := range created {
 		switch {
 		case p.Spec.App != "":
@@ -200,13 +136,8 @@ func (audit *auditor) check(created []*api.Pod) {
 	audit.checkQuotas()
 }
 
-// maxNodeLag is how long a controller may use outdated nodes while its pods are current, because the faults
-// interrupt watches independently.
-const maxNodeLag = 2 * time.Second
-
-// listSiblings returns the matching pods that have not ended, and those of them on nodes that a controller
-// may have seen alive at a time.
-func (audit *auditor) listSiblings(at time.Time, matches func(*api.Pod) bool) (all, alive []*api.Pod) {
+// listSiblings returns the matching pods that have not ended, and those of them on nodes that are alive.
+func (audit *auditor) listSiblings(matches func(*api.Pod) bool) (all, alive []*api.Pod) {
 	for _, p := range audit.pods {
 		if workload.HasEnded(p) || !matches(p) {
 			continue
@@ -215,19 +146,13 @@ func (audit *auditor) listSiblings(at time.Time, matches func(*api.Pod) bool) (a
 		all = append(all, p)
 
 		n := audit.nodes["/"+p.Spec.Node]
-		isAlive := n != nil && !n.Status.Health.Gone() && at.Sub(n.Status.Health.Since) > maxNodeLag
+		isAlive := n != nil && !n.Status.Health.Gone()
 		if p.Spec.Node == "" || isAlive {
 			alive = append(alive, p)
 		}
 	}
 
 	return all, alive
-}
-
-// isDrained reports whether a controller may have seen a node drained at a time.
-func (audit *auditor) isDrained(node string, at time.Time) bool {
-	until, wasDrained := audit.drainedUntil[node]
-	return wasDrained && (until.IsZero() || at.Sub(until) <= maxNodeLag)
 }
 
 // nodeOf returns the node that a pod runs on or is meant for.
@@ -240,14 +165,14 @@ func (audit *auditor) checkApp(p *api.Pod) {
 		return
 	}
 
-	all, alive := audit.listSiblings(p.Meta.CreatedAt, func(o *api.Pod) bool {
+	all, alive := audit.listSiblings(func(o *api.Pod) bool {
 		return o.Meta.Namespace == p.Meta.Namespace && o.Spec.App == p.Spec.App
 	})
 	s := app.Effective
 	surge := s.Update.Surge.Of(api.Desired(app))
 	limit := api.Desired(app) + max(surge, api.Deref(s.Update.Canary))
 
-	isDrained := func(o *api.Pod) bool { return audit.isDrained(o.Spec.Node, p.Meta.CreatedAt) }
+	isDrained := func(o *api.Pod) bool { return api.Deref(audit.nodes["/"+o.Spec.Node]).Spec.Drain != nil }
 	if slices.ContainsFunc(all, isDrained) { // an evicted pod is replaced before it stops, also beside a canary
 		limit = api.Desired(app) + max(surge, 1) + api.Deref(s.Update.Canary)
 	}
@@ -284,7 +209,7 @@ func (audit *auditor) checkJob(p *api.Pod) {
 		return
 	}
 
-	_, alive := audit.listSiblings(p.Meta.CreatedAt, func(o *api.Pod) bool {
+	_, alive := audit.listSiblings(func(o *api.Pod) bool {
 		return o.Meta.Namespace == p.Meta.Namespace && o.Spec.Run == p.Spec.Run
 	})
 	if limit := api.Deref(job.Effective.Parallelism); len(alive) > limit {
@@ -405,13 +330,7 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 
 	ctx, cancel := context.WithCancel(tc.ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { audit.follow(ctx, tc.client) })
-	wg.Go(func() {
-		for ctx.Err() == nil {
-			_ = wait.Sleep(ctx, time.Second)
-			audit.settle()
-		}
-	})
+	wg.Go(func() { audit.follow(ctx, tc.server.Feed()) })
 
 	for _, h := range machines {
 		wg.Go(func() {
@@ -432,13 +351,12 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 		})
 	}
 
-	synctest.Wait() // the watches start with the current objects, not with their history
+	synctest.Wait() // the feed starts with the current objects, not with their history
 
 	return func() {
-		time.Sleep(10 * time.Second) // enough for two bookmarks of each watch
+		synctest.Wait()
 		cancel()
 		wg.Wait()
-		audit.settle()
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 )
 
-// TestChaos lets machines, agents, connections and leaders fail at random, with outdated caches.
+// TestChaos lets machines, agents, connections and leaders fail at random, with old snapshots.
 // Everything is real except the containers: the API, all controllers, the scheduler and the agents.
 // make chaos runs many seeds.
 func TestChaos(t *testing.T) {

@@ -120,7 +120,7 @@ func runFaultyCluster(
 					case <-term.Done():
 					}
 				}()
-				tc.followLeadership(term, handler)
+				tc.followLeadership(term, handler, s.wrapFeed(server.Feed()))
 				end()
 			}
 		})
@@ -135,7 +135,7 @@ func runFaultyCluster(
 }
 
 // followLeadership runs the controllers while the server is the leader, with the fence of each term.
-func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handler) {
+func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handler, feed reconcile.Feed) {
 	end := func() {}
 	for fence := range tc.server.LeaderTerms(ctx) {
 		end()
@@ -149,7 +149,7 @@ func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handle
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			tc.runLeader(term, client.InProcess(handler).WithFence(func() int64 { return fence }))
+			tc.runLeader(term, client.InProcess(handler).WithFence(func() int64 { return fence }), feed)
 		}()
 		end = func() {
 			stop()
@@ -161,24 +161,24 @@ func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handle
 }
 
 // runLeader runs the scheduler and the controllers until ctx ends.
-func (tc *testCluster) runLeader(ctx context.Context, c *client.Client) {
+func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed reconcile.Feed) {
 	log := hclog.NewNullLogger()
 	if os.Getenv("CLUSTERD_TEST_LOG") != "" {
 		log = hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: os.Stderr, TimeFormat: "05.000"})
 	}
 
 	ctx = stall.WithDependency(ctx, tc.leaderPause.Wait)
-	caches := reconcile.NewCaches(c, log)
-	pods := scheduler.New(scheduler.Config{Client: c, Caches: caches, Log: log})
+	cache := reconcile.NewCache(feed, log)
+	pods := scheduler.New(scheduler.Config{Client: c, Cache: cache, Log: log})
 
 	// All of these end only with ctx.
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = caches.Run(ctx) })
+	wg.Go(func() { _ = cache.Run(ctx) })
 	wg.Go(func() { _ = pods.Run(ctx) })
 	wg.Go(func() {
 		_ = Run(ctx, Config{
 			Client:    c,
-			Caches:    caches,
+			Cache:     cache,
 			Scheduler: pods,
 			Signals:   tc.signals,
 			Leases:    tc.server.Leases(),

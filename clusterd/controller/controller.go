@@ -1,7 +1,7 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
 // service, route, address, access, node, namespace, volume, csi, move, restorecheck, content and token.
 //
-// Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
+// Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
 // log and its golden test.
 //
@@ -44,9 +44,9 @@ type Scheduler interface {
 
 // Config has the dependencies of the controllers.
 type Config struct {
-	Client    *client.Client    // its writes must carry the fence of the leader
-	Caches    *reconcile.Caches // run by the caller, and shared with the scheduler
-	Scheduler Scheduler         // if nil, pods are created without nodes, and no volume moves
+	Client    *client.Client   // its writes must carry the fence of the leader
+	Cache     *reconcile.Cache // run by the caller, and shared with the scheduler
+	Scheduler Scheduler        // if nil, pods are created without nodes, and no volume moves
 	Signals   health.Source
 	Leases    node.Leases
 	Drivers   csi.Drivers
@@ -57,35 +57,31 @@ type Config struct {
 
 // Run runs all controllers until ctx ends, and then returns nil.
 func Run(ctx context.Context, cfg Config) error {
-	c := cfg.Client
-	caches := cfg.Caches
-	log := cfg.Log
-
 	loops := []reconcile.Loop{
-		job.NewLoop(c, caches, cfg.Now, log),
-		service.NewLoop(c, caches, log),
-		service.NewHeadlessLoop(c, caches, log),
-		address.NewLoop(c, caches, log),
-		namespace.NewLoop(c, caches, log),
-		volume.NewLoop(c, caches, log),
-		csi.NewLoop(c, caches, cfg.Drivers, log),
-		restorecheck.NewLoop(c, caches, log),
-		content.NewLoop(c, caches, log),
-		token.NewLoop(c, caches, log),
-		access.NewLoop(c, caches, log),
-		node.NewLoop(node.Config{Client: c, Caches: caches, Signals: cfg.Signals, Leases: cfg.Leases, Log: log}),
-		node.NewDrainLoop(c, caches, log),
+		job.NewLoop(cfg.Now),
+		service.NewLoop(),
+		service.NewHeadlessLoop(),
+		address.NewLoop(),
+		namespace.NewLoop(),
+		volume.NewLoop(),
+		csi.NewLoop(cfg.Drivers),
+		restorecheck.NewLoop(),
+		content.NewLoop(),
+		token.NewLoop(),
+		access.NewLoop(),
+		node.NewLoop(cfg.Signals, cfg.Leases),
+		node.NewDrainLoop(),
 	}
-	loops = append(loops, app.NewLoops(c, caches, cfg.Scheduler, log)...)
-	loops = append(loops, route.NewLoops(c, caches, cfg.Vault, log)...)
+	loops = append(loops, app.NewLoops(cfg.Scheduler)...)
+	loops = append(loops, route.NewLoops(cfg.Vault, cfg.Log)...)
 
 	if cfg.Scheduler != nil {
-		loops = append(loops, move.NewLoop(c, caches, cfg.Scheduler, log))
+		loops = append(loops, move.NewLoop(cfg.Scheduler))
 	}
 
 	var wg sync.WaitGroup
 	for _, loop := range loops {
-		wg.Go(func() { _ = loop.Run(ctx, log) }) // it ends only with ctx
+		wg.Go(func() { loop.Run(ctx, cfg.Cache, cfg.Client, cfg.Log) })
 	}
 
 	wg.Wait()

@@ -495,7 +495,7 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 	system := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "loops"})
 
 	serving.Go(func() { _ = server.Run(serverCtx) }) // it ends only with its context
-	leading.Go(func() { s.followLeadership(leaderCtx, system) })
+	leading.Go(func() { s.followLeadership(leaderCtx, system, server.Feed()) })
 	s.running.Store(server)
 
 	s.stopServer = sync.OnceFunc(func() {

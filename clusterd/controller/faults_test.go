@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,13 +10,13 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
@@ -24,9 +25,9 @@ import (
 // A zero field injects none.
 type faults struct {
 	next      http.Handler
-	delay     time.Duration // longest delay of a watch event
-	cutEvery  int           // watch events after which a watch ends
-	forgets   bool          // some watches cannot continue, and have to list again
+	delay     time.Duration // longest delay of a set of changes
+	cutEvery  int           // sets of changes after which the feed fails
+	forgets   bool          // after each failure, the feed returns all objects
 	loseEvery int           // writes after which the answer to one is lost
 	killEvery int           // writes after which the leader is killed
 	killAt    int           // number of the write after which the leader is killed
@@ -44,8 +45,8 @@ func (s *faults) wrap(_ *testCluster, next http.Handler) http.Handler {
 	return s
 }
 
-// stallWatches hides all changes from the controllers for a while.
-func (s *faults) stallWatches(d time.Duration) {
+// stallFeed hides all changes from the controllers for a while.
+func (s *faults) stallFeed(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -54,24 +55,7 @@ func (s *faults) stallWatches(d time.Duration) {
 
 func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodGet {
-		if r.URL.Query().Get("watch") == "" {
-			s.next.ServeHTTP(w, r)
-			return
-		}
-
-		s.mu.Lock()
-		gone := s.forgets && s.rng.IntN(3) == 0
-		s.mu.Unlock()
-
-		if gone {
-			http.Error(w, `{"status":410,"detail":"no longer kept: list again"}`, http.StatusGone)
-			return
-		}
-
-		ctx, cancel := context.WithCancel(r.Context())
-		defer cancel()
-		s.next.ServeHTTP(&faultyWatch{ResponseWriter: w, ctx: ctx, faults: s, cancel: cancel}, r.WithContext(ctx))
-
+		s.next.ServeHTTP(w, r)
 		return
 	}
 
@@ -99,38 +83,46 @@ func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, "connection lost", http.StatusServiceUnavailable)
 }
 
-// faultyWatch delays and interrupts a watch.
-type faultyWatch struct {
-	http.ResponseWriter
-	ctx    context.Context
+// faultyFeed delays and interrupts the changes that the controllers get.
+type faultyFeed struct {
+	reconcile.Feed
+
 	faults *faults
-	cancel func()
-	lines  int
+	sets   int // since the last failure
 }
 
-func (w *faultyWatch) Write(b []byte) (int, error) {
-	s := w.faults
+func (s *faults) wrapFeed(feed reconcile.Feed) reconcile.Feed {
+	return &faultyFeed{Feed: feed, faults: s}
+}
+
+func (f *faultyFeed) Next(ctx context.Context, after int64) (api.ChangeSet, error) {
+	s := f.faults
+	if s.cutEvery > 0 && f.sets == s.cutEvery {
+		f.sets = 0
+		return api.ChangeSet{}, errors.New("the feed is interrupted")
+	}
+
+	if s.forgets && f.sets == 0 {
+		after = 0
+	}
+
+	f.sets++
+	set, err := f.Feed.Next(ctx, after)
+
+	return set, cmp.Or(err, wait.Sleep(ctx, s.chooseLag()))
+}
+
+func (s *faults) chooseLag() time.Duration {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 
 	lag := max(0, time.Until(s.stalledUntil))
 	if s.delay > 0 {
 		lag += time.Duration(s.rng.Int64N(int64(s.delay)))
 	}
 
-	s.mu.Unlock()
-	_ = wait.Sleep(w.ctx, lag)
-
-	if s.cutEvery > 0 && w.lines >= s.cutEvery { // the first events always arrive, so that there is progress
-		w.cancel()
-		return 0, errors.New("the watch is interrupted")
-	}
-
-	w.lines += strings.Count(string(b), "\n")
-
-	return w.ResponseWriter.Write(b)
+	return lag
 }
-
-func (w *faultyWatch) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // discardedResponse drops the answer to a request.
 type discardedResponse struct{ header http.Header }

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// TestPreviousLeaderIsFenced lets a previous leader continue with outdated caches. The API must
+// TestPreviousLeaderIsFenced lets a previous leader continue with old snapshots. The API must
 // refuse all its writes.
 func TestPreviousLeaderIsFenced(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
@@ -44,7 +44,8 @@ func TestPreviousLeaderIsFenced(t *testing.T) {
 			t.Fatalf("fence of the next term = %d, want more than %d", now, old)
 		}
 
-		go tc.runLeader(tc.ctx, client.InProcess(count).WithFence(func() int64 { return old }))
+		deposed := client.InProcess(count).WithFence(func() int64 { return old })
+		go tc.runLeader(tc.ctx, deposed, s.wrapFeed(tc.server.Feed()))
 
 		stop := watchLimits(tc, "web", 3, 1, 2)
 

@@ -3,7 +3,6 @@ package controller
 import (
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -152,18 +151,18 @@ func TestRolloutLacksMissingConfig(t *testing.T) {
 }
 
 // TestJobUsesLastVersion checks that a job with a deleted secret uses its last version, which is kept
-// while an app or job refers to the secret. The controllers see each kind with a different delay.
+// while an app or job refers to the secret. The controllers see changes late.
 func TestJobUsesLastVersion(t *testing.T) {
 	for seed := range uint64(chooseCount(t, 8, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &faults{rng: rand.New(rand.NewPCG(seed, 3)), delay: time.Duration(seed) * 300 * time.Millisecond}
-			testJobUsesLastVersion(t, s.wrap)
+			testJobUsesLastVersion(t, s)
 		})
 	}
 }
 
-func testJobUsesLastVersion(t *testing.T, disturb func(*testCluster, http.Handler) http.Handler) {
-	runCluster(t, 1, disturb, func(tc *testCluster) {
+func testJobUsesLastVersion(t *testing.T, s *faults) {
+	runFaultyCluster(t, 1, s, nil, func(tc *testCluster) {
 		last := tc.putSecret(map[string]string{"username": "ada", "password": "x"}).Spec.Hash
 		jobs := client.Of(tc.client, api.Jobs)
 		job := &api.Job{Meta: api.Meta{Name: "tidy", Namespace: tc.ns}}

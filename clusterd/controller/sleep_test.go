@@ -205,7 +205,7 @@ func TestWakeKeepsPodWhileTheCacheIsStale(t *testing.T) {
 		tc.waitForStored("the app sleeps", 11*time.Minute, func() bool { return tc.getApp("web").Status.IsSleeping() })
 		time.Sleep(time.Second)
 
-		s.stallWatches(15 * time.Second)
+		s.stallFeed(15 * time.Second)
 		tc.wakeWeb()
 		edges.change(func() { edges.isBehind = false })
 		time.Sleep(10 * time.Second)

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -216,35 +215,19 @@ func TestResumedLeaderWaitsForAgents(t *testing.T) {
 	})
 }
 
-// TestNewLeaderKeepsPinnedPods starts a leader that gets the list of apps later than that of nodes and pods.
+// TestNewLeaderKeepsPinnedPods changes the leader while a node is dead, and delays its first snapshot.
 func TestNewLeaderKeepsPinnedPods(t *testing.T) {
-	var isSlow atomic.Bool
-
-	delayApps := func(_ *testCluster, next http.Handler) http.Handler {
-		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/v1/apps" && isSlow.Swap(false) {
-				time.Sleep(3 * time.Second)
-			}
-
-			next.ServeHTTP(w, r)
-		})
-	}
-
 	s := &faults{}
-	runFaultyCluster(t, 3, s, delayApps, func(tc *testCluster) {
+	runFaultyCluster(t, 3, s, nil, func(tc *testCluster) {
 		tc.rollOut("log", `{"image":"good:1","per_node":true}`, time.Minute)
 		before := tc.listUIDs()
 
 		tc.cutPower("w1")
 		tc.waitFor("dead", time.Minute, func() bool { return tc.getVerdict("w1") == api.VerdictDead })
 
-		isSlow.Store(true)
+		s.stallFeed(3 * time.Second)
 		s.deaths.Notify()
 		time.Sleep(time.Minute)
-
-		if isSlow.Load() {
-			t.Fatal("no leader has listed the apps")
-		}
 
 		if after := tc.listUIDs(); !maps.Equal(before, after) {
 			t.Errorf("the pods are %v, want them unchanged: %v", after, before)

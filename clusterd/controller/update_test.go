@@ -64,7 +64,7 @@ func TestAbortCountsWhileTheCacheIsStale(t *testing.T) {
 		tc.waitFor("the new pod is ready", time.Minute, func() bool { return tc.countReady("") == 2 })
 		time.Sleep(time.Second)
 
-		s.stallWatches(15 * time.Second)
+		s.stallFeed(15 * time.Second)
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
 		tc.requireFailure(tc.waitForRollout("web", generation, time.Minute), api.RolloutRolledBack, api.Aborted)
 		tc.waitFor("only the first pod is left", time.Minute, func() bool {

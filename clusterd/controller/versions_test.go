@@ -253,7 +253,7 @@ func TestChangeUsesEarlierContents(t *testing.T) {
 	for name, change := range tests {
 		t.Run(name, func(t *testing.T) {
 			s := &faults{rng: rand.New(rand.NewPCG(1, 1)), delay: time.Second}
-			runCluster(t, 1, s.wrap, func(tc *testCluster) {
+			runFaultyCluster(t, 1, s, nil, func(tc *testCluster) {
 				for round := range 8 {
 					want := map[string]string{
 						"config/web": tc.putConfig(fmt.Sprint(round)),

@@ -19,7 +19,7 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if !s.isSynced || len(pods) == 0 {
+	if len(pods) == 0 {
 		return 0, func(bool) {}
 	}
 
@@ -100,7 +100,7 @@ func (s *Scheduler) releaseUnseen(pods []string) {
 }
 
 // FindMoveTarget returns the best of the allowed nodes that has room for volumes and all their pods, or why there is
-// none. The answer is valid only if IsSynced.
+// none.
 func (s *Scheduler) FindMoveTarget(
 	volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool,
 ) (target, problem string) {
@@ -108,20 +108,4 @@ func (s *Scheduler) FindMoveTarget(
 	defer s.mu.Unlock()
 
 	return s.state.FindMoveTarget(volumes, pods, isAllowed)
-}
-
-// IsSynced reports whether the scheduler knows all nodes, pods and volumes of the cluster.
-func (s *Scheduler) IsSynced() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	return s.isSynced
-}
-
-// setSynced records whether the scheduler knows all nodes and pods of the cluster.
-func (s *Scheduler) setSynced(isSynced bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.isSynced = isSynced
 }

@@ -21,11 +21,10 @@ const (
 // newTestScheduler returns a Scheduler that knows n nodes with one core each, and has no client.
 func newTestScheduler(n int) *Scheduler {
 	s := &Scheduler{
-		wake:     wait.NewSignal(),
-		state:    placement.NewState(),
-		queue:    newQueue(),
-		boundAt:  map[string]int64{},
-		isSynced: true,
+		wake:    wait.NewSignal(),
+		state:   placement.NewState(),
+		queue:   newQueue(),
+		boundAt: map[string]int64{},
 	}
 	for i := range n {
 		s.state.SetNode(placementtest.NewNode(fmt.Sprint("w", i), "1", "64Gi"))

@@ -2,7 +2,6 @@ package scheduler
 
 import (
 	"context"
-	"fmt"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
@@ -16,51 +15,43 @@ const maxMoves = 50
 // Forecast predicts where pods would be placed. It has its own state of the cluster, and uses the same filters and
 // scores as the scheduler. It ignores volumes, except the shared ones that Place gets.
 type Forecast struct {
-	nodes *reconcile.Cache[*api.Node]
-	pods  *reconcile.Cache[*api.Pod]
+	cache *reconcile.Cache
 
 	mu     sync.Mutex
 	state  *placement.State
 	podsOf map[string]map[string]*api.Pod // running pods by owner and UID
 }
 
-// NewForecast returns a Forecast that follows the caches. The caller has to run them.
-func NewForecast(nodes *reconcile.Cache[*api.Node], pods *reconcile.Cache[*api.Pod]) *Forecast {
-	f := &Forecast{
-		nodes:  nodes,
-		pods:   pods,
-		state:  placement.NewStateWithoutVolumes(),
-		podsOf: map[string]map[string]*api.Pod{},
-	}
-	nodes.OnChange(f.onNode)
-	pods.OnChange(f.onPod)
+// NewForecast returns a Forecast that follows a cache of nodes and pods. The caller has to run that.
+func NewForecast(cache *reconcile.Cache) *Forecast {
+	f := &Forecast{cache: cache, state: placement.NewStateWithoutVolumes(), podsOf: map[string]map[string]*api.Pod{}}
+	cache.Subscribe(f.update)
 
 	return f
 }
 
-func (f *Forecast) onNode(previous, current *api.Node) {
+func (f *Forecast) update(_ *reconcile.Snapshot, changes reconcile.Changes) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	if current == nil {
-		f.state.DeleteNode(previous.Meta.Name)
-	} else {
-		f.state.SetNode(current)
-	}
-}
-
-func (f *Forecast) onPod(previous, current *api.Pod) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-
-	if isRemoved(previous, current) {
-		f.state.RemovePod(previous.Meta.UID)
-		f.removePod(previous)
+	for was, is := range reconcile.Changed(changes, api.Nodes) {
+		if is == nil {
+			f.state.DeleteNode(was.Meta.Name)
+		} else {
+			f.state.SetNode(is)
+		}
 	}
 
-	if current != nil {
-		f.state.SetPod(current)
-		f.setPod(current)
+	for was, is := range reconcile.Changed(changes, api.Pods) {
+		if isRemoved(was, is) {
+			f.state.RemovePod(was.Meta.UID)
+			f.removePod(was)
+		}
+
+		if is != nil {
+			f.state.SetPod(is)
+			f.setPod(is)
+		}
 	}
 }
 
@@ -87,19 +78,6 @@ func (f *Forecast) removePod(pod *api.Pod) {
 	}
 }
 
-// awaitSync waits until the state has all nodes and pods of the cluster.
-func (f *Forecast) awaitSync(ctx context.Context) error {
-	if err := f.nodes.WaitForSync(ctx); err != nil {
-		return fmt.Errorf("wait for the cache of nodes: %w", err)
-	}
-
-	if err := f.pods.WaitForSync(ctx); err != nil {
-		return fmt.Errorf("wait for the cache of pods: %w", err)
-	}
-
-	return nil
-}
-
 // Place returns how many of the pods that an app, or a run of a job, needs would get a node. If perNode is true, it
 // also returns for each node whether one more pod would fit now, or why not.
 func (f *Forecast) Place(
@@ -112,7 +90,7 @@ func (f *Forecast) Place(
 
 	w.Shared = shared
 
-	if err := f.awaitSync(ctx); err != nil {
+	if _, err := f.cache.WaitForRevision(ctx, 0); err != nil {
 		return nil, err
 	}
 
@@ -125,7 +103,7 @@ func (f *Forecast) Place(
 // Rebalance returns which pods to move so that apps are spread and the fullest nodes have less load. It only moves pods
 // for which mayMove returns true.
 func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (*api.Rebalance, error) {
-	if err := f.awaitSync(ctx); err != nil {
+	if _, err := f.cache.WaitForRevision(ctx, 0); err != nil {
 		return nil, err
 	}
 

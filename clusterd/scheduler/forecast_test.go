@@ -3,10 +3,8 @@ package scheduler
 import (
 	"context"
 	"maps"
-	"sync"
 	"testing"
-
-	"github.com/hashicorp/go-hclog"
+	"testing/synctest"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -15,7 +13,7 @@ import (
 
 // TestForecastExplainsNodes checks that a forecast has a reason for each node that a pod does not fit, if requested.
 func TestForecastExplainsNodes(t *testing.T) {
-	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
+	runWithCache(t, nil, func(ctx context.Context, c *client.Client, cache *reconcile.Cache) {
 		for name, cpu := range map[string]string{"big": "4", "closed": "4", "small": "1"} {
 			addNode(t, ctx, c, name, cpu)
 		}
@@ -40,18 +38,9 @@ func TestForecastExplainsNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		nodeCache := reconcile.NewCache(c, api.Nodes, hclog.NewNullLogger())
-		pods := reconcile.NewCache(c, api.Pods, hclog.NewNullLogger())
-		f := NewForecast(nodeCache, pods)
+		synctest.Wait()
 
-		cacheCtx, stop := context.WithCancel(ctx)
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		defer stop()
-
-		// Both end only with their context.
-		wg.Go(func() { _ = nodeCache.Run(cacheCtx) })
-		wg.Go(func() { _ = pods.Run(cacheCtx) })
+		f := NewForecast(cache)
 
 		const withNodes, withoutNodes = true, false
 

@@ -36,32 +36,30 @@ const (
 
 // Config has the dependencies of the scheduler.
 type Config struct {
-	Client *client.Client    // its writes must carry the fence of the leader
-	Caches *reconcile.Caches // run by the caller
+	Client *client.Client   // its writes must carry the fence of the leader
+	Cache  *reconcile.Cache // run by the caller
 	Log    hclog.Logger
 }
 
 // Scheduler binds pods to nodes. Call Run to start it.
 type Scheduler struct {
 	client *client.Client
-	caches *reconcile.Caches
 	pods   *client.Kind[*api.Pod]
 	log    hclog.Logger
 	wake   wait.Signal // there may be something to plan
 
 	mu         sync.Mutex
-	isSynced   bool // the state has all nodes and pods of the cluster
+	snapshot   *reconcile.Snapshot // the state has its objects, and the decisions since
 	state      *placement.State
 	queue      *queue
 	boundAt    map[string]int64     // revisions of binds that the cache does not show yet, by pod UID
 	reportedAt map[string]time.Time // when the status of a pending pod was last written, by UID
 }
 
-// New returns a Scheduler.
+// New returns a Scheduler that follows the cache. It knows each snapshot before a controller gets it.
 func New(cfg Config) *Scheduler {
-	return &Scheduler{
+	s := &Scheduler{
 		client:     cfg.Client,
-		caches:     cfg.Caches,
 		pods:       client.Of(cfg.Client, api.Pods),
 		log:        cfg.Log.Named("scheduler"),
 		wake:       wait.NewSignal(),
@@ -70,22 +68,13 @@ func New(cfg Config) *Scheduler {
 		boundAt:    map[string]int64{},
 		reportedAt: map[string]time.Time{},
 	}
+	cfg.Cache.Subscribe(s.update)
+
+	return s
 }
 
 // Run schedules pods until ctx ends, and then returns nil. It can be called once.
 func (s *Scheduler) Run(ctx context.Context) error {
-	if err := s.awaitSync(ctx); err != nil {
-		return nil // ctx has ended
-	}
-
-	defer s.caches.Apps.OnChange(s.onApp)()
-	defer s.caches.Volumes.OnChange(s.onVolume)()
-	defer s.caches.Nodes.OnChange(s.onNode)()
-	defer s.caches.Pods.OnChange(s.onPod)()
-
-	s.setSynced(true)
-	defer s.setSynced(false)
-
 	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for ctx.Err() == nil {
 		requeueAfter, err := s.schedule(ctx)
@@ -96,23 +85,6 @@ func (s *Scheduler) Run(ctx context.Context) error {
 			delay := retry.Next()
 			s.log.Warn("scheduling failed", "retry_in", delay, "error", err)
 			_ = wait.Sleep(ctx, delay) // the loop checks ctx
-		}
-	}
-
-	return nil
-}
-
-// awaitSync waits until the caches that the scheduler reads are complete. It fails only if ctx ends.
-func (s *Scheduler) awaitSync(ctx context.Context) error {
-	waits := []func(context.Context) error{
-		s.caches.Nodes.WaitForSync,
-		s.caches.Pods.WaitForSync,
-		s.caches.Apps.WaitForSync,
-		s.caches.Volumes.WaitForSync,
-	}
-	for _, waitForSync := range waits {
-		if err := waitForSync(ctx); err != nil {
-			return err
 		}
 	}
 
@@ -147,10 +119,31 @@ func (s *Scheduler) activate(changes placement.Changes) {
 	}
 }
 
-func (s *Scheduler) onNode(previous, current *api.Node) {
+// update applies all changes of a snapshot at once, so that no plan sees a part of them.
+func (s *Scheduler) update(snap *reconcile.Snapshot, changes reconcile.Changes) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	s.snapshot = snap
+
+	for was, is := range reconcile.Changed(changes, api.Apps) {
+		s.onApp(was, is)
+	}
+
+	for was, is := range reconcile.Changed(changes, api.Volumes) {
+		s.onVolume(was, is)
+	}
+
+	for was, is := range reconcile.Changed(changes, api.Nodes) {
+		s.onNode(was, is)
+	}
+
+	for was, is := range reconcile.Changed(changes, api.Pods) {
+		s.onPod(was, is)
+	}
+}
+
+func (s *Scheduler) onNode(previous, current *api.Node) {
 	if current == nil {
 		s.activate(s.state.DeleteNode(previous.Meta.Name))
 	} else {
@@ -163,9 +156,6 @@ func (s *Scheduler) onApp(previous, current *api.App) {
 		return
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
 	s.state.SetApp(previous, current)
 }
 
@@ -175,9 +165,6 @@ func isRedeclared(previous, current *api.Meta) bool {
 }
 
 func (s *Scheduler) onVolume(previous, current *api.Volume) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
 	if current == nil {
 		s.state.DeleteVolume(previous)
 	} else {
@@ -186,9 +173,6 @@ func (s *Scheduler) onVolume(previous, current *api.Volume) {
 }
 
 func (s *Scheduler) onPod(previous, current *api.Pod) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
 	if isRemoved(previous, current) {
 		changes := s.removePending(previous.Meta.UID)
 		changes |= s.state.RemovePod(previous.Meta.UID)
@@ -332,7 +316,7 @@ func (s *Scheduler) plan() placement.Decisions {
 func (s *Scheduler) countPreemptible(app string, ready int) int {
 	namespace, name, _ := strings.Cut(app, "/")
 
-	a := s.caches.Apps.Get(namespace, name)
+	a := reconcile.Get(s.snapshot, api.Apps, namespace, name)
 	if a == nil {
 		return ready
 	}

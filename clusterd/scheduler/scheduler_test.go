@@ -32,6 +32,13 @@ func TestMain(m *testing.M) { testkit.Main(m) }
 // runScheduler runs the scheduler with the real API in virtual time. If wrap is not nil, it changes the API that
 // the scheduler sees.
 func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx context.Context, c *client.Client)) {
+	runWithCache(t, wrap, func(ctx context.Context, c *client.Client, _ *reconcile.Cache) { f(ctx, c) })
+}
+
+// runWithCache also passes the cache of the scheduler to f.
+func runWithCache(
+	t *testing.T, wrap func(http.Handler) http.Handler, f func(context.Context, *client.Client, *reconcile.Cache),
+) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 
@@ -51,9 +58,9 @@ func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx
 		}
 
 		schedulerClient := client.InProcess(h)
-		caches := reconcile.NewCaches(schedulerClient, hclog.NewNullLogger())
-		scheduler := New(Config{Client: schedulerClient, Caches: caches, Log: hclog.NewNullLogger()})
-		loops.Go(func() { _ = caches.Run(ctx) })
+		cache := reconcile.NewCache(server.Feed(), hclog.NewNullLogger())
+		scheduler := New(Config{Client: schedulerClient, Cache: cache, Log: hclog.NewNullLogger()})
+		loops.Go(func() { _ = cache.Run(ctx) })
 		loops.Go(func() { _ = scheduler.Run(ctx) })
 
 		defer func() {
@@ -64,7 +71,7 @@ func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx
 			server.Close()
 		}()
 
-		f(ctx, c)
+		f(ctx, c, cache)
 	})
 }
 

@@ -63,17 +63,17 @@ func (s *Server) startLeaderLoops(ctx context.Context, fence int64, fail context
 // after another term has begun, because they carry the fence of this one.
 func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 	system := s.system.WithFence(func() int64 { return fence })
-	caches := reconcile.NewCaches(system, s.log)
-	pods := scheduler.New(scheduler.Config{Client: system, Caches: caches, Log: s.log})
+	cache := reconcile.NewCache(s.api.Feed(), s.log)
+	pods := scheduler.New(scheduler.Config{Client: system, Cache: cache, Log: s.log})
 
 	return []daemon.Runner{
-		caches,
-		daemon.Func(func(ctx context.Context) error { return observeCluster(ctx, s.metrics, caches) }),
+		cache,
+		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, cache) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
 			return controller.Run(ctx, controller.Config{
 				Client:    system,
-				Caches:    caches,
+				Cache:     cache,
 				Scheduler: pods,
 				Signals:   s.signals,
 				Leases:    s.api.Leases(),

@@ -75,9 +75,8 @@ func (m *metrics) ObserveRequest(verb, kind string, code int, took time.Duration
 	m.requests.WithLabelValues(verb, kind, fmt.Sprintf("%dxx", code/100)).Observe(took.Seconds())
 }
 
-// observeCluster updates the metrics of pods, rollouts and nodes while this server is the
-// leader. As a method, it would make each importer of this package compile the generic caches again.
-func observeCluster(ctx context.Context, m *metrics, caches *reconcile.Caches) error {
+// observeCluster updates the metrics of pods, rollouts and nodes while this server is the leader.
+func (m *metrics) observeCluster(ctx context.Context, cache *reconcile.Cache) error {
 	pending := newLabelCounter(m.pending)
 	nodes := newLabelCounter(m.nodes)
 	timer := newPodTimer(m, time.Now())
@@ -85,17 +84,21 @@ func observeCluster(ctx context.Context, m *metrics, caches *reconcile.Caches) e
 	defer m.pending.Reset() // after the callbacks have ended
 	defer m.nodes.Reset()
 
-	stopPods := caches.Pods.OnChange(func(was, is *api.Pod) {
-		pending.move(getPendingReason(was), getPendingReason(is))
-		timer.observe(was, is)
+	stop := cache.Subscribe(func(_ *reconcile.Snapshot, changes reconcile.Changes) {
+		for was, is := range reconcile.Changed(changes, api.Pods) {
+			pending.move(getPendingReason(was), getPendingReason(is))
+			timer.observe(was, is)
+		}
+
+		for was, is := range reconcile.Changed(changes, api.Apps) {
+			m.observeRollout(was, is)
+		}
+
+		for was, is := range reconcile.Changed(changes, api.Nodes) {
+			nodes.move(getVerdict(was), getVerdict(is))
+		}
 	})
-	defer stopPods()
-
-	stopApps := caches.Apps.OnChange(m.observeRollout)
-	defer stopApps()
-
-	stopNodes := caches.Nodes.OnChange(func(was, is *api.Node) { nodes.move(getVerdict(was), getVerdict(is)) })
-	defer stopNodes()
+	defer stop()
 
 	<-ctx.Done()
 

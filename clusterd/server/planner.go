@@ -8,15 +8,13 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // planner gives the API server the forecast of the scheduler: where pods would be placed. It
-// works on all servers, not only on the leader. Its caches start with the first request.
+// works on all servers, not only on the leader. Its cache starts with the first request.
 type planner struct {
-	system    func() *client.Client
+	feed      func() reconcile.Feed // of nodes and pods
 	log       hclog.Logger
 	requested chan struct{} // closed by the first request
 	ready     chan struct{} // closed when the forecast exists
@@ -25,16 +23,16 @@ type planner struct {
 	forecast *scheduler.Forecast
 }
 
-func newPlanner(system func() *client.Client, log hclog.Logger) *planner {
+func newPlanner(feed func() reconcile.Feed, log hclog.Logger) *planner {
 	return &planner{
-		system:    system,
+		feed:      feed,
 		log:       log.Named("planner"),
 		requested: make(chan struct{}),
 		ready:     make(chan struct{}),
 	}
 }
 
-// Run updates the caches of the forecast until ctx ends.
+// Run updates the cache of the forecast until ctx ends.
 func (p *planner) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -42,13 +40,11 @@ func (p *planner) Run(ctx context.Context) error {
 	case <-p.requested:
 	}
 
-	c := p.system()
-	nodes := reconcile.NewCache(c, api.Nodes, p.log)
-	pods := reconcile.NewCache(c, api.Pods, p.log)
-	p.forecast = scheduler.NewForecast(nodes, pods)
+	cache := reconcile.NewCache(p.feed(), p.log)
+	p.forecast = scheduler.NewForecast(cache)
 	close(p.ready)
 
-	return daemon.Run(ctx, nodes, pods)
+	return cache.Run(ctx)
 }
 
 // Place implements apiserver.Planner.

@@ -38,6 +38,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
@@ -129,7 +130,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 
 	s.hub = tunnel.NewHub(s.log.Named("tunnel"))
 	s.signals = newSignals(s.gossip, s.hub)
-	s.planner = newPlanner(func() *client.Client { return s.system }, s.log)
+	s.planner = newPlanner(func() reconcile.Feed { return s.api.Feed(api.Nodes, api.Pods) }, s.log)
 	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
 
 	s.snapshots, err = s.newSnapshotSaver()

@@ -210,6 +210,12 @@ func (i Info) HasProtection() bool {
 	return ok
 }
 
+// HasDeletionProtection reports whether the effective spec of an object has deletion_protection = true.
+func HasDeletionProtection(o Any) bool {
+	field := reflect.ValueOf(o.GetEffective()).Elem().FieldByName("DeletionProtection")
+	return field.IsValid() && Deref(field.Interface().(*bool))
+}
+
 // AnyKind is a Kind of any object type, for tables of all kinds.
 type AnyKind interface {
 	Info() Info
@@ -356,6 +362,21 @@ func (e WatchEvent[O]) ResumeFrom() int64 {
 	}
 
 	return e.Revision - 1
+}
+
+// ChangeSet has whole transactions, which lead from one revision of the store to a later one. It never leaves the
+// process of a server.
+type ChangeSet struct {
+	Revision   int64
+	Writes     []ObjectWrite
+	IsComplete bool // Writes has all objects that exist, instead of the changed ones
+}
+
+// ObjectWrite is the state of an object after a transaction.
+type ObjectWrite struct {
+	Ref      Ref
+	Revision int64
+	Object   Any // shared; nil if it was deleted
 }
 
 // NewUID returns a unique ID for a new object.

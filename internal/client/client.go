@@ -27,6 +27,7 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -67,6 +68,7 @@ type Client struct {
 	userAgent  string
 	origin     string // header
 	fence      func() int64
+	onWrite    func(revision int64, err error)
 	devCluster string
 	waiting    func(server string, last error)
 }
@@ -153,6 +155,15 @@ func (c *Client) WithFence(rev func() int64) *Client {
 	return &fenced
 }
 
+// WithWriteObserver returns a copy of c that calls observe after each write, with its revision or its error. The
+// revision is 0 if the response has none.
+func (c *Client) WithWriteObserver(observe func(revision int64, err error)) *Client {
+	observed := *c
+	observed.onWrite = observe
+
+	return &observed
+}
+
 // WithAddresses returns a Client for other servers of the same cluster. It shares
 // connections with c, and fails over independently.
 func (c *Client) WithAddresses(addresses []string) (*Client, error) {
@@ -196,6 +207,26 @@ func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
 		return c.doWithSource(ctx, r)
 	}
 
+	resp, err := c.doWithRetries(ctx, r)
+	if c.onWrite != nil && r.isWrite() {
+		c.onWrite(readRevision(resp), err)
+	}
+
+	return resp, err
+}
+
+// readRevision returns the revision of a response, or 0 if it is nil or a proxy has removed the header.
+func readRevision(resp *http.Response) int64 {
+	if resp == nil {
+		return 0
+	}
+
+	revision, _ := strconv.ParseInt(resp.Header.Get(api.HeaderRevision), 10, 64)
+
+	return revision
+}
+
+func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, error) {
 	idempotencyKey := ""
 	if r.isWrite() {
 		idempotencyKey = rand.Text()

@@ -23,36 +23,6 @@ func collectEvents(ctx context.Context, h http.HandlerFunc) (events []api.WatchE
 	return events, nil
 }
 
-// TestWatchInProcess checks that objects are passed on without encoding, and that anything
-// the handler writes afterwards, such as an error, is discarded without blocking it.
-func TestWatchInProcess(t *testing.T) {
-	app := &api.App{Kind: "App", Meta: api.Meta{Namespace: "default", Name: "web", Revision: 3}}
-	events, err := collectEvents(t.Context(), func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Accept") != MediaTypeObjects {
-			t.Error("the watch does not accept Go objects")
-		}
-
-		_ = w.(EventWriter).WriteEvents([]SharedEvent{
-			{Type: api.EventPut, Revision: 3, Object: app},
-			{Type: api.EventBookmark, Revision: 3},
-		})
-		fmt.Fprint(w, "late")
-	})
-	if !api.Is(err, api.Unready) || len(events) != 2 || events[0].Object != app ||
-		events[1].Type != api.EventBookmark || events[1].Revision != 3 {
-		t.Errorf("got %+v and %v, want the same object, a bookmark at 3 and the end of the watch", events, err)
-	}
-
-	_, err = collectEvents(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
-		_ = w.(EventWriter).WriteEvents([]SharedEvent{
-			{Type: api.EventError, Revision: 3, Error: api.Errorf(api.Gone, "list again")},
-		})
-	})
-	if !api.Is(err, api.Gone) {
-		t.Errorf("got %v, want the error of the event", err)
-	}
-}
-
 // TestWatchEncodedInProcess checks a handler in the same process that writes JSON.
 func TestWatchEncodedInProcess(t *testing.T) {
 	events, err := collectEvents(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
@@ -70,7 +40,7 @@ func TestClosedWatchDoesNotBlockHandler(t *testing.T) {
 	ended := make(chan error, 1)
 	_, err := collectEvents(ctx, func(w http.ResponseWriter, _ *http.Request) {
 		for {
-			if err := w.(EventWriter).WriteEvents([]SharedEvent{{Type: api.EventBookmark, Revision: 3}}); err != nil {
+			if _, err := fmt.Fprintln(w, `{"type":"bookmark","revision":3}`); err != nil {
 				ended <- err
 				return
 			}

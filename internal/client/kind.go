@@ -67,9 +67,7 @@ func (k *Kind[O]) getWithRevision(ctx context.Context, namespace, name string) (
 		return o, 0, err
 	}
 
-	revision, _ = strconv.ParseInt(resp.Header.Get(api.HeaderRevision), 10, 64) // a proxy may have removed it
-
-	return found, max(revision, found.GetMeta().Revision), nil
+	return found, max(readRevision(resp), found.GetMeta().Revision), nil
 }
 
 // Filter selects objects for a list or watch: "label" → "k=v", or an index of the kind,
@@ -216,25 +214,17 @@ func (k *Kind[O]) Watch(
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 
-		resp, err := k.client.Do(ctx, Request{
-			Method: http.MethodGet,
-			Path:   k.path(namespace, ""),
-			Query:  q,
-			Header: http.Header{"Accept": {MediaTypeObjects}},
-		})
+		resp, err := k.client.Do(ctx, Request{Method: http.MethodGet, Path: k.path(namespace, ""), Query: q})
 		if err != nil {
 			yield(api.WatchEvent[O]{}, err)
 			return
 		}
 		defer resp.Body.Close()
 
-		read := decodeEvents[O](resp.Body)
-		if b, ok := resp.Body.(*body); ok && resp.Header.Get("Content-Type") == MediaTypeObjects {
-			read = receiveEvents[O](b)
-		}
-
+		read := wire.Stream(resp.Body)
 		for {
-			event, err := read()
+			var event api.WatchEvent[O]
+			err := read(&event)
 
 			switch {
 			case err != nil && ctx.Err() != nil:
@@ -274,37 +264,5 @@ func isKnownEvent[O api.Any](event api.WatchEvent[O]) bool {
 		return !event.Object.IsNil()
 	default:
 		return false
-	}
-}
-
-// decodeEvents returns a function that decodes the next event of a watch over HTTP.
-func decodeEvents[O api.Any](from io.Reader) func() (api.WatchEvent[O], error) {
-	next := wire.Stream(from)
-
-	return func() (api.WatchEvent[O], error) {
-		var event api.WatchEvent[O]
-		err := next(&event)
-
-		return event, err
-	}
-}
-
-// receiveEvents returns a function that returns the next event of a watch in this process.
-func receiveEvents[O api.Any](from *body) func() (api.WatchEvent[O], error) {
-	var pending []SharedEvent
-
-	return func() (event api.WatchEvent[O], err error) {
-		for len(pending) == 0 {
-			pending, err = from.receive()
-			if err != nil {
-				return event, err
-			}
-		}
-
-		next := pending[0]
-		pending = pending[1:]
-		object, _ := next.Object.(O)
-
-		return api.WatchEvent[O]{Type: next.Type, Revision: next.Revision, Object: object, Error: next.Error}, nil
 	}
 }

@@ -45,11 +45,19 @@ func newQueue(share int) *queue {
 	}
 }
 
-func (q *queue) add(r api.Ref, due time.Time) {
+// addAll makes refs due now.
+func (q *queue) addAll(refs []api.Ref) {
+	if len(refs) == 0 {
+		return
+	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	q.schedule(r, due)
+	now := time.Now()
+	for _, ref := range refs {
+		q.schedule(ref, now)
+	}
 }
 
 // schedule makes a ref due at the latest at due. The caller holds mu.
@@ -189,22 +197,25 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 	}
 }
 
-// backOff ends the processing of a ref after a failure, with exponential backoff. The ref is due after the
-// returned delay, even if it was added in the meantime: an immediate retry would fail
-// again.
-func (q *queue) backOff(r api.Ref) time.Duration {
+// backOff ends the processing of a ref after a failure, and returns when it is due again. A ref that was added in the
+// meantime is due at once only if its plan was outdated: other failures would repeat.
+func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	it := q.items[r]
 	q.release(it)
-	it.dirty = false
 
 	if it.backoff == nil {
 		it.backoff = &wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	}
 
 	delay := it.backoff.Next()
+	if wasOutdated && it.dirty {
+		delay = 0
+	}
+
+	it.dirty = false
 	q.schedule(r, time.Now().Add(delay))
 
 	return delay

@@ -13,10 +13,10 @@ func TestNamespaceGetsOnlyItsShareOfWorkers(t *testing.T) {
 	due := time.Now().Add(-time.Minute)
 
 	for _, name := range []string{"a", "b", "c", "d"} {
-		q.add(api.Routes.Ref("slow", name), due)
+		q.schedule(api.Routes.Ref("slow", name), due)
 	}
 
-	q.add(api.Routes.Ref("shop", "web"), due)
+	q.schedule(api.Routes.Ref("shop", "web"), due)
 
 	wantTaken := func(want ...string) {
 		t.Helper()
@@ -33,7 +33,7 @@ func TestNamespaceGetsOnlyItsShareOfWorkers(t *testing.T) {
 
 	wantTaken("a", "b", "web")
 
-	q.add(api.Routes.Ref("slow", "d"), due) // it keeps its place
+	q.schedule(api.Routes.Ref("slow", "d"), due) // it keeps its place
 	wantTaken()
 
 	q.done(api.Routes.Ref("slow", "a"), 0)

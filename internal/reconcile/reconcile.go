@@ -1,16 +1,14 @@
-// Package reconcile runs reconcile loops, and maintains the caches that they read.
+// Package reconcile runs reconcile loops, and maintains the snapshots that they read.
 //
-// A loop is level-triggered: it gets the reference of an object, but not what changed. It
-// reads the caches, computes a plan, and writes through the client. It may run at any time
-// and any number of times.
+// A loop is level-triggered: it gets the reference of an object and a snapshot of the cluster, but not what changed.
+// It computes a plan, and writes through the API. It may run at any time and any number of times.
 //
 // Invariants:
+//   - A snapshot is a state that the store has had. It may be old, but includes all earlier writes of its loop.
+//   - The transactions of a plan fail if its object has changed since the snapshot.
 //   - One object is never reconciled twice at the same time.
 //   - An object that is enqueued while it is reconciled is reconciled again.
 //   - Failures are retried forever with exponential backoff.
-//   - A loop starts after all caches that it watches are filled.
-//   - A loop that wrote at revision R does not plan from an older cache, see
-//     Cache.WaitForRevision.
 package reconcile
 
 import (
@@ -23,132 +21,187 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
-
-// Func reconciles one object as far as possible now. If requeueAfter is positive, it runs
-// again after that time. On an error it is retried with a backoff.
-type Func func(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error)
-
-// Loop is one controller.
-type Loop struct {
-	Name      string
-	Watch     []Source // all caches that the loop reads
-	Reconcile Func
-	Workers   int // number of objects reconciled at the same time; default 1
-	// WorkersPerNamespace is the most workers that the objects of one namespace get, so that a team whose objects
-	// are slow does not delay the others. 0: no limit.
-	WorkersPerNamespace int
-}
-
-// Source enqueues objects in a loop.
-type Source struct {
-	synced    func(context.Context) error
-	subscribe func(enqueue func(api.Ref)) (stop func())
-}
-
-// Signal returns a Source that enqueues ref for every token received from c. It must be the
-// only reader of c.
-func Signal(c <-chan struct{}, ref api.Ref) Source {
-	return SignalRefs(c, func() []api.Ref { return []api.Ref{ref} })
-}
-
-// SignalRefs is like Signal, and enqueues all objects that refs returns.
-func SignalRefs(c <-chan struct{}, refs func() []api.Ref) Source {
-	return Source{
-		synced: func(context.Context) error { return nil },
-		subscribe: func(enqueue func(api.Ref)) func() {
-			end := make(chan struct{})
-			ended := make(chan struct{})
-
-			go func() {
-				defer close(ended)
-
-				for {
-					select {
-					case <-end:
-						return
-					case <-c:
-						for _, ref := range refs() {
-							enqueue(ref)
-						}
-					}
-				}
-			}()
-
-			return func() {
-				close(end)
-				<-ended
-			}
-		},
-	}
-}
 
 const (
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = 30 * time.Second
 )
 
-// Run runs the loop until ctx ends, and then returns nil.
-func (l Loop) Run(ctx context.Context, log hclog.Logger) error {
-	log = log.Named(l.Name)
-	for _, src := range l.Watch {
-		if err := src.synced(ctx); err != nil {
-			return nil
+// Func reconciles one object as far as possible now. If requeueAfter is positive, it runs
+// again after that time. On an error it is retried with a backoff.
+type Func func(ctx context.Context, r *Request) (requeueAfter time.Duration, err error)
+
+// Loop is one controller.
+type Loop struct {
+	Name      string
+	Watch     []Source // everything that can change a plan
+	Reconcile Func
+	// IgnoresStatus is true if plans neither read nor write the status of their object. Its controller then does
+	// not make them fail.
+	IgnoresStatus bool
+	Workers       int // number of objects reconciled at the same time; default 1
+	// WorkersPerNamespace is the most workers that the objects of one namespace get, so that a team whose objects
+	// are slow does not delay the others. 0: no limit.
+	WorkersPerNamespace int
+}
+
+// Request has all that one plan may read, and the way to write it.
+type Request struct {
+	Ref      api.Ref // without a name, it stands for many objects and has no precondition
+	Snapshot *Snapshot
+	Client   *client.Client // later snapshots of the loop include its writes
+	Log      hclog.Logger
+
+	loop *runningLoop
+}
+
+// Commit sends one transaction, which requires that the object of r has not changed, and further preconditions.
+func (r *Request) Commit(ctx context.Context, writes []api.BatchWrite, further ...api.BatchPrecondition) error {
+	var preconditions []api.BatchPrecondition
+
+	switch {
+	case r.Ref.Name == "":
+	case r.loop.IgnoresStatus:
+		preconditions = append(preconditions, r.Snapshot.RequireSameSpec(r.Ref))
+	default:
+		preconditions = append(preconditions, r.Snapshot.RequireUnchanged(r.Ref))
+	}
+
+	_, err := r.Client.BatchIf(ctx, append(preconditions, further...), writes)
+
+	return err
+}
+
+// RecordWrite tells the loop the result of a write that has not used Client.
+func (r *Request) RecordWrite(revision int64, err error) { r.loop.recordWrite(revision, err) }
+
+// Refresh replaces the snapshot by the newest one, for a request that has waited long and plans again.
+func (r *Request) Refresh() { r.Snapshot = r.loop.cache.Current() }
+
+// ResumedAt returns when this server began to lead, or when its last stall has ended. Reports that are missing
+// before that time are no evidence of a failure.
+func (r *Request) ResumedAt() time.Time { return r.loop.cache.stalls.ResumedAt() }
+
+// LogPlan writes a plan to the debug log.
+func (r *Request) LogPlan(plan fmt.Stringer) {
+	if r.Log.IsDebug() {
+		r.Log.Debug("plan", "ref", r.Ref, "plan", plan.String())
+	}
+}
+
+// runningLoop is what the workers of a loop share.
+type runningLoop struct {
+	Loop
+
+	cache  *Cache
+	client *client.Client
+	queue  *queue
+	log    hclog.Logger
+
+	mu       sync.Mutex
+	written  int64 // revision that includes all writes, except failed ones that are not resolved
+	failed   int   // number of writes that have failed; they may have been committed nevertheless
+	resolved int   // how many of those written includes
+}
+
+// Run runs the loop until ctx ends. The caller runs the cache.
+func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog.Logger) {
+	running := &runningLoop{Loop: l, cache: cache, queue: newQueue(l.WorkersPerNamespace), log: log.Named(l.Name)}
+	running.client = c.WithWriteObserver(running.recordWrite)
+
+	stop := cache.Subscribe(func(snap *Snapshot, changes Changes) {
+		for _, source := range l.Watch {
+			source.enqueueChanged(snap, changes, running.queue)
+		}
+	})
+	defer stop()
+
+	var wg sync.WaitGroup
+	for _, source := range l.Watch {
+		if source.signal != nil {
+			wg.Go(func() { source.followSignal(ctx, cache, running.queue) })
 		}
 	}
 
-	q := newQueue(l.WorkersPerNamespace)
-	for _, src := range l.Watch {
-		stop := src.subscribe(func(r api.Ref) { q.add(r, time.Now()) })
-		defer stop()
-	}
-
-	var wg sync.WaitGroup
 	for range max(l.Workers, 1) {
-		wg.Go(func() { l.runWorker(ctx, q, log) })
+		wg.Go(func() { running.runWorker(ctx) })
 	}
 
 	wg.Wait()
-
-	return nil
 }
 
-func (l Loop) runWorker(ctx context.Context, q *queue, log hclog.Logger) {
+func (l *runningLoop) runWorker(ctx context.Context) {
 	for {
-		ref, err := q.next(ctx)
+		ref, err := l.queue.next(ctx)
 		if err != nil {
 			return
 		}
 
 		requeueAfter, err := l.reconcileOnce(ctx, ref)
-		if ctx.Err() != nil {
+
+		switch {
+		case ctx.Err() != nil:
 			return
-		}
-
-		if err == nil {
-			q.done(ref, requeueAfter)
-			continue
-		}
-
-		delay := q.backOff(ref)
-
-		// Expected: another writer was faster, or the cache was old.
-		if api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
-			log.Debug("plan is out of date", "ref", ref, "retry_in", delay, "error", err)
-		} else {
-			log.Warn("reconcile failed", "ref", ref, "retry_in", delay, "error", err)
+		case err == nil:
+			l.queue.done(ref, requeueAfter)
+		case api.Is(err, api.Precondition) || api.Is(err, api.Conflict): // another writer was faster
+			delay := l.queue.backOff(ref, api.Is(err, api.Precondition))
+			l.log.Debug("plan is out of date", "ref", ref, "retry_in", delay, "error", err)
+		default:
+			delay := l.queue.backOff(ref, false)
+			l.log.Warn("reconcile failed", "ref", ref, "retry_in", delay, "error", err)
 		}
 	}
 }
 
-// reconcileOnce calls Reconcile. It recovers from panics, so that one object cannot stop
-// the loop.
-func (l Loop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
+// reconcileOnce calls Reconcile. It recovers from panics, so that one object cannot stop the loop.
+func (l *runningLoop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
 
-	return l.Reconcile(ctx, ref)
+	snap, err := l.waitForOwnWrites(ctx)
+	if err != nil {
+		return 0, err
+	}
+
+	return l.Reconcile(ctx, &Request{Ref: ref, Snapshot: snap, Client: l.client, Log: l.log, loop: l})
+}
+
+func (l *runningLoop) recordWrite(revision int64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.written = max(l.written, revision)
+	if err != nil {
+		l.failed++
+	}
+}
+
+// waitForOwnWrites returns a snapshot with all writes of the loop. After a failed write it asks the store for its
+// revision, which includes a write whose answer was lost, and the other side of a conflict.
+func (l *runningLoop) waitForOwnWrites(ctx context.Context) (snap *Snapshot, err error) {
+	l.mu.Lock()
+	revision := l.written
+	failed := l.failed
+	isUncertain := l.resolved < failed
+	l.mu.Unlock()
+
+	if isUncertain {
+		revision, err = l.cache.feed.ReadRevision(ctx)
+		if err != nil {
+			return nil, fmt.Errorf("read the revision after a failed write: %w", err)
+		}
+
+		l.mu.Lock()
+		l.written = max(l.written, revision)
+		l.resolved = max(l.resolved, failed)
+		l.mu.Unlock()
+	}
+
+	return l.cache.WaitForRevision(ctx, revision)
 }

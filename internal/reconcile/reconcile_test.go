@@ -1,10 +1,13 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,38 +16,54 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 func TestMain(m *testing.M) { testkit.Main(m) }
 
 var nullLog = hclog.NewNullLogger()
 
-// bubble runs f with an API server on a memory store, in virtual time.
-func bubble(t *testing.T, f func(ctx context.Context, h http.Handler)) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
+// cluster is an API server in virtual time, with a cache that gets its changes a second late.
+type cluster struct {
+	*testing.T
 
-		s, err := apiserver.Open(ctx, apiserver.Config{})
+	handler http.Handler
+	pods    *client.Kind[*api.Pod]
+	cache   *Cache
+}
+
+type lateFeed struct{ Feed }
+
+func (f lateFeed) Next(ctx context.Context, after int64) (api.ChangeSet, error) {
+	set, err := f.Feed.Next(ctx, after)
+	return set, cmp.Or(err, wait.Sleep(ctx, time.Second))
+}
+
+func runCluster(t *testing.T, f func(cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		server, err := apiserver.Open(t.Context(), apiserver.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		ended := make(chan struct{})
+		handler := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})
+		cache := NewCache(lateFeed{server.Feed()}, nullLog)
 
-		go func() {
-			_ = s.Run(ctx)
-			close(ended)
-		}()
-		f(ctx, s.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
-		cancel()
-		<-ended
-		s.Close()
+		var wg sync.WaitGroup
+		wg.Go(func() { _ = server.Run(t.Context()) })
+		wg.Go(func() { _ = cache.Run(t.Context()) })
+		t.Cleanup(func() {
+			wg.Wait()
+			server.Close()
+		})
+
+		time.Sleep(5 * time.Second)
+		f(cluster{T: t, handler: handler, pods: client.Of(client.InProcess(handler), api.Pods), cache: cache})
 	})
 }
 
@@ -56,332 +75,146 @@ func newPod(name string) *api.Pod {
 	return p
 }
 
-func names(pods []*api.Pod) (out []string) {
-	for _, p := range pods {
-		out = append(out, p.Meta.Name)
+func (c cluster) must(pod *api.Pod, err error) *api.Pod {
+	c.Helper()
+
+	if err != nil {
+		c.Fatal(err)
 	}
 
-	return out
+	return pod
 }
 
-func TestCacheFollows(t *testing.T) {
-	bubble(t, func(ctx context.Context, h http.Handler) {
-		c := client.InProcess(h)
-		pods := client.Of(c, api.Pods)
-		create := func(name string) *api.Pod {
-			p, err := pods.Create(ctx, newPod(name))
-			if err != nil {
-				t.Fatal(err)
-			}
+// start runs a loop, and enqueues one object.
+func (c cluster) start(l Loop, ref api.Ref) {
+	signal := wait.NewSignal()
+	signal.Notify()
+	l.Watch = append(l.Watch, Signal(signal, ref))
 
-			return p
-		}
+	go l.Run(c.Context(), c.cache, client.InProcess(c.handler), nullLog)
+}
 
-		create("a")
-		cache := NewCache(c, api.Pods, nullLog)
-		var calls []string
-		cache.OnChange(func(was, is *api.Pod) {
-			switch {
-			case was == nil:
-				calls = append(calls, "+"+is.Meta.Name)
-			case is == nil:
-				calls = append(calls, "-"+was.Meta.Name)
-			default:
-				calls = append(calls, "~"+is.Meta.Name)
-			}
+func TestPlanSeesOwnWrites(t *testing.T) {
+	for name, losesAnswers := range map[string]bool{"answered": false, "answer lost": true} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(c cluster) {
+				if server := c.handler; losesAnswers {
+					c.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						server.ServeHTTP(httptest.NewRecorder(), r)
+						http.Error(w, "connection lost", http.StatusBadGateway)
+					})
+				}
+
+				var created atomic.Int64
+
+				ensureOnePod := func(ctx context.Context, r *Request) (time.Duration, error) {
+					if len(List(r.Snapshot, api.Pods, "")) > 0 {
+						return 0, nil
+					}
+
+					_, err := client.Of(r.Client, api.Pods).Create(ctx, newPod(fmt.Sprint("web-", created.Add(1))))
+
+					return time.Millisecond, err
+				}
+				c.start(Loop{Reconcile: ensureOnePod}, ref(""))
+				time.Sleep(time.Minute)
+
+				if got := created.Load(); got != 1 {
+					c.Errorf("the loop has created %d pods, want 1", got)
+				}
+			})
 		})
-		run, stop := context.WithCancel(ctx)
-		done := make(chan struct{})
-
-		go func() {
-			_ = cache.Run(run)
-			close(done)
-		}()
-
-		if err := cache.WaitForSync(ctx); err != nil {
-			t.Fatal(err)
-		}
-
-		b := create("b")
-		if err := cache.WaitForRevision(ctx, b.Meta.Revision); err != nil {
-			t.Fatal(err)
-		}
-
-		if got := names(cache.By("app", "default", "web")); !slices.Equal(got, []string{"a", "b"}) {
-			t.Errorf("By returned %v, want [a b]", got)
-		}
-
-		if got := cache.By("app", "other", "web"); len(got) != 0 {
-			t.Errorf("By returned objects of another namespace: %v", names(got))
-		}
-
-		b.Status.Phase = api.PhaseRunning
-		if _, err := pods.PutStatus(ctx, b); err != nil {
-			t.Fatal(err)
-		}
-
-		if err := pods.Finalize(ctx, "default", "a", ""); err != nil {
-			t.Fatal(err)
-		}
-
-		synctest.Wait()
-
-		if cache.Get("default", "a") != nil || cache.Get("default", "b").Status.Phase != api.PhaseRunning ||
-			len(cache.List()) != 1 {
-			t.Errorf("List returned %v, want only the running pod b", names(cache.List()))
-		}
-
-		if want := []string{"+a", "+b", "~b", "-a"}; !slices.Equal(calls, want) {
-			t.Errorf("handler calls: %v, want %v", calls, want)
-		}
-
-		// A new handler gets all existing objects.
-		late := 0
-		cache.OnChange(func(was, is *api.Pod) { late++ })()
-		create("c")
-		synctest.Wait()
-
-		if late != 1 {
-			t.Errorf("a removed handler was called %d times, want once, for the existing pod", late)
-		}
-
-		stop()
-		<-done
-	})
-}
-
-// TestIndexWithManyValues compares indexes with a scan of all objects. One index is added
-// before the objects, the other one afterwards.
-func TestIndexWithManyValues(t *testing.T) {
-	letters := func(p *api.Pod) (out []string) {
-		for _, r := range p.Meta.Labels["letters"] {
-			out = append(out, string(r))
-		}
-
-		return out
-	}
-
-	rapid.Check(t, func(t *rapid.T) {
-		cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
-		cache.AddIndex("early", letters)
-
-		for i := range rapid.IntRange(1, 30).Draw(t, "changes") {
-			p := newPod(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "name"))
-			if rapid.Bool().Draw(t, "remove") {
-				newReflector(cache).remove(id{p.Meta.Namespace, p.Meta.Name})
-				continue
-			}
-
-			p.Meta.Revision = int64(i + 1)
-			p.Meta.Labels = map[string]string{
-				"letters": rapid.SampledFrom([]string{"", "x", "y", "xy", "yy"}).Draw(t, "letters"),
-			}
-
-			newReflector(cache).apply(p, p.Meta.Revision)
-		}
-
-		cache.AddIndex("late", letters)
-
-		for _, letter := range []string{"x", "y"} {
-			var want []*api.Pod
-			for _, p := range cache.List() {
-				if slices.Contains(letters(p), letter) {
-					want = append(want, p)
-				}
-			}
-
-			for _, index := range []string{"early", "late"} {
-				if got := cache.By(index, "", letter); !slices.Equal(got, want) {
-					t.Fatalf("%s index of %s: %v, want %v", index, letter, names(got), names(want))
-				}
-
-				if got := slices.Collect(cache.AllBy(index, letter)); len(got) != len(want) {
-					t.Fatalf("%s index yields %v for %s, want %v", index, names(got), letter, names(want))
-				}
-			}
-		}
-	})
-}
-
-// TestUnknownIndexPanics checks that a misspelled or missing index is not taken for one without objects.
-func TestUnknownIndexPanics(t *testing.T) {
-	defer func() {
-		if recover() == nil {
-			t.Error("a lookup in an index that does not exist did not panic")
-		}
-	}()
-
-	NewCache(nil, api.Volumes, nullLog).By("app", "default", "web")
-}
-
-// TestCacheRejectsOlderList checks a list from a server that lags behind, which can happen
-// after a watch ends. Objects that are missing there must not look deleted (kubernetes#59848).
-func TestCacheRejectsOlderList(t *testing.T) {
-	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
-
-	a := newPod("a")
-	b := newPod("b")
-	a.Meta.Revision = 3
-	b.Meta.Revision = 7
-
-	if err := newReflector(cache).replace([]*api.Pod{a, b}, 8); err != nil {
-		t.Fatal(err)
-	}
-
-	if err := newReflector(cache).replace([]*api.Pod{a}, 5); !api.Is(err, api.Unready) {
-		t.Errorf("an older list: got %v, want api.Unready", err)
-	}
-
-	if got := names(cache.List()); !slices.Equal(got, []string{"a", "b"}) {
-		t.Errorf("the cache contains %v, want [a b]", got)
 	}
 }
 
-// TestCacheFollowsRestore checks a newer list with an earlier state of an object, which a restored store has.
-func TestCacheFollowsRestore(t *testing.T) {
-	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
-
-	for _, list := range []struct{ pod, store int64 }{{pod: 7, store: 8}, {pod: 3, store: 1000}} {
+func TestCommitRequiresUnchangedObject(t *testing.T) {
+	create := func(c cluster) { c.must(c.pods.Create(c.Context(), newPod("a"))) }
+	report := func(c cluster) {
 		pod := newPod("a")
-		pod.Meta.Revision = list.pod
+		pod.Status.Phase = api.PhaseRunning
+		c.must(c.pods.PutStatus(c.Context(), pod))
+	}
+	nothing := func(cluster) {}
 
-		if err := newReflector(cache).replace([]*api.Pod{pod}, list.store); err != nil {
-			t.Fatal(err)
-		}
+	for name, tc := range map[string]struct {
+		seen, unseen              func(cluster)
+		ignoresStatus, wantsError bool
+	}{
+		"unchanged":      {seen: create, unseen: nothing},
+		"still absent":   {seen: nothing, unseen: nothing},
+		"created":        {seen: nothing, unseen: create, ignoresStatus: true, wantsError: true},
+		"status":         {seen: create, unseen: report, wantsError: true},
+		"ignored status": {seen: create, unseen: report, ignoresStatus: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(c cluster) {
+				tc.seen(c)
+				time.Sleep(5 * time.Second)
+				tc.unseen(c)
 
-		if got := cache.List()[0].Meta.Revision; got != list.pod {
-			t.Errorf("after the list at %d the pod has revision %d, want %d", list.store, got, list.pod)
-		}
+				result := make(chan error)
+				commit := func(ctx context.Context, r *Request) (time.Duration, error) {
+					other, _ := json.Marshal(newPod("b").WithKind(api.Pods.Name))
+					result <- r.Commit(ctx, []api.BatchWrite{{Create: other}})
+
+					return 0, nil
+				}
+				c.start(Loop{Reconcile: commit, IgnoresStatus: tc.ignoresStatus}, api.Pods.Ref("default", "a"))
+
+				if err := <-result; (err != nil) != tc.wantsError || (err != nil) != api.Is(err, api.Precondition) {
+					c.Errorf("got %v, want a failed precondition: %t", err, tc.wantsError)
+				}
+			})
+		})
 	}
 }
 
-// TestCacheListsAgain checks that a list after an interrupted watch finds all changes,
-// including deletions, and does not report unchanged objects.
-func TestCacheListsAgain(t *testing.T) {
-	bubble(t, func(ctx context.Context, h http.Handler) {
-		var broken atomic.Bool
-		cut := func() {}
-		var mu sync.Mutex
-		c := client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Query().Get("watch") != "" {
-				if broken.Load() {
-					http.Error(w, "gone", http.StatusGone)
-					return
-				}
+func TestSubscriberGetsExistingObjectsAndChanges(t *testing.T) {
+	runCluster(t, func(c cluster) {
+		c.must(c.pods.Create(c.Context(), newPod("a")))
+		time.Sleep(5 * time.Second)
 
-				ctx, cancel := context.WithCancel(r.Context())
-				mu.Lock()
-				cut = cancel
-				mu.Unlock()
-				r = r.WithContext(ctx)
-			}
+		var got []string
 
-			if broken.Load() && r.Method == http.MethodGet {
-				http.Error(w, "down", http.StatusServiceUnavailable)
-				return
-			}
-
-			h.ServeHTTP(w, r)
-		}))
-
-		pods := client.Of(c, api.Pods)
-		for _, name := range []string{"a", "b"} {
-			if _, err := pods.Create(ctx, newPod(name)); err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		cache := NewCache(c, api.Pods, nullLog)
-		calls := map[string]int{}
-		cache.OnChange(func(was, is *api.Pod) {
-			if is == nil {
-				calls["-"+was.Meta.Name]++
-			} else {
-				calls[is.Meta.Name]++
+		stop := c.cache.Subscribe(func(_ *Snapshot, changes Changes) {
+			for was, is := range Changed(changes, api.Pods) {
+				got = append(got, api.Deref(was).Meta.Name+">"+api.Deref(is).Meta.Name)
 			}
 		})
-		run, stop := context.WithCancel(ctx)
-		done := make(chan struct{})
 
-		go func() {
-			_ = cache.Run(run)
-			close(done)
-		}()
-
-		if err := cache.WaitForSync(ctx); err != nil {
-			t.Fatal(err)
-		}
-
-		synctest.Wait()
-
-		broken.Store(true)
-		mu.Lock()
-		cut()
-		mu.Unlock()
-
-		if err := pods.Finalize(ctx, "default", "a", ""); err != nil {
-			t.Fatal(err)
-		}
-
-		if _, err := pods.Create(ctx, newPod("c")); err != nil {
-			t.Fatal(err)
-		}
-
-		time.Sleep(time.Minute)
-
-		if cache.Get("default", "c") != nil {
-			t.Fatal("the cache is up to date without a watch")
-		}
-
-		broken.Store(false)
-		time.Sleep(3 * time.Second)
-
-		if got := names(cache.List()); !slices.Equal(got, []string{"b", "c"}) {
-			t.Errorf("the cache contains %v, want [b c]", got)
-		}
-
-		if want := "map[-a:1 a:1 b:1 c:1]"; fmt.Sprint(calls) != want {
-			t.Errorf("handler calls: %v, want %s", calls, want)
-		}
+		b := c.must(c.pods.Create(c.Context(), newPod("b")))
+		b.Status.Phase = api.PhaseRunning
+		c.must(c.pods.PutStatus(c.Context(), b))
+		c.must(nil, c.pods.Finalize(c.Context(), "default", "a", ""))
+		time.Sleep(5 * time.Second)
 
 		stop()
-		<-done
+		c.must(c.pods.Create(c.Context(), newPod("c")))
+		time.Sleep(5 * time.Second)
+
+		if want := []string{">a", ">b", "b>b", "a>"}; !slices.Equal(got, want) {
+			c.Errorf("got the changes %q, want %q", got, want)
+		}
 	})
-}
-
-func TestWaitForRevisionStopsWithContext(t *testing.T) {
-	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-
-	if err := cache.WaitForRevision(ctx, 5); !errors.Is(err, context.Canceled) {
-		t.Errorf("WaitForRevision returned %v, want %v", err, context.Canceled)
-	}
 }
 
 func ref(name string) api.Ref { return api.Apps.Ref("default", name) }
 
 // runLoop runs a loop with a source that drive controls.
 func runLoop(t *testing.T, workers int, f Func, drive func(enqueue func(api.Ref))) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		var enqueue func(api.Ref)
-		src := Source{
-			synced:    func(context.Context) error { return nil },
-			subscribe: func(e func(api.Ref)) func() { enqueue = e; return func() {} },
-		}
+	runCluster(t, func(c cluster) {
+		signal := make(chan struct{})
+		refs := make(chan api.Ref)
+		source := OnSignal(signal, func(*Snapshot) []api.Ref { return []api.Ref{<-refs} })
+		loop := Loop{Watch: []Source{source}, Reconcile: f, Workers: workers}
 
-		done := make(chan struct{})
+		go loop.Run(c.Context(), c.cache, client.InProcess(c.handler), nullLog)
 
-		go func() {
-			_ = Loop{Name: "test", Watch: []Source{src}, Reconcile: f, Workers: workers}.Run(ctx, nullLog)
-			close(done)
-		}()
+		drive(func(ref api.Ref) {
+			signal <- struct{}{}
 
-		synctest.Wait()
-		drive(enqueue)
-		cancel()
-		<-done
+			refs <- ref
+		})
 	})
 }
 
@@ -390,13 +223,13 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 	running := map[api.Ref]int{}
 	runs := map[api.Ref]int{}
 	most := 0
-	runLoop(t, 3, func(ctx context.Context, r api.Ref) (time.Duration, error) {
+	runLoop(t, 3, func(_ context.Context, r *Request) (time.Duration, error) {
 		mu.Lock()
 
-		running[r]++
-		runs[r]++
-		if running[r] > 1 {
-			t.Errorf("%s is reconciled twice at the same time", r)
+		running[r.Ref]++
+		runs[r.Ref]++
+		if running[r.Ref] > 1 {
+			t.Errorf("%s is reconciled twice at the same time", r.Ref)
 		}
 
 		total := 0
@@ -408,7 +241,7 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 		mu.Unlock()
 		time.Sleep(time.Second)
 		mu.Lock()
-		running[r]--
+		running[r.Ref]--
 		mu.Unlock()
 
 		return 0, nil
@@ -444,7 +277,7 @@ func TestLoopBackoff(t *testing.T) {
 		start time.Time
 	)
 
-	runLoop(t, 1, func(ctx context.Context, r api.Ref) (time.Duration, error) {
+	runLoop(t, 1, func(_ context.Context, r *Request) (time.Duration, error) {
 		at = append(at, time.Since(start))
 		if len(at) == 4 {
 			panic("a bug")
@@ -472,10 +305,10 @@ func TestQueueKeepsEarliestTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newQueue(0)
 		now := time.Now()
-		q.add(ref("late"), now.Add(time.Hour))
-		q.add(ref("soon"), now.Add(2*time.Second))
-		q.add(ref("late"), now.Add(time.Second)) // an earlier time replaces the old one
-		q.add(ref("soon"), now.Add(time.Minute)) // a later time is ignored
+		q.schedule(ref("late"), now.Add(time.Hour))
+		q.schedule(ref("soon"), now.Add(2*time.Second))
+		q.schedule(ref("late"), now.Add(time.Second)) // an earlier time replaces the old one
+		q.schedule(ref("soon"), now.Add(time.Minute)) // a later time is ignored
 
 		for _, want := range []string{"late", "soon"} {
 			got, err := q.next(t.Context())
@@ -494,8 +327,4 @@ func TestQueueKeepsEarliestTime(t *testing.T) {
 			t.Errorf("both refs were due after %s, want 2s", d)
 		}
 	})
-}
-
-func newReflector(cache *Cache[*api.Pod]) *reflector[*api.Pod] {
-	return &reflector[*api.Pod]{cache: cache}
 }

@@ -11,109 +11,89 @@ package access
 import (
 	"context"
 	"reflect"
-	"sync/atomic"
 	"time"
-
-	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
-// groupIndex finds access groups by their workload or namespace. Groups with rules also have the
-// value withRules.
-const (
-	groupIndex = "of"
-	withRules  = "rules"
-)
-
-type controller struct {
-	client *client.Client
-	caches *reconcile.Caches
-	log    hclog.Logger
-
-	isActive atomic.Bool // a group has rules
-	wrote    reconcile.Written
-}
-
-// NewLoop returns the controller of access groups.
-func NewLoop(cl *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	c := &controller{client: cl, caches: caches, log: log.Named("access")}
-
-	caches.AccessGroups.AddIndex(groupIndex, func(g *api.AccessGroup) []string {
-		if g.Spec.Access != nil {
-			return []string{g.Spec.Of.String(), withRules}
-		}
-
+var (
+	groupsByOwner = reconcile.NewIndex(api.AccessGroups, func(g *api.AccessGroup) []string {
 		return []string{g.Spec.Of.String()}
 	})
+	groupsWithRules = reconcile.NewSubset(api.AccessGroups, func(g *api.AccessGroup) bool {
+		return g.Spec.Access != nil
+	})
+)
 
-	enqueueIf := func(isAffected bool, ref api.Ref) []api.Ref {
-		if !isAffected {
-			return nil
-		}
+// errUnpublished delays the pods of a workload until the plan of its namespace has been applied.
+var errUnpublished = api.Errorf(api.Precondition, "the rules of the namespace are not published yet")
 
-		return []api.Ref{ref}
-	}
+// NewLoop returns the controller of access groups.
+func NewLoop() reconcile.Loop {
+	hadRules := false
 
 	return reconcile.Loop{
 		Name:    "access",
 		Workers: 8,
 		Watch: []reconcile.Source{
-			caches.AccessGroups.Refs(func(g *api.AccessGroup) []api.Ref { return append(c.updateActive(), g.Spec.Of) }),
-			caches.Namespaces.Refs(func(o *api.Namespace) []api.Ref {
-				return append(enqueueIf(netpolicy.DefaultsOf(o.Effective) != nil, o.Ref()), c.listBounded(o)...)
+			reconcile.On(api.AccessGroups, func(snap *reconcile.Snapshot, g *api.AccessGroup) []api.Ref {
+				if hasRules(snap) == hadRules {
+					return []api.Ref{g.Spec.Of}
+				}
+
+				hadRules = !hadRules
+
+				return append(listAllOwners(snap), g.Spec.Of)
 			}),
-			caches.Apps.Refs(func(o *api.App) []api.Ref { return enqueueIf(o.Spec.Access != nil, o.Ref()) }),
-			caches.Jobs.Refs(func(o *api.Job) []api.Ref { return enqueueIf(o.Spec.Access != nil, o.Ref()) }),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
-				if !p.Spec.Restricted && !c.isActive.Load() {
+			reconcile.On(api.Namespaces, func(snap *reconcile.Snapshot, o *api.Namespace) []api.Ref {
+				return append(reconcile.If(netpolicy.DefaultsOf(o.Effective) != nil, o.Ref()), listBounded(snap, o)...)
+			}),
+			reconcile.On(api.Apps, func(_ *reconcile.Snapshot, o *api.App) []api.Ref {
+				return reconcile.If(o.Spec.Access != nil, o.Ref())
+			}),
+			reconcile.On(api.Jobs, func(_ *reconcile.Snapshot, o *api.Job) []api.Ref {
+				return reconcile.If(o.Spec.Access != nil, o.Ref())
+			}),
+			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
+				if !p.Spec.Restricted && !hasRules(snap) {
 					return nil
 				}
 
-				refs := enqueueIf(c.isDeleting(p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace))
+				refs := reconcile.If(isDeleting(snap, p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace))
 
 				return append(refs, api.WorkloadOf(p))
 			}),
 		},
-		Reconcile: c.reconcile,
+		Reconcile:     reconcileGroups,
+		IgnoresStatus: true,
 	}
 }
 
-// updateActive returns all workloads if the cluster has got its first rule or lost its last.
-func (c *controller) updateActive() (affected []api.Ref) {
-	isActive := false
-	for range c.caches.AccessGroups.AllBy(groupIndex, withRules) {
-		isActive = true
-		break
+func hasRules(snap *reconcile.Snapshot) bool { return !groupsWithRules.IsEmpty(snap) }
+
+// listAllOwners returns what to reconcile when the cluster has got its first rule or lost its last.
+func listAllOwners(snap *reconcile.Snapshot) (owners []api.Ref) {
+	for _, pod := range reconcile.List(snap, api.Pods, "") {
+		owners = append(owners, api.WorkloadOf(pod))
 	}
 
-	wasActive := c.isActive.Swap(isActive)
-	if wasActive == isActive {
-		return nil
+	for _, g := range reconcile.List(snap, api.AccessGroups, "") {
+		owners = append(owners, g.Spec.Of)
 	}
 
-	for pod := range c.caches.Pods.All() {
-		affected = append(affected, api.WorkloadOf(pod))
-	}
-
-	for g := range c.caches.AccessGroups.All() {
-		affected = append(affected, g.Spec.Of)
-	}
-
-	return affected
+	return owners
 }
 
 // listBounded returns the owners of the published rules in a namespace, if it has an upper bound.
-func (c *controller) listBounded(namespace *api.Namespace) (owners []api.Ref) {
+func listBounded(snap *reconcile.Snapshot, namespace *api.Namespace) (owners []api.Ref) {
 	if netpolicy.BoundOf(namespace.Effective) == nil {
 		return nil
 	}
 
-	for _, g := range c.caches.AccessGroups.By(groupIndex, namespace.Meta.Name, withRules) {
+	for _, g := range groupsWithRules.List(snap, namespace.Meta.Name) {
 		owners = append(owners, g.Spec.Of)
 	}
 
@@ -122,126 +102,98 @@ func (c *controller) listBounded(namespace *api.Namespace) (owners []api.Ref) {
 
 func namespaceOf(ref api.Ref) string { return netpolicy.NamespaceOf(ref).Name }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	if err := c.caches.AccessGroups.WaitForRevision(ctx, c.wrote.Of(ref)); err != nil {
-		return 0, err
-	}
-
-	c.wrote.Forget(ref)
-
-	// The namespace is read first, so that the precondition also fails if the plan has a newer bound.
-	namespace := netpolicy.NamespaceOf(ref)
-	defaults, namespaceUnchanged := c.readRules(namespace)
-
-	o, unchanged := c.observe(ref)
+func reconcileGroups(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	o := observe(r.Snapshot, r.Ref)
 	p := computePlan(o)
 
-	preconditions := []api.BatchPrecondition{unchanged}
+	var preconditions []api.BatchPrecondition
 	if p.startsPods() {
-		published := c.readPublished(namespace)
+		namespace := netpolicy.NamespaceOf(r.Ref)
+		defaults := readRules(r.Snapshot, namespace)
+
+		published := readPublished(r.Snapshot, namespace)
 		if !reflect.DeepEqual(defaults, published.Access) || !reflect.DeepEqual(o.bound, published.Bound) {
-			return 0, batch.ErrStale
+			return 0, errUnpublished
 		}
 
-		preconditions = append(preconditions, namespaceUnchanged)
+		preconditions = append(preconditions, r.Snapshot.RequireSameSpec(namespace))
 	}
 
 	writes := p.writes()
-	if len(writes) > 0 && c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
+	if len(writes) > 0 {
+		r.LogPlan(p)
 	}
 
-	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) {
-		c.wrote.Note(ref, revision)
-	})
+	return 0, batch.Apply(ctx, r, writes, preconditions...)
 }
 
-// observe returns the state of a workload or namespace, and the precondition that its rules are still declared.
-func (c *controller) observe(ref api.Ref) (o observed, unchanged api.BatchPrecondition) {
-	o = observed{
+// observe returns the state of a workload or namespace.
+func observe(snap *reconcile.Snapshot, ref api.Ref) observed {
+	o := observed{
 		of:       ref,
-		bound:    netpolicy.BoundOf(api.Deref(c.caches.Namespaces.Get("", namespaceOf(ref))).Effective),
-		pods:     c.listPods(ref),
-		groups:   c.caches.AccessGroups.By(groupIndex, "", ref.String()),
-		isActive: c.isActive.Load(),
+		access:   readRules(snap, ref),
+		bound:    netpolicy.BoundOf(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespaceOf(ref))).Effective),
+		pods:     listPods(snap, ref),
+		groups:   groupsByOwner.List(snap, "", ref.String()),
+		isActive: hasRules(snap),
 	}
 
-	o.access, unchanged = c.readRules(ref)
-	if unchanged.Absent && len(o.pods) > 0 {
-		o.access = c.readPublished(ref).Access // the pods have outlived their workload
+	if snap.Find(ref) == nil && len(o.pods) > 0 {
+		o.access = readPublished(snap, ref).Access // the pods have outlived their workload
 	}
 
-	if ref.Kind == api.Namespaces.Name && c.isEmptied(ref.Name) {
+	if ref.Kind == api.Namespaces.Name && isEmptied(snap, ref.Name) {
 		o.access = nil
 	}
 
-	return o, unchanged
+	return o
 }
 
-func (c *controller) listPods(ref api.Ref) []*api.Pod {
+func listPods(snap *reconcile.Snapshot, ref api.Ref) []*api.Pod {
 	switch ref.Kind {
 	case api.Apps.Name:
-		return c.caches.Pods.By("app", ref.Namespace, ref.Name)
+		return reconcile.By(snap, api.Pods, "app", ref.Namespace, ref.Name)
 	case api.Jobs.Name:
-		return c.caches.Pods.By("job", ref.Namespace, ref.Name)
+		return reconcile.By(snap, api.Pods, "job", ref.Namespace, ref.Name)
 	}
 
-	if pod := c.caches.Pods.Get(ref.Namespace, ref.Name); pod != nil {
+	if pod := reconcile.Get(snap, api.Pods, ref.Namespace, ref.Name); pod != nil {
 		return []*api.Pod{pod}
 	}
 
 	return nil
 }
 
-// readRules returns the declared rules or nil, and the precondition that they are still declared.
-func (c *controller) readRules(ref api.Ref) (access *api.Access, unchanged api.BatchPrecondition) {
-	var meta api.Meta
-	switch ref.Kind {
-	case api.Apps.Name:
-		o := api.Deref(c.caches.Apps.Get(ref.Namespace, ref.Name))
-		meta = o.Meta
+// readRules returns the declared rules, or nil.
+func readRules(snap *reconcile.Snapshot, ref api.Ref) (access *api.Access) {
+	switch o := snap.Find(ref).(type) {
+	case *api.App:
 		access = o.Spec.Access
-	case api.Jobs.Name:
-		o := api.Deref(c.caches.Jobs.Get(ref.Namespace, ref.Name))
-		meta = o.Meta
+	case *api.Job:
 		access = o.Spec.Access
-	case api.Namespaces.Name:
-		o := api.Deref(c.caches.Namespaces.Get("", ref.Name))
-		meta = o.Meta
+	case *api.Namespace:
 		access = netpolicy.DefaultsOf(o.Effective)
-	default:
-		meta = api.Deref(c.caches.Pods.Get(ref.Namespace, ref.Name)).Meta
 	}
 
 	if !access.HasRules() {
-		access = nil
+		return nil
 	}
 
-	return access, api.BatchPrecondition{Ref: ref, Absent: meta.UID == "", UID: meta.UID, Generation: meta.Generation}
+	return access
 }
 
 // readPublished returns the group with the rules of a workload or namespace.
-func (c *controller) readPublished(ref api.Ref) api.AccessGroupSpec {
-	return api.Deref(c.caches.AccessGroups.Get(namespaceOf(ref), groupName(ref, 0))).Spec
+func readPublished(snap *reconcile.Snapshot, ref api.Ref) api.AccessGroupSpec {
+	return api.Deref(reconcile.Get(snap, api.AccessGroups, namespaceOf(ref), groupName(ref, 0))).Spec
 }
 
 // isEmptied reports whether a namespace is being deleted and has no pods. It cannot be removed
 // while it contains the group with its rules.
-func (c *controller) isEmptied(namespace string) bool {
-	if !c.isDeleting(namespace) {
-		return false
-	}
-
-	for pod := range c.caches.Pods.All() {
-		if pod.Meta.Namespace == namespace {
-			return false
-		}
-	}
-
-	return true
+func isEmptied(snap *reconcile.Snapshot, namespace string) bool {
+	return isDeleting(snap, namespace) && len(reconcile.List(snap, api.Pods, namespace)) == 0
 }
 
-func (c *controller) isDeleting(namespace string) bool {
-	ns := c.caches.Namespaces.Get("", namespace)
+func isDeleting(snap *reconcile.Snapshot, namespace string) bool {
+	ns := reconcile.Get(snap, api.Namespaces, "", namespace)
 	return ns != nil && ns.Meta.IsDeleting()
 }

@@ -10,53 +10,36 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
-// requestIndex has the services that have external addresses in their spec or status.
-const requestIndex = "external request"
-
-type controller struct {
-	client *client.Client
-	caches *reconcile.Caches
-	log    hclog.Logger
-
-	// Revisions of the last writes.
-	wroteService int64
-	wroteNetwork int64
-}
+// externalServices have external addresses in their spec or status.
+var externalServices = reconcile.NewSubset(api.Services, hasRequest)
 
 // NewLoop returns the controller of external addresses. One plan covers all of them, to spread
 // them over the nodes.
-func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &controller{client: c, caches: caches, log: log.Named("address")}
-	caches.Services.AddIndex(requestIndex, func(s *api.Service) []string { return []string{fmt.Sprint(hasRequest(s))} })
-
-	planIf := func(isAffected bool) []api.Ref {
-		if !isAffected {
-			return nil
-		}
-
-		return []api.Ref{api.NetworkRef}
-	}
+func NewLoop() reconcile.Loop {
+	planIf := func(isAffected bool) []api.Ref { return reconcile.If(isAffected, api.NetworkRef) }
 
 	return reconcile.Loop{
 		Name: "address",
 		Watch: []reconcile.Source{
-			caches.Networks.Refs(func(*api.Network) []api.Ref { return planIf(true) }),
-			caches.Nodes.Refs(func(n *api.Node) []api.Ref { return planIf(len(n.Status.Networks) > 0) }),
-			caches.Services.Refs(func(s *api.Service) []api.Ref { return planIf(hasRequest(s)) }),
-			caches.Endpoints.Refs(func(e *api.Endpoints) []api.Ref {
-				s := caches.Services.Get(e.Meta.Namespace, e.Spec.Service)
+			reconcile.On(api.Networks, func(*reconcile.Snapshot, *api.Network) []api.Ref { return planIf(true) }),
+			reconcile.On(api.Nodes, func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
+				return planIf(len(n.Status.Networks) > 0)
+			}),
+			reconcile.On(api.Services, func(_ *reconcile.Snapshot, s *api.Service) []api.Ref {
+				return planIf(hasRequest(s))
+			}),
+			reconcile.On(api.EndpointSlices, func(snap *reconcile.Snapshot, e *api.Endpoints) []api.Ref {
+				s := reconcile.Get(snap, api.Services, e.Meta.Namespace, e.Spec.Service)
 				return planIf(s != nil && hasRequest(s) && api.Deref(s.Effective.KeepClientAddress))
 			}),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile: reconcileAddresses,
 	}
 }
 
@@ -64,34 +47,26 @@ func hasRequest(s *api.Service) bool {
 	return s.Effective.IsExternal() || s.Status.External != api.ExternalStatus{}
 }
 
-func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, error) {
-	if err := c.caches.Services.WaitForRevision(ctx, c.wroteService); err != nil {
-		return 0, err
-	}
-
-	if err := c.caches.Networks.WaitForRevision(ctx, c.wroteNetwork); err != nil {
-		return 0, err
-	}
-
-	requests := c.listRequests()
+func reconcileAddresses(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	requests := listRequests(r.Snapshot)
 	if len(requests) == 0 {
 		return 0, nil
 	}
 
-	p := computePlan(requests, c.caches.Nodes.List(), api.Now())
-	if len(p.changes) > 0 && c.log.IsDebug() {
-		c.log.Debug("plan", "plan", p.String())
+	p := computePlan(requests, reconcile.List(r.Snapshot, api.Nodes, ""), api.Now())
+	if len(p.changes) > 0 {
+		r.LogPlan(p)
 	}
 
-	return p.requeueAfter, c.apply(ctx, p)
+	return p.requeueAfter, apply(ctx, r, p)
 }
 
 // apply writes all changes of a plan, even if some of them fail.
-func (c *controller) apply(ctx context.Context, p plan) error {
+func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 	var moved []change
 	var failures []error
 	for _, ch := range p.changes {
-		err := c.writeStatus(ctx, ch)
+		err := writeStatus(ctx, r, ch)
 		switch {
 		case batch.IsGone(err):
 		case err != nil:
@@ -106,14 +81,14 @@ func (c *controller) apply(ctx context.Context, p plan) error {
 			Reason:  api.ReasonAddressMoved,
 			Message: fmt.Sprintf("%s moved from node %s to %s", ch.to.FormatAddresses(), ch.from.Node, ch.to.Node),
 		}
-		batch.RecordEvents(ctx, c.client, c.log, ch.owner, []api.Event{event})
+		batch.RecordEvents(ctx, r, ch.owner, []api.Event{event})
 	}
 
 	return errors.Join(failures...)
 }
 
-func (c *controller) listRequests() (all []request) {
-	if n := c.caches.Networks.Get("", api.NetworkName); n != nil {
+func listRequests(snap *reconcile.Snapshot) (all []request) {
+	if n := reconcile.Get(snap, api.Networks, "", api.NetworkName); n != nil {
 		spec := api.Deref(n.Effective.Edge).ExternalSpec
 		if spec.IsExternal() || n.Status.External != (api.ExternalStatus{}) {
 			all = append(all, request{
@@ -125,10 +100,10 @@ func (c *controller) listRequests() (all []request) {
 		}
 	}
 
-	for _, s := range c.caches.Services.By(requestIndex, "", "true") {
+	for _, s := range externalServices.List(snap, "") {
 		r := request{owner: batch.RefOf(api.Services, s), spec: s.Effective.ExternalSpec, status: s.Status.External}
 		if api.Deref(s.Effective.KeepClientAddress) {
-			r.podNodes = c.listPodNodes(s)
+			r.podNodes = listPodNodes(snap, s)
 		}
 
 		all = append(all, r)
@@ -138,9 +113,9 @@ func (c *controller) listRequests() (all []request) {
 }
 
 // listPodNodes returns the nodes with endpoints of a service. A node with only draining ones has the value false.
-func (c *controller) listPodNodes(s *api.Service) map[string]bool {
+func listPodNodes(snap *reconcile.Snapshot, s *api.Service) map[string]bool {
 	nodes := map[string]bool{}
-	for _, slice := range c.caches.Endpoints.By("service", s.Meta.Namespace, s.Meta.Name) {
+	for _, slice := range reconcile.By(snap, api.EndpointSlices, "service", s.Meta.Namespace, s.Meta.Name) {
 		for _, e := range slice.Spec.Addresses {
 			nodes[e.Node] = nodes[e.Node] || !e.Draining
 		}
@@ -149,26 +124,17 @@ func (c *controller) listPodNodes(s *api.Service) map[string]bool {
 	return nodes
 }
 
-func (c *controller) writeStatus(ctx context.Context, ch change) error {
+func writeStatus(ctx context.Context, r *reconcile.Request, ch change) error {
 	meta := api.Meta{Namespace: ch.owner.Namespace, Name: ch.owner.Name}
 	if ch.owner == api.NetworkRef {
 		network := &api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}}
-		return putPart(ctx, client.Of(c.client, api.Networks), network, &c.wroteNetwork)
-	}
+		_, err := client.Of(r.Client, api.Networks).PutPart(ctx, network, api.ExternalPart)
 
-	service := &api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}}
-
-	return putPart(ctx, client.Of(c.client, api.Services), service, &c.wroteService)
-}
-
-// putPart writes the external status of o, and raises revision to that of the write.
-func putPart[O api.Any](ctx context.Context, objects *client.Kind[O], o O, revision *int64) error {
-	written, err := objects.PutPart(ctx, o, api.ExternalPart)
-	if err != nil {
 		return err
 	}
 
-	*revision = max(*revision, written.GetMeta().Revision)
+	service := &api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}}
+	_, err := client.Of(r.Client, api.Services).PutPart(ctx, service, api.ExternalPart)
 
-	return nil
+	return err
 }

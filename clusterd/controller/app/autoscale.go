@@ -264,8 +264,6 @@ func (p *planner) countPlaced(pods []*api.Pod) int {
 // autoscaler measures the usage of apps that have scale set. It writes nothing: the app controller
 // stores the result in the status.
 type autoscaler struct {
-	client *client.Client
-
 	mu   sync.Mutex
 	apps map[string]*scaledApp // by UID
 }
@@ -276,13 +274,13 @@ type scaledApp struct {
 	estimates  []estimate
 }
 
-func newAutoscaler(c *client.Client) *autoscaler {
-	return &autoscaler{client: c, apps: map[string]*scaledApp{}}
+func newAutoscaler() *autoscaler {
+	return &autoscaler{apps: map[string]*scaledApp{}}
 }
 
 // countReplicas returns how many replicas an app should have, and when to call it again.
 func (s *autoscaler) countReplicas(
-	ctx context.Context, app *api.App, pods []*api.Pod, demand *workload.Demand,
+	ctx context.Context, c *client.Client, app *api.App, pods []*api.Pod, demand *workload.Demand,
 ) (replicas int, requeueAfter time.Duration) {
 	scaled := s.getApp(app.Meta.UID)
 	scaled.mu.Lock()
@@ -297,7 +295,7 @@ func (s *autoscaler) countReplicas(
 
 	var used map[string]*api.PodUsage
 	if app.Effective.Scale.UsesResources() {
-		used = s.getUsage(ctx, app.Meta.Namespace)
+		used = getUsage(ctx, c, app.Meta.Namespace)
 	}
 
 	l := computeLoad(app, pods, used, now)
@@ -319,10 +317,10 @@ func (s *autoscaler) getApp(uid string) *scaledApp {
 }
 
 // getUsage returns the usage of the pods in a namespace by UID. It is empty if the API fails.
-func (s *autoscaler) getUsage(ctx context.Context, namespace string) map[string]*api.PodUsage {
+func getUsage(ctx context.Context, c *client.Client, namespace string) map[string]*api.PodUsage {
 	var answer api.UsageAnswer
 
-	err := s.client.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer)
+	err := c.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer)
 	if err != nil {
 		return nil
 	}

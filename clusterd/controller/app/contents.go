@@ -8,6 +8,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // Pods are created from a template and from versions of configs and secrets. A changed config is
@@ -114,13 +116,13 @@ func listVersions(app *api.App) (versions []map[string]string) {
 
 // restoreContents returns the writes that declare earlier versions of configs and secrets again. The
 // preconditions require that nobody has changed them in the meantime.
-func (c *controller) restoreContents(
-	app *api.App, restores []contentRestore,
+func restoreContents(
+	snap *reconcile.Snapshot, app *api.App, restores []contentRestore,
 ) (preconditions []api.BatchPrecondition, writes []batch.Write, err error) {
 	for _, r := range restores {
-		version := c.caches.Contents.Get(app.Meta.Namespace, api.ContentName(r.of, r.to))
+		version := reconcile.Get(snap, api.Contents, app.Meta.Namespace, api.ContentName(r.of, r.to))
 		if version == nil {
-			return nil, nil, batch.ErrStale
+			return nil, nil, fmt.Errorf("restore %s: version %s does not exist", r.of, r.to)
 		}
 
 		status := api.VersionedStatus{
@@ -132,60 +134,23 @@ func (c *controller) restoreContents(
 		}
 
 		ref := api.ContentRef(app.Meta.Namespace, r.of)
-		restore := c.restoreConfig
-		if ref.Kind == api.Secrets.Name {
-			restore = c.restoreSecret
-		}
+		preconditions = append(preconditions, snap.RequireUnchanged(ref))
 
-		current, restored, err := restore(ref, r, version, status)
-		if err != nil {
-			return nil, nil, err
+		switch current := snap.Find(ref).(type) {
+		case *api.Secret:
+			status.UsedBy = current.Status.UsedBy
+			spec := api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
+			secret := &api.Secret{Meta: current.Meta, Spec: spec, Status: status}
+			writes = append(writes, batch.Put(api.Secrets, secret), batch.PutStatus(api.Secrets, secret))
+		case *api.Config:
+			status.UsedBy = current.Status.UsedBy
+			config := &api.Config{Meta: current.Meta, Status: status}
+			config.Spec.Data, config.Spec.BinaryData = version.Spec.SplitData(version.Spec.Data)
+			writes = append(writes, batch.Put(api.Configs, config), batch.PutStatus(api.Configs, config))
 		}
-
-		unchanged := api.BatchPrecondition{Ref: ref, UID: current.UID, Generation: current.Generation}
-		preconditions = append(preconditions, unchanged)
-		writes = append(writes, restored...)
 	}
 
 	return preconditions, writes, nil
-}
-
-// restoreSecret returns the metadata of a secret, and the writes that declare an earlier version of it.
-func (c *controller) restoreSecret(
-	ref api.Ref, r contentRestore, version *api.Content, status api.VersionedStatus,
-) (api.Meta, []batch.Write, error) {
-	current := c.caches.Secrets.Get(ref.Namespace, ref.Name)
-	if current == nil || current.Spec.Hash != r.from {
-		return api.Meta{}, nil, batch.ErrStale
-	}
-
-	secret := *current
-	secret.Spec = api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
-	secret.Effective = api.SecretSpec{}
-	secret.Status = status
-	secret.Status.UsedBy = current.Status.UsedBy
-
-	return current.Meta, []batch.Write{batch.Put(api.Secrets, &secret), batch.PutStatus(api.Secrets, &secret)}, nil
-}
-
-// restoreConfig returns the metadata of a config, and the writes that declare an earlier version of it.
-func (c *controller) restoreConfig(
-	ref api.Ref, r contentRestore, version *api.Content, status api.VersionedStatus,
-) (api.Meta, []batch.Write, error) {
-	current := c.caches.Configs.Get(ref.Namespace, ref.Name)
-	if current == nil || current.Spec.Hash(r.of) != r.from {
-		return api.Meta{}, nil, batch.ErrStale
-	}
-
-	data, binary := version.Spec.SplitData(version.Spec.Data)
-
-	config := *current
-	config.Spec = api.ConfigSpec{Data: data, BinaryData: binary}
-	config.Effective = api.ConfigSpec{}
-	config.Status = status
-	config.Status.UsedBy = current.Status.UsedBy
-
-	return current.Meta, []batch.Write{batch.Put(api.Configs, &config), batch.PutStatus(api.Configs, &config)}, nil
 }
 
 func describeRestore(app *api.App, r contentRestore) string {
@@ -194,10 +159,10 @@ func describeRestore(app *api.App, r contentRestore) string {
 }
 
 // recordRestores stores an event with each restored config and secret.
-func (c *controller) recordRestores(ctx context.Context, app *api.App, restores []contentRestore) {
+func recordRestores(ctx context.Context, c *client.Client, app *api.App, restores []contentRestore) {
 	for _, r := range restores {
 		// The change is made, so a lost event is not an error.
-		_ = c.client.RecordEvent(ctx, api.ContentRef(app.Meta.Namespace, r.of), api.Event{
+		_ = c.RecordEvent(ctx, api.ContentRef(app.Meta.Namespace, r.of), api.Event{
 			Warning: true,
 			Reason:  api.ReasonRolledBack,
 			Message: describeRestore(app, r),

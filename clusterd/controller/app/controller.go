@@ -8,20 +8,19 @@ package app
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Scheduler chooses nodes for pods before they are created.
@@ -31,89 +30,52 @@ type Scheduler interface {
 	AssignNodes(pods []*api.Pod) (unfit int, done func(created bool))
 }
 
+// maxNodePreconditions limits the nodes that one transaction checks.
+const maxNodePreconditions = 100
+
+var (
+	perNodeApps = reconcile.NewSubset(api.Apps, func(a *api.App) bool { return api.Deref(a.Effective.PerNode) })
+	// appsWithoutPullSecret wait for the default pull secret of their namespace.
+	appsWithoutPullSecret = reconcile.NewSubset(api.Apps, func(a *api.App) bool {
+		return api.Deref(a.Status.Refused).Reason == api.MissingSecret
+	})
+)
+
 type controller struct {
-	client     *client.Client
-	apps       *client.Kind[*api.App]
-	caches     *reconcile.Caches
 	scheduler  Scheduler // may be nil
 	autoscaler *autoscaler
 	demand     *demandMonitor
-	log        hclog.Logger
 
-	wroteApp     reconcile.Written
-	wrotePods    reconcile.Written
-	wroteConfigs reconcile.Written
-	wroteSecrets reconcile.Written
-
-	// uncertain has the stateful apps for which the last transaction may or may not have been committed.
-	uncertain sync.Map // api.Ref -> bool
 	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
 	roomFreedAt sync.Map // api.Ref -> time.Time
 }
 
 // NewLoops returns the loops of the app controller. Without a scheduler, pods are created without nodes.
-func NewLoops(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) []reconcile.Loop {
-	ctrl := &controller{
-		client:     c,
-		apps:       client.Of(c, api.Apps),
-		caches:     caches,
+func NewLoops(scheduler Scheduler) []reconcile.Loop {
+	c := &controller{
 		scheduler:  scheduler,
-		autoscaler: newAutoscaler(c),
-		demand:     newDemandMonitor(c, caches),
-		log:        log.Named("app"),
+		autoscaler: newAutoscaler(),
+		demand:     &demandMonitor{measured: wait.NewSignal()},
 	}
 
-	caches.Apps.AddIndex(workload.ByRefusal, func(a *api.App) []string {
-		return workload.ListRefusal(a.Status.Refused)
-	})
-
-	apps := reconcile.Loop{
-		Name:    "app",
-		Workers: 4,
-		Watch: []reconcile.Source{
-			caches.Apps.Each(),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
-				if p.Spec.App == "" {
-					return nil
-				}
-
-				return []api.Ref{api.Apps.Ref(p.Meta.Namespace, p.Spec.App)}
-			}),
-			caches.Volumes.Refs(func(v *api.Volume) []api.Ref {
-				if api.AppOfVolume(&v.Meta) == "" {
-					return nil
-				}
-
-				return []api.Ref{api.Apps.Ref(v.Meta.Namespace, api.AppOfVolume(&v.Meta))}
-			}),
-			caches.Volumes.Refs(ctrl.listAppsOfMove),
-			caches.Nodes.Refs(ctrl.listAppsOfNode),
-			caches.Namespaces.Refs(ctrl.listPerNodeApps),
-			caches.Configs.Refs(func(c *api.Config) []api.Ref {
-				return ctrl.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
-			}),
-			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-				return ctrl.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
-			}),
-			caches.Contents.Refs(func(c *api.Content) []api.Ref { return ctrl.listUsers(c.Meta.Namespace, c.Spec.Of) }),
-		},
-		Reconcile: ctrl.reconcile,
+	watch := []reconcile.Source{
+		reconcile.Each(api.Apps),
+		reconcile.OwnerOf(api.Pods, api.Apps, func(p *api.Pod) string { return p.Spec.App }),
+		reconcile.OwnerOf(api.Volumes, api.Apps, func(v *api.Volume) string { return api.AppOfVolume(&v.Meta) }),
+		reconcile.On(api.Volumes, listAppsOfMove),
+		reconcile.On(api.Nodes, listAppsOfNode),
+		reconcile.On(api.Namespaces, listPerNodeApps),
 	}
-	apps.Watch = append(apps.Watch, ctrl.demand.sources()...)
+	watch = slices.Concat(watch, workload.OnContents(listUsers), c.demand.sources())
 
-	return []reconcile.Loop{apps, ctrl.demand.newLoop()}
+	return []reconcile.Loop{{Name: "app", Workers: 4, Watch: watch, Reconcile: c.reconcile}, c.demand.newLoop()}
 }
 
 // listAppsOfNode returns the apps that a change of a node may affect: those that have pods there, and
 // all per_node apps.
-func (c *controller) listAppsOfNode(n *api.Node) (refs []api.Ref) {
-	for _, app := range c.caches.Apps.List() {
-		if api.Deref(app.Effective.PerNode) {
-			refs = append(refs, batch.RefOf(api.Apps, app))
-		}
-	}
-
-	for _, pod := range c.caches.Pods.By("node", "", n.Meta.Name) {
+func listAppsOfNode(snap *reconcile.Snapshot, n *api.Node) []api.Ref {
+	refs := reconcile.ListRefs(api.Apps, perNodeApps.List(snap, "")...)
+	for _, pod := range reconcile.By(snap, api.Pods, "node", "", n.Meta.Name) {
 		if pod.Spec.App != "" {
 			refs = append(refs, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App))
 		}
@@ -123,13 +85,13 @@ func (c *controller) listAppsOfNode(n *api.Node) (refs []api.Ref) {
 }
 
 // listAppsOfMove returns the apps with pods that may stay on a drained node until a volume has moved.
-func (c *controller) listAppsOfMove(v *api.Volume) (refs []api.Ref) {
+func listAppsOfMove(snap *reconcile.Snapshot, v *api.Volume) (refs []api.Ref) {
 	if v.Status.Move.Step == "" {
 		return nil
 	}
 
 	for _, name := range v.Status.UsedBy {
-		if pod := c.caches.Pods.Get(v.Meta.Namespace, name); pod != nil && pod.Spec.App != "" {
+		if pod := reconcile.Get(snap, api.Pods, v.Meta.Namespace, name); pod != nil && pod.Spec.App != "" {
 			refs = append(refs, api.Apps.Ref(v.Meta.Namespace, pod.Spec.App))
 		}
 	}
@@ -138,74 +100,45 @@ func (c *controller) listAppsOfMove(v *api.Volume) (refs []api.Ref) {
 }
 
 // listPerNodeApps returns the per_node apps of a namespace. Its powers decide which nodes get their pods.
-func (c *controller) listPerNodeApps(namespace *api.Namespace) (refs []api.Ref) {
-	for _, app := range c.caches.Apps.List() {
-		if app.Meta.Namespace == namespace.Meta.Name && api.Deref(app.Effective.PerNode) {
-			refs = append(refs, batch.RefOf(api.Apps, app))
-		}
-	}
-
-	return refs
+func listPerNodeApps(snap *reconcile.Snapshot, namespace *api.Namespace) []api.Ref {
+	return reconcile.ListRefs(api.Apps, perNodeApps.List(snap, namespace.Meta.Name)...)
 }
 
-// listUsers returns the apps that use a config or secret, and those that wait for the default pull
-// secret of the namespace.
-func (c *controller) listUsers(namespace, of string) (refs []api.Ref) {
-	for _, app := range c.caches.Apps.By(workload.ByRefusal, namespace, string(api.MissingSecret)) {
-		refs = append(refs, batch.RefOf(api.Apps, app))
-	}
-
-	for _, app := range c.caches.Apps.By(workload.ByContent, namespace, of) {
-		refs = append(refs, batch.RefOf(api.Apps, app))
-	}
-
-	return refs
+// listUsers returns the apps that use a config or secret, or may wait for it.
+func listUsers(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
+	users := append(appsWithoutPullSecret.List(snap, namespace), workload.AppsByContent.List(snap, namespace, of)...)
+	return reconcile.ListRefs(api.Apps, users...)
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if err := c.awaitWrites(ctx, ref); err != nil {
-		return 0, err
-	}
-
-	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
-	pods := c.caches.Pods.By("app", ref.Namespace, ref.Name)
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	snap := r.Snapshot
+	app := reconcile.Get(snap, api.Apps, r.Ref.Namespace, r.Ref.Name)
+	pods := reconcile.By(snap, api.Pods, "app", r.Ref.Namespace, r.Ref.Name)
 
 	if app == nil {
-		return 0, c.removeOrphans(ctx, ref, pods)
+		c.autoscaler.retainApps(reconcile.List(snap, api.Apps, ""))
+		c.roomFreedAt.Delete(r.Ref)
+
+		return 0, c.apply(ctx, r, nil, ComputePlan(nil, workload.State{Pods: pods}), nil)
 	}
 
-	if _, isUncertain := c.uncertain.Load(ref); isUncertain {
-		return 0, c.resolveUncertainty(ctx, ref)
-	}
-
-	if isRolloutRequested(app) {
-		if err := workload.AwaitContents(ctx, c.caches, ref.Namespace, app.Effective.PodTemplate); err != nil {
-			return 0, err
-		}
-	}
-
-	err = workload.CheckVersionsCached(ctx, c.client, c.caches, ref.Namespace, app.Effective.PodTemplate)
-	if err != nil {
-		return 0, err
-	}
-
-	state := workload.NewState(c.caches, ref.Namespace, pods, api.Now())
-	state.Resolve = workload.NewResolver(c.caches, ref.Namespace, listVersions(app))
-	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
-	state.ListServed = c.listServed
-	state.HasAttachment = c.hasAttachment
-	state.RoomFreedAt = c.trackStoppingPods(ref, pods, state.Now)
-	c.demand.observe(app, &state)
+	state := workload.NewState(r, pods, api.Now())
+	state.Resolve = workload.NewResolver(snap, r.Ref.Namespace, listVersions(app))
+	state.IsHealthyElsewhere = func(of, version string) bool { return isHealthyElsewhere(snap, app, of, version) }
+	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
+	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
+	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
+	c.demand.observe(snap, app, &state)
 
 	var nextScale time.Duration
 	if app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsSleeping() {
-		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, app, pods, state.Demand)
+		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, r.Client, app, pods, state.Demand)
 	}
 
 	for replans := 0; ; replans++ {
 		p := ComputePlan(app, state)
 
-		err := c.apply(ctx, ref, app, p)
+		err := c.apply(ctx, r, app, p, requireNodes(snap, state, p))
 		if err == nil {
 			return workload.Earlier(p.requeueAfter, nextScale), nil
 		}
@@ -248,24 +181,10 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 	return freedAt
 }
 
-// removeOrphans removes the pods of an app that is missing in the cache, if the API does not have it either.
-func (c *controller) removeOrphans(ctx context.Context, ref api.Ref, pods []*api.Pod) error {
-	if len(pods) == 0 {
-		c.forget(ref)
-		return nil
-	}
-
-	if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
-		return err
-	}
-
-	return c.apply(ctx, ref, nil, ComputePlan(nil, workload.State{Pods: pods}))
-}
-
 // isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or
 // secret, and has made none since.
-func (c *controller) isHealthyElsewhere(app *api.App, of, version string) bool {
-	return slices.ContainsFunc(c.caches.Apps.By(workload.ByContent, app.Meta.Namespace, of), func(other *api.App) bool {
+func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, of, version string) bool {
+	return slices.ContainsFunc(workload.AppsByContent.List(snap, app.Meta.Namespace, of), func(other *api.App) bool {
 		healthy := other.Status.LastHealthy()
 
 		return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
@@ -274,84 +193,62 @@ func (c *controller) isHealthyElsewhere(app *api.App, of, version string) bool {
 }
 
 // listServed returns the pods on a node that belong to no per_node app.
-func (c *controller) listServed(node string) []*api.Pod {
-	return workload.Filter(c.caches.Pods.By("node", "", node), func(pod *api.Pod) bool {
-		app := c.caches.Apps.Get(pod.Meta.Namespace, pod.Spec.App)
+func listServed(snap *reconcile.Snapshot, node string) []*api.Pod {
+	return workload.Filter(reconcile.By(snap, api.Pods, "node", "", node), func(pod *api.Pod) bool {
+		app := reconcile.Get(snap, api.Apps, pod.Meta.Namespace, pod.Spec.App)
 		return app == nil || !api.Deref(app.Effective.PerNode)
 	})
 }
 
 // hasAttachment reports whether a node may have a volume of a driver.
-func (c *controller) hasAttachment(node, driver string) bool {
-	return slices.ContainsFunc(c.caches.Volumes.List(), func(v *api.Volume) bool {
+func hasAttachment(snap *reconcile.Snapshot, node, driver string) bool {
+	return slices.ContainsFunc(reconcile.List(snap, api.Volumes, ""), func(v *api.Volume) bool {
 		return api.Deref(v.Effective.Driver).Name == driver && v.Status.Driver.FindAttachment(node) != nil
 	})
 }
 
-// awaitWrites waits until the caches show everything that the controller has written for the app. If
-// a restored config were seen in its previous version, it would be rolled out again.
-func (c *controller) awaitWrites(ctx context.Context, ref api.Ref) error {
-	if err := c.caches.Apps.WaitForRevision(ctx, c.wroteApp.Of(ref)); err != nil {
-		return err
+// requireNodes returns the preconditions that the nodes are unchanged for which a plan may create or stop more pods
+// than otherwise: those that are dead, drained or tainted.
+func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.BatchPrecondition {
+	if len(p.Create)+len(p.Stop) == 0 {
+		return nil
 	}
 
-	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)); err != nil {
-		return err
+	required := map[api.BatchPrecondition]bool{}
+	for _, pod := range s.Pods {
+		node := api.Nodes.Ref("", pod.Spec.Node)
+		if isOnDeadNode(pod, s.Nodes) {
+			required[snap.RequireUnchanged(node)] = true
+		} else if eviction, _ := s.EvictionOf(pod); eviction.IsForced {
+			required[snap.RequireSameSpec(node)] = true // its status changes with each pod that leaves
+		}
 	}
 
-	if err := c.caches.Configs.WaitForRevision(ctx, c.wroteConfigs.Of(ref)); err != nil {
-		return err
-	}
+	preconditions := slices.Collect(maps.Keys(required))
 
-	return c.caches.Secrets.WaitForRevision(ctx, c.wroteSecrets.Of(ref))
+	return preconditions[:min(len(preconditions), maxNodePreconditions)]
 }
 
-// forget releases what the controller remembers about an app that does not exist any more.
-func (c *controller) forget(ref api.Ref) {
-	c.autoscaler.retainApps(c.caches.Apps.List())
-	c.roomFreedAt.Delete(ref)
-
-	for _, w := range []*reconcile.Written{&c.wroteApp, &c.wrotePods, &c.wroteConfigs, &c.wroteSecrets} {
-		w.Forget(ref)
-	}
-}
-
-// resolveUncertainty lets the next plan wait until the caches show the result of a transaction that may
-// have been committed. Otherwise the plan could create a second pod of an ordinal.
-func (c *controller) resolveUncertainty(ctx context.Context, ref api.Ref) error {
-	app, err := c.apps.Get(ctx, ref.Namespace, ref.Name)
-	if err != nil && !api.Is(err, api.NotFound) {
-		return fmt.Errorf("read %s after a write without an answer: %w", ref, err)
-	}
-
-	if err == nil {
-		c.wroteApp.Note(ref, app.Meta.Revision)
-		c.wrotePods.Note(ref, app.Meta.Revision)
-	}
-
-	c.uncertain.Delete(ref)
-
-	return batch.ErrStale
-}
-
-// apply writes a plan in one transaction. The transaction fails if the app has changed since the plan
-// was computed.
-func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Plan) error {
+// apply writes a plan in one transaction.
+func (c *controller) apply(
+	ctx context.Context, r *reconcile.Request, app *api.App, p Plan, preconditions []api.BatchPrecondition,
+) error {
 	if p.StartsRollout {
-		spec, err := c.readDeclaredSpec(ctx, ref, app.Meta.Generation)
+		// Snapshots lack the spec as the user wrote it. If this one is newer, the transaction fails.
+		declared, err := client.Of(r.Client, api.Apps).GetDeclared(ctx, r.Ref.Namespace, r.Ref.Name)
 		if err != nil {
-			return err
+			return fmt.Errorf("read the declared spec of %s: %w", r.Ref, err)
 		}
 
-		p.Status.Rollout.Spec = spec
+		p.Status.Rollout.Spec = declared.Spec
 	}
 
-	unchanged, restores, err := c.restoreContents(app, p.restores)
+	unchanged, restores, err := restoreContents(r.Snapshot, app, p.restores)
 	if err != nil {
 		return err
 	}
 
-	preconditions := append(requireUnchanged(ref, app), unchanged...)
+	preconditions = append(preconditions, unchanged...)
 	unfit, confirmNodes := c.assignNodes(app, &p)
 
 	if surge, isSmaller := p.shrinkSurge(len(p.Create) - unfit); isSmaller {
@@ -359,69 +256,37 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Pla
 		return noRoomError{surge}
 	}
 
-	writes := append(p.Writes(ref, app), restores...)
+	writes := append(p.Writes(r.Ref, app), restores...)
 	if len(writes) == 0 {
 		return nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
-	if app != nil && app.Effective.Stateful != nil {
-		c.uncertain.Store(ref, true)
-	}
-
-	err = c.write(ctx, ref, preconditions, writes)
+	err = batch.Apply(ctx, r, writes, preconditions...)
 	confirmNodes(err == nil)
 
 	if p.createsWithNodes && batch.IsRefusal(err) {
 		// A pod may not fit its node any more, so the scheduler binds all pods later. If the API refuses
 		// the pods themselves, the errors of single writes name them.
-		c.log.Info("API refused pods with nodes, creating them without", "ref", ref, "error", err)
+		r.Log.Info("API refused pods with nodes, creating them without", "ref", r.Ref, "error", err)
 
 		p.createsWithNodes = false
 		for _, pod := range p.Create {
 			pod.Spec.Node = ""
 		}
 
-		err = c.write(ctx, ref, preconditions, append(p.Writes(ref, app), restores...))
+		err = batch.Apply(ctx, r, append(p.Writes(r.Ref, app), restores...), preconditions...)
 	}
 
 	if err != nil {
 		return err
 	}
 
-	c.uncertain.Delete(ref)
-	c.recordRestores(ctx, app, p.restores)
-	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
+	recordRestores(ctx, r.Client, app, p.restores)
+	batch.RecordEvents(ctx, r, r.Ref, p.events)
 
 	return nil
-}
-
-// requireUnchanged returns the precondition that an app is still as observed, or none for a nil app.
-func requireUnchanged(ref api.Ref, app *api.App) []api.BatchPrecondition {
-	if app == nil {
-		return nil
-	}
-
-	// The generation is not enough, because intents, wakes and epochs are in the status.
-	return []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID, Revision: app.Meta.Revision}}
-}
-
-// readDeclaredSpec returns the spec of an app as the user wrote it. It returns batch.ErrStale if the app has
-// another generation by now.
-func (c *controller) readDeclaredSpec(ctx context.Context, ref api.Ref, generation int64) (json.RawMessage, error) {
-	declared, err := c.apps.GetDeclared(ctx, ref.Namespace, ref.Name)
-	if err != nil {
-		return nil, fmt.Errorf("read the declared spec of %s: %w", ref, err)
-	}
-
-	if declared.Meta.Generation != generation {
-		return nil, batch.ErrStale
-	}
-
-	return declared.Spec, nil
 }
 
 // assignNodes lets the scheduler choose the nodes of new pods. Pods of stateful apps get theirs after
@@ -438,22 +303,4 @@ func (c *controller) assignNodes(app *api.App, p *Plan) (unfit int, done func(cr
 	p.createsWithNodes = true
 
 	return c.scheduler.AssignNodes(p.Create)
-}
-
-// write sends the writes of a plan, and stores their revisions for awaitWrites.
-func (c *controller) write(
-	ctx context.Context, ref api.Ref, preconditions []api.BatchPrecondition, writes []batch.Write,
-) error {
-	return batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
-		switch written.Kind {
-		case api.Pods.Name:
-			c.wrotePods.Note(ref, revision)
-		case api.Configs.Name:
-			c.wroteConfigs.Note(ref, revision)
-		case api.Secrets.Name:
-			c.wroteSecrets.Note(ref, revision)
-		case api.Apps.Name:
-			c.wroteApp.Note(ref, revision)
-		}
-	})
 }

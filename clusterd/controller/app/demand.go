@@ -11,23 +11,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-const (
-	// demandInterval is the time between two questions to the edges.
-	demandInterval = 5 * time.Second
-	// byWoken is the index of routes by the references of the services that they wake.
-	byWoken = "woken"
-)
+// demandInterval is the time between two questions to the edges.
+const demandInterval = 5 * time.Second
+
+// routesByWoken finds routes by the references of the services that they wake.
+var routesByWoken = reconcile.NewIndex(api.Routes, func(r *api.Route) (services []string) {
+	for _, ref := range api.ListWokenServices(r) {
+		services = append(services, ref.String())
+	}
+
+	return services
+})
 
 // demandMonitor asks the edges for the requests of all apps at once. It has a loop of its own, so that a slow edge
 // delays no plan, least of all that of an app that wakes.
 type demandMonitor struct {
-	client   *client.Client
-	caches   *reconcile.Caches
 	measured wait.Signal
 
 	answeredAt time.Time
@@ -41,41 +43,25 @@ type measurement struct {
 	unreachable []string
 }
 
-func newDemandMonitor(c *client.Client, caches *reconcile.Caches) *demandMonitor {
-	caches.Routes.AddIndex(byWoken, func(r *api.Route) (services []string) {
-		for _, ref := range api.ListWokenServices(r) {
-			services = append(services, ref.String())
-		}
-
-		return services
-	})
-
-	return &demandMonitor{client: c, caches: caches, measured: wait.NewSignal()}
-}
-
 // needsDemand reports whether the plan of an app depends on the next measurement. A sleeping app without pods
 // waits for a wake instead.
 func needsDemand(app *api.App) bool { return app.Effective.FollowsDemand() && app.Status.Desired > 0 }
 
 // newLoop returns the loop that measures while an app needs it.
 func (m *demandMonitor) newLoop() reconcile.Loop {
-	start := func(app *api.App) []api.Ref {
-		if !needsDemand(app) {
-			return nil
-		}
+	start := reconcile.On(api.Apps, func(_ *reconcile.Snapshot, app *api.App) []api.Ref {
+		return reconcile.If(needsDemand(app), api.Apps.Ref("", ""))
+	})
 
-		return []api.Ref{api.Apps.Ref("", "")} // stands for all apps
-	}
-
-	return reconcile.Loop{Name: "demand", Watch: []reconcile.Source{m.caches.Apps.Refs(start)}, Reconcile: m.measure}
+	return reconcile.Loop{Name: "demand", Watch: []reconcile.Source{start}, Reconcile: m.measure}
 }
 
-func (m *demandMonitor) measure(ctx context.Context, _ api.Ref) (requeueAfter time.Duration, err error) {
+func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
 	if left := demandInterval - time.Since(m.answeredAt); left > 0 {
 		return left, nil
 	}
 
-	if !slices.ContainsFunc(m.caches.Apps.List(), needsDemand) {
+	if !slices.ContainsFunc(reconcile.List(r.Snapshot, api.Apps, ""), needsDemand) {
 		m.latest.Store(nil)
 		return 0, nil
 	}
@@ -83,7 +69,7 @@ func (m *demandMonitor) measure(ctx context.Context, _ api.Ref) (requeueAfter ti
 	next := &measurement{at: api.Now(), byService: map[api.Ref]api.Demand{}}
 
 	var answer api.DemandAnswer
-	if err := m.client.Call(ctx, http.MethodGet, "/v1/demand", nil, nil, &answer); err != nil {
+	if err := r.Client.Call(ctx, http.MethodGet, "/v1/demand", nil, nil, &answer); err != nil {
 		m.latest.Store(nil)
 		return 0, fmt.Errorf("ask the edges for their requests: %w", err)
 	}
@@ -103,11 +89,11 @@ func (m *demandMonitor) measure(ctx context.Context, _ api.Ref) (requeueAfter ti
 // sources returns what enqueues apps when the results of observe may have changed.
 func (m *demandMonitor) sources() []reconcile.Source {
 	return []reconcile.Source{
-		reconcile.SignalRefs(m.measured, m.listMaySleep),
-		m.caches.Services.Refs(m.listAppOf),
-		m.caches.Routes.Refs(func(r *api.Route) (refs []api.Ref) {
-			for _, service := range api.ListWokenServices(r) {
-				refs = append(refs, m.listAppOf(m.caches.Services.Get(service.Namespace, service.Name))...)
+		reconcile.OnSignal(m.measured, listMaySleep),
+		reconcile.On(api.Services, listAppOf),
+		reconcile.On(api.Routes, func(snap *reconcile.Snapshot, r *api.Route) (refs []api.Ref) {
+			for _, ref := range api.ListWokenServices(r) {
+				refs = append(refs, listAppOf(snap, reconcile.Get(snap, api.Services, ref.Namespace, ref.Name))...)
 			}
 
 			return refs
@@ -116,8 +102,8 @@ func (m *demandMonitor) sources() []reconcile.Source {
 }
 
 // listMaySleep returns the apps that a measurement can put to sleep.
-func (m *demandMonitor) listMaySleep() (refs []api.Ref) {
-	for _, app := range m.caches.Apps.List() {
+func listMaySleep(snap *reconcile.Snapshot) (refs []api.Ref) {
+	for _, app := range reconcile.List(snap, api.Apps, "") {
 		if app.Effective.CanSleep() && needsDemand(app) {
 			refs = append(refs, batch.RefOf(api.Apps, app))
 		}
@@ -127,12 +113,12 @@ func (m *demandMonitor) listMaySleep() (refs []api.Ref) {
 }
 
 // listAppOf returns the app of a service if it follows the demand. The service may be nil.
-func (m *demandMonitor) listAppOf(service *api.Service) []api.Ref {
+func listAppOf(snap *reconcile.Snapshot, service *api.Service) []api.Ref {
 	if service == nil {
 		return nil
 	}
 
-	app := m.caches.Apps.Get(service.Meta.Namespace, service.Effective.App)
+	app := reconcile.Get(snap, api.Apps, service.Meta.Namespace, service.Effective.App)
 	if app == nil || !app.Effective.FollowsDemand() {
 		return nil
 	}
@@ -141,14 +127,14 @@ func (m *demandMonitor) listAppOf(service *api.Service) []api.Ref {
 }
 
 // observe adds the requests and the routes of an app to its state.
-func (m *demandMonitor) observe(app *api.App, state *workload.State) {
+func (m *demandMonitor) observe(snap *reconcile.Snapshot, app *api.App, state *workload.State) {
 	if !app.Effective.FollowsDemand() {
 		return
 	}
 
-	services := m.caches.Services.By("app", app.Meta.Namespace, app.Meta.Name)
+	services := reconcile.By(snap, api.Services, "app", app.Meta.Namespace, app.Meta.Name)
 	state.IsUnrouted = !slices.ContainsFunc(services, func(s *api.Service) bool {
-		return len(m.caches.Routes.By(byWoken, "", batch.RefOf(api.Services, s).String())) > 0
+		return len(routesByWoken.List(snap, "", batch.RefOf(api.Services, s).String())) > 0
 	})
 
 	if latest := m.latest.Load(); latest != nil {

@@ -93,14 +93,6 @@ func (p *planner) startRollout() {
 	}
 }
 
-// isRolloutRequested reports whether a user has changed or restarted an app since its last plan.
-func isRolloutRequested(app *api.App) bool {
-	st := &app.Status
-	isChanged := st.ObservedGeneration < app.Meta.Generation
-
-	return !app.Meta.IsDeleting() && (isChanged || isRestartAfter(st.Intent.Restart, &st.Rollout))
-}
-
 // isRestartAfter reports whether a restart was requested after a rollout had started.
 func isRestartAfter(restart time.Time, ro *api.Rollout) bool {
 	return !restart.Equal(ro.Restarted) && restart.After(ro.StartedAt)

@@ -3,25 +3,21 @@
 //
 // Invariants: a version is kept while it is the current one, while a pod or run that has not ended uses it,
 // while an app or job names it, and while an app may roll back to it. The last version of a deleted config or
-// secret is kept while an app or job refers to it. Because caches may be outdated, a version is removed only some
-// time after the last change, and only if the config or secret and the version are still as the caches show them.
+// secret is kept while an app or job refers to it. Because a snapshot may be old, a version is removed only some
+// time after the last change, and only if the config or secret and the version have not changed since.
 package content
 
 import (
 	"context"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -70,10 +66,7 @@ type state struct {
 	Versions  []*api.Content
 	Needed    map[string]bool // versions that specs name, and that pods, rollouts and runs use
 	UsedBy    []string        // such as app/web
-	// Unchanged requires that the config or secret is still as observed.
-	Unchanged api.BatchPrecondition
-	// PutStatus returns the write of a new status. It is nil if the config or secret is deleted. It does not
-	// read the cache again, which may have lost the object by then.
+	// PutStatus returns the write of a new status. It is nil if the config or secret is deleted.
 	PutStatus func(api.VersionedStatus) batch.Write
 }
 
@@ -123,120 +116,43 @@ func retentionLeft(s state, version *api.Content, now time.Time) time.Duration {
 	return retention - now.Sub(changedAt)
 }
 
-type controller struct {
-	client *client.Client
-	caches *reconcile.Caches
-	log    hclog.Logger
-}
-
-// NewLoop returns the controller of versions. It adds the index workload.ByContent to the caches of apps,
-// jobs, routes, volumes and pods.
-func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	caches.Apps.AddIndex(workload.ByContent, func(a *api.App) []string {
-		return slices.Collect(maps.Keys(listVersions(a)))
-	})
-	caches.Jobs.AddIndex(workload.ByContent, listContentsOfJob)
-	caches.Pods.AddIndex(workload.ByContent, func(p *api.Pod) []string {
-		return slices.Collect(maps.Keys(p.Spec.Contents))
-	})
-	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
-	caches.Volumes.AddIndex(workload.ByContent, listContentsOfVolume)
-
-	refs := func(namespace string, contents []string) (refs []api.Ref) {
-		for _, of := range contents {
-			refs = append(refs, api.ContentRef(namespace, of))
-		}
-
-		return refs
-	}
-
+// NewLoop returns the controller of versions.
+func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "content",
 		Watch: []reconcile.Source{
-			caches.Configs.Each(),
-			caches.Secrets.Each(),
-			caches.Contents.Refs(func(c *api.Content) []api.Ref { return refs(c.Meta.Namespace, []string{c.Spec.Of}) }),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
-				return refs(p.Meta.Namespace, slices.Collect(maps.Keys(p.Spec.Contents)))
-			}),
-			caches.Apps.Refs(func(a *api.App) []api.Ref {
-				return refs(a.Meta.Namespace, slices.Collect(maps.Keys(listVersions(a))))
-			}),
-			caches.Routes.Refs(func(r *api.Route) []api.Ref {
-				return refs(r.Meta.Namespace, workload.ListRouteContents(r))
-			}),
-			caches.Volumes.Refs(func(v *api.Volume) []api.Ref {
-				return refs(v.Meta.Namespace, listContentsOfVolume(v))
-			}),
-			caches.Jobs.Refs(func(j *api.Job) []api.Ref {
-				return refs(j.Meta.Namespace, listContentsOfJob(j))
-			}),
+			reconcile.Each(api.Configs),
+			reconcile.Each(api.Secrets),
+			onUser(api.Contents, func(c *api.Content) []string { return []string{c.Spec.Of} }),
+			onUser(api.Pods, workload.ListPodContents),
+			onUser(api.Apps, workload.ListAppContents),
+			onUser(api.Routes, workload.ListRouteContents),
+			onUser(api.Volumes, workload.ListVolumeContents),
+			onUser(api.Jobs, workload.ListJobContents),
 		},
-		Reconcile: (&controller{client: c, caches: caches, log: log.Named("content")}).reconcile,
+		Reconcile: reconcileVersions,
 	}
 }
 
-// listContents returns the configs and secrets that a template uses, each once.
-func listContents(t api.PodTemplate) (contents []string) {
-	for _, u := range t.ContentUses() {
-		if !slices.Contains(contents, u.Of) {
-			contents = append(contents, u.Of)
+// onUser returns a source that enqueues the configs and secrets of each changed object.
+func onUser[O api.Any](k *api.Kind[O], listContents func(O) []string) reconcile.Source {
+	return reconcile.On(k, func(_ *reconcile.Snapshot, o O) (refs []api.Ref) {
+		for _, of := range listContents(o) {
+			refs = append(refs, api.ContentRef(o.GetMeta().Namespace, of))
 		}
-	}
 
-	return contents
+		return refs
+	})
 }
 
-// listContentsOfVolume returns the secrets for the backups and the restore of a volume, each once.
-func listContentsOfVolume(v *api.Volume) (contents []string) {
-	for _, name := range slices.Compact(v.Effective.SecretNames()) {
-		contents = append(contents, "secret/"+name)
-	}
-
-	return contents
-}
-
-// listContentsOfJob returns the configs and secrets that a job or one of its runs in progress uses, each once.
-func listContentsOfJob(job *api.Job) []string {
-	contents := listContents(job.Effective.PodTemplate)
-	for _, used := range job.Status.Specs {
-		contents = append(contents, listContents(used.Spec.PodTemplate)...)
-	}
-
-	slices.Sort(contents)
-
-	return slices.Compact(contents)
-}
-
-// listVersions returns the configs and secrets that an app or one of its rollouts uses, with the versions
-// that its spec names and that the rollouts use.
-func listVersions(app *api.App) map[string][]string {
-	versions := map[string][]string{}
-	for _, use := range app.Effective.ContentUses() {
-		versions[use.Of] = []string{use.Version}
-	}
-
-	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
-		for of, hash := range r.Contents {
-			versions[of] = append(versions[of], hash)
-		}
-	}
-
-	return versions
-}
-
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	s := c.observe(ref)
+func reconcileVersions(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	s := observe(r.Snapshot, r.Ref)
 	p := computePlan(s, api.Now())
 
 	var writes []batch.Write
-	preconditions := []api.BatchPrecondition{s.Unchanged}
+	var unchanged []api.BatchPrecondition
 	for _, version := range p.remove {
-		preconditions = append(preconditions, api.BatchPrecondition{
-			Ref:      version.Ref(),
-			UID:      version.Meta.UID,
-			Revision: version.Meta.Revision,
-		})
+		unchanged = append(unchanged, r.Snapshot.RequireUnchanged(version.Ref()))
 		writes = append(writes, batch.Delete(version.Ref(), version.Meta.UID))
 	}
 
@@ -248,30 +164,27 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 		return p.requeueAfter, nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
-	return p.requeueAfter, batch.Apply(ctx, c.client, preconditions, writes, nil)
+	return p.requeueAfter, batch.Apply(ctx, r, writes, unchanged...)
 }
 
-// observe returns the state of a config or secret, as the caches show it.
-func (c *controller) observe(ref api.Ref) state {
+// observe returns the state of a config or secret.
+func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 	s := state{
-		Of:        strings.ToLower(ref.Kind) + "/" + ref.Name,
-		Needed:    map[string]bool{},
-		Unchanged: api.BatchPrecondition{Ref: ref, Absent: true},
+		Of:     strings.ToLower(ref.Kind) + "/" + ref.Name,
+		Needed: map[string]bool{},
 	}
 
 	var meta *api.Meta
 	if ref.Kind == api.Secrets.Name {
-		if secret := c.caches.Secrets.Get(ref.Namespace, ref.Name); secret != nil {
+		if secret := reconcile.Get(snap, api.Secrets, ref.Namespace, ref.Name); secret != nil {
 			meta = &secret.Meta
 			s.Hash = secret.Spec.Hash
 			s.Status = secret.Status
 			s.PutStatus = newStatusWriter(api.Secrets, secret)
 		}
-	} else if config := c.caches.Configs.Get(ref.Namespace, ref.Name); config != nil {
+	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
 		meta = &config.Meta
 		s.Hash = config.Spec.Hash(s.Of)
 		s.Status = config.Status
@@ -280,30 +193,29 @@ func (c *controller) observe(ref api.Ref) state {
 
 	if meta != nil {
 		s.WrittenAt = meta.WrittenAt
-		s.Unchanged = api.BatchPrecondition{Ref: ref, UID: meta.UID, Generation: meta.Generation}
 	}
 
-	s.Versions = c.caches.Contents.By("of", ref.Namespace, s.Of)
+	s.Versions = reconcile.By(snap, api.Contents, "of", ref.Namespace, s.Of)
 	if s.Hash != "" || len(s.Versions) > 0 {
-		c.findUsers(ref.Namespace, &s)
+		findUsers(snap, ref.Namespace, &s)
 	}
 
 	return s
 }
 
 // findUsers adds the objects that use a config or secret, and the versions that they need.
-func (c *controller) findUsers(namespace string, s *state) {
-	for _, app := range c.caches.Apps.By(workload.ByContent, namespace, s.Of) {
-		for _, hash := range listVersions(app)[s.Of] {
+func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
+	for _, app := range workload.AppsByContent.List(snap, namespace, s.Of) {
+		for _, hash := range workload.ListAppVersions(app)[s.Of] {
 			s.Needed[hash] = true
 		}
 
-		if slices.Contains(listContents(app.Effective.PodTemplate), s.Of) {
+		if slices.Contains(workload.ListContents(app.Effective.PodTemplate), s.Of) {
 			s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
 		}
 	}
 
-	for _, job := range c.caches.Jobs.By(workload.ByContent, namespace, s.Of) {
+	for _, job := range workload.JobsByContent.List(snap, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "job/"+job.Meta.Name)
 		s.Needed[job.Effective.NamedVersion(s.Of)] = true
 
@@ -323,17 +235,17 @@ func (c *controller) findUsers(namespace string, s *state) {
 	}
 
 	// A route uses only the current version.
-	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) {
+	for _, route := range workload.RoutesByContent.List(snap, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
 	}
 
-	for _, volume := range c.caches.Volumes.By(workload.ByContent, namespace, s.Of) {
+	for _, volume := range workload.VolumesByContent.List(snap, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "volume/"+volume.Meta.Name)
 	}
 
-	for pod := range c.caches.Pods.AllBy(workload.ByContent, s.Of) {
+	for _, pod := range workload.PodsByContent.List(snap, namespace, s.Of) {
 		hash := pod.Spec.Contents[s.Of]
-		if pod.Meta.Namespace == namespace && hash != "" && !pod.Status.Phase.HasEnded() {
+		if hash != "" && !pod.Status.Phase.HasEnded() {
 			s.Needed[hash] = true
 			s.UsedBy = append(s.UsedBy, nameOwner(pod))
 		}

@@ -2,7 +2,7 @@
 // keeps the history.
 //
 // Invariants: computePlan is pure. Each tick of a schedule is decided exactly once, whichever server
-// leads and however old its caches are, because a plan is applied only to the revision of the job that
+// leads and however old its snapshot is, because a plan is applied only to the revision of the job that
 // it was computed from. A run ends once, and never starts again. All pods of a run have the same spec
 // and the same versions of configs and secrets.
 package job
@@ -11,122 +11,61 @@ import (
 	"context"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
-type controller struct {
-	client *client.Client
-	jobs   *client.Kind[*api.Job]
-	caches *reconcile.Caches
-	now    func() time.Time
-	log    hclog.Logger
-
-	wroteJob  reconcile.Written
-	wrotePods reconcile.Written
-}
+// jobsWithoutPullSecret wait for the default pull secret of their namespace.
+var jobsWithoutPullSecret = reconcile.NewSubset(api.Jobs, func(j *api.Job) bool {
+	return api.Deref(j.Status.Refused).Reason == api.MissingSecret
+})
 
 // NewLoop returns the job controller. Schedules follow the clock now; nil is the clock of the machine.
-func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, log hclog.Logger) reconcile.Loop {
+func NewLoop(now func() time.Time) reconcile.Loop {
 	if now == nil {
 		now = api.Now
 	}
 
-	ctrl := &controller{
-		client: c,
-		jobs:   client.Of(c, api.Jobs),
-		caches: caches,
-		now:    now,
-		log:    log.Named("job"),
-	}
-
-	caches.Jobs.AddIndex(workload.ByRefusal, func(j *api.Job) []string {
-		return workload.ListRefusal(j.Status.Refused)
-	})
-
 	return reconcile.Loop{
 		Name:    "job",
 		Workers: 2,
-		Watch: []reconcile.Source{
-			caches.Jobs.Each(),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
-				if p.Spec.Job == "" {
-					return nil
-				}
-
-				return []api.Ref{api.Jobs.Ref(p.Meta.Namespace, p.Spec.Job)}
-			}),
-			caches.Nodes.Refs(func(n *api.Node) (refs []api.Ref) {
-				for _, pod := range caches.Pods.By("node", "", n.Meta.Name) {
-					if pod.Spec.Job != "" && !pod.Status.Phase.HasEnded() {
-						refs = append(refs, api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job))
-					}
-				}
-
-				return refs
-			}),
-			caches.Configs.Refs(func(c *api.Config) []api.Ref {
-				return ctrl.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
-			}),
-			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-				return ctrl.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
-			}),
-			caches.Contents.Refs(func(c *api.Content) []api.Ref { return ctrl.listUsers(c.Meta.Namespace, c.Spec.Of) }),
+		Watch: append(workload.OnContents(listUsers),
+			reconcile.Each(api.Jobs),
+			reconcile.OwnerOf(api.Pods, api.Jobs, func(p *api.Pod) string { return p.Spec.Job }),
+			reconcile.On(api.Nodes, listJobsOfNode),
+		),
+		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			return reconcileJob(ctx, r, now())
 		},
-		Reconcile: ctrl.reconcile,
 	}
 }
 
-// listUsers returns the jobs that use a config or secret, and those that wait for the default pull
-// secret of the namespace.
-func (c *controller) listUsers(namespace, of string) (refs []api.Ref) {
-	for _, job := range c.caches.Jobs.By(workload.ByRefusal, namespace, string(api.MissingSecret)) {
-		refs = append(refs, batch.RefOf(api.Jobs, job))
-	}
-
-	for _, job := range c.caches.Jobs.By(workload.ByContent, namespace, of) {
-		refs = append(refs, batch.RefOf(api.Jobs, job))
+func listJobsOfNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
+	for _, pod := range reconcile.By(snap, api.Pods, "node", "", n.Meta.Name) {
+		if pod.Spec.Job != "" && !pod.Status.Phase.HasEnded() {
+			refs = append(refs, api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job))
+		}
 	}
 
 	return refs
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if err := c.caches.Jobs.WaitForRevision(ctx, c.wroteJob.Of(ref)); err != nil {
-		return 0, err
-	}
+// listUsers returns the jobs that use a config or secret, or may wait for it.
+func listUsers(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
+	users := append(jobsWithoutPullSecret.List(snap, namespace), workload.JobsByContent.List(snap, namespace, of)...)
+	return reconcile.ListRefs(api.Jobs, users...)
+}
 
-	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)); err != nil {
-		return 0, err
-	}
+func reconcileJob(ctx context.Context, r *reconcile.Request, now time.Time) (requeueAfter time.Duration, err error) {
+	job := reconcile.Get(r.Snapshot, api.Jobs, r.Ref.Namespace, r.Ref.Name)
+	pods := reconcile.By(r.Snapshot, api.Pods, "job", r.Ref.Namespace, r.Ref.Name)
 
-	job := c.caches.Jobs.Get(ref.Namespace, ref.Name)
-	pods := c.caches.Pods.By("job", ref.Namespace, ref.Name)
-	if job == nil {
-		return 0, c.removeOrphans(ctx, ref, pods)
-	}
-
-	isChanged := job.Status.ObservedGeneration < job.Meta.Generation
-	if !job.Meta.IsDeleting() && (isChanged || isRunRequested(&job.Status)) {
-		if err := workload.AwaitContents(ctx, c.caches, ref.Namespace, job.Effective.PodTemplate); err != nil {
-			return 0, err
-		}
-	}
-
-	err = workload.CheckVersionsCached(ctx, c.client, c.caches, ref.Namespace, job.Effective.PodTemplate)
-	if err != nil {
-		return 0, err
-	}
-
-	state := workload.NewState(c.caches, ref.Namespace, pods, c.now())
+	state := workload.NewState(r, pods, now)
 	for replans := 0; ; replans++ {
 		p := computePlan(job, state)
-		err := c.apply(ctx, ref, job, p)
+		err := apply(ctx, r, job, p)
 
 		hasNewRefusal := state.Refused.AddFrom(err)
 		if !hasNewRefusal || replans == batch.MaxReplans {
@@ -135,51 +74,20 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	}
 }
 
-// removeOrphans removes the pods of a job that is missing in the cache, if the API does not have it either.
-func (c *controller) removeOrphans(ctx context.Context, ref api.Ref, pods []*api.Pod) error {
-	if len(pods) == 0 {
-		c.wroteJob.Forget(ref)
-		c.wrotePods.Forget(ref)
-
-		return nil
-	}
-
-	if err := batch.CheckAbsent(ctx, c.jobs, ref.Namespace, ref.Name); err != nil {
-		return err
-	}
-
-	return c.apply(ctx, ref, nil, computePlan(nil, workload.State{Pods: pods}))
-}
-
-// apply writes a plan in one transaction. The transaction fails if the job, including its status, has
-// changed since the plan was computed.
-func (c *controller) apply(ctx context.Context, ref api.Ref, job *api.Job, p plan) error {
-	writes := p.writes(ref, job)
+// apply writes a plan in one transaction. job is nil if it does not exist any more.
+func apply(ctx context.Context, r *reconcile.Request, job *api.Job, p plan) error {
+	writes := p.writes(r.Ref, job)
 	if len(writes) == 0 {
 		return nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
-	var preconditions []api.BatchPrecondition
-	if job != nil {
-		preconditions = []api.BatchPrecondition{{Ref: ref, UID: job.Meta.UID, Revision: job.Meta.Revision}}
-	}
-
-	err := batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
-		if written.Kind == api.Pods.Name {
-			c.wrotePods.Note(ref, revision)
-		} else {
-			c.wroteJob.Note(ref, revision)
-		}
-	})
-	if err != nil {
+	if err := batch.Apply(ctx, r, writes); err != nil {
 		return err
 	}
 
-	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
+	batch.RecordEvents(ctx, r, r.Ref, p.events)
 
 	return nil
 }

@@ -8,16 +8,11 @@ package move
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
-
-	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -26,54 +21,35 @@ type Scheduler interface {
 	// FindMoveTarget returns the best of the allowed nodes that has room for volumes and all their pods, or why
 	// there is none.
 	FindMoveTarget(volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool) (target, problem string)
-	// IsSynced reports whether FindMoveTarget knows the whole cluster.
-	IsSynced() bool
 }
 
-// syncDelay is how soon a plan follows while the scheduler of a new leader starts.
-const syncDelay = 50 * time.Millisecond
+// movingVolumes have a move, or may need one without a drain.
+var movingVolumes = reconcile.NewSubset(api.Volumes, func(v *api.Volume) bool {
+	return v.Status.Move.Step != "" || api.IsMisplaced(v)
+})
 
-// byMove is the index of the volumes that have a move, or may need one without a drain. Its only value is hasMove.
-const byMove, hasMove = "move", "true"
+type controller struct{ scheduler Scheduler }
 
-type controller struct {
-	client    *client.Client
-	caches    *reconcile.Caches
-	scheduler Scheduler
-	log       hclog.Logger
-
-	// Revisions of the last writes. There is one worker, so each choice of a target knows the previous ones.
-	wroteVolumes int64
-	wrotePods    int64
-}
-
-// NewLoop returns the controller of moves. It plans all moves of a namespace together.
-func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) reconcile.Loop {
-	ctrl := &controller{client: c, caches: caches, scheduler: scheduler, log: log.Named("move")}
-
-	caches.Volumes.AddIndex(byMove, func(v *api.Volume) []string {
-		if v.Status.Move.Step == "" && !api.IsMisplaced(v) {
-			return nil
-		}
-
-		return []string{hasMove}
-	})
+// NewLoop returns the controller of moves. It plans all moves of a namespace together. There is one worker, so each
+// choice of a target knows the previous ones.
+func NewLoop(scheduler Scheduler) reconcile.Loop {
+	ctrl := &controller{scheduler: scheduler}
 
 	return reconcile.Loop{
 		Name: "move",
 		Watch: []reconcile.Source{
-			caches.Volumes.Refs(ctrl.listByVolume),
-			caches.Nodes.Refs(ctrl.listByNode),
-			caches.Pods.Refs(ctrl.listByPod),
+			reconcile.On(api.Volumes, listByVolume),
+			reconcile.On(api.Nodes, listByNode),
+			reconcile.On(api.Pods, listByPod),
 		},
 		Reconcile: ctrl.reconcile,
 	}
 }
 
-func namespaceOf(m *api.Meta) []api.Ref { return []api.Ref{api.Namespaces.Ref("", m.Namespace)} }
+func namespaceOf(m *api.Meta) []api.Ref { return []api.Ref{api.Volumes.Ref(m.Namespace, "")} }
 
-func (c *controller) listByVolume(v *api.Volume) []api.Ref {
-	n := c.caches.Nodes.Get("", v.Status.Node)
+func listByVolume(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
+	n := reconcile.Get(snap, api.Nodes, "", v.Status.Node)
 	isDrained := n != nil && n.Effective.Drain != nil
 
 	if v.Status.Move.Step == "" && !api.IsMisplaced(v) && !isDrained {
@@ -83,10 +59,10 @@ func (c *controller) listByVolume(v *api.Volume) []api.Ref {
 	return namespaceOf(&v.Meta)
 }
 
-func (c *controller) listByNode(n *api.Node) (refs []api.Ref) {
-	volumes := c.caches.Volumes.By(byMove, "", hasMove)
+func listByNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
+	volumes := movingVolumes.List(snap, "")
 	if n.Effective.Drain != nil {
-		volumes = append(volumes, c.caches.Volumes.By("node", "", n.Meta.Name)...)
+		volumes = append(volumes, reconcile.By(snap, api.Volumes, "node", "", n.Meta.Name)...)
 	}
 
 	for _, v := range volumes {
@@ -96,33 +72,21 @@ func (c *controller) listByNode(n *api.Node) (refs []api.Ref) {
 	return refs
 }
 
-func (c *controller) listByPod(pod *api.Pod) []api.Ref {
-	if len(c.caches.Volumes.By(byMove, pod.Meta.Namespace, hasMove)) == 0 {
+func listByPod(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
+	if len(movingVolumes.List(snap, pod.Meta.Namespace)) == 0 {
 		return nil
 	}
 
 	return namespaceOf(&pod.Meta)
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if !c.scheduler.IsSynced() {
-		return syncDelay, nil
-	}
-
-	if err := c.caches.Volumes.WaitForRevision(ctx, c.wroteVolumes); err != nil {
-		return 0, err
-	}
-
-	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods); err != nil {
-		return 0, err
-	}
-
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
 	s := state{
-		volumes:    listIn(c.caches.Volumes, ref.Name),
-		pods:       listIn(c.caches.Pods, ref.Name),
-		apps:       listIn(c.caches.Apps, ref.Name),
-		jobs:       listIn(c.caches.Jobs, ref.Name),
-		nodes:      c.caches.Nodes.ByName(),
+		volumes:    reconcile.List(r.Snapshot, api.Volumes, r.Ref.Namespace),
+		pods:       reconcile.List(r.Snapshot, api.Pods, r.Ref.Namespace),
+		apps:       reconcile.List(r.Snapshot, api.Apps, r.Ref.Namespace),
+		jobs:       reconcile.List(r.Snapshot, api.Jobs, r.Ref.Namespace),
+		nodes:      r.Snapshot.Nodes(),
 		findTarget: c.scheduler.FindMoveTarget,
 		newID:      api.NewUID(),
 		now:        api.Now(),
@@ -133,32 +97,17 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		return p.requeueAfter, nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
-	if err := c.apply(ctx, p); err != nil {
-		return 0, fmt.Errorf("write the moves of %s: %w", ref, err)
+	if err := apply(ctx, r, p); err != nil {
+		return 0, fmt.Errorf("write the moves of namespace %s: %w", r.Ref.Namespace, err)
 	}
 
 	return p.requeueAfter, nil
 }
 
-// listIn returns the objects of a namespace, sorted by name.
-func listIn[O api.Any](cache *reconcile.Cache[O], namespace string) (objects []O) {
-	for o := range cache.All() {
-		if o.GetMeta().Namespace == namespace {
-			objects = append(objects, o)
-		}
-	}
-
-	slices.SortFunc(objects, func(a, b O) int { return strings.Compare(a.GetMeta().Name, b.GetMeta().Name) })
-
-	return objects
-}
-
 // apply writes a plan in one transaction, which requires that its volumes have not changed.
-func (c *controller) apply(ctx context.Context, p plan) error {
+func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 	var (
 		unchanged []api.BatchPrecondition
 		writes    []batch.Write
@@ -171,28 +120,21 @@ func (c *controller) apply(ctx context.Context, p plan) error {
 
 		write := batch.PutStatus(api.Volumes, &next)
 		writes = append(writes, write)
-		unchanged = append(unchanged, api.BatchPrecondition{Ref: write.Ref, Revision: next.Meta.Revision})
+		unchanged = append(unchanged, r.Snapshot.RequireUnchanged(write.Ref))
 	}
 
 	writes = append(writes, workload.DeletePods(nil, p.stop)...)
 
-	err := batch.Apply(ctx, c.client, unchanged, writes, func(ref api.Ref, at int64) {
-		if ref.Kind == api.Pods.Name {
-			c.wrotePods = at
-		} else {
-			c.wroteVolumes = at
-		}
-	})
-	if err != nil {
+	if err := batch.Apply(ctx, r, writes, unchanged...); err != nil {
 		return err
 	}
 
 	for _, change := range p.changes {
-		batch.RecordEvents(ctx, c.client, c.log, batch.RefOf(api.Volumes, change.volume), change.listEvents())
+		batch.RecordEvents(ctx, r, batch.RefOf(api.Volumes, change.volume), change.listEvents())
 	}
 
 	for _, stop := range p.stop {
-		batch.RecordEvents(ctx, c.client, c.log, batch.RefOf(api.Pods, stop.Pod), []api.Event{{
+		batch.RecordEvents(ctx, r, batch.RefOf(api.Pods, stop.Pod), []api.Event{{
 			Reason:  stop.Reason,
 			Message: stop.Pod.Meta.Name + " is stopped: " + stop.Message,
 			By:      eventSource,

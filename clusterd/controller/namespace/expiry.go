@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 const (
@@ -86,21 +87,19 @@ func (c *controller) planExpiry(ns *api.Namespace) expiry {
 }
 
 // expire deletes a namespace whose expiry is due. It returns why the API refuses that, or "".
-func (c *controller) expire(ctx context.Context, ns *api.Namespace) (refusal string, err error) {
-	ref := api.Namespaces.Ref("", ns.Meta.Name)
-	notExtended := []api.BatchPrecondition{{Ref: ref, Revision: ns.Meta.Revision}}
-	deletion := &api.BatchDelete{Ref: ref, UID: ns.Meta.UID, Force: true} // it lifts no protection
+func expire(ctx context.Context, r *reconcile.Request, ns *api.Namespace) (refusal string, err error) {
+	deletion := &api.BatchDelete{Ref: r.Ref, UID: ns.Meta.UID, Force: true} // it lifts no protection
 
-	_, err = c.client.BatchIf(ctx, notExtended, []api.BatchWrite{{Delete: deletion}})
+	err = r.Commit(ctx, []api.BatchWrite{{Delete: deletion}})
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Conflict && len(e.Fields) > 0 {
-		return strings.TrimPrefix(e.Fields[0].Message, ref.String()+": "), nil
+		return strings.TrimPrefix(e.Fields[0].Message, r.Ref.String()+": "), nil
 	}
 
 	if err != nil {
-		return "", fmt.Errorf("delete the expired %s: %w", ref, err)
+		return "", fmt.Errorf("delete the expired %s: %w", r.Ref, err)
 	}
 
-	c.log.Info("namespace expired", "ref", ref, "expires_after", ns.Effective.ExpiresAfter)
+	r.Log.Info("namespace expired", "ref", r.Ref, "expires_after", ns.Effective.ExpiresAfter)
 
 	return "", nil
 }

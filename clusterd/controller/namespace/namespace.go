@@ -9,25 +9,21 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 const (
 	// maxBlockers limits how many remaining objects the status names.
 	maxBlockers = 10
-	// recheckInterval is how often a deleted namespace is checked, since not all kinds have a cache.
+	// recheckInterval is how often a deleted namespace is checked, since the loop does not watch all kinds.
 	recheckInterval = 2 * time.Second
 )
 
@@ -143,97 +139,73 @@ func describeRemaining(objects []object) (reason api.Reason, message string) {
 }
 
 type controller struct {
-	client     *client.Client
-	namespaces *client.Kind[*api.Namespace]
-	caches     *reconcile.Caches
-	log        hclog.Logger
-
 	summedAt map[string]time.Time // by namespace: when its usage was last summed
 	warnedAt map[string]time.Time // by namespace: when this leader began to warn of its expiry
 }
 
 // NewLoop returns the controller of namespaces.
-func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &controller{
-		client:     c,
-		namespaces: client.Of(c, api.Namespaces),
-		caches:     caches,
-		log:        log.Named("namespace"),
-		summedAt:   map[string]time.Time{},
-		warnedAt:   map[string]time.Time{},
-	}
+func NewLoop() reconcile.Loop {
+	c := &controller{summedAt: map[string]time.Time{}, warnedAt: map[string]time.Time{}}
 
-	always := func(namespace string) []api.Ref { return []api.Ref{api.Namespaces.Ref("", namespace)} }
-	ifDeleting := func(namespace string) []api.Ref {
-		if ns := caches.Namespaces.Get("", namespace); ns == nil || !ns.Meta.IsDeleting() {
-			return nil
-		}
-
-		return always(namespace)
-	}
-	ifLimited := func(namespace string) []api.Ref {
-		if ns := caches.Namespaces.Get("", namespace); ns == nil || ns.Effective.Quota == nil {
-			return nil
-		}
-
-		return always(namespace)
-	}
+	always := func(*api.Namespace) bool { return true }
+	isDeleting := func(ns *api.Namespace) bool { return ns.Meta.IsDeleting() }
+	hasQuota := func(ns *api.Namespace) bool { return ns.Effective.Quota != nil }
 
 	return reconcile.Loop{
 		Name: "namespace",
 		Watch: []reconcile.Source{
-			caches.Namespaces.Each(),
-			caches.Services.Refs(func(o *api.Service) []api.Ref { return always(o.Meta.Namespace) }),
-			caches.Routes.Refs(func(o *api.Route) []api.Ref { return always(o.Meta.Namespace) }),
-			caches.Volumes.Refs(func(o *api.Volume) []api.Ref { return always(o.Meta.Namespace) }),
-			caches.Configs.Refs(func(o *api.Config) []api.Ref { return ifLimited(o.Meta.Namespace) }),
-			caches.Secrets.Refs(func(o *api.Secret) []api.Ref { return ifLimited(o.Meta.Namespace) }),
-			caches.Contents.Refs(func(o *api.Content) []api.Ref { return ifLimited(o.Meta.Namespace) }),
-			caches.Apps.Refs(func(o *api.App) []api.Ref { return always(o.Meta.Namespace) }),
-			caches.Jobs.Refs(func(o *api.Job) []api.Ref { return always(o.Meta.Namespace) }),
-			caches.Pods.Refs(func(o *api.Pod) []api.Ref {
-				if ctrl.isChargedByPods(o) {
-					return always(o.Meta.Namespace)
-				}
-
-				return ifDeleting(o.Meta.Namespace)
+			reconcile.Each(api.Namespaces),
+			onMember(api.Apps, always),
+			onMember(api.Jobs, always),
+			onMember(api.Services, always),
+			onMember(api.Routes, always),
+			onMember(api.Volumes, always),
+			onMember(api.Configs, hasQuota),
+			onMember(api.Secrets, hasQuota),
+			onMember(api.Contents, hasQuota),
+			onMember(api.EndpointSlices, isDeleting),
+			onMember(api.Pods, isDeleting),
+			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
+				return reconcile.If(isChargedByPods(snap, pod), api.Namespaces.Ref("", pod.Meta.Namespace))
 			}),
-			caches.Endpoints.Refs(func(o *api.Endpoints) []api.Ref { return ifDeleting(o.Meta.Namespace) }),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile: c.reconcile,
 	}
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	ns := c.caches.Namespaces.Get("", ref.Name)
+// onMember returns a source that enqueues the namespace of each changed object, if it is affected.
+func onMember[O api.Any](k *api.Kind[O], isAffected func(*api.Namespace) bool) reconcile.Source {
+	return reconcile.On(k, func(snap *reconcile.Snapshot, o O) []api.Ref {
+		name := o.GetMeta().Namespace
+		ns := reconcile.Get(snap, api.Namespaces, "", name)
+
+		return reconcile.If(ns != nil && isAffected(ns), api.Namespaces.Ref("", name))
+	})
+}
+
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	ns := reconcile.Get(r.Snapshot, api.Namespaces, "", r.Ref.Name)
 	if ns == nil {
-		delete(c.summedAt, ref.Name)
-		delete(c.warnedAt, ref.Name)
+		delete(c.summedAt, r.Ref.Name)
+		delete(c.warnedAt, r.Ref.Name)
 
 		return 0, nil
 	}
 
 	if !ns.Meta.IsDeleting() {
-		return c.reconcileActive(ctx, ns)
+		return c.reconcileActive(ctx, r, ns)
 	}
 
-	delete(c.warnedAt, ref.Name) // a cancelled deletion gets a new notice
+	delete(c.warnedAt, r.Ref.Name) // a cancelled deletion gets a new notice
 
-	objects, err := c.listObjects(ctx, ref.Name)
-	if err != nil {
-		return 0, err
-	}
-
-	p := computePlan(objects)
+	p := computePlan(listObjects(r.Snapshot, r.Ref.Name))
 	p.status.Used = ns.Status.Used
 	p.status.ExpiresAt = ns.Status.ExpiresAt
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
 	if p.finalizesNamespace {
-		return 0, c.finalize(ctx, ns)
+		return 0, batch.Remove(ctx, r)
 	}
 
 	var writes []batch.Write
@@ -247,21 +219,19 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		writes = append(writes, batch.PutStatus(api.Namespaces, &o))
 	}
 
-	// Nothing is deleted after somebody has cancelled the deletion of the namespace. The status comes last,
-	// because it changes the revision.
-	unchanged := []api.BatchPrecondition{{Ref: ref, Revision: ns.Meta.Revision}}
-
-	return recheckInterval, batch.Apply(ctx, c.client, unchanged, writes, nil)
+	return recheckInterval, batch.Apply(ctx, r, writes)
 }
 
 // reconcileActive deletes a namespace that has expired. Otherwise it reports its usage and its expiry, which also
 // removes the message of a deletion that was cancelled.
-func (c *controller) reconcileActive(ctx context.Context, ns *api.Namespace) (requeueAfter time.Duration, err error) {
+func (c *controller) reconcileActive(
+	ctx context.Context, r *reconcile.Request, ns *api.Namespace,
+) (requeueAfter time.Duration, err error) {
 	e := c.planExpiry(ns)
 	status := e.status()
 
 	if e.isDue {
-		refusal, err := c.expire(ctx, ns)
+		refusal, err := expire(ctx, r, ns)
 		if refusal == "" {
 			return 0, err
 		}
@@ -270,7 +240,7 @@ func (c *controller) reconcileActive(ctx context.Context, ns *api.Namespace) (re
 		status.Message = "has expired, but " + refusal
 	}
 
-	status.Used, requeueAfter = c.measureUsage(ns)
+	status.Used, requeueAfter = c.measureUsage(r.Snapshot, ns)
 	requeueAfter = workload.Earlier(requeueAfter, e.requeueAfter)
 
 	if reflect.DeepEqual(status, ns.Status) {
@@ -280,73 +250,40 @@ func (c *controller) reconcileActive(ctx context.Context, ns *api.Namespace) (re
 	o := *ns
 	o.Status = status
 
-	if _, err := c.namespaces.PutStatus(ctx, &o); err != nil && !batch.IsGone(err) {
+	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Namespaces, &o)}); err != nil {
 		return 0, fmt.Errorf("write the status of %s: %w", ns.Ref(), err)
 	}
 
 	if status.HasExpiryWarning() && status.Reason != ns.Status.Reason {
 		event := api.Event{Warning: true, Reason: status.Reason, Message: status.Message, By: "namespace"}
-		batch.RecordEvents(ctx, c.client, c.log, api.Namespaces.Ref("", ns.Meta.Name), []api.Event{event})
+		batch.RecordEvents(ctx, r, r.Ref, []api.Event{event})
 	}
 
 	return requeueAfter, nil
 }
 
-// finalize removes an empty namespace.
-func (c *controller) finalize(ctx context.Context, ns *api.Namespace) error {
-	err := c.namespaces.Finalize(ctx, "", ns.Meta.Name, ns.Meta.UID)
-	if batch.IsGone(err) {
-		return nil
-	}
-
-	if err != nil {
-		return fmt.Errorf("remove %s: %w", ns.Ref(), err)
-	}
-
-	c.log.Info("namespace removed", "ref", api.Namespaces.Ref("", ns.Meta.Name))
-
-	return nil
-}
-
-// listObjects returns all objects in a namespace except events. It reads from the API instead of the
-// caches, because an object that it misses would stay forever.
-func (c *controller) listObjects(ctx context.Context, namespace string) (objects []object, err error) {
+// listObjects returns all objects in a namespace. A snapshot has no events.
+func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) {
 	for _, k := range api.Kinds {
 		kind := k.Info()
-		if kind.Scope != api.Namespaced || kind.Name == api.EventRings.Name {
-			continue
-		}
-
-		var list struct {
-			Items []struct {
-				Meta      api.Meta
-				Effective struct {
-					DeletionProtection bool `json:"deletion_protection"`
-				}
-				Status struct {
-					Phase, Node string
-					Reason      api.Reason
-				}
-			}
-		}
-		if err := c.client.Call(ctx, http.MethodGet, client.Path(kind, namespace, ""), nil, nil, &list); err != nil {
-			return nil, fmt.Errorf("list %s in namespace %s: %w", kind.Plural, namespace, err)
-		}
-
-		for _, o := range list.Items {
-			// A held volume is lost, too, but it waits for no dead node.
-			isHeld := api.VolumeStatus{Reason: o.Status.Reason}.IsHeld()
-			isLost := kind.Name == api.Volumes.Name && o.Status.Phase == string(api.VolumeLost) && !isHeld
+		for _, o := range snap.ListKind(kind.Name, namespace) {
+			meta := o.GetMeta()
 			objects = append(objects, object{
-				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: o.Meta.Name},
-				uid:         o.Meta.UID,
+				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: meta.Name},
+				uid:         meta.UID,
 				isDerived:   kind.Derived,
-				isDeleting:  o.Meta.IsDeleting(),
-				isProtected: o.Effective.DeletionProtection && !o.Meta.IsUnprotected(time.Now()),
-				isLost:      isLost && c.caches.Nodes.Get("", o.Status.Node) != nil,
+				isDeleting:  meta.IsDeleting(),
+				isProtected: api.HasDeletionProtection(o) && !meta.IsUnprotected(time.Now()),
+				isLost:      isOnDeadNode(snap, o),
 			})
 		}
 	}
 
-	return objects, nil
+	return objects
+}
+
+// isOnDeadNode reports whether o is a volume that waits for its dead node. A held volume is lost, too, but does not.
+func isOnDeadNode(snap *reconcile.Snapshot, o api.Any) bool {
+	v, isVolume := o.(*api.Volume)
+	return isVolume && v.Status.Phase == api.VolumeLost && !v.Status.IsHeld() && snap.Nodes()[v.Status.Node] != nil
 }

@@ -2,7 +2,6 @@ package namespace
 
 import (
 	"encoding/json"
-	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -15,7 +14,9 @@ const usageInterval = time.Second
 
 // measureUsage returns what a namespace uses. If it was summed a moment ago, it returns the reported usage, and
 // when to ask again.
-func (c *controller) measureUsage(ns *api.Namespace) (used api.Used, requeueAfter time.Duration) {
+func (c *controller) measureUsage(
+	snap *reconcile.Snapshot, ns *api.Namespace,
+) (used api.Used, requeueAfter time.Duration) {
 	left := usageInterval - time.Since(c.summedAt[ns.Meta.Name])
 	if left > 0 && left <= usageInterval {
 		return ns.Status.Used, left
@@ -23,13 +24,13 @@ func (c *controller) measureUsage(ns *api.Namespace) (used api.Used, requeueAfte
 
 	c.summedAt[ns.Meta.Name] = time.Now()
 
-	return c.sumCharges(ns).Used(), 0
+	return sumCharges(snap, ns).Used(), 0
 }
 
 // sumCharges returns what the objects of a namespace are charged, as the API calculates it. It has the size of
 // objects only as they are declared. Without a quota, it leaves out what is costly to count: objects, their
 // size, and the pods of apps with a declared number.
-func (c *controller) sumCharges(ns *api.Namespace) (sum api.Charge) {
+func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 	namespace := ns.Meta.Name
 	hasQuota := ns.Effective.Quota != nil
 
@@ -45,30 +46,29 @@ func (c *controller) sumCharges(ns *api.Namespace) (sum api.Charge) {
 	addWorkload := func(o api.Any, index string, isElastic bool) {
 		var live api.Charge
 		if isElastic || hasQuota {
-			live = sumLivePods(c.caches.Pods.By(index, namespace, o.GetMeta().Name))
+			live = sumLivePods(reconcile.By(snap, api.Pods, index, namespace, o.GetMeta().Name))
 		}
 
 		sum = sum.Plus(declared(o).WithPods(live, isElastic))
 	}
 
-	for _, app := range listIn(c.caches.Apps, namespace) {
-		addWorkload(app, "app", app.(*api.App).Effective.Elastic())
+	for _, app := range reconcile.List(snap, api.Apps, namespace) {
+		addWorkload(app, "app", app.Effective.Elastic())
 	}
 
-	for _, job := range listIn(c.caches.Jobs, namespace) {
-		addWorkload(job, "job", job.(*api.Job).Effective.Elastic())
+	for _, job := range reconcile.List(snap, api.Jobs, namespace) {
+		addWorkload(job, "job", job.Effective.Elastic())
 	}
 
-	others := slices.Concat(
-		listIn(c.caches.Volumes, namespace), listIn(c.caches.Services, namespace), listIn(c.caches.Routes, namespace),
-	)
+	kinds := []string{api.Volumes.Name, api.Services.Name, api.Routes.Name}
 	if hasQuota {
-		others = slices.Concat(others, listIn(c.caches.Configs, namespace), listIn(c.caches.Secrets, namespace),
-			listIn(c.caches.Contents, namespace))
+		kinds = append(kinds, api.Configs.Name, api.Secrets.Name, api.Contents.Name)
 	}
 
-	for _, o := range others {
-		sum = sum.Plus(declared(o))
+	for _, kind := range kinds {
+		for _, o := range snap.ListKind(kind, namespace) {
+			sum = sum.Plus(declared(o))
+		}
 	}
 
 	if hasQuota {
@@ -79,17 +79,6 @@ func (c *controller) sumCharges(ns *api.Namespace) (sum api.Charge) {
 	}
 
 	return sum
-}
-
-// listIn returns the objects of a cache that are in a namespace.
-func listIn[O api.Any](cache *reconcile.Cache[O], namespace string) (objects []api.Any) {
-	for _, o := range cache.List() {
-		if o.GetMeta().Namespace == namespace {
-			objects = append(objects, o)
-		}
-	}
-
-	return objects
 }
 
 // sumLivePods returns the charge of the pods that have not ended.
@@ -104,12 +93,12 @@ func sumLivePods(pods []*api.Pod) (sum api.Charge) {
 }
 
 // isChargedByPods reports whether the app or job of a pod is elastic.
-func (c *controller) isChargedByPods(pod *api.Pod) bool {
-	if app := c.caches.Apps.Get(pod.Meta.Namespace, pod.Spec.App); app != nil {
+func isChargedByPods(snap *reconcile.Snapshot, pod *api.Pod) bool {
+	if app := reconcile.Get(snap, api.Apps, pod.Meta.Namespace, pod.Spec.App); app != nil {
 		return app.Effective.Elastic()
 	}
 
-	job := c.caches.Jobs.Get(pod.Meta.Namespace, pod.Spec.Job)
+	job := reconcile.Get(snap, api.Jobs, pod.Meta.Namespace, pod.Spec.Job)
 
 	return job != nil && job.Effective.Elastic()
 }

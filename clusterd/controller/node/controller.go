@@ -15,8 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -27,63 +25,40 @@ import (
 // eventSource is api.Event.By of the events that this package records.
 const eventSource = "node"
 
-// Config has the dependencies of the node controller.
-type Config struct {
-	Client  *client.Client
-	Caches  *reconcile.Caches
-	Signals health.Source
-	Leases  Leases
-	Log     hclog.Logger
-}
-
 type controller struct {
-	client  *client.Client
-	nodes   *client.Kind[*api.Node]
-	caches  *reconcile.Caches
 	signals health.Source
 	leases  Leases
-	log     hclog.Logger
 
 	startedAt   time.Time                 // of this term, or the end of the last stall
 	connections map[string]health.Signals // by node, without gossip and machine
 	isProbing   bool                      // machines of silent nodes are being probed
-
-	// Revisions of the last writes.
-	wroteNodes int64
-	wrotePods  int64
 }
 
 // allNodes is the only object of the loop, because all nodes are assessed together.
-var allNodes = api.Nodes.Ref("", "*")
+var allNodes = api.Nodes.Ref("", "")
 
 // probeRenewal is how often the controller renews the probes of silent machines, which expire.
 const probeRenewal = health.ProbeExpiry / 3
 
 // NewLoop returns the controller that decides how healthy nodes are.
-func NewLoop(cfg Config) reconcile.Loop {
-	c := &controller{
-		client:      cfg.Client,
-		nodes:       client.Of(cfg.Client, api.Nodes),
-		caches:      cfg.Caches,
-		signals:     cfg.Signals,
-		leases:      cfg.Leases,
-		log:         cfg.Log.Named("node"),
-		connections: map[string]health.Signals{},
-	}
+func NewLoop(signals health.Source, leases Leases) reconcile.Loop {
+	c := &controller{signals: signals, leases: leases, connections: map[string]health.Signals{}}
 
 	return reconcile.Loop{
 		Name: "node",
 		Watch: []reconcile.Source{
-			c.caches.Nodes.Refs(func(*api.Node) []api.Ref { return []api.Ref{allNodes} }),
-			c.caches.Pods.Refs(func(p *api.Pod) []api.Ref {
+			reconcile.On(api.Nodes, func(*reconcile.Snapshot, *api.Node) []api.Ref { return []api.Ref{allNodes} }),
+			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
 				if p.Status.Phase.HasEnded() {
 					return nil
 				}
 
-				return c.refsOfNode(p.Spec.Node)
+				return refsOfNode(snap, p.Spec.Node)
 			}),
-			c.caches.Volumes.Refs(func(v *api.Volume) []api.Ref { return c.refsOfNode(v.Status.Node) }),
-			c.caches.Apps.Refs(c.refsOfApp),
+			reconcile.On(api.Volumes, func(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
+				return refsOfNode(snap, v.Status.Node)
+			}),
+			reconcile.On(api.Apps, refsOfApp),
 			reconcile.Signal(c.signals.Changes(), allNodes),
 		},
 		Reconcile: c.reconcile,
@@ -91,12 +66,12 @@ func NewLoop(cfg Config) reconcile.Loop {
 }
 
 // refsOfNode returns what to reconcile after a change of a pod or volume of a node: nothing, unless the node is gone.
-func (c *controller) refsOfNode(name string) []api.Ref {
+func refsOfNode(snap *reconcile.Snapshot, name string) []api.Ref {
 	if name == "" {
 		return nil
 	}
 
-	if n := c.caches.Nodes.Get("", name); n != nil && !n.Status.Health.Gone() {
+	if n := reconcile.Get(snap, api.Nodes, "", name); n != nil && !n.Status.Health.Gone() {
 		return nil
 	}
 
@@ -104,13 +79,13 @@ func (c *controller) refsOfNode(name string) []api.Ref {
 }
 
 // refsOfApp returns what to reconcile after a change of an app, which may no longer pin its pods.
-func (c *controller) refsOfApp(app *api.App) []api.Ref {
+func refsOfApp(snap *reconcile.Snapshot, app *api.App) []api.Ref {
 	if !api.Deref(app.Effective.PerNode) {
 		return nil
 	}
 
-	for _, pod := range c.caches.Pods.By("app", app.Meta.Namespace, app.Meta.Name) {
-		if refs := c.refsOfNode(pod.Spec.Node); refs != nil {
+	for _, pod := range reconcile.By(snap, api.Pods, "app", app.Meta.Namespace, app.Meta.Name) {
+		if refs := refsOfNode(snap, pod.Spec.Node); refs != nil {
 			return refs
 		}
 	}
@@ -118,33 +93,21 @@ func (c *controller) refsOfApp(app *api.App) []api.Ref {
 	return nil
 }
 
-func (c *controller) reconcile(ctx context.Context, _ api.Ref) (requeueAfter time.Duration, err error) {
-	if err := c.caches.Nodes.WaitForRevision(ctx, c.wroteNodes); err != nil {
-		return 0, err
-	}
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	nodes := reconcile.List(r.Snapshot, api.Nodes, "")
+	orphans := findOrphans(r.Snapshot)
 
-	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods); err != nil {
-		return 0, err
-	}
-
-	nodes := c.caches.Nodes.List()
-
-	orphans, err := c.findOrphans(ctx)
-	if err != nil {
-		return 0, err
-	}
-
-	c.startedAt = c.caches.ResumedAt()
+	c.startedAt = r.ResumedAt()
 	now := time.Now()
 
 	p := ComputePlan(State{
 		Nodes:     nodes,
-		PodsOf:    func(node string) []*api.Pod { return c.caches.Pods.By("node", "", node) },
-		VolumeOf:  c.caches.Volumes.Get,
-		AppOf:     c.caches.Apps.Get,
+		PodsOf:    func(node string) []*api.Pod { return reconcile.By(r.Snapshot, api.Pods, "node", "", node) },
+		VolumeOf:  func(ns, name string) *api.Volume { return reconcile.Get(r.Snapshot, api.Volumes, ns, name) },
+		AppOf:     func(ns, name string) *api.App { return reconcile.Get(r.Snapshot, api.Apps, ns, name) },
 		Orphans:   orphans,
 		Signals:   c.collectSignals(nodes, now),
-		Leases:    c.withholdLeases(nodes, orphans),
+		Leases:    c.withholdLeases(r.Snapshot, nodes, orphans),
 		StartedAt: c.startedAt,
 		Now:       now,
 	})
@@ -156,17 +119,15 @@ func (c *controller) reconcile(ctx context.Context, _ api.Ref) (requeueAfter tim
 		return p.requeueAfter, nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "plan", p.String())
-	}
+	r.LogPlan(p)
 
 	for _, v := range p.Verdicts {
-		if err := c.writeVerdict(ctx, v); err != nil {
+		if err := writeVerdict(ctx, r, v); err != nil {
 			return 0, err
 		}
 	}
 
-	if err := c.writePods(ctx, p, now); err != nil {
+	if err := writePods(ctx, r, p, now); err != nil {
 		return 0, err
 	}
 
@@ -174,20 +135,14 @@ func (c *controller) reconcile(ctx context.Context, _ api.Ref) (requeueAfter tim
 }
 
 // findOrphans returns the pods of nodes that do not exist any more.
-func (c *controller) findOrphans(ctx context.Context) (orphans []*api.Pod, err error) {
-	for _, name := range c.caches.Pods.Values("node") {
-		if name == "" || c.caches.Nodes.Get("", name) != nil {
-			continue
+func findOrphans(snap *reconcile.Snapshot) (orphans []*api.Pod) {
+	for _, name := range reconcile.ListValues(snap, api.Pods, "node") {
+		if snap.Nodes()[name] == nil {
+			orphans = append(orphans, reconcile.By(snap, api.Pods, "node", "", name)...)
 		}
-
-		if err := batch.CheckAbsent(ctx, c.nodes, "", name); err != nil {
-			return nil, err
-		}
-
-		orphans = append(orphans, c.caches.Pods.By("node", "", name)...)
 	}
 
-	return orphans, nil
+	return orphans
 }
 
 // collectSignals returns the signals of all nodes. It remembers when agents disconnected, because the
@@ -239,11 +194,11 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 }
 
 // writeVerdict writes the health of a node, and records an event if more than the message has changed.
-func (c *controller) writeVerdict(ctx context.Context, v Verdict) error {
+func writeVerdict(ctx context.Context, r *reconcile.Request, v Verdict) error {
 	n := *v.Node
 	n.Status.Health = v.Health
 
-	written, err := c.nodes.PutPart(ctx, &n, "health")
+	_, err := client.Of(r.Client, api.Nodes).PutPart(ctx, &n, "health")
 	if batch.IsGone(err) {
 		return nil
 	}
@@ -252,20 +207,18 @@ func (c *controller) writeVerdict(ctx context.Context, v Verdict) error {
 		return fmt.Errorf("write the health of %s: %w", n.Ref(), err)
 	}
 
-	c.wroteNodes = max(c.wroteNodes, written.Meta.Revision)
-
 	previous := v.Node.Status.Health
 	if v.Health.Verdict == previous.Verdict && v.Health.Reason == previous.Reason {
 		return nil
 	}
 
-	c.log.Info("node health changed",
+	r.Log.Info("node health changed",
 		"ref", n.Ref(),
 		"health", v.Health.Verdict,
 		"reason", string(v.Health.Reason),
 		"previous", previous.Verdict,
 		"message", v.Health.Message)
-	_ = c.client.RecordEvent(ctx, n.Ref(), newHealthEvent(v.Health)) // the log has it
+	_ = r.Client.RecordEvent(ctx, n.Ref(), newHealthEvent(v.Health)) // the log has it
 
 	return nil
 }
@@ -284,7 +237,7 @@ func newHealthEvent(h api.NodeHealth) api.Event {
 
 // writePods writes the status of lost and waiting pods. If the agent of a lost pod comes back, it cannot
 // change the phase any more.
-func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error {
+func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time) error {
 	var writes []batch.Write
 	for _, l := range p.Waiting {
 		pod := *l.Pod
@@ -293,7 +246,7 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 		pod.Status.Message = l.Message
 
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
-		c.log.Info("pod may still run on a node that is gone",
+		r.Log.Info("pod may still run on a node that is gone",
 			"ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
 
@@ -306,19 +259,16 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 		pod.Status.EndedAt = now
 
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
-		c.log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
+		r.Log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
 
-	err := batch.Apply(ctx, c.client, nil, writes, func(_ api.Ref, revision int64) {
-		c.wrotePods = max(c.wrotePods, revision)
-	})
-	if err != nil {
+	if err := batch.Apply(ctx, r, writes); err != nil {
 		return fmt.Errorf("write the status of lost pods: %w", err)
 	}
 
 	for _, l := range p.Lost {
 		// The change is made, so a lost event is not an error.
-		_ = c.client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
+		_ = r.Client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
 			Warning: true,
 			Reason:  api.ReasonPodLost,
 			Message: l.Message,

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -227,42 +225,33 @@ func canReplace(app *api.App, evicted, other *api.Pod) bool {
 	return other.Spec.Revision == ro.Revision
 }
 
-type drainController struct {
-	client *client.Client
-	nodes  *client.Kind[*api.Node]
-	caches *reconcile.Caches
-	log    hclog.Logger
-
-	wroteNode reconcile.Written
-}
-
 // NewDrainLoop returns the controller that reports the progress of drains.
-func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &drainController{client: c, nodes: client.Of(c, api.Nodes), caches: caches, log: log.Named("drain")}
-
+func NewDrainLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "drain",
 		Watch: []reconcile.Source{
-			caches.Nodes.Refs(func(n *api.Node) []api.Ref {
+			reconcile.On(api.Nodes, func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
 				if n.Effective.Drain == nil && n.Status.Drain == nil {
 					return nil
 				}
 
 				return []api.Ref{n.Ref()}
 			}),
-			caches.Pods.Refs(func(pod *api.Pod) []api.Ref { return ctrl.listDrained(pod.Spec.Node) }),
-			caches.Volumes.Refs(func(v *api.Volume) []api.Ref {
-				return ctrl.listDrained(v.Status.Node, v.Status.Move.From)
+			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
+				return listDrained(snap, pod.Spec.Node)
+			}),
+			reconcile.On(api.Volumes, func(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
+				return listDrained(snap, v.Status.Node, v.Status.Move.From)
 			}),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile: reconcileDrain,
 	}
 }
 
 // listDrained returns those of the nodes that are drained.
-func (c *drainController) listDrained(names ...string) (refs []api.Ref) {
+func listDrained(snap *reconcile.Snapshot, names ...string) (refs []api.Ref) {
 	for _, name := range names {
-		if n := c.caches.Nodes.Get("", name); n != nil && n.Effective.Drain != nil {
+		if n := reconcile.Get(snap, api.Nodes, "", name); n != nil && n.Effective.Drain != nil {
 			refs = append(refs, api.Nodes.Ref("", name))
 		}
 	}
@@ -271,42 +260,40 @@ func (c *drainController) listDrained(names ...string) (refs []api.Ref) {
 }
 
 // listVolumes returns the volumes that a node has, or has moved and not yet removed.
-func (c *drainController) listVolumes(node string) []*api.Volume {
-	moved := slices.DeleteFunc(c.caches.Volumes.By("source", "", node), func(v *api.Volume) bool {
+func listVolumes(snap *reconcile.Snapshot, node string) []*api.Volume {
+	moved := slices.DeleteFunc(reconcile.By(snap, api.Volumes, "source", "", node), func(v *api.Volume) bool {
 		return v.Status.Node == node
 	})
 
-	return append(c.caches.Volumes.By("node", "", node), moved...)
+	return append(reconcile.By(snap, api.Volumes, "node", "", node), moved...)
 }
 
-func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if err := c.caches.Nodes.WaitForRevision(ctx, c.wroteNode.Of(ref)); err != nil {
-		return 0, err
-	}
-
-	n := c.caches.Nodes.Get("", ref.Name)
+func reconcileDrain(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	n := reconcile.Get(r.Snapshot, api.Nodes, "", r.Ref.Name)
 	if n == nil {
-		c.wroteNode.Forget(ref)
 		return 0, nil
 	}
 
-	p := computeDrainPlan(n, c.caches.Pods.By("node", "", ref.Name), c.listVolumes(ref.Name), c.findApp, api.Now())
+	findApp := func(pod *api.Pod) (*api.App, []*api.Pod) {
+		app := reconcile.Get(r.Snapshot, api.Apps, pod.Meta.Namespace, pod.Spec.App)
+		return app, reconcile.By(r.Snapshot, api.Pods, "app", pod.Meta.Namespace, pod.Spec.App)
+	}
+	pods := reconcile.By(r.Snapshot, api.Pods, "node", "", r.Ref.Name)
+	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), findApp, api.Now())
 
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {
 		return p.requeueAfter, nil
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	r.LogPlan(p)
 
-	if err := c.stopPods(ctx, n, p.stop); err != nil {
+	if err := stopPods(ctx, r, n, p.stop); err != nil {
 		return 0, err
 	}
 
 	if !isUnchanged {
-		if err := c.writeProgress(ctx, n, p.status); err != nil {
+		if err := writeProgress(ctx, r, n, p.status); err != nil {
 			return 0, err
 		}
 	}
@@ -314,19 +301,14 @@ func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAf
 	return p.requeueAfter, nil
 }
 
-func (c *drainController) findApp(pod *api.Pod) (*api.App, []*api.Pod) {
-	namespace := pod.Meta.Namespace
-	return c.caches.Apps.Get(namespace, pod.Spec.App), c.caches.Pods.By("app", namespace, pod.Spec.App)
-}
-
-func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []workload.Stop) error {
-	if err := batch.Apply(ctx, c.client, nil, workload.DeletePods(nil, stops), nil); err != nil {
+func stopPods(ctx context.Context, r *reconcile.Request, n *api.Node, stops []workload.Stop) error {
+	if err := batch.Apply(ctx, r, workload.DeletePods(nil, stops)); err != nil {
 		return fmt.Errorf("stop the remaining pods of %s: %w", n.Ref(), err)
 	}
 
 	for _, s := range stops {
 		// The change is made, so a lost event is not an error.
-		_ = c.client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
+		_ = r.Client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
 			Warning: true,
 			Reason:  api.ReasonPodDrained,
 			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
@@ -339,11 +321,11 @@ func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []wor
 
 // writeProgress writes the status of a drain, and records an event when its phase changes. A nil status
 // means that the node is not drained any more.
-func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status *api.DrainStatus) error {
+func writeProgress(ctx context.Context, r *reconcile.Request, n *api.Node, status *api.DrainStatus) error {
 	next := *n
 	next.Status.Drain = status
 
-	written, err := c.nodes.PutPart(ctx, &next, "drain")
+	_, err := client.Of(r.Client, api.Nodes).PutPart(ctx, &next, "drain")
 	if batch.IsGone(err) {
 		return nil
 	}
@@ -351,8 +333,6 @@ func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status
 	if err != nil {
 		return fmt.Errorf("write the progress of the drain of %s: %w", n.Ref(), err)
 	}
-
-	c.wroteNode.Note(n.Ref(), written.Meta.Revision)
 
 	previous := api.Deref(n.Status.Drain)
 	current := api.Deref(status)
@@ -371,8 +351,8 @@ func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status
 		e.Message = "the node takes pods again"
 	}
 
-	c.log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)
-	_ = c.client.RecordEvent(ctx, n.Ref(), e) // the log has it
+	r.Log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)
+	_ = r.Client.RecordEvent(ctx, n.Ref(), e) // the log has it
 
 	return nil
 }

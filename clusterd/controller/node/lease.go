@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // A stateful pod of a node that is gone is replaced only when it has certainly stopped: the run lease of
@@ -87,10 +88,12 @@ func describeGone(v api.Verdict) string {
 
 // withholdLeases withholds new run leases from silent nodes that run stateful pods, and grants them to
 // all others. It returns how long the silent nodes may still have a lease.
-func (c *controller) withholdLeases(nodes []*api.Node, orphans []*api.Pod) map[string]time.Duration {
+func (c *controller) withholdLeases(
+	snap *reconcile.Snapshot, nodes []*api.Node, orphans []*api.Pod,
+) map[string]time.Duration {
 	left := map[string]time.Duration{}
 	for _, n := range nodes {
-		if MayBeIsolated(n.Status.Health) && c.hasLeasedPods(n) {
+		if MayBeIsolated(n.Status.Health) && hasLeasedPods(snap, n) {
 			left[n.Meta.Name] = c.leases.DenyLeases(n.Meta.Name)
 		} else {
 			c.leases.AllowLeases(n.Meta.Name)
@@ -107,6 +110,6 @@ func (c *controller) withholdLeases(nodes []*api.Node, orphans []*api.Pod) map[s
 }
 
 // hasLeasedPods reports whether a node has pods that depend on its run lease.
-func (c *controller) hasLeasedPods(n *api.Node) bool {
-	return slices.ContainsFunc(c.caches.Pods.By("node", "", n.Meta.Name), DependsOnLease)
+func hasLeasedPods(snap *reconcile.Snapshot, n *api.Node) bool {
+	return slices.ContainsFunc(reconcile.By(snap, api.Pods, "node", "", n.Meta.Name), DependsOnLease)
 }

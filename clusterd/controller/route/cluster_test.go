@@ -99,15 +99,15 @@ func (c *testCluster) serveChallenge(w http.ResponseWriter, r *http.Request) {
 func (c *testCluster) startLeader() {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: &c.log})
-	caches := reconcile.NewCaches(c.client, log)
-	loops := NewLoops(c.client, caches, c.server.Vault(0), log)
+	cache := reconcile.NewCache(c.server.Feed(), log)
+	loops := NewLoops(c.server.Vault(0), log)
 
 	// All of these end only with ctx.
 	var wg sync.WaitGroup
-	wg.Go(func() { _ = caches.Run(ctx) })
+	wg.Go(func() { _ = cache.Run(ctx) })
 
 	for _, loop := range loops {
-		wg.Go(func() { _ = loop.Run(ctx, log) })
+		wg.Go(func() { loop.Run(ctx, cache, c.client, log) })
 	}
 
 	c.stopLeader = func() {

@@ -21,7 +21,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route/dns01"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
@@ -43,7 +42,6 @@ type Vault interface {
 }
 
 const (
-	byService = "route-service" // index of routes
 	// cleanupInterval is how often the keys of deleted routes are removed.
 	cleanupInterval = time.Minute
 	// acmeRetention is how long an ACME certificate outlives its route. Let's Encrypt issues five
@@ -51,9 +49,9 @@ const (
 	acmeRetention = 7 * 24 * time.Hour
 )
 
+var routesByService = reconcile.NewIndex(api.Routes, func(r *api.Route) []string { return r.Effective.ServiceNames() })
+
 type controller struct {
-	client   *client.Client
-	caches   *reconcile.Caches
 	vault    Vault
 	accounts *accounts
 	dns      *dns01.Solver
@@ -64,31 +62,28 @@ type controller struct {
 // NewLoops returns the controllers of routes. Routes with ACME have their own workers, so that a slow
 // authority delays no other route. A namespace gets a quarter of them, because its hosts decide how long an
 // order takes.
-func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclog.Logger) []reconcile.Loop {
+func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 	c := &controller{
-		client:   cl,
-		caches:   caches,
 		vault:    vault,
 		accounts: &accounts{vault: vault},
 		dns:      dns01.NewSolver(vault, log.Named("dns01")),
 		log:      log.Named("route"),
 	}
 
-	caches.Routes.AddIndex(byService, func(r *api.Route) []string { return r.Effective.ServiceNames() })
-	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
-
 	watch := []reconcile.Source{
-		caches.Routes.Each(),
-		caches.Networks.Refs(func(*api.Network) []api.Ref { return listRefs(caches.Routes.List()) }),
-		caches.Services.Refs(func(s *api.Service) []api.Ref {
-			return listRefs(caches.Routes.By(byService, s.Meta.Namespace, s.Meta.Name))
+		reconcile.Each(api.Routes),
+		reconcile.On(api.Networks, func(snap *reconcile.Snapshot, _ *api.Network) []api.Ref {
+			return listRefs(reconcile.List(snap, api.Routes, ""))
 		}),
-		caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-			if isDNSSecret(caches.Networks.Get("", api.NetworkName), s) {
-				return listRefs(caches.Routes.List())
+		reconcile.On(api.Services, func(snap *reconcile.Snapshot, s *api.Service) []api.Ref {
+			return listRefs(routesByService.List(snap, s.Meta.Namespace, s.Meta.Name))
+		}),
+		reconcile.On(api.Secrets, func(snap *reconcile.Snapshot, s *api.Secret) []api.Ref {
+			if isDNSSecret(reconcile.Get(snap, api.Networks, "", api.NetworkName), s) {
+				return listRefs(reconcile.List(snap, api.Routes, ""))
 			}
 
-			return listRefs(caches.Routes.By(workload.ByContent, s.Meta.Namespace, "secret/"+s.Meta.Name))
+			return listRefs(workload.RoutesByContent.List(snap, s.Meta.Namespace, "secret/"+s.Meta.Name))
 		}),
 	}
 
@@ -101,8 +96,8 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 		c.newTrustLoop(),
 		{
 			Name:  "certificate-cleanup",
-			Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
-			Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
+			Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", ""))},
+			Reconcile: func(ctx context.Context, _ *reconcile.Request) (time.Duration, error) {
 				return cleanupInterval, vault.RemoveUnused(ctx)
 			},
 		},
@@ -113,35 +108,32 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 func needsACME(s state) bool   { return s.selectIssuer() == api.IssuerACME }
 func needsNoACME(s state) bool { return !needsACME(s) }
 
-func listRefs(routes []*api.Route) (refs []api.Ref) {
-	for _, r := range routes {
-		refs = append(refs, batch.RefOf(api.Routes, r))
-	}
-
-	return refs
-}
+func listRefs(routes []*api.Route) []api.Ref { return reconcile.ListRefs(api.Routes, routes...) }
 
 // reconcileIf returns the function of a loop that handles only the routes for which isOwn returns true.
-func (c *controller) reconcileIf(isOwn func(state) bool) func(context.Context, api.Ref) (time.Duration, error) {
-	return func(ctx context.Context, ref api.Ref) (time.Duration, error) {
-		s, err := c.observe(ctx, ref)
-		if api.Is(err, api.NotFound) {
+func (c *controller) reconcileIf(isOwn func(state) bool) reconcile.Func {
+	return func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+		route := reconcile.Get(r.Snapshot, api.Routes, r.Ref.Namespace, r.Ref.Name)
+		if route == nil {
 			return 0, nil
 		}
 
+		s, err := c.observe(ctx, r.Snapshot, route)
 		if err != nil || !isOwn(s) {
 			return 0, err
 		}
 
-		return c.reconcile(ctx, s)
+		return c.reconcile(ctx, r, s)
 	}
 }
 
 // reconcile takes the next step for a route. Each write enqueues the route again.
-func (c *controller) reconcile(ctx context.Context, s state) (requeueAfter time.Duration, err error) {
+func (c *controller) reconcile(
+	ctx context.Context, r *reconcile.Request, s state,
+) (requeueAfter time.Duration, err error) {
 	now := api.Now()
 	p := computePlan(s, now)
-	u := &update{controller: c, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
+	u := &update{controller: c, request: r, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
 
 	status := &s.Route.Status
 	status.ObservedGeneration = s.Route.Meta.Generation
@@ -167,30 +159,20 @@ func (c *controller) reconcile(ctx context.Context, s state) (requeueAfter time.
 	return max(0, p.wakeAt.Sub(now)), u.save(ctx)
 }
 
-// observe reads the route and the network from the API: a cache that is behind could cause a
-// certificate from the wrong issuer.
-func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err error) {
-	s.Route, err = client.Of(c.client, api.Routes).Get(ctx, ref.Namespace, ref.Name)
-	if err != nil {
-		return s, fmt.Errorf("read the route: %w", err)
-	}
-
-	network, err := client.Of(c.client, api.Networks).Get(ctx, "", api.NetworkName)
-	if err != nil && !api.Is(err, api.NotFound) {
-		return s, fmt.Errorf("read the network: %w", err)
-	}
-
-	s.ACME = api.Deref(network).Effective.ACME
-	s.DNSSecrets = c.listDNSSecretVersions(s.ACME)
+// observe returns the state of a route, with a copy of it that the caller may change.
+func (c *controller) observe(ctx context.Context, snap *reconcile.Snapshot, route *api.Route) (s state, err error) {
+	s.Route = api.Clone(route)
+	s.ACME = api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName)).Effective.ACME
+	s.DNSSecrets = listDNSSecretVersions(snap, s.ACME)
 
 	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {
-		s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name)
+		s.Secret, err = c.vault.ReadSecret(ctx, route.Meta.Namespace, name)
 		if err != nil {
 			return s, fmt.Errorf("read secret %s: %w", name, err)
 		}
 	}
 
-	s.Record, err = c.vault.ReadRecord(ctx, ref.Namespace, s.computeID())
+	s.Record, err = c.vault.ReadRecord(ctx, route.Meta.Namespace, s.computeID())
 	if err != nil {
 		return s, fmt.Errorf("read the stored certificate: %w", err)
 	}
@@ -203,6 +185,7 @@ type update struct {
 	*controller
 	state
 
+	request      *reconcile.Request
 	storedStatus api.RouteStatus  // status as last read or written; save skips equal writes
 	storedRecord routecert.Record // record as last read or written
 }
@@ -273,11 +256,14 @@ func (u *update) save(ctx context.Context) error {
 		return nil
 	}
 
-	if err := u.vault.Write(ctx, u.Route, id, record); err != nil {
+	err := u.vault.Write(ctx, u.Route, id, record)
+	u.request.RecordWrite(u.Route.Meta.Revision, err)
+
+	if err != nil {
 		return fmt.Errorf("store the status and the certificate: %w", err)
 	}
 
-	batch.RecordEvents(ctx, u.client, u.log, u.Route.Ref(), listEvents(u.storedStatus, *status))
+	batch.RecordEvents(ctx, u.request, u.Route.Ref(), listEvents(u.storedStatus, *status))
 	u.storedStatus = *status
 	u.storedRecord = u.Record
 
@@ -296,7 +282,7 @@ func (u *update) findProblem() (api.Reason, string) {
 
 	services := map[string]*api.Service{}
 	for _, name := range u.Route.Effective.ServiceNames() {
-		services[name] = u.caches.Services.Get(u.Route.Meta.Namespace, name)
+		services[name] = reconcile.Get(u.request.Snapshot, api.Services, u.Route.Meta.Namespace, name)
 	}
 
 	if problems := explain.FindServiceProblems(u.Route, services); len(problems) > 0 {

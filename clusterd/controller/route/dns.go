@@ -25,7 +25,7 @@ func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 	return reconcile.Loop{
 		Name:  "dns-cleanup",
 		Watch: []reconcile.Source{reconcile.Signal(start, api.NetworkRef)},
-		Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
+		Reconcile: func(ctx context.Context, _ *reconcile.Request) (time.Duration, error) {
 			if delay := time.Until(firstRun); delay > 0 {
 				return delay, nil
 			}
@@ -51,10 +51,10 @@ func isDNSSecret(network *api.Network, secret *api.Secret) bool {
 }
 
 // listDNSSecretVersions returns strings that change with the credentials of the zones, and reveal nothing about them.
-func (c *controller) listDNSSecretVersions(settings *api.ACME) (versions []string) {
+func listDNSSecretVersions(snap *reconcile.Snapshot, settings *api.ACME) (versions []string) {
 	for _, zone := range api.Deref(settings).DNS {
 		ref := zone.SecretRef()
-		if secret := c.caches.Secrets.Get(ref.Namespace, ref.Name); secret != nil {
+		if secret := reconcile.Get(snap, api.Secrets, ref.Namespace, ref.Name); secret != nil {
 			versions = append(versions, fmt.Sprint(secret.Meta.UID, "/", secret.Meta.Generation))
 		}
 	}

@@ -52,6 +52,8 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	err = u.orderValidHosts(ctx, a)
 	_, isAPIError := errors.AsType[*api.Error](err)
 
+	u.request.Refresh() // the status also reports the services, which may have become ready meanwhile
+
 	switch {
 	case err == nil:
 		return 0, u.save(ctx)
@@ -158,7 +160,7 @@ func (u *update) advanceOrder(
 
 // awaitEdges waits until the edges have the stored revision of the route.
 func (u *update) awaitEdges(ctx context.Context) error {
-	edges, err := u.client.RouteEdges(ctx, u.Route.Meta.Namespace, u.Route.Meta.Name, edgeWait)
+	edges, err := u.request.Client.RouteEdges(ctx, u.Route.Meta.Namespace, u.Route.Meta.Name, edgeWait)
 	if err == nil && len(edges.Serving) == 0 {
 		return errNoEdge
 	}

@@ -15,28 +15,22 @@ import (
 // newTrustLoop returns the loop that tells the edges when the users or certificate authorities of a route have
 // changed. It has its own part of the status, so that no ACME order delays the removal of a user.
 func (c *controller) newTrustLoop() reconcile.Loop {
-	listUsers := func(namespace, of string) []api.Ref {
-		return listRefs(c.caches.Routes.By(workload.ByContent, namespace, of))
+	listUsers := func(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
+		return listRefs(workload.RoutesByContent.List(snap, namespace, of))
 	}
 
 	return reconcile.Loop{
-		Name: "route-trust",
-		Watch: []reconcile.Source{
-			c.caches.Routes.Each(),
-			c.caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-				return listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
-			}),
-			c.caches.Configs.Refs(func(s *api.Config) []api.Ref {
-				return listUsers(s.Meta.Namespace, "config/"+s.Meta.Name)
-			}),
+		Name:  "route-trust",
+		Watch: append(workload.OnContents(listUsers), reconcile.Each(api.Routes)),
+		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			return 0, c.updateTrust(ctx, r)
 		},
-		Reconcile: func(ctx context.Context, ref api.Ref) (time.Duration, error) { return 0, c.updateTrust(ctx, ref) },
 	}
 }
 
 // updateTrust writes the part trust of a route's status. The write enqueues the route again.
-func (c *controller) updateTrust(ctx context.Context, ref api.Ref) error {
-	route := c.caches.Routes.Get(ref.Namespace, ref.Name)
+func (c *controller) updateTrust(ctx context.Context, r *reconcile.Request) error {
+	route := reconcile.Get(r.Snapshot, api.Routes, r.Ref.Namespace, r.Ref.Name)
 	if route == nil {
 		return nil
 	}
@@ -56,7 +50,7 @@ func (c *controller) updateTrust(ctx context.Context, ref api.Ref) error {
 	next := *route
 	next.Status.Trust = status
 
-	_, err := client.Of(c.client, api.Routes).PutPart(ctx, &next, api.TrustPart)
+	_, err := client.Of(r.Client, api.Routes).PutPart(ctx, &next, api.TrustPart)
 	if err != nil && !batch.IsGone(err) {
 		return fmt.Errorf("write the status: %w", err)
 	}

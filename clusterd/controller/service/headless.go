@@ -5,11 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -75,80 +72,33 @@ func listNamedPorts(pod *api.Pod) map[string]int {
 	return ports
 }
 
-type headlessController struct {
-	client *client.Client
-	apps   *client.Kind[*api.App]
-	caches *reconcile.Caches
-	log    hclog.Logger
-
-	wroteSlices reconcile.Written
-}
-
 // NewHeadlessLoop returns the controller of the names of apps and ordinals.
-func NewHeadlessLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &headlessController{client: c, apps: client.Of(c, api.Apps), caches: caches, log: log.Named("headless")}
-	of := func(namespace, app string) []api.Ref {
-		if app == "" {
-			return nil
-		}
-
-		return []api.Ref{api.Apps.Ref(namespace, app)}
-	}
-
+func NewHeadlessLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name:    "headless",
 		Workers: 4,
 		Watch: []reconcile.Source{
-			caches.Apps.Each(),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref { return of(p.Meta.Namespace, p.Spec.App) }),
-			caches.Nodes.Refs(func(n *api.Node) (refs []api.Ref) {
-				for _, pod := range listUnreachablePods(caches, n) {
-					refs = append(refs, of(pod.Meta.Namespace, pod.Spec.App)...)
-				}
-
-				return refs
-			}),
-			caches.Services.Refs(func(s *api.Service) []api.Ref { return of(s.Meta.Namespace, s.Spec.App) }),
-			caches.Endpoints.Refs(func(e *api.Endpoints) []api.Ref { return of(e.Meta.Namespace, e.Spec.App) }),
+			reconcile.Each(api.Apps),
+			reconcile.OwnerOf(api.Pods, api.Apps, func(p *api.Pod) string { return p.Spec.App }),
+			reconcile.OwnerOf(api.Services, api.Apps, func(s *api.Service) string { return s.Spec.App }),
+			reconcile.OwnerOf(api.EndpointSlices, api.Apps, func(e *api.Endpoints) string { return e.Spec.App }),
+			reconcile.On(api.Nodes, listUnreachableApps),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile:     reconcileHeadless,
+		IgnoresStatus: true,
 	}
 }
 
-func (c *headlessController) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	if err := c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)); err != nil {
-		return 0, err
-	}
-
-	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
-	existing := c.caches.Endpoints.By("app", ref.Namespace, ref.Name)
-
-	if app == nil && len(existing) == 0 {
-		c.wroteSlices.Forget(ref)
-		return 0, nil
-	}
-
-	var preconditions []api.BatchPrecondition
-	if app != nil {
-		preconditions = []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID}}
-	} else if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
-		return 0, err
-	}
-
-	hasService := len(c.caches.Services.By("app", ref.Namespace, ref.Name)) > 0
-	pods := selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, ref.Name))
-	p := planHeadless(app, hasService, pods, existing)
+func reconcileHeadless(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	app := reconcile.Get(r.Snapshot, api.Apps, r.Ref.Namespace, r.Ref.Name)
+	existing := reconcile.By(r.Snapshot, api.EndpointSlices, "app", r.Ref.Namespace, r.Ref.Name)
+	hasService := len(listServices(r.Snapshot, r.Ref.Namespace, r.Ref.Name)) > 0
+	p := planHeadless(app, hasService, listReachablePods(r.Snapshot, r.Ref.Namespace, r.Ref.Name), existing)
 
 	writes := p.writes()
-	if len(writes) == 0 {
-		return 0, nil
+	if len(writes) > 0 {
+		r.LogPlan(p)
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
-
-	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) {
-		c.wroteSlices.Note(ref, revision)
-	})
+	return 0, batch.Apply(ctx, r, writes)
 }

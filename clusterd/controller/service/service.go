@@ -12,12 +12,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -164,132 +161,85 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 	return api.ReasonPodsNotReady, fmt.Sprintf("none of %d pods of app %s is ready", len(pods), name)
 }
 
-type controller struct {
-	client   *client.Client
-	services *client.Kind[*api.Service]
-	caches   *reconcile.Caches
-	log      hclog.Logger
-
-	wroteService reconcile.Written
-	wroteSlices  reconcile.Written
-}
-
 // NewLoop returns the controller of services. It has many workers, because stopping pods wait for it.
-func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &controller{client: c, services: client.Of(c, api.Services), caches: caches, log: log.Named("service")}
-	ofApp := func(namespace, app string) (refs []api.Ref) {
-		for _, svc := range caches.Services.By("app", namespace, app) {
-			refs = append(refs, svc.Ref())
-		}
-
-		return refs
-	}
-
+func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name:    "service",
 		Workers: 8,
 		Watch: []reconcile.Source{
-			caches.Services.Each(),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref { return ofApp(p.Meta.Namespace, p.Spec.App) }),
-			caches.Apps.Refs(func(a *api.App) []api.Ref { return ofApp(a.Meta.Namespace, a.Meta.Name) }),
-			caches.Nodes.Refs(func(n *api.Node) (refs []api.Ref) {
-				for _, pod := range listUnreachablePods(caches, n) {
-					refs = append(refs, ofApp(pod.Meta.Namespace, pod.Spec.App)...)
+			reconcile.Each(api.Services),
+			reconcile.OwnerOf(api.EndpointSlices, api.Services, func(e *api.Endpoints) string {
+				return e.Spec.Service
+			}),
+			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
+				return listServices(snap, p.Meta.Namespace, p.Spec.App)
+			}),
+			reconcile.On(api.Apps, func(snap *reconcile.Snapshot, a *api.App) []api.Ref {
+				return listServices(snap, a.Meta.Namespace, a.Meta.Name)
+			}),
+			reconcile.On(api.Nodes, func(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
+				for _, app := range listUnreachableApps(snap, n) {
+					refs = append(refs, listServices(snap, app.Namespace, app.Name)...)
 				}
 
 				return refs
 			}),
-			caches.Endpoints.Refs(func(e *api.Endpoints) []api.Ref {
-				if e.Spec.Service == "" {
-					return nil
-				}
-
-				return []api.Ref{api.Services.Ref(e.Meta.Namespace, e.Spec.Service)}
-			}),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile: reconcileService,
 	}
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	if err := c.caches.Services.WaitForRevision(ctx, c.wroteService.Of(ref)); err != nil {
-		return 0, err
-	}
-
-	if err := c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)); err != nil {
-		return 0, err
-	}
-
-	svc := c.caches.Services.Get(ref.Namespace, ref.Name)
-	existing := c.caches.Endpoints.By("service", ref.Namespace, ref.Name)
-	if svc == nil {
-		if len(existing) == 0 {
-			c.wroteService.Forget(ref)
-			c.wroteSlices.Forget(ref)
-
-			return 0, nil
-		}
-
-		if err := batch.CheckAbsent(ctx, c.services, ref.Namespace, ref.Name); err != nil {
-			return 0, err
-		}
-
-		return 0, c.apply(ctx, ref, nil, planService(nil, nil, nil, existing))
-	}
-
-	app := c.caches.Apps.Get(ref.Namespace, svc.Effective.App)
-	pods := selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, svc.Effective.App))
-
-	return 0, c.apply(ctx, ref, svc, planService(svc, app, pods, existing))
+func listServices(snap *reconcile.Snapshot, namespace, app string) []api.Ref {
+	return reconcile.ListRefs(api.Services, reconcile.By(snap, api.Services, "app", namespace, app)...)
 }
 
-func (c *controller) apply(ctx context.Context, ref api.Ref, svc *api.Service, p plan) error {
+func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	namespace := r.Ref.Namespace
+	svc := reconcile.Get(r.Snapshot, api.Services, namespace, r.Ref.Name)
+	existing := reconcile.By(r.Snapshot, api.EndpointSlices, "service", namespace, r.Ref.Name)
+
+	next := api.Deref(svc)
+	app := reconcile.Get(r.Snapshot, api.Apps, namespace, next.Effective.App)
+
+	p := planService(svc, app, listReachablePods(r.Snapshot, namespace, next.Effective.App), existing)
+	p.status.External = next.Status.External // the address controller writes it
+
 	writes := p.writes()
-
-	var preconditions []api.BatchPrecondition
-	if svc != nil {
-		preconditions = []api.BatchPrecondition{{Ref: ref, UID: svc.Meta.UID, Generation: svc.Meta.Generation}}
-		p.status.External = svc.Status.External // the address controller writes it
-
-		if p.status != svc.Status {
-			o := *svc
-			o.Status = p.status
-			writes = append(writes, batch.PutStatus(api.Services, &o))
-		}
+	if svc != nil && p.status != svc.Status {
+		next.Status = p.status
+		writes = append(writes, batch.PutStatus(api.Services, &next))
 	}
 
-	if len(writes) == 0 {
-		return nil
+	if len(writes) > 0 {
+		r.LogPlan(p)
 	}
 
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
-
-	return batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
-		if written == ref {
-			c.wroteService.Note(ref, revision)
-		} else {
-			c.wroteSlices.Note(ref, revision)
-		}
-	})
+	return 0, batch.Apply(ctx, r, writes)
 }
 
-// listUnreachablePods returns the pods of a node that other nodes cannot reach. It returns none for
-// healthy nodes.
-func listUnreachablePods(caches *reconcile.Caches, n *api.Node) []*api.Pod {
+// listUnreachableApps returns the apps with pods on a node, if other nodes cannot reach them.
+func listUnreachableApps(snap *reconcile.Snapshot, n *api.Node) (apps []api.Ref) {
 	if n.Status.Health.Reason != api.PodsUnreachable {
 		return nil
 	}
 
-	return caches.Pods.By("node", "", n.Meta.Name)
+	for _, pod := range reconcile.By(snap, api.Pods, "node", "", n.Meta.Name) {
+		if pod.Spec.App != "" {
+			apps = append(apps, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App))
+		}
+	}
+
+	return apps
 }
 
-// selectReachable leaves out the pods that other nodes cannot reach, unless no other pod is ready. In
-// that case some requests still succeed.
-func selectReachable(caches *reconcile.Caches, pods []*api.Pod) []*api.Pod {
+// listReachablePods returns the pods of an app. It leaves out those that other nodes cannot reach, unless no other
+// pod is ready. In that case some requests still succeed.
+func listReachablePods(snap *reconcile.Snapshot, namespace, app string) []*api.Pod {
+	pods := reconcile.By(snap, api.Pods, "app", namespace, app)
+	nodes := snap.Nodes()
+
 	isReachable := func(pod *api.Pod) bool {
-		n := caches.Nodes.Get("", pod.Spec.Node)
+		n := nodes[pod.Spec.Node]
 		return n == nil || n.Status.Health.Reason != api.PodsUnreachable
 	}
 	isServing := func(pod *api.Pod) bool { return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod) }

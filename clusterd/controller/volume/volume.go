@@ -9,11 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -249,37 +246,28 @@ func listUsers(v *api.Volume, pods []*api.Pod) (names []string) {
 	return names
 }
 
-type controller struct {
-	client  *client.Client
-	volumes *client.Kind[*api.Volume]
-	caches  *reconcile.Caches
-	log     hclog.Logger
-}
-
 // NewLoop returns the controller of volumes.
-func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	ctrl := &controller{client: c, volumes: client.Of(c, api.Volumes), caches: caches, log: log.Named("volume")}
-
+func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "volume",
 		Watch: []reconcile.Source{
-			caches.Volumes.Each(),
-			caches.Pods.Refs(func(p *api.Pod) (refs []api.Ref) {
+			reconcile.Each(api.Volumes),
+			reconcile.On(api.Pods, func(_ *reconcile.Snapshot, p *api.Pod) (refs []api.Ref) {
 				for _, u := range p.Spec.Uses() {
 					refs = append(refs, api.Volumes.Ref(p.Meta.Namespace, u.Name))
 				}
 
 				return refs
 			}),
-			caches.Nodes.Refs(ctrl.listAffected),
+			reconcile.On(api.Nodes, listAffected),
 		},
-		Reconcile: ctrl.reconcile,
+		Reconcile: reconcileVolume,
 	}
 }
 
 // listAffected returns the volumes whose status depends on a node.
-func (c *controller) listAffected(n *api.Node) (refs []api.Ref) {
-	for _, v := range c.caches.Volumes.By("node", "", n.Meta.Name) {
+func listAffected(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
+	for _, v := range reconcile.By(snap, api.Volumes, "node", "", n.Meta.Name) {
 		refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 	}
 
@@ -291,7 +279,7 @@ func (c *controller) listAffected(n *api.Node) (refs []api.Ref) {
 		return refs
 	}
 
-	for _, v := range c.caches.Volumes.List() {
+	for _, v := range reconcile.List(snap, api.Volumes, "") {
 		if !v.Status.Data.HasExisted() || v.Status.Unconfirmed != "" {
 			refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 		}
@@ -300,65 +288,34 @@ func (c *controller) listAffected(n *api.Node) (refs []api.Ref) {
 	return refs
 }
 
-func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	v := c.caches.Volumes.Get(ref.Namespace, ref.Name)
+func reconcileVolume(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	v := reconcile.Get(r.Snapshot, api.Volumes, r.Ref.Namespace, r.Ref.Name)
 	if v == nil || v.Effective.Driver != nil { // package csi has those
 		return 0, nil
 	}
 
-	var pods []*api.Pod
-	var node *api.Node
-	if name := v.Status.Node; name != "" {
-		pods = c.caches.Pods.By("node", ref.Namespace, name)
-		node = c.caches.Nodes.Get("", name)
-		if node == nil {
-			if err := batch.CheckAbsent(ctx, client.Of(c.client, api.Nodes), "", name); err != nil {
-				return 0, err
-			}
-		}
-	}
+	pods := reconcile.By(r.Snapshot, api.Pods, "node", r.Ref.Namespace, v.Status.Node)
+	node := reconcile.Get(r.Snapshot, api.Nodes, "", v.Status.Node)
 
-	p := computePlan(v, pods, node, c.caches.Nodes.List())
-	if c.log.IsDebug() {
-		c.log.Debug("plan", "ref", ref, "plan", p.String())
-	}
+	p := computePlan(v, pods, node, reconcile.List(r.Snapshot, api.Nodes, ""))
+	r.LogPlan(p)
 
 	if p.finalizesVolume {
-		return 0, c.finalize(ctx, v)
+		return 0, batch.Remove(ctx, r)
 	}
 
 	if reflect.DeepEqual(p.status, v.Status) {
 		return p.requeueAfter, nil
 	}
 
-	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
-
 	o := *v
 	o.Status = p.status
 
-	// The scheduler may have written the node into the same status. That change starts the next plan.
-	unchanged := []api.BatchPrecondition{{Ref: ref, Revision: v.Meta.Revision}}
-
-	err := batch.Apply(ctx, c.client, unchanged, []batch.Write{batch.PutStatus(api.Volumes, &o)}, nil)
-	if err != nil && !batch.IsGone(err) {
-		return 0, fmt.Errorf("write the status of %s: %w", ref, err)
+	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &o)}); err != nil {
+		return 0, fmt.Errorf("write the status of %s: %w", r.Ref, err)
 	}
+
+	batch.RecordEvents(ctx, r, r.Ref, p.events)
 
 	return p.requeueAfter, nil
-}
-
-// finalize removes a deleted volume.
-func (c *controller) finalize(ctx context.Context, v *api.Volume) error {
-	err := c.volumes.Finalize(ctx, v.Meta.Namespace, v.Meta.Name, v.Meta.UID)
-	if batch.IsGone(err) {
-		return nil
-	}
-
-	if err != nil {
-		return fmt.Errorf("remove %s: %w", v.Ref(), err)
-	}
-
-	c.log.Info("volume removed", "ref", api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
-
-	return nil
 }

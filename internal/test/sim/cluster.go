@@ -8,14 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
-
-	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
@@ -193,23 +191,36 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 		c.hollows = append(c.hollows, p)
 	}
 
-	// Use a cache: listing thousands of nodes repeatedly would cause most of the load.
+	// Watch them: listing thousands of nodes repeatedly would cause most of the load.
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
 
-	nodes := reconcile.NewCache(c.client, api.Nodes, hclog.NewNullLogger())
-	go func() { _ = nodes.Run(watching) }() // ends with watching
+	var count atomic.Int64
 
-	return c.await(ctx, "all nodes are ready", func() bool {
-		ready := 0
-		for n := range nodes.All() {
-			if n.Status.Health.Schedulable() {
-				ready++
+	ready := map[string]bool{}
+	observe := func(nodes ...*api.Node) {
+		for _, node := range nodes {
+			if node.Status.Health.Schedulable() {
+				ready[node.Meta.Name] = true
+			} else {
+				delete(ready, node.Meta.Name)
 			}
 		}
 
-		return ready == n
-	})
+		count.Store(int64(len(ready)))
+	}
+	handlers := client.Handlers[*api.Node]{
+		Listed: func(nodes []*api.Node, _ int64) { observe(nodes...) },
+		Changed: func(event api.WatchEvent[*api.Node]) {
+			if event.Type == api.EventPut {
+				observe(event.Object)
+			}
+		},
+	}
+
+	go func() { _ = client.ListAndWatch(watching, client.Of(c.client, api.Nodes), "", nil, handlers) }() // until stop
+
+	return c.await(ctx, "all nodes are ready", func() bool { return count.Load() == int64(n) })
 }
 
 // createToken creates a join token, and returns its file.

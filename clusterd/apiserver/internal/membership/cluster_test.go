@@ -202,15 +202,15 @@ func (l *leader) lead(ctx context.Context) {
 
 		fenced := l.admin.WithFence(func() int64 { return fence })
 		log := hclog.NewNullLogger()
-		caches := reconcile.NewCaches(fenced, log)
-		pods := scheduler.New(scheduler.Config{Client: fenced, Caches: caches, Log: log})
+		cache := reconcile.NewCache(l.api.Feed(), log)
+		pods := scheduler.New(scheduler.Config{Client: fenced, Cache: cache, Log: log})
 
-		loops.Go(func() { _ = caches.Run(ctx) })
+		loops.Go(func() { _ = cache.Run(ctx) })
 		loops.Go(func() { _ = pods.Run(ctx) })
 		loops.Go(func() {
 			_ = controller.Run(ctx, controller.Config{
 				Client:    fenced,
-				Caches:    caches,
+				Cache:     cache,
 				Scheduler: pods,
 				Signals:   l,
 				Leases:    l.api.Leases(),

@@ -11,7 +11,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 // ServeWatch streams changes as lines of JSON. With ?from=R it starts after revision R. Otherwise it
@@ -45,9 +44,7 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 		existing = listAsEvents(snap, sel)
 	}
 
-	send, bookmarks := h.chooseSender(w, r, encode)
-
-	watcher, ok := h.Cache.Watch(*sel, from, bookmarks)
+	watcher, ok := h.Cache.Watch(*sel, from)
 	if !ok {
 		return api.Errorf(api.Gone, "changes since revision %d are no longer available: list again", from)
 	}
@@ -63,7 +60,7 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	header.Set("X-Accel-Buffering", "no")
 	header.Set(api.HeaderRevision, strconv.FormatInt(snap.Revision, 10))
 
-	h.streamEvents(r.Context(), watcher, existing, send)
+	h.streamEvents(r.Context(), watcher, existing, httpapi.NewBoundedWriter(w), encode)
 
 	return nil
 }
@@ -96,39 +93,10 @@ func listAsEvents(snap *state.Snapshot, sel *state.Selector) (events []state.Eve
 	return events
 }
 
-// eventSender sends events to the client of a watch, and then failed at revision, unless it is nil.
-type eventSender func(events []state.Event, revision int64, failed *api.Error) error
-
-// chooseSender returns how events reach the client, and how often it needs bookmarks. A client in
-// this process may ask for decoded objects instead of JSON.
-func (h *Handler) chooseSender(
-	w http.ResponseWriter, r *httpapi.Request, encode encoder,
-) (eventSender, state.Bookmarks) {
-	inProcess, isInProcess := w.(client.EventWriter)
-	if !isInProcess || r.Header.Get("Accept") != client.MediaTypeObjects {
-		out := httpapi.NewBoundedWriter(w)
-		sendJSON := func(events []state.Event, revision int64, failed *api.Error) error {
-			return writeEvents(out, events, encode, revision, failed)
-		}
-
-		return sendJSON, state.RareBookmarks
-	}
-
-	sendObjects := func(events []state.Event, revision int64, failed *api.Error) error {
-		shared, err := convertEvents(events, revision, failed)
-		if err != nil {
-			h.Log.Error("in-process watch failed", "kind", r.Kind.Info.Plural, "error", err)
-			return err
-		}
-
-		return inProcess.WriteEvents(shared)
-	}
-
-	return sendObjects, state.FrequentBookmarks
-}
-
 // streamEvents sends first, and then the events of watcher, until the watch or the server ends.
-func (h *Handler) streamEvents(ctx context.Context, watcher *state.Watcher, first []state.Event, send eventSender) {
+func (h *Handler) streamEvents(
+	ctx context.Context, watcher *state.Watcher, first []state.Event, to *httpapi.BoundedWriter, encode encoder,
+) {
 	for {
 		events, revision, isExpired := watcher.Take()
 		events = append(first, events...)
@@ -136,13 +104,13 @@ func (h *Handler) streamEvents(ctx context.Context, watcher *state.Watcher, firs
 
 		if isExpired {
 			tooSlow := api.Errorf(api.Gone, "the client reads events too slowly: list again")
-			_ = send(events, revision, tooSlow) // the watch ends in any case
+			_ = writeEvents(to, events, encode, revision, tooSlow) // the watch ends in any case
 
 			return
 		}
 
 		if len(events) > 0 {
-			if err := send(events, revision, nil); err != nil {
+			if err := writeEvents(to, events, encode, revision, nil); err != nil {
 				return // the client disconnected or does not read
 			}
 		}
@@ -203,29 +171,4 @@ func writeEvents(
 	}
 
 	return to.Flush()
-}
-
-// convertEvents converts events for a client in the same process. The cache has most of their
-// objects in decoded form already.
-func convertEvents(events []state.Event, revision int64, failed *api.Error) ([]client.SharedEvent, error) {
-	out := make([]client.SharedEvent, 0, len(events)+1)
-	for _, event := range events {
-		s := client.SharedEvent{Type: event.Kind, Revision: event.Revision}
-		if event.Object != nil {
-			var err error
-
-			s.Object, err = event.Object.Shared()
-			if err != nil {
-				return nil, err
-			}
-		}
-
-		out = append(out, s)
-	}
-
-	if failed != nil {
-		out = append(out, client.SharedEvent{Type: api.EventError, Revision: revision, Error: failed})
-	}
-
-	return out, nil
 }

@@ -343,8 +343,8 @@ func (c *Cache) Latest(ctx context.Context) (*Snapshot, error) {
 
 // Watch registers a watcher for the changes after revision from. It returns false if the
 // cache no longer has all of them. The caller must close the watcher.
-func (c *Cache) Watch(s Selector, from int64, bookmarks Bookmarks) (*Watcher, bool) {
-	return c.broadcaster.watch(s, from, bookmarks)
+func (c *Cache) Watch(s Selector, from int64) (*Watcher, bool) {
+	return c.broadcaster.watch(s, from)
 }
 
 // ScheduleBookmarks gives a bookmark to the watchers that need one now. The server calls it

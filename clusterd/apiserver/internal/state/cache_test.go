@@ -120,7 +120,7 @@ func TestReloadExpiresWatchers(t *testing.T) {
 
 		synctest.Wait()
 
-		w, ok := c.Watch(Selector{Kind: Apps}, c.Revision(), RareBookmarks)
+		w, ok := c.Watch(Selector{Kind: Apps}, c.Revision())
 		if !ok {
 			t.Fatal("the watch did not start")
 		}

@@ -25,16 +25,6 @@ const (
 	BookmarkIntervals = 6
 )
 
-// Bookmarks is how often a watch gets a bookmark while nothing changes.
-type Bookmarks int
-
-const (
-	// RareBookmarks are enough to continue a broken watch.
-	RareBookmarks Bookmarks = iota
-	// FrequentBookmarks come at each interval, for controllers that wait for their own writes.
-	FrequentBookmarks
-)
-
 // change is one object before and after a write. One of them is nil if the write created
 // or deleted the object.
 type change struct {
@@ -161,14 +151,13 @@ type Watcher struct {
 	pending     []Event
 	isExpired   bool // it has missed changes
 
-	bookmarks        Bookmarks
 	bookmarkDue      bool  // it gets a bookmark with the next events
 	bookmarkRevision int64 // revision of the last bookmark
 	intervals        int   // number of intervals since the last bookmark
 }
 
 // watch registers a watcher, see Cache.Watch.
-func (b *broadcaster) watch(s Selector, from int64, bookmarks Bookmarks) (*Watcher, bool) {
+func (b *broadcaster) watch(s Selector, from int64) (*Watcher, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -180,14 +169,10 @@ func (b *broadcaster) watch(s Selector, from int64, bookmarks Bookmarks) (*Watch
 		Ready:       wait.NewSignal(),
 		selector:    s,
 		broadcaster: b,
-		bookmarks:   bookmarks,
 		bookmarkDue: true,
 	}
 
-	first, _ := slices.BinarySearchFunc(b.history, from+1, func(c change, revision int64) int {
-		return cmp.Compare(c.revision, revision)
-	})
-	for _, c := range b.history[first:] {
+	for _, c := range b.listAfter(from) {
 		w.add(c)
 	}
 
@@ -199,6 +184,27 @@ func (b *broadcaster) watch(s Selector, from int64, bookmarks Bookmarks) (*Watch
 	b.watchers[topic][w] = struct{}{}
 
 	return w, true
+}
+
+// listAfter returns the part of the history after a revision. The caller holds the lock.
+func (b *broadcaster) listAfter(revision int64) []change {
+	first, _ := slices.BinarySearchFunc(b.history, revision+1, func(c change, revision int64) int {
+		return cmp.Compare(c.revision, revision)
+	})
+
+	return b.history[first:]
+}
+
+// copyHistory returns all changes after from, up to revision. isKnown is false if some have been dropped.
+func (b *broadcaster) copyHistory(from int64) (changes []change, revision int64, isKnown bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	if from < b.oldest {
+		return nil, 0, false
+	}
+
+	return slices.Clone(b.listAfter(from)), b.revision, true
 }
 
 // add adds the event of a change, if the watcher gets one. The caller holds the lock.
@@ -264,10 +270,8 @@ func (w *Watcher) Close() {
 	}
 }
 
-// scheduleBookmarks gives a bookmark to each watcher that needs one. Controllers in this
-// process need them often, because they wait until their caches have their own writes.
-// Other clients need them only to continue a broken watch: the revision of the last
-// bookmark must still be in the history.
+// scheduleBookmarks gives a bookmark to each watcher that needs one. To continue a broken watch, the revision of
+// its last bookmark must still be in the history.
 func (b *broadcaster) scheduleBookmarks() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -286,7 +290,7 @@ func (b *broadcaster) scheduleBookmarks() {
 // needsBookmark reports whether w gets a bookmark at this interval. The caller holds the lock.
 func (b *broadcaster) needsBookmark(w *Watcher) bool {
 	mayLeaveHistory := b.revision-w.bookmarkRevision > int64(b.minHistory/4)
-	return w.bookmarks == FrequentBookmarks || w.intervals >= BookmarkIntervals || mayLeaveHistory
+	return w.intervals >= BookmarkIntervals || mayLeaveHistory
 }
 
 // publish sends the changes of one batch to the watchers. It calls setSnapshot first, under

@@ -13,10 +13,9 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // maxObjects limits the objects that one transaction writes. It is half of what the API
@@ -112,33 +111,30 @@ func marshal(v any) json.RawMessage {
 	return b
 }
 
-// Apply sends the writes in order, split into as many transactions as necessary. Each
-// transaction requires the preconditions. Writes that must not be visible before the others have
-// to come last. After each transaction, Apply calls onWritten for its objects with the revision.
-func Apply(
-	ctx context.Context,
-	c *client.Client,
-	preconditions []api.BatchPrecondition,
-	writes []Write,
-	onWritten func(api.Ref, int64),
-) error {
-	for part := range splitWrites(writes, preconditions) {
+// Apply sends the writes in order, split into as many transactions as necessary. Each requires that the object of r
+// has not changed, and further preconditions. Writes that must not be visible before the others have to come last.
+func Apply(ctx context.Context, r *reconcile.Request, writes []Write, further ...api.BatchPrecondition) error {
+	for part := range splitWrites(writes, append([]api.BatchPrecondition{{Ref: r.Ref}}, further...)) {
 		ops := make([]api.BatchWrite, len(part))
 		for i, w := range part {
 			ops[i] = w.Op
 		}
 
-		revision, err := c.BatchIf(ctx, preconditions, ops)
-		if err != nil {
+		if err := r.Commit(ctx, ops, further...); err != nil {
 			return locateRefusals(part, err)
 		}
-
-		for _, w := range part {
-			if onWritten != nil {
-				onWritten(w.Ref, revision)
-			}
-		}
 	}
+
+	return nil
+}
+
+// Remove removes the deleted object of r for good, unless it has changed.
+func Remove(ctx context.Context, r *reconcile.Request) error {
+	if err := Apply(ctx, r, []Write{Finalize(r.Ref, r.Snapshot.Find(r.Ref).GetMeta().UID)}); err != nil {
+		return fmt.Errorf("remove %s: %w", r.Ref, err)
+	}
+
+	r.Log.Info("object removed", "ref", r.Ref)
 
 	return nil
 }
@@ -201,29 +197,11 @@ func (w Write) size() (objects, bytes int) {
 
 // RecordEvents logs the events of a plan that was applied, and stores them with the object. An event that
 // cannot be stored is dropped: the log has it.
-func RecordEvents(ctx context.Context, c *client.Client, log hclog.Logger, ref api.Ref, events []api.Event) {
+func RecordEvents(ctx context.Context, r *reconcile.Request, ref api.Ref, events []api.Event) {
 	for _, e := range events {
-		log.Info(e.Reason.Words(), "ref", ref, "message", e.Message)
-		_ = c.RecordEvent(ctx, ref, e) // the log has it
+		r.Log.Info(e.Reason.Words(), "ref", ref, "message", e.Message)
+		_ = r.Client.RecordEvent(ctx, ref, e) // the log has it
 	}
-}
-
-// ErrStale is returned when a cache does not yet show the latest state of an object. The
-// reconcile loop then tries again shortly.
-var ErrStale = api.Errorf(api.Precondition, "the cache does not show the latest state of the object yet")
-
-// CheckAbsent returns nil if the API has no such object, and ErrStale if it has one. An object
-// that is missing in a cache may exist: each cache follows the cluster independently.
-func CheckAbsent[O api.Any](ctx context.Context, k *client.Kind[O], namespace, name string) error {
-	_, err := k.Get(ctx, namespace, name)
-	switch {
-	case api.Is(err, api.NotFound):
-		return nil
-	case err == nil:
-		return ErrStale
-	}
-
-	return fmt.Errorf("check whether %s exists: %w", name, err)
 }
 
 // IsGone reports whether err means that the object does not exist, or was replaced by another

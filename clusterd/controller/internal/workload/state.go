@@ -2,7 +2,7 @@
 // plan from, evictions, the versions of configs and secrets, and descriptions of pods.
 //
 // Invariants: all functions except NewState and NewResolver are pure; no function changes the
-// objects that it gets, because caches share them.
+// objects that it gets, because snapshots share them.
 package workload
 
 import (
@@ -68,23 +68,24 @@ func (s State) CatchUpLeft(after time.Time) time.Duration {
 	return max(0, catchUpTime-s.Now.Sub(s.ResumedAt))
 }
 
-// NewState returns the state of a workload in the namespace, as the caches show it.
-func NewState(caches *reconcile.Caches, namespace string, pods []*api.Pod, now time.Time) State {
+// NewState returns the state of the workload of a request.
+func NewState(r *reconcile.Request, pods []*api.Pod, now time.Time) State {
+	snap := r.Snapshot
+	namespace := r.Ref.Namespace
+
 	volumes := map[string]*api.Volume{}
-	for _, v := range caches.Volumes.List() {
-		if v.Meta.Namespace == namespace {
-			volumes[v.Meta.Name] = v
-		}
+	for _, v := range reconcile.List(snap, api.Volumes, namespace) {
+		volumes[v.Meta.Name] = v
 	}
 
 	return State{
 		Pods:      pods,
-		Nodes:     caches.Nodes.ByName(),
+		Nodes:     snap.Nodes(),
 		Volumes:   volumes,
-		Powers:    api.Deref(api.Deref(caches.Namespaces.Get("", namespace)).Effective.Powers).ForPods(),
-		Resolve:   NewResolver(caches, namespace, nil),
+		Powers:    api.Deref(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Effective.Powers).ForPods(),
+		Resolve:   NewResolver(snap, namespace, nil),
 		Refused:   batch.Refusals{},
-		ResumedAt: now.Add(-time.Since(caches.ResumedAt())), // also right after the clock was set
+		ResumedAt: now.Add(-time.Since(r.ResumedAt())), // also right after the clock was set
 		Now:       now,
 	}
 }

@@ -1,0 +1,228 @@
+package reconcile
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/google/btree"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Snapshot has the objects of the cluster at one revision, and never changes. Its objects are shared, so callers
+// must not change them either.
+//
+// Get, List and By are functions, because Go would compile methods for each kind in each package that uses any.
+type Snapshot struct {
+	Revision int64
+
+	entries *btree.BTreeG[entry]
+	nodes   func() map[string]*api.Node // shared by snapshots until a node changes
+}
+
+// entry is an object in one index. An empty value belongs to the index that has all objects of the kind.
+type entry struct {
+	index                  int
+	value, namespace, name string
+	object                 api.Any
+}
+
+func (a entry) isBefore(b entry) bool {
+	switch {
+	case a.index != b.index:
+		return a.index < b.index
+	case a.value != b.value:
+		return a.value < b.value
+	case a.namespace != b.namespace:
+		return a.namespace < b.namespace
+	}
+
+	return a.name < b.name
+}
+
+func newSnapshot() *Snapshot {
+	const degree = 8 // each change copies one node of each level
+
+	s := &Snapshot{entries: btree.NewG(degree, entry.isBefore)}
+	s.nodes = sync.OnceValue(s.collectNodes)
+
+	return s
+}
+
+// apply returns the snapshot after a set of changes, and the objects that differ.
+func (s *Snapshot) apply(set api.ChangeSet) (*Snapshot, Changes) {
+	next := &Snapshot{Revision: set.Revision, entries: s.entries.Clone(), nodes: s.nodes}
+
+	writes := set.Writes
+	if set.IsComplete {
+		writes = s.subtractFrom(writes)
+	}
+
+	changes := make(Changes, 0, len(writes))
+	for _, w := range writes {
+		if was := next.replace(w.Ref, w.Object); was != nil || w.Object != nil {
+			changes = append(changes, change{kind: w.Ref.Kind, was: was, is: w.Object})
+		}
+	}
+
+	if slices.ContainsFunc(changes, func(c change) bool { return c.kind == api.Nodes.Name }) {
+		next.nodes = sync.OnceValue(next.collectNodes)
+	}
+
+	return next, changes
+}
+
+// subtractFrom returns the writes that lead from s to a list of all objects. After a restore of the store, an
+// object can have a lower revision than in s.
+func (s *Snapshot) subtractFrom(all []api.ObjectWrite) (writes []api.ObjectWrite) {
+	exists := make(map[api.Ref]bool, len(all))
+	for _, w := range all {
+		exists[w.Ref] = true
+
+		if was := s.Find(w.Ref); was == nil || was.GetMeta().Revision != w.Object.GetMeta().Revision {
+			writes = append(writes, w)
+		}
+	}
+
+	for _, c := range s.listAsChanges() {
+		meta := c.is.GetMeta()
+		if ref := (api.Ref{Kind: c.kind, Namespace: meta.Namespace, Name: meta.Name}); !exists[ref] {
+			writes = append(writes, api.ObjectWrite{Ref: ref})
+		}
+	}
+
+	return writes
+}
+
+// listAsChanges returns the creation of each object.
+func (s *Snapshot) listAsChanges() (changes Changes) {
+	for _, k := range api.Kinds {
+		kind := k.Info().Name
+		for _, o := range s.ListKind(kind, "") {
+			changes = append(changes, change{kind: kind, is: o})
+		}
+	}
+
+	return changes
+}
+
+// replace stores an object in an unpublished snapshot, or removes it if is is nil. It returns the previous one.
+func (s *Snapshot) replace(ref api.Ref, is api.Any) (was api.Any) {
+	was = s.Find(ref)
+
+	for _, index := range indexes[ref.Kind] {
+		e := entry{index: index.id, namespace: ref.Namespace, name: ref.Name, object: is}
+		values := index.listValues(is)
+
+		for _, e.value = range index.listValues(was) {
+			if !slices.Contains(values, e.value) {
+				s.entries.Delete(e)
+			}
+		}
+
+		for _, e.value = range values {
+			s.entries.ReplaceOrInsert(e)
+		}
+	}
+
+	return was
+}
+
+// Find returns an object of any kind, or nil.
+func (s *Snapshot) Find(ref api.Ref) api.Any {
+	e, _ := s.entries.Get(entry{index: findIndex(ref.Kind, ""), namespace: ref.Namespace, name: ref.Name})
+	return e.object
+}
+
+// ListKind is List for a kind with a name such as "Pod".
+func (s *Snapshot) ListKind(kind, namespace string) []api.Any {
+	return collect[api.Any](s, findIndex(kind, ""), namespace, "")
+}
+
+// Nodes returns all nodes by name. Callers must not change the map.
+func (s *Snapshot) Nodes() map[string]*api.Node { return s.nodes() }
+
+func (s *Snapshot) collectNodes() map[string]*api.Node {
+	nodes := map[string]*api.Node{}
+	for _, n := range List(s, api.Nodes, "") {
+		nodes[n.Meta.Name] = n
+	}
+
+	return nodes
+}
+
+// RequireUnchanged returns the precondition that an object is still as in s, or still absent.
+func (s *Snapshot) RequireUnchanged(ref api.Ref) api.BatchPrecondition {
+	o := s.Find(ref)
+	if o == nil {
+		return api.BatchPrecondition{Ref: ref, Absent: true}
+	}
+
+	meta := o.GetMeta()
+
+	return api.BatchPrecondition{Ref: ref, UID: meta.UID, Generation: meta.Generation, Revision: meta.Revision}
+}
+
+// RequireSameSpec is like RequireUnchanged, but allows changes of the status.
+func (s *Snapshot) RequireSameSpec(ref api.Ref) api.BatchPrecondition {
+	p := s.RequireUnchanged(ref)
+	p.Revision = 0
+
+	return p
+}
+
+// Get returns an object, or nil.
+func Get[O api.Any](s *Snapshot, k *api.Kind[O], namespace, name string) O {
+	o, _ := s.Find(k.Ref(namespace, name)).(O)
+	return o
+}
+
+// List returns the objects of a namespace, or of all if it is "", sorted by namespace and name.
+func List[O api.Any](s *Snapshot, k *api.Kind[O], namespace string) []O {
+	return collect[O](s, findIndex(k.Name, ""), namespace, "")
+}
+
+// By is List for the objects that have a value in one of the Indexes of their kind. It finds none for "".
+func By[O api.Any](s *Snapshot, k *api.Kind[O], index, namespace, value string) []O {
+	return collect[O](s, findIndex(k.Name, index), namespace, value)
+}
+
+// ListValues returns the different values in one of the Indexes of a kind, sorted.
+func ListValues[O api.Any](s *Snapshot, k *api.Kind[O], index string) (values []string) {
+	for from := (entry{index: findIndex(k.Name, index)}); ; {
+		first, exists := s.seek(from)
+		if !exists {
+			return values
+		}
+
+		values = append(values, first.value)
+		from.value = first.value + "\x00"
+	}
+}
+
+// seek returns the first entry of an index that is not before from.
+func (s *Snapshot) seek(from entry) (first entry, exists bool) {
+	s.entries.AscendGreaterOrEqual(from, func(e entry) bool {
+		first = e
+		exists = e.index == from.index
+
+		return false
+	})
+
+	return first, exists
+}
+
+func collect[O api.Any](s *Snapshot, index int, namespace, value string) (objects []O) {
+	s.entries.AscendGreaterOrEqual(entry{index: index, value: value, namespace: namespace}, func(e entry) bool {
+		isInNamespace := namespace == "" || e.namespace == namespace
+		if e.index != index || e.value != value || !isInNamespace {
+			return false
+		}
+
+		objects = append(objects, e.object.(O))
+
+		return true
+	})
+
+	return objects
+}

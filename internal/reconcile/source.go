@@ -1,0 +1,86 @@
+package reconcile
+
+import (
+	"context"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Source enqueues objects in a loop, either after changes of one kind or after signals.
+type Source struct {
+	kind   string
+	signal <-chan struct{}
+	refs   func(*Snapshot, api.Any) []api.Ref
+}
+
+// On returns a Source that enqueues the result of refs for each changed object, in its old and in its new state.
+func On[O api.Any](k *api.Kind[O], refs func(*Snapshot, O) []api.Ref) Source {
+	return Source{kind: k.Name, refs: func(s *Snapshot, o api.Any) []api.Ref { return refs(s, o.(O)) }}
+}
+
+// Each returns a Source that enqueues each changed object.
+func Each[O api.Any](k *api.Kind[O]) Source {
+	return On(k, func(_ *Snapshot, o O) []api.Ref { return ListRefs(k, o) })
+}
+
+// OwnerOf returns a Source that enqueues the owner of each changed object, unless its name is "".
+func OwnerOf[O api.Any](k *api.Kind[O], owner api.AnyKind, name func(O) string) Source {
+	kind := owner.Info().Name
+
+	return On(k, func(_ *Snapshot, o O) []api.Ref {
+		return If(name(o) != "", api.Ref{Kind: kind, Namespace: o.GetMeta().Namespace, Name: name(o)})
+	})
+}
+
+// Signal returns a Source that enqueues ref for each token from c. It must be the only reader of c.
+func Signal(c <-chan struct{}, ref api.Ref) Source {
+	return OnSignal(c, func(*Snapshot) []api.Ref { return []api.Ref{ref} })
+}
+
+// OnSignal is like Signal, and enqueues the result of refs.
+func OnSignal(c <-chan struct{}, refs func(*Snapshot) []api.Ref) Source {
+	return Source{signal: c, refs: func(s *Snapshot, _ api.Any) []api.Ref { return refs(s) }}
+}
+
+// If returns a list with ref if it is affected by a change, and otherwise an empty one.
+func If(isAffected bool, ref api.Ref) []api.Ref {
+	if !isAffected {
+		return nil
+	}
+
+	return []api.Ref{ref}
+}
+
+// ListRefs returns the references of objects.
+func ListRefs[O api.Any](k *api.Kind[O], objects ...O) (refs []api.Ref) {
+	for _, o := range objects {
+		refs = append(refs, k.Ref(o.GetMeta().Namespace, o.GetMeta().Name))
+	}
+
+	return refs
+}
+
+func (s Source) enqueueChanged(snap *Snapshot, changes Changes, q *queue) {
+	for _, c := range changes {
+		if c.kind != s.kind {
+			continue
+		}
+
+		for _, o := range []api.Any{c.was, c.is} {
+			if o != nil {
+				q.addAll(s.refs(snap, o))
+			}
+		}
+	}
+}
+
+func (s Source) followSignal(ctx context.Context, cache *Cache, q *queue) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.signal:
+			q.addAll(s.refs(cache.Current(), nil))
+		}
+	}
+}
