@@ -1,7 +1,11 @@
 package controller
 
 import (
+	"maps"
+	"net/http"
+	"net/url"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -70,4 +74,65 @@ func TestPodsGetChangesInOrder(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestLateProtectionHaltsDeletion protects a volume in a deleted namespace, before the controllers see the deletion.
+func TestLateProtectionHaltsDeletion(t *testing.T) {
+	s := &faults{}
+	runFaultyCluster(t, 1, s, nil, func(tc *testCluster) {
+		tc.ns = "shop"
+		tc.setNamespace(api.NamespaceSpec{})
+		tc.rollOut("web", `{"image":"good:1"}`, time.Minute)
+
+		volumes := client.Of(tc.client, api.Volumes)
+		volume := &api.Volume{Meta: api.Meta{Namespace: tc.ns, Name: "data"}, Spec: api.VolumeSpec{Size: "1Gi"}}
+		protect := func(isProtected bool) {
+			volume.Spec.DeletionProtection = &isProtected
+			if _, err := volumes.Put(tc.ctx, volume); err != nil {
+				tc.t.Fatal(err)
+			}
+		}
+
+		protect(false)
+		s.deliverSeparately(func() {
+			force := url.Values{"force": {"true"}}
+			if err := tc.client.Call(tc.ctx, http.MethodDelete, "/v1/namespaces/shop", force, nil, nil); err != nil {
+				tc.t.Fatal(err)
+			}
+		}, func() { protect(true) })
+
+		tc.requireReady("", 1)
+	})
+}
+
+// TestRejoinedNodeKeepsItsPods lets a deleted node join again, before the controllers see its deletion.
+func TestRejoinedNodeKeepsItsPods(t *testing.T) {
+	s := &faults{}
+	runFaultyCluster(t, 1, s, nil, func(tc *testCluster) {
+		tc.rollOut("web", `{"image":"good:1"}`, time.Minute)
+		before := tc.listUIDs()
+
+		s.deliverSeparately(func() {
+			if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", "w1", ""); err != nil {
+				tc.t.Fatal(err)
+			}
+		}, func() { tc.addNode("w1", "2", "2Gi") })
+
+		if after := tc.listUIDs(); !maps.Equal(before, after) {
+			tc.t.Errorf("the pods are %v, want them unchanged: %v", after, before)
+		}
+	})
+}
+
+// deliverSeparately makes two changes. The controllers get the first after both, and the second a while later.
+func (s *faults) deliverSeparately(first, second func()) {
+	time.Sleep(time.Minute)
+
+	s.stallFeed(time.Second)
+	first()
+	synctest.Wait()
+
+	s.stallFeed(3 * time.Second)
+	second()
+	time.Sleep(time.Minute)
 }

@@ -198,7 +198,7 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 }
 
 // backOff ends the processing of a ref after a failure, and returns when it is due again. A ref that was added in the
-// meantime is due at once only if its plan was outdated: other failures would repeat.
+// meantime is due at once if its first failure is an outdated plan: other failures would repeat.
 func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -206,12 +206,13 @@ func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 	it := q.items[r]
 	q.release(it)
 
-	if it.backoff == nil {
+	isFirst := it.backoff == nil
+	if isFirst {
 		it.backoff = &wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	}
 
 	delay := it.backoff.Next()
-	if wasOutdated && it.dirty {
+	if isFirst && wasOutdated && it.dirty {
 		delay = 0
 	}
 

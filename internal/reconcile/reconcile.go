@@ -38,8 +38,8 @@ type Loop struct {
 	Name      string
 	Watch     []Source // everything that can change a plan
 	Reconcile Func
-	// IgnoresStatus is true if plans neither read nor write the status of their object. Its controller then does
-	// not make them fail.
+	// IgnoresStatus is true if plans do not depend on what others write into the status of their object. Such
+	// writes then do not make them fail.
 	IgnoresStatus bool
 	Workers       int // number of objects reconciled at the same time; default 1
 	// WorkersPerNamespace is the most workers that the objects of one namespace get, so that a team whose objects
@@ -77,8 +77,18 @@ func (r *Request) Commit(ctx context.Context, writes []api.BatchWrite, further .
 // RecordWrite tells the loop the result of a write that has not used Client.
 func (r *Request) RecordWrite(revision int64, err error) { r.loop.recordWrite(revision, err) }
 
-// Refresh replaces the snapshot by the newest one, for a request that has waited long and plans again.
-func (r *Request) Refresh() { r.Snapshot = r.loop.cache.Current() }
+// Refresh replaces the snapshot by one with all writes before the call. It is for a request that has waited long,
+// or whose plan depends on too many objects for preconditions.
+func (r *Request) Refresh(ctx context.Context) error {
+	revision, err := r.loop.cache.feed.ReadRevision(ctx)
+	if err != nil {
+		return fmt.Errorf("read the revision: %w", err)
+	}
+
+	r.Snapshot, err = r.loop.cache.WaitForRevision(ctx, revision)
+
+	return err
+}
 
 // ResumedAt returns when this server began to lead, or when its last stall has ended. Reports that are missing
 // before that time are no evidence of a failure.

@@ -211,8 +211,8 @@ func putStatus(ctx context.Context, r *reconcile.Request, v *api.Volume, status 
 	next := *v
 	next.Status = status
 
-	err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &next)})
-	if err != nil {
+	away := batch.RequireNodesStayAway(r.Snapshot, v.Status.Driver.Nodes()...)
+	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &next)}, away...); err != nil {
 		return fmt.Errorf("write the status of %s: %w", r.Ref, err)
 	}
 

@@ -198,6 +198,12 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	delete(c.warnedAt, r.Ref.Name) // a cancelled deletion gets a new notice
 
+	// A user may just have protected any of its objects.
+	unchanged := r.Snapshot.RequireUnchanged(r.Ref)
+	if err := r.Refresh(ctx); err != nil || r.Snapshot.RequireUnchanged(r.Ref) != unchanged {
+		return 0, err // a change starts the next plan
+	}
+
 	p := computePlan(listObjects(r.Snapshot, r.Ref.Name))
 	p.status.Used = ns.Status.Used
 	p.status.ExpiresAt = ns.Status.ExpiresAt

@@ -238,14 +238,14 @@ func newHealthEvent(h api.NodeHealth) api.Event {
 // writePods writes the status of lost and waiting pods. If the agent of a lost pod comes back, it cannot
 // change the phase any more.
 func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time) error {
-	var writes []batch.Write
+	writes := map[string][]batch.Write{} // by node
 	for _, l := range p.Waiting {
 		pod := *l.Pod
 		pod.Status.Ready = false
 		pod.Status.Reason = l.Reason
 		pod.Status.Message = l.Message
 
-		writes = append(writes, batch.PutStatus(api.Pods, &pod))
+		writes[pod.Spec.Node] = append(writes[pod.Spec.Node], batch.PutStatus(api.Pods, &pod))
 		r.Log.Info("pod may still run on a node that is gone",
 			"ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
@@ -258,12 +258,14 @@ func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time)
 		pod.Status.Message = l.Message
 		pod.Status.EndedAt = now
 
-		writes = append(writes, batch.PutStatus(api.Pods, &pod))
+		writes[pod.Spec.Node] = append(writes[pod.Spec.Node], batch.PutStatus(api.Pods, &pod))
 		r.Log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
 
-	if err := batch.Apply(ctx, r, writes); err != nil {
-		return fmt.Errorf("write the status of lost pods: %w", err)
+	for _, node := range slices.Sorted(maps.Keys(writes)) {
+		if err := batch.Apply(ctx, r, writes[node], batch.RequireNodesStayAway(r.Snapshot, node)...); err != nil {
+			return fmt.Errorf("write the status of the lost pods of node %s: %w", node, err)
+		}
 	}
 
 	for _, l := range p.Lost {

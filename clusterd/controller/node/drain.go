@@ -244,7 +244,8 @@ func NewDrainLoop() reconcile.Loop {
 				return listDrained(snap, v.Status.Node, v.Status.Move.From)
 			}),
 		},
-		Reconcile: reconcileDrain,
+		Reconcile:     reconcileDrain,
+		IgnoresStatus: true,
 	}
 }
 

@@ -52,7 +52,10 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	err = u.orderValidHosts(ctx, a)
 	_, isAPIError := errors.AsType[*api.Error](err)
 
-	u.request.Refresh() // the status also reports the services, which may have become ready meanwhile
+	// The status also reports the services, which may have become ready meanwhile.
+	if err := u.request.Refresh(ctx); err != nil {
+		return 0, err
+	}
 
 	switch {
 	case err == nil:

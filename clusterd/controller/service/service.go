@@ -236,10 +236,9 @@ func listUnreachableApps(snap *reconcile.Snapshot, n *api.Node) (apps []api.Ref)
 // pod is ready. In that case some requests still succeed.
 func listReachablePods(snap *reconcile.Snapshot, namespace, app string) []*api.Pod {
 	pods := reconcile.By(snap, api.Pods, "app", namespace, app)
-	nodes := snap.Nodes()
 
 	isReachable := func(pod *api.Pod) bool {
-		n := nodes[pod.Spec.Node]
+		n := reconcile.Get(snap, api.Nodes, "", pod.Spec.Node)
 		return n == nil || n.Status.Health.Reason != api.PodsUnreachable
 	}
 	isServing := func(pod *api.Pod) bool { return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod) }

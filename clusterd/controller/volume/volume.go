@@ -300,8 +300,9 @@ func reconcileVolume(ctx context.Context, r *reconcile.Request) (time.Duration, 
 	p := computePlan(v, pods, node, reconcile.List(r.Snapshot, api.Nodes, ""))
 	r.LogPlan(p)
 
+	away := batch.RequireNodesStayAway(r.Snapshot, v.Status.Node)
 	if p.finalizesVolume {
-		return 0, batch.Remove(ctx, r)
+		return 0, batch.Remove(ctx, r, away...)
 	}
 
 	if reflect.DeepEqual(p.status, v.Status) {
@@ -311,7 +312,7 @@ func reconcileVolume(ctx context.Context, r *reconcile.Request) (time.Duration, 
 	o := *v
 	o.Status = p.status
 
-	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &o)}); err != nil {
+	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &o)}, away...); err != nil {
 		return 0, fmt.Errorf("write the status of %s: %w", r.Ref, err)
 	}
 

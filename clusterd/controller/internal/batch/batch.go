@@ -129,14 +129,28 @@ func Apply(ctx context.Context, r *reconcile.Request, writes []Write, further ..
 }
 
 // Remove removes the deleted object of r for good, unless it has changed.
-func Remove(ctx context.Context, r *reconcile.Request) error {
-	if err := Apply(ctx, r, []Write{Finalize(r.Ref, r.Snapshot.Find(r.Ref).GetMeta().UID)}); err != nil {
+func Remove(ctx context.Context, r *reconcile.Request, further ...api.BatchPrecondition) error {
+	uid := r.Snapshot.Find(r.Ref).GetMeta().UID
+	if err := Apply(ctx, r, []Write{Finalize(r.Ref, uid)}, further...); err != nil {
 		return fmt.Errorf("remove %s: %w", r.Ref, err)
 	}
 
 	r.Log.Info("object removed", "ref", r.Ref)
 
 	return nil
+}
+
+// RequireNodesStayAway returns the preconditions that those of the nodes which are deleted, or confirmed to be off,
+// have not returned. A plan needs them to give up pods or data there.
+func RequireNodesStayAway(snap *reconcile.Snapshot, names ...string) (preconditions []api.BatchPrecondition) {
+	for _, name := range names {
+		n := reconcile.Get(snap, api.Nodes, "", name)
+		if isAway := n == nil || n.Status.ConfirmedOff(); isAway && name != "" {
+			preconditions = append(preconditions, snap.RequireUnchanged(api.Nodes.Ref("", name)))
+		}
+	}
+
+	return preconditions
 }
 
 // splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes. A write to an object of
