@@ -28,7 +28,7 @@ import (
 func TestChaos(t *testing.T) {
 	skipIfRacing(t)
 
-	runSeeds(t, chooseCount(t, 3, 1), func(t *testing.T, seed uint64) {
+	runSeeds(t, 3, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 11))
 		s := &faults{
 			rng:       rand.New(rand.NewPCG(seed, 1)),

@@ -36,7 +36,7 @@ func TestDiskAccidents(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	runSeeds(t, chooseCount(t, 15, 3), func(t *testing.T, seed uint64) {
+	runSeeds(t, 15, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) { runDiskAccidents(t, seed) })
 	})
 }

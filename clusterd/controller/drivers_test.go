@@ -31,7 +31,7 @@ func TestDriverAccidents(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	runSeeds(t, chooseCount(t, 6, 2), func(t *testing.T, seed uint64) {
+	runSeeds(t, 6, func(t *testing.T, seed uint64) {
 		runDriverSim(t, seed, &hollow.Array{}, func(s *driverSim) {
 			for range 8 {
 				s.causeAccident()

@@ -40,6 +40,7 @@ func chooseCount(t *testing.T, full, short int) int {
 // runSeeds runs a subtest for each seed of getSeeds, until several have failed.
 func runSeeds(t *testing.T, count int, run func(t *testing.T, seed uint64)) {
 	t.Helper()
+	testkit.SkipIfShort(t, "it simulates random accidents of a whole cluster")
 
 	const maxFailures = 5 // one long run shows several faults, without a report for each seed
 

@@ -32,7 +32,7 @@ func holdWhileLeaderIsPaused(tc *testCluster, next http.Handler) http.Handler {
 func TestStalls(t *testing.T) {
 	skipIfRacing(t)
 
-	runSeeds(t, chooseCount(t, 2, 1), func(t *testing.T, seed uint64) {
+	runSeeds(t, 2, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 13))
 		runCluster(t, 0, holdWhileLeaderIsPaused, func(tc *testCluster) { runStalls(tc, rng) })
 	})

@@ -28,7 +28,7 @@ func TestMoveAccidents(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	runSeeds(t, chooseCount(t, 4, 1), func(t *testing.T, seed uint64) {
+	runSeeds(t, 4, func(t *testing.T, seed uint64) {
 		runMoveSim(t, seed, func(s *moveSim) {
 			for range 6 {
 				s.startRandomMove()

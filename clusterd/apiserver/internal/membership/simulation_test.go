@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestAccidentsOfMachines clones machines, rolls back their disks, turns them off for weeks, and sets their
@@ -26,6 +27,8 @@ import (
 // its current key must come back. Odd seeds have ordinals with on_isolation = keep, and an operator who
 // confirms that machines are off. make chaos runs many seeds.
 func TestAccidentsOfMachines(t *testing.T) {
+	testkit.SkipIfShort(t, "it simulates random accidents of a whole cluster")
+
 	first := uint64(0)
 	count := must(strconv.ParseUint(cmp.Or(os.Getenv("CLUSTERD_SEEDS"), "12"), 10, 64))
 
