@@ -117,6 +117,7 @@ generate: ## Generate openapi.json and the provider documentation in docs/; comm
 .PHONY: help
 help: ## List these tasks
 	@awk -F ':.*## ' '/^##@/ { printf "%s%s\n", (n++ ? "\n" : ""), substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@printf '\nIn parentheses: optional variables, with example values.\n'
 
 ##@ Setup
 
@@ -199,7 +200,7 @@ soak: $(addprefix soak-,$(or $(PART),machines $(if $(RUN),,runtimes))) ## Test c
 soak-machines: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
 soak-machines: deps build images-test $(OAUTH2) .cache/bind
 	@$(BUILD_IMAGES) wsgi
-	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(RUN)' ./internal/test/machinetest ./nodeagent/volume
+	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
 
 # Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.
 .PHONY: soak-runtimes
@@ -237,7 +238,7 @@ VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
 .PHONY: test-vm
 test-vm: deps build images-test $(NFPM) $(VM_TOFU) ## Test a release in a virtual machine with Debian 12; needs no KVM (STEPS='install|first app')
 	@.ci/deps vm
-	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(VM_TOFU)' -run '$(STEPS)'
+	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(VM_TOFU)' -run '$(value STEPS)'
 
 ##@ Benchmarks
 

@@ -16,7 +16,7 @@ find_obstacle() (
 	}
 	as_root() { $sudo "$@" >/dev/null 2>&1; }
 
-	[ "${SIMULATED-}" != yes ] || refuse 'SIMULATED=yes is set' 'leave it out'
+	[ "${SIMULATED:-no}" = no ] || refuse "SIMULATED=$SIMULATED is set" 'leave it out'
 	[ "$(uname -s)" = Linux ] || refuse "this system is $(uname -s)" 'use a Linux machine or VM'
 	as_root true || refuse 'this user has no root privileges' 'run this as root, or allow sudo without a password'
 

@@ -54,6 +54,10 @@ func (c *Cluster) Up(ctx context.Context, size Size) error {
 		err = c.awaitNodes(ctx, p, p.nodes())
 	}
 
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		err = errors.New("the start was interrupted")
+	}
+
 	if err != nil && isNew {
 		return errors.Join(err, c.Down(ctx, !hadProvider))
 	}

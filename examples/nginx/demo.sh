@@ -10,6 +10,7 @@ root=$(cd "$here/../.." && pwd)
 clusterd=$root/bin/clusterd
 export CLUSTERD_DEV="${DEMO_NAME:-demo}" # whichever cluster the calling shell uses
 export CHECKPOINT_DISABLE=1 TF_IN_AUTOMATION=1
+unset CLUSTERD_NAMESPACE TF_WORKSPACE
 
 cd "$root"
 . .ci/local.sh
@@ -27,13 +28,16 @@ quietly() { output=$("$@" 2>&1) || { printf '%s\n' "$output"; exit 1; }; }
 
 # choose_nodes sets obstacle, which is empty for real nodes.
 choose_nodes() {
-	if [ -t 0 ] && [ "${SIMULATED-}" != yes ] && [ "$(uname -s)" = Linux ] && [ "$(id -u)" != 0 ]; then
+	if [ -t 0 ] && [ "${SIMULATED:-no}" = no ] && [ "$(uname -s)" = Linux ] && [ "$(id -u)" != 0 ]; then
 		sudo -p 'Real containers need root. Password of %p, or Ctrl-D for simulated nodes: ' true 2>/dev/null || true
 	fi
 
 	obstacle=$(find_obstacle 'sudo -n')
+	confirm_nodes
+}
 
-	# A cluster keeps its kind of nodes.
+# confirm_nodes lets an existing cluster keep its kind of nodes, and announces simulated ones.
+confirm_nodes() {
 	if [ -z "$obstacle" ] && [ -d "${XDG_CACHE_HOME:-$HOME/.cache}/clusterd/simulated/$CLUSTERD_DEV" ]; then
 		obstacle='an earlier demo has started them. For real containers, run make demo-down first.'
 	elif [ -n "$obstacle" ] && [ -d "/var/lib/clusterd/dev/$CLUSTERD_DEV" ]; then
@@ -47,6 +51,7 @@ choose_nodes() {
 print_notice() { echo "${bold}No container runs: the nodes are simulated, because $obstacle$plain"; }
 
 start() {
+	trap '[ $? = 0 ] || echo "To start from scratch: make demo-down demo" >&2' EXIT
 	cd "$here"
 	if [ -z "$obstacle" ]; then start_real; else start_simulated; fi
 }
@@ -128,9 +133,9 @@ request_route() {
 	"$clusterd" route ca >route-ca.crt
 
 	say "The app answers at $url"
-	set -- curl --cacert "$here/route-ca.crt" --connect-to "::$address:" "$url"
-	echo "  $*"
-	"$@" -fsS --noproxy '*' --max-time 30 -o /dev/null -w '  HTTP/%{http_version} %{http_code}\n'
+	echo "  curl --cacert '$here/route-ca.crt' --connect-to ::$address: $url"
+	curl --cacert route-ca.crt --connect-to "::$address:" "$url" \
+		-fsS --noproxy '*' --max-time 30 -o /dev/null -w '  HTTP/%{http_version} %{http_code}\n'
 	echo "  For a browser, add \"$address ${url#https://}\" to /etc/hosts. It warns, because the cluster's own authority signed the certificate."
 }
 
@@ -139,7 +144,7 @@ print_tour() {
 	suggest() { printf '  %-44s # %s\n' "$1" "$2"; }
 
 	say "What to try next"
-	echo '  eval "$(bin/clusterd dev env)"; export PATH="$PWD/bin:$PATH"; cd examples/nginx'
+	echo '  eval "$(bin/clusterd dev env --name '"$CLUSTERD_DEV"')"; export PATH="$PWD/bin:$PATH"; cd examples/nginx'
 	suggest "$terraform plan" 'no changes'
 	suggest "$terraform apply -var image=nginx:2.0" 'a rolling update; watch it with: clusterd get pods -w'
 	suggest "$terraform apply -var image=nginx:missing" 'fails with the cause, and the previous version stays'
@@ -149,7 +154,7 @@ print_tour() {
 		suggest 'clusterd dev node stop 2' 'like a power failure; then: clusterd get nodes -w'
 		suggest 'clusterd dev node start 2' 'the node returns'
 	fi
-	suggest 'make -C ../.. demo-down' 'removes the cluster'
+	suggest "make -C ../.. demo-down${DEMO_NAME:+ DEMO_NAME=$DEMO_NAME}" 'removes the cluster'
 }
 
 down() {
@@ -159,7 +164,13 @@ down() {
 }
 
 case ${1-} in
-up) choose_nodes; prepare_cluster; start ;;
+up)
+	choose_nodes
+	chosen=$obstacle
+	prepare_cluster
+	[ "$obstacle" = "$chosen" ] || confirm_nodes
+	start
+	;;
 start) choose_nodes; start ;;
 down) down ;;
 *) echo "usage: $0 up|start|down" >&2; exit 2 ;;
