@@ -224,8 +224,8 @@ func countRequired(target *int, used, requested int64, known, ready int) int {
 // dropUnplacedReplicas lowers the desired number of pods to those that have had room, so that a rollout does not fail
 // for pods that only the autoscaler wants. It never goes below scale.min, and never gives up a replica that has had a
 // node: a revision that needs more room than the previous one must fail, not shrink the app.
-func (p *planner) dropUnplacedReplicas() {
-	scale := p.app.Effective.Scale
+func (p *Plan) dropUnplacedReplicas(app *api.App, s workload.State) {
+	scale := app.Effective.Scale
 	st := &p.Status
 	ro := &st.Rollout
 
@@ -233,10 +233,10 @@ func (p *planner) dropUnplacedReplicas() {
 		return
 	}
 
-	running := newPodSets(p.state.Pods, "").running()
+	running := newPodSets(s.Pods, "").running()
 	ro.Placed = min(max(ro.Placed, p.countPlaced(running)), st.Desired)
 
-	exceedsQuota := api.Deref(p.app.Status.Refused).Reason == api.ReasonQuota
+	exceedsQuota := api.Deref(app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
 
 	if lacksRoom && ro.HeldSince.IsZero() { // a canary that is held waits for no pod
@@ -246,7 +246,7 @@ func (p *planner) dropUnplacedReplicas() {
 
 // countPlaced returns how many pods have a node. At the start of a rollout it includes the ordinals below theirs, so
 // that no pod which was there before is given up. Later, a new ordinal may just have taken the room of a smaller one.
-func (p *planner) countPlaced(pods []*api.Pod) int {
+func (p *Plan) countPlaced(pods []*api.Pod) int {
 	placed := workload.Filter(pods, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
 
 	n := len(placed)

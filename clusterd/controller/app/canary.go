@@ -4,22 +4,17 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // countCanary returns how many canary pods run beside the pods of the last healthy revision. It is 0
 // if the app has no canary, or the canary was promoted.
 func (p *planner) countCanary() int {
-	ro := &p.Status.Rollout
-
-	isPending := p.update.Canary != nil && ro.Phase == api.RolloutInProgress && !ro.Promoted
-	replacesHealthy := p.healthy.name != "" && !p.isResize && !ro.IsRollback()
-	if !isPending || !replacesHealthy {
+	if !p.awaitsPromotion() {
 		return 0
 	}
 
-	return min(*p.update.Canary, p.desired)
+	return p.canary
 }
 
 // isCanaryHealthy reports whether all canary pods are healthy.
@@ -60,30 +55,6 @@ func (p *planner) markPromoted(why string) {
 	p.addEvent(api.ReasonCanaryPromoted, "canary of generation %d is promoted: %s", ro.Generation, why)
 }
 
-// updateCanary updates the canary pods, and maintains the desired number of pods of the last healthy
-// revision.
-func (p *planner) updateCanary() {
-	current, evicted := p.evictions.split(p.pods.current)
-	overdue := len(p.Stop)
-	p.updateGroup(podGroup{revision: p.target, current: current, replaced: evicted, desired: p.countCanary()})
-	p.Stop = append(p.Stop[:overdue], p.keepReadyPods(p.Stop[overdue:])...)
-
-	isStable := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
-	stable, moved := p.evictions.split(workload.Filter(p.pods.outdated, isStable))
-	others := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return !isStable(pod) })
-
-	p.requeueUntilHealthy(stable)
-	p.updateGroup(podGroup{
-		revision:     p.healthy,
-		current:      stable,
-		replaced:     append(moved, others...),
-		desired:      p.desired,
-		minAvailable: p.minAvailable,
-	})
-
-	p.holdCanary()
-}
-
 // replaceFatalStablePod stops one pod of the last healthy revision that cannot run, while the canary is held. That
 // may last for days. The failure must not count against the rollout, so the age of the pod serves as the backoff.
 func (p *planner) replaceFatalStablePod() {
@@ -107,22 +78,6 @@ func (p *planner) replaceFatalStablePod() {
 
 		return
 	}
-}
-
-// keepReadyPods returns the stops without those after which fewer pods than desired would be ready. If an
-// aborted revision is tried again, more of its pods may run than the canary has, and few others.
-func (p *planner) keepReadyPods(stops []workload.Stop) []workload.Stop {
-	extra := len(workload.Ready(p.pods.running())) - p.desired
-
-	return slices.DeleteFunc(stops, func(s workload.Stop) bool {
-		if !s.Pod.Status.Ready {
-			return false
-		}
-
-		extra--
-
-		return extra < 0
-	})
 }
 
 // holdCanary holds the rollout while all canary pods are healthy. The deadline does not count

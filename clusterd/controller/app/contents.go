@@ -26,11 +26,6 @@ type contentRestore struct {
 
 func (r contentRestore) String() string { return fmt.Sprintf("< %s %s -> %s", r.of, r.from, r.to) }
 
-// isComplete reports whether all configs and secrets that the pods of the revision use exist.
-func (r revision) isComplete() bool {
-	return !slices.ContainsFunc(r.template.ContentUses(), func(u api.ContentUse) bool { return r.contents[u.Of] == "" })
-}
-
 // findMissingContent returns which config or secret the target revision lacks, or nil.
 func (p *planner) findMissingContent() *api.Cause {
 	if p.target.isComplete() {

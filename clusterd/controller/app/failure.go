@@ -55,30 +55,7 @@ func (p *planner) findFailure() *api.Cause {
 		return explain.PodCause(pod, api.ReasonCrashLoop, message)
 	}
 
-	if p.nodePods != nil {
-		return p.nodePods.findNodeFailure(budget)
-	}
-
-	return nil
-}
-
-// isFailure reports whether an ended pod is evidence against the target revision. It is not if the
-// pod was stopped, or if its node failed or was isolated.
-func (p *planner) isFailure(pod *api.Pod) bool {
-	return pod.Spec.Revision == p.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost &&
-		pod.Status.Reason != api.Isolated
-}
-
-// isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the
-// revision was healthy before, only the failures of new pods count.
-func (p *planner) isRolloutFailure(pod *api.Pod) bool {
-	isRelevant := !p.isResize || p.isNew(pod)
-	return p.Status.Rollout.Phase == api.RolloutInProgress && p.isFailure(pod) && isRelevant
-}
-
-// isNew reports whether a pod was created by the current rollout.
-func (p *planner) isNew(pod *api.Pod) bool {
-	return !pod.Meta.CreatedAt.Before(p.Status.Rollout.StartedAt)
+	return p.mode.findFailure(budget)
 }
 
 // renewDeadline starts the deadline of the rollout again if it has passed while the control plane was away. No

@@ -8,12 +8,12 @@ import (
 
 // chooseIsolation returns on_isolation of a new pod with the template. With auto, a pod depends on the run lease
 // only if a replacement could run on another node.
-func (o *ordinals) chooseIsolation(t api.PodTemplate) string {
-	if declared := o.app.Effective.Stateful.OnIsolation; declared != api.AutoIsolated {
+func (p *stateful) chooseIsolation(t api.PodTemplate) string {
+	if declared := p.app.Effective.Stateful.OnIsolation; declared != api.AutoIsolated {
 		return declared
 	}
 
-	if o.hasLocalVolume(t) || o.countCandidates(t.Placement) == 1 {
+	if p.hasLocalVolume(t) || p.countCandidates(t.Placement) == 1 {
 		return api.KeepIsolated
 	}
 
@@ -21,19 +21,19 @@ func (o *ordinals) chooseIsolation(t api.PodTemplate) string {
 }
 
 // hasLocalVolume reports whether a pod has a volume that is on one node, or does not exist yet.
-func (o *ordinals) hasLocalVolume(t api.PodTemplate) bool {
+func (p *stateful) hasLocalVolume(t api.PodTemplate) bool {
 	return slices.ContainsFunc(t.Uses(), func(use api.VolumeUse) bool {
-		return api.Deref(o.state.Volumes[use.Name]).Effective.Driver == nil
+		return api.Deref(p.state.Volumes[use.Name]).Effective.Driver == nil
 	})
 }
 
 // countCandidates returns the number of nodes whose labels, taints and capabilities fit. Their health and cordons
 // do not count, because these pass.
-func (o *ordinals) countCandidates(placement *api.Placement) (count int) {
+func (p *stateful) countCandidates(placement *api.Placement) (count int) {
 	want := api.Deref(placement)
-	needs := o.app.Effective.Needs(o.state.Powers)
+	needs := p.app.Effective.Needs(p.state.Powers)
 
-	for _, n := range o.state.Nodes {
+	for _, n := range p.state.Nodes {
 		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
 		if isSelected && !n.Status.Lacks.HasAny(needs) {
 			count++
@@ -45,9 +45,9 @@ func (o *ordinals) countCandidates(placement *api.Placement) (count int) {
 
 // hasDeclaredIsolation reports whether a pod reacts to an isolated node as its app declares. Nodes that join or
 // leave do not change that, because they must not restart pods.
-func (o *ordinals) hasDeclaredIsolation(pod *api.Pod) bool {
-	isAuto := o.app.Effective.Stateful.OnIsolation == api.AutoIsolated
-	dependsOnNodes := isAuto && !o.hasLocalVolume(pod.Spec.PodTemplate)
+func (p *stateful) hasDeclaredIsolation(pod *api.Pod) bool {
+	isAuto := p.app.Effective.Stateful.OnIsolation == api.AutoIsolated
+	dependsOnNodes := isAuto && !p.hasLocalVolume(pod.Spec.PodTemplate)
 
-	return dependsOnNodes || pod.Spec.OnIsolation == o.chooseIsolation(pod.Spec.PodTemplate)
+	return dependsOnNodes || pod.Spec.OnIsolation == p.chooseIsolation(pod.Spec.PodTemplate)
 }

@@ -15,7 +15,7 @@ import (
 
 // describeStatus returns what the app waits for, for programs and for people. The reason is "" if all
 // pods are ready.
-func (p *planner) describeStatus() (reason api.Reason, message string) {
+func (p *planner) describeStatus(silentEdge string) (reason api.Reason, message string) {
 	st := p.Status
 	ro := p.Status.Rollout
 	hasJustRolledBack := ro.IsRollback() && ro.StartedAt.Equal(p.now)
@@ -32,8 +32,8 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 		return st.Refused.Reason, batch.DescribeRefusal(st.Refused)
 	case st.IsSleeping():
 		return api.ReasonSleeping, p.describeSleep()
-	case st.Ready >= p.desired && len(p.evictions) == 0 && p.silentEdge != "":
-		return "", "stays awake, because the edge of node " + p.silentEdge + " does not answer"
+	case st.Ready >= p.desired && len(p.evictions) == 0 && silentEdge != "":
+		return "", "stays awake, because the edge of node " + silentEdge + " does not answer"
 	case st.Ready >= p.desired:
 		return p.describeEvictions()
 	}
@@ -64,11 +64,11 @@ func (p *planner) describeQuotaWait() string {
 // describeRollout returns how far the rollout in progress is, and what it waits for.
 func (p *planner) describeRollout() (reason api.Reason, message string) {
 	ro := p.Status.Rollout
-	switch {
+	switch missing := p.findMissingContent(); {
 	case !ro.HeldSince.IsZero():
 		return api.ReasonCanaryHeld, p.describeCanary() + p.describeQuotaWait()
-	case p.missing != nil:
-		return p.missing.Reason, "waits: " + p.missing.Message
+	case missing != nil:
+		return missing.Reason, "waits: " + missing.Message
 	case p.Status.Refused != nil:
 		return p.Status.Refused.Reason, batch.DescribeRefusal(p.Status.Refused)
 	}

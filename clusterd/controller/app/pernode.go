@@ -66,31 +66,44 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 		api.Untolerated(workload.EvictingTaints(n), required.Tolerate) == ""
 }
 
-// nodePods plans the pods of a per_node app.
-type nodePods struct {
+// perNode plans the pods of a per_node app.
+type perNode struct {
 	*planner
 	nodes []string // that need a pod
 }
 
-// ignoreDeadNodes takes the pods of dead nodes out of the plan, so that they are neither counted nor stopped. Such a
-// node may only be cut off, and its pod cannot be replaced elsewhere.
-func (p *nodePods) ignoreDeadNodes() {
+func (p *perNode) countDesired() int { return len(p.nodes) }
+
+// classifyPods takes two groups of pods out of the plan, so that rollouts neither stop them nor wait for them.
+//   - A dead node may only be cut off, and its pod cannot be replaced elsewhere.
+//   - A lingering pod leaves its node after other pods, which may need it: a log collector, for example.
+func (p *perNode) classifyPods(pods podSets) podSets {
 	isIgnored := func(pod *api.Pod) bool {
 		return p.isOnDeadNode(pod) && isAllowed(p.app.Effective.Placement, p.state.Nodes[pod.Spec.Node], true)
 	}
+	pods.lingering = workload.Filter(slices.DeleteFunc(pods.running(), isIgnored), p.mustLinger)
 
-	p.pods.current = slices.DeleteFunc(p.pods.current, isIgnored)
-	p.pods.outdated = slices.DeleteFunc(p.pods.outdated, isIgnored)
+	isLeftOut := func(pod *api.Pod) bool { return isIgnored(pod) || slices.Contains(pods.lingering, pod) }
+	pods.current = slices.DeleteFunc(pods.current, isLeftOut)
+	pods.outdated = slices.DeleteFunc(pods.outdated, isLeftOut)
+
+	// Nothing stops on a node that is gone, and its return causes another plan.
+	isReachable := func(pod *api.Pod) bool { return !p.state.Nodes[pod.Spec.Node].Status.Health.Gone() }
+	if slices.ContainsFunc(pods.lingering, isReachable) {
+		p.requeue(lingerInterval)
+	}
+
+	return pods
 }
 
-func (p *nodePods) isOnDeadNode(pod *api.Pod) bool {
+func (p *perNode) isOnDeadNode(pod *api.Pod) bool {
 	node := p.state.Nodes[pod.Spec.Node]
 	return node != nil && node.Status.Health.Verdict == api.VerdictDead
 }
 
-// findNodeFailure returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
+// findFailure returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
 // or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after another.
-func (p *nodePods) findNodeFailure(budget int) *api.Cause {
+func (p *perNode) findFailure(budget int) *api.Cause {
 	isUnproved := p.healthyFor > 0 && p.Status.Rollout.Healthy == 0
 	if !isUnproved || len(p.pods.outdated) == 0 {
 		return nil
@@ -114,28 +127,9 @@ func (p *nodePods) findNodeFailure(budget int) *api.Cause {
 	}
 }
 
-// setAsideLingering takes the pods out of the plan that have to leave their nodes after other pods, which may
-// need them until they end: a log collector, for example. Rollouts neither replace them nor wait for them.
-func (p *nodePods) setAsideLingering() {
-	p.pods.lingering = workload.Filter(p.pods.running(), p.mustLinger)
-	if len(p.pods.lingering) == 0 {
-		return
-	}
-
-	isLingering := func(pod *api.Pod) bool { return slices.Contains(p.pods.lingering, pod) }
-	p.pods.current = slices.DeleteFunc(p.pods.current, isLingering)
-	p.pods.outdated = slices.DeleteFunc(p.pods.outdated, isLingering)
-
-	// Nothing stops on a node that is gone, and its return causes another plan.
-	isReachable := func(pod *api.Pod) bool { return !p.state.Nodes[pod.Spec.Node].Status.Health.Gone() }
-	if slices.ContainsFunc(p.pods.lingering, isReachable) {
-		p.requeue(lingerInterval)
-	}
-}
-
 // mustLinger reports whether a pod is evicted together with pods of other workloads that have not ended yet.
 // That includes their grace period after the deadline. A driver also waits for its volumes.
-func (p *nodePods) mustLinger(pod *api.Pod) bool {
+func (p *perNode) mustLinger(pod *api.Pod) bool {
 	isLeaving := func(pod *api.Pod) bool {
 		eviction, _ := p.state.EvictionOf(pod)
 		return eviction.IsForced && !workload.HasEnded(pod)
@@ -153,15 +147,15 @@ func (p *nodePods) mustLinger(pod *api.Pod) bool {
 }
 
 // hasVolumes reports whether a pod is a driver that has yet to unmount or detach a volume of its node.
-func (p *nodePods) hasVolumes(pod *api.Pod) bool {
+func (p *perNode) hasVolumes(pod *api.Pod) bool {
 	driver := pod.Spec.Driver
 	return driver != nil && p.state.HasAttachment != nil && p.state.HasAttachment(pod.Spec.Node, driver.Name)
 }
 
 // updatePods plans the next step towards one pod of the target revision on each node. The old pod on
-// a node stops before the new one is created. At most max_parallel nodes are without a healthy pod at
+// a node stops before the new one is created. At most parallel nodes are without a healthy pod at
 // a time.
-func (p *nodePods) updatePods() {
+func (p *perNode) updatePods(parallel int) {
 	isStopping := map[string]bool{}
 	for _, pod := range p.pods.stopping {
 		isStopping[nodeOf(pod)] = true
@@ -198,7 +192,7 @@ func (p *nodePods) updatePods() {
 
 	for _, pod := range outdated {
 		switch {
-		case unhealthy >= p.maxParallel || backoff > 0:
+		case unhealthy >= parallel || backoff > 0:
 			return
 		case !pod.Status.Ready:
 			p.stopPod(pod, oldRevision, "old revision, not ready")
@@ -215,7 +209,7 @@ func (p *nodePods) updatePods() {
 
 // selectPods returns one pod for each node of the app, and stops all others. It prefers ready
 // pods, and then those of the target revision.
-func (p *nodePods) selectPods() map[string]*api.Pod {
+func (p *perNode) selectPods() map[string]*api.Pod {
 	podOf := map[string]*api.Pod{}
 	running := p.pods.running()
 	for _, pod := range slices.Concat(workload.Ready(running), workload.Filter(running, isUnready)) {
@@ -233,8 +227,10 @@ func (p *nodePods) selectPods() map[string]*api.Pod {
 	return podOf
 }
 
+func (p *perNode) stopUnneeded() { p.stopEvicted(p.pods.current) }
+
 // stopEvicted stops those of the pods whose nodes have to be emptied.
-func (p *nodePods) stopEvicted(pods []*api.Pod) {
+func (p *perNode) stopEvicted(pods []*api.Pod) {
 	for _, pod := range pods {
 		if eviction := p.evictions[pod]; eviction.IsForced && !slices.Contains(p.nodes, nodeOf(pod)) {
 			p.stopPod(pod, eviction.Reason, eviction.Message)
@@ -242,9 +238,9 @@ func (p *nodePods) stopEvicted(pods []*api.Pod) {
 	}
 }
 
-// fill creates pods of the revision on nodes that have none, and stops those on nodes that have to be emptied.
+// fillGaps creates pods of the revision on nodes that have none, and stops those on nodes that have to be emptied.
 // It leaves other nodes unchanged.
-func (p *nodePods) fill(rev revision) {
+func (p *perNode) fillGaps(rev revision) {
 	p.stopEvicted(p.pods.running())
 
 	hasPod := map[string]bool{}

@@ -34,7 +34,7 @@ type Plan struct {
 	RollbackTo int64
 
 	restores         []contentRestore // of configs and secrets, with a rollback
-	surge            int              // pods that may exist in addition to the desired ones
+	allowedSurge     int              // pods that may exist in addition to the desired ones
 	createsWithNodes bool             // the pods have nodes, and are created in few writes
 	finalizesApp     bool             // the app itself is removed
 	events           []api.Event

@@ -2,7 +2,6 @@ package app
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -12,43 +11,54 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// planner computes the plan of one app at one moment.
+// planner computes the plan of one app at one moment. Its steps add to Plan, and take the pods that they stop out of
+// the running ones. ComputePlan sets all other fields once.
 type planner struct {
 	Plan
-	app   *api.App
-	state workload.State
-	now   time.Time
+	revisions
+	limits
 
-	pods       podSets
-	target     revision // of the current rollout
-	healthy    revision // of the last complete rollout; its name is "" if there is none
-	isResize   bool     // both are equal, so the rollout only changes the number of pods
-	evictions  evictions
-	ordinals   *ordinals // nil unless the app is stateful
-	nodePods   *nodePods // nil unless the app is per_node
-	names      podNames
-	missing    *api.Cause // the config or secret that the rollout waits for
-	silentEdge string     // a node that keeps an idle app awake, because its edge does not answer
-	update     api.Update
-	healthyFor time.Duration // how long a pod must be ready to count as healthy
-	// stableFor replaces healthyFor for pods in which no container has exited.
-	stableFor time.Duration
-	settleFor time.Duration // how long all pods must be ready before the rollout ends
-
-	desired      int // pods
-	maxParallel  int // pods that may be replaced at a time; in a wave, those that it still lacks
-	minAvailable int // ready pods that updates and evictions must keep
+	app       *api.App
+	update    api.Update
+	state     workload.State
+	now       time.Time
+	mode      mode
+	pods      podSets
+	evictions evictions
+	names     podNames
 }
 
-// revision has everything that the pods of a rollout are created from.
-type revision struct {
-	template api.PodTemplate
-	name     string
-	contents map[string]string // versions of the configs and secrets
+// mode has the steps in which replicated, per-node and stateful apps differ.
+type mode interface {
+	// countDesired returns how many pods the app needs, unless it sleeps.
+	countDesired() int
+	// classifyPods corrects the sets into which their phases and revisions have put the pods.
+	classifyPods(podSets) podSets
+	// updatePods plans the next step towards the desired pods of the target revision. At most parallel of them
+	// are not healthy at a time.
+	updatePods(parallel int)
+	// stopUnneeded stops the pods of the target revision that need not wait for updatePods.
+	stopUnneeded()
+	// fillGaps keeps the app running with pods of a revision, after a rollout has failed.
+	fillGaps(revision)
+	// findFailure returns a cause if more than budget pods have failed in a way that their status does not show.
+	findFailure(budget int) *api.Cause
+}
+
+func newMode(p *planner) mode {
+	switch spec := p.app.Effective; {
+	case api.Deref(spec.PerNode):
+		return &perNode{planner: p, nodes: selectNodes(p.app, p.state)}
+	case spec.Stateful != nil:
+		return &stateful{planner: p, podOf: map[int]*api.Pod{}}
+	}
+
+	return &replicated{p}
 }
 
 // podSets has the pods of an app by their state.
 type podSets struct {
+	revision string
 	all      []*api.Pod
 	current  []*api.Pod // of the target revision
 	outdated []*api.Pod // of other revisions
@@ -59,7 +69,7 @@ type podSets struct {
 }
 
 func newPodSets(pods []*api.Pod, revision string) (s podSets) {
-	s.all = pods
+	s = podSets{revision: revision, all: pods}
 	for _, pod := range pods {
 		switch {
 		case workload.HasEnded(pod):
@@ -95,21 +105,29 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 		return planDeletion(app, s)
 	}
 
-	p := &planner{app: app, state: s, now: s.Now}
+	p := &planner{app: app, update: api.Deref(app.Effective.Update), state: s, now: s.Now}
 	p.Status = app.Status
 	p.Status.History = slices.Clone(p.Status.History)
 	p.Status.Refused = nil
 
-	desired, nodes := countDesired(app, s)
-	p.Status.Desired = desired
-	if api.Deref(app.Effective.PerNode) {
-		p.nodePods = &nodePods{planner: p, nodes: nodes}
+	p.mode = newMode(p)
+	p.Status.Desired = p.mode.countDesired()
+	p.startRollout(app, s)
+	p.dropUnplacedReplicas(app, s)
+	silentEdge := p.planSleep(app, s)
+
+	p.revisions = newRevisions(app, &p.Status)
+	p.pods = p.mode.classifyPods(newPodSets(s.Pods, p.target.name))
+	p.names = newPodNames(app.Meta.Name, s.Pods)
+	p.evictions = findEvictions(s, p.pods.running())
+	p.limits = computeLimits(app, p.Status.Desired, p.revisions, p.pods, p.evictions, s)
+
+	p.allowedSurge = p.surge
+	if s.MaxSurge > 0 {
+		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
 	}
 
-	p.startRollout()
-	p.dropUnplacedReplicas()
-	p.planSleep()
-	p.observe()
+	p.countPods(p.pods)
 	p.stopOverduePods()
 
 	if p.Status.Rollout.Phase == api.RolloutInProgress {
@@ -124,7 +142,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 
 	p.markAwaitedPods()
 	p.updateVolumeProtection(app, s)
-	p.Status.Reason, p.Status.Message = p.describeStatus()
+	p.Status.Reason, p.Status.Message = p.describeStatus(silentEdge)
 
 	if len(p.Create) > 0 {
 		p.addEvent(api.ReasonPodsCreated, "created %s", workload.Names(p.Create))
@@ -166,156 +184,34 @@ func planDeletion(app *api.App, s workload.State) (p Plan) {
 	return p
 }
 
-// countDesired returns how many pods an app needs now, unless it sleeps. For a per_node app it also returns the
-// nodes.
-func countDesired(app *api.App, s workload.State) (n int, nodes []string) {
-	spec := app.Effective
-	switch {
-	case api.Deref(spec.PerNode):
-		nodes = selectNodes(app, s)
-		return len(nodes), nodes
-	case spec.Scale != nil:
-		return min(max(cmp.Or(s.Scaled, app.Status.Desired), spec.Scale.MinAwake()), spec.Scale.Max), nil
+// countReplicas returns how many pods an app with replicas or scale needs now, unless it sleeps.
+func countReplicas(app *api.App, s workload.State) int {
+	if scale := app.Effective.Scale; scale != nil {
+		return min(max(cmp.Or(s.Scaled, app.Status.Desired), scale.MinAwake()), scale.Max)
 	}
 
-	return api.Deref(spec.Replicas), nil
+	return api.Deref(app.Effective.Replicas)
 }
 
 // countPods sets the numbers of pods in the status.
 func (p *Plan) countPods(s podSets) {
+	isUpdated := func(pod *api.Pod) bool { return pod.Spec.Revision == s.revision }
+
 	p.Status.Replicas = len(s.current) + len(s.outdated) + len(s.stopping) + len(s.lingering)
 	p.Status.Ready = len(workload.Ready(s.running()))
-	p.Status.Updated = len(s.current)
-}
-
-// observe derives from the state what the steps of the rollout need: pods, evictions, limits and
-// revisions.
-func (p *planner) observe() {
-	p.pods = newPodSets(p.state.Pods, p.Status.Rollout.Revision)
-	if p.nodePods != nil {
-		p.nodePods.ignoreDeadNodes()
-		p.nodePods.setAsideLingering()
-	}
-
-	p.countPods(p.pods)
-	p.names = newPodNames(p.app.Meta.Name, p.pods.all)
-	p.evictions = findEvictions(p.state, p.pods.running())
-	p.update = api.Deref(p.app.Effective.Update)
-
-	p.observeRevisions()
-	p.observeLimits()
-
-	if p.app.Effective.Stateful != nil {
-		p.ordinals = newOrdinals(p)
-	} else if p.needsSurgeToEvict() {
-		p.surge = 1
-	}
-
-	p.observeProof()
-}
-
-// observeRevisions sets the target and the last healthy revision, and how long pods must be ready to be healthy.
-func (p *planner) observeRevisions() {
-	ro := &p.Status.Rollout
-	p.target = revision{template: p.app.Effective.PodTemplate, name: ro.Revision, contents: ro.Contents}
-	p.healthyFor = p.update.HealthyFor.D()
-	p.stableFor = p.healthyFor
-
-	last := p.Status.LastHealthy()
-	if last == nil {
-		isServing := len(workload.Ready(p.pods.outdated)) > 0 // although their rollout has not completed
-		if p.app.Effective.Health != nil && !p.declaresHealthyFor() && !isServing {
-			p.stableFor = api.FirstHealthyFor
-		}
-
-		return
-	}
-
-	var spec api.AppSpec
-	if err := json.Unmarshal(last.Spec, &spec); err == nil {
-		p.healthy = revision{
-			template: spec.WithDefaults().Pinned(last.Images).PodTemplate,
-			name:     last.Revision,
-			contents: last.Contents,
-		}
-	}
-
-	if last.Revision == ro.Revision {
-		p.isResize = true
-		p.healthyFor = 0
-		p.stableFor = 0
-	}
-
-	if p.hasFailedRollback() {
-		p.healthyFor = recoveryTime
-		p.stableFor = recoveryTime
-	}
-}
-
-// observeLimits sets the limits on the number of pods.
-func (p *planner) observeLimits() {
-	sized := *p.app
-	sized.Status.Desired = p.Status.Desired
-
-	p.desired = p.Status.Desired
-	p.minAvailable = api.MinAvailable(&sized)
-	p.maxParallel = p.update.CountParallel(p.desired)
-
-	p.surge = p.update.Surge.Of(p.desired)
-	if p.state.MaxSurge > 0 {
-		p.surge = min(p.surge, p.state.MaxSurge)
-		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
-	}
-}
-
-// needsSurgeToEvict reports whether an app without a surge has evicted pods that could never be replaced,
-// because none of its pods may stop first.
-func (p *planner) needsSurgeToEvict() bool {
-	needsAllPods := p.desired == 1 || p.minAvailable >= p.desired
-	return len(p.evictions) > 0 && p.surge == 0 && needsAllPods && !p.evictions.mustStopFirst()
+	p.Status.Updated = len(workload.Filter(s.running(), isUpdated))
 }
 
 // isHealthy reports whether a pod has been ready for long enough.
 func (p *planner) isHealthy(pod *api.Pod) bool {
-	left, ok := p.untilHealthy(pod)
-	return ok && left <= 0
-}
-
-// untilHealthy returns how long a ready pod must stay ready until it counts as healthy. ok is false
-// if it is not ready, or counts as a failure of the rollout. The time starts again when a container
-// exits, since the exit of a sidecar need not make the pod unready.
-func (p *planner) untilHealthy(pod *api.Pod) (left time.Duration, ok bool) {
-	hasFailed := pod.Status.Fatal != nil && p.isRolloutFailure(pod)
-	if !pod.Status.Ready || hasFailed {
-		return 0, false
-	}
-
-	since := pod.Status.ReadyAt
-	healthyFor := p.stableFor
-	for name, c := range pod.Status.Containers {
-		if c.Last == nil {
-			continue
-		}
-
-		if _, isInit := pod.Spec.Init[name]; isInit && c.Last.Code == 0 {
-			continue
-		}
-
-		healthyFor = p.healthyFor
-
-		if c.Last.At.After(since) {
-			since = c.Last.At
-		}
-	}
-
-	return healthyFor - p.now.Sub(since), true
+	return p.isServing(pod) && p.untilHealthy(pod, p.now) <= 0
 }
 
 // requeueUntilHealthy requeues the app for the time when the next of the pods becomes healthy.
 func (p *planner) requeueUntilHealthy(pods []*api.Pod) {
 	for _, pod := range pods {
-		if left, ok := p.untilHealthy(pod); ok {
-			p.requeue(left)
+		if p.isServing(pod) {
+			p.requeue(p.untilHealthy(pod, p.now))
 		}
 	}
 }

@@ -555,7 +555,7 @@ func TestHealthyFor(t *testing.T) {
 			stable = min(stable, time.Duration(since)*time.Second)
 		}
 
-		p := &planner{now: plantest.Now, healthyFor: want, stableFor: want}
+		p := &planner{now: plantest.Now, limits: limits{healthLimits: healthLimits{healthyFor: want, stableFor: want}}}
 		if len(pod.Status.Containers) == 0 {
 			p.healthyFor = time.Hour // only matters after an exit
 		}

@@ -43,25 +43,7 @@ func (p *planner) maintainPods() {
 		p.removeOldFailures()
 	}
 
-	switch {
-	case p.nodePods != nil:
-		p.nodePods.fill(rev)
-	case p.ordinals != nil:
-		p.ordinals.fill(p.ordinals.listVacant(), func(int) revision { return rev })
-		p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
-
-		if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
-			p.ordinals.stopSurplus(p.minAvailable)
-		} else if n := p.countRolledBackSurplus(); n > 0 {
-			p.ordinals.stopSurplus(p.Status.Ready - n)
-		}
-	default:
-		p.fillReplicas(rev)
-
-		for _, pod := range workload.Ready(p.sortOutdated())[:p.countRolledBackSurplus()] {
-			p.stopPod(pod, oldRevision, "old revision")
-		}
-	}
+	p.mode.fillGaps(rev)
 }
 
 // countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
@@ -81,65 +63,6 @@ func (p *planner) countRolledBackSurplus() int {
 	serving := p.countHealthy(p.pods.outdated) // a pod that has just become ready may crash again
 
 	return min(serving, max(0, recovered+serving-p.desired))
-}
-
-// hasFailedRollback reports whether a rollout of the last healthy revision has failed.
-func (p *planner) hasFailedRollback() bool {
-	return p.isResize && p.Status.Rollout.Phase == api.RolloutFailed
-}
-
-// fillReplicas creates missing pods of the revision, and replaces evicted ones.
-func (p *planner) fillReplicas(rev revision) {
-	if p.app.Effective.Scale != nil {
-		p.scaleDown(rev)
-	}
-
-	stay, evicted := p.evictions.split(p.pods.running())
-	useful := workload.Filter(stay, rev.isUseful)
-	kept := len(p.pods.ended) - len(p.Finalize)
-	missing := max(0, p.desired-len(useful)-kept)
-	n := min(missing, p.countFreeSlots())
-
-	if backoff := p.backoff(); n > 0 && backoff > 0 {
-		p.requeue(backoff)
-		return
-	}
-
-	for range n {
-		p.createPod(rev, "")
-	}
-
-	if len(evicted) > 0 {
-		p.stopFailedPods(rev, stay, missing-n-len(p.pods.stopping))
-	}
-
-	if p.surge == 0 {
-		p.evictPods(rev, p.minAvailable) // no replacement can be ready before
-		return
-	}
-
-	p.evictPods(rev, p.desired)
-}
-
-// scaleDown stops the pods of the revision that the autoscaler does not need any more. The pods of a failed
-// rollout stay as they are.
-func (p *planner) scaleDown(rev revision) {
-	stay, _ := p.evictions.split(p.pods.running())
-	pods := workload.Filter(stay, func(pod *api.Pod) bool { return pod.Spec.Revision == rev.name })
-	p.stopSurplusPods(rev, pods, p.desired)
-}
-
-// isUseful reports whether a pod is ready or may become ready. Pods of other revisions belong to a
-// failed rollout.
-func (r revision) isUseful(pod *api.Pod) bool { return pod.Status.Ready || pod.Spec.Revision == r.name }
-
-// stopFailedPods stops up to n pods of a failed rollout, to make room for the replacements of evicted
-// pods.
-func (p *planner) stopFailedPods(rev revision, pods []*api.Pod, n int) {
-	failed := workload.Filter(pods, func(pod *api.Pod) bool { return !rev.isUseful(pod) })
-	for _, pod := range failed[:min(max(0, n), len(failed))] {
-		p.stopPod(pod, api.ReasonFailed, "failed, and makes room for a replacement")
-	}
 }
 
 // removeOldFailures removes ended pods, except those that failed within the last maxBackoff.

@@ -32,13 +32,13 @@ const maxHistory = 10
 // startRollout starts a rollout if the generation, the versions of its configs and secrets, or the
 // requested restart have changed. The previous rollout is superseded if it is still in progress. A
 // change is rolled out only once, no matter how its rollout ends.
-func (p *planner) startRollout() {
+func (p *Plan) startRollout(app *api.App, s workload.State) {
 	st := &p.Status
-	spec := p.app.Effective
-	generation := p.app.Meta.Generation
+	spec := app.Effective
+	generation := app.Meta.Generation
 	st.ObservedGeneration = generation
 
-	resolved := p.state.ResolveContents(spec.PodTemplate)
+	resolved := s.ResolveContents(spec.PodTemplate)
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
 
 	restart := st.Intent.Restart
@@ -55,25 +55,25 @@ func (p *planner) startRollout() {
 		return
 	}
 
-	archiveRollout(st, p.now)
+	archiveRollout(st, s.Now)
 
 	st.Rollout = api.Rollout{
 		Number:       previous.Number + 1,
 		Generation:   generation,
 		Revision:     spec.Revision(resolved.Contents, restart),
 		Phase:        api.RolloutInProgress,
-		Image:        p.app.Spec.Image,
-		Images:       api.DigestsOf(p.app.Spec.PodTemplate, spec.PodTemplate),
+		Image:        app.Spec.Image,
+		Images:       api.DigestsOf(app.Spec.PodTemplate, spec.PodTemplate),
 		Contents:     resolved.Contents,
 		Restarted:    restart,
 		ContentsHash: contentsHash,
-		StartedAt:    p.now,
-		ProgressAt:   p.now,
+		StartedAt:    s.Now,
+		ProgressAt:   s.Now,
 	}
 	if previous.Generation == generation {
 		st.Rollout.Reason = describeTrigger(&previous, &st.Rollout)
 	} else {
-		st.Rollout.Origin = p.app.Meta.Origin
+		st.Rollout.Origin = app.Meta.Origin
 	}
 
 	if previous.Phase == api.RolloutInProgress {
@@ -160,15 +160,14 @@ func (p *planner) continueRollout() {
 		return
 	}
 
-	p.missing = p.findMissingContent()
-	if p.missing != nil {
-		p.waitForContent()
+	if missing := p.findMissingContent(); missing != nil {
+		p.waitForContent(missing)
 		return
 	}
 
 	isUpdated := len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired
 	if isUpdated && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
-		left := p.untilSettled()
+		left := p.untilSettled(p.pods.current, p.now)
 		if left == 0 {
 			p.completeRollout()
 			return
@@ -231,13 +230,13 @@ func (p *planner) completeRollout() {
 }
 
 // waitForContent fails the rollout if the missing config or secret was not created in time.
-func (p *planner) waitForContent() {
+func (p *planner) waitForContent(missing *api.Cause) {
 	if left := workload.ContentGrace - p.now.Sub(p.Status.Rollout.StartedAt); left > 0 {
 		p.requeue(left)
 		return
 	}
 
-	p.failRollout(p.missing)
+	p.failRollout(missing)
 }
 
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the

@@ -20,54 +20,58 @@ import (
 // status of the app, and in the edges.
 
 // planSleep lets an idle app fall asleep, or wakes it. The desired number of pods is that of the awake app before.
-func (p *planner) planSleep() {
+// silentEdge is a node that keeps an idle app awake, because its edge does not answer.
+func (p *Plan) planSleep(app *api.App, s workload.State) (silentEdge string) {
 	st := &p.Status
-	st.Unrouted = p.state.IsUnrouted
+	st.Unrouted = s.IsUnrouted
 
 	switch {
-	case !p.app.Effective.CanSleep():
+	case !app.Effective.CanSleep():
 		st.Sleep = api.Sleep{}
 	case !st.IsSleeping():
-		p.fallAsleep()
+		return p.fallAsleep(app, s)
 	case st.Rollout.Phase != api.RolloutComplete:
-		p.wake("a rollout must show that its pods start")
+		p.wake(s.Now, "a rollout must show that its pods start")
 	case st.Wake.Equal(st.Sleep.Since):
-		p.wake("a request has arrived")
-	case p.app.Status.Desired == 0:
+		p.wake(s.Now, "a request has arrived")
+	case app.Status.Desired == 0:
 		st.Desired = 0
 	default:
-		p.confirmSleep()
+		p.confirmSleep(app, s)
 	}
+
+	return ""
 }
 
 // fallAsleep begins the sleep of an idle app. One whose rollout is not complete, or that has no ready pod, stays
 // awake: sleep would hide its problem.
-func (p *planner) fallAsleep() {
-	ready := workload.Ready(newPodSets(p.state.Pods, "").running())
-	if p.Status.Rollout.Phase != api.RolloutComplete || len(ready) == 0 || !p.isIdle() {
-		return
+func (p *Plan) fallAsleep(app *api.App, s workload.State) (silentEdge string) {
+	ready := workload.Ready(newPodSets(s.Pods, "").running())
+	if p.Status.Rollout.Phase != api.RolloutComplete || len(ready) == 0 || !p.isIdle(app, s) {
+		return ""
 	}
 
-	if unreachable := p.state.Demand.Unreachable; len(unreachable) > 0 {
-		p.silentEdge = unreachable[0]
-		return
+	if unreachable := s.Demand.Unreachable; len(unreachable) > 0 {
+		return unreachable[0]
 	}
 
-	p.Status.Sleep.Since = p.now
+	p.Status.Sleep.Since = s.Now
 	p.Status.Sleep.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node
-	p.addEvent(api.ReasonSleeping, "no request for %s", p.app.Effective.Scale.Idle)
+	p.addEvent(api.ReasonSleeping, "no request for %s", app.Effective.Scale.Idle)
+
+	return ""
 }
 
 // confirmSleep gives up the pods when all edges have reported that they do not use them any more.
-func (p *planner) confirmSleep() {
-	demand := p.state.Demand
+func (p *Plan) confirmSleep(app *api.App, s workload.State) {
+	demand := s.Demand
 
 	switch {
 	case demand == nil || !demand.At.After(p.Status.Sleep.Since): // waits for the next measurement
 	case len(demand.Unreachable) > 0:
-		p.wake("the edge of node " + demand.Unreachable[0] + " does not answer")
-	case !p.isIdle():
-		p.wake("a request has arrived")
+		p.wake(s.Now, "the edge of node "+demand.Unreachable[0]+" does not answer")
+	case !p.isIdle(app, s):
+		p.wake(s.Now, "a request has arrived")
 	case !demand.HasPods:
 		p.Status.Desired = 0
 	}
@@ -75,20 +79,20 @@ func (p *planner) confirmSleep() {
 
 // isIdle reports whether the edges that have answered have had no request for scale.idle. The time also starts
 // again with each wake and rollout, so a node that only claims requests cannot start pods more often than that.
-func (p *planner) isIdle() bool {
-	demand := p.state.Demand
+func (p *Plan) isIdle(app *api.App, s workload.State) bool {
+	demand := s.Demand
 	if demand == nil {
 		return false
 	}
 
 	since := selectLatest(demand.UsedAt, p.Status.Sleep.WokeAt, p.Status.Rollout.EndedAt)
 
-	return demand.At.Sub(since) >= p.app.Effective.Scale.Idle.D()
+	return demand.At.Sub(since) >= app.Effective.Scale.Idle.D()
 }
 
-func (p *planner) wake(why string) {
+func (p *Plan) wake(now time.Time, why string) {
 	p.Status.Sleep.Since = time.Time{}
-	p.Status.Sleep.WokeAt = p.now
+	p.Status.Sleep.WokeAt = now
 	p.addEvent(api.ReasonWoken, "%s", why)
 }
 

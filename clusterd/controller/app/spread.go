@@ -16,14 +16,14 @@ type nodeCount struct {
 }
 
 // newSpread counts the pods according to the placement of a revision. Without spread, all nodes are one domain.
-func (p *planner) newSpread(rev revision, pods []*api.Pod) spread {
+func newSpread(nodes map[string]*api.Node, rev revision, pods []*api.Pod) spread {
 	label := api.Deref(rev.template.Placement).Spread
 
 	s := spread{}
 	domains := map[string]*int{}
 	for _, pod := range pods {
 		domain := ""
-		if n := p.state.Nodes[pod.Spec.Node]; n != nil {
+		if n := nodes[pod.Spec.Node]; n != nil {
 			domain = n.Meta.Labels[label]
 		}
 

@@ -39,36 +39,36 @@ func withOrdinalVolumes(t api.PodTemplate, ordinal int) (api.PodTemplate, map[st
 }
 
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
-func (o *ordinals) planVolumes(sizes map[string]api.Memory) {
+func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		size := sizes[name]
-		existing := o.state.Volumes[name]
+		existing := p.state.Volumes[name]
 
-		isPlanned := slices.ContainsFunc(o.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
+		isPlanned := slices.ContainsFunc(p.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
 		isLargeEnough := existing != nil && existing.Spec.Size.Bytes() >= size.Bytes()
 		if isPlanned || isLargeEnough {
 			continue
 		}
 
-		if c := o.state.Refused[api.Volumes.Ref(o.app.Meta.Namespace, name)]; c != nil {
-			o.waitForRefused(c)
+		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil {
+			p.waitForRefused(c)
 			continue
 		}
 
 		if existing == nil {
-			o.Volumes = append(o.Volumes, &api.Volume{
+			p.Volumes = append(p.Volumes, &api.Volume{
 				Meta: api.Meta{
 					Name:      name,
-					Namespace: o.app.Meta.Namespace,
-					Labels:    o.app.Meta.Labels,
-					Owner:     new(api.Apps.Ref(o.app.Meta.Namespace, o.app.Meta.Name)),
+					Namespace: p.app.Meta.Namespace,
+					Labels:    p.app.Meta.Labels,
+					Owner:     new(api.Apps.Ref(p.app.Meta.Namespace, p.app.Meta.Name)),
 				},
-				Spec: api.VolumeSpec{Size: size, DeletionProtection: chooseVolumeProtection(o.app)},
+				Spec: api.VolumeSpec{Size: size, DeletionProtection: chooseVolumeProtection(p.app)},
 			})
 		} else if !existing.Meta.IsDeleting() {
 			larger := *existing
 			larger.Spec.Size = size
-			o.Volumes = append(o.Volumes, &larger)
+			p.Volumes = append(p.Volumes, &larger)
 		}
 	}
 }
@@ -126,29 +126,29 @@ func isVolumeOfOrdinal(app *api.App, name string) bool {
 }
 
 // growVolumes enlarges the volumes of ordinals that have a pod.
-func (o *ordinals) growVolumes() {
-	if len(o.state.Volumes) == 0 {
+func (p *stateful) growVolumes() {
+	if len(p.state.Volumes) == 0 {
 		return
 	}
 
-	for n := range o.desired {
-		if o.podOf[n] != nil {
-			_, sizes := withOrdinalVolumes(o.target.template, n)
-			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return o.state.Volumes[name] == nil })
-			o.planVolumes(sizes)
+	for n := range p.desired {
+		if p.podOf[n] != nil {
+			_, sizes := withOrdinalVolumes(p.target.template, n)
+			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return p.state.Volumes[name] == nil })
+			p.planVolumes(sizes)
 		}
 	}
 }
 
 // findRefusal returns why the API refuses the pod of an ordinal, or a volume that the pod needs and
 // that does not exist. It returns nil if the pod can be created.
-func (o *ordinals) findRefusal(template api.PodTemplate, ordinal int, pod string) *api.Cause {
+func (p *stateful) findRefusal(template api.PodTemplate, ordinal int, pod string) *api.Cause {
 	_, sizes := withOrdinalVolumes(template, ordinal)
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
-		if c := o.state.Refused[api.Volumes.Ref(o.app.Meta.Namespace, name)]; c != nil && o.state.Volumes[name] == nil {
+		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil && p.state.Volumes[name] == nil {
 			return c
 		}
 	}
 
-	return o.state.Refused[api.Pods.Ref(o.app.Meta.Namespace, pod)]
+	return p.state.Refused[api.Pods.Ref(p.app.Meta.Namespace, pod)]
 }

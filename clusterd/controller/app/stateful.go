@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ordinals plans the pods of a stateful app. Each ordinal below replicas has at most one running pod.
+// stateful plans the pods of a stateful app. Each ordinal below replicas has at most one running pod.
 // The next pod of an ordinal is created only when the previous one has certainly ended, and has a
 // larger epoch.
 //
@@ -17,37 +17,43 @@ import (
 // one is a revision of the store, so a new app with the name of a deleted one continues above its
 // epochs. All pods of a transaction share an epoch. The transaction requires the revision of the app
 // that the plan was computed from. An ended pod is removed only when the status has stored its epoch.
-type ordinals struct {
+type stateful struct {
 	*planner
 	podOf map[int]*api.Pod // the newest pod of each ordinal, which may have ended
 }
 
-// newOrdinals finds the pod of each ordinal. Pods of ordinals that are not needed any more count as
+func (p *stateful) countDesired() int { return countReplicas(p.app, p.state) }
+
+// classifyPods finds the pod of each ordinal. Pods of ordinals that are not needed any more count as
 // outdated, and so do pods that would react differently to an isolated node.
-func newOrdinals(p *planner) *ordinals {
-	o := &ordinals{planner: p, podOf: map[int]*api.Pod{}}
-
-	p.surge = 0
-	if o.isOrdered() {
-		p.maxParallel = 1
+func (p *stateful) classifyPods(pods podSets) podSets {
+	for _, pod := range slices.Concat(pods.ended, pods.stopping, pods.outdated, pods.current) {
+		p.podOf[ordinalOf(pod)] = pod
+		p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
 	}
 
-	for _, pods := range [][]*api.Pod{p.pods.ended, p.pods.stopping, p.pods.outdated, p.pods.current} {
-		for _, pod := range pods {
-			o.podOf[ordinalOf(pod)] = pod
-			p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
-		}
+	isOutdated := func(pod *api.Pod) bool { return ordinalOf(pod) >= p.Status.Desired || !p.hasDeclaredIsolation(pod) }
+
+	pods.outdated = slices.Concat(pods.outdated, workload.Filter(pods.current, isOutdated))
+	pods.current = slices.DeleteFunc(pods.current, isOutdated)
+
+	return pods
+}
+
+// stopUnneeded has nothing to do, because such pods count as outdated.
+func (*stateful) stopUnneeded() {}
+
+func (*stateful) findFailure(int) *api.Cause { return nil }
+
+func (p *stateful) fillGaps(rev revision) {
+	p.fill(p.listVacant(), func(int) revision { return rev })
+	p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
+
+	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
+		p.stopSurplus(p.minAvailable)
+	} else if n := p.countRolledBackSurplus(); n > 0 {
+		p.stopSurplus(p.Status.Ready - n)
 	}
-
-	isCurrent := func(pod *api.Pod) bool {
-		return ordinalOf(pod) < p.desired && o.hasDeclaredIsolation(pod)
-	}
-	isOutdated := func(pod *api.Pod) bool { return !isCurrent(pod) }
-
-	p.pods.outdated = slices.Concat(p.pods.outdated, workload.Filter(p.pods.current, isOutdated))
-	p.pods.current = workload.Filter(p.pods.current, isCurrent)
-
-	return o
 }
 
 // ordinalOf returns the ordinal of a pod. Pods that were created before the app became stateful have
@@ -60,47 +66,47 @@ func ordinalOf(pod *api.Pod) int {
 	return *pod.Spec.Ordinal
 }
 
-func (o *ordinals) isOrdered() bool {
-	return api.Deref(o.app.Effective.Stateful).Order == api.OrderOrdered
+func (p *stateful) isOrdered() bool {
+	return api.Deref(p.app.Effective.Stateful).Order == api.OrderOrdered
 }
 
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal. Canary pods
 // have the last ordinals.
-func (o *ordinals) updatePods() {
+func (p *stateful) updatePods(parallel int) {
 	first := 0
-	canary := o.countCanary()
+	canary := p.countCanary()
 	if canary > 0 {
-		first = o.desired - canary
+		first = p.desired - canary
 	}
 
-	o.stopSurplus(o.minAvailable)
-	o.growVolumes()
-	o.fill(o.listDue(), func(ordinal int) revision {
+	p.stopSurplus(p.minAvailable)
+	p.growVolumes()
+	p.fill(p.listDue(), func(ordinal int) revision {
 		if ordinal < first {
-			return o.healthy
+			return p.healthy
 		}
 
-		return o.target
+		return p.target
 	})
-	o.stopOutdated(first)
+	p.stopOutdated(first, parallel)
 
 	if canary > 0 {
-		o.holdCanary()
+		p.holdCanary()
 	}
 }
 
 // stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. Ready pods
 // keep running while fewer than minReady others are ready.
-func (o *ordinals) stopSurplus(minReady int) {
-	isSurplus := func(pod *api.Pod) bool { return ordinalOf(pod) >= o.desired }
-	pods := workload.Filter(o.pods.outdated, isSurplus)
+func (p *stateful) stopSurplus(minReady int) {
+	isSurplus := func(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
+	pods := workload.Filter(p.pods.outdated, isSurplus)
 	slices.SortFunc(pods, compareLastFirst)
 
-	if o.isOrdered() && slices.ContainsFunc(o.pods.stopping, isSurplus) {
+	if p.isOrdered() && slices.ContainsFunc(p.pods.stopping, isSurplus) {
 		return
 	}
 
-	ready := len(workload.Ready(o.pods.running()))
+	ready := len(workload.Ready(p.pods.running()))
 	for _, pod := range pods {
 		if pod.Status.Ready {
 			if ready <= minReady {
@@ -110,24 +116,24 @@ func (o *ordinals) stopSurplus(minReady int) {
 			ready--
 		}
 
-		o.stopPod(pod, surplus, "more pods than replicas")
+		p.stopPod(pod, surplus, "more pods than replicas")
 
-		if o.isOrdered() {
+		if p.isOrdered() {
 			return
 		}
 	}
 }
 
 // isVacant reports whether an ordinal has no pod after this plan.
-func (o *ordinals) isVacant(ordinal int) bool {
-	pod := o.podOf[ordinal]
-	return pod == nil || slices.Contains(o.Finalize, pod)
+func (p *stateful) isVacant(ordinal int) bool {
+	pod := p.podOf[ordinal]
+	return pod == nil || slices.Contains(p.Finalize, pod)
 }
 
 // listVacant returns the ordinals that have no pod.
-func (o *ordinals) listVacant() (vacant []int) {
-	for n := range o.desired {
-		if o.isVacant(n) {
+func (p *stateful) listVacant() (vacant []int) {
+	for n := range p.desired {
+		if p.isVacant(n) {
 			vacant = append(vacant, n)
 		}
 	}
@@ -138,17 +144,17 @@ func (o *ordinals) listVacant() (vacant []int) {
 // listDue returns the vacant ordinals that may get a pod now. In a rollout of an ordered app, an ordinal waits
 // until the new pods of smaller ones are ready. It does not wait for older pods, because one that is stuck must
 // not block the others.
-func (o *ordinals) listDue() []int {
-	if o.Status.Rollout.Phase != api.RolloutInProgress || !o.isOrdered() {
-		return o.listVacant()
+func (p *stateful) listDue() []int {
+	if p.Status.Rollout.Phase != api.RolloutInProgress || !p.isOrdered() {
+		return p.listVacant()
 	}
 
-	for n := range o.desired {
-		if o.isVacant(n) {
+	for n := range p.desired {
+		if p.isVacant(n) {
 			return []int{n}
 		}
 
-		if pod := o.podOf[n]; o.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting() {
+		if pod := p.podOf[n]; p.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting() {
 			break
 		}
 	}
@@ -157,22 +163,22 @@ func (o *ordinals) listDue() []int {
 }
 
 // fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots.
-func (o *ordinals) fill(vacant []int, revisionOf func(ordinal int) revision) {
-	existing := slices.Concat(o.pods.current, o.pods.outdated, o.pods.stopping)
-	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, o.state.Nodes) })
-	slots := max(0, o.desired-len(alive))
+func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
+	existing := slices.Concat(p.pods.current, p.pods.outdated, p.pods.stopping)
+	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, p.state.Nodes) })
+	slots := max(0, p.desired-len(alive))
 
 	vacant = vacant[:min(len(vacant), slots)]
 	if len(vacant) == 0 {
 		return
 	}
 
-	if backoff := o.backoff(); backoff > 0 {
-		o.requeue(backoff)
+	if backoff := p.backoff(); backoff > 0 {
+		p.requeue(backoff)
 		return
 	}
 
-	o.createPods(vacant, revisionOf)
+	p.createPods(vacant, revisionOf)
 }
 
 // isOnDeadNode reports whether a pod may still run on a dead node, where nothing can stop it. When the
@@ -185,27 +191,27 @@ func isOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
 }
 
 // createPods plans pods for ordinals, all with the next epoch, and the volumes that they need.
-func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revision) {
-	ref := batch.RefOf(api.Apps, o.app)
+func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revision) {
+	ref := batch.RefOf(api.Apps, p.app)
 
 	// The revision of the app is larger than all epochs of an earlier app with the same name, which
 	// used at most one per revision.
-	epoch := max(o.Status.Epoch+1, o.app.Meta.Revision)
+	epoch := max(p.Status.Epoch+1, p.app.Meta.Revision)
 	for _, n := range vacant {
 		rev := revisionOf(n)
 		name := formatEpochName(ref.Name, n, epoch)
-		if c := o.findRefusal(rev.template, n, name); c != nil {
-			o.waitForRefused(c)
+		if c := p.findRefusal(rev.template, n, name); c != nil {
+			p.waitForRefused(c)
 			continue
 		}
 
-		o.Status.Epoch = epoch
+		p.Status.Epoch = epoch
 
 		template, sizes := withOrdinalVolumes(rev.template, n)
-		o.planVolumes(sizes)
+		p.planVolumes(sizes)
 
-		o.Create = append(o.Create, &api.Pod{
-			Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: o.app.Meta.Labels, Owner: &ref},
+		p.Create = append(p.Create, &api.Pod{
+			Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.app.Meta.Labels, Owner: &ref},
 			Spec: api.PodSpec{
 				PodTemplate: template,
 				App:         ref.Name,
@@ -213,26 +219,26 @@ func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revisio
 				Contents:    rev.contents,
 				Ordinal:     &n,
 				Epoch:       epoch,
-				OnIsolation: o.chooseIsolation(template),
+				OnIsolation: p.chooseIsolation(template),
 			},
 		})
 	}
 }
 
 // stopOutdated stops outdated and evicted pods, so that new ones can take their ordinals. It starts
-// with pods that are not ready, and then takes the last ordinal first. At most max_parallel pods are
+// with pods that are not ready, and then takes the last ordinal first. At most parallel pods are
 // not healthy at a time, and ready pods keep running while only minAvailable are ready. Outdated pods
 // of ordinals below first are not replaced.
-func (o *ordinals) stopOutdated(first int) {
-	outdated := workload.Filter(o.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < o.desired })
-	stay, evicted := o.evictions.split(o.pods.current)
+func (p *stateful) stopOutdated(first, parallel int) {
+	outdated := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < p.desired })
+	stay, evicted := p.evictions.split(p.pods.current)
 
-	healthy := o.countHealthy(stay)
-	parallel := o.maxParallel - (o.desired - healthy - len(outdated) - len(evicted)) // replacements that may start
+	healthy := p.countHealthy(stay)
+	parallel -= p.desired - healthy - len(outdated) - len(evicted) // these replacements have started
 	available := healthy + len(workload.Ready(outdated)) + len(workload.Ready(evicted))
 
 	replaced := workload.Filter(append(outdated, evicted...), func(pod *api.Pod) bool {
-		_, isEvicted := o.evictions[pod]
+		_, isEvicted := p.evictions[pod]
 		return isEvicted || ordinalOf(pod) >= first
 	})
 	slices.SortFunc(replaced, compareLastFirst)
@@ -242,11 +248,11 @@ func (o *ordinals) stopOutdated(first int) {
 			return
 		}
 
-		if pod.Status.Ready && available <= o.minAvailable {
+		if pod.Status.Ready && available <= p.minAvailable {
 			return
 		}
 
-		reason, message := o.evictions.whyReplaced(pod)
+		reason, message := p.evictions.whyReplaced(pod)
 		if pod.Status.Ready {
 			available--
 		} else {
@@ -254,7 +260,7 @@ func (o *ordinals) stopOutdated(first int) {
 		}
 
 		parallel--
-		o.stopPod(pod, reason, message)
+		p.stopPod(pod, reason, message)
 	}
 }
 

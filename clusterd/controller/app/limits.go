@@ -1,0 +1,133 @@
+package app
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// settleTime is how long all pods must have been ready before a rollout ends that did not wait for each of them. A
+// program that exits at once fails the rollout also in the last wave.
+const settleTime = time.Second
+
+// limits has the numbers that a plan must respect. They do not change while it is computed.
+type limits struct {
+	healthLimits
+
+	desired      int // pods
+	surge        int // pods that may exist in addition
+	canary       int // pods of the target revision before a promotion
+	maxParallel  int // pods that may be replaced at a time
+	minAvailable int // ready pods that updates and evictions must keep
+	usesWaves    bool
+}
+
+// healthLimits has how long pods must be ready.
+type healthLimits struct {
+	healthyFor time.Duration // until a pod counts as healthy
+	stableFor  time.Duration // replaces healthyFor for pods in which no container has exited
+	settleFor  time.Duration // all pods, before the rollout ends
+}
+
+// computeLimits returns the limits of an app that needs a number of pods.
+func computeLimits(app *api.App, desired int, r revisions, pods podSets, evicted evictions, s workload.State) limits {
+	update := api.Deref(app.Effective.Update)
+	sized := *app
+	sized.Status.Desired = desired
+
+	l := limits{
+		healthLimits: chooseHealthLimits(app, r, pods),
+		desired:      desired,
+		canary:       min(api.Deref(update.Canary), desired),
+		maxParallel:  update.CountParallel(desired),
+		minAvailable: api.MinAvailable(&sized),
+	}
+
+	// An ordinal has one pod at a time, and each has to prove itself.
+	if stateful := app.Effective.Stateful; stateful != nil {
+		if stateful.Order == api.OrderOrdered {
+			l.maxParallel = 1
+		}
+
+		return l
+	}
+
+	l.usesWaves = update.Strategy == api.StrategyRolling
+
+	l.surge = update.Surge.Of(desired)
+	if s.MaxSurge > 0 {
+		l.surge = min(l.surge, s.MaxSurge)
+	}
+
+	needsAllPods := desired == 1 || l.minAvailable >= desired
+	if needsAllPods && len(evicted) > 0 && !evicted.mustStopFirst() {
+		l.surge = max(l.surge, 1) // otherwise they could never be replaced
+	}
+
+	// Once one pod has proved the revision, the others are healthy as soon as they are ready. After an outage of
+	// the control plane, a pod that seems to have been ready all the time may have crashed.
+	isCanary := l.canary > 0 && r.awaitsPromotion()
+	provesEachPod := declaresHealthyFor(app) || r.isResize || isCanary || s.CatchUpLeft(r.rollout.StartedAt) > 0
+
+	isProved := r.rollout.Healthy > 0 || slices.ContainsFunc(pods.current, func(pod *api.Pod) bool {
+		return r.isServing(pod) && l.untilHealthy(pod, s.Now) <= 0
+	})
+	if isProved && !provesEachPod {
+		l.healthLimits = healthLimits{healthyFor: l.healthyFor, settleFor: settleTime}
+	}
+
+	return l
+}
+
+// chooseHealthLimits returns the limits for the pods of a revision that is not proved.
+func chooseHealthLimits(app *api.App, r revisions, pods podSets) healthLimits {
+	healthyFor := api.Deref(app.Effective.Update).HealthyFor.D()
+	replacesReady := slices.ContainsFunc(pods.outdated, func(pod *api.Pod) bool {
+		return pod.Status.Ready && pod.Spec.Revision != r.target.name
+	})
+
+	switch {
+	case r.hasFailedRollback():
+		return healthLimits{healthyFor: recoveryTime, stableFor: recoveryTime}
+	case r.isResize:
+		return healthLimits{}
+	case r.isFirst && !replacesReady && app.Effective.Health != nil && !declaresHealthyFor(app):
+		return healthLimits{healthyFor: healthyFor, stableFor: api.FirstHealthyFor}
+	}
+
+	return healthLimits{healthyFor: healthyFor, stableFor: healthyFor}
+}
+
+func declaresHealthyFor(app *api.App) bool { return api.Deref(app.Spec.Update).HealthyFor != "" }
+
+// untilHealthy returns how long a ready pod must stay ready until it counts as healthy. The time starts again when
+// a container exits, since the exit of a sidecar need not make the pod unready.
+func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
+	since := pod.Status.ReadyAt
+	required := l.stableFor
+	for name, c := range pod.Status.Containers {
+		if c.Last == nil {
+			continue
+		}
+
+		if _, isInit := pod.Spec.Init[name]; isInit && c.Last.Code == 0 {
+			continue
+		}
+
+		required = l.healthyFor
+		since = selectLatest(since, c.Last.At)
+	}
+
+	return required - now.Sub(since)
+}
+
+// untilSettled returns how long the ready pods of a rollout must stay ready before it ends.
+func (l healthLimits) untilSettled(pods []*api.Pod, now time.Time) (left time.Duration) {
+	for _, pod := range pods {
+		left = max(left, l.settleFor-now.Sub(pod.Status.ReadyAt))
+	}
+
+	return left
+}

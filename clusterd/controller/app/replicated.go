@@ -1,0 +1,288 @@
+package app
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// schedulingGrace is how long a new pod may wait for a node before a ready pod stops to make room.
+const schedulingGrace = 3 * time.Second
+
+// replicated plans the pods of an app that are interchangeable, and may run on any node.
+type replicated struct{ *planner }
+
+func (p *replicated) countDesired() int { return countReplicas(p.app, p.state) }
+
+func (*replicated) classifyPods(pods podSets) podSets { return pods }
+
+func (*replicated) findFailure(int) *api.Cause { return nil }
+
+func (p *replicated) stopUnneeded() {
+	current, _ := p.evictions.split(p.pods.current)
+	p.stopSurplusPods(p.target, current, p.desired)
+}
+
+func (p *replicated) updatePods(parallel int) {
+	if p.countCanary() > 0 {
+		p.updateCanary(parallel)
+		return
+	}
+
+	current, evicted := p.evictions.split(p.pods.current)
+	p.updateGroup(podGroup{
+		revision:     p.target,
+		current:      current,
+		replaced:     append(evicted, p.sortOutdated(parallel)...),
+		desired:      p.desired,
+		parallel:     parallel,
+		minAvailable: p.minAvailable,
+	})
+}
+
+// updateCanary updates the canary pods, and maintains the desired number of pods of the last healthy
+// revision.
+func (p *replicated) updateCanary(parallel int) {
+	current, evicted := p.evictions.split(p.pods.current)
+	overdue := len(p.Stop)
+	p.updateGroup(podGroup{
+		revision: p.target,
+		current:  current,
+		replaced: evicted,
+		desired:  p.countCanary(),
+		parallel: parallel,
+	})
+	p.Stop = append(p.Stop[:overdue], p.keepReadyPods(p.Stop[overdue:])...)
+
+	isStable := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
+	stable, moved := p.evictions.split(workload.Filter(p.pods.outdated, isStable))
+	others := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return !isStable(pod) })
+
+	p.requeueUntilHealthy(stable)
+	p.updateGroup(podGroup{
+		revision:     p.healthy,
+		current:      stable,
+		replaced:     append(moved, others...),
+		desired:      p.desired,
+		parallel:     parallel,
+		minAvailable: p.minAvailable,
+	})
+
+	p.holdCanary()
+}
+
+// keepReadyPods returns the stops without those after which fewer pods than desired would be ready. If an
+// aborted revision is tried again, more of its pods may run than the canary has, and few others.
+func (p *replicated) keepReadyPods(stops []workload.Stop) []workload.Stop {
+	extra := len(workload.Ready(p.pods.running())) - p.desired
+
+	return slices.DeleteFunc(stops, func(s workload.Stop) bool {
+		if !s.Pod.Status.Ready {
+			return false
+		}
+
+		extra--
+
+		return extra < 0
+	})
+}
+
+// podGroup is a number of pods of one revision that replace others.
+type podGroup struct {
+	revision
+	current      []*api.Pod // of the revision
+	replaced     []*api.Pod // outdated and evicted ones
+	desired      int
+	parallel     int // pods that may be unhealthy at a time
+	minAvailable int // pods that have to be ready at any time
+}
+
+// updateGroup creates and stops pods towards the desired number of healthy ones.
+//
+// A ready pod that is replaced stops when the desired number of pods is ready without it. Without a
+// surge, or if the additional pods fit no node, ready pods may stop first, down to minAvailable. At
+// most g.parallel pods are not healthy at a time.
+func (p *replicated) updateGroup(g podGroup) {
+	g.current = p.stopSurplusPods(g.revision, g.current, g.desired)
+
+	unhealthy := len(g.current) - p.countHealthy(g.current)
+	missing := max(0, g.desired-len(g.current)-len(g.replaced))
+	parallel := max(0, g.parallel-unhealthy-missing) // replacements that may start
+	slots := p.countFreeSlots()
+
+	fill := min(missing, slots)
+	replacements := max(0, min(parallel, len(g.replaced), g.desired-len(g.current)-fill))
+	ahead := min(replacements, slots-fill) // replacements that start before a pod stops
+	if backoff := p.backoff(); backoff > 0 {
+		p.requeue(backoff)
+		fill = 0
+		ahead = 0
+	}
+
+	for range fill + ahead {
+		p.createPod(g.revision, "")
+	}
+
+	extra := len(g.current) + fill + ahead + len(g.replaced) - g.desired
+	p.stopReplaced(g, replacements-ahead, extra)
+}
+
+// stopSurplusPods stops the pods of a revision beyond the desired number, and returns the others.
+func (p *replicated) stopSurplusPods(rev revision, pods []*api.Pod, desired int) []*api.Pod {
+	extra := len(pods) - desired
+	if extra <= 0 {
+		return pods
+	}
+
+	sortBySurplus(pods, extra, newSpread(p.state.Nodes, rev, pods))
+
+	for _, pod := range pods[:extra] {
+		p.stopPod(pod, surplus, "more pods than replicas")
+	}
+
+	return pods[extra:]
+}
+
+// sortOutdated returns the outdated pods in the order in which they are replaced. The pods of an app with spread
+// stay spread while a rollout is in progress, even if it also lowers their number.
+func (p *replicated) sortOutdated(parallel int) []*api.Pod {
+	if api.Deref(p.target.template.Placement).Spread == "" || len(p.pods.outdated) == 0 {
+		return p.pods.outdated
+	}
+
+	running, _ := p.evictions.split(p.pods.running())
+	stay, evicted := p.evictions.split(p.pods.outdated)
+	next := max(0, len(running)-p.desired) + parallel // no plan stops more of them
+	sortBySurplus(stay, min(next, len(stay)), newSpread(p.state.Nodes, p.target, running))
+
+	return append(evicted, stay...)
+}
+
+// stopReplaced stops pods that are replaced. Pods that are not ready go first: as many as there are
+// extra pods in the group, or blocked replacements that have no room yet. Then ready pods that are not
+// needed any more follow, or that have to make room.
+func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
+	unready := workload.Filter(g.replaced, isUnready)
+	slices.SortStableFunc(unready, compareWorth)
+
+	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
+		reason, message := p.evictions.whyReplaced(pod)
+		p.stopPod(pod, reason, message+", not ready")
+		blocked--
+	}
+
+	serving := workload.Ready(g.replaced)
+	available := p.countHealthy(g.current) + len(serving)
+
+	early := 0 // pods that may stop before their replacements are ready
+	if p.surge == 0 {
+		early = blocked
+	}
+
+	// Without a surge there are additional pods only if the desired number has fallen.
+	if p.surge > 0 || len(g.current)+len(serving) > g.desired {
+		lacksRoom, recheck := p.checkRoom(g.current)
+		p.requeue(recheck)
+
+		if lacksRoom {
+			early = g.parallel - max(0, g.desired-len(g.current)-len(g.replaced))
+		}
+	}
+
+	for _, pod := range serving {
+		_, isEvicted := p.evictions[pod]
+		switch {
+		case available > g.desired:
+			reason, message := p.evictions.whyReplaced(pod)
+			p.stopPod(pod, reason, message)
+		case isEvicted && p.surge > 0:
+			continue // its node takes no new pod, so stopping it makes no room
+		case early > 0 && available > g.minAvailable:
+			p.stopPod(pod, makesRoom, "makes room for its replacement")
+			early--
+		default:
+			return
+		}
+
+		available--
+	}
+}
+
+// checkRoom returns true if all unhealthy pods fit no node because other pods use its resources. New
+// pods first get schedulingGrace to find a node, and again after a pod has made room: then it returns after which
+// time to check again.
+func (p *replicated) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Duration) {
+	unhealthy := workload.Filter(pods, func(pod *api.Pod) bool { return !p.isHealthy(pod) })
+	for _, pod := range unhealthy {
+		if !workload.IsUnschedulable(pod) || !pod.Status.AwaitsCapacity {
+			return false, 0
+		}
+
+		waited := min(p.now.Sub(pod.Meta.CreatedAt), p.now.Sub(p.state.RoomFreedAt))
+		if left := schedulingGrace - waited; left > 0 {
+			return false, left
+		}
+	}
+
+	return len(unhealthy) > 0 && len(p.pods.stopping) == 0, 0
+}
+
+func (p *replicated) fillGaps(rev revision) {
+	p.fillReplicas(rev)
+
+	for _, pod := range workload.Ready(p.sortOutdated(p.maxParallel))[:p.countRolledBackSurplus()] {
+		p.stopPod(pod, oldRevision, "old revision")
+	}
+}
+
+// fillReplicas creates missing pods of the revision, and replaces evicted ones.
+func (p *replicated) fillReplicas(rev revision) {
+	if p.app.Effective.Scale != nil {
+		p.scaleDown(rev)
+	}
+
+	stay, evicted := p.evictions.split(p.pods.running())
+	useful := workload.Filter(stay, rev.isUseful)
+	kept := len(p.pods.ended) - len(p.Finalize)
+	missing := max(0, p.desired-len(useful)-kept)
+	n := min(missing, p.countFreeSlots())
+
+	if backoff := p.backoff(); n > 0 && backoff > 0 {
+		p.requeue(backoff)
+		return
+	}
+
+	for range n {
+		p.createPod(rev, "")
+	}
+
+	if len(evicted) > 0 {
+		p.stopFailedPods(rev, stay, missing-n-len(p.pods.stopping))
+	}
+
+	if p.surge == 0 {
+		p.evictPods(rev, p.minAvailable) // no replacement can be ready before
+		return
+	}
+
+	p.evictPods(rev, p.desired)
+}
+
+// scaleDown stops the pods of the revision that the autoscaler does not need any more. The pods of a failed
+// rollout stay as they are.
+func (p *replicated) scaleDown(rev revision) {
+	stay, _ := p.evictions.split(p.pods.running())
+	pods := workload.Filter(stay, func(pod *api.Pod) bool { return pod.Spec.Revision == rev.name })
+	p.stopSurplusPods(rev, pods, p.desired)
+}
+
+// stopFailedPods stops up to n pods of a failed rollout, to make room for the replacements of evicted
+// pods.
+func (p *replicated) stopFailedPods(rev revision, pods []*api.Pod, n int) {
+	failed := workload.Filter(pods, func(pod *api.Pod) bool { return !rev.isUseful(pod) })
+	for _, pod := range failed[:min(max(0, n), len(failed))] {
+		p.stopPod(pod, api.ReasonFailed, "failed, and makes room for a replacement")
+	}
+}

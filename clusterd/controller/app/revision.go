@@ -1,0 +1,92 @@
+package app
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// revision has everything that the pods of a rollout are created from.
+type revision struct {
+	template api.PodTemplate
+	name     string
+	contents map[string]string // versions of the configs and secrets
+}
+
+// isComplete reports whether all configs and secrets that the pods of the revision use exist.
+func (r revision) isComplete() bool {
+	return !slices.ContainsFunc(r.template.ContentUses(), func(u api.ContentUse) bool { return r.contents[u.Of] == "" })
+}
+
+// isUseful reports whether a pod is ready or may become ready. Pods of other revisions belong to a
+// failed rollout.
+func (r revision) isUseful(pod *api.Pod) bool { return pod.Status.Ready || pod.Spec.Revision == r.name }
+
+// revisions has what a rollout leads to, and what it replaces.
+type revisions struct {
+	rollout  *api.Rollout // in the status of the plan
+	target   revision
+	healthy  revision // of the last complete rollout; its name is "" if there is none
+	isFirst  bool     // no rollout has completed
+	isResize bool     // both are equal, so the rollout only changes the number of pods
+}
+
+func newRevisions(app *api.App, status *api.AppStatus) revisions {
+	ro := &status.Rollout
+	last := status.LastHealthy()
+
+	r := revisions{
+		rollout:  ro,
+		target:   revision{template: app.Effective.PodTemplate, name: ro.Revision, contents: ro.Contents},
+		isFirst:  last == nil,
+		isResize: last != nil && last.Revision == ro.Revision,
+	}
+
+	var spec api.AppSpec
+	if err := json.Unmarshal(api.Deref(last).Spec, &spec); err == nil {
+		r.healthy = revision{
+			template: spec.WithDefaults().Pinned(last.Images).PodTemplate,
+			name:     last.Revision,
+			contents: last.Contents,
+		}
+	}
+
+	return r
+}
+
+// awaitsPromotion reports whether the rollout would be limited to a canary now, if the app has one.
+func (r revisions) awaitsPromotion() bool {
+	replacesHealthy := r.healthy.name != "" && !r.isResize && !r.rollout.IsRollback()
+	return replacesHealthy && r.rollout.Phase == api.RolloutInProgress && !r.rollout.Promoted
+}
+
+// isServing reports whether a pod is ready, and does not count as a failure of the rollout.
+func (r revisions) isServing(pod *api.Pod) bool {
+	hasFailed := pod.Status.Fatal != nil && r.isRolloutFailure(pod)
+	return pod.Status.Ready && !hasFailed
+}
+
+// isFailure reports whether an ended pod is evidence against the target revision. It is not if the
+// pod was stopped, or if its node failed or was isolated.
+func (r revisions) isFailure(pod *api.Pod) bool {
+	return pod.Spec.Revision == r.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost &&
+		pod.Status.Reason != api.Isolated
+}
+
+// isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the
+// revision was healthy before, only the failures of new pods count.
+func (r revisions) isRolloutFailure(pod *api.Pod) bool {
+	isRelevant := !r.isResize || r.isNew(pod)
+	return r.rollout.Phase == api.RolloutInProgress && r.isFailure(pod) && isRelevant
+}
+
+// isNew reports whether a pod was created by the current rollout.
+func (r revisions) isNew(pod *api.Pod) bool {
+	return !pod.Meta.CreatedAt.Before(r.rollout.StartedAt)
+}
+
+// hasFailedRollback reports whether a rollout of the last healthy revision has failed.
+func (r revisions) hasFailedRollback() bool {
+	return r.isResize && r.rollout.Phase == api.RolloutFailed
+}
