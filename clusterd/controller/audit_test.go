@@ -66,6 +66,10 @@ func (audit *auditor) follow(ctx context.Context, feed reconcile.Feed) {
 			return
 		}
 
+		if set.IsComplete && revision > 0 {
+			audit.fail("the audit has missed transactions")
+		}
+
 		audit.apply(set)
 		revision = set.Revision
 	}

@@ -3,7 +3,6 @@ package controller
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -37,8 +36,6 @@ func (tc *testCluster) changeNode(name string, change func(*api.Node)) {
 	if _, err := nodes.Put(tc.ctx, node); err != nil {
 		tc.t.Fatal(err)
 	}
-
-	synctest.Wait() // each kind has its own cache, so a later change of an app could otherwise be seen first
 }
 
 // countPerNode returns the number of ready pods per node, of one image or of all if it is "".

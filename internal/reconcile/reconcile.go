@@ -5,7 +5,7 @@
 //
 // Invariants:
 //   - A snapshot is a state that the store has had. It may be old, but includes all earlier writes of its loop.
-//   - The transactions of a plan fail if its object has changed since the snapshot.
+//   - Request.Commit fails if the object of the plan has changed since the snapshot.
 //   - One object is never reconciled twice at the same time.
 //   - An object that is enqueued while it is reconciled is reconciled again.
 //   - Failures are retried forever with exponential backoff.
@@ -51,7 +51,7 @@ type Loop struct {
 type Request struct {
 	Ref      api.Ref // without a name, it stands for many objects and has no precondition
 	Snapshot *Snapshot
-	Client   *client.Client // later snapshots of the loop include its writes
+	Client   *client.Client // later snapshots of the loop include its writes; only Commit adds the precondition
 	Log      hclog.Logger
 
 	loop *runningLoop
@@ -113,7 +113,7 @@ type runningLoop struct {
 	mu       sync.Mutex
 	written  int64 // revision that includes all writes, except failed ones that are not resolved
 	failed   int   // number of writes that have failed; they may have been committed nevertheless
-	resolved int   // how many of those written includes
+	resolved int   // number of failed writes that written covers
 }
 
 // Run runs the loop until ctx ends. The caller runs the cache.

@@ -20,7 +20,7 @@ type Snapshot struct {
 	nodes   func() map[string]*api.Node // shared by snapshots until a node changes
 }
 
-// entry is an object in one index. An empty value belongs to the index that has all objects of the kind.
+// entry is an object in one index.
 type entry struct {
 	index                  int
 	value, namespace, name string

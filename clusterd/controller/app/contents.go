@@ -97,9 +97,9 @@ func (p *planner) contentsAfterRestore(t api.PodTemplate) map[string]string {
 	return contents
 }
 
-// listVersions returns the versions that the rollouts of an app used: those of the complete rollouts,
+// listRolloutContents returns the versions that the rollouts of an app used: those of the complete rollouts,
 // newest first, and then those of the current rollout.
-func listVersions(app *api.App) (versions []map[string]string) {
+func listRolloutContents(app *api.App) (versions []map[string]string) {
 	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
 		if r.Phase == api.RolloutComplete {
 			versions = append(versions, r.Contents)

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -30,7 +31,7 @@ type Scheduler interface {
 	AssignNodes(pods []*api.Pod) (unfit int, done func(created bool))
 }
 
-// maxNodePreconditions limits the nodes that one transaction checks.
+// maxNodePreconditions limits the nodes that one transaction checks, because the store limits its keys.
 const maxNodePreconditions = 100
 
 var (
@@ -123,7 +124,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	}
 
 	state := workload.NewState(r, pods, api.Now())
-	state.Resolve = workload.NewResolver(snap, r.Ref.Namespace, listVersions(app))
+	state.Resolve = workload.NewResolver(snap, r.Ref.Namespace, listRolloutContents(app))
 	state.IsHealthyElsewhere = func(of, version string) bool { return isHealthyElsewhere(snap, app, of, version) }
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
@@ -208,7 +209,7 @@ func hasAttachment(snap *reconcile.Snapshot, node, driver string) bool {
 }
 
 // requireNodes returns the preconditions that the nodes are unchanged for which a plan may create or stop more pods
-// than otherwise: those that are dead, drained or tainted.
+// than otherwise: drained and tainted nodes, and dead ones that may still run a pod.
 func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.BatchPrecondition {
 	if len(p.Create)+len(p.Stop) == 0 {
 		return nil
@@ -217,14 +218,16 @@ func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.Batc
 	required := map[api.BatchPrecondition]bool{}
 	for _, pod := range s.Pods {
 		node := api.Nodes.Ref("", pod.Spec.Node)
-		if isOnDeadNode(pod, s.Nodes) {
+		if mayRunOnDeadNode(pod, s.Nodes) {
 			required[snap.RequireUnchanged(node)] = true
 		} else if eviction, _ := s.EvictionOf(pod); eviction.IsForced {
 			required[snap.RequireSameSpec(node)] = true // its status changes with each pod that leaves
 		}
 	}
 
-	preconditions := slices.Collect(maps.Keys(required))
+	preconditions := slices.SortedFunc(maps.Keys(required), func(a, b api.BatchPrecondition) int {
+		return strings.Compare(a.Ref.Name, b.Ref.Name)
+	})
 
 	return preconditions[:min(len(preconditions), maxNodePreconditions)]
 }

@@ -66,11 +66,11 @@ func computeLimits(app *api.App, desired int, r revisions, pods podSets, evicted
 		l.surge = max(l.surge, 1) // otherwise they could never be replaced
 	}
 
-	// Once one pod has proved the revision, the others are healthy as soon as they are ready. After an outage of
-	// the control plane, a pod that seems to have been ready all the time may have crashed.
+	// After an outage of the control plane, a pod that seems to have been ready all the time may have crashed.
 	isCanary := l.canary > 0 && r.awaitsPromotion()
 	provesEachPod := declaresHealthyFor(app) || r.isResize || isCanary || s.CatchUpLeft(r.rollout.StartedAt) > 0
 
+	// Once one pod has proved the revision, the others are healthy as soon as they are ready.
 	isProved := r.rollout.Healthy > 0 || slices.ContainsFunc(pods.current, func(pod *api.Pod) bool {
 		return r.isServing(pod) && l.untilHealthy(pod, s.Now) <= 0
 	})
@@ -81,7 +81,7 @@ func computeLimits(app *api.App, desired int, r revisions, pods podSets, evicted
 	return l
 }
 
-// chooseHealthLimits returns the limits for the pods of a revision that is not proved.
+// chooseHealthLimits returns how long pods must be ready, before a proof shortens that.
 func chooseHealthLimits(app *api.App, r revisions, pods podSets) healthLimits {
 	healthyFor := api.Deref(app.Effective.Update).HealthyFor.D()
 	replacesReady := slices.ContainsFunc(pods.outdated, func(pod *api.Pod) bool {

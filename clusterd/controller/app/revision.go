@@ -29,7 +29,7 @@ type revisions struct {
 	target   revision
 	healthy  revision // of the last complete rollout; its name is "" if there is none
 	isFirst  bool     // no rollout has completed
-	isResize bool     // both are equal, so the rollout only changes the number of pods
+	isResize bool     // target equals healthy, so the rollout only changes the number of pods
 }
 
 func newRevisions(app *api.App, status *api.AppStatus) revisions {

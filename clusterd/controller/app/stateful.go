@@ -165,7 +165,7 @@ func (p *stateful) listDue() []int {
 // fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots.
 func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
 	existing := slices.Concat(p.pods.current, p.pods.outdated, p.pods.stopping)
-	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, p.state.Nodes) })
+	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !mayRunOnDeadNode(pod, p.state.Nodes) })
 	slots := max(0, p.desired-len(alive))
 
 	vacant = vacant[:min(len(vacant), slots)]
@@ -181,9 +181,9 @@ func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
 	p.createPods(vacant, revisionOf)
 }
 
-// isOnDeadNode reports whether a pod may still run on a dead node, where nothing can stop it. When the
+// mayRunOnDeadNode reports whether a pod may still run on a dead node, where nothing can stop it. When the
 // node is back, the pod counts again, even if its status is still the old one.
-func isOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
+func mayRunOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
 	n := nodes[pod.Spec.Node]
 	isBack := n != nil && n.Status.Health.Verdict != api.VerdictDead && n.Status.Health.Verdict != api.VerdictLeft
 

@@ -46,7 +46,7 @@ func NewLoop(scheduler Scheduler) reconcile.Loop {
 	}
 }
 
-func namespaceOf(m *api.Meta) []api.Ref { return []api.Ref{api.Volumes.Ref(m.Namespace, "")} }
+func allVolumesOf(m *api.Meta) []api.Ref { return []api.Ref{api.Volumes.Ref(m.Namespace, "")} }
 
 func listByVolume(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
 	n := reconcile.Get(snap, api.Nodes, "", v.Status.Node)
@@ -56,7 +56,7 @@ func listByVolume(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
 		return nil
 	}
 
-	return namespaceOf(&v.Meta)
+	return allVolumesOf(&v.Meta)
 }
 
 func listByNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
@@ -66,7 +66,7 @@ func listByNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 	}
 
 	for _, v := range volumes {
-		refs = append(refs, namespaceOf(&v.Meta)...)
+		refs = append(refs, allVolumesOf(&v.Meta)...)
 	}
 
 	return refs
@@ -77,7 +77,7 @@ func listByPod(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
 		return nil
 	}
 
-	return namespaceOf(&pod.Meta)
+	return allVolumesOf(&pod.Meta)
 }
 
 func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {

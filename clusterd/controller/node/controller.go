@@ -235,48 +235,55 @@ func newHealthEvent(h api.NodeHealth) api.Event {
 	}
 }
 
-// writePods writes the status of lost and waiting pods. If the agent of a lost pod comes back, it cannot
-// change the phase any more.
-func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time) error {
-	writes := map[string][]batch.Write{} // by node
-	for _, l := range p.Waiting {
+// writePods writes the status of lost and waiting pods. A node that has returned does not delay the others.
+func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time) (err error) {
+	byNode := map[string][]*api.Pod{}
+	for i, l := range slices.Concat(p.Lost, p.Waiting) {
 		pod := *l.Pod
 		pod.Status.Ready = false
 		pod.Status.Reason = l.Reason
 		pod.Status.Message = l.Message
 
-		writes[pod.Spec.Node] = append(writes[pod.Spec.Node], batch.PutStatus(api.Pods, &pod))
-		r.Log.Info("pod may still run on a node that is gone",
-			"ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
-	}
-
-	for _, l := range p.Lost {
-		pod := *l.Pod
-		pod.Status.Phase = api.PhaseLost
-		pod.Status.Ready = false
-		pod.Status.Reason = l.Reason
-		pod.Status.Message = l.Message
-		pod.Status.EndedAt = now
-
-		writes[pod.Spec.Node] = append(writes[pod.Spec.Node], batch.PutStatus(api.Pods, &pod))
-		r.Log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
-	}
-
-	for _, node := range slices.Sorted(maps.Keys(writes)) {
-		if err := batch.Apply(ctx, r, writes[node], batch.RequireNodesStayAway(r.Snapshot, node)...); err != nil {
-			return fmt.Errorf("write the status of the lost pods of node %s: %w", node, err)
+		if i < len(p.Lost) {
+			pod.Status.Phase = api.PhaseLost // its agent cannot change that any more
+			pod.Status.EndedAt = now
 		}
+
+		byNode[pod.Spec.Node] = append(byNode[pod.Spec.Node], &pod)
 	}
 
-	for _, l := range p.Lost {
-		// The change is made, so a lost event is not an error.
-		_ = r.Client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
-			Warning: true,
-			Reason:  api.ReasonPodLost,
-			Message: l.Message,
-			By:      eventSource,
-		})
+	var written []*api.Pod
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		var writes []batch.Write
+		for _, pod := range byNode[node] {
+			writes = append(writes, batch.PutStatus(api.Pods, pod))
+		}
+
+		if failed := batch.Apply(ctx, r, writes, batch.RequireNodesStayAway(r.Snapshot, node)...); failed != nil {
+			err = fmt.Errorf("write the status of the pods of node %s: %w", node, failed)
+			continue
+		}
+
+		written = append(written, byNode[node]...)
 	}
 
-	return nil
+	for _, pod := range written {
+		reportPod(ctx, r, pod)
+	}
+
+	return err
+}
+
+// reportPod logs a lost or waiting pod, and records an event if it is lost.
+func reportPod(ctx context.Context, r *reconcile.Request, pod *api.Pod) {
+	fields := []any{"ref", pod.Ref(), "node", pod.Spec.Node, "message", pod.Status.Message}
+	if pod.Status.Phase != api.PhaseLost {
+		r.Log.Info("pod may still run on a node that is gone", fields...)
+		return
+	}
+
+	r.Log.Info("pod is lost", fields...)
+
+	event := api.Event{Warning: true, Reason: api.ReasonPodLost, Message: pod.Status.Message, By: eventSource}
+	_ = r.Client.RecordEvent(ctx, pod.Ref(), event) // the log has it
 }
