@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"regexp"
 	"strings"
@@ -56,10 +57,19 @@ func TestMetrics(t *testing.T) {
 		await(t, s, want)
 	}
 
-	text := scrapeMetrics(t, s)
-	if strings.Contains(text, "\nclusterd_watches 0\n") || !strings.Contains(text, "\nclusterd_watches ") {
-		t.Errorf("want watches of the controllers in clusterd_watches:\n%s", text)
+	await(t, s, "clusterd_watches 0\n")
+
+	watch, err := c.Do(t.Context(), client.Request{
+		Method: http.MethodGet,
+		Path:   "/v1/apps",
+		Query:  url.Values{"watch": {"true"}},
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer watch.Body.Close()
+
+	await(t, s, "clusterd_watches 1\n")
 }
 
 // await waits until the metrics have a line that begins with want.
