@@ -163,7 +163,7 @@ func mountDirOf(v api.DriverVolume) string { return "/hollow/mounts/" + v.ID }
 
 // Open returns a driver for the array.
 func (d *Drivers) Open(*api.Pod) (plugins.Plugin, error) {
-	return plugins.Plugin{Remote: arrayDriver{d}, SocketDir: "/hollow/socket", MountsDir: "/hollow/mounts"}, nil
+	return plugins.Plugin{Driver: arrayDriver{d}, SocketDir: "/hollow/socket", MountsDir: "/hollow/mounts"}, nil
 }
 
 // Remove does nothing, because simulated drivers have no directories.
@@ -240,7 +240,7 @@ func (d *Drivers) SaveRecord(id string, record []byte) error {
 // arrayDriver is the driver of an Array on one node.
 type arrayDriver struct{ *Drivers }
 
-var _ driver.Remote = arrayDriver{}
+var _ driver.Driver = arrayDriver{}
 
 func (d arrayDriver) DescribeNode(context.Context) (api.NodeDriver, error) {
 	node := api.NodeDriver{NodeID: d.node}

@@ -23,7 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/driver"
 )
 
-// client implements driver.Remote. Each call has its own connection and asks for the capabilities, because the
+// client implements driver.Driver. Each call has its own connection and asks for the capabilities, because the
 // driver may have been restarted or replaced.
 type client struct {
 	host   *Host

@@ -95,7 +95,7 @@ func TestConformance(t *testing.T) {
 			n := startNode(t)
 
 			drivertest.Run(t, drivertest.Config{
-				Open:     func() driver.Driver { return openPlugin(t, n.host, "p").Remote },
+				Open:     func() driver.Driver { return openPlugin(t, n.host, "p").Driver },
 				Template: newVolume(isShared),
 				Size:     func(v api.DriverVolume, _ string) int64 { return n.driver.ReadSize(v.Handle) },
 			})

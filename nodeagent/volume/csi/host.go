@@ -73,7 +73,7 @@ func (h *Host) MountDir(driver, id string) string {
 func (h *Host) Open(p *api.Pod) (plugins.Plugin, error) {
 	socketDir := h.socketDir(p.Meta.UID)
 	plugin := plugins.Plugin{
-		Remote:    &client{host: h, socket: filepath.Join(socketDir, path.Base(p.Spec.Driver.Socket))},
+		Driver:    &client{host: h, socket: filepath.Join(socketDir, path.Base(p.Spec.Driver.Socket))},
 		SocketDir: socketDir,
 		MountsDir: h.mountsDir(p.Spec.Driver.Name),
 	}

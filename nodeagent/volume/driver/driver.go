@@ -1,5 +1,4 @@
-// Package driver is the contract of volume drivers. The ext4 files of package volume are one, and each CSI
-// driver is another.
+// Package driver is the contract between the agent and CSI drivers, real or simulated.
 //
 // Invariants of every implementation, which drivertest checks:
 //   - Calls are idempotent by the ID of the volume, so a caller that was killed repeats them.
@@ -18,7 +17,7 @@ import (
 // ErrUnavailable means that the driver has not answered. The call may have had its effect, or may still have it.
 var ErrUnavailable = errors.New("the driver does not answer")
 
-// Driver provides volumes.
+// Driver provides volumes whose data is on no node. A node mounts one only between Attach and Detach.
 type Driver interface {
 	// Create creates an empty volume. All other calls need its Handle and Context.
 	Create(ctx context.Context, v api.DriverVolume) (api.DriverResult, error)
@@ -30,11 +29,6 @@ type Driver interface {
 	Grow(ctx context.Context, v api.DriverVolume) error
 	// Delete removes a volume that is not mounted, with its data.
 	Delete(ctx context.Context, v api.DriverVolume) error
-}
-
-// Remote is a Driver whose volumes are on no node. A node mounts one only between Attach and Detach.
-type Remote interface {
-	Driver
 
 	// DescribeNode returns the ID and the topology that the node has in the driver.
 	DescribeNode(ctx context.Context) (api.NodeDriver, error)

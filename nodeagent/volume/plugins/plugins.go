@@ -50,7 +50,7 @@ type Host interface {
 
 // Plugin is the pod of a driver.
 type Plugin struct {
-	driver.Remote
+	driver.Driver
 	SocketDir string // on the node
 	MountsDir string // in which it mounts volumes; the same path on the node and in the container
 }
@@ -258,7 +258,7 @@ func (m *Manager) findPod(uid string) *driverPod {
 }
 
 // findMounter returns the driver that mounts a volume on this node.
-func (m *Manager) findMounter(v api.DriverVolume) (driver.Remote, error) {
+func (m *Manager) findMounter(v api.DriverVolume) (driver.Driver, error) {
 	pod := m.find(func(pod *driverPod) bool { return pod.declared.Name == v.Driver && pod.declared.ServesNode() })
 	if pod == nil {
 		return nil, fmt.Errorf("%w: the node has no pod of driver %s", driver.ErrUnavailable, v.Driver)

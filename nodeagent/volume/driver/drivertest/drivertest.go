@@ -110,10 +110,7 @@ func testGrowth(s *suite) {
 	v.Size *= 2
 	s.twice(s.driver.Grow, v)
 	dir = s.mount(v)
-
-	if remote, ok := s.driver.(driver.Remote); ok {
-		s.twice(remote.GrowMount, v)
-	}
+	s.twice(s.driver.GrowMount, v)
 
 	if got := s.cfg.Size(*v, dir); got < before*3/2 {
 		s.Errorf("got %d bytes, want about twice %d", got, before)
@@ -179,19 +176,15 @@ func (s *suite) create() *api.DriverVolume {
 
 func (s *suite) mount(v *api.DriverVolume) (dir string) {
 	for range 2 {
-		if remote, ok := s.driver.(driver.Remote); ok {
-			node, err := remote.DescribeNode(s.Context())
-			s.check(err)
+		node, err := s.driver.DescribeNode(s.Context())
+		s.check(err)
 
-			v.Attachment.NodeID = node.NodeID
+		v.Attachment.NodeID = node.NodeID
 
-			attached, err := remote.Attach(s.Context(), *v)
-			s.check(err)
+		attached, err := s.driver.Attach(s.Context(), *v)
+		s.check(err)
 
-			v.Attachment.Context = attached.Context
-		}
-
-		var err error
+		v.Attachment.Context = attached.Context
 
 		dir, err = s.driver.Mount(s.Context(), *v)
 		s.check(err)
@@ -204,10 +197,7 @@ func (s *suite) unmount(v *api.DriverVolume) {
 	withoutSecrets := *v
 	withoutSecrets.Secrets = nil
 	s.twice(s.driver.Unmount, &withoutSecrets)
-
-	if remote, ok := s.driver.(driver.Remote); ok {
-		s.twice(remote.Detach, v)
-	}
+	s.twice(s.driver.Detach, v)
 }
 
 func (s *suite) remove(v *api.DriverVolume) {
