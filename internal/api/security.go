@@ -20,7 +20,7 @@ type Security struct {
 	Add             []string `json:"add,omitempty" doc:"Capabilities in addition to the default ones, such as NET_ADMIN or NET_RAW. The namespace must allow them."`
 	Drop            []string `json:"drop,omitempty" doc:"Default capabilities to remove, such as CHOWN, or ALL to keep only those of add."`
 	NoNewPrivileges *bool    `json:"no_new_privileges,omitempty" doc:"Programs cannot gain privileges, for example through setuid." default:"true"`
-	Seccomp         string   `json:"seccomp,omitempty" doc:"Seccomp profile for system calls. default allows 32-bit programs only if the command, the shell or a C library of the image is one; 32bit always allows them. unconfined requires that the namespace allows privileged." enum:"default,32bit,unconfined" default:"default"`
+	Seccomp         string   `json:"seccomp,omitempty" doc:"Seccomp profile for system calls. unconfined requires that the namespace allows privileged." enum:"default,unconfined" default:"default"`
 	AppArmor        string   `json:"apparmor,omitempty" doc:"AppArmor profile, on nodes with AppArmor. unconfined requires that the namespace allows privileged. Containers with the capability SYS_ADMIN have no profile, because the default profile forbids mounts." enum:"default,unconfined" default:"default"`
 	Devices         []string `json:"devices,omitempty" doc:"Devices of the node that the container can use, such as /dev/fuse. The namespace must allow them."`
 	Privileged      *bool    `json:"privileged,omitempty" doc:"The container has all privileges of root on the node. The namespace must allow it. Default: false."`
@@ -29,7 +29,6 @@ type Security struct {
 // Values of Security.Seccomp and Security.AppArmor.
 const (
 	ProfileDefault    = "default"
-	Profile32Bit      = "32bit" // only for Seccomp
 	ProfileUnconfined = "unconfined"
 )
 
@@ -82,7 +81,7 @@ func (s Security) validate() error {
 		}
 	}
 
-	errs.Add("seccomp", checkOneOf(s.Seccomp, ProfileDefault, Profile32Bit, ProfileUnconfined))
+	errs.Add("seccomp", checkOneOf(s.Seccomp, ProfileDefault, ProfileUnconfined))
 	errs.Add("apparmor", checkOneOf(s.AppArmor, ProfileDefault, ProfileUnconfined))
 
 	for i, d := range s.Devices {

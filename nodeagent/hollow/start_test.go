@@ -1,7 +1,6 @@
 package hollow_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -69,17 +68,6 @@ func TestOnlyWhatARebootNeedsIsSynced(t *testing.T) {
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 1 || !st.StartedAt.Equal(before.StartedAt) {
 			t.Errorf("after a power failure: %+v, want the same pod ready after one restart", st)
-		}
-	})
-}
-
-func TestForbiddenSystemCallNamesTheSetting(t *testing.T) {
-	run(t, func(c *cluster) {
-		c.create("web-1", image("exit-159"))
-		c.after(time.Second)
-
-		if got := c.events("web-1"); !strings.Contains(got, `set security.seccomp = "32bit"`) {
-			t.Errorf("events are\n%s\nwant the setting for 32-bit programs", got)
 		}
 	})
 }

@@ -177,13 +177,7 @@ func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []stri
 	case err != nil:
 		return fmt.Errorf("%s: %w: %w", text, errNotExecuted, err)
 	case code != 0:
-		return fmt.Errorf(
-			"%s: exited with code %d%s%s",
-			text,
-			code,
-			plan.ExplainExitCode(code),
-			c.describeOutput(p, output),
-		)
+		return fmt.Errorf("%s: exited with code %d%s", text, code, c.describeOutput(p, output))
 	}
 
 	return nil

@@ -32,7 +32,6 @@ func newSecurity(s *api.Security) runtime.Security {
 		ReadOnlyRoot: api.Deref(s.ReadOnlyRoot),
 		NewRights:    s.NoNewPrivileges != nil && !*s.NoNewPrivileges,
 		Unconfined:   s.Seccomp == api.ProfileUnconfined,
-		Allows32Bit:  s.Seccomp == api.Profile32Bit,
 		NoAppArmor:   s.AppArmor == api.ProfileUnconfined,
 		Devices:      s.Devices,
 		Privileged:   api.Deref(s.Privileged),

@@ -16,7 +16,6 @@ func TestSecurity(t *testing.T) {
 	}{
 		"not declared": {},
 		"defaults":     {spec: &api.Security{NoNewPrivileges: new(true), Seccomp: "default"}},
-		"32-bit":       {spec: &api.Security{Seccomp: "32bit"}, want: runtime.Security{Allows32Bit: true}},
 		"all settings": {
 			spec: &api.Security{
 				User:            "1:2",

@@ -129,7 +129,6 @@ type Security struct {
 	Ambient      []string // capabilities that users other than root have, too
 	NewRights    bool     // programs may gain privileges, for example by setuid
 	Unconfined   bool     // no seccomp profile
-	Allows32Bit  bool     // the seccomp profile allows 32-bit programs, even if the image seems to have none
 	NoAppArmor   bool     // no AppArmor profile
 	Devices      []string // devices of the node, such as /dev/fuse
 	Privileged   bool     // all capabilities, devices and system calls, like root on the node

@@ -279,19 +279,8 @@ func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, 
 			name, formatDuration(r), termination.Message, s.describeFullMounts(name))
 	}
 
-	return api.ReasonCrashLoop, fmt.Sprintf("%s exited with code %d%s%s%s",
-		name, r.Exit.Code, formatDuration(r), ExplainExitCode(r.Exit.Code), s.describeFullMounts(name))
-}
-
-// ExplainExitCode returns a remark in parentheses for an exit code that the node may have caused, or "".
-func ExplainExitCode(code int) string {
-	const killedBySIGSYS = 128 + 31
-
-	if code != killedBySIGSYS {
-		return ""
-	}
-
-	return ` (SIGSYS, a forbidden system call: if it runs a 32-bit program, set security.seccomp = "32bit")`
+	return api.ReasonCrashLoop, fmt.Sprintf("%s exited with code %d%s%s",
+		name, r.Exit.Code, formatDuration(r), s.describeFullMounts(name))
 }
 
 // formatDuration returns how long a run lasted, such as " after 2.5s".

@@ -70,8 +70,6 @@ func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOp
 			return err
 		}
 
-		limitArchitectures(view, s, declared.Security)
-
 		return setHome(view, s)
 	}
 }

@@ -8,10 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
-
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // newProgram32 returns a statically linked program for 32-bit x86 that exits with code 0.
@@ -66,42 +63,12 @@ func Test32BitPrograms(t *testing.T) {
 		t.Skipf("the kernel runs no 32-bit programs: %v", err)
 	}
 
-	image := p.importImage(
-		"",
-		regular("start", "#!/opt/old\n"),
-		symlink("lib", "opt"),
-		regular("opt/old", string(program)),
-	)
+	c := p.container("script")
+	c.Image = p.importImage("", regular("start", "#!/opt/old\n"), regular("opt/old", string(program)))
+	c.Command = []string{"/start"}
+	p.start(c)
 
-	for _, test := range []struct {
-		name, command string
-		mountedAt     string // where the program is, too
-		isAllowed     bool
-		want          int
-	}{
-		{name: "command in PATH", command: "old"},
-		{name: "started by a script", command: "/start", want: 159},
-		{name: "allowed", command: "/start", isAllowed: true},
-		{name: "with a C library", command: "/start", mountedAt: "/opt/ld-linux.so.2"},
-	} {
-		c := p.container(strings.ReplaceAll(test.name, " ", "-"))
-		c.Image = image
-		c.Command = []string{test.command}
-		c.Env = []string{"PATH=/bin:/lib"}
-		c.Security.Allows32Bit = test.isAllowed
-
-		if test.mountedAt != "" {
-			c.Mounts = []runtime.Mount{{Source: file, Target: test.mountedAt, ReadOnly: true}}
-		}
-
-		p.start(c)
-
-		if got := p.exit(c.ID).Code; got != test.want {
-			t.Errorf("%s: exit code %d, want %d: %s", test.name, got, test.want, p.output(c))
-		}
-
-		if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
-			t.Fatal(err)
-		}
+	if got := p.exit(c.ID).Code; got != 0 {
+		t.Errorf("got exit code %d, want 0: %s", got, p.output(c))
 	}
 }

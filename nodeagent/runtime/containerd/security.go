@@ -7,11 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strconv"
 
 	"github.com/containerd/containerd/v2/contrib/seccomp"
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/pkg/oci"
+	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -48,7 +50,7 @@ func securityOpts(s runtime.Security, profile *appArmor) (opts []oci.SpecOpts) {
 	}
 
 	if !s.Unconfined {
-		opts = append(opts, seccomp.WithDefaultProfile())
+		opts = append(opts, seccomp.WithDefaultProfile(), withoutX32)
 	}
 
 	if hasAppArmorProfile(s) {
@@ -103,4 +105,15 @@ func withDevice(path string) oci.SpecOpts {
 
 		return err
 	}
+}
+
+// withoutX32 removes the x32 ABI from the seccomp profile, which runc compiles for each architecture at every start.
+// Debian's kernel turns x32 off as well.
+func withoutX32(_ context.Context, _ oci.Client, _ *containers.Container, s *oci.Spec) error {
+	profile := s.Linux.Seccomp
+	profile.Architectures = slices.DeleteFunc(profile.Architectures, func(a specs.Arch) bool {
+		return a == specs.ArchX32
+	})
+
+	return nil
 }

@@ -130,19 +130,6 @@ func refuseFile(name string) error {
 	}
 }
 
-// HasPrefix reports whether a regular file exists and begins with prefix.
-func (v *View) HasPrefix(name, prefix string) bool {
-	file, size, err := v.openRegular(name)
-	if err != nil {
-		return false
-	}
-	defer file.Close()
-
-	start, err := io.ReadAll(io.LimitReader(file, min(size, int64(len(prefix)))))
-
-	return err == nil && string(start) == prefix
-}
-
 var errWrongType = errors.New("wrong type of file")
 
 // openRegular opens a regular file for reading. Callers must read at most size bytes, because it may grow.
