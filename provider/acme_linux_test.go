@@ -59,7 +59,7 @@ func (e *lazyEdge) WaitForRoute(ctx context.Context, namespace, name string, _ i
 	}
 
 	if err != nil || (len(route.Status.Challenges) > 0 && !isAwaited) {
-		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: fmt.Sprint("not loaded: ", err)}
+		return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: fmt.Sprint("not loaded: ", err)}
 	}
 
 	e.proxy.Update(edge.State{

@@ -63,8 +63,8 @@ func testRouteEdges(t *testing.T, s *Server, c *client.Client) {
 	}
 	connect("fast", "")
 	connect("inner", "")
-	connect("slow", api.EdgeOutdated, api.EdgeOutdated, "")
-	connect("taken", api.EdgePortUnavailable)
+	connect("slow", api.ReasonEdgeOutdated, api.ReasonEdgeOutdated, "")
+	connect("taken", api.ReasonEdgePortUnavailable)
 
 	check := func(wait time.Duration, want ...string) {
 		t.Helper()

@@ -977,7 +977,7 @@ func testConfirmDeletedOff(t *testing.T, c *testcluster.Cluster) {
 
 	first := awaitPod("the pod has a node", func(p *api.Pod) bool { return p.Spec.Node != "" })
 	ok(t, "delete", "node", first.Spec.Node, "--force")
-	awaitPod("the pod waits", func(p *api.Pod) bool { return p.Status.Reason == api.Unreachable })
+	awaitPod("the pod waits", func(p *api.Pod) bool { return p.Status.Reason == api.ReasonUnreachable })
 
 	prints(t, "confirmed off", "node", "confirm-off", first.Spec.Node)
 	awaitPod("the pod is replaced", func(p *api.Pod) bool { return p.Meta.UID != first.Meta.UID })

@@ -314,7 +314,7 @@ func getPodState(p *api.Pod) string {
 	switch p.Status.Reason {
 	case api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable,
 		api.ReasonPullRefused,
-		api.ReasonNodeDead, api.ReasonNodeSilent, api.ReasonDiskUsage, api.ReasonUnkillable, api.Unreachable:
+		api.ReasonNodeDead, api.ReasonNodeSilent, api.ReasonDiskUsage, api.ReasonUnkillable, api.ReasonUnreachable:
 		return podFailing
 	case api.ReasonUnhealthy:
 		if p.Status.Restarts() > 0 { // before that, it may only need more time to start

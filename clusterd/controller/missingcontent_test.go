@@ -140,7 +140,7 @@ func TestRolloutLacksMissingConfig(t *testing.T) {
 			t.Helper()
 			tc.waitFor("the rollout of "+what+" ends", workload.ContentGrace+5*time.Second, func() bool {
 				ro := tc.getApp("api").Status.Rollout
-				return is(ro) && ro.Phase == api.RolloutFailed && ro.Cause.Reason == api.MissingConfig
+				return is(ro) && ro.Phase == api.RolloutFailed && ro.Cause.Reason == api.ReasonMissingConfig
 			})
 		}
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
@@ -232,7 +232,7 @@ func TestDefaultPullAuth(t *testing.T) {
 			app := api.Deref(tc.getApp("web").Status.Refused)
 			job := api.Deref(tc.getJob("once").Status.Refused)
 
-			return app.Reason == api.MissingSecret && job.Reason == api.MissingSecret &&
+			return app.Reason == api.ReasonMissingSecret && job.Reason == api.ReasonMissingSecret &&
 				strings.Contains(app.Message, missing)
 		})
 

@@ -58,7 +58,7 @@ func TestNamedVersionRollsOutWithTheSpec(t *testing.T) {
 		}
 
 		missing := tc.rollOut("web", spec("good:2", "api/token@0000000000000000"), time.Minute)
-		tc.requireFailure(missing, api.RolloutRolledBack, api.MissingSecret)
+		tc.requireFailure(missing, api.RolloutRolledBack, api.ReasonMissingSecret)
 	})
 }
 

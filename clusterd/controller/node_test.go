@@ -592,7 +592,7 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 		frozenNodes := 0
 		for _, n := range all {
 			switch h := n.Status.Health; {
-			case h.Verdict == api.VerdictPartitioned && h.Reason == api.MassFailure:
+			case h.Verdict == api.VerdictPartitioned && h.Reason == api.ReasonMassFailure:
 				frozenNodes++
 			case h.Verdict != api.VerdictReady:
 				t.Errorf("%s is %s, want ready or partitioned: %s", n.Meta.Name, h.Verdict, h.Message)

@@ -102,7 +102,7 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 			Spec: api.RouteSpec{Hosts: hosts, Service: "web", TLS: &api.RouteTLS{Secret: meta.Name}},
 		}))
 
-		expect(time.Second, api.MissingSecret, sameCertificate)
+		expect(time.Second, api.ReasonMissingSecret, sameCertificate)
 
 		putSecret("shop.test", time.Hour)
 		expect(time.Second, api.ReasonServiceMissing, newCertificate)
@@ -172,7 +172,7 @@ func TestRouteFollowsItsUsers(t *testing.T) {
 			Meta: meta,
 			Spec: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web", Defaults: defaults},
 		}))
-		expect(api.MissingSecret)
+		expect(api.ReasonMissingSecret)
 
 		putUser("ann")
 		expect(api.ReasonServiceMissing)
@@ -181,6 +181,6 @@ func TestRouteFollowsItsUsers(t *testing.T) {
 		expect(api.ReasonServiceMissing)
 
 		check(nil, secrets.Delete(tc.ctx, meta.Namespace, meta.Name, ""))
-		expect(api.MissingSecret)
+		expect(api.ReasonMissingSecret)
 	})
 }

@@ -63,7 +63,7 @@ func TestAbortCountsWhileTheCacheIsStale(t *testing.T) {
 
 		s.stallFeed(15 * time.Second)
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
-		tc.requireFailure(tc.waitForRollout("web", generation, time.Minute), api.RolloutRolledBack, api.Aborted)
+		tc.requireFailure(tc.waitForRollout("web", generation, time.Minute), api.RolloutRolledBack, api.ReasonAborted)
 		tc.waitFor("only the first pod is left", time.Minute, func() bool {
 			pods := tc.listPods()
 			return len(pods) == 1 && pods[0].Meta.UID == uid
@@ -108,7 +108,7 @@ func TestCanaryHoldsPromotesAborts(t *testing.T) {
 		tc.waitFor("canary is held", 20*time.Second, held)
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
 
-		tc.requireFailure(tc.waitForRollout("web", g3, 10*time.Second), api.RolloutRolledBack, api.Aborted)
+		tc.requireFailure(tc.waitForRollout("web", g3, 10*time.Second), api.RolloutRolledBack, api.ReasonAborted)
 
 		if ro := tc.waitForRollout("web", g3+1, time.Minute); ro.Phase != api.RolloutComplete || !ro.IsRollback() {
 			t.Fatalf("rollout after the abort = %+v, want a complete rollback", ro)

@@ -276,7 +276,7 @@ func TestMissingSecret(t *testing.T) {
 			`{"image":"good:1","secrets":{"DATABASE_URL":"db/url"},"update":{"healthy_for":"0s"}}`)
 
 		ro := tc.waitForRollout("api", generation, workload.ContentGrace+5*time.Second)
-		tc.requireFailure(ro, api.RolloutFailed, api.MissingSecret)
+		tc.requireFailure(ro, api.RolloutFailed, api.ReasonMissingSecret)
 
 		if want := "secret db does not exist; create it, or correct secrets.DATABASE_URL"; ro.Cause.Message != want {
 			t.Fatalf("cause = %q, want %q", ro.Cause.Message, want)

@@ -233,9 +233,9 @@ func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
 	status.VolumeProblem = d.VolumeProblem
 	status.Lacks = d.Lacks
 
-	status.Reason = api.Unschedulable
+	status.Reason = api.ReasonUnschedulable
 	if d.Nominated != "" {
-		status.Reason = api.Preempting
+		status.Reason = api.ReasonPreempting
 	}
 
 	return status

@@ -131,7 +131,7 @@ func requireNode(t *testing.T, pod *api.Pod, want string) {
 func requireUnschedulable(t *testing.T, pod *api.Pod, message string) {
 	t.Helper()
 
-	if st := pod.Status; st.Reason != api.Unschedulable || st.Message != message {
+	if st := pod.Status; st.Reason != api.ReasonUnschedulable || st.Message != message {
 		t.Fatalf("status of %s = %s: %q, want unschedulable: %q", pod.Meta.Name, st.Reason, st.Message, message)
 	}
 }
@@ -363,7 +363,7 @@ func TestPreemption(t *testing.T) {
 		addPod(t, ctx, c, "low-1", "800m") // the app controller replaces the preempted pod
 
 		all := listPods(t, ctx, c)
-		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.Preempting || all[0].Spec.Node != "" {
+		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.ReasonPreempting || all[0].Spec.Node != "" {
 			t.Fatalf("pods = %+v and %+v, want the first to preempt the second", all[0], all[1])
 		}
 

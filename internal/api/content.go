@@ -335,7 +335,7 @@ func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidate
 	}
 
 	message := fmt.Sprintf("%s %s: pods use %s; %s, or correct %s", use.Noun(), problem, used, fix, use.At)
-	r.Outdated = cmp.Or(r.Outdated, &Cause{Reason: PreviousVersion, Message: message})
+	r.Outdated = cmp.Or(r.Outdated, &Cause{Reason: ReasonPreviousVersion, Message: message})
 }
 
 // findUnsatisfied returns the first use of the config or secret that the version does not satisfy, or nil.
@@ -375,10 +375,10 @@ func (c ContentCandidate) explainUnsatisfied(use ContentUse) (problem, fix strin
 
 func missingReason(of string) Reason {
 	if strings.HasPrefix(of, secretPrefix) {
-		return MissingSecret
+		return ReasonMissingSecret
 	}
 
-	return MissingConfig
+	return ReasonMissingConfig
 }
 
 // appendContentUses appends the references of the container with the given field path.

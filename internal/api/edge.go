@@ -18,10 +18,10 @@ type EdgeProblem struct {
 
 // Reasons why a node does not serve a route.
 const (
-	EdgeOutdated        Reason = "edge_outdated"    // the route or its certificate has not reached the edge
-	EdgeUnreachable     Reason = "edge_unreachable" // the agent or the edge does not answer
-	EdgePortUnavailable Reason = "port_unavailable" // another program uses port 80 or 443
+	ReasonEdgeOutdated        Reason = "edge_outdated"    // the route or its certificate has not reached the edge
+	ReasonEdgeUnreachable     Reason = "edge_unreachable" // the agent or the edge does not answer
+	ReasonEdgePortUnavailable Reason = "port_unavailable" // another program uses port 80 or 443
 )
 
 // IsLasting reports whether the problem stays until an operator acts.
-func (p EdgeProblem) IsLasting() bool { return p.Reason == EdgePortUnavailable }
+func (p EdgeProblem) IsLasting() bool { return p.Reason == ReasonEdgePortUnavailable }

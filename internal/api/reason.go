@@ -4,7 +4,7 @@ import "strings"
 
 // Reason is why something is in its state, in a form that programs can compare. Most reasons
 // come with a message for people, which may change at any time, so decisions must depend only
-// on the reason.
+// on the reason. All kinds share the type, because a reason travels: from a container to its pod, rollout and event.
 type Reason string
 
 // Words returns the reason as words, such as "disk full".
@@ -30,21 +30,11 @@ const (
 
 // Reasons of pods.
 const (
-	// Unschedulable is the reason of a pod that fits on no node, and of a rollout that fails
-	// because of it.
-	Unschedulable Reason = "unschedulable"
-	// Preempting is the reason of a pod that waits until pods with lower priority have left
-	// its node.
-	Preempting Reason = "preempting"
-	// Isolated is the reason of a pod that its node stopped because the node's run lease had
-	// ended. It is no failure of the pod.
-	Isolated Reason = "isolated"
-	// NodeShutdown is the reason of a pod that its node stopped because the machine was shut
-	// down or rebooted. The pod is replaced.
-	NodeShutdown Reason = "node_shutdown"
-	// Unreachable is the reason of a pod that may still run on an unreachable node. It is not
-	// replaced yet.
-	Unreachable Reason = "node_unreachable"
+	ReasonUnschedulable Reason = "unschedulable"    // it fits on no node
+	ReasonPreempting    Reason = "preempting"       // it waits until pods with lower priority have left its node
+	ReasonIsolated      Reason = "isolated"         // its node stopped it when the run lease ended; no failure
+	ReasonNodeShutdown  Reason = "node_shutdown"    // its node stopped it for a shutdown or reboot; it is replaced
+	ReasonUnreachable   Reason = "node_unreachable" // it may still run on an unreachable node; not replaced yet
 
 	ReasonNoLease     Reason = "no_lease"     // its node waits for a run lease
 	ReasonNodeError   Reason = "node_error"   // its node failed to do something that the pod needs
@@ -120,8 +110,7 @@ const (
 	ReasonVolume      Reason = "volume"       // a volume cannot be mounted
 	ReasonVolumeSize  Reason = "volume_size"  // a volume is smaller than declared
 	ReasonNotStopping Reason = "not_stopping" // a pod does not end after it was stopped
-	// Aborted is the reason of a rollout that a user aborted.
-	Aborted Reason = "aborted"
+	ReasonAborted     Reason = "aborted"      // a user has aborted the rollout
 )
 
 // Reasons in the statuses of apps, jobs, services, volumes and namespaces.
@@ -153,11 +142,9 @@ const (
 
 // Reasons of pods and rollouts that need a config or secret.
 const (
-	MissingSecret Reason = "missing_secret"
-	MissingConfig Reason = "missing_config"
-	// PreviousVersion is the reason of pods that run with an earlier version of a config or
-	// secret.
-	PreviousVersion Reason = "previous_version"
+	ReasonMissingSecret   Reason = "missing_secret"
+	ReasonMissingConfig   Reason = "missing_config"
+	ReasonPreviousVersion Reason = "previous_version" // pods run with an earlier version
 )
 
 // ReasonRequired is the reason of a field error for a required field that is not set.
@@ -165,12 +152,12 @@ const ReasonRequired Reason = "required"
 
 // Reasons of runs that were skipped or cancelled.
 const (
-	SkippedForbid       Reason = "forbid"     // the previous run was still in progress
-	SkippedCatchUp      Reason = "catch_up"   // its scheduled time was too long ago
-	SkippedSuspend      Reason = "suspend"    // the job is suspended
-	CancelledReplaced   Reason = "replaced"   // by the next scheduled run
-	CancelledSuperseded Reason = "superseded" // by a change of the job
-	CancelledByUser     Reason = "by_user"    // by clusterd job cancel
+	ReasonSkippedForbid       Reason = "forbid"     // the previous run was still in progress
+	ReasonSkippedCatchUp      Reason = "catch_up"   // its scheduled time was too long ago
+	ReasonSkippedSuspend      Reason = "suspend"    // the job is suspended
+	ReasonCancelledReplaced   Reason = "replaced"   // by the next scheduled run
+	ReasonCancelledSuperseded Reason = "superseded" // by a change of the job
+	ReasonCancelledByUser     Reason = "by_user"    // by clusterd job cancel
 )
 
 // ReasonMachineRefused is the reason of the event for a machine with an old key of a node, such as a clone.
@@ -178,29 +165,29 @@ const ReasonMachineRefused Reason = "machine_refused"
 
 // Problems of a node that its own agent reports.
 const (
-	RuntimeUnavailable  Reason = "runtime_unavailable"   // containerd does not respond
-	RuntimeIncompatible Reason = "runtime_incompatible"  // the agent does not support this version of containerd
-	RuncOutdated        Reason = "runc_outdated"         // its runc has known ways out of a container
-	DiskFull            Reason = "disk_full"             // of the agent's data; also the reason of a pod that it blocks
-	InodesExhausted     Reason = "inodes_exhausted"      // of the agent's data
-	DiskReadOnly        Reason = "disk_read_only"        // of the agent's data
-	CgroupsMissing      Reason = "cgroups_missing"       // no container can start
-	ServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
-	TunnelFailing       Reason = "tunnel_failing"        // its pods cannot reach other nodes through VXLAN or WireGuard
-	DNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
-	FirewallBlocking    Reason = "firewall_blocking"     // the machine's own firewall stops packets of its pods
-	ClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
-	ShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down
+	ReasonRuntimeUnavailable  Reason = "runtime_unavailable"   // containerd does not respond
+	ReasonRuntimeIncompatible Reason = "runtime_incompatible"  // the version of containerd is not supported
+	ReasonRuncOutdated        Reason = "runc_outdated"         // its runc has known ways out of a container
+	ReasonDiskFull            Reason = "disk_full"             // of the agent's data; also of a pod that it blocks
+	ReasonInodesExhausted     Reason = "inodes_exhausted"      // of the agent's data
+	ReasonDiskReadOnly        Reason = "disk_read_only"        // of the agent's data
+	ReasonCgroupsMissing      Reason = "cgroups_missing"       // no container can start
+	ReasonServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
+	ReasonTunnelFailing       Reason = "tunnel_failing"        // VXLAN or WireGuard does not work
+	ReasonDNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
+	ReasonFirewallBlocking    Reason = "firewall_blocking"     // the machine's firewall drops packets of pods
+	ReasonClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
+	ReasonShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down
 )
 
 // Problems of a node that the node controller derives from the heartbeats of all nodes.
 const (
-	AgentSilent      Reason = "agent_silent"      // the agent has no connection to the leader
-	NodeagentStopped Reason = "nodeagent_stopped" // the machine responds, but nodeagent does not run
-	AgentsSilent     Reason = "agents_silent"     // most agents have no connection: pods are not replaced
-	GossipSilent     Reason = "gossip_silent"     // gossip does not reach the machine
-	MassFailure      Reason = "mass_failure"      // too many nodes are silent at once to declare any of them dead
-	MassRecovery     Reason = "mass_recovery"     // too many nodes were silent at once, and others are coming back
-	PodsUnreachable  Reason = "pods_unreachable"  // other nodes cannot reach its pods
-	PodNetworkDown   Reason = "pod_network_down"  // most nodes cannot reach pods of other nodes: the node stays ready
+	ReasonAgentSilent      Reason = "agent_silent"      // the agent has no connection to the leader
+	ReasonNodeagentStopped Reason = "nodeagent_stopped" // the machine responds, but nodeagent does not run
+	ReasonAgentsSilent     Reason = "agents_silent"     // most agents have no connection: pods are not replaced
+	ReasonGossipSilent     Reason = "gossip_silent"     // gossip does not reach the machine
+	ReasonMassFailure      Reason = "mass_failure"      // too many nodes are silent to declare any of them dead
+	ReasonMassRecovery     Reason = "mass_recovery"     // nodes are coming back after a mass failure
+	ReasonPodsUnreachable  Reason = "pods_unreachable"  // other nodes cannot reach its pods
+	ReasonPodNetworkDown   Reason = "pod_network_down"  // most nodes cannot reach remote pods: the node stays ready
 )

@@ -209,7 +209,7 @@ func IsRouteObserved(r *Route) bool {
 	return r.Status.ObservedGeneration == r.Meta.Generation && r.Status.ObservedRetry.Equal(r.Status.Intent.Retry)
 }
 
-// Reasons of routes. A route can also have MissingSecret, ReasonPortMissing and the reasons of
+// Reasons of routes. A route can also have ReasonMissingSecret, ReasonPortMissing and the reasons of
 // its services.
 const (
 	ReasonServiceMissing     Reason = "service_missing"     // a service of the route does not exist

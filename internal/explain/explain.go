@@ -293,7 +293,7 @@ func (x *explanation) addMissing(missing *api.Cause) {
 		return
 	}
 
-	isBlocking := missing.Reason != api.PreviousVersion
+	isBlocking := missing.Reason != api.ReasonPreviousVersion
 	hasNoProblem := x.State == api.StateHealthy || x.State == api.StateEnded || x.State == api.StateProgressing
 	if isBlocking && hasNoProblem {
 		x.State = api.StateWaiting

@@ -96,7 +96,7 @@ func TestPod(t *testing.T) {
 		},
 		"unschedulable": {
 			"",
-			api.PodStatus{Phase: api.PhasePending, Reason: api.Unschedulable, Message: "no node fits: 1 is cordoned"},
+			api.PodStatus{Phase: api.PhasePending, Reason: api.ReasonUnschedulable, Message: "no node fits: 1 is cordoned"},
 			api.StateWaiting,
 			"unschedulable: no node fits: 1 is cordoned: Add a node",
 		},
@@ -131,7 +131,7 @@ func TestPod(t *testing.T) {
 			"",
 			api.PodStatus{
 				Phase:    api.PhasePending,
-				Reason:   api.Unschedulable,
+				Reason:   api.ReasonUnschedulable,
 				DataNode: "w2",
 				Message:  "no node fits: volume data is on node w2 and not on 2 others, 1 is dead",
 			},
@@ -141,7 +141,7 @@ func TestPod(t *testing.T) {
 		},
 		"room": {
 			"",
-			api.PodStatus{Phase: api.PhasePending, Reason: api.Preempting, Message: "waits for room on node w1"},
+			api.PodStatus{Phase: api.PhasePending, Reason: api.ReasonPreempting, Message: "waits for room on node w1"},
 			api.StateWaiting,
 			"preempting: waits for room on node w1: No action needed",
 		},
@@ -234,7 +234,7 @@ func TestApp(t *testing.T) {
 	}
 	unplaced := &api.Pod{
 		Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
-		Status: api.PodStatus{Reason: api.Unschedulable, Message: "no node fits: 1 is draining"},
+		Status: api.PodStatus{Reason: api.ReasonUnschedulable, Message: "no node fits: 1 is draining"},
 	}
 	leaving := &api.Pod{
 		Meta:   api.Meta{Name: "web-0", Namespace: "shop", DeletedAt: new(time.Time)},
@@ -273,7 +273,7 @@ func TestApp(t *testing.T) {
 			[]*api.Pod{unplaced, failing, leaving},
 			api.StateFailing,
 			"generation 2 failed",
-			[]api.Reason{"crash_loop", api.Unschedulable},
+			[]api.Reason{"crash_loop", api.ReasonUnschedulable},
 		},
 		"rolled back": {
 			app(api.RolloutComplete, nil, 2, api.Rollout{Generation: 1, Phase: api.RolloutRolledBack, Cause: fatal}),
@@ -287,14 +287,14 @@ func TestApp(t *testing.T) {
 			[]*api.Pod{unplaced},
 			api.StateWaiting,
 			"rolling out generation 2",
-			[]api.Reason{api.Unschedulable},
+			[]api.Reason{api.ReasonUnschedulable},
 		},
 		"last config": {
 			lastConfig,
 			nil,
 			api.StateHealthy,
 			"2 of 2 pods are ready; config web does not exist: pods use its last version",
-			[]api.Reason{api.PreviousVersion},
+			[]api.Reason{api.ReasonPreviousVersion},
 		},
 		"in progress": {app(api.RolloutInProgress, nil, 1), nil, api.StateProgressing, "1 of 2 pods are ready", nil},
 	} {

@@ -47,9 +47,9 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Check pull_auth: its secret needs the username and password for the registry."
 	case api.ReasonIdentityUnavailable:
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
-	case api.MissingSecret, api.MissingConfig, api.PreviousVersion:
+	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
 		return "Create it, or remove the reference to it."
-	case api.Unschedulable:
+	case api.ReasonUnschedulable:
 		if c.VolumeProblem == api.ReasonVolumeInUse {
 			return `Stop the other writer, set read_only = true for one of the mounts, use two volumes, ` +
 				`or set writers = "node" for the volume.`
@@ -76,7 +76,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		}
 
 		return "Add a node, free capacity, or lower the pod's requirements: cpu, memory and placement."
-	case api.Preempting:
+	case api.ReasonPreempting:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
 	case api.ReasonCanaryHeld:
 		return "Check the canary, then run clusterd rollout promote or clusterd rollout abort."
@@ -116,7 +116,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonVolumeSize:
 		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."
-	case api.DiskFull:
+	case api.ReasonDiskFull:
 		return "Free space on the disk of the node. " +
 			"Unused images are removed automatically, logs and scratch volumes are not."
 	case api.ReasonNotStopping:
@@ -137,7 +137,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 // isPinnedBy reports whether c is the loss of a pod's node, and the pod is not replaced without an operator.
 func isPinnedBy(c api.Cause, pod *api.Pod) bool {
 	isGone := c.Reason == api.ReasonNodeDead || c.Reason == api.ReasonNodeLeft
-	isWaiting := pod.Status.Reason == api.Unreachable && !pod.Status.Phase.HasEnded()
+	isWaiting := pod.Status.Reason == api.ReasonUnreachable && !pod.Status.Phase.HasEnded()
 
 	return isGone && isWaiting && c.Pod == "" && c.Node == pod.Spec.Node && pod.Spec.OnIsolation != api.StopIsolated
 }

@@ -13,8 +13,8 @@ func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
 		"Raise memory":       {Reason: api.ReasonOutOfMemory},
 		"Enlarge the volume": {Reason: api.ReasonCrashLoop, StorageFull: true},
 		"Correct command":    {Reason: api.ReasonCrashLoop},
-		"Only node w2 has":   {Reason: api.Unschedulable, DataNode: "w2"},
-		"Add a node":         {Reason: api.Unschedulable},
+		"Only node w2 has":   {Reason: api.ReasonUnschedulable, DataNode: "w2"},
+		"Add a node":         {Reason: api.ReasonUnschedulable},
 	} {
 		t.Run(want, func(t *testing.T) {
 			if got := fixOf(cause, nil); !strings.Contains(got, want) {
@@ -41,7 +41,7 @@ func TestPodThatAwaitsANodeLeadsToTheProblemOfTheNode(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{AwaitsNode: true}}
 
 	const want = "clusterd describe node"
-	if got := fixOf(api.Cause{Reason: api.Unschedulable}, pod); !strings.Contains(got, want) {
+	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, pod); !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
 }
@@ -50,7 +50,7 @@ func TestMissingCapabilityComesBeforeTheNodeOfAVolume(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{Lacks: api.CapabilityLease}}
 
 	const want = "the capability lease, or remove stateful"
-	if got := fixOf(api.Cause{Reason: api.Unschedulable, DataNode: "w2"}, pod); !strings.Contains(got, want) {
+	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable, DataNode: "w2"}, pod); !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
 }
@@ -64,7 +64,7 @@ func TestPinnedPodIsNotPromisedAReplacement(t *testing.T) {
 		pod := &api.Pod{
 			Meta:   api.Meta{Name: "db-0"},
 			Spec:   api.PodSpec{Node: "w3", OnIsolation: onIsolation},
-			Status: api.PodStatus{Phase: api.PhaseRunning, Reason: api.Unreachable},
+			Status: api.PodStatus{Phase: api.PhaseRunning, Reason: api.ReasonUnreachable},
 		}
 
 		x := explanation{pods: []*api.Pod{pod}}

@@ -140,7 +140,7 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now 
 	switch status.Issuance.Reason {
 	case api.ReasonIssuing, api.ReasonNoEdge: // addEdges has the current state of the edges
 		state = api.StateProgressing
-	case api.MissingSecret, api.ReasonCertificateInvalid:
+	case api.ReasonMissingSecret, api.ReasonCertificateInvalid:
 		state = api.StateWaiting
 		fix = "Put a valid certificate for all hosts into the key tls.crt of the secret, " +
 			"and its private key into tls.key."
@@ -216,7 +216,7 @@ func (x *explanation) addEdgesWithoutAgent(s RouteState) {
 		name := n.Meta.Name
 		message := "the agent of node " + name + " is down, so its edge may serve the route with previous " +
 			"rules, users and pods"
-		x.addWarning(newCause(api.Nodes.Ref("", name), api.EdgeUnreachable, message, fix+name))
+		x.addWarning(newCause(api.Nodes.Ref("", name), api.ReasonEdgeUnreachable, message, fix+name))
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 func TestRoute(t *testing.T) {
-	taken := []api.EdgeProblem{{Node: "w2", Reason: api.EdgePortUnavailable, Message: "port 443 is in use"}}
+	taken := []api.EdgeProblem{{Node: "w2", Reason: api.ReasonEdgePortUnavailable, Message: "port 443 is in use"}}
 	serving := api.RouteEdges{Serving: []string{"w1"}}
 	ready := api.ServiceStatus{Endpoints: 1}
 	for name, c := range map[string]struct {

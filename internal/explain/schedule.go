@@ -50,7 +50,7 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 		case r.Phase == api.RunRunning:
 			piledUp++
 			lastDue = r.ScheduledFor
-		case r.Reason == api.SkippedForbid:
+		case r.Reason == api.ReasonSkippedForbid:
 			skipped += r.Ticks
 			lastDue = r.Until
 		}
@@ -80,7 +80,7 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 // is one.
 func (x *explanation) addUnsuccessfulRun(runs []api.Run) bool {
 	i := slices.IndexFunc(runs, func(r api.Run) bool {
-		return r.Phase == api.RunFailed || r.Reason == api.CancelledReplaced
+		return r.Phase == api.RunFailed || r.Reason == api.ReasonCancelledReplaced
 	})
 	if i < 0 {
 		return false

@@ -46,16 +46,16 @@ func TestJobThatStoppedSucceeding(t *testing.T) {
 		runs []api.Run
 		want api.Reason // "" if the job is not failing
 	}{
-		"run hangs":           {[]api.Run{skipped(5, 9, api.SkippedForbid), running(4), quick}, api.ReasonRunOverdue},
-		"first run hangs":     {[]api.Run{skipped(5, 5, api.SkippedForbid), running(4)}, api.ReasonRunOverdue},
+		"run hangs":           {[]api.Run{skipped(5, 9, api.ReasonSkippedForbid), running(4), quick}, api.ReasonRunOverdue},
+		"first run hangs":     {[]api.Run{skipped(5, 5, api.ReasonSkippedForbid), running(4)}, api.ReasonRunOverdue},
 		"runs pile up":        {[]api.Run{running(6), running(5), running(4), quick}, api.ReasonRunOverdue},
-		"runs are replaced":   {[]api.Run{running(5), cancelled(4, api.CancelledReplaced)}, api.CancelledReplaced},
+		"runs are replaced":   {[]api.Run{running(5), cancelled(4, api.ReasonCancelledReplaced)}, api.ReasonCancelledReplaced},
 		"previous run failed": {[]api.Run{running(5), failed, quick}, api.ReasonExited},
 		"last run failed":     {[]api.Run{failed, quick}, api.ReasonExited},
-		"runs are long":       {[]api.Run{skipped(5, 6, api.SkippedForbid), running(4), slow}, ""},
+		"runs are long":       {[]api.Run{skipped(5, 6, api.ReasonSkippedForbid), running(4), slow}, ""},
 		"two runs overlap":    {[]api.Run{running(5), running(4), quick}, ""},
-		"suspended":           {[]api.Run{skipped(5, 9, api.SkippedSuspend), running(4), quick}, ""},
-		"cancelled by a user": {[]api.Run{running(5), cancelled(4, api.CancelledByUser)}, ""},
+		"suspended":           {[]api.Run{skipped(5, 9, api.ReasonSkippedSuspend), running(4), quick}, ""},
+		"cancelled by a user": {[]api.Run{running(5), cancelled(4, api.ReasonCancelledByUser)}, ""},
 		"succeeds again":      {[]api.Run{running(6), succeeded(5, time.Minute), failed}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {

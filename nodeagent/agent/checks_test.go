@@ -31,7 +31,7 @@ func TestChecks(t *testing.T) {
 		var changes atomic.Int64
 		broken.Store(true)
 		c := newChecks([]Check{{
-			Reason: api.RuntimeUnavailable,
+			Reason: api.ReasonRuntimeUnavailable,
 			Run: func(ctx context.Context) error {
 				if hangs.Load() {
 					<-ctx.Done()
@@ -83,7 +83,7 @@ func TestCheckThatNeverEnds(t *testing.T) {
 		disk := make(chan struct{})
 		var runs atomic.Int64
 		c := newChecks([]Check{{
-			Reason: api.DiskReadOnly,
+			Reason: api.ReasonDiskReadOnly,
 			Run: func(context.Context) error {
 				runs.Add(1)
 				<-disk
@@ -129,15 +129,15 @@ func TestFirstStatusWaitsForAwaitedChecks(t *testing.T) {
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
 		a.checks = newChecks([]Check{
-			{Reason: api.RuntimeIncompatible, Run: failAfter(time.Second), IsAwaited: true},
-			{Reason: api.DiskFull, Run: failAfter(2 * time.Second)},
+			{Reason: api.ReasonRuntimeIncompatible, Run: failAfter(time.Second), IsAwaited: true},
+			{Reason: api.ReasonDiskFull, Run: failAfter(2 * time.Second)},
 		}, func() {}, hclog.NewNullLogger())
 
 		go a.checks.run(t.Context())
 
 		a.writeStatus(t.Context())
 
-		if got := written.Status.Problems; len(got) != 1 || got[0].Reason != api.RuntimeIncompatible {
+		if got := written.Status.Problems; len(got) != 1 || got[0].Reason != api.ReasonRuntimeIncompatible {
 			t.Errorf("got the problems %v, want only that of the awaited check", got)
 		}
 	})
@@ -151,7 +151,7 @@ func TestMessageFollowsTheCause(t *testing.T) {
 		result.Store("sandbox 3b83e has no network")
 
 		c := newChecks([]Check{{
-			Reason: api.RuntimeIncompatible,
+			Reason: api.ReasonRuntimeIncompatible,
 			Run:    func(context.Context) error { return errors.New(result.Load().(string)) },
 		}}, func() {}, hclog.NewNullLogger())
 
@@ -166,7 +166,7 @@ func TestMessageFollowsTheCause(t *testing.T) {
 			result.Store(step.result)
 			time.Sleep(time.Minute)
 
-			if got, _ := c.message(api.RuntimeIncompatible); got != step.want {
+			if got, _ := c.message(api.ReasonRuntimeIncompatible); got != step.want {
 				t.Errorf("after %q: got %q, want %q", step.result, got, step.want)
 			}
 		}
@@ -190,7 +190,7 @@ func TestCommandDoesNotWaitForRuntimeThatIsDown(t *testing.T) {
 			t.Errorf("a runtime that is only slow: got %v, want no error", err)
 		}
 
-		a.checks.report(api.RuntimeUnavailable, errors.New("restart it"))
+		a.checks.report(api.ReasonRuntimeUnavailable, errors.New("restart it"))
 
 		if err := a.checkRuntimeAnswers(t.Context()); err == nil || !strings.Contains(err.Error(), "restart it") {
 			t.Errorf("got %v, want the problem of the node", err)
@@ -207,7 +207,7 @@ func TestCheckThatNeedsEvidence(t *testing.T) {
 		)
 
 		c := newChecks([]Check{{
-			Reason:         api.FirewallBlocking,
+			Reason:         api.ReasonFirewallBlocking,
 			NeedsEvidence:  true,
 			UpdatesMessage: true,
 			Run: func(context.Context) error {

@@ -101,7 +101,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 // checkRuntimeAnswers fails while the node reports that its runtime is down, because a command would wait for that
 // in silence. It asks again, since the end of a problem is reported late.
 func (a *Agent) checkRuntimeAnswers(ctx context.Context) error {
-	problem, isDown := a.checks.message(api.RuntimeUnavailable)
+	problem, isDown := a.checks.message(api.ReasonRuntimeUnavailable)
 	if !isDown {
 		return nil
 	}

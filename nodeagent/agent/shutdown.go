@@ -21,7 +21,7 @@ func (a *Agent) SetNodeShutdown(shutdown bool) {
 			"it becomes ready after the next boot, or after nodeagent start-pods")
 	}
 
-	a.checks.report(api.ShuttingDown, problem)
+	a.checks.report(api.ReasonShuttingDown, problem)
 	a.pods.SetNodeShutdown(shutdown)
 }
 

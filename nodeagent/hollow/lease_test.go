@@ -86,7 +86,7 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.cut.Store(false)
 		c.after(30 * time.Second)
 
-		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated || st.Message == "" {
+		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.ReasonIsolated || st.Message == "" {
 			t.Errorf("status is %+v, want failed because of isolation", st)
 		}
 
@@ -130,7 +130,7 @@ func TestLeaseEndsWithoutAnAgent(t *testing.T) {
 		c.start()
 		c.after(30 * time.Second)
 
-		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated {
+		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.ReasonIsolated {
 			t.Errorf("status is %+v, want failed because of isolation", st)
 		}
 	})

@@ -25,7 +25,7 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 		c.after(2 * time.Second)
 
 		node, err := client.Of(c.client, api.Nodes).Get(c.Context(), "", "w1")
-		if err != nil || len(node.Status.Problems) != 1 || node.Status.Problems[0].Reason != api.ShuttingDown {
+		if err != nil || len(node.Status.Problems) != 1 || node.Status.Problems[0].Reason != api.ReasonShuttingDown {
 			t.Errorf("node is %+v (%v), want only the problem that it shuts down", node, err)
 		}
 

@@ -180,7 +180,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	isHolder := n.Meta.Name == r.status.Node
 	health := n.Status.Health
 
-	hasLostEdge := r.network != nil && health.Reason == api.NodeagentStopped
+	hasLostEdge := r.network != nil && health.Reason == api.ReasonNodeagentStopped
 	isInGrace := isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
 	isReady := health.Verdict == api.VerdictReady || isInGrace
 	hasReadyPod, hasPod := r.podNodes[n.Meta.Name]
@@ -204,7 +204,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 // graceLeft returns how long a running machine without an agent still keeps its addresses.
 func graceLeft(n *api.Node, now time.Time) time.Duration {
 	switch h := n.Status.Health; h.Reason {
-	case api.AgentSilent, api.AgentsSilent, api.NodeagentStopped:
+	case api.ReasonAgentSilent, api.ReasonAgentsSilent, api.ReasonNodeagentStopped:
 		return h.Since.Add(agentGrace).Sub(now)
 	}
 

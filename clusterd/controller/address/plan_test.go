@@ -41,14 +41,14 @@ func TestComputePlan(t *testing.T) {
 		}, stays},
 		"link down": {func(_ *request, w1, _ *api.Node) { w1.Status.Networks = nil }, moves},
 		"agent restarts": {
-			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, time.Second) },
+			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.ReasonAgentSilent, time.Second) },
 			stays,
 		},
 		"agent is gone": {
-			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, agentGrace) },
+			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.ReasonAgentSilent, agentGrace) },
 			moves,
 		},
-		"mass failure":  {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.MassFailure, 0) }, moves},
+		"mass failure":  {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.ReasonMassFailure, 0) }, moves},
 		"no IPv6 link":  {func(r *request, _, _ *api.Node) { r.spec.ExternalIPv6 = "fd00::1" }, " no_holder"},
 		"released":      {func(r *request, _, _ *api.Node) { r.spec = api.ExternalSpec{} }, " "},
 		"pod elsewhere": {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w2": true} }, moves},
@@ -59,7 +59,7 @@ func TestComputePlan(t *testing.T) {
 		},
 		"edge stopped": {func(r *request, w1, _ *api.Node) {
 			r.network = &api.NetworkSpec{}
-			w1.Status.Health = silent(api.NodeagentStopped, 0)
+			w1.Status.Health = silent(api.ReasonNodeagentStopped, 0)
 		}, moves},
 		"edge fails": {func(r *request, w1, _ *api.Node) {
 			r.network = &api.NetworkSpec{}

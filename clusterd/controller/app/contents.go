@@ -77,7 +77,7 @@ func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
 	switch c.Reason {
 	case api.ReasonImageUnavailable, api.ReasonPullRefused:
 		return of == "secret/"+p.target.template.PullAuth
-	case api.Unschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
+	case api.ReasonUnschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return false
 	}
 

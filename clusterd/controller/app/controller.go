@@ -38,7 +38,7 @@ var (
 	perNodeApps = reconcile.NewSubset(api.Apps, func(a *api.App) bool { return api.Deref(a.Effective.PerNode) })
 	// appsWithoutPullSecret wait for the default pull secret of their namespace.
 	appsWithoutPullSecret = reconcile.NewSubset(api.Apps, func(a *api.App) bool {
-		return api.Deref(a.Status.Refused).Reason == api.MissingSecret
+		return api.Deref(a.Status.Refused).Reason == api.ReasonMissingSecret
 	})
 )
 

@@ -86,7 +86,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 
 		recheck = schedulingTimeout - p.now.Sub(since)
 		if recheck <= 0 {
-			return explain.PodCause(pod, api.Unschedulable, pod.Status.Message), 0
+			return explain.PodCause(pod, api.ReasonUnschedulable, pod.Status.Message), 0
 		}
 	}
 

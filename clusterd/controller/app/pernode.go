@@ -119,7 +119,7 @@ func (p *perNode) findFailure(budget int) *api.Cause {
 	pod := lost[0]
 
 	return &api.Cause{
-		Reason: api.Unreachable,
+		Reason: api.ReasonUnreachable,
 		Pod:    pod.Meta.Name,
 		Node:   pod.Spec.Node,
 		Message: fmt.Sprintf("node %s died before its new pod %s was healthy: "+

@@ -71,7 +71,7 @@ func (r revisions) isServing(pod *api.Pod) bool {
 // pod was stopped, or if its node failed or was isolated.
 func (r revisions) isFailure(pod *api.Pod) bool {
 	return pod.Spec.Revision == r.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost &&
-		pod.Status.Reason != api.Isolated
+		pod.Status.Reason != api.ReasonIsolated
 }
 
 // isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the

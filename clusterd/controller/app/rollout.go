@@ -156,7 +156,7 @@ func (p *planner) continueRollout() {
 	}
 
 	if ro.Number > 0 && p.Status.Intent.Abort == ro.Number {
-		p.failRollout(&api.Cause{Reason: api.Aborted, Message: "aborted by a user"})
+		p.failRollout(&api.Cause{Reason: api.ReasonAborted, Message: "aborted by a user"})
 		return
 	}
 

@@ -187,7 +187,7 @@ func mayRunOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
 	n := nodes[pod.Spec.Node]
 	isBack := n != nil && n.Status.Health.Verdict != api.VerdictDead && n.Status.Health.Verdict != api.VerdictLeft
 
-	return pod.Status.Reason == api.Unreachable && !isBack
+	return pod.Status.Reason == api.ReasonUnreachable && !isBack
 }
 
 // createPods plans pods for ordinals, all with the next epoch, and the volumes that they need.

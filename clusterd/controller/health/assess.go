@@ -75,7 +75,7 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	case gossip == GossipLeft:
 		return api.NodeHealth{
 			Verdict: api.VerdictPartitioned,
-			Reason:  api.GossipSilent,
+			Reason:  api.ReasonGossipSilent,
 			Message: "it has left the gossip, but its agent is still connected",
 		}, 0
 	case gossip == GossipUnknown && a.previous.Verdict == api.VerdictJoining && connected < StartupGrace:
@@ -91,7 +91,7 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 
 	return api.NodeHealth{
 		Verdict: api.VerdictPartitioned,
-		Reason:  api.GossipSilent,
+		Reason:  api.ReasonGossipSilent,
 		Message: "its agent is connected, but it is missing in the gossip: " + advice,
 	}, 0
 }
@@ -110,7 +110,7 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 
 	return api.NodeHealth{
 		Verdict: api.VerdictAgentDown,
-		Reason:  api.AgentSilent,
+		Reason:  api.ReasonAgentSilent,
 		Message: "the machine answers, but its agent is not connected to this server: " +
 			"see the log of nodeagent on the machine",
 	}, 0
@@ -141,10 +141,10 @@ func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	case machine.isRunning():
 		return api.NodeHealth{
 			Verdict: api.VerdictAgentDown,
-			Reason:  api.NodeagentStopped,
+			Reason:  api.ReasonNodeagentStopped,
 			Message: "the machine answers, but nodeagent does not run on it: start it, or see its log",
 		}, 0
-	case a.previous.Reason == api.NodeagentStopped && a.now.Sub(machine.Since) < powerOffDelay:
+	case a.previous.Reason == api.ReasonNodeagentStopped && a.now.Sub(machine.Since) < powerOffDelay:
 		return a.previous, powerOffDelay - a.now.Sub(machine.Since)
 	}
 

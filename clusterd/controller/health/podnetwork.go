@@ -50,7 +50,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 
 		if h.Verdict == api.VerdictNotReady { // its own message names the firewall and the way out
 			if !keepsPods {
-				h.Reason = api.PodsUnreachable
+				h.Reason = api.ReasonPodsUnreachable
 			}
 
 			continue
@@ -58,11 +58,11 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 
 		h.Message = describeUnreachable(nodes[i], peers)
 		if keepsPods {
-			h.Reason = api.PodNetworkDown
+			h.Reason = api.ReasonPodNetworkDown
 			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
 		} else {
 			h.Verdict = api.VerdictNotReady
-			h.Reason = api.PodsUnreachable
+			h.Reason = api.ReasonPodsUnreachable
 		}
 	}
 }
@@ -84,7 +84,7 @@ func describeUnreachable(n *api.Node, peers []string) string {
 // findFirewallProblem returns what a node reports about a firewall on its machine.
 func findFirewallProblem(n *api.Node) (_ api.NodeProblem, ok bool) {
 	for _, problem := range n.Status.Problems {
-		if problem.Reason == api.FirewallBlocking {
+		if problem.Reason == api.ReasonFirewallBlocking {
 			return problem, true
 		}
 	}
@@ -158,7 +158,7 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 // then those that are already out of service, and then the younger ones.
 func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	isOut := func(i int) int {
-		if nodes[i].Status.Health.Reason == api.PodsUnreachable {
+		if nodes[i].Status.Health.Reason == api.ReasonPodsUnreachable {
 			return 1
 		}
 

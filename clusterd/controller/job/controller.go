@@ -19,7 +19,7 @@ import (
 
 // jobsWithoutPullSecret wait for the default pull secret of their namespace.
 var jobsWithoutPullSecret = reconcile.NewSubset(api.Jobs, func(j *api.Job) bool {
-	return api.Deref(j.Status.Refused).Reason == api.MissingSecret
+	return api.Deref(j.Status.Refused).Reason == api.ReasonMissingSecret
 })
 
 // NewLoop returns the job controller. Schedules follow the clock now; nil is the clock of the machine.

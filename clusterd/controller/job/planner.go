@@ -180,7 +180,7 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 	}
 
 	if api.Deref(p.spec.Suspend) {
-		return api.SkippedSuspend, "suspended: runs start only on request"
+		return api.ReasonSkippedSuspend, "suspended: runs start only on request"
 	}
 
 	i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped })

@@ -30,7 +30,7 @@ const (
 func (p *planner) cancelRequestedRuns() {
 	for _, run := range p.listRunning() {
 		if slices.Contains(p.status.Intent.Cancel, run.Name) {
-			p.cancelRun(run, api.CancelledByUser, "a user requested it")
+			p.cancelRun(run, api.ReasonCancelledByUser, "a user requested it")
 		}
 	}
 }
@@ -90,7 +90,7 @@ func (p *planner) startRunOfChange() {
 
 	name := p.nameRun(fmt.Sprint(p.job.Meta.Generation))
 	for _, run := range p.listRunning() {
-		p.cancelRun(run, api.CancelledSuperseded, fmt.Sprintf("the job changed, and run %s replaces it", name))
+		p.cancelRun(run, api.ReasonCancelledSuperseded, fmt.Sprintf("the job changed, and run %s replaces it", name))
 	}
 
 	p.startRun(name, time.Time{})
@@ -104,7 +104,7 @@ func (p *planner) shouldRetry() bool {
 	}
 
 	last := &p.status.Runs[i]
-	if last.Reason == api.CancelledByUser { // changes before the request do not count
+	if last.Reason == api.ReasonCancelledByUser { // changes before the request do not count
 		return last.Generation < p.job.Meta.Generation && p.job.Status.ObservedGeneration < p.job.Meta.Generation
 	}
 
@@ -189,19 +189,19 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 
 	switch {
 	case !tick.IsZero() && api.Deref(p.spec.Suspend):
-		p.skipRun(name, tick, api.SkippedSuspend, "the job is suspended")
+		p.skipRun(name, tick, api.ReasonSkippedSuspend, "the job is suspended")
 		return false
 	case late > p.spec.CatchUp.D():
-		p.skipRun(name, tick, api.SkippedCatchUp,
+		p.skipRun(name, tick, api.ReasonSkippedCatchUp,
 			fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.spec.CatchUp))
 
 		return false
 	case len(running) > 0 && p.spec.Concurrency == api.ConcurrencyReplace:
 		for _, run := range running {
-			p.cancelRun(run, api.CancelledReplaced, fmt.Sprintf("run %s replaces it", name))
+			p.cancelRun(run, api.ReasonCancelledReplaced, fmt.Sprintf("run %s replaces it", name))
 		}
 	case len(running) > 0 && p.spec.Concurrency != api.ConcurrencyAllow:
-		p.skipRun(name, tick, api.SkippedForbid, fmt.Sprintf("run %s is still running", running[0].Name))
+		p.skipRun(name, tick, api.ReasonSkippedForbid, fmt.Sprintf("run %s is still running", running[0].Name))
 		return false
 	}
 

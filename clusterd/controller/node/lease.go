@@ -30,7 +30,7 @@ const agentDownGrace = 60 * time.Second
 // server to connect to before.
 func podGrace(h api.NodeHealth, startedAt, now time.Time) (left time.Duration, isGone bool) {
 	switch {
-	case !h.Gone() || h.Reason == api.AgentsSilent:
+	case !h.Gone() || h.Reason == api.ReasonAgentsSilent:
 		return 0, false
 	case h.Verdict == api.VerdictDead:
 		return 0, true
@@ -47,7 +47,7 @@ func DependsOnLease(pod *api.Pod) bool {
 // MayBeIsolated reports whether a node with this health may be disconnected from all servers. It then
 // stops its stateful pods when its run lease ends.
 func MayBeIsolated(h api.NodeHealth) bool {
-	return h.Gone() || h.Reason == api.MassFailure || h.Reason == api.MassRecovery
+	return h.Gone() || h.Reason == api.ReasonMassFailure || h.Reason == api.ReasonMassRecovery
 }
 
 // confirmStopped reports whether a pod of a node that is gone has certainly stopped, and explains why or

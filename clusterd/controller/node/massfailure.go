@@ -69,24 +69,24 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	limit := max(minDeathLimit, c.all/10) - c.justDied
 	for _, v := range silent {
 		previous := v.Node.Status.Health
-		isPostponed := previous.Reason == api.MassFailure
+		isPostponed := previous.Reason == api.ReasonMassFailure
 		switch {
 		case isMassFailure && isPostponed: // its message would only change numbers
 			p.requeue(massWindow / 3)
 			continue
 		case isMassFailure:
 			v.Health.Verdict = api.VerdictPartitioned
-			v.Health.Reason = api.MassFailure
+			v.Health.Reason = api.ReasonMassFailure
 			v.Health.Message = fmt.Sprintf("not declared dead: %d of %d nodes became silent at once, "+
 				"so this server may be disconnected; its pods stay. Delete nodes that will not come back",
 				missing, total)
 			p.requeue(massWindow / 3)
 		case isPostponed:
 			v.Health.Verdict = api.VerdictPartitioned
-			v.Health.Reason = api.MassRecovery
+			v.Health.Reason = api.ReasonMassRecovery
 			v.Health.Message = "not declared dead yet: other nodes have just come back, and it may follow"
 			p.requeue(health.StartupGrace)
-		case previous.Reason == api.MassRecovery && now.Sub(previous.Since) < health.StartupGrace:
+		case previous.Reason == api.ReasonMassRecovery && now.Sub(previous.Since) < health.StartupGrace:
 			p.requeue(health.StartupGrace - now.Sub(previous.Since))
 			continue
 		case limit <= 0:
@@ -122,11 +122,11 @@ func areMostAgentsSilent(healths []api.NodeHealth) bool {
 func describeSilentAgents(h api.NodeHealth) api.NodeHealth {
 	h.Message = "its agent is not connected to this server, like those of most nodes: its pods stay. " +
 		"Check that agents can reach the API's port on this server"
-	if h.Reason == api.NodeagentStopped {
+	if h.Reason == api.ReasonNodeagentStopped {
 		h.Message = "nodeagent does not run on it, like on most nodes: its pods stay. Start nodeagent there"
 	}
 
-	h.Reason = api.AgentsSilent
+	h.Reason = api.ReasonAgentsSilent
 
 	return h
 }

@@ -111,7 +111,7 @@ func ComputePlan(s State) (p Plan) {
 		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
 
 		// Since stays with the verdict. But after most agents were silent, the grace period of the pods starts now.
-		if current.Verdict == previous.Verdict && previous.Reason != api.AgentsSilent {
+		if current.Verdict == previous.Verdict && previous.Reason != api.ReasonAgentsSilent {
 			current.Since = previous.Since
 		}
 
@@ -252,7 +252,7 @@ func (p *Plan) losePod(
 
 // markUnreachable makes a pod that may still run unready, unless it is already marked.
 func (p *Plan) markUnreachable(pod *api.Pod, message string) {
-	if st := pod.Status; st.Reason != api.Unreachable || st.Message != message || st.Ready {
-		p.Waiting = append(p.Waiting, LostPod{Pod: pod, Reason: api.Unreachable, Message: message})
+	if st := pod.Status; st.Reason != api.ReasonUnreachable || st.Message != message || st.Ready {
+		p.Waiting = append(p.Waiting, LostPod{Pod: pod, Reason: api.ReasonUnreachable, Message: message})
 	}
 }

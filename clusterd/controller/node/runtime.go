@@ -17,7 +17,7 @@ func isStranded(pod *api.Pod, node *api.Node) bool {
 	isMovable := pod.Spec.Ordinal == nil && pod.Spec.Target == "" && len(pod.Spec.Uses()) == 0
 	isDown := pod.Status.Reason == api.ReasonNodeRebooted && !pod.Status.Ready && !pod.Status.Phase.HasEnded()
 	lacksRuntime := slices.ContainsFunc(node.Status.Problems, func(problem api.NodeProblem) bool {
-		return problem.Reason == api.RuntimeUnavailable
+		return problem.Reason == api.ReasonRuntimeUnavailable
 	})
 
 	return isMovable && isDown && lacksRuntime && node.Status.Health.Verdict == api.VerdictNotReady
@@ -31,5 +31,5 @@ func (p *Plan) loseStrandedPod(pod *api.Pod, node *api.Node, now time.Time) {
 	}
 
 	message := fmt.Sprintf("node %s has booted without its container runtime", node.Meta.Name)
-	p.Lost = append(p.Lost, LostPod{Pod: pod, Reason: api.RuntimeUnavailable, Message: message})
+	p.Lost = append(p.Lost, LostPod{Pod: pod, Reason: api.ReasonRuntimeUnavailable, Message: message})
 }

@@ -32,8 +32,8 @@ func TestPodsLeaveANodeThatBootedWithoutRuntime(t *testing.T) {
 			Name:      "w1",
 			Verdict:   api.VerdictNotReady,
 			For:       seconds,
-			Reason:    api.RuntimeUnavailable,
-			Problems:  []api.NodeProblem{{Reason: api.RuntimeUnavailable}},
+			Reason:    api.ReasonRuntimeUnavailable,
+			Problems:  []api.NodeProblem{{Reason: api.ReasonRuntimeUnavailable}},
 			Gossip:    health.GossipAlive,
 			Connected: &seconds,
 		}

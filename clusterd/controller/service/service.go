@@ -219,7 +219,7 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 
 // listUnreachableApps returns the apps with pods on a node, if other nodes cannot reach them.
 func listUnreachableApps(snap *reconcile.Snapshot, n *api.Node) (apps []api.Ref) {
-	if n.Status.Health.Reason != api.PodsUnreachable {
+	if n.Status.Health.Reason != api.ReasonPodsUnreachable {
 		return nil
 	}
 
@@ -239,7 +239,7 @@ func listReachablePods(snap *reconcile.Snapshot, namespace, app string) []*api.P
 
 	isReachable := func(pod *api.Pod) bool {
 		n := reconcile.Get(snap, api.Nodes, "", pod.Spec.Node)
-		return n == nil || n.Status.Health.Reason != api.PodsUnreachable
+		return n == nil || n.Status.Health.Reason != api.ReasonPodsUnreachable
 	}
 	isServing := func(pod *api.Pod) bool { return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod) }
 

@@ -104,9 +104,10 @@ func convertSpread(w *workload, constraints *node, placement *api.Placement) {
 		domain := mapNodeLabel(require(constraint, "topologyKey").Text())
 		isStrict := constraint.Get("whenUnsatisfiable").Text() != "ScheduleAnyway"
 		skew := readCount(constraint.Get("maxSkew"), 1)
+		counted := readSelector(constraint.Get("labelSelector"))
 
 		switch {
-		case !isSelected(w.labels, constraint.Get("labelSelector")):
+		case !counted.matches(w.labels):
 			constraint.Report("left out: it counts other pods; set placement.spread or anti_affinity")
 		case domain == api.DomainNode && isStrict:
 			constraint.Report("pods are spread over nodes where they fit: to enforce it, set placement.one_per")

@@ -155,13 +155,15 @@ func (c *converter) convertPeer(w *workload, peer *node) (entries []string) {
 
 	pods := peer.Get("podSelector")
 	namespaces := []string{w.namespace}
-	isAllPods := isEmptySelector(pods)
+	isAllPods := readSelector(pods).isEmpty()
+	selector := peer.Get("namespaceSelector")
+	isAllNamespaces := readSelector(selector).isEmpty()
 
-	switch selector := peer.Get("namespaceSelector"); {
+	switch {
 	case !selector.IsSet() && !pods.IsSet():
 		peer.Fail("must have podSelector, namespaceSelector or ipBlock")
 	case !selector.IsSet():
-	case isEmptySelector(selector) && isAllPods:
+	case isAllNamespaces && isAllPods:
 		return []string{"*/*"}
 	default:
 		namespaces = c.selectNamespaces(selector)
@@ -202,11 +204,12 @@ func (c *converter) selectNamespaces(selector *node) (selected []string) {
 
 	delete(names, "")
 
+	required := readSelector(selector)
 	for _, name := range importer.SortedKeys(names) {
 		labels := readLabels(api.Deref(c.byID[id{kindNamespace, "", name}]).root.Get("metadata", "labels"))
 		labels[nameLabel] = name
 
-		if isSelected(labels, selector) {
+		if required.matches(labels) {
 			selected = append(selected, name)
 		}
 	}

@@ -147,32 +147,52 @@ func readLabels(n *node) map[string]string {
 	return labels
 }
 
-// isSelected reports whether labels match a label selector. An empty selector matches all labels.
-func isSelected(labels map[string]string, selector *node) bool {
-	matches := api.SelectsAll(readLabels(selector.Get("matchLabels")), labels)
+// labelSelector has the requirements of a label selector. An empty one matches all labels.
+type labelSelector struct {
+	labels      map[string]string
+	expressions []labelExpression
+}
 
-	for _, entry := range selector.Entries() {
+// labelExpression is an entry of matchExpressions.
+type labelExpression struct {
+	key, operator string
+	values        []string
+}
+
+func readSelector(n *node) labelSelector {
+	selector := labelSelector{labels: readLabels(n.Get("matchLabels"))}
+
+	for _, entry := range n.Entries() {
 		if entry.Name != "matchLabels" && entry.Name != "matchExpressions" {
 			entry.Fail("is not part of a selector: use matchLabels or matchExpressions")
 		}
 	}
 
-	for _, expression := range selector.Get("matchExpressions").Items() {
-		value, exists := labels[require(expression, "key").Text()]
-		isListed := slices.Contains(expression.Get("values").Texts(), value) && exists
-
-		outcomes := map[string]bool{"In": isListed, "NotIn": !isListed, "Exists": exists, "DoesNotExist": !exists}
-		matches = outcomes[readChoice(require(expression, "operator"), importer.SortedKeys(outcomes)...)] && matches
+	for _, expression := range n.Get("matchExpressions").Items() {
+		selector.expressions = append(selector.expressions, labelExpression{
+			key:      require(expression, "key").Text(),
+			values:   expression.Get("values").Texts(),
+			operator: readChoice(require(expression, "operator"), "DoesNotExist", "Exists", "In", "NotIn"),
+		})
 	}
 
-	return matches
+	return selector
 }
 
-// isEmptySelector reports whether a label selector matches everything.
-func isEmptySelector(selector *node) bool {
-	isSelected(nil, selector) // uses and checks its keys
+func (s labelSelector) isEmpty() bool { return len(s.labels)+len(s.expressions) == 0 }
 
-	return len(selector.Get("matchLabels").Entries())+len(selector.Get("matchExpressions").Items()) == 0
+func (s labelSelector) matches(labels map[string]string) bool {
+	for _, e := range s.expressions {
+		value, exists := labels[e.key]
+		isListed := exists && slices.Contains(e.values, value)
+
+		outcomes := map[string]bool{"In": isListed, "NotIn": !isListed, "Exists": exists, "DoesNotExist": !exists}
+		if !outcomes[e.operator] {
+			return false
+		}
+	}
+
+	return api.SelectsAll(s.labels, labels)
 }
 
 // chooseKey returns a valid name that is close to wanted, and not a key of the map.

@@ -66,10 +66,10 @@ func (c *converter) findWorkloads() {
 
 // selectWorkloads returns the workloads of a namespace whose pods match a label selector.
 func (c *converter) selectWorkloads(namespace string, selector *node) (selected []*workload) {
-	isSelected(nil, selector) // uses and checks its keys, also if there is no workload
+	required := readSelector(selector)
 
 	for _, w := range c.workloads {
-		if w.namespace == namespace && selector.IsSet() && isSelected(w.labels, selector) {
+		if w.namespace == namespace && selector.IsSet() && required.matches(w.labels) {
 			selected = append(selected, w)
 		}
 	}

@@ -4,9 +4,11 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -255,6 +257,36 @@ func TestTestsUseTestkit(t *testing.T) {
 			for pattern, advice := range rules {
 				if found := pattern.Find(source); found != nil {
 					t.Errorf("%s has %s: %s", path, found, advice)
+				}
+			}
+		}
+	}
+}
+
+// TestNamesShowWhatTheyAre checks the prefix of reasons, and that no predicate is called for a side effect.
+func TestNamesShowWhatTheyAre(t *testing.T) {
+	predicate := regexp.MustCompile(`^(\w+\.)*((?i)is|has|can|should)[A-Z]\w*$`)
+
+	for _, p := range packages(t) {
+		for _, name := range p.GoFiles {
+			path := filepath.Join(p.Dir, name)
+
+			file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			for node := range ast.Preorder(file) {
+				switch n := node.(type) {
+				case *ast.ExprStmt:
+					if call, ok := n.X.(*ast.CallExpr); ok && predicate.MatchString(types.ExprString(call.Fun)) {
+						t.Errorf("%s discards the result of %s", path, types.ExprString(call))
+					}
+				case *ast.ValueSpec:
+					isReason := file.Name.Name == "api" && n.Names[0].IsExported() && fmt.Sprint(n.Type) == "Reason"
+					if isReason && !strings.HasPrefix(n.Names[0].Name, "Reason") {
+						t.Errorf("%s: %s lacks the prefix Reason", path, n.Names[0])
+					}
 				}
 			}
 		}

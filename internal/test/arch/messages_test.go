@@ -84,7 +84,7 @@ func TestMessageDecisionsAreFound(t *testing.T) {
 		`_, _ = fmt.Sscanf(e.Message, "%d", &n)`:                               1,
 		`if s := now.Message; s != said { said = s }`:                          0,
 		`return why == "the node is silent"`:                                   1,
-		`return n.Health.Reason == api.AgentsSilent`:                           0,
+		`return n.Health.Reason == api.ReasonAgentsSilent`:                     0,
 		`return e.Message != ""`:                                               1,
 		`return "" == n.Status.Message`:                                        1,
 		`return len(e.Message) > 0`:                                            1,

@@ -64,7 +64,7 @@ func testCauses(t *testing.T, c *cluster) {
 		},
 		"unplaced": {
 			hcl:    `placement = { require = { colour = "octarine" } }`,
-			reason: api.Unschedulable,
+			reason: api.ReasonUnschedulable,
 			words:  []string{"no node fits", "colour"},
 		},
 		"absent": {hcl: `image = "nginx:nope"`, reason: "image_unavailable", words: []string{"image nginx:nope"}},
@@ -90,12 +90,12 @@ func testCauses(t *testing.T, c *cluster) {
 		},
 		"no-secret": {
 			hcl:    `secrets = { URL = "nowhere/url" }`,
-			reason: api.MissingSecret,
+			reason: api.ReasonMissingSecret,
 			words:  []string{"secret nowhere does not exist", "create it, or correct secrets.URL"},
 		},
 		"no-config": {
 			hcl:    `files = { "/etc/site.conf" = { config = "nowhere/site.conf" } }`,
-			reason: api.MissingConfig,
+			reason: api.ReasonMissingConfig,
 			words:  []string{"config nowhere does not exist", "create it, or correct files"},
 		},
 	}

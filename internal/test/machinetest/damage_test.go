@@ -42,7 +42,7 @@ func TestDamagedContainerd(t *testing.T) {
 	testkit.Eventually(t, "the node reports the damage and the way out", func() bool {
 		health := c.getHealth(t, "w1")
 
-		return health.Reason == api.RuntimeUnavailable &&
+		return health.Reason == api.ReasonRuntimeUnavailable &&
 			strings.Contains(health.Message, "containerd away, and reboot")
 	})
 

@@ -329,7 +329,7 @@ func testAgentKilled(t *testing.T, c *cluster) {
 			for _, n := range c.nodes(t) {
 				if h := n.Status.Health; h.Verdict == api.VerdictDead {
 					t.Fatalf("%s is dead, but its machine responds", n.Meta.Name)
-				} else if h.Reason == api.NodeagentStopped {
+				} else if h.Reason == api.ReasonNodeagentStopped {
 					return true
 				}
 			}

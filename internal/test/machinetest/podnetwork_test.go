@@ -37,7 +37,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 		dropPackets(t, c.machine(t, a.Meta.Name), hooks, matchSubnet(12, subnet), matchSubnet(16, subnet))
 		testkit.Eventually(t, "one of the nodes is out of service", func() bool {
 			for _, n := range c.nodes(t) {
-				if n.Status.Health.Reason == api.PodsUnreachable {
+				if n.Status.Health.Reason == api.ReasonPodsUnreachable {
 					out = n.Meta.Name
 				}
 			}
@@ -50,7 +50,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 		}
 
 		described := c.must(t, "describe", "node", out)
-		if !strings.Contains(described, string(api.PodsUnreachable)) || !strings.Contains(described, "forwarding") {
+		if !strings.Contains(described, string(api.ReasonPodsUnreachable)) || !strings.Contains(described, "forwarding") {
 			t.Errorf("describe does not contain the reason or the fix:\n%s", described)
 		}
 

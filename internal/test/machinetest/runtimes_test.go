@@ -274,7 +274,7 @@ func (c mixed) testRuntimeDown(t *testing.T, node string) {
 
 	signal(t, c.findDaemon(t, node, "containerd").PID, syscall.SIGKILL)
 	c.killAgent(t, node)
-	c.waitForProblem(t, node, api.RuntimeUnavailable, "--runtime-address")
+	c.waitForProblem(t, node, api.ReasonRuntimeUnavailable, "--runtime-address")
 	c.startStoppedParts(t)
 
 	c.must(t, "exec", "app/single", "--", "true")
@@ -425,7 +425,7 @@ func (c mixed) testForeignNetwork(t *testing.T) {
 	}
 
 	c.killAgent(t, criNode) // a runtime that has passed is not tried again
-	c.waitForProblem(t, criNode, api.RuntimeIncompatible, "nodeagent runtime setup")
+	c.waitForProblem(t, criNode, api.ReasonRuntimeIncompatible, "nodeagent runtime setup")
 
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
@@ -446,7 +446,7 @@ func (c mixed) testKubelet(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	c.waitForProblem(t, criNode, api.RuntimeIncompatible, "use --runtime containerd or builtin")
+	c.waitForProblem(t, criNode, api.ReasonRuntimeIncompatible, "use --runtime containerd or builtin")
 
 	signal(t, kubelet.Process.Pid, syscall.SIGKILL)
 	_ = kubelet.Wait() // reports the signal

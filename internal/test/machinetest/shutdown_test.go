@@ -65,8 +65,8 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 	c.waitForReplacements(t, "web", 3, victim)
 	l.mustBeClean(t, "shutdown of a node")
 
-	if h := c.getHealth(t, victim); h.Reason != api.ShuttingDown {
-		t.Errorf("the node has the health %+v, want the reason %s", h, api.ShuttingDown)
+	if h := c.getHealth(t, victim); h.Reason != api.ReasonShuttingDown {
+		t.Errorf("the node has the health %+v, want the reason %s", h, api.ReasonShuttingDown)
 	}
 
 	command("start-pods")

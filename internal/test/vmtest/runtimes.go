@@ -327,7 +327,7 @@ func (s *suite) testUFW() error {
 	}
 
 	s.check("the node is not ready behind ufw, and shows commands",
-		s.prints("clusterd describe node/s1", "not_ready", string(api.FirewallBlocking), "ufw route allow"))
+		s.prints("clusterd describe node/s1", "not_ready", string(api.ReasonFirewallBlocking), "ufw route allow"))
 
 	node, err := client.Of(s.cluster, api.Nodes).Get(s.ctx, "", "s1")
 	if err != nil {

@@ -254,7 +254,7 @@ func TestTakenPortIsReportedAndRetried(t *testing.T) {
 	check(t, err)
 	defer other.Close()
 	n.startAgent("a", 1)
-	n.waitForProblem(api.EdgePortUnavailable, "TCP port 443")
+	n.waitForProblem(api.ReasonEdgePortUnavailable, "TCP port 443")
 	n.wantFailure("TCP port 443")
 
 	if up := n.readMetric("clusterd_edge_up"); up != 0 {
@@ -335,7 +335,7 @@ func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 	issue("first")
 	n.waitForProblem("", "")
 	issue("")
-	n.waitForProblem(api.EdgeOutdated, "fetch the certificate")
+	n.waitForProblem(api.ReasonEdgeOutdated, "fetch the certificate")
 	wantKey("first")
 	n.key.Store("second")
 	n.waitForProblem("", "")

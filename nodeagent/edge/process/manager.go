@@ -335,29 +335,29 @@ func (m *Manager) WaitForRoute(ctx context.Context, namespace, name string, revi
 func (r result) findProblem(key string, revision int64, keyErr error) api.EdgeProblem {
 	switch route := r.served.Routes[key]; {
 	case errors.As(r.err, new(portError)):
-		return api.EdgeProblem{Reason: api.EdgePortUnavailable, Message: r.err.Error()}
+		return api.EdgeProblem{Reason: api.ReasonEdgePortUnavailable, Message: r.err.Error()}
 	case r.err != nil:
 		return api.EdgeProblem{
-			Reason:  api.EdgeUnreachable,
+			Reason:  api.ReasonEdgeUnreachable,
 			Message: r.err.Error() + "; see the log of the node: clusterd logs node/<name>",
 		}
 	case route == nil || route.Meta.Revision < revision:
 		return api.EdgeProblem{
-			Reason:  api.EdgeOutdated,
+			Reason:  api.ReasonEdgeOutdated,
 			Message: "the edge has not received the last change of the route yet",
 		}
 	case route.Effective.FindUnknownProtection() != "":
 		return api.EdgeProblem{
-			Reason:  api.EdgeOutdated,
+			Reason:  api.ReasonEdgeOutdated,
 			Message: "its version does not know " + route.Effective.FindUnknownProtection() + "; upgrade the node",
 		}
 	case r.served.KeyPairs[key].isCurrent(route) && r.served.Trust[key].isCurrent(route):
 		return api.EdgeProblem{}
 	case keyErr != nil:
-		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: keyErr.Error()}
+		return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: keyErr.Error()}
 	}
 
-	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificates or users yet"}
+	return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: "the edge has not received the certificates or users yet"}
 }
 
 // Stop stops the edge of a node whose agent does not run.

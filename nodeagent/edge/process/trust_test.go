@@ -34,7 +34,7 @@ func TestTrustFollowsTheRoute(t *testing.T) {
 		{"restart without servers", "", api.TrustStatus{Version: "1"}, "users", "1", true},
 		{"rotation that is not fetched yet", "", api.TrustStatus{Version: "2"}, "users", "1", false},
 		{"rotation", "2", api.TrustStatus{Version: "2"}, "users", "2", true},
-		{"deletion that is not fetched yet", "", api.TrustStatus{Version: "3", Reason: api.MissingSecret}, "users", "", false},
+		{"deletion that is not fetched yet", "", api.TrustStatus{Version: "3", Reason: api.ReasonMissingSecret}, "users", "", false},
 		{"new secret", "4", api.TrustStatus{Version: "4"}, "users", "4", true},
 		{"route without auth", "4", api.TrustStatus{}, "", "", true},
 	} {

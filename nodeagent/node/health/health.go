@@ -85,36 +85,36 @@ const (
 func NewChecks(p Parts) []agent.Check {
 	return []agent.Check{
 		{
-			Reason:    api.RuntimeUnavailable,
+			Reason:    api.ReasonRuntimeUnavailable,
 			Run:       p.checkRuntime,
 			IsAwaited: true,
 			TimeoutMessage: "the container runtime (" + p.Runtime + ") does not answer: " +
 				"see its log on the node, and restart it if it hangs or has ended",
 		},
 		{
-			Reason:    api.RuntimeIncompatible,
+			Reason:    api.ReasonRuntimeIncompatible,
 			Run:       p.checkCompatibility,
 			IsAwaited: true,
 			TimeoutMessage: "the container runtime (" + p.Runtime + ") has not finished the test container yet: " +
 				"if the node is not overloaded, see the log of the runtime",
 		},
-		{Reason: api.RuncOutdated, Run: p.VerifyRunc},
-		{Reason: api.DiskFull, Run: p.checkSpace},
-		{Reason: api.InodesExhausted, Run: p.checkInodes},
-		{Reason: api.DiskReadOnly, Run: p.checkWritable},
-		{Reason: api.CgroupsMissing, Run: p.checkCgroups},
-		{Reason: api.ServiceRulesFailing, Run: p.checkServiceRules},
-		{Reason: api.TunnelFailing, Run: p.checkTunnels},
-		{Reason: api.DNSUnavailable, Run: p.checkDNS},
+		{Reason: api.ReasonRuncOutdated, Run: p.VerifyRunc},
+		{Reason: api.ReasonDiskFull, Run: p.checkSpace},
+		{Reason: api.ReasonInodesExhausted, Run: p.checkInodes},
+		{Reason: api.ReasonDiskReadOnly, Run: p.checkWritable},
+		{Reason: api.ReasonCgroupsMissing, Run: p.checkCgroups},
+		{Reason: api.ReasonServiceRulesFailing, Run: p.checkServiceRules},
+		{Reason: api.ReasonTunnelFailing, Run: p.checkTunnels},
+		{Reason: api.ReasonDNSUnavailable, Run: p.checkDNS},
 		{
-			Reason:         api.FirewallBlocking,
+			Reason:         api.ReasonFirewallBlocking,
 			Interval:       firewallInterval,
 			Run:            p.checkFirewalls,
 			NeedsEvidence:  true,
 			UpdatesMessage: true,
 			IsAwaited:      p.HasFirewalls,
 		},
-		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock, NeedsEvidence: true},
+		{Reason: api.ReasonClockSkew, Interval: clockInterval, Run: p.checkClock, NeedsEvidence: true},
 	}
 }
 

@@ -40,34 +40,34 @@ func TestNodeChecks(t *testing.T) {
 		fault func(*Parts)
 		fix   string // part of the message
 	}{
-		api.RuntimeUnavailable: {
+		api.ReasonRuntimeUnavailable: {
 			func(p *Parts) {
 				p.ListContainers = func(context.Context) error { return broken }
 				p.VerifyRuntime = p.ListContainers // it needs the runtime, too
 			},
 			"",
 		},
-		api.RuntimeIncompatible: {
+		api.ReasonRuntimeIncompatible: {
 			func(p *Parts) { p.VerifyRuntime = func(context.Context) error { return broken } },
 			"",
 		},
-		api.RuncOutdated: {
+		api.ReasonRuncOutdated: {
 			func(p *Parts) { p.VerifyRunc = func(context.Context) error { return broken } },
 			"",
 		},
-		api.DiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "delete files"},
-		api.InodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
-		api.DiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
-		api.CgroupsMissing:      {func(p *Parts) { p.Cgroups = t.TempDir() }, "mount"},
-		api.TunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
-		api.ServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
-		api.DNSUnavailable:      {func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) }, "port 53"},
-		api.FirewallBlocking: {func(p *Parts) {
+		api.ReasonDiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "delete files"},
+		api.ReasonInodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
+		api.ReasonDiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
+		api.ReasonCgroupsMissing:      {func(p *Parts) { p.Cgroups = t.TempDir() }, "mount"},
+		api.ReasonTunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
+		api.ReasonServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
+		api.ReasonDNSUnavailable:      {func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) }, "port 53"},
+		api.ReasonFirewallBlocking: {func(p *Parts) {
 			p.FindBlocked = func(context.Context) ([]network.Traffic, error) {
 				return []network.Traffic{network.TrafficDNS}, broken
 			}
 		}, "ufw allow"},
-		api.ClockSkew: {func(p *Parts) {
+		api.ReasonClockSkew: {func(p *Parts) {
 			p.ServerTime = func(context.Context) (time.Time, error) { return time.Now().Add(-time.Hour), nil }
 		}, "time synchronization"},
 	}

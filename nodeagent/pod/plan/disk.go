@@ -18,7 +18,7 @@ const diskFullGracePeriod = 10 * time.Second
 func (p *planner) reportFullDisk() {
 	since := p.observed.DiskFullSince
 	if since.IsZero() {
-		p.clearFatal(api.MainContainer, api.DiskFull)
+		p.clearFatal(api.MainContainer, api.ReasonDiskFull)
 		return
 	}
 
@@ -31,9 +31,9 @@ func (p *planner) reportFullDisk() {
 
 	message := fmt.Sprintf("the disk of node %s is full: %s; free disk space, or move the pod to another node",
 		p.pod.Spec.Node, p.observed.StepError)
-	cause := p.newCause(api.MainContainer, api.DiskFull, message)
+	cause := p.newCause(api.MainContainer, api.ReasonDiskFull, message)
 	p.setFatal(cause)
-	p.addWarning(api.DiskFull, "%s", cause.Message)
+	p.addWarning(api.ReasonDiskFull, "%s", cause.Message)
 }
 
 // killForDiskUsage kills a running container that has nearly filled the file system for writable layers.

@@ -67,7 +67,7 @@ func (p *planner) checkLease() {
 		return
 	case !held || p.record.LeaseTerm != lease.Term:
 		p.record.Isolated = true
-		p.addWarning(api.Isolated,
+		p.addWarning(api.ReasonIsolated,
 			"killing the pod: the node's run lease expired because the node lost contact with the control plane")
 
 		return

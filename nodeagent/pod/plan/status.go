@@ -48,7 +48,7 @@ func (p *planner) updateStatus() {
 		st.Reason = api.ReasonNodeError
 		st.Message = p.observed.StepError
 		if !p.observed.DiskFullSince.IsZero() {
-			st.Reason = api.DiskFull
+			st.Reason = api.ReasonDiskFull
 		}
 	case p.record.SandboxLoss.IsPending:
 		st.Reason = api.ReasonRestarting
@@ -112,12 +112,12 @@ func (p *planner) updateEndedStatus() {
 	}
 
 	if st.Phase == api.PhaseLost {
-		st.Reason = api.NodeShutdown
+		st.Reason = api.ReasonNodeShutdown
 		st.Message = fmt.Sprintf("node %s stopped the pod because the node was shut down", p.pod.Spec.Node)
 	}
 
 	if p.record.Isolated {
-		st.Reason = api.Isolated
+		st.Reason = api.ReasonIsolated
 		st.Message = fmt.Sprintf(
 			"node %s lost contact with the control plane and killed the pod, so that it can run on another node",
 			p.pod.Spec.Node,

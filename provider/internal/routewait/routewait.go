@@ -97,7 +97,7 @@ func isWaitingForEdges(x api.Explanation) bool {
 		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return slices.Contains(reasons, c.Reason) })
 	}
 
-	return has(api.EdgeOutdated, api.EdgeUnreachable) && !has(api.ReasonIssuing, api.ReasonPodsNotReady)
+	return has(api.ReasonEdgeOutdated, api.ReasonEdgeUnreachable) && !has(api.ReasonIssuing, api.ReasonPodsNotReady)
 }
 
 func formatCauses(x api.Explanation) string {

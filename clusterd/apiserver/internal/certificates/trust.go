@@ -194,9 +194,9 @@ func (b *trustBuilder) add(use api.TrustUse, from source) api.TrustProblem {
 
 	switch {
 	case from.values == nil:
-		return newTrustProblem(api.MissingSecret, from.noun+" does not exist", "Create it.")
+		return newTrustProblem(api.ReasonMissingSecret, from.noun+" does not exist", "Create it.")
 	case key != "" && !hasKey:
-		return newTrustProblem(api.MissingSecret, from.noun+" has no key "+key, "Add the key.")
+		return newTrustProblem(api.ReasonMissingSecret, from.noun+" has no key "+key, "Add the key.")
 	case b.size > maxTrustBytes:
 		message := fmt.Sprintf("with %s, users and certificates exceed %d bytes", from.noun, maxTrustBytes)
 		return newTrustProblem(api.ReasonTrustInvalid, message, "Remove some, or split the route.")

@@ -168,7 +168,7 @@ var podMetrics = []metric[podRow]{
 		send(number(p.node == ""), "condition", "false")
 	}},
 	{"kube_pod_status_unschedulable", "Pods that no node can run now.", func(p podRow, send sampler) {
-		if p.reason == api.Unschedulable {
+		if p.reason == api.ReasonUnschedulable {
 			send(1)
 		}
 	}},

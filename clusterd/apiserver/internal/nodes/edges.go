@@ -216,7 +216,7 @@ func (m *Manager) askEdge(
 
 	if err := m.readFromAgent(ctx, node, path, &problem); err != nil {
 		return api.EdgeProblem{
-			Reason:  api.EdgeUnreachable,
+			Reason:  api.ReasonEdgeUnreachable,
 			Message: "the agent does not answer: check that the machine and its nodeagent are running",
 		}
 	}

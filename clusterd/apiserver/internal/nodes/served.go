@@ -218,7 +218,7 @@ func (e *endpointsState) addSlices(snap *state.Snapshot, owner *api.Meta, index,
 		case !api.AcceptsConnections(pod):
 		case routed[pod.Meta.UID]:
 			delete(routed, pod.Meta.UID)
-		case listsAllPods && readHealth(snap, pod.Spec.Node).Reason != api.PodsUnreachable:
+		case listsAllPods && readHealth(snap, pod.Spec.Node).Reason != api.ReasonPodsUnreachable:
 			e.outdated[pod.Meta.UID] = true
 		}
 	}

@@ -180,7 +180,7 @@ func (a *appCommand) abort(ctx context.Context) error {
 	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
 	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
 
-	if !isCurrent && api.Deref(now.Cause).Reason != api.Aborted {
+	if !isCurrent && api.Deref(now.Cause).Reason != api.ReasonAborted {
 		return fmt.Errorf(
 			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
 			a.app.Ref(), rollout.Generation, a.app.Meta.Name)

@@ -19,7 +19,7 @@ func TestAbortThatComesTooLateFails(t *testing.T) {
 		wantError bool
 	}{
 		"in time":  {inProgress, false},
-		"repeated": {api.Rollout{Number: 2, Phase: api.RolloutFailed, Cause: &api.Cause{Reason: api.Aborted}}, false},
+		"repeated": {api.Rollout{Number: 2, Phase: api.RolloutFailed, Cause: &api.Cause{Reason: api.ReasonAborted}}, false},
 		"complete": {api.Rollout{Number: 2, Phase: api.RolloutComplete}, true},
 		"outdated": {api.Rollout{Number: 2, Generation: 1, Phase: api.RolloutInProgress}, true},
 		"replaced": {api.Rollout{Number: 3, Generation: 2, Phase: api.RolloutInProgress}, true},

@@ -101,7 +101,7 @@ func classifyRefusal(code api.Code, ref api.Ref, field string) api.Reason {
 	case code != api.Conflict:
 		return api.ReasonRefused
 	case ref.Kind == api.Pods.Name && field == api.DefaultPullAuthPath:
-		return api.MissingSecret
+		return api.ReasonMissingSecret
 	case isQuotaField(ref, field):
 		return api.ReasonQuota
 	}
@@ -147,7 +147,7 @@ func DescribeRefusal(c *api.Cause) string {
 		return "waits for quota: " + c.Message
 	case api.ReasonStoreFull:
 		return "waits for space in the cluster's store: " + c.Message
-	case api.MissingSecret:
+	case api.ReasonMissingSecret:
 		return "waits for the default pull secret: " + c.Message
 	}
 

@@ -8,7 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Reasons for which a pod has to leave its node, beside api.PodsUnreachable.
+// Reasons for which a pod has to leave its node, beside api.ReasonPodsUnreachable.
 const (
 	NodeDrained api.Reason = "node_drained"
 	NodeTainted api.Reason = "node_tainted"
@@ -62,9 +62,9 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	canMove := pod.Spec.App != "" && pod.Spec.Target == ""
-	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.PodsUnreachable {
+	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.ReasonPodsUnreachable {
 		return Eviction{
-			Reason:  api.PodsUnreachable,
+			Reason:  api.ReasonPodsUnreachable,
 			Message: "pods of node " + n.Meta.Name + " cannot be reached",
 		}, true
 	}

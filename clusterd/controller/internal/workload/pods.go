@@ -43,7 +43,7 @@ func HasEnded(pod *api.Pod) bool {
 
 // IsUnschedulable reports whether the scheduler has found no node for a pod.
 func IsUnschedulable(pod *api.Pod) bool {
-	return pod.Spec.Node == "" && pod.Status.Reason == api.Unschedulable
+	return pod.Spec.Node == "" && pod.Status.Reason == api.ReasonUnschedulable
 }
 
 // CompareAge orders older pods first.
