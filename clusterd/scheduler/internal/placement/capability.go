@@ -1,8 +1,6 @@
 package placement
 
 import (
-	"fmt"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -21,11 +19,11 @@ func (q *query) findMissing(i int) api.NodeCapability {
 }
 
 // describeMissing returns which capabilities the nodes lack, with their number.
-func describeMissing(q *query, refused []int) string {
+func describeMissing(q *query, refused []int) []cause {
 	reasonOf := func(i int) string { return q.findMissing(i).Describe() }
 
-	return countReasons(refused, reasonOf, func(n int, capability string) string {
-		return fmt.Sprintf("%d %s %s", n, plural(n, "lacks", "lack"), capability)
+	return countReasons(refused, reasonOf, func(n int, capability string) cause {
+		return newCause(n, "%s %s", plural(n, "lacks", "lack"), capability)
 	})
 }
 

@@ -1,11 +1,9 @@
 package placement
 
 import (
-	"fmt"
 	"maps"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -139,17 +137,17 @@ func (c *class) countEmptiest(perDomain []int32) int32 {
 }
 
 // describeMissingLabel returns that n nodes lack the label of the constraint.
-func (c *constraint) describeMissingLabel(n int) string {
+func (c *constraint) describeMissingLabel(n int) cause {
 	field := string(c.rule)
 	if c.rule == ruleMaxSkew {
 		field = "spread" // it names the label
 	}
 
-	return fmt.Sprintf("%d %s no label %s (%s)", n, plural(n, "has", "have"), c.domain, field)
+	return newCause(n, "%s no label %s (%s)", plural(n, "has", "have"), c.domain, field)
 }
 
 // describe returns that n nodes, which have its label, violate the constraint.
-func (c *constraint) describe(n int) string {
+func (c *constraint) describe(n int) cause {
 	has := plural(n, "has", "have")
 	with := " a pod"
 	without := " no pod"
@@ -162,23 +160,23 @@ func (c *constraint) describe(n int) string {
 	owner := describeOwner(c.app)
 	switch {
 	case c.rule == ruleHostNetwork:
-		return fmt.Sprintf("%d %s a pod that has port %s of the node (host_network)", n, has, c.app)
+		return newCause(n, "%s a pod that has port %s of the node (host_network)", has, c.app)
 	case c.rule == ruleOnePer:
-		return fmt.Sprintf("%d %s%s of %s already (one_per)", n, has, with, owner)
+		return newCause(n, "%s%s of %s already (one_per)", has, with, owner)
 	case c.rule == ruleMaxSkew:
-		return fmt.Sprintf("%d %s with more pods of %s than another (max_skew)",
-			n, plural(n, "is", "are")+" in a "+c.domain, owner)
+		return newCause(n, "%s with more pods of %s than another (max_skew)",
+			plural(n, "is", "are")+" in a "+c.domain, owner)
 	case c.rule == ruleAffinity:
-		return fmt.Sprintf("%d %s%s of %s (affinity)", n, has, without, owner)
+		return newCause(n, "%s%s of %s (affinity)", has, without, owner)
 	case c.owner != "":
-		return fmt.Sprintf("%d %s%s of %s, which keeps others out (its anti_affinity)", n, has, with, owner)
+		return newCause(n, "%s%s of %s, which keeps others out (its anti_affinity)", has, with, owner)
 	}
 
-	return fmt.Sprintf("%d %s%s of %s (anti_affinity)", n, has, with, owner)
+	return newCause(n, "%s%s of %s (anti_affinity)", has, with, owner)
 }
 
 // describeConstraints returns why the refused nodes are refused, by the first constraint that each violates.
-func describeConstraints(q *query, refused []int) string {
+func describeConstraints(q *query, refused []int) []cause {
 	violating := make([]int, len(q.constraints))
 	unlabelled := make([]int, len(q.constraints))
 	for _, i := range refused {
@@ -190,16 +188,16 @@ func describeConstraints(q *query, refused []int) string {
 		}
 	}
 
-	var parts []string
+	var causes []cause
 	for k, c := range q.constraints {
 		if violating[k] > 0 {
-			parts = append(parts, c.describe(violating[k]))
+			causes = append(causes, c.describe(violating[k]))
 		}
 
 		if unlabelled[k] > 0 {
-			parts = append(parts, c.describeMissingLabel(unlabelled[k]))
+			causes = append(causes, c.describeMissingLabel(unlabelled[k]))
 		}
 	}
 
-	return strings.Join(parts, ", ")
+	return causes
 }

@@ -1,7 +1,5 @@
 package placement
 
-import "fmt"
-
 // diskFilter refuses the nodes whose disks have no room for the volumes that the pod would create.
 var diskFilter = filter{
 	waitsFor: NodeChanged,
@@ -9,7 +7,7 @@ var diskFilter = filter{
 		needed := q.sumNewVolumes()
 		return needed == 0 || q.nodes[i].hasDiskFor(needed, q.getPromisedDisk())
 	},
-	describe: func(q *query, refused []int) string {
+	describe: func(q *query, refused []int) []cause {
 		var most int64
 		for _, i := range refused {
 			most = max(most, q.nodes[i].countDisk(q.getPromisedDisk()))
@@ -17,9 +15,9 @@ var diskFilter = filter{
 
 		n := len(refused)
 
-		return fmt.Sprintf("%d %s %s of disk for new volumes and %s %s free at most",
-			n, plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()),
-			plural(n, "has", "have"), formatMemory(most))
+		return []cause{newCause(n, "%s %s of disk for new volumes and %s %s free at most",
+			plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()),
+			plural(n, "has", "have"), formatMemory(most))}
 	},
 }
 

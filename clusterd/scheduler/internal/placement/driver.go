@@ -1,8 +1,6 @@
 package placement
 
 import (
-	"fmt"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -10,9 +8,9 @@ import (
 var driverFilter = filter{
 	waitsFor: NodeChanged,
 	fits:     func(q *query, i int) bool { return q.findDriverNeed(i) == "" },
-	describe: func(q *query, refused []int) string {
-		return countReasons(refused, q.findDriverNeed, func(n int, need string) string {
-			return fmt.Sprintf("%d %s %s", n, plural(n, "lacks", "lack"), need)
+	describe: func(q *query, refused []int) []cause {
+		return countReasons(refused, q.findDriverNeed, func(n int, need string) cause {
+			return newCause(n, "%s %s", plural(n, "lacks", "lack"), need)
 		})
 	},
 }

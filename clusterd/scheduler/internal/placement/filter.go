@@ -49,13 +49,39 @@ type query struct {
 	promisedDisk map[string]int64 // see getPromisedDisk
 }
 
+func (s *State) newQuery(c *class) *query {
+	return &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
+}
+
 // filter refuses nodes for one reason.
 type filter struct {
 	dependsOnLoad bool    // the result changes when pods start or end
 	waitsFor      Changes // after which a refused pod may fit
 	fits          func(q *query, i int) bool
-	// describe returns why the nodes are refused, with their number.
-	describe func(q *query, refused []int) string
+	describe      func(q *query, refused []int) []cause
+}
+
+// cause is why some nodes are refused.
+type cause struct {
+	nodes int    // their number, which is the subject of text; 0 if text has its own subject
+	text  string // such as "are cordoned"
+}
+
+func newCause(nodes int, format string, args ...any) cause {
+	return cause{nodes: nodes, text: fmt.Sprintf(format, args...)}
+}
+
+// joinCauses returns a text such as "2 are cordoned, 1 is dead".
+func joinCauses(causes []cause) string {
+	parts := make([]string, len(causes))
+	for i, c := range causes {
+		parts[i] = c.text
+		if c.nodes > 0 {
+			parts[i] = fmt.Sprintf("%d %s", c.nodes, c.text)
+		}
+	}
+
+	return strings.Join(parts, ", ")
 }
 
 // filters decide which nodes fit a request. Only the first filter that refuses a node is reported. findNode
@@ -64,30 +90,30 @@ var filters = append([]filter{
 	{
 		waitsFor: NodeChanged,
 		fits:     (*query).isOpen,
-		describe: func(q *query, refused []int) string {
+		describe: func(q *query, refused []int) []cause {
 			reasonOf := func(i int) string { return q.nodes[i].closed }
 
-			return countReasons(refused, reasonOf, func(n int, reason string) string {
-				return fmt.Sprintf("%d %s %s", n, plural(n, "is", "are"), reason)
+			return countReasons(refused, reasonOf, func(n int, reason string) cause {
+				return newCause(n, "%s %s", plural(n, "is", "are"), reason)
 			})
 		},
 	},
 	{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return api.SelectsAll(q.require, q.nodes[i].labels) },
-		describe: func(q *query, refused []int) string {
-			return fmt.Sprintf("%d %s not labelled %s",
-				len(refused), plural(len(refused), "is", "are"), api.SelectorText(q.require))
+		describe: func(q *query, refused []int) []cause {
+			n := len(refused)
+			return []cause{newCause(n, "%s not labelled %s", plural(n, "is", "are"), api.SelectorText(q.require))}
 		},
 	},
 	{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return api.Untolerated(q.nodes[i].taints, q.tolerate) == "" },
-		describe: func(q *query, refused []int) string {
+		describe: func(q *query, refused []int) []cause {
 			taintOf := func(i int) string { return api.Untolerated(q.nodes[i].taints, q.tolerate) }
 
-			return countReasons(refused, taintOf, func(n int, taint string) string {
-				return fmt.Sprintf("%d %s tainted %s", n, plural(n, "is", "are"), taint)
+			return countReasons(refused, taintOf, func(n int, taint string) cause {
+				return newCause(n, "%s tainted %s", plural(n, "is", "are"), taint)
 			})
 		},
 	},
@@ -102,14 +128,14 @@ var filters = append([]filter{
 			volume, _ := q.findRemoteVolume(i)
 			return volume == ""
 		},
-		describe: func(q *query, refused []int) string {
+		describe: func(q *query, refused []int) []cause {
 			reasonOf := func(i int) string {
 				volume, node := q.findRemoteVolume(i)
 				return "volume " + volume + " is on node " + node
 			}
 
-			return countReasons(refused, reasonOf, func(n int, reason string) string {
-				return fmt.Sprintf("%s and not on %d %s", reason, n, plural(n, "other", "others"))
+			return countReasons(refused, reasonOf, func(n int, reason string) cause {
+				return newCause(0, "%s and not on %d %s", reason, n, plural(n, "other", "others"))
 			})
 		},
 	},
@@ -130,8 +156,8 @@ func newResourceFilters() (list []filter) {
 			dependsOnLoad: true,
 			waitsFor:      RoomFreed,
 			fits:          func(q *query, i int) bool { return q.loads[i].free[k] >= q.resources[k] },
-			describe: func(q *query, refused []int) string {
-				return describeShortage(q.State, k, refused, q.resources[k])
+			describe: func(q *query, refused []int) []cause {
+				return []cause{describeShortage(q.State, k, refused, q.resources[k])}
 			},
 		})
 	}
@@ -139,19 +165,18 @@ func newResourceFilters() (list []filter) {
 	return list
 }
 
-// countReasons counts nodes by their reason, and joins the descriptions in the order of the reasons.
-func countReasons(refused []int, reasonOf func(int) string, describe func(int, string) string) string {
+// countReasons counts nodes by their reason, and returns the causes in the order of the reasons.
+func countReasons(refused []int, reasonOf func(int) string, describe func(int, string) cause) (causes []cause) {
 	count := map[string]int{}
 	for _, i := range refused {
 		count[reasonOf(i)]++
 	}
 
-	var parts []string
 	for _, reason := range slices.Sorted(maps.Keys(count)) {
-		parts = append(parts, describe(count[reason], reason))
+		causes = append(causes, describe(count[reason], reason))
 	}
 
-	return strings.Join(parts, ", ")
+	return causes
 }
 
 // mayFit reports whether node i passes the filters that do not depend on the load.
@@ -186,6 +211,15 @@ func (q *query) findRefusal(i int) int {
 	return slices.IndexFunc(filters, func(f filter) bool { return !f.fits(q, i) })
 }
 
+// describeRefusal returns why node i is refused, to follow the node's name, or "".
+func (q *query) describeRefusal(i int) string {
+	if f := q.findRefusal(i); f >= 0 {
+		return filters[f].describe(q, []int{i})[0].text
+	}
+
+	return ""
+}
+
 // wouldFitAlone reports whether node i would fit if it had no pods except those that the class has an affinity
 // for.
 func (s *State) wouldFitAlone(c *class, i int) bool {
@@ -210,7 +244,7 @@ type Refusal struct {
 // explain returns why a class fits no node, and the changes that may help. Reasons that users can change come
 // first.
 func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
-	q := &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
+	q := s.newQuery(c)
 
 	refused := make([][]int, len(filters))
 	for i, n := range s.nodes {
@@ -225,7 +259,7 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 
 	add := func(f int) {
 		if nodes := refused[f]; len(nodes) > 0 {
-			refusals = append(refusals, Refusal{Nodes: len(nodes), Message: filters[f].describe(q, nodes)})
+			refusals = append(refusals, Refusal{Nodes: len(nodes), Message: joinCauses(filters[f].describe(q, nodes))})
 			waitsFor |= filters[f].waitsFor
 		}
 	}

@@ -2,7 +2,6 @@ package placement
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -57,7 +56,8 @@ const forecastRevision = "plan"
 
 // Forecast returns how many pods of a workload would get a node. existing has its current pods. Those with an equal
 // request stay where they are. The others are ignored, because the new pods replace them. If perNode is true, the
-// result also has for each node why one more pod would not fit there now, or "".
+// result also has for each node why one more pod would not fit there now, or "". The state is unchanged when it
+// returns.
 func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
@@ -77,9 +77,10 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 
 	q := &query{State: s, request: r}
 	if w.isPerNode {
-		out.Skipped = describeMissing(q, q.listIncapable())
+		out.Skipped = joinCauses(describeMissing(q, q.listIncapable()))
 	}
 
+	var replaced []*api.Pod
 	for uid, pod := range existing {
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
 		current.setNeeds(w.needs)
@@ -91,22 +92,11 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		}
 
 		s.RemovePod(uid)
-		defer s.SetPod(pod)
+		replaced = append(replaced, pod)
 	}
 
 	c := s.newClass(r)
-	for out.Fits < wanted {
-		i := s.chooseNode(c)
-		if i < 0 {
-			break
-		}
-
-		uid := fmt.Sprintf("%s %d", forecastRevision, out.Fits)
-		s.place(uid, r, i, nil)
-		defer s.RemovePod(uid)
-
-		out.Fits++
-	}
+	out.Fits += s.countFitting(c, wanted-out.Fits)
 
 	if out.Fits < wanted {
 		out.Message = c.message
@@ -115,22 +105,42 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		}
 	}
 
+	for _, pod := range replaced {
+		s.SetPod(pod)
+	}
+
 	return out
+}
+
+// countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again.
+func (s *State) countFitting(c *class, limit int) int {
+	var placed []string
+	for len(placed) < limit {
+		i := s.chooseNode(c)
+		if i < 0 {
+			break
+		}
+
+		uid := fmt.Sprintf("%s %d", forecastRevision, len(placed))
+		s.place(uid, c.request, i, nil)
+		placed = append(placed, uid)
+	}
+
+	for _, uid := range placed {
+		s.RemovePod(uid)
+	}
+
+	return len(placed)
 }
 
 // explainNodes returns for each node why the request does not fit there now, or "" if it does.
 func (s *State) explainNodes(r *request) map[string]string {
-	q := &query{State: s, request: r, constraints: s.updateConstraints(s.newClass(r))}
+	q := s.newQuery(s.newClass(r))
 
 	out := map[string]string{}
 	for i, n := range s.nodes {
-		if n.isDeleted {
-			continue
-		}
-
-		out[n.name] = ""
-		if f := q.findRefusal(i); f >= 0 {
-			out[n.name] = strings.TrimPrefix(filters[f].describe(q, []int{i}), "1 ")
+		if !n.isDeleted {
+			out[n.name] = q.describeRefusal(i)
 		}
 	}
 

@@ -127,30 +127,26 @@ func (s *State) setAside(volumes []*api.Volume, pods []*api.Pod) (restore func()
 func (s *State) tryPods(classes []*class, i int) (refusal string) {
 	left := slices.Clone(classes)
 
+	var counted []placement
 	for len(left) > 0 {
-		k := slices.IndexFunc(left, func(c *class) bool { return s.describeRefusal(c, i) == "" })
+		k := slices.IndexFunc(left, func(c *class) bool { return s.newQuery(c).findRefusal(i) < 0 })
 		if k < 0 {
-			return s.describeRefusal(left[0], i)
+			refusal = s.newQuery(left[0]).describeRefusal(i)
+			break
 		}
 
 		p := placement{node: i, request: left[k].request}
 		left = slices.Delete(left, k, k+1)
 
 		s.count(p, +1)
-		defer s.count(p, -1)
+		counted = append(counted, p)
 	}
 
-	return ""
-}
-
-// describeRefusal returns why the next pod of a class does not fit node i, to follow the node's name, or "".
-func (s *State) describeRefusal(c *class, i int) string {
-	q := &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
-	if f := q.findRefusal(i); f >= 0 {
-		return strings.TrimPrefix(filters[f].describe(q, []int{i}), "1 ")
+	for _, p := range counted {
+		s.count(p, -1)
 	}
 
-	return ""
+	return refusal
 }
 
 // checkDiskForMove returns why the disk of node i has no room for volumes, or "". The target of an earlier attempt

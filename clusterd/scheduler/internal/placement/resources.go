@@ -74,10 +74,10 @@ func (r *resources) hasMore(other *resources) bool { return !other.covers(r) }
 func (r *resources) size() int64 { return r[resourceCPU] + r[resourceMemory]>>20 }
 
 // describeShortage returns that nodes have too little of a resource: free now, or in total.
-func describeShortage(s *State, k int, refused []int, request int64) string {
+func describeShortage(s *State, k int, refused []int, request int64) cause {
 	n := len(refused)
 	if k == resourcePods {
-		return fmt.Sprintf("%d %s no room for another pod", n, plural(n, "has", "have"))
+		return newCause(n, "%s no room for another pod", plural(n, "has", "have"))
 	}
 
 	var free, total int64 // of the node with most
@@ -96,8 +96,8 @@ func describeShortage(s *State, k int, refused []int, request int64) string {
 		has += " at most"
 	}
 
-	return fmt.Sprintf("%d %s %s %s and %s %s",
-		n, plural(n, "needs", "need"), kind.format(request), kind.name, plural(n, "has", "have"), has)
+	return newCause(n, "%s %s %s and %s %s",
+		plural(n, "needs", "need"), kind.format(request), kind.name, plural(n, "has", "have"), has)
 }
 
 func plural(n int, one, many string) string {
