@@ -121,13 +121,15 @@ func testBinary(t *testing.T, c *cluster) {
 			PodTemplate: api.PodTemplate{
 				Container: api.Container{
 					Image:  "nginx:1",
-					Env:    map[string]string{"A": "1"},
-					Args:   []string{"-x"},
 					Ports:  map[string]api.Port{"http": "80"},
 					Health: &api.Health{HTTP: "/", Threshold: new(2)},
+					Program: api.Program{
+						Env:  map[string]string{"A": "1"},
+						Args: []string{"-x"},
+					},
 				},
 				Sidecars: map[string]api.Container{
-					"log": {Image: "vector:1", Args: []string{"-q"}, Env: map[string]string{"A": "1"}},
+					"log": {Image: "vector:1", Program: api.Program{Args: []string{"-q"}, Env: map[string]string{"A": "1"}}},
 				},
 				Placement: &api.Placement{Require: map[string]string{}},
 			},

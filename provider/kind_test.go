@@ -90,12 +90,14 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 	env := rapid.MapOfN(rapid.SampledFrom([]string{"A", "B", "C"}), rapid.String(), 0, 3)
 	container := func() api.Container {
 		return api.Container{
-			Image:   pick("image", "nginx", "nginx:1.27"),
-			Command: words.Draw(t, "command"),
-			Args:    words.Draw(t, "args"),
-			Env:     env.Draw(t, "env"),
-			CPU:     api.CPU(pick("cpu", "", "100m", "0.5")),
-			Memory:  api.Memory(pick("memory", "", "64Mi")),
+			Image:  pick("image", "nginx", "nginx:1.27"),
+			CPU:    api.CPU(pick("cpu", "", "100m", "0.5")),
+			Memory: api.Memory(pick("memory", "", "64Mi")),
+			Program: api.Program{
+				Command: words.Draw(t, "command"),
+				Args:    words.Draw(t, "args"),
+				Env:     env.Draw(t, "env"),
+			},
 		}
 	}
 
@@ -126,12 +128,14 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 		c := container()
 		a.Spec.Init = map[string]api.Init{
 			"first": {
-				Image:   pick("first", "", "setup"),
-				Command: c.Command,
-				Args:    c.Args,
-				Env:     c.Env,
-				CPU:     c.CPU,
-				Memory:  c.Memory,
+				Image:  pick("first", "", "setup"),
+				CPU:    c.CPU,
+				Memory: c.Memory,
+				Program: api.Program{
+					Command: c.Command,
+					Args:    c.Args,
+					Env:     c.Env,
+				},
 			},
 		}
 	}
@@ -236,12 +240,10 @@ func TestErrorsHaveAttributes(t *testing.T) {
 		Spec: api.AppSpec{
 			PodTemplate: api.PodTemplate{
 				Container: api.Container{
-					Image:   "Not An Image",
-					CPU:     "abc",
-					Memory:  "64Q",
-					Env:     map[string]string{"1X": ""},
-					Ports:   map[string]api.Port{"http": "70000", "Bad": "80"},
-					Command: []string{""},
+					Image:  "Not An Image",
+					CPU:    "abc",
+					Memory: "64Q",
+					Ports:  map[string]api.Port{"http": "70000", "Bad": "80"},
 					Health: &api.Health{
 						HTTP:        "healthz",
 						Port:        "nope",
@@ -249,6 +251,10 @@ func TestErrorsHaveAttributes(t *testing.T) {
 						Timeout:     "x",
 						GracePeriod: "x",
 						Threshold:   &n,
+					},
+					Program: api.Program{
+						Env:     map[string]string{"1X": ""},
+						Command: []string{""},
 					},
 				},
 				Sidecars: map[string]api.Container{

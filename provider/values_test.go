@@ -310,7 +310,7 @@ func testValuesAfterDrift(t *testing.T, c *cluster) {
 	imported := &api.App{Meta: api.Meta{Namespace: ns, Name: "imported"}}
 	imported.Spec.Image = "nginx:1"
 	imported.Spec.Replicas = new(0)
-	imported.Spec.Init = map[string]api.Init{"i": {Env: map[string]string{"A": "hunter2"}}}
+	imported.Spec.Init = map[string]api.Init{"i": {Program: api.Program{Env: map[string]string{"A": "hunter2"}}}}
 
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), imported); err != nil {
 		t.Fatal(err)

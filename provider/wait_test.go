@@ -74,8 +74,10 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 		Meta: meta,
 		Effective: api.AppSpec{
 			PodTemplate: api.PodTemplate{Container: api.Container{
-				Configs: map[string]string{"LEVEL": "web/level"},
-				Secrets: map[string]string{"URL": "web/level"},
+				ContainerSettings: api.ContainerSettings{
+					Configs: map[string]string{"LEVEL": "web/level"},
+					Secrets: map[string]string{"URL": "web/level"},
+				},
 			}},
 		},
 	}

@@ -38,7 +38,7 @@ func bounded(limit string) fieldClass { return fieldClass{reason: limit} }
 func harmless(reason string) fieldClass { return fieldClass{reason: reason} }
 
 // fieldClasses has all fields of the specs that teams write, as Type.field. An entry can have several fields of a
-// type. The fields of Init are those of Container.
+// type. Those of Init and of its embedded structs count as fields of Container.
 var fieldClasses = map[string]fieldClass{
 	"Container.image": {in: "container", attrs: `"image": "example.org/web:1"`, refusal: "powers.registries"},
 
@@ -369,7 +369,7 @@ func collectFields(of reflect.Type, into map[string]bool) (isStruct bool) {
 	}
 
 	owner := of.Name()
-	if of == reflect.TypeFor[api.Init]() {
+	if owner == "Init" || owner == "Program" || owner == "ContainerSettings" {
 		owner = "Container"
 	}
 

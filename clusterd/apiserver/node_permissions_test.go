@@ -99,10 +99,10 @@ func startTwoNodes(t *testing.T) *twoNodes {
 
 		pod := &api.Pod{Meta: api.Meta{Name: "x-" + n, Namespace: "default"}}
 		pod.Spec.Container = api.Container{
-			Image:  "nginx:1",
-			CPU:    "10m",
-			Memory: "16Mi",
-			Mounts: map[string]api.Mount{"/d": {Volume: "x-" + n}},
+			Image:             "nginx:1",
+			CPU:               "10m",
+			Memory:            "16Mi",
+			ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/d": {Volume: "x-" + n}}},
 		}
 		pod.Spec.App = "x-" + n
 		pod.Spec.Identities = map[string]api.Identity{"vault": {Audience: "vault"}}

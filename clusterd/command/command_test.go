@@ -869,10 +869,12 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "renamed", Namespace: "default"},
 		Spec: api.AppSpec{
 			PodTemplate: api.PodTemplate{Container: api.Container{
-				Image:   "nginx:1.27",
-				Configs: map[string]string{"LEVEL": "conf-a/level"},
-				Secrets: map[string]string{"URL": "used/url"},
-				Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
+				Image: "nginx:1.27",
+				ContainerSettings: api.ContainerSettings{
+					Configs: map[string]string{"LEVEL": "conf-a/level"},
+					Secrets: map[string]string{"URL": "used/url"},
+					Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
+				},
 			}},
 			Update: quickUpdate,
 		},

@@ -17,7 +17,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 	jobs := client.Of(c.Client(), api.Jobs)
 	job := func(name string, spec api.JobSpec, args ...string) {
 		t.Helper()
-		spec.Container = api.Container{Image: "toolbox", Args: args}
+		spec.Container = api.Container{Image: "toolbox", Program: api.Program{Args: args}}
 
 		_, err := jobs.Create(t.Context(), &api.Job{
 			Meta: api.Meta{Name: name, Namespace: api.DefaultNamespace},

@@ -202,12 +202,12 @@ func TestAppValidationPaths(t *testing.T) {
 	spec := AppSpec{
 		PodTemplate: PodTemplate{
 			Container: Container{
-				Image:  "Not An Image",
-				CPU:    "abc",
-				Memory: "64Q",
-				Env:    map[string]string{"1X": ""},
-				Ports:  map[string]Port{"http": "70000", "Bad": "80"},
-				Health: &Health{HTTP: "healthz", Port: "nope", Interval: "often"},
+				Image:   "Not An Image",
+				CPU:     "abc",
+				Memory:  "64Q",
+				Ports:   map[string]Port{"http": "70000", "Bad": "80"},
+				Health:  &Health{HTTP: "healthz", Port: "nope", Interval: "often"},
+				Program: Program{Env: map[string]string{"1X": ""}},
 			},
 			Sidecars: map[string]Container{"main": {Image: "x"}, "log": {Image: "", CPU: "1x"}},
 			Stop:     &Stop{Signal: "TERM"},
@@ -251,11 +251,13 @@ func TestNULBytesAreRejected(t *testing.T) {
 	spec := AppSpec{
 		PodTemplate: PodTemplate{
 			Container: Container{
-				Image:   "nginx:1",
-				Command: bad,
-				Args:    bad,
-				Env:     map[string]string{"A": "a\x00b", "B": "fine"},
-				Health:  &Health{Live: &Check{Exec: bad}},
+				Image:  "nginx:1",
+				Health: &Health{Live: &Check{Exec: bad}},
+				Program: Program{
+					Command: bad,
+					Args:    bad,
+					Env:     map[string]string{"A": "a\x00b", "B": "fine"},
+				},
 			},
 			Stop: &Stop{PreStop: bad},
 		},
@@ -362,7 +364,7 @@ func TestDrainSummary(t *testing.T) {
 
 // TestErrorsHaveAFixedOrder requires that the same spec always gets the same message.
 func TestErrorsHaveAFixedOrder(t *testing.T) {
-	container := Container{Image: "nginx:1", Mounts: map[string]Mount{"/d": {Volume: "v"}}}
+	container := Container{Image: "nginx:1", ContainerSettings: ContainerSettings{Mounts: map[string]Mount{"/d": {Volume: "v"}}}}
 	template := PodTemplate{Container: container}
 
 	for name, spec := range map[string]interface{ Validate() error }{

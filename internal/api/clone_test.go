@@ -5,7 +5,7 @@ import "testing"
 func TestClone(t *testing.T) {
 	a := AppSpec{
 		PodTemplate: PodTemplate{
-			Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
+			Container: Container{Health: &Health{HTTP: "/"}, Program: Program{Command: []string{"a"}, Env: map[string]string{"k": "v"}}},
 		},
 	}
 	b := Clone(a)

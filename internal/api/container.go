@@ -11,16 +11,27 @@ import (
 
 // Container declares a container of a pod.
 type Container struct {
-	Image   string            `json:"image,omitempty" required:"true" doc:"Image reference, such as nginx:1.27."`
+	Image string `json:"image,omitempty" required:"true" doc:"Image reference, such as nginx:1.27."`
+	Program
+	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, in cores (0.5, 2) or thousandths of a core (100m). When the node is busy, containers share its CPU in proportion to this value." default:"100m"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
+	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
+	Ports  map[string]Port `json:"ports,omitempty" doc:"Ports on which the container listens, by name, such as http = 80 or dns = \"53/udp\"."`
+	Health *Health         `json:"health,omitempty" doc:"How to check that the container works."`
+	ContainerSettings
+
+	InitProcess *bool `json:"init_process,omitempty" doc:"Runs an init process as PID 1 that reaps orphaned processes and forwards signals, like docker run --init. For programs that start other processes and do not wait for them. Default: false."`
+}
+
+// Program is what a container runs.
+type Program struct {
 	Command []string          `json:"command,omitempty" doc:"Program and first arguments. Replaces the entrypoint of the image. $(NAME) is replaced by the value of an environment variable of the container."`
 	Args    []string          `json:"args,omitempty" doc:"Arguments. Replaces the default arguments (CMD) of the image. $(NAME) is replaced by the value of an environment variable of the container."`
 	Env     map[string]string `json:"env,omitempty" doc:"Environment variables. $(NAME) in a value is replaced by the value of another variable, such as CLUSTERD_NODE_NAME or one from secrets. $$(NAME) stands for the text $(NAME)."`
-	CPU     CPU               `json:"cpu,omitempty" doc:"CPU reserved for the container, in cores (0.5, 2) or thousandths of a core (100m). When the node is busy, containers share its CPU in proportion to this value." default:"100m"`
-	Memory  Memory            `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
-	Limits  *Limits           `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
-	Ports   map[string]Port   `json:"ports,omitempty" doc:"Ports on which the container listens, by name, such as http = 80 or dns = \"53/udp\"."`
-	Health  *Health           `json:"health,omitempty" doc:"How to check that the container works."`
+}
 
+// ContainerSettings has the other fields that all containers share, init containers included.
+type ContainerSettings struct {
 	Secrets  map[string]string `json:"secrets,omitempty" doc:"Environment variables with values of secrets, such as DATABASE_URL = \"db/url\": name of the secret, and key. An element of the secret's refs also names the version."`
 	Configs  map[string]string `json:"configs,omitempty" doc:"Environment variables with values of configs, such as LOG_LEVEL = \"web/log_level\": name of the config, and key. An element of the config's refs also names the version."`
 	Files    map[string]File   `json:"files,omitempty" doc:"Files in the container, by absolute path."`
@@ -29,8 +40,6 @@ type Container struct {
 	Ulimits  map[string]string `json:"ulimits,omitempty" doc:"Limits for the processes of the container, such as nofile = 65536, or a soft and a hard limit: nofile = \"1024:65536\". unlimited removes a limit."`
 
 	WorkingDir string `json:"working_dir,omitempty" doc:"Directory in which the program, its checks and other commands start, such as /srv/app. It is created if it is missing. Defaults to that of the image."`
-
-	InitProcess *bool `json:"init_process,omitempty" doc:"Runs an init process as PID 1 that reaps orphaned processes and forwards signals, like docker run --init. For programs that start other processes and do not wait for them. Default: false."`
 }
 
 // Limits are the upper limits for the resources of a container.

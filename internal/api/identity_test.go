@@ -43,7 +43,9 @@ func TestValidateIdentities(t *testing.T) {
 			"at most 8",
 		},
 		"file above the directory": {
-			func(p *PodTemplate) { p.Init = map[string]Init{"a": {Files: map[string]File{"/run/clusterd": {}}}} },
+			func(p *PodTemplate) {
+				p.Init = map[string]Init{"a": {ContainerSettings: ContainerSettings{Files: map[string]File{"/run/clusterd": {}}}}}
+			},
 			`init.a.files["/run/clusterd"]`,
 		},
 		"mount at the directory": {

@@ -32,27 +32,16 @@ type PodTemplate struct {
 }
 
 // Init is a container that runs to completion before the other containers of a pod start.
-// It has the fields of Container in the same order, so that Container(init) converts it.
-// Fields that init containers do not support have no JSON name.
+// It differs from Container only in its tags, so Container(init) converts it. Unsupported fields have no JSON name.
 type Init struct {
-	Image   string            `json:"image,omitempty" doc:"Image reference, such as busybox:1.37. Defaults to the image of the main container."`
-	Command []string          `json:"command,omitempty" doc:"Program and first arguments. Replaces the entrypoint of the image. $(NAME) is replaced by the value of an environment variable of the container."`
-	Args    []string          `json:"args,omitempty" doc:"Arguments. Replaces the default arguments (CMD) of the image. $(NAME) is replaced by the value of an environment variable of the container."`
-	Env     map[string]string `json:"env,omitempty" doc:"Environment variables. $(NAME) in a value is replaced by the value of another variable, such as CLUSTERD_NODE_NAME or one from secrets. $$(NAME) stands for the text $(NAME)."`
-	CPU     CPU               `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
-	Memory  Memory            `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
-	Limits  *Limits           `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
-	Ports   map[string]Port   `json:"-"`
-	Health  *Health           `json:"-"`
-
-	Secrets  map[string]string `json:"secrets,omitempty" doc:"Environment variables with values of secrets, such as DATABASE_URL = \"db/url\": name of the secret, and key. An element of the secret's refs also names the version."`
-	Configs  map[string]string `json:"configs,omitempty" doc:"Environment variables with values of configs, such as LOG_LEVEL = \"web/log_level\": name of the config, and key. An element of the config's refs also names the version."`
-	Files    map[string]File   `json:"files,omitempty" doc:"Files in the container, by absolute path."`
-	Mounts   map[string]Mount  `json:"mounts,omitempty" doc:"Storage in the container, by absolute path of the mount point."`
-	Security *Security         `json:"security,omitempty" doc:"User, capabilities and other privileges of the container."`
-	Ulimits  map[string]string `json:"ulimits,omitempty" doc:"Limits for the processes of the container, such as nofile = 65536, or a soft and a hard limit: nofile = \"1024:65536\". unlimited removes a limit."`
-
-	WorkingDir string `json:"working_dir,omitempty" doc:"Directory in which the program, its checks and other commands start, such as /srv/app. It is created if it is missing. Defaults to that of the image."`
+	Image string `json:"image,omitempty" doc:"Image reference, such as busybox:1.37. Defaults to the image of the main container."`
+	Program
+	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
+	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
+	Ports  map[string]Port `json:"-"`
+	Health *Health         `json:"-"`
+	ContainerSettings
 
 	InitProcess *bool `json:"-"`
 }

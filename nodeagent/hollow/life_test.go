@@ -259,7 +259,7 @@ func TestSidecar(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", func(s *api.PodSpec) {
 			s.Sidecars = map[string]api.Container{
-				"log": {Image: "vector:1", Env: map[string]string{"A": "b"}},
+				"log": {Image: "vector:1", Program: api.Program{Env: map[string]string{"A": "b"}}},
 				"tmp": {Image: "exit-1-after-5s"},
 			}
 		})

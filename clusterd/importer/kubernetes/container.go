@@ -19,9 +19,11 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 	require(n, "name").Use()
 
 	container := api.Container{
-		Image:      require(n, "image").Text(),
-		WorkingDir: n.Get("workingDir").Text(),
-		Security:   c.convertSecurity(w.pod.Get("spec", "securityContext"), n.Get("securityContext")),
+		Image: require(n, "image").Text(),
+		ContainerSettings: api.ContainerSettings{
+			WorkingDir: n.Get("workingDir").Text(),
+			Security:   c.convertSecurity(w.pod.Get("spec", "securityContext"), n.Get("securityContext")),
+		},
 	}
 
 	if _, err := api.ParseImage(container.Image); err != nil {

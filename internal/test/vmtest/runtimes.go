@@ -305,7 +305,7 @@ func (s *suite) testDockerImage() error {
 
 	err := s.putApp("default", "web", api.AppSpec{
 		PodTemplate: api.PodTemplate{
-			Container: api.Container{Image: "web:1", Command: []string{"/bin/busybox", "sleep", "100000"}},
+			Container: api.Container{Image: "web:1", Program: api.Program{Command: []string{"/bin/busybox", "sleep", "100000"}}},
 			Stop:      &api.Stop{GracePeriod: "1s"},
 		},
 	})

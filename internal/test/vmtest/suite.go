@@ -239,5 +239,5 @@ func (s *suite) listReadyPods(namespace, name string) ([]*api.Pod, error) {
 
 // shell returns a container that runs a script.
 func shell(script string) api.Container {
-	return api.Container{Image: "nginx:1.0", Command: []string{"/bin/sh", "-c", script}}
+	return api.Container{Image: "nginx:1.0", Program: api.Program{Command: []string{"/bin/sh", "-c", script}}}
 }

@@ -39,9 +39,11 @@ func (s *suite) testNginx() error {
 	err := s.putApp("users", "web", api.AppSpec{
 		PodTemplate: api.PodTemplate{
 			Container: api.Container{
-				Image:  "nginx:1.0",
-				Mounts: map[string]api.Mount{"/memory": {Scratch: "4Mi", Memory: new(true)}},
-				Files:  map[string]api.File{"/etc/note": {Content: "private", Mode: "0400"}},
+				Image: "nginx:1.0",
+				ContainerSettings: api.ContainerSettings{
+					Mounts: map[string]api.Mount{"/memory": {Scratch: "4Mi", Memory: new(true)}},
+					Files:  map[string]api.File{"/etc/note": {Content: "private", Mode: "0400"}},
+				},
 			},
 			Sysctls: map[string]string{"kernel.msgmax": "12345"},
 		},
@@ -111,10 +113,10 @@ func (s *suite) testExistingVolume() error {
 		err := s.putApp("users", "db", api.AppSpec{
 			PodTemplate: api.PodTemplate{
 				Container: api.Container{
-					Image:  "postgres:15",
-					Memory: "256Mi",
-					Env:    map[string]string{"POSTGRES_PASSWORD": "unused"},
-					Mounts: map[string]api.Mount{"/var/lib/postgresql/data": {Volume: "db"}},
+					Image:             "postgres:15",
+					Memory:            "256Mi",
+					Program:           api.Program{Env: map[string]string{"POSTGRES_PASSWORD": "unused"}},
+					ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/var/lib/postgresql/data": {Volume: "db"}}},
 				},
 				HostUsers: &run.hostUsers,
 			},

@@ -53,9 +53,9 @@ func storePods(b *testing.B, st store.Store, n int) {
 		Meta: api.Meta{Namespace: "default", UID: api.NewUID(), Labels: map[string]string{"app": "web"}},
 	}
 	pod.Spec.Container = api.Container{
-		Image: "docker.io/library/nginx:1",
-		Env:   map[string]string{"A": "b", "LONGER_NAME": "and a longer value"},
-		Ports: map[string]api.Port{"http": "80"},
+		Image:   "docker.io/library/nginx:1",
+		Ports:   map[string]api.Port{"http": "80"},
+		Program: api.Program{Env: map[string]string{"A": "b", "LONGER_NAME": "and a longer value"}},
 	}
 	pod.Status = api.PodStatus{
 		Phase:      api.PhaseRunning,
