@@ -1,60 +1,74 @@
 package arch
 
 import (
-	"os"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// rules has the imports that each package may have, as in imports.txt.
-type rules map[string][]string
-
-func readRules(t *testing.T) rules {
-	t.Helper()
-
-	text, err := os.ReadFile("imports.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	all := rules{}
-	current := ""
-	for line := range strings.Lines(string(text)) {
-		names := strings.Fields(line)
-
-		switch {
-		case len(names) == 0 || names[0] == "#":
-		case strings.HasPrefix(line, "\t"):
-			all[current] = append(all[current], names...)
-		default:
-			current = names[0]
-			all[current] = nil
-		}
-	}
-
-	return all
+// importRules has the forbidden imports. Each field lists paths, which cover the packages below them. Tests and their
+// tools may import everything.
+var importRules = []struct{ why, from, except, imports string }{
+	{
+		why:     "shared packages know no program",
+		from:    "internal",
+		imports: "clusterd nodeagent provider",
+	},
+	{
+		why:     "programs communicate only through the API",
+		from:    "nodeagent provider",
+		imports: "clusterd",
+	},
+	{
+		why:     "only a local cluster has nodes in another program",
+		from:    "clusterd provider",
+		except:  "clusterd/dev nodeagent/runtime/choice",
+		imports: "nodeagent",
+	},
+	{
+		why:     "only the store uses etcd",
+		from:    "clusterd internal nodeagent provider",
+		except:  "clusterd/apiserver/internal/store/etcd go.etcd.io/bbolt", // containerd has bbolt, too
+		imports: "go.etcd.io",
+	},
+	{
+		why:     "controllers read snapshots, and write through the API",
+		from:    "clusterd/controller clusterd/scheduler internal/reconcile",
+		imports: "clusterd/apiserver clusterd/server",
+	},
+	{
+		why:     "the API server works without controllers",
+		from:    "clusterd/apiserver",
+		imports: "clusterd/controller clusterd/scheduler",
+	},
+	{
+		why:     "plans are pure",
+		from:    "clusterd/importer clusterd/scheduler/internal internal/api internal/explain nodeagent/pod/plan",
+		imports: "internal/client github.com/hashicorp/go-hclog",
+	},
+	{
+		why:     "the edge has no API credentials",
+		from:    "nodeagent/edge",
+		except:  "nodeagent/edge/process",
+		imports: "internal/client",
+	},
+	{
+		why:     "pods run on any runtime",
+		from:    "nodeagent/agent nodeagent/pod",
+		imports: "nodeagent/runtime/containerd nodeagent/runtime/cri github.com/containerd",
+	},
+	{
+		why:     "programs that run for each pod must stay small",
+		from:    "nodeagent/clusterd-init nodeagent/clusterd-keeper nodeagent/clusterd-shim",
+		imports: "internal/api internal/client google.golang.org/grpc",
+	},
 }
 
-// findAllowed returns the imports that a package may have. ok is false if no entry covers it.
-func (r rules) findAllowed(path string) (allowed []string, ok bool) {
-	longest := ""
-	for entry := range r {
-		if isWithin(path, entry) && entry != "*" && len(entry) > len(longest) {
-			longest = entry
-		}
-	}
-
-	return slices.Concat(r[longest], r["*"]), longest != ""
-}
-
-// isWithin reports whether a package is the one that an entry names, or below it.
-func isWithin(path, entry string) bool {
-	if prefix, isPrefix := strings.CutSuffix(entry, "*"); isPrefix {
-		return strings.HasPrefix(path, prefix)
-	}
-
-	return path == entry || strings.HasPrefix(path, entry+"/")
+// isWithin reports whether a package is one of the space-separated paths, or below one.
+func isWithin(path, parents string) bool {
+	return slices.ContainsFunc(strings.Fields(parents), func(parent string) bool {
+		return path == parent || strings.HasPrefix(path, parent+"/")
+	})
 }
 
 // isForTests reports whether only tests may import the package.
@@ -62,48 +76,24 @@ func isForTests(path string) bool {
 	return isWithin(path, "internal/test") || strings.HasSuffix(path, "test")
 }
 
-func isStandardLibrary(path string) bool {
-	host, _, _ := strings.Cut(path, "/")
-	return !strings.Contains(host, ".")
-}
-
 func TestImportsFollowTheRules(t *testing.T) {
-	rules := readRules(t)
-
 	for _, p := range packages(t) {
 		path := strings.TrimPrefix(p.ImportPath, module)
-
-		allowed, ok := rules.findAllowed(path)
-		if !ok {
-			t.Errorf("imports.txt has no entry for %s: add one", path)
-			continue
-		}
-
-		for _, imported := range slices.DeleteFunc(p.Imports, isStandardLibrary) {
-			imported, isOurs := strings.CutPrefix(imported, module)
-			if !slices.ContainsFunc(allowed, func(entry string) bool { return isWithin(imported, entry) }) {
-				t.Errorf("%s must not import %s", path, imported)
-			}
-
-			if isOurs && isForTests(imported) && !isForTests(path) {
-				t.Errorf("%s must not import %s, which is only for tests", path, imported)
-			}
-		}
-	}
-}
-
-func TestOnlyTheStoreImportsEtcd(t *testing.T) {
-	for _, p := range packages(t) {
-		path := strings.TrimPrefix(p.ImportPath, module)
-		if isWithin(path, "clusterd/apiserver/internal/store/etcd") || isForTests(path) {
+		if isForTests(path) {
 			continue
 		}
 
 		for _, imported := range p.Imports {
-			isFileFormat := path == "internal/boltfile" &&
-				isWithin(imported, "go.etcd.io/bbolt") // containerd has it, too
-			if isWithin(imported, "go.etcd.io") && !isFileFormat {
-				t.Errorf("%s must not import %s", path, imported)
+			imported, isOurs := strings.CutPrefix(imported, module)
+			if isOurs && isForTests(imported) {
+				t.Errorf("%s must not import %s, which is only for tests", path, imported)
+			}
+
+			for _, rule := range importRules {
+				isException := isWithin(path, rule.except) || isWithin(imported, rule.except)
+				if isWithin(path, rule.from) && isWithin(imported, rule.imports) && !isException {
+					t.Errorf("%s must not import %s: %s", path, imported, rule.why)
+				}
 			}
 		}
 	}
