@@ -70,7 +70,7 @@ bin/tofu: $(TOFU)
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
 test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
-test test-all lint check: export GOGC ?= 400
+test test-all lint check chaos: export GOGC ?= 400
 
 .DEFAULT_GOAL := help
 
