@@ -12,74 +12,69 @@ import (
 // defaultAuthTimeout limits the check of one request, including its wait for the CPU or for a sleeping service.
 const defaultAuthTimeout = defaultHold
 
-// login is the state of a request for the auth of its rule.
-type login struct {
-	credentials []string // the Authorization header of the client, which the pod may not get
-	cookies     []string // that auth services have set
-	isChecked   bool     // by the rule, or by the one that has delegated the request
+// hasAuth reports whether the rule, or the one that has delegated the request, requires a login.
+func (m match) hasAuth() bool {
+	return m.rule.Auth.IsRequired() || (m.delegator != nil && m.delegator.hasAuth())
 }
 
-// authenticate checks the login of a client. If it is refused, authenticate returns a failure or responds.
-func (x *exchange) authenticate() *failure {
-	hasSlot := x.proxy.requests.tryAcquireClient(x)
+// authenticate checks the login of a client, whose Authorization header is credentials. If the login is refused,
+// authenticate returns a failure or responds.
+func (p *Proxy) authenticate(w *response, req *request, m match, credentials []string) *failure {
+	hasSlot := p.requests.tryAcquireClient(req)
 	if !hasSlot {
 		return errTooManyOpen
 	}
 
-	defer x.proxy.requests.releaseClient(x)
+	defer p.requests.releaseClient(req)
 
-	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.authTimeout)
+	ctx, cancel := context.WithTimeout(req.in.Context(), p.authTimeout)
 	defer cancel()
 
-	x.login.isChecked = true
-
-	switch auth := x.rule.Auth; {
+	switch auth := m.rule.Auth; {
 	case auth.Basic != "":
-		return x.checkPassword(ctx)
+		return p.checkPassword(ctx, w, req, m, credentials)
 	case auth.Service != "":
-		return x.askAuthService(ctx)
+		return p.askAuthService(ctx, w, req, m, credentials)
 	}
 
 	return errUnknownProtection // a kind of auth that a later version has added
 }
 
 // checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.
-func (x *exchange) checkPassword(ctx context.Context) *failure {
-	users := x.route.trust.users[x.rule.Auth.Basic]
+func (p *Proxy) checkPassword(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
+	users := m.route.trust.users[m.rule.Auth.Basic]
 	if users == nil {
 		return errTrustMissing
 	}
 
-	credentials := http.Request{Header: http.Header{"Authorization": x.login.credentials}}
+	login := http.Request{Header: http.Header{"Authorization": credentials}}
 
-	user, password, isValid := credentials.BasicAuth()
+	user, password, isValid := login.BasicAuth()
 	if isValid {
 		var err error
 
-		isValid, err = x.proxy.passwords.Check(ctx, users, user, password, x.route.namespace, limit.ClientKey(x.client))
+		isValid, err = p.passwords.Check(ctx, users, user, password, m.route.namespace, limit.ClientKey(req.client))
 		if err != nil {
-			return x.failAuth(err)
+			return failAuth(req.in, err)
 		}
 	}
 
 	if !isValid {
-		x.w.Header().Set("WWW-Authenticate", `Basic realm="`+x.host+`", charset="UTF-8"`)
+		w.out.Header().Set("WWW-Authenticate", `Basic realm="`+req.host+`", charset="UTF-8"`)
 		return errUnauthorized
 	}
 
-	removeHeader(x.in.Header, "Authorization")
-	x.in.Header.Set("X-Forwarded-User", user)
+	removeHeader(req.in.Header, "Authorization")
+	req.in.Header.Set("X-Forwarded-User", user)
 
 	return nil
 }
 
 // failAuth returns the failure for a login that could not be checked.
-func (x *exchange) failAuth(cause error) *failure {
-	if x.in.Context().Err() != nil {
+func failAuth(in *http.Request, cause error) *failure {
+	if in.Context().Err() != nil {
 		return errClientClosed
 	}
 
-	x.cause = cause
-
-	return errAuthUnavailable
+	return errAuthUnavailable.withCause(cause)
 }

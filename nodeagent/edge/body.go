@@ -46,34 +46,34 @@ func newBodyStore(config Config, files int) *spool.Store {
 }
 
 // limitBody refuses a body that is announced as too large, and makes others fail when they reach the limit.
-func (x *exchange) limitBody() *failure {
-	if x.rule.maxBody == 0 || x.body == nil {
+func (req *request) limitBody(maxBytes int64) *failure {
+	if maxBytes == 0 || req.body == nil {
 		return nil
 	}
 
-	if x.in.ContentLength > x.rule.maxBody {
+	if req.in.ContentLength > maxBytes {
 		return errBodyTooLarge
 	}
 
-	x.body.reader = http.MaxBytesReader(nil, io.NopCloser(x.body.reader), x.rule.maxBody)
+	req.body.reader = http.MaxBytesReader(nil, io.NopCloser(req.body.reader), maxBytes)
 
 	return nil
 }
 
 // outlastUploader returns the context of the request. That of a chunked upload ends closeGrace later, because ffmpeg
 // closes its connection after the last chunk, while the body is still in the buffer.
-func (x *exchange) outlastUploader() (context.Context, context.CancelFunc) {
-	if x.in.ProtoMajor > 1 || x.in.ContentLength >= 0 {
-		return x.in.Context(), func() {}
+func outlastUploader(in *http.Request, closeGrace time.Duration) (context.Context, context.CancelFunc) {
+	if in.ProtoMajor > 1 || in.ContentLength >= 0 {
+		return in.Context(), func() {}
 	}
 
-	ctx, cancel := context.WithCancel(context.WithoutCancel(x.in.Context()))
-	context.AfterFunc(x.in.Context(), func() {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(in.Context()))
+	context.AfterFunc(in.Context(), func() {
 		defer cancel()
 
 		select {
 		case <-ctx.Done():
-		case <-time.After(x.proxy.closeGrace):
+		case <-time.After(closeGrace):
 		case <-ctx.Value(clientConnKey{}).(*clientConn).aborted: // or its memory would be taken from other clients
 		}
 	})
@@ -83,73 +83,80 @@ func (x *exchange) outlastUploader() (context.Context, context.CancelFunc) {
 
 // bufferBody reads as much of the body as the rule wants before a pod is picked, and gives it to out. A
 // complete body gets a length, without which WSGI programs read nothing.
-func (x *exchange) bufferBody(ctx context.Context, out *http.Request) error {
-	if !x.hasBody() {
+func (p *Proxy) bufferBody(ctx context.Context, req *request, m match, out *http.Request) error {
+	if req.body == nil {
 		return nil
 	}
 
-	x.buffer = x.proxy.bodies.NewBuffer(x.body, x.in.ContentLength, x.selectOwner(namespaceShare))
+	// In HTTP/3, only a read shows that a GET has no body.
+	if req.in.ProtoMajor >= 3 && isSafeMethod(req.in.Method) && !req.body.peek() {
+		return nil
+	}
 
-	if x.rule.timeout > 0 {
-		stop := context.AfterFunc(ctx, func() { x.body.Close() })
+	req.buffer = p.bodies.NewBuffer(req.body, req.in.ContentLength, selectOwner(req, m.route, namespaceShare))
+
+	if m.rule.timeout > 0 {
+		stop := context.AfterFunc(ctx, func() { req.body.Close() })
 		defer stop()
 	}
 
-	if err := x.fillBuffer(ctx); err != nil {
+	if err := p.fillBuffer(ctx, req, m.rule); err != nil {
 		return err
 	}
 
-	out.ContentLength = x.in.ContentLength
-	if size, isComplete := x.buffer.Size(); isComplete {
+	out.ContentLength = req.in.ContentLength
+	if size, isComplete := req.buffer.Size(); isComplete {
 		out.ContentLength = size
 	}
 
 	if out.ContentLength != 0 {
-		out.GetBody = x.buffer.Open
+		out.GetBody = req.buffer.Open
 	}
 
 	// An HTTP/2 pod that renews its connection refuses the requests that are on their way (RFC 9113, 8.7).
-	if x.isHTTP2() {
-		x.buffer.Record(maxRecorded)
+	if m.rule.isHTTP2(req) {
+		req.buffer.Record(maxRecorded)
 	}
 
 	return nil
 }
 
 // selectOwner returns who is charged for a buffer, with the given percentage for the namespace.
-func (x *exchange) selectOwner(percent int) spool.Owner {
+func selectOwner(req *request, r *route, percent int) spool.Owner {
 	return spool.Owner{
-		Namespace:      x.route.namespace,
+		Namespace:      r.namespace,
 		NamespaceShare: percent,
-		Client:         limit.ClientKey(x.client),
-		ClientShare:    x.table.selectClientShare(x.client),
+		Client:         limit.ClientKey(req.client),
+		ClientShare:    req.table.selectClientShare(req.client),
 	}
 }
 
 // fillBuffer applies body.buffer of the rule. Unless that is true, a body for which there is no room is streamed.
-func (x *exchange) fillBuffer(ctx context.Context) (err error) {
-	isRequired := api.Deref(api.Deref(x.rule.Body).Buffer)
-	hasLength := x.in.ContentLength >= 0
+func (p *Proxy) fillBuffer(ctx context.Context, req *request, r *rule) (err error) {
+	isRequired := api.Deref(api.Deref(r.Body).Buffer)
+	hasLength := req.in.ContentLength >= 0
+	// The content type alone must not let a client bypass the buffer.
+	isGRPCCall := isGRPC(req.in) && r.Protocol != api.ProtocolHTTP1
 
 	switch {
-	case x.rule.isUnbuffered(), x.isGRPCCall():
+	case r.isUnbuffered(), isGRPCCall:
 	case isRequired:
-		err = x.buffer.Fill(ctx, math.MaxInt64)
-	case x.in.ContentLength > maxBuffered:
-		err = x.buffer.Fill(ctx, maxBufferedStart)
-	case hasLength, isDocument(x.in):
-		err = x.buffer.Fill(ctx, maxBuffered)
-	case x.isHTTP2(): // it may be a stream, and HTTP/2 servers need neither a length nor protection
+		err = req.buffer.Fill(ctx, math.MaxInt64)
+	case req.in.ContentLength > maxBuffered:
+		err = req.buffer.Fill(ctx, maxBufferedStart)
+	case hasLength, isDocument(req.in):
+		err = req.buffer.Fill(ctx, maxBuffered)
+	case r.isHTTP2(req): // it may be a stream, and HTTP/2 servers need neither a length nor protection
 	default:
-		err = fillUntilPause(ctx, x.buffer, x.proxy.streamPause)
+		err = fillUntilPause(ctx, req.buffer, p.streamPause)
 	}
 
 	if !errors.Is(err, spool.ErrFull) {
 		return err
 	}
 
-	x.proxy.metrics.unbuffered.Inc()
-	x.cause = err
+	p.metrics.unbuffered.Inc()
+	req.bufferErr = err
 
 	if isRequired {
 		return errBufferFull
@@ -159,12 +166,6 @@ func (x *exchange) fillBuffer(ctx context.Context) (err error) {
 }
 
 func (r *rule) isUnbuffered() bool { return r.Body != nil && r.Body.Buffer != nil && !*r.Body.Buffer }
-
-// isGRPCCall reports whether a request is gRPC from end to end. Its content type alone must not let a
-// client bypass the buffer.
-func (x *exchange) isGRPCCall() bool {
-	return isGRPC(x.in) && x.rule.Protocol != api.ProtocolHTTP1
-}
 
 // isDocument reports whether the type of a body shows that it is no stream.
 func isDocument(r *http.Request) bool {
@@ -216,26 +217,31 @@ func openBody(out *http.Request) (err error) {
 
 // settleBody is called when a pod has answered. The body is not sent again, and the answer to a
 // body that the limit has cut does not count.
-func (x *exchange) settleBody() *failure {
-	if x.buffer == nil {
+func (req *request) settleBody() *failure {
+	if req.buffer == nil {
 		return nil
 	}
 
-	x.buffer.Record(0)
+	req.buffer.Record(0)
 
-	if x.body.failure.Load() == errBodyTooLarge {
+	if req.body.failure.Load() == errBodyTooLarge {
 		return errBodyTooLarge
 	}
 
 	return nil
 }
 
-// closeBody ends the upload, and frees its buffer.
-func (x *exchange) closeBody() {
-	x.body.Close()
+// isUploadingHTTP1 reports whether an HTTP/1 request has a body that is not yet read to its end.
+func (req *request) isUploadingHTTP1() bool {
+	return req.in.ProtoMajor == 1 && req.body != nil && !req.body.isComplete.Load()
+}
 
-	if x.buffer != nil {
-		x.buffer.Close()
+// closeBody ends the upload, and frees its buffer.
+func (req *request) closeBody() {
+	req.body.Close()
+
+	if req.buffer != nil {
+		req.buffer.Close()
 	}
 }
 
@@ -243,7 +249,7 @@ func (x *exchange) closeBody() {
 // must not touch the client's connection after the handler has returned.
 type requestBody struct {
 	reader  io.Reader
-	control *http.ResponseController
+	control http.ResponseController
 	timeout time.Duration // of each read, or 0
 
 	isComplete atomic.Bool
@@ -255,9 +261,9 @@ type requestBody struct {
 	closeOnce sync.Once
 }
 
-func newRequestBody(x *exchange) *requestBody {
-	b := &requestBody{reader: x.in.Body, control: x.control, timeout: x.proxy.stallTimeout}
-	if x.in.ProtoMajor > 1 && isGRPC(x.in) {
+func newRequestBody(w http.ResponseWriter, in *http.Request, stallTimeout time.Duration) *requestBody {
+	b := &requestBody{reader: in.Body, control: *http.NewResponseController(w), timeout: stallTimeout}
+	if in.ProtoMajor > 1 && isGRPC(in) {
 		b.timeout = 0 // a stream may be silent for hours
 	}
 

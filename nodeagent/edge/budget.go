@@ -53,22 +53,12 @@ func newBudget(slots, namespaceShare, backendShare int) *budget {
 	}
 }
 
-// selectBudget returns the budget of the request. Websockets and other upgrades stay open for hours, and
-// would leave no slot for other requests.
-func (x *exchange) selectBudget() *budget {
-	if x.isUpgrade {
-		return x.proxy.webSockets
-	}
-
-	return x.proxy.requests
-}
-
 // tryAcquireClient takes a slot for a request of a client. If it returns true, callers must call releaseClient.
-func (s *budget) tryAcquireClient(x *exchange) bool {
-	return s.clients.Acquire(limit.ClientKey(x.client), x.table.selectClientShare(x.client))
+func (s *budget) tryAcquireClient(req *request) bool {
+	return s.clients.Acquire(limit.ClientKey(req.client), req.table.selectClientShare(req.client))
 }
 
-func (s *budget) releaseClient(x *exchange) { s.clients.Release(limit.ClientKey(x.client)) }
+func (s *budget) releaseClient(req *request) { s.clients.Release(limit.ClientKey(req.client)) }
 
 // tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
 func (s *budget) tryAcquire(b *backend, percent int) bool {

@@ -133,14 +133,17 @@ func FuzzRewrite(f *testing.F) {
 
 		api.Routes.Default(source)
 
-		x := &exchange{in: in, url: copyTarget(u), route: &route{rules: compileRules(&route{source: source})}}
-		if failed := x.selectRule(); failed != nil {
+		req := &request{in: in, url: copyTarget(u)}
+		shop := &route{rules: compileRules(&route{source: source})}
+
+		selected, failed := shop.selectRule(req, false)
+		if failed != nil {
 			return
 		}
 
-		x.rule.replacePath(&x.url, path.Rewrite.Path, "")
+		selected.replacePath(&req.url, path.Rewrite.Path, "")
 
-		for _, reading := range listReadings(x.url.EscapedPath()) {
+		for _, reading := range listReadings(req.url.EscapedPath()) {
 			if !strings.HasPrefix(reading, "/static/") {
 				t.Errorf("%q rewrites %q to %q, want a path in /static", pattern, target, reading)
 			}
@@ -166,9 +169,8 @@ func FuzzRequestHeaders(f *testing.F) {
 			return
 		}
 
-		x := &exchange{in: in, table: routes, route: routes.findRoute("shop.test")}
-		x.sanitizeHeaders()
-		x.removeIdentityHeaders()
+		newRequest(in, routes).sanitizeHeaders()
+		routes.removeIdentityHeaders(routes.findRoute("shop.test"), in.Header)
 
 		for name := range in.Header {
 			variable := strings.ToUpper(strings.NewReplacer("-", "_", ".", "_", "~", "_").Replace(name))

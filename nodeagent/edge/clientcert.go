@@ -11,8 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/net/http/httpguts"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -81,33 +79,23 @@ func (c *clientPolicy) isOutdated(state *tls.ConnectionState, now time.Time) boo
 	})
 }
 
-// passClientCertificate gives the pod the certificate that checkConnection has accepted, or refuses a
-// request that lacks one. Call it after sanitizeHeaders.
-func (x *exchange) passClientCertificate() *failure {
-	policy := x.route.tls.clients
-	if policy == nil {
+// passCertificate gives the pod the certificate that checkConnection has accepted, or refuses a
+// request that lacks one. Call it after sanitizeHeaders. c may be nil.
+func (c *clientPolicy) passCertificate(in *http.Request) *failure {
+	if c == nil {
 		return nil
 	}
 
-	if policy.pool == nil {
+	if c.pool == nil {
 		return errTrustMissing
 	}
 
-	switch certificates := api.Deref(x.in.TLS).PeerCertificates; {
+	switch certificates := api.Deref(in.TLS).PeerCertificates; {
 	case len(certificates) > 0:
-		x.in.Header.Set(clientCertHeader, ":"+base64.StdEncoding.EncodeToString(certificates[0].Raw)+":")
-	case !policy.isOptional:
+		in.Header.Set(clientCertHeader, ":"+base64.StdEncoding.EncodeToString(certificates[0].Raw)+":")
+	case !c.isOptional:
 		return errCertificateRequired
 	}
 
 	return nil
-}
-
-// preventCaching keeps a response that depends on the certificate out of the caches of clients, which
-// never see that header (RFC 9440, 2.4).
-func (x *exchange) preventCaching(h http.Header) {
-	r := x.findHostRoute()
-	if r != nil && r.tls.clients != nil && httpguts.HeaderValuesContainsToken(h["Vary"], clientCertHeader) {
-		h.Set("Vary", "*")
-	}
 }

@@ -29,14 +29,14 @@ var loadCompressor = sync.OnceValue(func() func(http.Handler) http.HandlerFunc {
 })
 
 // shouldCompress reports whether a response is compressed for clients that accept that.
-func (x *exchange) shouldCompress(resp *http.Response) bool {
+func (r *rule) shouldCompress(in *http.Request, resp *http.Response) bool {
 	// In HTTP/1.0, a response without a length could be cut unnoticed.
-	if !api.Deref(x.rule.Compress) || !x.in.ProtoAtLeast(1, 1) {
+	if !api.Deref(r.Compress) || !in.ProtoAtLeast(1, 1) {
 		return false
 	}
 
 	isSmall := 0 <= resp.ContentLength && resp.ContentLength < gzhttp.DefaultMinSize
-	isRange := x.in.Header["Range"] != nil || resp.StatusCode == http.StatusPartialContent
+	isRange := in.Header["Range"] != nil || resp.StatusCode == http.StatusPartialContent
 	isFixed := resp.Header["Content-Encoding"] != nil ||
 		httpguts.HeaderValuesContainsToken(resp.Header["Cache-Control"], "no-transform")
 
@@ -65,29 +65,29 @@ func isText(contentType string) bool {
 
 // compressResponse is copyResponse with compression. An encoder takes about 1 MiB until the client has
 // read the response, so responses beyond the namespace's share of them stay as they are.
-func (x *exchange) compressResponse(resp *http.Response) (err error) {
-	hasSlot := x.proxy.encoders.Acquire(x.route.namespace, namespaceShare)
+func (w *response) compressResponse(resp *http.Response) (err error) {
+	hasSlot := w.proxy.encoders.Acquire(w.match.route.namespace, namespaceShare)
 	if !hasSlot {
-		return x.copyResponse(resp)
+		return w.copyResponse(resp)
 	}
 
-	defer x.proxy.encoders.Release(x.route.namespace)
+	defer w.proxy.encoders.Release(w.match.route.namespace)
 
-	wire := &encodedWriter{ResponseWriter: x.w, control: x.control}
-	vary := x.w.Header()["Vary"]
-	copyResponse := func(w http.ResponseWriter, _ *http.Request) {
-		w.Header()["Vary"] = vary // gzhttp adds Accept-Encoding even if it is there
-		x.w = w
-		x.control = http.NewResponseController(w)
-		err = x.copyResponse(resp)
+	wire := &encodedWriter{ResponseWriter: w.out, control: w.control}
+	vary := w.out.Header()["Vary"]
+	copyResponse := func(encoder http.ResponseWriter, _ *http.Request) {
+		encoder.Header()["Vary"] = vary // gzhttp adds Accept-Encoding even if it is there
+		w.out = encoder
+		w.control = *http.NewResponseController(encoder)
+		err = w.copyResponse(resp)
 
-		_ = x.write(nil) // sets the deadline for the encoder's last write
+		_ = w.write(nil) // sets the deadline for the encoder's last write
 	}
-	loadCompressor()(http.HandlerFunc(copyResponse)).ServeHTTP(wire, x.in)
+	loadCompressor()(http.HandlerFunc(copyResponse)).ServeHTTP(wire, w.req.in)
 
-	x.w = wire.ResponseWriter
-	x.control = wire.control
-	x.bytes = wire.bytes
+	w.out = wire.ResponseWriter
+	w.control = wire.control
+	w.bytes = wire.bytes
 
 	return err
 }
@@ -109,15 +109,15 @@ func weakenTag(header http.Header) {
 // restoreTags gives the conditions of a request the pod's own entity tags, and reports whether it has changed
 // any. A weak tag fails each If-Match, and the If-None-Match of pods that compare strings. If-Range must fail,
 // because ranges are not compressed.
-func (x *exchange) restoreTags() (isChanged bool) {
-	if !api.Deref(x.rule.Compress) {
+func (r *rule) restoreTags(header http.Header) (isChanged bool) {
+	if !api.Deref(r.Compress) {
 		return false
 	}
 
 	for _, name := range []string{"If-Match", "If-None-Match"} {
-		for i, tags := range x.in.Header[name] {
+		for i, tags := range header[name] {
 			if strings.Contains(tags, tagSuffix) {
-				x.in.Header[name][i] = weakenedTagRE.ReplaceAllString(tags, `$1"`)
+				header[name][i] = weakenedTagRE.ReplaceAllString(tags, `$1"`)
 				isChanged = true
 			}
 		}
@@ -130,7 +130,7 @@ func (x *exchange) restoreTags() (isChanged bool) {
 type encodedWriter struct {
 	http.ResponseWriter
 
-	control *http.ResponseController
+	control http.ResponseController
 	bytes   int64
 }
 

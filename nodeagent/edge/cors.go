@@ -28,12 +28,11 @@ func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
 }
 
 // setCORSHeaders replaces the CORS headers of the response.
-func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
-	header := x.w.Header()
+func setCORSHeaders(header http.Header, req *request, cors *api.RouteCORS) {
 	maps.DeleteFunc(header, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
 	header.Add("Vary", "Origin")
 
-	if !isAllowedOrigin(cors, x.origin) {
+	if !isAllowedOrigin(cors, req.origin) {
 		return
 	}
 
@@ -43,20 +42,20 @@ func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
 		}
 	}
 
-	set("Allow-Origin", x.origin)
+	set("Allow-Origin", req.origin)
 	set("Expose-Headers", strings.Join(cors.Expose, ", "))
 
 	if api.Deref(cors.Credentials) {
 		set("Allow-Credentials", "true")
 	}
 
-	if !isPreflight(x.in) {
+	if !isPreflight(req.in) {
 		return
 	}
 
 	header.Add("Vary", "Access-Control-Request-Method, Access-Control-Request-Headers")
-	set("Allow-Methods", cmp.Or(strings.Join(cors.Methods, ", "), x.in.Header.Get("Access-Control-Request-Method")))
-	set("Allow-Headers", cmp.Or(strings.Join(cors.Headers, ", "), x.in.Header.Get("Access-Control-Request-Headers")))
+	set("Allow-Methods", cmp.Or(strings.Join(cors.Methods, ", "), req.in.Header.Get("Access-Control-Request-Method")))
+	set("Allow-Headers", cmp.Or(strings.Join(cors.Headers, ", "), req.in.Header.Get("Access-Control-Request-Headers")))
 
 	if cors.MaxAge != "" {
 		set("Max-Age", strconv.Itoa(int(cors.MaxAge.D().Seconds())))

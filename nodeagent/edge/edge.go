@@ -11,12 +11,13 @@
 //	trust.go           users and certificate authorities
 //	targettls.go       TLS to pods and urls
 //
-// A request is an exchange, which handler.go leads through these steps:
+// Proxy.serve in handler.go leads a request through these stages:
 //
 //	connect  serve.go, conn.go, http3.go, tls.go, clientcert.go; overload.go and gc.go watch the memory
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
-//	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go, sleep.go, follow.go and outside.go
+//	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
+//	send     send.go for pods and retries, sleep.go for apps that have scaled to zero
 //	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
 //	record   observe.go
 package edge

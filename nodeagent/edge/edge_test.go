@@ -497,11 +497,7 @@ func TestPauseOfPodIsNotChargedToClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		proxy := New(Config{IsOnLoopback: true})
 		client := &slowClient{}
-		body := newRequestBody(&exchange{
-			proxy:   proxy,
-			in:      &http.Request{ProtoMajor: 2, Body: io.NopCloser(client)},
-			control: http.NewResponseController(client),
-		})
+		body := newRequestBody(client, &http.Request{ProtoMajor: 2, Body: io.NopCloser(client)}, proxy.stallTimeout)
 
 		for range 2 {
 			want := time.Now().Add(proxy.stallTimeout)

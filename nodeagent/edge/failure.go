@@ -13,9 +13,15 @@ type failure struct {
 	status  int
 	reason  string
 	message string
+	cause   error // details that only the access log gets; may be nil
 }
 
 func (f *failure) Error() string { return f.reason + ": " + f.message }
+
+// withCause returns a copy of f with details for the access log.
+func (f *failure) withCause(cause error) *failure {
+	return &failure{status: f.status, reason: f.reason, message: f.message, cause: cause}
+}
 
 // statusClientClosed is the status that nginx logs if the client did not wait.
 const statusClientClosed = 499

@@ -42,28 +42,34 @@ func (t *table) canAsk(namespace string, service objectName) bool {
 }
 
 // askAuthService is forward auth. Only a status from 200 to 299 lets the request pass.
-func (x *exchange) askAuthService(ctx context.Context) *failure {
-	resp, body, err := x.fetchVerdict(ctx)
+func (p *Proxy) askAuthService(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
+	auth := m.rule.Auth
+
+	resp, body, err := p.fetchVerdict(ctx, req, m, credentials)
 	if errors.Is(err, errAccessDenied) {
 		return errAccessDenied
 	}
 
 	if err != nil {
-		return x.failAuth(fmt.Errorf("ask the auth service %s: %w", x.rule.Auth.Service, err))
+		return failAuth(req.in, fmt.Errorf("ask the auth service %s: %w", auth.Service, err))
 	}
 
-	x.login.cookies = append(x.login.cookies, resp.Header["Set-Cookie"]...)
+	w.loginCookies = append(w.loginCookies, resp.Header["Set-Cookie"]...)
 
 	switch status := resp.StatusCode; {
 	case status/100 == 2:
-		x.copyIdentity(resp.Header)
-	case status == http.StatusUnauthorized && x.rule.Auth.SignIn != "" && x.canSignIn():
-		x.w.Header().Set("Cache-Control", "no-store")
-		x.redirect(http.StatusFound, x.buildSignInURL())
+		for _, name := range auth.Headers {
+			if values := resp.Header.Values(name); len(values) > 0 {
+				req.in.Header[http.CanonicalHeaderKey(name)] = values
+			}
+		}
+	case status == http.StatusUnauthorized && auth.SignIn != "" && canSignIn(req):
+		w.out.Header().Set("Cache-Control", "no-store")
+		w.redirect(http.StatusFound, buildSignInURL(req, auth.SignIn))
 	case isRefusal(status):
-		x.passRefusal(resp, body)
+		passRefusal(w, resp, body)
 	default:
-		return x.failAuth(fmt.Errorf("the auth service %s answered with the status %d", x.rule.Auth.Service, status))
+		return failAuth(req.in, fmt.Errorf("the auth service %s answered with the status %d", auth.Service, status))
 	}
 
 	return nil
@@ -72,16 +78,16 @@ func (x *exchange) askAuthService(ctx context.Context) *failure {
 // canSignIn reports whether a request can lead its user through a login. Others would lose their body, or are made
 // by a page for its images and scripts. Each of those would begin a login, and replace the CSRF cookie of the one
 // that the user sees.
-func (x *exchange) canSignIn() bool {
-	isRead := x.in.Method == http.MethodGet || x.in.Method == http.MethodHead
-	mode := x.in.Header.Get("Sec-Fetch-Mode")
-	accept := x.in.Header.Get("Accept")
+func canSignIn(req *request) bool {
+	isRead := req.in.Method == http.MethodGet || req.in.Method == http.MethodHead
+	mode := req.in.Header.Get("Sec-Fetch-Mode")
+	accept := req.in.Header.Get("Accept")
 
 	// A service worker may fetch a page with another mode.
 	isPage := mode == "navigate" || strings.Contains(accept, "text/html")
 	isBackground := mode != "" || strings.Contains(accept, "application/json")
 
-	return isRead && !x.isUpgrade && (isPage || !isBackground)
+	return isRead && !req.isUpgrade && (isPage || !isBackground)
 }
 
 // isRefusal reports whether a status of an auth service is meant for the client.
@@ -95,28 +101,31 @@ func isRefusal(status int) bool {
 }
 
 // fetchVerdict returns the response of the auth service, and its body. It wakes a sleeping service.
-func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body []byte, err error) {
-	b := x.proxy.findBackend(x.rule.authService)
-	if b == nil || !x.table.canAsk(x.route.namespace, b.service) {
-		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", x.route.namespace)
+func (p *Proxy) fetchVerdict(
+	ctx context.Context, req *request, m match, credentials []string,
+) (resp *http.Response, body []byte, err error) {
+	b := p.findBackend(m.rule.authService)
+	if b == nil || !req.table.canAsk(m.route.namespace, b.service) {
+		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", m.route.namespace)
 	}
 
-	hasSlot := x.proxy.requests.tryAcquire(b, backendShare)
+	hasSlot := p.requests.tryAcquire(b, backendShare)
 	if !hasSlot {
 		return nil, nil, errOverloaded
 	}
 
-	defer x.proxy.requests.release(b)
+	defer p.requests.release(b)
 
-	req, err := x.buildAuthRequest(ctx)
+	out, err := buildAuthRequest(ctx, req, m.rule.Auth.Path, credentials)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	defer x.endDemand()
+	picker := p.newPicker(req.client)
+	defer picker.endDemand()
 
-	err = x.tryWhenAwake(ctx, b, func() (err error) {
-		resp, body, err = x.askPods(b, req)
+	err = picker.tryWhenAwake(ctx, b, m.rule.timeout, func() (err error) {
+		resp, body, err = askPods(&picker, b, out)
 		return err
 	})
 
@@ -124,15 +133,15 @@ func (x *exchange) fetchVerdict(ctx context.Context) (resp *http.Response, body 
 }
 
 // askPods returns the first response of a pod, and its body.
-func (x *exchange) askPods(b *backend, req *http.Request) (resp *http.Response, body []byte, _ error) {
+func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Response, body []byte, _ error) {
 	var failed []*upstream.Pod
 	for {
-		pod, err := x.pickPod(b, "", failed)
+		pod, err := picker.pickPod(b, "", failed)
 		if err != nil {
 			return nil, nil, err
 		}
 
-		x.beginDemand(b)
+		picker.beginDemand(b)
 
 		if resp, err = pod.RoundTrip(req.Context(), req, false, nil); err == nil {
 			body, err = io.ReadAll(io.LimitReader(resp.Body, maxAuthBody+1))
@@ -148,16 +157,16 @@ func (x *exchange) askPods(b *backend, req *http.Request) (resp *http.Response, 
 
 // buildAuthRequest returns a GET with the headers of the request. It describes the request in the headers that
 // Traefik and ingress-nginx send.
-func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, cmp.Or(x.rule.Auth.Path, "/"), nil)
+func buildAuthRequest(ctx context.Context, req *request, path string, credentials []string) (*http.Request, error) {
+	out, err := http.NewRequestWithContext(ctx, http.MethodGet, cmp.Or(path, "/"), nil)
 	if err != nil {
 		return nil, err
 	}
 
-	req.Host = x.formatHost()
-	req.Header = x.in.Header.Clone()
+	out.Host = req.formatHost()
+	out.Header = req.in.Header.Clone()
 
-	removeHeadersFunc(req.Header, func(name string) bool {
+	removeHeadersFunc(out.Header, func(name string) bool {
 		switch name {
 		case "Connection", "Upgrade", "Te", "Range", "Accept-Encoding", "X-Original-Method", "X-Original-Uri":
 			return true
@@ -166,52 +175,29 @@ func (x *exchange) buildAuthRequest(ctx context.Context) (*http.Request, error) 
 		return strings.HasPrefix(name, "If-") || strings.HasPrefix(name, "Content-")
 	})
 
-	req.Header["Authorization"] = x.login.credentials
-	req.Header["User-Agent"] = x.in.Header["User-Agent"] // or net/http would add its own
-	req.Header.Set("X-Forwarded-Host", req.Host)         // many load balancers pass on that of the client
-	req.Header.Set("X-Forwarded-Method", x.in.Method)
-	req.Header.Set("X-Forwarded-Uri", x.url.RequestURI())
-	req.Header.Set("X-Original-Method", x.in.Method)
-	req.Header.Set("X-Original-Uri", x.url.RequestURI())
-	req.Header.Set("X-Original-Url", x.formatURL())
+	out.Header["Authorization"] = credentials
+	out.Header["User-Agent"] = req.in.Header["User-Agent"] // or net/http would add its own
+	out.Header.Set("X-Forwarded-Host", out.Host)           // many load balancers pass on that of the client
+	out.Header.Set("X-Forwarded-Method", req.in.Method)
+	out.Header.Set("X-Forwarded-Uri", req.url.RequestURI())
+	out.Header.Set("X-Original-Method", req.in.Method)
+	out.Header.Set("X-Original-Uri", req.url.RequestURI())
+	out.Header.Set("X-Original-Url", req.formatURL())
 
-	return req, nil
-}
-
-// formatHost returns the host that has selected the route, with its port. An auth service may have no rule for
-// another spelling, such as SHOP.example.com.
-func (x *exchange) formatHost() string { return strings.TrimSuffix(x.host+":"+x.port, ":") }
-
-// formatURL returns the URL that the client has requested.
-func (x *exchange) formatURL() string { return x.scheme + "://" + x.formatHost() + x.url.RequestURI() }
-
-// copyIdentity gives the pod the headers of the auth service that the rule lists.
-func (x *exchange) copyIdentity(from http.Header) {
-	for _, name := range x.rule.Auth.Headers {
-		if values := from.Values(name); len(values) > 0 {
-			x.in.Header[http.CanonicalHeaderKey(name)] = values
-		}
-	}
-}
-
-// addLoginCookies passes on the cookies of auth services, with which they renew sessions.
-func (x *exchange) addLoginCookies(header http.Header) {
-	for _, cookie := range x.login.cookies {
-		header.Add("Set-Cookie", cookie)
-	}
+	return out, nil
 }
 
 // buildSignInURL returns sign_in with the parameter rd, which leads back. For a path it is a path, too, which login
 // pages accept without a list of domains.
-func (x *exchange) buildSignInURL() string {
-	signIn, err := url.Parse(x.rule.Auth.SignIn)
+func buildSignInURL(req *request, target string) string {
+	signIn, err := url.Parse(target)
 	if err != nil || signIn.Query().Has("rd") {
-		return x.rule.Auth.SignIn
+		return target
 	}
 
-	back := x.url.RequestURI()
+	back := req.url.RequestURI()
 	if signIn.IsAbs() || strings.HasPrefix(back, "//") {
-		back = x.formatURL()
+		back = req.formatURL()
 	}
 
 	signIn.RawQuery = strings.TrimPrefix(signIn.RawQuery+"&rd="+url.QueryEscape(back), "&")
@@ -220,13 +206,13 @@ func (x *exchange) buildSignInURL() string {
 }
 
 // passRefusal sends the response of the auth service to the client, or the rule's error page for its status.
-func (x *exchange) passRefusal(resp *http.Response, body []byte) {
-	header := x.w.Header()
+func passRefusal(w *response, resp *http.Response, body []byte) {
+	header := w.out.Header()
 	for _, name := range []string{"Location", "Www-Authenticate", "Retry-After"} {
 		header[name] = resp.Header[name]
 	}
 
-	hasPage := x.tryErrorPage(resp.StatusCode, nil)
+	hasPage := w.tryErrorPage(resp.StatusCode, nil)
 	if hasPage {
 		return
 	}
@@ -236,5 +222,5 @@ func (x *exchange) passRefusal(resp *http.Response, body []byte) {
 	}
 
 	header.Set("Cache-Control", "no-store")
-	x.respondWith(resp.StatusCode, resp.Header.Get("Content-Type"), string(body))
+	w.respondWith(resp.StatusCode, resp.Header.Get("Content-Type"), string(body))
 }

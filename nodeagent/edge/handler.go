@@ -6,62 +6,25 @@ import (
 	"errors"
 	"math"
 	"net/http"
-	"net/netip"
-	"net/url"
 	"runtime/debug"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/demand"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 const challengePath = "/.well-known/acme-challenge/"
 
-// exchange is one request and its response.
-type exchange struct {
-	proxy   *Proxy
-	table   *table
-	in      *http.Request
-	w       http.ResponseWriter
-	control *http.ResponseController
-	start   time.Time
-	id      [1]string // as the value of a header
-
-	// The request, as the rules see it.
-	client             netip.Addr
-	scheme, host, port string
-	url                url.URL       // path and query
-	query              url.Values    // cache of parseQuery
-	origin             string        // the Origin header before the rule changes it
-	body               *requestBody  // nil if the request has none
-	buffer             *spool.Buffer // of body; nil until the request is forwarded
-	isUpgrade          bool          // to websocket or another protocol
-
-	// What applyRules has found.
-	route     *route
-	rule      *rule
-	delegator *delegator // nil unless route serves a path of another one
-	login     login
-
-	// Where forward sends the request.
-	backend *backend
-	pod     *upstream.Pod
-	meter   *demand.Meter // that counts the request; nil until the access rules have allowed it
-
-	// The result, for observe.
-	status  int // 0 until the response has begun
-	bytes   int64
-	retries int
-	cause   error // details of a failure, for the access log
+// match is the result of routing a request.
+type match struct {
+	route     *route // nil if no route has the host
+	rule      *rule  // nil if none is selected
+	delegator *match // the route with the host and its rule, if that has delegated the request
 }
 
 // serveHTTP answers and records one request, for all versions of HTTP.
-func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 	defer p.logPanic()
 
 	connection := r.Context().Value(connectionKey{}).(*limit.Connection)
@@ -72,36 +35,130 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		r.URL.Path = "/" // GET http://host
 	}
 
-	x := &exchange{
-		proxy:   p,
-		table:   p.table.Load(),
-		in:      r,
-		w:       w,
-		control: http.NewResponseController(w),
-		start:   time.Now(),
-		url:     copyTarget(r.URL),
-		origin:  r.Header.Get("Origin"),
-	}
-	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
-	x.host, x.port = parseHost(r.Host)
-	x.id[0] = selectRequestID(r.Header)
-
+	req := newRequest(r, p.table.Load())
 	if r.ContentLength != 0 {
-		x.body = newRequestBody(x)
-		defer x.closeBody()
+		req.body = newRequestBody(out, r, p.stallTimeout)
+		defer req.closeBody()
 	}
 
-	failed := x.serve()
-	isTruncated := failed != nil && x.status != 0
+	w := &response{proxy: p, req: req, out: out, control: *http.NewResponseController(out)}
+	sent, failed := p.serve(w, req)
+
+	isTruncated := failed != nil && w.hasBegun()
 	if failed != nil && !isTruncated {
-		x.respondWithFailure(failed)
+		w.respondWithFailure(failed)
 	}
 
-	p.observe(x, failed)
+	p.observe(w, req, sent, failed)
 
 	if isTruncated {
 		panic(http.ErrAbortHandler) // the client must not take the response for complete
 	}
+}
+
+// serve leads a request through its stages, until one of them responds or fails.
+func (p *Proxy) serve(w *response, req *request) (sent delivery, failed *failure) {
+	m := &w.match // a response of any stage gets the headers of what has matched so far
+
+	m.route = req.table.findRoute(req.host)
+	if m.route == nil {
+		return sent, p.serveWithoutRoute(w, req)
+	}
+
+	failed = admitToHost(w, req, m.route)
+
+	// A delegated request takes a second round, with the route of the other namespace.
+	for failed == nil && !w.hasBegun() {
+		if m.route.isUnknown {
+			return sent, errUnknownProtection
+		}
+
+		credentials := req.in.Header["Authorization"] // it may be an identity header
+		req.table.removeIdentityHeaders(m.route, req.in.Header)
+
+		m.rule, failed = m.route.selectRule(req, m.delegator != nil)
+		if failed != nil {
+			return sent, failed
+		}
+
+		failed = p.admitToRule(w, req, *m, credentials)
+		if failed != nil || w.hasBegun() {
+			return sent, failed
+		}
+
+		switch {
+		case m.rule.Delegate != "":
+			*m, failed = delegate(w, req, *m)
+		case m.rule.Redirect != nil:
+			w.redirect(*m.rule.Redirect.Status, m.rule.buildLocation(req))
+		case m.rule.Respond != nil:
+			w.respondAsDeclared(m.rule.Respond)
+		default:
+			return p.forward(w, req, *m)
+		}
+	}
+
+	return sent, failed
+}
+
+// admitToHost applies the settings of a route that precede its rules. It answers ACME challenges and redirects to
+// HTTPS.
+func admitToHost(w *response, req *request, r *route) *failure {
+	if !hasValidRequestLine(req.in) {
+		return errBadRequest
+	}
+
+	if failed := checkConnection(w.out, req, r); failed != nil {
+		return failed
+	}
+
+	if token, ok := strings.CutPrefix(req.url.Path, challengePath); ok {
+		if response, ok := r.source.Status.Challenges[token]; ok {
+			w.respond(http.StatusOK, response)
+			return nil
+		}
+	}
+
+	if req.scheme == "http" && r.source.Effective.HTTP == api.HTTPRedirect {
+		w.redirectToHTTPS()
+		return nil
+	}
+
+	req.sanitizeHeaders()
+
+	return r.tls.clients.passCertificate(req.in)
+}
+
+// admitToRule applies the address lists, rate limit, auth and body limit of a rule. It answers CORS preflights.
+func (p *Proxy) admitToRule(w *response, req *request, m match, credentials []string) *failure {
+	r := m.rule
+
+	isAllowed := len(r.allow) == 0 || r.allow.contains(req.client)
+	if !isAllowed || r.deny.contains(req.client) {
+		return errAddressDenied
+	}
+
+	if r.rate.Count > 0 {
+		delay := p.buckets.Take(r.rate, req.client)
+		if delay > 0 {
+			w.out.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(delay.Seconds()))))
+			return errRateLimited
+		}
+	}
+
+	// Browsers send a preflight without credentials. It reaches no pod.
+	if r.CORS != nil && isPreflight(req.in) {
+		w.respond(http.StatusNoContent, "")
+		return nil
+	}
+
+	if r.Auth.IsRequired() {
+		if failed := p.authenticate(w, req, m, credentials); failed != nil || w.hasBegun() {
+			return failed
+		}
+	}
+
+	return req.limitBody(r.maxBody)
 }
 
 // logPanic reports a bug. The server would log it at the debug level, like the errors of clients.
@@ -116,115 +173,4 @@ func (p *Proxy) logPanic() {
 	}
 
 	panic(http.ErrAbortHandler)
-}
-
-// serve answers the request, or returns why it did not.
-func (x *exchange) serve() *failure {
-	x.route = x.table.findRoute(x.host)
-	if x.route == nil {
-		return x.serveWithoutRoute()
-	}
-
-	if !hasValidRequestLine(x.in) {
-		return errBadRequest
-	}
-
-	if failed := x.checkConnection(); failed != nil {
-		return failed
-	}
-
-	if token, ok := strings.CutPrefix(x.url.Path, challengePath); ok {
-		if response, ok := x.route.source.Status.Challenges[token]; ok {
-			x.respond(http.StatusOK, response)
-			return nil
-		}
-	}
-
-	if x.scheme == "http" && x.route.source.Effective.HTTP == api.HTTPRedirect {
-		x.redirectToHTTPS()
-		return nil
-	}
-
-	x.sanitizeHeaders()
-
-	if failed := x.passClientCertificate(); failed != nil {
-		return failed
-	}
-
-	return x.applyRules()
-}
-
-// applyRules finds the rule of the route for the request, and follows it.
-func (x *exchange) applyRules() *failure {
-	if x.route.isUnknown {
-		return errUnknownProtection
-	}
-
-	x.removeIdentityHeaders()
-
-	if failed := x.selectRule(); failed != nil {
-		return failed
-	}
-
-	if failed := x.admitClient(); failed != nil {
-		return failed
-	}
-
-	// Browsers send a preflight without credentials. It reaches no pod.
-	if x.rule.CORS != nil && isPreflight(x.in) {
-		x.respond(http.StatusNoContent, "")
-		return nil
-	}
-
-	if x.rule.Auth.IsRequired() {
-		if failed := x.authenticate(); failed != nil || x.status != 0 {
-			return failed
-		}
-	}
-
-	if failed := x.limitBody(); failed != nil {
-		return failed
-	}
-
-	switch {
-	case x.rule.Delegate != "":
-		return x.delegate()
-	case x.rule.Redirect != nil:
-		x.redirect(*x.rule.Redirect.Status, x.rule.buildLocation(x))
-	case x.rule.Respond != nil:
-		x.respondAsDeclared(x.rule.Respond)
-	default:
-		return x.forward()
-	}
-
-	return nil
-}
-
-// parseQuery returns the parameters of the URL. It parses them only once.
-func (x *exchange) parseQuery() url.Values {
-	if x.query == nil {
-		x.query = x.url.Query()
-	}
-
-	return x.query
-}
-
-// admitClient applies the address lists and the rate limit of the rule.
-func (x *exchange) admitClient() *failure {
-	r := x.rule
-
-	isAllowed := len(r.allow) == 0 || r.allow.contains(x.client)
-	if !isAllowed || r.deny.contains(x.client) {
-		return errAddressDenied
-	}
-
-	if r.rate.Count > 0 {
-		delay := x.proxy.buckets.Take(r.rate, x.client)
-		if delay > 0 {
-			x.w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(delay.Seconds()))))
-			return errRateLimited
-		}
-	}
-
-	return nil
 }

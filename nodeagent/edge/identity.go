@@ -4,6 +4,7 @@ package edge
 
 import (
 	"cmp"
+	"net/http"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -68,14 +69,10 @@ func addToSet(set map[string]bool, names ...string) map[string]bool {
 }
 
 // removeIdentityHeaders removes the headers with which a client could pose as a user, in all their spellings.
-func (x *exchange) removeIdentityHeaders() {
-	x.login.credentials = x.in.Header["Authorization"]
-
-	if len(x.route.identity) == 0 && len(x.table.identity) == 0 {
-		return
+func (t *table) removeIdentityHeaders(r *route, header http.Header) {
+	if len(r.identity) > 0 || len(t.identity) > 0 {
+		removeHeadersFunc(header, func(name string) bool { return t.isIdentityHeader(r, name) })
 	}
-
-	removeHeadersFunc(x.in.Header, func(name string) bool { return x.table.isIdentityHeader(x.route, name) })
 }
 
 // isIdentityHeader reports whether pods of a route take a header with a folded name for the result of a login.

@@ -7,8 +7,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
-
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 const (
@@ -20,61 +18,58 @@ const (
 
 // startMirrors sends copies of the request in the background. It skips streams, large bodies
 // and busy mirrors, so that a mirror never delays the request.
-func (x *exchange) startMirrors(out *http.Request) {
-	if len(x.rule.mirrors) == 0 || x.isUpgrade {
+func (p *Proxy) startMirrors(req *request, r *rule, out *http.Request) {
+	if len(r.mirrors) == 0 || req.isUpgrade {
 		return
 	}
 
-	if x.buffer != nil {
-		if size, isComplete := x.buffer.Size(); !isComplete || size > maxMirrorBody {
+	if req.buffer != nil {
+		if size, isComplete := req.buffer.Size(); !isComplete || size > maxMirrorBody {
 			return
 		}
 	}
 
-	for _, mirror := range x.rule.mirrors {
-		if b := x.proxy.findBackend(mirror.backend); b != nil && rand.N(100) < mirror.weight {
-			x.startMirror(b, out)
+	for _, mirror := range r.mirrors {
+		if b := p.findBackend(mirror.backend); b != nil && rand.N(100) < mirror.weight {
+			p.startMirror(req, b, out, r.isHTTP2(req))
 		}
 	}
 }
 
-func (x *exchange) startMirror(b *backend, out *http.Request) {
-	hasSlot := x.proxy.requests.tryAcquire(b, mirrorShare)
+func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2 bool) {
+	hasSlot := p.requests.tryAcquire(b, mirrorShare)
 	if !hasSlot {
 		return
 	}
 
-	pod, err := x.pickPod(b, "", nil)
+	picker := p.newPicker(req.client)
+
+	pod, err := picker.pickPod(b, "", nil)
 	if err != nil {
-		x.proxy.requests.release(b)
+		p.requests.release(b)
 		return
 	}
 
-	req := out.Clone(context.Background())
-	_ = openBody(req) // the buffer is complete
-	isHTTP2 := x.isHTTP2()
+	clone := out.Clone(context.Background())
+	_ = openBody(clone) // the buffer is complete
 
-	if x.buffer != nil {
-		x.buffer.Hold()
+	if req.buffer != nil {
+		req.buffer.Hold()
 	}
 
 	go func() {
-		defer x.proxy.requests.release(b)
+		defer p.requests.release(b)
 
-		if x.buffer != nil {
-			defer x.buffer.Close()
+		if req.buffer != nil {
+			defer req.buffer.Close()
 		}
 
-		x.proxy.sendMirror(pod, req, isHTTP2)
+		ctx, cancel := context.WithTimeout(clone.Context(), p.mirrorTimeout)
+		defer cancel()
+
+		if resp, err := pod.RoundTrip(ctx, clone, isHTTP2, nil); err == nil {
+			_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
+			resp.Body.Close()
+		}
 	}()
-}
-
-func (p *Proxy) sendMirror(pod *upstream.Pod, req *http.Request, isHTTP2 bool) {
-	ctx, cancel := context.WithTimeout(req.Context(), p.mirrorTimeout)
-	defer cancel()
-
-	if resp, err := pod.RoundTrip(ctx, req, isHTTP2, nil); err == nil {
-		_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
-		resp.Body.Close()
-	}
 }

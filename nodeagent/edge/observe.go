@@ -4,6 +4,7 @@ package edge
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -132,83 +133,71 @@ type logEntry struct {
 }
 
 // observe records a request that has ended.
-func (p *Proxy) observe(x *exchange, failed *failure) {
+func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failure) {
 	clip := func(s string) string { return s[:min(len(s), 1024)] }
 
 	entry := &logEntry{
-		Client:   x.client,
-		Protocol: x.in.Proto,
-		Method:   clip(x.in.Method),
-		Scheme:   x.scheme,
-		Host:     x.host,
-		Status:   x.status,
-		Bytes:    x.bytes,
-		Seconds:  float64(time.Since(x.start).Microseconds()) / 1e6,
-		Retries:  x.retries,
+		Client:   req.client,
+		Protocol: req.in.Proto,
+		Method:   clip(req.in.Method),
+		Scheme:   req.scheme,
+		Host:     req.host,
+		Status:   w.status,
+		Bytes:    w.bytes,
+		Seconds:  float64(time.Since(req.start).Microseconds()) / 1e6,
+		Retries:  sent.retries,
 	}
-	if x.route != nil {
-		entry.Namespace = x.route.namespace
-		entry.Route = x.route.name
-	}
-
-	if x.rule != nil {
-		entry.Rule = x.rule.key
+	if w.match.route != nil {
+		entry.Namespace = w.match.route.namespace
+		entry.Route = w.match.route.name
 	}
 
-	if x.backend != nil {
-		entry.Service = x.backend.service.name
+	if w.match.rule != nil {
+		entry.Rule = w.match.rule.key
 	}
 
-	if x.pod != nil {
-		entry.Pod = x.pod.Name
+	if sent.backend != nil {
+		entry.Service = sent.backend.service.name
+	}
+
+	if sent.pod != nil {
+		entry.Pod = sent.pod.Name
 	}
 
 	if failed != nil {
 		entry.Reason = failed.reason
 	}
 
-	if x.cause != nil {
-		entry.Error = clip(x.cause.Error())
+	if cause := cmp.Or(api.Deref(failed).cause, req.bufferErr, w.pageErr); cause != nil {
+		entry.Error = clip(cause.Error())
 	}
 
 	// A request that outlives its route must not create the route's series again.
-	if x.route == nil || p.table.Load().routes[x.route.objectName] != nil {
-		p.metrics.add(entry, x.isUpgrade)
+	if w.match.route == nil || p.table.Load().routes[w.match.route.objectName] != nil {
+		p.metrics.add(entry, req.isUpgrade)
 	}
 
-	x.countTraffic(failed, entry.Seconds)
+	if w.match.route != nil {
+		target := series.Target{Namespace: entry.Namespace, Route: entry.Route}
+		if sent.backend != nil {
+			target.App = api.Deref(sent.backend.app.Load())
+		}
 
-	if x.table.hasAccessLog && p.config.AccessLog != nil {
-		entry.Time = x.start.UTC()
-		entry.Path = clip(x.in.URL.EscapedPath())
-		entry.RequestID = clip(x.id[0])
-		entry.UserAgent = clip(x.in.UserAgent())
+		status := cmp.Or(api.Deref(failed).status, w.status) // a response that breaks off has begun with another one
+		p.traffic.Add(target, status, entry.Seconds, w.status != http.StatusSwitchingProtocols)
+	}
+
+	if req.table.hasAccessLog && p.config.AccessLog != nil {
+		entry.Time = req.start.UTC()
+		entry.Path = clip(req.in.URL.EscapedPath())
+		entry.RequestID = clip(req.id[0])
+		entry.UserAgent = clip(req.in.UserAgent())
 		p.accessLog.add(entry)
 	}
 }
 
 // TakeTraffic returns the requests of each route and app since the previous call, for the plots of the console.
 func (p *Proxy) TakeTraffic() series.Counts { return p.traffic.Take() }
-
-// countTraffic counts a request of a route that has ended after some seconds.
-func (x *exchange) countTraffic(failed *failure, seconds float64) {
-	if x.route == nil {
-		return
-	}
-
-	target := series.Target{Namespace: x.route.namespace, Route: x.route.name}
-	if x.backend != nil {
-		target.App = api.Deref(x.backend.app.Load())
-	}
-
-	// A response that breaks off has begun with another status.
-	status := x.status
-	if failed != nil {
-		status = failed.status
-	}
-
-	x.proxy.traffic.Add(target, status, seconds, x.status != http.StatusSwitchingProtocols)
-}
 
 const (
 	logInterval   = 50 * time.Millisecond

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net"
+	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -40,16 +41,16 @@ func (r *rule) compileURL(owner *route) {
 
 // markOutbound refuses a request that the rule has sent outside before, and marks all others. A load balancer
 // in front of the edge does not look like an address of the cluster.
-func (x *exchange) markOutbound() *failure {
-	if x.rule.URL == "" {
+func (r *rule) markOutbound(header http.Header) *failure {
+	if r.URL == "" {
 		return nil
 	}
 
-	if slices.Contains(splitList(x.in.Header[loopHeader]), x.rule.loopID) {
+	if slices.Contains(splitList(header[loopHeader]), r.loopID) {
 		return errLoop
 	}
 
-	x.in.Header.Add(loopHeader, x.rule.loopID)
+	header.Add(loopHeader, r.loopID)
 
 	return nil
 }

@@ -24,49 +24,52 @@ var (
 
 // tryErrorPage answers with the rule's page for a status, and reports whether it did. original has the headers of the
 // pod's response, if there is one. Without a page, the client must get the original error.
-func (x *exchange) tryErrorPage(status int, original http.Header) bool {
-	if x.rule == nil || !x.rule.Errors.Covers(status) || isGRPC(x.in) || x.in.Context().Err() != nil {
+func (w *response) tryErrorPage(status int, original http.Header) bool {
+	r := w.match.rule
+	if r == nil || !r.Errors.Covers(status) || isGRPC(w.req.in) || w.req.in.Context().Err() != nil {
 		return false
 	}
 
-	page, body, err := x.fetchErrorPage(status)
+	page, body, err := w.proxy.fetchErrorPage(w.req, r, status)
 	if err != nil {
-		x.cause = cmp.Or(x.cause, fmt.Errorf("fetch the error page: %w", err))
+		w.pageErr = cmp.Or(w.pageErr, fmt.Errorf("fetch the error page: %w", err))
 		return false
 	}
 
-	header := x.w.Header()
+	header := w.out.Header()
 	addHeaders(header, original, keptHeaders)
 	addHeaders(header, page, pageHeaders)
 	header.Set("Cache-Control", "no-store")
-	x.respondWith(status, cmp.Or(page.Get("Content-Type"), detectTextType(body)), body)
+	w.respondWith(status, cmp.Or(page.Get("Content-Type"), detectTextType(body)), body)
 
 	return true
 }
 
 // fetchErrorPage makes one try, which does not wake a sleeping app.
-func (x *exchange) fetchErrorPage(status int) (_ http.Header, body string, _ error) {
-	b := x.proxy.findBackend(x.rule.errorPage)
+func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header, body string, _ error) {
+	b := p.findBackend(r.errorPage)
 	if b == nil {
 		return nil, "", errServiceMissing
 	}
 
-	hasSlot := x.proxy.requests.tryAcquire(b, backendShare)
+	hasSlot := p.requests.tryAcquire(b, backendShare)
 	if !hasSlot {
 		return nil, "", errOverloaded
 	}
 
-	defer x.proxy.requests.release(b)
+	defer p.requests.release(b)
 
-	pod, err := x.pickPod(b, "", nil)
+	picker := p.newPicker(req.client)
+
+	pod, err := picker.pickPod(b, "", nil)
 	if err != nil {
 		return nil, "", err
 	}
 
-	ctx, cancel := context.WithTimeout(x.in.Context(), x.proxy.pageTimeout)
+	ctx, cancel := context.WithTimeout(req.in.Context(), p.pageTimeout)
 	defer cancel()
 
-	resp, err := pod.RoundTrip(ctx, x.buildPageRequest(status), false, nil)
+	resp, err := pod.RoundTrip(ctx, buildPageRequest(req.in, r.Errors.Path, status), false, nil)
 	if err != nil {
 		return nil, "", err
 	}
@@ -83,19 +86,19 @@ func (x *exchange) fetchErrorPage(status int) (_ http.Header, body string, _ err
 
 // buildPageRequest returns a request with the headers that ingress-nginx sends to its default backend. It has
 // no credentials of the client.
-func (x *exchange) buildPageRequest(status int) *http.Request {
+func buildPageRequest(in *http.Request, path string, status int) *http.Request {
 	header := http.Header{
 		"X-Code":         {strconv.Itoa(status)},
-		"X-Format":       x.in.Header["Accept"],
-		"X-Original-Uri": {x.in.URL.RequestURI()},
+		"X-Format":       in.Header["Accept"],
+		"X-Original-Uri": {in.URL.RequestURI()},
 		"User-Agent":     nil, // or net/http would add its own
 	}
-	addHeaders(header, x.in.Header, []string{"Accept", "Accept-Language", requestIDHeader})
+	addHeaders(header, in.Header, []string{"Accept", "Accept-Language", requestIDHeader})
 
 	return &http.Request{
 		Method: http.MethodGet,
-		URL:    &url.URL{Path: cmp.Or(x.rule.Errors.Path, "/")},
-		Host:   x.in.Host,
+		URL:    &url.URL{Path: cmp.Or(path, "/")},
+		Host:   in.Host,
 		Header: header,
 	}
 }

@@ -27,87 +27,82 @@ const (
 
 // selectRule finds the rule of the request. Clients often join a base URL and a path with two slashes, which nginx
 // accepts. So slashes are merged if that settles the rule.
-func (x *exchange) selectRule() *failure {
-	failed := x.matchPath()
-	if failed != errAmbiguousPath || !x.canMergeSlashes() {
-		return failed
+func (r *route) selectRule(req *request, isDelegated bool) (*rule, *failure) {
+	selected, failed := r.matchPath(req)
+
+	// With another path, a request that replaces or deletes could hit another file. A delegated one was admitted
+	// with the path that it has.
+	isHarmless := isSafeMethod(req.in.Method) || req.in.Method == http.MethodPost
+	if failed != errAmbiguousPath || !isHarmless || isDelegated || !strings.Contains(req.url.Path, "//") {
+		return selected, failed
 	}
 
-	setEscapedPath(&x.url, mergeSlashes(x.url.EscapedPath()))
+	setEscapedPath(&req.url, mergeSlashes(req.url.EscapedPath()))
 
-	return x.matchPath()
-}
-
-// canMergeSlashes reports whether a request may get another path. One that replaces or deletes could hit another
-// file, and a delegated one was admitted with the path that it has.
-func (x *exchange) canMergeSlashes() bool {
-	isHarmless := isSafeMethod(x.in.Method) || x.in.Method == http.MethodPost
-	return isHarmless && x.delegator == nil && strings.Contains(x.url.Path, "//")
+	return r.matchPath(req)
 }
 
 // matchPath finds the one rule that all readings of the path select. It changes the path only by resolving its
 // literal dot segments.
-func (x *exchange) matchPath() *failure {
-	readings := []string{x.url.Path}
-	if !isPlainPath(&x.url) {
-		setEscapedPath(&x.url, removeDotSegments(x.url.EscapedPath()))
+func (r *route) matchPath(req *request) (*rule, *failure) {
+	readings := []string{req.url.Path}
+	if !isPlainPath(&req.url) {
+		setEscapedPath(&req.url, removeDotSegments(req.url.EscapedPath()))
 
-		if !x.route.ignoresPaths() {
-			readings = listReadings(x.url.EscapedPath())
+		if !r.ignoresPaths() {
+			readings = listReadings(req.url.EscapedPath())
 		}
 	}
 
 	switch {
 	case len(readings) > maxReadings:
-		return errAmbiguousPath
-	case len(readings) > 1 && len(readings)*len(x.url.EscapedPath()) > maxReadingBytes:
-		return errPathTooLong
-	case x.route.hasPatterns && len(readings)*len(readings[0]) > maxPatternInput:
-		return errPathTooLong
+		return nil, errAmbiguousPath
+	case len(readings) > 1 && len(readings)*len(req.url.EscapedPath()) > maxReadingBytes:
+		return nil, errPathTooLong
+	case r.hasPatterns && len(readings)*len(readings[0]) > maxPatternInput:
+		return nil, errPathTooLong
 	}
 
-	selected := x.findRule(readings[0])
+	selected := r.findRule(req, readings[0])
 	for _, reading := range readings[1:] {
-		if x.findRule(reading) != selected {
-			return errAmbiguousPath
+		if r.findRule(req, reading) != selected {
+			return nil, errAmbiguousPath
 		}
 	}
 
 	if selected == nil {
-		return errNoRule
+		return nil, errNoRule
 	}
 
-	if selected.escapesNewPath(&x.url) || x.missesProtection(selected, readings) {
-		return errAmbiguousPath
+	if selected.escapesNewPath(&req.url) || r.missesProtection(req, selected, readings) {
+		return nil, errAmbiguousPath
 	}
 
 	// An auth service has rules of its own, for which /public/%2e%2e/admin would be public.
-	if selected.authService != (backendKey{}) && hasDotSegment(x.url.Path) {
-		return errAmbiguousPath
+	if selected.authService != (backendKey{}) && hasDotSegment(req.url.Path) {
+		return nil, errAmbiguousPath
 	}
 
-	x.rule = selected
-
-	return nil
+	return selected, nil
 }
 
 // missesProtection reports whether a rule with more protections would apply if the letter case and a slash at the end
 // did not count. Express and ASP.NET serve /admin for /ADMIN/.
-func (x *exchange) missesProtection(selected *rule, readings []string) bool {
-	for _, r := range x.route.rules {
-		if r == selected {
+func (r *route) missesProtection(req *request, selected *rule, readings []string) bool {
+	for _, other := range r.rules {
+		if other == selected {
 			break
 		}
 
-		if r.folded == nil {
+		if other.folded == nil {
 			continue
 		}
 
 		matches := func(path string) bool {
 			path = foldCase(path)
-			return r.folded.Matches(path) || r.folded.Matches(strings.TrimSuffix(path, "/"))
+			return other.folded.Matches(path) || other.folded.Matches(strings.TrimSuffix(path, "/"))
 		}
-		if slices.ContainsFunc(readings, matches) && r.matchesConditions(x) && r.isStricterThan(selected) {
+		if slices.ContainsFunc(readings, matches) && other.matchesConditions(req) && other.isStricterThan(selected) {
 			return true
 		}
 	}
@@ -135,10 +130,10 @@ func hasDotSegment(path string) bool {
 	return strings.Contains(path, ".") && dotSegmentRE.MatchString(path)
 }
 
-func (x *exchange) findRule(path string) *rule {
-	for _, r := range x.route.rules {
-		if r.matcher.Matches(path) && r.matchesConditions(x) {
-			return r
+func (r *route) findRule(req *request, path string) *rule {
+	for _, rule := range r.rules {
+		if rule.matcher.Matches(path) && rule.matchesConditions(req) {
+			return rule
 		}
 	}
 

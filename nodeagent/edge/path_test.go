@@ -166,14 +166,15 @@ func FuzzPath(f *testing.F) {
 			return
 		}
 
-		x := &exchange{in: in, url: copyTarget(u), route: shop}
-		original := x.url.EscapedPath()
+		req := &request{in: in, url: copyTarget(u)}
+		original := req.url.EscapedPath()
 
-		if failed := x.selectRule(); failed != nil {
+		selected, failed := shop.selectRule(req, false)
+		if failed != nil {
 			return
 		}
 
-		sent := x.url.EscapedPath()
+		sent := req.url.EscapedPath()
 		hasDotSegments := strings.Contains(original+"/", "/./") || strings.Contains(original+"/", "/../")
 
 		if sent != original && sent != mergeSlashes(original) && !hasDotSegments {
@@ -181,16 +182,16 @@ func FuzzPath(f *testing.F) {
 		}
 
 		for _, reading := range read(sent) {
-			if x.findRule(reading) != x.rule {
-				t.Errorf("%q matched the rule %s, but a pod can read it as %q", target, x.rule.key, reading)
+			if shop.findRule(req, reading) != selected {
+				t.Errorf("%q matched the rule %s, but a pod can read it as %q", target, selected.key, reading)
 			}
 		}
 
-		to := api.Deref(x.rule.Rewrite)
-		x.rule.replacePath(&x.url, to.Path, to.Prefix)
+		to := api.Deref(selected.Rewrite)
+		selected.replacePath(&req.url, to.Path, to.Prefix)
 		directory := strings.TrimSuffix(to.Path+to.Prefix, "/$1") + "/"
 
-		for _, reading := range read(x.url.EscapedPath()) {
+		for _, reading := range read(req.url.EscapedPath()) {
 			if !strings.HasPrefix(reading+"/", directory) {
 				t.Errorf("%q was rewritten to %q, which is outside of %s", target, reading, directory)
 			}

@@ -14,9 +14,58 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/net/http/httpguts"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 )
+
+// request is the request of a client, as the rules see it.
+type request struct {
+	in    *http.Request // its headers are edited in place for the pod
+	table *table        // that was current at start
+	start time.Time
+	id    [1]string // as the value of a header
+
+	client             netip.Addr
+	scheme, host, port string
+	url                url.URL    // path and query
+	query              url.Values // cache of parseQuery
+	origin             string     // the Origin header before a rule changes it
+	isUpgrade          bool       // to websocket or another protocol; set by sanitizeHeaders
+
+	body      *requestBody  // nil if the request has none
+	buffer    *spool.Buffer // of body; nil until bufferBody
+	bufferErr error         // why the body did not fit into buffer, for the access log
+}
+
+func newRequest(in *http.Request, t *table) *request {
+	req := &request{in: in, table: t, start: time.Now(), url: copyTarget(in.URL), origin: in.Header.Get("Origin")}
+	req.client, req.scheme = identifyClient(in, t.trustedProxies)
+	req.host, req.port = parseHost(in.Host)
+	req.id[0] = selectRequestID(in.Header)
+
+	return req
+}
+
+// parseQuery returns the parameters of the URL. It parses them only once.
+func (req *request) parseQuery() url.Values {
+	if req.query == nil {
+		req.query = req.url.Query()
+	}
+
+	return req.query
+}
+
+// formatHost returns the host that has selected the route, with its port. An auth service may have no rule for
+// another spelling, such as SHOP.example.com.
+func (req *request) formatHost() string { return strings.TrimSuffix(req.host+":"+req.port, ":") }
+
+// formatURL returns the URL that the client has requested.
+func (req *request) formatURL() string {
+	return req.scheme + "://" + req.formatHost() + req.url.RequestURI()
+}
 
 // parseAddress parses an IP address with an optional port, or returns the zero address.
 func parseAddress(s string) netip.Addr {
@@ -122,11 +171,11 @@ func isReservedHeader(name string) bool {
 }
 
 // sanitizeHeaders turns the client's headers into those for the pod.
-func (x *exchange) sanitizeHeaders() {
-	header := x.in.Header
-	host, port := x.selectForwardedHost()
-	upgrade := findUpgrade(x.in)
-	x.isUpgrade = upgrade != nil
+func (req *request) sanitizeHeaders() {
+	header := req.in.Header
+	host, port := req.selectForwardedHost()
+	upgrade := findUpgrade(req.in)
+	req.isUpgrade = upgrade != nil
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
 	removeHopHeaders(header)
 
@@ -136,7 +185,7 @@ func (x *exchange) sanitizeHeaders() {
 		}
 	}
 
-	if x.isUpgrade {
+	if req.isUpgrade {
 		setUpgradeHeaders(header, upgrade)
 	}
 
@@ -144,21 +193,21 @@ func (x *exchange) sanitizeHeaders() {
 		header["Te"] = []string{"trailers"}
 	}
 
-	client := []string{x.client.String()}
+	client := []string{req.client.String()}
 	header["X-Forwarded-For"] = client
 	header["X-Real-Ip"] = client
 	header["X-Forwarded-Host"] = []string{host}
-	header["X-Forwarded-Port"] = []string{cmp.Or(port, defaultPorts[x.scheme])}
-	header["X-Forwarded-Proto"] = []string{x.scheme}
-	header[requestIDHeader] = x.id[:]
+	header["X-Forwarded-Port"] = []string{cmp.Or(port, defaultPorts[req.scheme])}
+	header["X-Forwarded-Proto"] = []string{req.scheme}
+	header[requestIDHeader] = req.id[:]
 }
 
 // selectForwardedHost returns the Host header that the client has sent, and its port. A trusted proxy
 // may have replaced it.
-func (x *exchange) selectForwardedHost() (host, port string) {
-	sent := x.in.Header["X-Forwarded-Host"]
-	if sent == nil || !x.table.trustedProxies.contains(parseAddress(x.in.RemoteAddr)) {
-		return x.in.Host, x.port
+func (req *request) selectForwardedHost() (host, port string) {
+	sent := req.in.Header["X-Forwarded-Host"]
+	if sent == nil || !req.table.trustedProxies.contains(parseAddress(req.in.RemoteAddr)) {
+		return req.in.Host, req.port
 	}
 
 	hosts := splitList(sent)
@@ -168,7 +217,7 @@ func (x *exchange) selectForwardedHost() (host, port string) {
 		return last, port
 	}
 
-	return x.in.Host, x.port
+	return req.in.Host, req.port
 }
 
 // isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.

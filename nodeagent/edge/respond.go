@@ -10,55 +10,74 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/net/http/httpguts"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 const plainText = "text/plain; charset=utf-8"
 
-// respond sends a response of the edge itself.
-func (x *exchange) respond(status int, text string) { x.respondWith(status, plainText, text) }
+// response writes the answer to a request, be it from the edge or from a pod.
+type response struct {
+	proxy   *Proxy
+	req     *request
+	out     http.ResponseWriter
+	control http.ResponseController // of out
 
-func (x *exchange) respondWith(status int, contentType, text string) {
+	match        match    // decides about headers and error pages; only Proxy.serve sets it
+	loginCookies []string // with which auth services renew sessions
+
+	status  int   // 0 until the response has begun
+	bytes   int64 // of the body
+	pageErr error // why the error page was not shown, for the access log
+}
+
+func (w *response) hasBegun() bool { return w.status != 0 }
+
+// respond sends a response of the edge itself.
+func (w *response) respond(status int, text string) { w.respondWith(status, plainText, text) }
+
+func (w *response) respondWith(status int, contentType, text string) {
 	if text != "" {
-		x.w.Header().Set("Content-Type", contentType)
+		w.out.Header().Set("Content-Type", contentType)
 	}
 
-	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
-	x.writeHeader(status)
+	_ = w.control.SetWriteDeadline(time.Now().Add(w.proxy.stallTimeout))
+	w.writeHeader(status)
 
-	n, _ := io.WriteString(x.w, text)
-	x.bytes = int64(n)
+	n, _ := io.WriteString(w.out, text)
+	w.bytes = int64(n)
 }
 
 // respondWithFailure sends the error page of the rule, or else the text of the failure.
-func (x *exchange) respondWithFailure(failed *failure) {
-	header := x.w.Header()
+func (w *response) respondWithFailure(failed *failure) {
+	header := w.out.Header()
 	header.Set(errorHeader, failed.reason)
 	header.Set("Cache-Control", "no-store")
-	header[requestIDHeader] = x.id[:]
+	header[requestIDHeader] = w.req.id[:]
 
-	hasPage := x.tryErrorPage(failed.status, nil)
+	hasPage := w.tryErrorPage(failed.status, nil)
 	if !hasPage {
-		x.respond(failed.status, failed.Error()+"\n")
+		w.respond(failed.status, failed.Error()+"\n")
 	}
 }
 
-func (x *exchange) redirectToHTTPS() {
-	x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
+func (w *response) redirectToHTTPS() {
+	w.redirect(http.StatusPermanentRedirect, "https://"+w.req.host+w.req.url.RequestURI())
 }
 
-func (x *exchange) redirect(status int, location string) {
-	x.w.Header().Set("Location", location)
-	x.respond(status, "")
+func (w *response) redirect(status int, location string) {
+	w.out.Header().Set("Location", location)
+	w.respond(status, "")
 }
 
 // respondAsDeclared sends the response of a rule with respond.
-func (x *exchange) respondAsDeclared(r *api.RouteResponse) {
+func (w *response) respondAsDeclared(r *api.RouteResponse) {
 	if *r.Status >= http.StatusInternalServerError { // maintenance must end with the rule
-		x.w.Header().Set("Cache-Control", "no-store")
+		w.out.Header().Set("Cache-Control", "no-store")
 	}
 
-	x.respondWith(*r.Status, cmp.Or(r.ContentType, detectTextType(r.Body)), r.Body)
+	w.respondWith(*r.Status, cmp.Or(r.ContentType, detectTextType(r.Body)), r.Body)
 }
 
 func detectTextType(text string) string {
@@ -77,68 +96,81 @@ const healthPath = "/healthz"
 
 // serveWithoutRoute answers a request whose host has no route. Only a health check that names no
 // host succeeds, or the monitor of a deleted route would stay green.
-func (x *exchange) serveWithoutRoute() *failure {
-	host := &url.URL{Host: x.in.Host}
+func (p *Proxy) serveWithoutRoute(w *response, req *request) *failure {
+	host := &url.URL{Host: req.in.Host}
 
 	isByAddress := host.Host == "" || parseAddress(host.Hostname()).IsValid()
-	if !isByAddress || x.url.Path != healthPath {
+	if !isByAddress || req.url.Path != healthPath {
 		return errNoRoute
 	}
 
-	if x.table.isDraining || x.proxy.isStopping.Load() {
+	if req.table.isDraining || p.isStopping.Load() {
 		return errDraining
 	}
 
-	x.w.Header().Set("Cache-Control", "no-store")
-	x.respond(http.StatusOK, "ok\n")
+	w.out.Header().Set("Cache-Control", "no-store")
+	w.respond(http.StatusOK, "ok\n")
 
 	return nil
 }
 
 // writeHeader adds the headers of the edge and the rule, and begins the response.
-func (x *exchange) writeHeader(status int) {
-	header := x.w.Header()
-	x.setHostHeaders(header)
-	x.preventCaching(header)
-	x.addLoginCookies(header)
-	x.applyResponseSettings(x.rule)
+func (w *response) writeHeader(status int) {
+	header := w.out.Header()
+	host := cmp.Or(w.match.delegator, &w.match).route // the route with the host decides about TLS
+	w.setHostHeaders(host)
 
-	if x.delegator != nil {
-		x.restrictDelegate(header)
+	// Clients never see the header with their certificate, so they must not cache what depends on it (RFC 9440, 2.4).
+	if host != nil && host.tls.clients != nil && httpguts.HeaderValuesContainsToken(header["Vary"], clientCertHeader) {
+		header.Set("Vary", "*")
+	}
+
+	for _, cookie := range w.loginCookies {
+		header.Add("Set-Cookie", cookie)
+	}
+
+	w.applyResponseSettings(w.match.rule)
+
+	if w.match.delegator != nil {
+		removeHostHeaders(header) // a delegated route must not affect the whole host
+		w.setHostHeaders(host)
+		w.applyResponseSettings(w.match.delegator.rule)
 	}
 
 	switch {
 	case status == http.StatusSwitchingProtocols:
 		respellWebSocketHeaders(header)
-	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
-		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
+	case w.req.isUploadingHTTP1():
+		_ = w.control.EnableFullDuplex() // or the server would discard the rest of the body
 		header.Set("Connection", "close")
-	case hasDoubtfulFraming(x.in), x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
+	case hasDoubtfulFraming(w.req.in), w.req.in.ProtoMajor < 3 && w.proxy.isStopping.Load():
 		header.Set("Connection", "close") // GOAWAY in HTTP/2
 	}
 
-	x.status = status
-	x.w.WriteHeader(status)
+	w.status = status
+	w.out.WriteHeader(status)
 }
 
-// setHostHeaders sets the headers that apply to all paths of the host.
-func (x *exchange) setHostHeaders(header http.Header) {
-	if x.in.TLS != nil && x.table.hasHTTP3 {
-		header["Alt-Svc"] = x.proxy.altSvc
+// setHostHeaders sets the headers that apply to all paths of the host. Its route may be nil.
+func (w *response) setHostHeaders(r *route) {
+	if w.req.in.TLS != nil && w.req.table.hasHTTP3 {
+		w.out.Header()["Alt-Svc"] = w.proxy.altSvc
 	}
 
-	x.setHSTS(header)
+	if r != nil && r.tls.hsts != "" && w.req.scheme == "https" {
+		w.out.Header()["Strict-Transport-Security"] = []string{r.tls.hsts}
+	}
 }
 
 // applyResponseSettings changes the headers of the response as a rule says, which may be nil.
-func (x *exchange) applyResponseSettings(r *rule) {
+func (w *response) applyResponseSettings(r *rule) {
 	if r == nil {
 		return
 	}
 
 	if r.CORS != nil {
-		x.setCORSHeaders(r.CORS)
+		setCORSHeaders(w.out.Header(), w.req, r.CORS)
 	}
 
-	changeHeaders(x.w.Header(), r.ResponseHeaders)
+	changeHeaders(w.out.Header(), r.ResponseHeaders)
 }

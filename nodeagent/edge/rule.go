@@ -137,14 +137,14 @@ func (r *rule) isStricterThan(other *rule) bool {
 }
 
 // matchesConditions reports whether a request has the method, headers and query that the rule requires.
-func (r *rule) matchesConditions(x *exchange) bool {
+func (r *rule) matchesConditions(req *request) bool {
 	if r.When == nil {
 		return true
 	}
 
-	method := x.in.Method
-	if r.CORS != nil && isPreflight(x.in) {
-		method = x.in.Header.Get("Access-Control-Request-Method")
+	method := req.in.Method
+	if r.CORS != nil && isPreflight(req.in) {
+		method = req.in.Header.Get("Access-Control-Request-Method")
 	}
 
 	if len(r.When.Methods) > 0 && !slices.Contains(r.When.Methods, method) {
@@ -152,9 +152,9 @@ func (r *rule) matchesConditions(x *exchange) bool {
 	}
 
 	for name, want := range r.When.Headers {
-		values := x.in.Header.Values(name)
+		values := req.in.Header.Values(name)
 		if strings.EqualFold(name, "Host") {
-			values = []string{x.host}
+			values = []string{req.host}
 		}
 
 		if !slices.Contains(values, want) {
@@ -163,7 +163,7 @@ func (r *rule) matchesConditions(x *exchange) bool {
 	}
 
 	for name, want := range r.When.Query {
-		if !slices.Contains(x.parseQuery()[name], want) {
+		if !slices.Contains(req.parseQuery()[name], want) {
 			return false
 		}
 	}
@@ -187,14 +187,14 @@ func (r *rule) pickService() (picked backendKey) {
 var defaultPorts = map[string]string{"http": "80", "https": "443"}
 
 // buildLocation returns the target of the rule's redirect.
-func (r *rule) buildLocation(x *exchange) string {
+func (r *rule) buildLocation(req *request) string {
 	to := r.Redirect
 
-	location := x.url
-	location.Scheme = cmp.Or(to.Scheme, x.scheme)
-	location.Host = cmp.Or(to.Host, x.host)
+	location := req.url
+	location.Scheme = cmp.Or(to.Scheme, req.scheme)
+	location.Host = cmp.Or(to.Host, req.host)
 
-	port := x.port
+	port := req.port
 	if to.Port != nil {
 		port = strconv.Itoa(*to.Port)
 	} else if to.Scheme != "" {

@@ -5,7 +5,6 @@ package edge
 import (
 	"context"
 	"errors"
-	"net/http"
 	"sync/atomic"
 	"time"
 
@@ -39,48 +38,23 @@ func (s *scaling) update(reportsDemand bool, wakePort uint16, hasPods bool) {
 }
 
 // beginDemand counts the request for a backend, until endDemand. Call it when the access rules have allowed it.
-func (x *exchange) beginDemand(b *backend) {
-	if x.meter == nil {
-		x.meter = &b.scaling.meter
-		x.meter.Begin()
+func (p *podPicker) beginDemand(b *backend) {
+	if p.meter == nil {
+		p.meter = &b.scaling.meter
+		p.meter.Begin()
 	}
 }
 
-func (x *exchange) endDemand() {
-	if x.meter != nil {
-		x.meter.End()
-		x.meter = nil
-	}
-}
-
-// sendWhenAwake is sendWithRetries for a request that waits for a sleeping app.
-func (x *exchange) sendWhenAwake(
-	ctx context.Context, out *http.Request, stickyID string,
-) (resp *http.Response, err error) {
-	for {
-		tried := x.backend
-
-		err = x.tryWhenAwake(ctx, tried, func() (err error) {
-			resp, err = x.sendWithRetries(ctx, out, stickyID)
-			return err
-		})
-		if !hasFoundNoPod(err) && !errors.Is(err, errServiceMissing) {
-			return resp, err
-		}
-
-		if err := x.followRoute(); err != nil {
-			return nil, err
-		}
-
-		if x.backend == tried {
-			return nil, err
-		}
+func (p *podPicker) endDemand() {
+	if p.meter != nil {
+		p.meter.End()
+		p.meter = nil
 	}
 }
 
 // tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that can sleep, it
 // waits and calls it again. Callers must call endDemand.
-func (x *exchange) tryWhenAwake(ctx context.Context, b *backend, try func() error) error {
+func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout time.Duration, try func() error) error {
 	err := try()
 	if !b.shouldHold(err) {
 		return err
@@ -88,18 +62,18 @@ func (x *exchange) tryWhenAwake(ctx context.Context, b *backend, try func() erro
 
 	began := time.Now()
 
-	ctx, cancel := context.WithTimeoutCause(ctx, min(max(x.proxy.holdTimeout, x.rule.timeout), maxHold), errNotAwake)
+	ctx, cancel := context.WithTimeoutCause(ctx, min(max(p.proxy.holdTimeout, ruleTimeout), maxHold), errNotAwake)
 	defer cancel()
 
 	for ; b.shouldHold(err); err = try() {
-		if !x.mayReach(b) {
+		if !p.mayReach(b) {
 			return errAccessDenied
 		}
 
-		x.beginDemand(b)
+		p.beginDemand(b)
 
 		if b.scaling.waitlist.IsHolding() {
-			b.scaling.waitlist.Wait(ctx, x.proxy.held.Notify)
+			b.scaling.waitlist.Wait(ctx, p.proxy.held.Notify)
 		} else {
 			_ = wait.Sleep(ctx, minConnectDelay+time.Since(began)/10) // fails only with ctx
 		}

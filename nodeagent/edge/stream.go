@@ -11,44 +11,51 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // minReadAhead is the size of responses that fit into the buffers of the kernel.
 const minReadAhead = 64 << 10
 
 // Inform passes on an informational response of the pod. The server sends 100 Continue itself.
-func (x *exchange) Inform(status int, interim http.Header) {
+func (w *response) Inform(status int, interim http.Header) {
 	// In HTTP/1, the goroutine of an upload may be writing 100 Continue.
-	isUploading := x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load()
-	if status < http.StatusProcessing || !x.in.ProtoAtLeast(1, 1) || isUploading {
+	if status < http.StatusProcessing || !w.req.in.ProtoAtLeast(1, 1) || w.req.isUploadingHTTP1() {
 		return
 	}
 
 	removeHopHeaders(interim)
-	changeHeaders(interim, x.rule.ResponseHeaders)
+	changeHeaders(interim, w.match.rule.ResponseHeaders)
 
-	if x.delegator != nil {
+	if w.match.delegator != nil {
 		removeHostHeaders(interim)
-		changeHeaders(interim, x.delegator.rule.ResponseHeaders)
+		changeHeaders(interim, w.match.delegator.rule.ResponseHeaders)
 	}
 
 	// With this key, the HTTP/2 server copies the headers. It may still read them after the client's reset.
 	interim["Content-Length"] = nil
 
-	header := x.w.Header()
+	header := w.out.Header()
 	final := maps.Clone(header)
 	clear(header)
 	maps.Copy(header, interim)
 
-	_ = x.write(nil)
-	x.w.WriteHeader(status)
-	_ = x.control.SetWriteDeadline(time.Time{})
+	_ = w.write(nil)
+	w.out.WriteHeader(status)
+	_ = w.control.SetWriteDeadline(time.Time{})
 
 	clear(header)
 	maps.Copy(header, final)
 }
 
-func (x *exchange) copyHeaders(resp *http.Response) {
+// relay sends the response of a pod to the client, or the rule's error page for its status. hasCompressedCopy is
+// the result of restoreTags.
+func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCopy bool) error {
+	hasPage := w.tryErrorPage(resp.StatusCode, resp.Header)
+	if hasPage {
+		return nil
+	}
+
 	upgrade := resp.Header["Upgrade"]
 	removeHopHeaders(resp.Header)
 
@@ -56,13 +63,26 @@ func (x *exchange) copyHeaders(resp *http.Response) {
 		setUpgradeHeaders(resp.Header, upgrade)
 	}
 
-	h := x.w.Header()
+	h := w.out.Header()
 	h["Content-Type"] = nil // or net/http would guess one
 	maps.Copy(h, resp.Header)
 
-	if x.rule.cookie != "" {
-		x.setStickyCookie()
+	if w.match.rule.cookie != "" {
+		w.match.rule.setStickyCookie(w.out, w.req, pod.ID)
 	}
+
+	switch {
+	case resp.StatusCode == http.StatusSwitchingProtocols:
+		return w.tunnel(resp.Body.(io.ReadWriteCloser))
+	case hasCompressedCopy && resp.StatusCode == http.StatusNotModified:
+		// Caches update their copy with these headers.
+		weakenTag(h)
+		varyByEncoding(h)
+	case w.match.rule.shouldCompress(w.req.in, resp):
+		return w.compressResponse(resp)
+	}
+
+	return w.copyResponse(resp)
 }
 
 // chunk has room for one read of a response.
@@ -71,18 +91,19 @@ type chunk [32 << 10]byte
 var chunks = sync.Pool{New: func() any { return new(chunk) }}
 
 // copyResponse passes on each part of the response as soon as it arrives.
-func (x *exchange) copyResponse(resp *http.Response) error {
-	x.writeHeader(resp.StatusCode)
+func (w *response) copyResponse(resp *http.Response) error {
+	w.writeHeader(resp.StatusCode)
 
-	if x.mayWaitForBody(resp) {
-		if err := x.writeAndFlush(nil); err != nil {
+	if mayWaitForBody(w.req.in.Method, resp) {
+		if err := w.writeAndFlush(nil); err != nil {
 			return errClientClosed
 		}
 	}
 
+	// A slow client must not occupy the pod if a buffer can prevent that.
 	var body io.Reader = resp.Body
-	if x.shouldReadAhead(resp) {
-		buffered, stop := x.readAhead(resp)
+	if minReadAhead < resp.ContentLength && resp.ContentLength <= maxBuffered && !w.match.rule.isUnbuffered() {
+		buffered, stop := w.readAhead(resp)
 		defer stop()
 
 		body = buffered
@@ -95,14 +116,14 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 		n, readErr := body.Read(buf[:])
 		if errors.Is(readErr, io.EOF) {
 			// The server flushes the last part with the trailers.
-			if err := x.write(buf[:n]); err != nil {
+			if err := w.write(buf[:n]); err != nil {
 				return errClientClosed
 			}
 
 			break
 		}
 
-		if err := x.writeAndFlush(buf[:n]); err != nil {
+		if err := w.writeAndFlush(buf[:n]); err != nil {
 			return errClientClosed
 		}
 
@@ -112,7 +133,7 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 	}
 
 	for name, values := range resp.Trailer {
-		x.w.Header()[http.TrailerPrefix+name] = values
+		w.out.Header()[http.TrailerPrefix+name] = values
 	}
 
 	return nil
@@ -120,12 +141,12 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 
 // mayWaitForBody reports whether the first read of a response can block. The client must not wait
 // for the headers meanwhile.
-func (x *exchange) mayWaitForBody(resp *http.Response) bool {
+func mayWaitForBody(method string, resp *http.Response) bool {
 	if resp.ContentLength < 0 {
 		return true
 	}
 
-	if resp.ContentLength == 0 || x.in.Method == http.MethodHead {
+	if resp.ContentLength == 0 || method == http.MethodHead {
 		return false
 	}
 
@@ -135,47 +156,42 @@ func (x *exchange) mayWaitForBody(resp *http.Response) bool {
 }
 
 // write adds a part to the response. The client has stallTimeout to take it.
-func (x *exchange) write(part []byte) error {
-	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
+func (w *response) write(part []byte) error {
+	_ = w.control.SetWriteDeadline(time.Now().Add(w.proxy.stallTimeout))
 
 	if len(part) == 0 {
 		return nil
 	}
 
-	n, err := x.w.Write(part)
-	x.bytes += int64(n)
+	n, err := w.out.Write(part)
+	w.bytes += int64(n)
 
 	return err
 }
 
 // writeAndFlush sends a part of the response now. The time until the next one is not limited.
-func (x *exchange) writeAndFlush(part []byte) error {
-	if err := x.write(part); err != nil {
+func (w *response) writeAndFlush(part []byte) error {
+	if err := w.write(part); err != nil {
 		return err
 	}
 
-	if err := x.control.Flush(); err != nil {
+	if err := w.control.Flush(); err != nil {
 		return err
 	}
 
-	return x.control.SetWriteDeadline(time.Time{})
-}
-
-// shouldReadAhead reports whether a slow client could occupy the pod, and a buffer can prevent that.
-func (x *exchange) shouldReadAhead(resp *http.Response) bool {
-	return minReadAhead < resp.ContentLength && resp.ContentLength <= maxBuffered && !x.rule.isUnbuffered()
+	return w.control.SetWriteDeadline(time.Time{})
 }
 
 // readAhead returns the body of a response. If the client has not taken it after a moment, the rest is
 // buffered, so that the pod is free for other requests. Callers must call stop.
-func (x *exchange) readAhead(resp *http.Response) (body io.Reader, stop func()) {
-	buffer := x.proxy.bodies.NewBuffer(resp.Body, resp.ContentLength, x.selectOwner(responseShare))
+func (w *response) readAhead(resp *http.Response) (body io.Reader, stop func()) {
+	buffer := w.proxy.bodies.NewBuffer(resp.Body, resp.ContentLength, selectOwner(w.req, w.match.route, responseShare))
 	body, _ = buffer.Open() // nothing is consumed yet
 
-	ctx := x.in.Context()
-	timer := time.AfterFunc(x.proxy.readAheadDelay, func() {
+	ctx := w.req.in.Context()
+	timer := time.AfterFunc(w.proxy.readAheadDelay, func() {
 		if err := buffer.Fill(ctx, maxBuffered); errors.Is(err, spool.ErrFull) {
-			x.proxy.metrics.unbuffered.Inc()
+			w.proxy.metrics.unbuffered.Inc()
 		}
 	})
 

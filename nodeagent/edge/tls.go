@@ -103,48 +103,37 @@ func (t *table) findTLSRoute(serverName string) *route {
 
 // checkConnection refuses a request on a TLS connection that was opened for another route, or before the
 // route got its requirements. The handshake is not enough, because connections outlive tables.
-func (x *exchange) checkConnection() *failure {
-	state := x.in.TLS
+func checkConnection(w http.ResponseWriter, req *request, r *route) *failure {
+	state := req.in.TLS
 	if state == nil {
 		return nil
 	}
 
-	policy := x.route.tls
+	policy := r.tls
 
 	// A client without a server name can be asked for no route's client certificate.
 	serverName := state.ServerName
-	if serverName == "" && x.table.defaultHost != "" && policy.clients == nil {
-		serverName = x.host
+	if serverName == "" && req.table.defaultHost != "" && policy.clients == nil {
+		serverName = req.host
 	}
 
 	// Browsers reuse a connection for all hosts of its certificate.
-	if x.table.findTLSRoute(serverName) != x.route {
+	if req.table.findTLSRoute(serverName) != r {
 		return errMisdirected
 	}
 
-	if state.Version < policy.minVersion || policy.clients.isOutdated(state, x.start) {
-		x.closeConnection()
-		return errMisdirected
+	if state.Version >= policy.minVersion && !policy.clients.isOutdated(state, req.start) {
+		return nil
 	}
 
-	return nil
-}
-
-// closeConnection makes the client use a new connection for its next request.
-func (x *exchange) closeConnection() {
-	if x.in.ProtoMajor < 3 {
-		x.w.Header().Set("Connection", "close") // GOAWAY in HTTP/2
-		return
+	// The client must use a new connection for its next request.
+	if req.in.ProtoMajor < 3 {
+		w.Header().Set("Connection", "close") // GOAWAY in HTTP/2
+	} else {
+		// quic-go cannot send GOAWAY on one connection. The delay lets the response arrive.
+		connection := req.in.Context().Value(connectionKey{}).(*limit.Connection)
+		time.AfterFunc(quicShutdownTimeout, connection.Abort)
 	}
 
-	// quic-go cannot send GOAWAY on one connection. The delay lets the response arrive.
-	connection := x.in.Context().Value(connectionKey{}).(*limit.Connection)
-	time.AfterFunc(quicShutdownTimeout, connection.Abort)
-}
-
-// setHSTS tells browsers to use only HTTPS for the host, if the route says so.
-func (x *exchange) setHSTS(h http.Header) {
-	if r := x.findHostRoute(); r != nil && r.tls.hsts != "" && x.scheme == "https" {
-		h["Strict-Transport-Security"] = []string{r.tls.hsts}
-	}
+	return errMisdirected
 }

@@ -36,14 +36,14 @@ func canCarryRequests(protocol string) bool {
 }
 
 // isUpgraded reports whether the pod switches to a protocol that the client has offered.
-func (x *exchange) isUpgraded(resp *http.Response) bool {
-	if resp.StatusCode != http.StatusSwitchingProtocols || !x.isUpgrade {
+func isUpgraded(req *request, resp *http.Response) bool {
+	if resp.StatusCode != http.StatusSwitchingProtocols || !req.isUpgrade {
 		return false
 	}
 
 	chosen := resp.Header["Upgrade"]
 
-	return len(chosen) == 1 && httpguts.HeaderValuesContainsToken(x.in.Header["Upgrade"], chosen[0])
+	return len(chosen) == 1 && httpguts.HeaderValuesContainsToken(req.in.Header["Upgrade"], chosen[0])
 }
 
 // setUpgradeHeaders adds the hop-by-hop headers of an upgrade.
@@ -64,10 +64,10 @@ func respellWebSocketHeaders(h http.Header) {
 }
 
 // tunnel connects an upgraded connection with the pod until one side closes it.
-func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
-	x.writeHeader(http.StatusSwitchingProtocols)
+func (w *response) tunnel(pod io.ReadWriteCloser) error {
+	w.writeHeader(http.StatusSwitchingProtocols)
 
-	client, buffered, err := x.control.Hijack()
+	client, buffered, err := w.control.Hijack()
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
 		pod.Close()
 	})
 
-	x.bytes = copyFrames(client, pod)
+	w.bytes = copyFrames(client, pod)
 	client.Close()
 	pod.Close()
 	upload.Wait()

@@ -1,0 +1,229 @@
+//go:build linux
+
+package edge
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/netip"
+	"reflect"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/demand"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+// delivery says where a request was sent. It is zero for a request that the edge answers itself.
+type delivery struct {
+	backend *backend
+	pod     *upstream.Pod // of the last attempt; nil if that found none
+	retries int
+}
+
+// sender makes the attempts to send one request to the services of its rule.
+type sender struct {
+	req      *request
+	match    match
+	stickyID string // of the pod that the client's cookie names
+	picker   podPicker
+	sent     delivery
+}
+
+// send returns the response of a pod. It waits for a sleeping app, and follows a route that changes meanwhile.
+func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informer) (resp *http.Response, err error) {
+	for {
+		tried := s.sent.backend
+
+		err = s.picker.tryWhenAwake(ctx, tried, s.match.rule.timeout, func() (err error) {
+			resp, err = s.sendWithRetries(ctx, out, w)
+			return err
+		})
+		if !hasFoundNoPod(err) && !errors.Is(err, errServiceMissing) {
+			return resp, err
+		}
+
+		if err := s.followRoute(); err != nil {
+			return nil, err
+		}
+
+		if s.sent.backend == tried {
+			return nil, err
+		}
+	}
+}
+
+// sendWithRetries returns the first response that the rule accepts, or the last result.
+func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstream.Informer) (*http.Response, error) {
+	var failed []*upstream.Pod
+	for {
+		err := openBody(out)
+		if err != nil {
+			return nil, err
+		}
+
+		if s.sent.pod, err = s.picker.pickPod(s.sent.backend, s.stickyID, failed); err != nil {
+			return nil, err
+		}
+
+		s.picker.beginDemand(s.sent.backend)
+
+		resp, err := s.tryPod(ctx, out, w)
+		if errors.Is(err, upstream.ErrBusy) && !errors.Is(err, errTimeout) && ctx.Err() == nil {
+			continue // it has only waited for a busy pod while another one is free, which is no retry
+		}
+
+		if !s.match.rule.shouldRetry(out, resp, err, s.sent.retries) || ctx.Err() != nil {
+			return resp, err
+		}
+
+		if err == nil {
+			resp.Body.Close()
+		}
+
+		failed = append(failed, s.sent.pod)
+
+		if err := wait.Sleep(ctx, s.match.rule.backoff); err != nil {
+			return nil, err
+		}
+
+		s.sent.retries++
+	}
+}
+
+// tryPod makes one attempt with the pod that was picked last.
+func (s *sender) tryPod(ctx context.Context, out *http.Request, w upstream.Informer) (*http.Response, error) {
+	ctx, stopTimeout := withTimeout(ctx, s.match.rule.tryTimeout)
+	resp, err := s.sent.pod.RoundTrip(ctx, out, s.match.rule.isHTTP2(s.req), w)
+
+	isInTime := stopTimeout()
+	if isInTime {
+		return resp, err
+	}
+
+	if err == nil {
+		resp.Body.Close()
+	}
+
+	return nil, errors.Join(errTimeout, err)
+}
+
+func (r *rule) shouldRetry(out *http.Request, resp *http.Response, err error, retries int) bool {
+	hasRetryStatus := err == nil && r.Retry != nil && slices.Contains(r.Retry.Statuses, resp.StatusCode)
+	hasFailed := err != nil || hasRetryStatus
+
+	isRepeatable := out.Body == nil && isSafeMethod(out.Method)
+	isSafe := isRepeatable || errors.Is(err, upstream.ErrConnect)
+
+	return hasFailed && isSafe && retries < r.retries
+}
+
+// followRoute chooses another service if the rule has left the chosen one while the request waited, for its
+// login, its body or a sleeping app. That service may be gone, and the edge no longer follows its pods.
+//
+// Only the previous route has admitted the request. So it is refused if the new service may have other protections.
+func (s *sender) followRoute() error {
+	admitted := s.match.route
+
+	current := s.picker.proxy.table.Load()
+	if current == s.req.table || current.backends[s.sent.backend.backendKey] == s.sent.backend {
+		return nil
+	}
+
+	next := current.routes[admitted.objectName]
+	if next == nil || !admitted.hasSameProtections(next) {
+		return errRouteChanged
+	}
+
+	// The new route must not remove a header that the previous one has let pass.
+	for header := range current.identity {
+		if current.isIdentityHeader(next, header.name) && !s.req.table.isIdentityHeader(admitted, header.name) {
+			return errRouteChanged
+		}
+	}
+
+	i := slices.IndexFunc(next.rules, func(r *rule) bool { return r.key == s.match.rule.key && len(r.services) > 0 })
+	if i < 0 {
+		return errRouteChanged
+	}
+
+	s.picker.endDemand()
+	s.sent.backend = current.backends[next.rules[i].pickService()]
+
+	return nil
+}
+
+// hasSameProtections reports whether a route differs from r only in its services and their ports. Any other
+// setting counts as a protection, so that a new one cannot be forgotten.
+func (r *route) hasSameProtections(next *route) bool {
+	return reflect.DeepEqual(omitServices(r.source.Effective), omitServices(next.source.Effective))
+}
+
+// omitServices returns a spec whose rules have neither services nor ports.
+func omitServices(spec api.RouteSpec) api.RouteSpec {
+	rules := map[string]api.RoutePath{}
+
+	for key, rule := range spec.Rules() {
+		rule.Service = ""
+		rule.Services = nil
+		rule.Port = ""
+		rules[key] = rule
+	}
+
+	spec.Service = ""
+	spec.Defaults = nil // the rules have them
+	spec.Paths = rules
+
+	return spec
+}
+
+// podPicker finds pods for one request to a service, an auth service, a mirror or an error page.
+type podPicker struct {
+	proxy  *Proxy
+	client netip.Addr
+	meter  *demand.Meter // that counts the request; nil until beginDemand
+}
+
+func (p *Proxy) newPicker(client netip.Addr) podPicker { return podPicker{proxy: p, client: client} }
+
+// pickPod returns a pod whose access rules allow the client.
+func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
+	if b.outside != "" {
+		return b.pods.Pick("", nil), nil
+	}
+
+	app := b.app.Load()
+	if app == nil {
+		return nil, errServiceMissing
+	}
+
+	pod := b.pods.Pick(stickyID, failed)
+	if pod == nil {
+		return nil, errNoReadyPods
+	}
+
+	if !p.hasAccess(b, *app, pod.Address.Port()) {
+		pod.Skip()
+		return nil, errAccessDenied
+	}
+
+	return pod, nil
+}
+
+// mayReach applies the access rules before a pod is picked. It is false if they refuse the client on the ports of
+// all pods.
+func (p *podPicker) mayReach(b *backend) bool {
+	app := b.app.Load()
+	ports := api.Deref(b.ports.Load())
+
+	return app == nil || len(ports) == 0 || slices.ContainsFunc(ports, func(port uint16) bool {
+		return p.hasAccess(b, *app, port)
+	})
+}
+
+// hasAccess applies the current access rules. Earlier ones may not know the app of a request that has waited.
+func (p *podPicker) hasAccess(b *backend, app string, port uint16) bool {
+	return p.proxy.table.Load().access.Allows(p.client, b.service.namespace, app, port)
+}
