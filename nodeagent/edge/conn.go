@@ -97,6 +97,9 @@ type clientConn struct {
 	needsHandshake bool
 }
 
+// connectionKey is the key of the *limit.Connection in the context of a request.
+type connectionKey struct{}
+
 // clientConnKey is the key of the *clientConn in the context of a request.
 type clientConnKey struct{}
 

@@ -13,7 +13,7 @@
 //
 // Proxy.serve in handler.go leads a request through these stages:
 //
-//	connect  serve.go, conn.go, http3.go, tls.go, clientcert.go; overload.go and gc.go watch the memory
+//	connect  serve.go, conn.go, http3.go, tls.go, clientcert.go; overload.go and memory.go watch the memory
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
@@ -127,6 +127,7 @@ type Proxy struct {
 	holdTimeout time.Duration // for a sleeping app to get a pod
 	held        wait.Signal   // notified when a request waits for one
 
+	memory          memoryLimit
 	clients         limit.Connections
 	gate            *limit.Gate // for reads from clients and pods; paused while memory is freed
 	quicConnections atomic.Int64
@@ -170,10 +171,11 @@ func New(config Config) *Proxy {
 		streamPause:    5 * time.Second,
 		closeGrace:     5 * time.Second,
 		readAheadDelay: time.Second,
+		memory:         newMemoryLimit(config),
 		holdTimeout:    defaultHold,
 		held:           wait.NewSignal(),
 	}
-	p.gate = limit.NewGate(p.isHeapFull)
+	p.gate = limit.NewGate(p.memory.isCritical)
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.checkOutside = func(a netip.Addr) error { return p.table.Load().checkOutside(a) }
 	p.table.Store(&table{})

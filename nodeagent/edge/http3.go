@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"runtime"
 	"slices"
 	"time"
 
@@ -165,4 +166,45 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 	context.AfterFunc(ctx, release)
 
 	return ctx, nil
+}
+
+func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Context {
+	load := &limit.Connection{
+		Peer:  parseAddress(c.RemoteAddr().String()),
+		Abort: func() { _ = c.CloseWithError(quic.ApplicationErrorCode(http3.ErrCodeExcessiveLoad), "") },
+	}
+	p.clients.Add(load)
+	p.quicConnections.Add(1)
+	context.AfterFunc(c.Context(), func() {
+		p.clients.Remove(load)
+		p.quicConnections.Add(-1)
+	})
+
+	return context.WithValue(ctx, connectionKey{}, load)
+}
+
+// newPacketGate returns the function that applies backpressure to the reader of QUIC packets.
+//
+// The gate alone would pause too late: quic-go queues packets for other goroutines, and they take memory only when
+// those run. So if there are enough connections to fill the memory, the reader yields the CPU after each batch.
+// That makes a crash unlikely, not impossible.
+func (p *Proxy) newPacketGate() func(packets int) {
+	const bytesOfAllStreams = 2 << 20 // of one connection; a single packet can open them
+
+	safeConnections := p.memory.maxLive / bytesOfAllStreams
+	batchSize := safeConnections / 8 // these packets can take an eighth of MaxMemory
+
+	var queued int64
+
+	return func(packets int) {
+		queued += int64(packets)
+
+		canFillMemory := safeConnections > 0 && p.quicConnections.Load() > safeConnections
+		if canFillMemory && queued > batchSize {
+			queued = 0
+			runtime.Gosched()
+		}
+
+		_ = p.gate.Wait(nil) // shedLoad outlives the reader
+	}
 }
