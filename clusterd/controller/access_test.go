@@ -1,7 +1,9 @@
 package controller
 
 import (
+	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -108,5 +110,70 @@ func TestAccessGroupsHaveTheBound(t *testing.T) {
 		}
 
 		setBound(nil, "db-app0[outside] []")
+	})
+}
+
+// Edges take access rules from the slices, so no write may have pods with other rules than their own.
+func TestSlicesHaveTheRulesOfTheirPods(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		must := func(_ any, err error) {
+			t.Helper()
+
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		selectApp := func(app string) {
+			must(client.Of(tc.client, api.Services).Put(tc.ctx, &api.Service{
+				Meta: api.Meta{Name: "shop", Namespace: tc.ns},
+				Spec: api.ServiceSpec{App: app},
+			}))
+		}
+		setNamespace := func(spec api.NamespaceSpec) {
+			namespace := &api.Namespace{Meta: api.Meta{Name: tc.ns}, Spec: spec}
+			must(client.Of(tc.client, api.Namespaces).Put(tc.ctx, namespace))
+		}
+
+		endpoints := client.Of(tc.client, api.EndpointSlices)
+		expect := func(want api.EndpointsTarget, change func()) {
+			t.Helper()
+
+			_, revision, err := endpoints.List(tc.ctx, tc.ns, nil)
+			must(nil, err)
+			change()
+
+			ctx, cancel := context.WithTimeout(tc.ctx, time.Minute)
+			defer cancel()
+
+			for event, err := range endpoints.Watch(ctx, tc.ns, client.By("service", "shop"), revision) {
+				must(nil, err)
+
+				if got := api.Deref(event.Object).Spec; len(got.Addresses) > 0 {
+					if !reflect.DeepEqual(got.Target, want) {
+						t.Fatalf("the first slice with pods has %#v, want %#v", got.Target, want)
+					}
+
+					return
+				}
+			}
+
+			t.Fatalf("got no slice with pods, want one with %#v", want)
+		}
+
+		selectApp("db")
+		tc.applyApp("web", `{"image": "good:1"}`)
+		expect(api.EndpointsTarget{App: "db", From: []string{}}, func() {
+			tc.applyApp("db", `{"image": "good:1", "access": {"from": []}}`)
+		})
+		expect(api.EndpointsTarget{App: "web"}, func() { selectApp("web") })
+
+		nodes := &api.Access{From: []string{"nodes"}}
+		expect(api.EndpointsTarget{App: "web", From: nodes.From}, func() {
+			setNamespace(api.NamespaceSpec{Access: nodes})
+		})
+		expect(api.EndpointsTarget{App: "web", From: nodes.From, Bound: nodes.From}, func() {
+			setNamespace(api.NamespaceSpec{Powers: &api.Powers{Access: nodes}})
+		})
+		expect(api.EndpointsTarget{App: "web"}, func() { setNamespace(api.NamespaceSpec{}) })
 	})
 }

@@ -281,10 +281,20 @@ type EndpointsSpec struct {
 	App       string     `json:"app,omitempty" doc:"App in the same namespace. Set instead of service for the DNS name of the app itself, which has no virtual IP address."`
 	Addresses []Endpoint `json:"addresses,omitempty" doc:"Pods of the slice."`
 
+	Target EndpointsTarget `json:"target,omitzero" doc:"Only for a service: the app of the pods, with its access rules."`
+
 	ServiceRevision int64 `json:"service_revision,omitempty" doc:"Only in the first write after a change of the service: its revision. A node acknowledges this write once it has that revision of the service, too."`
 
 	ReportsDemand bool           `json:"reports_demand,omitempty" doc:"The app scales by requests, so edges report those of the service."`
 	WakePorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`
+}
+
+// EndpointsTarget is the app behind a service. It is a part of each slice, so that an edge cannot have pods without
+// their access rules, or with those of the service's previous app.
+type EndpointsTarget struct {
+	App   string   `json:"app,omitempty" doc:"App in the same namespace."`
+	From  []string `json:"from,omitzero" doc:"access.from of the app, or else that of its namespace. Without it, all clients are allowed."`
+	Bound []string `json:"bound,omitzero" doc:"powers.access.from of the namespace, which limits from."`
 }
 
 // Endpoint is a pod behind a service.

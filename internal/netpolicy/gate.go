@@ -1,29 +1,29 @@
 package netpolicy
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Gate has what the edge of one node needs to check its clients. It can be sent as JSON, and is
-// never changed. A nil gate allows every client.
+// Gate has what the edge of one node needs to identify its clients. It can be sent as JSON, and is
+// never changed. To an empty gate, all clients are outside of the cluster.
 type Gate struct {
-	From        map[string]map[string]*List // by namespace and app; the app "" has the namespace's list
-	Pods        map[netip.Addr]api.Ref      // workloads of the pods on this node
+	Pods        map[netip.Addr]api.Ref // workloads of the pods on this node
 	PodNetworks []netip.Prefix
 	Nodes       map[netip.Addr]bool // addresses of all nodes; true for those of this node
 }
 
-// Allows reports whether the edge may forward a request of a client to a TCP port of an app's pods.
-func (g *Gate) Allows(client netip.Addr, namespace, app string, port uint16) bool {
-	if g == nil {
-		return true
-	}
+// ParseTarget returns the list for the clients of the app behind a service, or nil. Its owner is that app.
+func ParseTarget(namespace string, target api.EndpointsTarget) *List {
+	app := api.Apps.Ref(namespace, target.App)
+	return Parse(app, target.From).Within(Parse(app, target.Bound))
+}
 
-	list := cmp.Or(g.From[namespace][app], g.From[namespace][""])
+// Allows reports whether the edge may forward a request of a client to a TCP port of an app's pods. list is the
+// result of ParseTarget.
+func (g Gate) Allows(client netip.Addr, list *List, port uint16) bool {
 	if list == nil {
 		return true
 	}
@@ -43,5 +43,5 @@ func (g *Gate) Allows(client netip.Addr, namespace, app string, port uint16) boo
 		peer.IsNode = isNode || isRemotePod
 	}
 
-	return isOwn || client.IsLoopback() || list.Allows(api.Apps.Ref(namespace, app), peer, at)
+	return isOwn || client.IsLoopback() || list.Allows(list.Owner, peer, at)
 }

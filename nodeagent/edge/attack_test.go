@@ -87,14 +87,39 @@ func TestPodsAreNotTrustedByAccident(t *testing.T) {
 
 func TestAccessRules(t *testing.T) {
 	f := start(t)
-	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
-		"team": {"web": netpolicy.Parse(api.Apps.Ref("team", "web"), []string{"10.99.0.0/16"})},
-	}}
 	f.setEdge(trustLoopback)
 	f.setPaths("")
 	f.startService("web", echo)
+	f.setAccess("web", "10.99.0.0/16")
 	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200",
 		"GET / | X-Forwarded-For: 198.18.0.1 -> 403 | Clusterd-Error: access_denied")
+}
+
+// Services and slices come from separate watches, so either may be ahead when a service gets another app.
+func TestPodsKeepTheirProtectionsWhileAServiceChangesItsApp(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.setRoute("wiki", `"service": "wiki", "defaults": {"auth": {"service": "sso", "headers": ["X-User"]}}`)
+	f.startService("web", echo)
+	f.startService("wiki", echo)
+
+	// One slice has pods of the app wiki. The service and an older slice have the app web.
+	ahead := new(*f.state.Endpoints[1])
+	ahead.Meta = api.Meta{Namespace: "team", Name: "web-1", Revision: 2}
+	ahead.Spec.Service = "web"
+	f.state.Endpoints = append(f.state.Endpoints, ahead)
+	f.setAccess("web")
+
+	for range 10 {
+		f.expect("GET / | X-User: admin -> 200 | Pod: wiki | Got-X-User: ")
+	}
+
+	restricted := new(*ahead)
+	restricted.Meta.Revision++
+	restricted.Spec.Target.From = []string{}
+	f.state.Endpoints = []*api.Endpoints{restricted}
+	f.proxy.Update(f.state)
+	f.expect("GET / -> 403 | Clusterd-Error: access_denied")
 }
 
 func TestAuthenticatedConnectionsAreNotShared(t *testing.T) {

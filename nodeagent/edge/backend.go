@@ -3,12 +3,15 @@
 package edge
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -23,11 +26,27 @@ type backendKey struct {
 type backend struct {
 	backendKey
 	source serviceState
-	app    atomic.Pointer[string] // nil if the service or its port does not exist
-	pods   upstream.Pool
-	ports  atomic.Pointer[[]uint16] // that its pods have, or will have after a wake
+
+	mu   sync.RWMutex               // makes app and pods change together for pick
+	app  atomic.Pointer[backendApp] // nil if the service or its port does not exist
+	pods upstream.Pool
 
 	scaling scaling
+}
+
+// backendApp is the app whose pods a backend has.
+type backendApp struct {
+	name    string
+	clients *netpolicy.List // nil allows all
+	ports   []uint16        // that its pods have, or will have after a wake
+}
+
+// pick returns a pod like upstream.Pool.Pick, and the app to which it belongs.
+func (b *backend) pick(stickyID string, failed []*upstream.Pod) (*upstream.Pod, *backendApp) {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+
+	return b.pods.Pick(stickyID, failed), b.app.Load()
 }
 
 // findBackend returns a backend of the current table, or nil. The table of a request that has waited may have one
@@ -50,6 +69,18 @@ func (p *Proxy) openBackend(b *backend) {
 type serviceState struct {
 	service   *api.Service // nil if it does not exist
 	endpoints []*api.Endpoints
+}
+
+// findSettings returns the spec of the newest slice. The others differ from it only while a change arrives. The
+// service comes from another watch, so its app counts only without slices.
+func (s serviceState) findSettings() api.EndpointsSpec {
+	if len(s.endpoints) == 0 {
+		return api.EndpointsSpec{Target: api.EndpointsTarget{App: api.Deref(s.service).Effective.App}}
+	}
+
+	byRevision := func(a, b *api.Endpoints) int { return cmp.Compare(a.Meta.Revision, b.Meta.Revision) }
+
+	return slices.MaxFunc(s.endpoints, byRevision).Spec
 }
 
 func indexServices(state State) map[objectName]serviceState {
@@ -80,27 +111,36 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 
 	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
-		b.app.Store(nil)
+		removed := b.set(nil, nil)
 		b.scaling.update(false, 0, false)
 
-		return b.pods.Set(nil)
+		return removed
 	}
 
-	targets := listReadyTargets(s.endpoints, port, isOnLoopback)
-	b.app.Store(&s.service.Effective.App)
-
-	var settings api.EndpointsSpec
-	if len(s.endpoints) > 0 {
-		settings = s.endpoints[0].Spec // all slices have the same
-	}
-
+	settings := s.findSettings()
+	isOfPreviousApp := func(e *api.Endpoints) bool { return e.Spec.Target.App != settings.Target.App }
+	targets := listReadyTargets(slices.DeleteFunc(slices.Clone(s.endpoints), isOfPreviousApp), port, isOnLoopback)
 	wakePort := uint16(settings.WakePorts[port])
-	b.ports.Store(new(listPorts(targets, wakePort)))
 
-	removed := b.pods.Set(targets)
+	app := &backendApp{
+		name:    settings.Target.App,
+		clients: netpolicy.ParseTarget(b.service.namespace, settings.Target),
+		ports:   listPorts(targets, wakePort),
+	}
+
+	removed := b.set(app, targets)
 	b.scaling.update(settings.ReportsDemand, wakePort, len(targets) > 0)
 
 	return removed
+}
+
+func (b *backend) set(app *backendApp, targets []upstream.Target) (removed []*upstream.Pod) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.app.Store(app)
+
+	return b.pods.Set(targets)
 }
 
 // listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.

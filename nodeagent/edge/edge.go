@@ -82,7 +82,7 @@ type State struct {
 	KeyPairs  map[string]api.KeyPair // by "namespace/name" of the route
 	Trust     map[string]api.Trust   // likewise
 	Network   api.NetworkSpec
-	Access    *netpolicy.Gate // nil allows all clients
+	Access    *netpolicy.Gate // may be nil
 	// ProbeAddresses are those of the other nodes, by name. The proxy takes no node without one for dead.
 	ProbeAddresses map[string]netip.Addr
 	// Cluster has the addresses to which no url of a rule may lead. Without any, all are refused.
@@ -211,11 +211,11 @@ func (p *Proxy) Update(state State) {
 	p.setResetKeys(state.ResetKeys)
 
 	previous := p.table.Load()
-	next := buildTable(state, previous, p.config.Log)
+	services := indexServices(state)
+	next := buildTable(state, services, previous, p.config.Log)
 
 	// New backends need their pods before they get requests. Pods are only removed after
 	// that, so that a route can leave a service in the update that drains it.
-	services := indexServices(state)
 	for key, b := range next.backends {
 		if previous.backends[key] == nil {
 			p.openBackend(b)

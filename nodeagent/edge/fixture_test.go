@@ -200,13 +200,14 @@ func putRoute(s *State, name, fields string) *api.Route {
 // putService adds or replaces a service for the app with the same name.
 func putService(s *State, name string, pods ...api.Endpoint) {
 	meta := api.Meta{Namespace: "team", Name: name}
+	spec := api.EndpointsSpec{Service: name, Target: api.EndpointsTarget{App: name}, Addresses: pods}
 	s.Services = append(slices.DeleteFunc(s.Services, func(o *api.Service) bool { return o.Meta.Name == name }),
 		&api.Service{
 			Meta:      meta,
 			Effective: api.ServiceSpec{App: name, Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 		})
 	s.Endpoints = append(slices.DeleteFunc(s.Endpoints, func(o *api.Endpoints) bool { return o.Meta.Name == name }),
-		&api.Endpoints{Meta: meta, Spec: api.EndpointsSpec{Service: name, Addresses: pods}})
+		&api.Endpoints{Meta: meta, Spec: spec})
 }
 
 func (f *fixture) setRoute(name, fields string) {
@@ -221,6 +222,14 @@ func (f *fixture) setPaths(paths string) {
 
 func (f *fixture) setService(name string, pods ...api.Endpoint) {
 	putService(&f.state, name, pods...)
+	f.proxy.Update(f.state)
+}
+
+// setAccess sets access.from of the app behind an existing service.
+func (f *fixture) setAccess(service string, from ...string) {
+	i := slices.IndexFunc(f.state.Endpoints, func(e *api.Endpoints) bool { return e.Spec.Service == service })
+	f.state.Endpoints[i] = new(*f.state.Endpoints[i])
+	f.state.Endpoints[i].Spec.Target.From = append([]string{}, from...)
 	f.proxy.Update(f.state)
 }
 

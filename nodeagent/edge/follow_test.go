@@ -9,8 +9,6 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -56,9 +54,7 @@ func TestWaitingRequestFollowsItsRouteUnlessProtectionsChange(t *testing.T) {
 		},
 		"with access rules": {
 			change: func(f *fixture) {
-				f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
-					"team": {"next": netpolicy.Parse(api.Apps.Ref("team", "next"), []string{})},
-				}}
+				f.setAccess("next")
 				f.setRoute("shop", `"service": "next"`)
 			},
 			want: "403 | Clusterd-Error: access_denied",

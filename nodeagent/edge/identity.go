@@ -19,12 +19,7 @@ import (
 type identityIndex map[objectName]map[string]bool
 
 // indexIdentityHeaders sets identity of the table, and identity and apps of its routes.
-func (t *table) indexIdentityHeaders(services []*api.Service) {
-	appOf := make(map[objectName]string, len(services))
-	for _, s := range services {
-		appOf[objectName{s.Meta.Namespace, s.Meta.Name}] = s.Effective.App
-	}
-
+func (t *table) indexIdentityHeaders(services map[objectName]serviceState) {
 	t.identity = identityIndex{}
 
 	for _, r := range t.routes {
@@ -34,7 +29,7 @@ func (t *table) indexIdentityHeaders(services []*api.Service) {
 		for _, rule := range r.rules {
 			var apps []string
 			for _, s := range slices.Concat(rule.services, rule.mirrors) {
-				apps = append(apps, cmp.Or(appOf[s.backend.service], s.backend.outside))
+				apps = append(apps, cmp.Or(services[s.backend.service].findSettings().Target.App, s.backend.outside))
 			}
 
 			r.apps = append(r.apps, apps...)

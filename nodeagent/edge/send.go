@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
-// delivery says where a request was sent. It is zero for a request that the edge answers itself.
+// delivery is where a request was sent. It is zero for a request that the edge answers itself.
 type delivery struct {
 	backend *backend
 	pod     *upstream.Pod // of the last attempt; nil if that found none
@@ -194,17 +194,14 @@ func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod)
 		return b.pods.Pick("", nil), nil
 	}
 
-	app := b.app.Load()
-	if app == nil {
+	pod, app := b.pick(stickyID, failed)
+
+	switch {
+	case app == nil:
 		return nil, errServiceMissing
-	}
-
-	pod := b.pods.Pick(stickyID, failed)
-	if pod == nil {
+	case pod == nil:
 		return nil, errNoReadyPods
-	}
-
-	if !p.hasAccess(b, *app, pod.Address.Port()) {
+	case !p.hasAccess(app, pod.Address.Port()):
 		pod.Skip()
 		return nil, errAccessDenied
 	}
@@ -216,14 +213,12 @@ func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod)
 // all pods.
 func (p *podPicker) mayReach(b *backend) bool {
 	app := b.app.Load()
-	ports := api.Deref(b.ports.Load())
 
-	return app == nil || len(ports) == 0 || slices.ContainsFunc(ports, func(port uint16) bool {
-		return p.hasAccess(b, *app, port)
+	return app == nil || len(app.ports) == 0 || slices.ContainsFunc(app.ports, func(port uint16) bool {
+		return p.hasAccess(app, port)
 	})
 }
 
-// hasAccess applies the current access rules. Earlier ones may not know the app of a request that has waited.
-func (p *podPicker) hasAccess(b *backend, app string, port uint16) bool {
-	return p.proxy.table.Load().access.Allows(p.client, b.service.namespace, app, port)
+func (p *podPicker) hasAccess(app *backendApp, port uint16) bool {
+	return p.proxy.table.Load().access.Allows(p.client, app.clients, port)
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -134,9 +133,7 @@ func TestHeldRequestsKeepTheirSlots(t *testing.T) {
 
 func TestOnlyAdmittedRequestsCount(t *testing.T) {
 	f := startSleeping(t, newProxy(Config{}))
-	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
-		"team": {"web": netpolicy.Parse(api.Apps.Ref("team", "web"), []string{})},
-	}}
+	f.setAccess("web")
 	f.startService("awake", echo)
 	f.setPaths(`"/denied": {"deny": ["127.0.0.0/8"]}, "/copied": {"service": "awake", "mirror": {"web": 100}}`)
 
@@ -186,11 +183,9 @@ func TestWebSocketIsOpenUntilItCloses(t *testing.T) {
 
 func TestRefusedClientTakesNoBuffer(t *testing.T) {
 	f := start(t)
-	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
-		"team": {"web": netpolicy.Parse(api.Apps.Ref("team", "web"), []string{})},
-	}}
 	f.setRoute("shop", `"service": "web"`)
 	f.startService("web", echo)
+	f.setAccess("web")
 
 	got := f.sendRaw("POST / HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 1000\r\n\r\n")
 	f.check("a body that never comes", got, "403 | Clusterd-Error: access_denied")

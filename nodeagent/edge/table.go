@@ -24,7 +24,7 @@ type table struct {
 	routes   map[objectName]*route
 	hosts    hostIndex
 	backends map[backendKey]*backend
-	access   *netpolicy.Gate
+	access   netpolicy.Gate
 
 	delegated  map[delegation]hostIndex
 	sharedAuth map[objectName]*api.Service
@@ -61,7 +61,7 @@ type route struct {
 }
 
 // buildTable compiles the routes and key pairs that have changed since the previous table.
-func buildTable(state State, previous *table, log hclog.Logger) *table {
+func buildTable(state State, services map[objectName]serviceState, previous *table, log hclog.Logger) *table {
 	settings := api.Deref(state.Network.Edge)
 	t := &table{
 		routes:           make(map[objectName]*route, len(state.Routes)),
@@ -69,7 +69,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		delegated:        map[delegation]hostIndex{},
 		sharedAuth:       indexSharedAuth(state.Services),
 		backends:         make(map[backendKey]*backend, len(previous.backends)),
-		access:           state.Access,
+		access:           api.Deref(state.Access),
 		trustedProxies:   proxies{listed: parseNetworks(settings.TrustedProxies), cluster: api.Deref(state.Access)},
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
 		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
@@ -107,7 +107,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		}
 	}
 
-	t.indexIdentityHeaders(state.Services)
+	t.indexIdentityHeaders(services)
 
 	return t
 }

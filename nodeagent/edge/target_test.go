@@ -17,7 +17,6 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 )
 
 // startTLSPod serves HTTP/1 and HTTP/2 with a certificate. Responses have the server name in Got-Name.
@@ -115,8 +114,6 @@ func TestURLTargets(t *testing.T) {
 	encrypted := fmt.Sprint("127-0-0-1.test:", f.startTLSPod("tls", old.issue("127-0-0-1.test")).Ports["http"])
 	edge := fmt.Sprint("127-0-0-1.test:", f.listeners.HTTP.Addr().(*net.TCPAddr).Port)
 
-	// The access rules of the namespace are for its pods.
-	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{"team": {"": {}}}}
 	f.trust("shop", old)
 	f.setPaths(fmt.Sprintf(`"/": {"url": "http://%s"},
 		"/tls": {"url": "https://%[2]s", "verify": {"ca": "trust/ca.crt"}, "rewrite": {"host": "shop.test", "prefix": "/v1"}},

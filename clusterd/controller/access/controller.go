@@ -187,6 +187,20 @@ func readPublished(snap *reconcile.Snapshot, ref api.Ref) api.AccessGroupSpec {
 	return api.Deref(reconcile.Get(snap, api.AccessGroups, namespaceOf(ref), groupName(ref, 0))).Spec
 }
 
+// ReadTarget returns an app with the published list that applies to its clients.
+func ReadTarget(snap *reconcile.Snapshot, app api.Ref) api.EndpointsTarget {
+	rules := readPublished(snap, app)
+	if netpolicy.From.Entries(rules.Access) == nil {
+		rules = readPublished(snap, netpolicy.NamespaceOf(app))
+	}
+
+	return api.EndpointsTarget{
+		App:   app.Name,
+		From:  netpolicy.From.Entries(rules.Access),
+		Bound: netpolicy.From.Entries(rules.Bound),
+	}
+}
+
 // isEmptied reports whether a namespace is being deleted and has no pods. It cannot be removed
 // while it contains the group with its rules.
 func isEmptied(snap *reconcile.Snapshot, namespace string) bool {

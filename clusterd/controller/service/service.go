@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/access"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -20,7 +21,9 @@ import (
 
 // planService returns the changes of the endpoint slices of a service, and its status. A nil service
 // does not exist any more. pods are those of its app.
-func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*api.Endpoints) (p plan) {
+func planService(
+	svc *api.Service, app *api.App, target api.EndpointsTarget, pods []*api.Pod, existing []*api.Endpoints,
+) (p plan) {
 	if svc == nil {
 		p.remove = existing
 		return p
@@ -68,7 +71,7 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 	p.updateSlices(sliceTemplate{
 		owner:  api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name),
 		labels: svc.Meta.Labels,
-		spec:   newSliceSpec(svc, app),
+		spec:   newSliceSpec(svc, app, target),
 		name:   func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
 	}, existing, wanted)
 
@@ -76,8 +79,8 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 }
 
 // newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
-func newSliceSpec(svc *api.Service, app *api.App) api.EndpointsSpec {
-	spec := api.EndpointsSpec{Service: svc.Meta.Name}
+func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) api.EndpointsSpec {
+	spec := api.EndpointsSpec{Service: svc.Meta.Name, Target: target}
 	if svc.Status.ObservedGeneration != svc.Meta.Generation {
 		spec.ServiceRevision = svc.Meta.Revision
 	}
@@ -177,6 +180,7 @@ func NewLoop() reconcile.Loop {
 			reconcile.On(api.Apps, func(snap *reconcile.Snapshot, a *api.App) []api.Ref {
 				return listServices(snap, a.Meta.Namespace, a.Meta.Name)
 			}),
+			reconcile.On(api.AccessGroups, listRestrictedServices),
 			reconcile.On(api.Nodes, func(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 				for _, app := range listUnreachableApps(snap, n) {
 					refs = append(refs, listServices(snap, app.Namespace, app.Name)...)
@@ -193,6 +197,18 @@ func listServices(snap *reconcile.Snapshot, namespace, app string) []api.Ref {
 	return reconcile.ListRefs(api.Services, reconcile.By(snap, api.Services, "app", namespace, app)...)
 }
 
+// listRestrictedServices returns the services whose slices may have the rules of an access group.
+func listRestrictedServices(snap *reconcile.Snapshot, g *api.AccessGroup) []api.Ref {
+	switch {
+	case g.Spec.Access == nil:
+		return nil
+	case g.Spec.Of.Kind == api.Namespaces.Name:
+		return reconcile.ListRefs(api.Services, reconcile.List(snap, api.Services, g.Meta.Namespace)...)
+	}
+
+	return listServices(snap, g.Meta.Namespace, g.Spec.Of.Name)
+}
+
 func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 	namespace := r.Ref.Namespace
 	svc := reconcile.Get(r.Snapshot, api.Services, namespace, r.Ref.Name)
@@ -200,8 +216,9 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 
 	next := api.Deref(svc)
 	app := reconcile.Get(r.Snapshot, api.Apps, namespace, next.Effective.App)
+	target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
 
-	p := planService(svc, app, listReachablePods(r.Snapshot, namespace, next.Effective.App), existing)
+	p := planService(svc, app, target, listReachablePods(r.Snapshot, namespace, next.Effective.App), existing)
 	p.status.External = next.Status.External // the address controller writes it
 
 	writes := p.writes()

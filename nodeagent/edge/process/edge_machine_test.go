@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
@@ -308,9 +307,11 @@ func TestAccessRulesReachTheEdge(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
-	n.SetAccess(&netpolicy.Gate{From: map[string]map[string]*netpolicy.List{"shop": {"web": {}}}})
+	n.clients = []string{}
+	n.feed("a", 2)
 	testkit.Eventually(t, "requests are refused", func() bool { return strings.HasPrefix(post(), "access_denied") })
-	n.SetAccess(nil)
+	n.clients = nil
+	n.feed("a", 3)
 	testkit.Eventually(t, "requests are allowed again", func() bool { return post() == "a" })
 }
 

@@ -79,7 +79,7 @@ func (m *Manager) SetNetwork(s mirror.Snapshot[*api.Network]) {
 	m.wakeKeys.Notify()
 }
 
-// SetAccess replaces the access rules that the edge checks. Nil allows all clients.
+// SetAccess replaces the addresses by which the edge identifies clients for access rules.
 func (m *Manager) SetAccess(gate *netpolicy.Gate) {
 	m.change(func(in *inputs) { in.Access = gate })
 }

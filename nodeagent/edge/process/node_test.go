@@ -50,6 +50,7 @@ type node struct {
 	work      func(pod string)            // is called before each response
 	paths     map[string]http.HandlerFunc // that the pod answers in another way
 	route     *api.Route
+	clients   []string     // access.from of the app
 	chain     string       // that the servers return
 	key       atomic.Value // that the servers return; "": they fail
 }
@@ -135,10 +136,15 @@ func (n *node) feed(pod string, revision int64) {
 		IP:    "127.0.0.1",
 		Ports: map[string]int{"http": server.Listener.Addr().(*net.TCPAddr).Port},
 	}
+	slice := api.EndpointsSpec{
+		Service:   "web",
+		Target:    api.EndpointsTarget{App: "web", From: n.clients},
+		Addresses: []api.Endpoint{address},
+	}
 	n.SetRoutes(mirror.Snapshot[*api.Route]{Objects: []*api.Route{n.route}, Revision: revision})
 	n.SetNetwork(mirror.Snapshot[*api.Network]{Revision: revision})
 	n.Reset([]*api.Service{{Meta: meta, Spec: service, Effective: service}},
-		[]*api.Endpoints{{Meta: meta, Spec: api.EndpointsSpec{Service: "web", Addresses: []api.Endpoint{address}}}},
+		[]*api.Endpoints{{Meta: meta, Spec: slice}},
 		revision)
 
 	if revision > 0 {

@@ -92,11 +92,16 @@ func testRandomRules(t *testing.T, c *cluster) {
 	for range 40 {
 		c.changeRandomRule(r)
 
+		list := c.listOf(server, netpolicy.From)
+		if list != nil {
+			list = &netpolicy.List{Owner: db, Peers: list.Peers} // as in the endpoint slices
+		}
+
 		gate := c.readGate(otherNode)
-		isExposed := c.listOf(server, netpolicy.From).IsExposed(api.PeerPort{Number: 80})
+		isExposed := list.IsExposed(api.PeerPort{Number: 80})
 		checkEdge := func(client *host) {
-			want := isExposed && c.listOf(server, netpolicy.From).Allows(db, client.Endpoint, api.PeerPort{Number: 80})
-			if got := gate.Allows(c.translate(client.ip), db.Namespace, db.Name, 80); got != want {
+			want := isExposed && list.Allows(db, client.Endpoint, api.PeerPort{Number: 80})
+			if got := gate.Allows(c.translate(client.ip), list, 80); got != want {
 				t.Fatalf("the edge allows %s: got %t, want %t", client, got, want)
 			}
 		}

@@ -45,7 +45,7 @@ type Config struct {
 	Nodes  []*api.Node
 	IPv6   netip.Prefix
 
-	// GateChanged gets the rules for the edge: from Open, and after each change.
+	// GateChanged gets the addresses for the edge: from Open, and after each change.
 	GateChanged func(*netpolicy.Gate)
 	Log         hclog.Logger
 }
@@ -65,7 +65,7 @@ type Firewall struct {
 
 	// Work for Run:
 	unsaved   wait.Signal // the checkpoint must be written
-	staleGate wait.Signal // the edge needs new rules
+	staleGate wait.Signal // the edge needs new addresses
 	failed    wait.Signal // programming the kernel must be repeated
 }
 

@@ -228,31 +228,12 @@ func (s *state) withIPv6(a netip.Addr) []netip.Addr {
 	return []netip.Addr{a}
 }
 
-// buildGate returns the rules for the edge. Without any, the edge still needs to know the nodes.
+// buildGate returns the addresses by which the edge identifies its clients.
 func (s *state) buildGate() *netpolicy.Gate {
 	gate := &netpolicy.Gate{
-		From:        map[string]map[string]*netpolicy.List{},
 		Pods:        map[netip.Addr]api.Ref{},
 		PodNetworks: []netip.Prefix{s.pods, api.EmbedIPv4Network(s.ipv6, s.pods)},
 		Nodes:       s.nodes,
-	}
-	for key, list := range s.lists {
-		if key.Direction != netpolicy.From || key.Owner.Kind == api.Jobs.Name {
-			continue
-		}
-
-		namespace := key.Owner.Namespace
-		app := key.Owner.Name
-		if key.Owner.Kind == api.Namespaces.Name {
-			namespace = key.Owner.Name
-			app = ""
-		}
-
-		if gate.From[namespace] == nil {
-			gate.From[namespace] = map[string]*netpolicy.List{}
-		}
-
-		gate.From[namespace][app] = list
 	}
 
 	for ipv4, workload := range s.localPods() {
