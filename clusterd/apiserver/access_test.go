@@ -129,24 +129,25 @@ func TestAllRoutesAuthenticate(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		open := []string{"/v1/join", "/v1/renew", "/healthz", "/readyz", api.DiscoveryPath, api.JWKSPath}
 		for _, rt := range s.routes() {
-			isLogin := rt.path == api.LoginPath && rt.method != "DELETE"
-			if rt.public != (isLogin || slices.Contains(open, rt.path)) {
-				t.Errorf("%s %s: route without authentication: %v, want the opposite", rt.method, rt.path, rt.public)
+			isLogin := rt.Path() == api.LoginPath && rt.Method() != "DELETE"
+			if rt.Public != (isLogin || slices.Contains(open, rt.Path())) {
+				t.Errorf("%s: route without authentication: %v, want the opposite", rt.Pattern, rt.Public)
 			}
 
-			if rt.public {
+			if rt.Public {
 				continue
 			}
 
-			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.path)
+			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.Path())
 			for _, auth := range []string{"", "Bearer", "Bearer x", "Basic YTpi", "bearer ct_a_b"} {
-				r := httptest.NewRequest(rt.method, path, strings.NewReader("{}"))
+				r := httptest.NewRequest(rt.Method(), path, strings.NewReader("{}"))
 				r.Header.Set("Authorization", auth)
 				w := httptest.NewRecorder()
 				s.ServeHTTP(w, r)
 
 				if w.Code != 401 {
-					t.Errorf("%s %s with Authorization %q: got %d %s, want 401", rt.method, path, auth, w.Code, w.Body)
+					t.Errorf("%s %s with Authorization %q: got %d %s, want 401",
+						rt.Method(), path, auth, w.Code, w.Body)
 				}
 			}
 		}

@@ -327,8 +327,8 @@ func TestRejectedJoinsAreLimited(t *testing.T) {
 func TestAllRoutesHaveVerb(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		for _, rt := range s.routes() {
-			if rt.permission == "" {
-				t.Errorf("%s %s has no verb", rt.method, rt.path)
+			if rt.Permission == "" {
+				t.Errorf("%s %s has no verb", rt.Method(), rt.Path())
 			}
 		}
 	})

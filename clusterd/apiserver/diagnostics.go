@@ -3,6 +3,7 @@ package apiserver
 import (
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
@@ -10,78 +11,67 @@ import (
 
 // diagnosticRoutes returns the routes that examine nodes and servers. They work without a majority of the servers,
 // because that is when operators need them.
-func (s *Server) diagnosticRoutes() []route {
-	return []route{
-		{
-			method:     "GET",
-			path:       "/v1/nodes/{name}/logs",
-			kind:       state.Nodes,
-			permission: api.VerbLogs,
-			degraded:   true,
-			serve:      s.nodes.ServeNodeDaemon("logs"),
-			doc: describeDaemonLog(
-				"Read the log of the supervisor, the agent, containerd and the edge of a node",
-			),
-		},
-		{
-			method:     "GET",
-			path:       "/v1/nodes/{name}/profile",
-			kind:       state.Nodes,
-			permission: api.VerbLogs,
-			degraded:   true,
-			serve:      s.nodes.ServeNodeDaemon("profile"),
-			doc:        describeProfile("Read a profile of the agent of a node, in the format of pprof"),
-		},
-		{
-			method:     "GET",
-			path:       "/v1/servers/{name}/logs",
-			kind:       state.Servers,
-			permission: api.VerbLogs,
-			degraded:   true,
-			serve:      s.nodes.ServeServerDaemon("logs", s.serveOwnLog),
-			doc:        describeDaemonLog("Read the log of a server"),
-		},
-		{
-			method:     "GET",
-			path:       "/v1/servers/{name}/profile",
-			kind:       state.Servers,
-			permission: api.VerbLogs,
-			degraded:   true,
-			serve:      s.nodes.ServeServerDaemon("profile", serveOwnProfile),
-			doc:        describeProfile("Read a profile of a server, in the format of pprof"),
-		},
-		{
-			method:     "GET",
-			path:       "/v1/servers/{name}/metrics",
-			kind:       state.Servers,
-			permission: api.VerbRead,
-			degraded:   true,
-			serve:      s.nodes.ServeServerDaemon("metrics", s.serveMetrics),
-			doc:        doc{summary: "Read the Prometheus metrics of a server", media: "text/plain"},
-		},
+func (s *Server) diagnosticRoutes() []httpapi.Route {
+	logQuery := []httpapi.Param{
+		{Name: "follow", Doc: "true: continue with new lines."},
+		{Name: "tail", Doc: "Number of last lines to return. Defaults to all lines."},
+		{Name: "since", Doc: "Return only lines of this last duration, such as 10m."},
+		{Name: "timestamps", Doc: "true: start each line with its time."},
 	}
-}
-
-func describeDaemonLog(summary string) doc {
-	return doc{
-		summary: summary,
-		media:   "text/plain",
-		query: []param{
-			{"follow", "true: continue with new lines."},
-			{"tail", "Number of last lines to return. Defaults to all lines."},
-			{"since", "Return only lines of this last duration, such as 10m."},
-			{"timestamps", "true: start each line with its time."},
-		},
+	profileQuery := []httpapi.Param{
+		{Name: "type", Doc: "cpu, heap or goroutine."},
+		{Name: "duration", Doc: "Only for cpu: how long to record, at most 1m. Defaults to 5s."},
 	}
-}
 
-func describeProfile(summary string) doc {
-	return doc{
-		summary: summary,
-		media:   "application/octet-stream",
-		query: []param{
-			{"type", "cpu, heap or goroutine."},
-			{"duration", "Only for cpu: how long to record, at most 1m. Defaults to 5s."},
+	return []httpapi.Route{
+		{
+			Pattern:    "GET /v1/nodes/{name}/logs",
+			Kind:       state.Nodes,
+			Permission: api.VerbLogs,
+			Degraded:   true,
+			Serve:      s.nodes.ServeNodeDaemon("logs"),
+			Summary:    "Read the log of the supervisor, the agent, containerd and the edge of a node",
+			Media:      "text/plain",
+			Query:      logQuery,
+		},
+		{
+			Pattern:    "GET /v1/nodes/{name}/profile",
+			Kind:       state.Nodes,
+			Permission: api.VerbLogs,
+			Degraded:   true,
+			Serve:      s.nodes.ServeNodeDaemon("profile"),
+			Summary:    "Read a profile of the agent of a node, in the format of pprof",
+			Media:      "application/octet-stream",
+			Query:      profileQuery,
+		},
+		{
+			Pattern:    "GET /v1/servers/{name}/logs",
+			Kind:       state.Servers,
+			Permission: api.VerbLogs,
+			Degraded:   true,
+			Serve:      s.nodes.ServeServerDaemon("logs", s.serveOwnLog),
+			Summary:    "Read the log of a server",
+			Media:      "text/plain",
+			Query:      logQuery,
+		},
+		{
+			Pattern:    "GET /v1/servers/{name}/profile",
+			Kind:       state.Servers,
+			Permission: api.VerbLogs,
+			Degraded:   true,
+			Serve:      s.nodes.ServeServerDaemon("profile", serveOwnProfile),
+			Summary:    "Read a profile of a server, in the format of pprof",
+			Media:      "application/octet-stream",
+			Query:      profileQuery,
+		},
+		{
+			Pattern:    "GET /v1/servers/{name}/metrics",
+			Kind:       state.Servers,
+			Permission: api.VerbRead,
+			Degraded:   true,
+			Serve:      s.nodes.ServeServerDaemon("metrics", s.serveMetrics),
+			Summary:    "Read the Prometheus metrics of a server",
+			Media:      "text/plain",
 		},
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -49,7 +50,7 @@ func (s *Server) acquireSlots(r *request) error {
 // slotsFor returns how many slots r needs. The size of a list is only known afterwards,
 // so it is estimated by that of earlier ones.
 func (s *Server) slotsFor(r *request) int {
-	if r.Operation != operationList || r.URL.Query().Get("from") != "" {
+	if r.Operation != httpapi.OperationList || r.URL.Query().Get("from") != "" {
 		return 1
 	}
 

@@ -3,13 +3,60 @@ package apiserver
 import (
 	"context"
 	"net/http"
+	"reflect"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
+
+// serverRoutes returns the routes about this server and its caller.
+func (s *Server) serverRoutes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET /v1/me",
+			Permission: api.VerbRead,
+			Serve:      s.authenticator.serveMe,
+			Summary:    "Read who the caller is, and what it may do",
+			Out:        reflect.TypeFor[api.Me](),
+			Header:     []httpapi.Param{httpapi.AllowStale},
+		},
+		{
+			Pattern:    "GET /v1/openapi.json",
+			Permission: api.VerbRead,
+			Serve:      s.serveOpenAPI,
+			Summary:    "Read this document",
+			Media:      "application/json",
+		},
+		{
+			Pattern:    "GET /metrics",
+			Permission: api.VerbRead,
+			Degraded:   true,
+			Serve:      s.serveMetrics,
+			Summary:    "Read the Prometheus metrics of this server",
+			Media:      "text/plain",
+		},
+		{
+			Pattern:    "GET /healthz",
+			Public:     true,
+			Permission: api.VerbRead,
+			Serve:      s.serveHealth,
+			Summary:    "Check that the server process responds",
+			Media:      "text/plain",
+		},
+		{
+			Pattern:    "GET /readyz",
+			Public:     true,
+			Permission: api.VerbRead,
+			Serve:      s.serveReady,
+			Summary:    "Check that the server can read and write",
+			Media:      "text/plain",
+		},
+	}
+}
 
 // serveHealth serves GET /healthz. It succeeds while the process can respond.
 func (s *Server) serveHealth(w http.ResponseWriter, _ *request) error {

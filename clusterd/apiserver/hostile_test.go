@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -61,7 +62,7 @@ func hostileBodies() []string {
 // all changes in the store come from the last request.
 type hostileTarget struct {
 	s      *Server
-	routes []route
+	routes []httpapi.Route
 	keys   *keys.Set // initial shared keys
 }
 
@@ -102,13 +103,13 @@ func newHostileTarget(t testing.TB) *hostileTarget {
 
 // cleanUp completes the background work of a request. It also removes the keys that rotations add,
 // because they would make each further request slower.
-func (b *hostileTarget) cleanUp(t testing.TB, rt route) {
+func (b *hostileTarget) cleanUp(t testing.TB, rt httpapi.Route) {
 	ctx := context.Background()
 	if err := b.s.events.Flush(ctx); err != nil {
 		t.Error(err)
 	}
 
-	if rt.permission != api.VerbRotate {
+	if rt.Permission != api.VerbRotate {
 		return
 	}
 
@@ -158,7 +159,7 @@ func (b *hostileTarget) changedKeys(t testing.TB, from int64) (all []string) {
 // send sends a request and checks that the server does not fail, that rejected requests change
 // nothing, and that anonymous callers and nodes only change what they may. The number who selects the
 // caller: anonymous, a node or an admin.
-func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body string) {
+func (b *hostileTarget) send(t testing.TB, who int, rt httpapi.Route, name, query, body string) {
 	t.Helper()
 
 	before, err := b.s.store.Revision(context.Background())
@@ -168,7 +169,7 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 
 	// A write that times out may still be committed, so only reads get the timeout that ends streams.
 	timeout := testkit.Timeout
-	if rt.method == http.MethodGet {
+	if rt.Method() == http.MethodGet {
 		timeout = 100 * time.Millisecond
 	}
 
@@ -177,8 +178,8 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 
 	path := strings.NewReplacer(
 		"{namespace}", "default", "{name}", url.PathEscape(name), "{hash}", "ab", "{what}", url.PathEscape(name),
-	).Replace(rt.path)
-	r := httptest.NewRequest(rt.method, "/v1/nodes", strings.NewReader(body)).WithContext(ctx)
+	).Replace(rt.Path())
+	r := httptest.NewRequest(rt.Method(), "/v1/nodes", strings.NewReader(body)).WithContext(ctx)
 	r.URL = &url.URL{Path: path, RawQuery: query}
 	if unescaped, err := url.PathUnescape(path); err == nil {
 		r.URL.Path = unescaped
@@ -205,12 +206,12 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 	shortBody := body[:min(len(body), 200)]
 	switch {
 	case w.Code == int(api.Internal):
-		t.Errorf("%s %s?%s %q: got %s, want no internal error", rt.method, path, query, shortBody, w.Body)
+		t.Errorf("%s %s?%s %q: got %s, want no internal error", rt.Method(), path, query, shortBody, w.Body)
 	case w.Code >= 300 && after != before:
 		t.Errorf("%s %s?%s %q: rejected with %d %s, but the store has changed",
-			rt.method, path, query, shortBody, w.Code, w.Body)
-	case who%3 == 0 && !rt.public && w.Code < 300:
-		t.Errorf("%s %s?%s: got %d %s without authentication, want an error", rt.method, path, query, w.Code, w.Body)
+			rt.Method(), path, query, shortBody, w.Code, w.Body)
+	case who%3 == 0 && !rt.Public && w.Code < 300:
+		t.Errorf("%s %s?%s: got %d %s without authentication, want an error", rt.Method(), path, query, w.Code, w.Body)
 	}
 
 	if w.Code >= 300 {
@@ -222,7 +223,7 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 	for _, key := range b.changedKeys(t, before) {
 		if who%3 != 2 && !slices.Contains(allowedKeys, key) {
 			t.Errorf("%s %s?%s %q from caller %d: changed the key %s without permission",
-				rt.method, path, query, shortBody, who%3, key)
+				rt.Method(), path, query, shortBody, who%3, key)
 		}
 	}
 }
@@ -234,7 +235,7 @@ func TestHostileRequests(t *testing.T) {
 
 	b := newHostileTarget(t)
 	for r, rt := range b.routes {
-		if rt.method == "GET" {
+		if rt.Method() == "GET" {
 			continue
 		}
 
@@ -321,7 +322,7 @@ func FuzzRequest(f *testing.F) {
 		"/v1/join":        "",
 		"/v1/renew":       "",
 	} {
-		at := slices.IndexFunc(b.routes, func(rt route) bool { return rt.path == path && rt.method == http.MethodPost })
+		at := slices.IndexFunc(b.routes, func(rt httpapi.Route) bool { return rt.Pattern == "POST "+path })
 		for who := range 3 {
 			for _, body := range []string{
 				`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m","by":"user:ada","count":9}}`,

@@ -104,14 +104,14 @@ func TestServerPermissions(t *testing.T) {
 			"GET /v1/openapi.json",
 		}
 		for _, rt := range s.routes() {
-			if rt.public {
+			if rt.Public {
 				continue
 			}
 
-			path := strings.NewReplacer("{namespace}", "default", "{name}", "s1").Replace(rt.path)
-			w := sendRequest(s, conn, "", rt.method, path)
-			if want := slices.Contains(allowed, rt.method+" "+rt.path); (w.Code < 300) != want {
-				t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.method, path, w.Code, w.Body, want)
+			path := strings.NewReplacer("{namespace}", "default", "{name}", "s1").Replace(rt.Path())
+			w := sendRequest(s, conn, "", rt.Method(), path)
+			if want := slices.Contains(allowed, rt.Pattern); (w.Code < 300) != want {
+				t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.Method(), path, w.Code, w.Body, want)
 			}
 		}
 	})

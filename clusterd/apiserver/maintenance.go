@@ -16,46 +16,44 @@ import (
 )
 
 // maintenanceRoutes returns the routes with which clusterd upgrade and clusterd node reboot reach a machine.
-func (s *Server) maintenanceRoutes() []route {
+func (s *Server) maintenanceRoutes() []httpapi.Route {
 	requestType := reflect.TypeFor[api.MaintenanceRequest]()
 	statusType := reflect.TypeFor[api.MaintenanceStatus]()
 
-	return []route{
+	return []httpapi.Route{
 		{
-			method:     "GET",
-			path:       "/v1/nodes/{name}/maintenance",
-			kind:       state.Nodes,
-			permission: api.VerbMaintain,
-			serve:      s.nodes.ServeNodeDaemon("maintenance"),
-			doc:        doc{summary: "Read the progress of the last installation or reboot of a node", out: statusType},
+			Pattern:    "GET /v1/nodes/{name}/maintenance",
+			Kind:       state.Nodes,
+			Permission: api.VerbMaintain,
+			Serve:      s.nodes.ServeNodeDaemon("maintenance"),
+			Summary:    "Read the progress of the last installation or reboot of a node",
+			Out:        statusType,
 		},
 		{
-			method:     "POST",
-			path:       "/v1/nodes/{name}/maintenance",
-			kind:       state.Nodes,
-			permission: api.VerbMaintain,
-			serve:      s.nodes.ServeNodeDaemon("maintenance"),
-			doc:        doc{summary: "Ask a node to install a version, or to reboot", in: requestType, out: statusType},
+			Pattern:    "POST /v1/nodes/{name}/maintenance",
+			Kind:       state.Nodes,
+			Permission: api.VerbMaintain,
+			Serve:      s.nodes.ServeNodeDaemon("maintenance"),
+			Summary:    "Ask a node to install a version, or to reboot",
+			In:         requestType,
+			Out:        statusType,
 		},
 		{
-			method:     "GET",
-			path:       "/v1/servers/{name}/maintenance",
-			kind:       state.Servers,
-			permission: api.VerbMaintain,
-			serve:      s.nodes.ServeServerDaemon("maintenance", s.serveMaintenanceStatus),
-			doc:        doc{summary: "Read the progress of the last installation on a server", out: statusType},
+			Pattern:    "GET /v1/servers/{name}/maintenance",
+			Kind:       state.Servers,
+			Permission: api.VerbMaintain,
+			Serve:      s.nodes.ServeServerDaemon("maintenance", s.serveMaintenanceStatus),
+			Summary:    "Read the progress of the last installation on a server",
+			Out:        statusType,
 		},
 		{
-			method:     "POST",
-			path:       "/v1/servers/{name}/maintenance",
-			kind:       state.Servers,
-			permission: api.VerbMaintain,
-			serve:      s.nodes.ServeServerDaemon("maintenance", s.serveMaintenanceRequest),
-			doc: doc{
-				summary: "Ask a server to install a version. All other servers must be healthy and idle",
-				in:      requestType,
-				out:     statusType,
-			},
+			Pattern:    "POST /v1/servers/{name}/maintenance",
+			Kind:       state.Servers,
+			Permission: api.VerbMaintain,
+			Serve:      s.nodes.ServeServerDaemon("maintenance", s.serveMaintenanceRequest),
+			Summary:    "Ask a server to install a version. All other servers must be healthy and idle",
+			In:         requestType,
+			Out:        statusType,
 		},
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -179,46 +180,46 @@ func (p *twoNodes) readRevisions(t *testing.T, except string) map[string]int64 {
 
 // buildRequest returns a valid request to rt for an object that belongs to node. Lists of pods and volumes
 // select those of the node.
-func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
+func (p *twoNodes) buildRequest(rt httpapi.Route, node string) (path, body string) {
 	name := "x-" + node
 	of := ""
 	switch {
-	case rt.kind == nil:
-	case rt.kind.Info.Plural == "nodes":
+	case rt.Kind == nil:
+	case rt.Kind.Info.Plural == "nodes":
 		name = node
-	case rt.kind.Info.Plural == "networks":
+	case rt.Kind.Info.Plural == "networks":
 		name = api.NetworkName
-	case rt.kind.Info.Plural == "contents":
+	case rt.Kind.Info.Plural == "contents":
 		name = api.ContentName("secret/x-"+node, p.hash["secret/x-"+node])
-	case rt.kind.Info.Plural == "events":
+	case rt.Kind.Info.Plural == "events":
 		name = api.EventsOf(api.Pods.Ref("default", "x-"+node)).Name
 	default:
-		of = strings.ToLower(rt.kind.Info.Name) + "/x-" + node
+		of = strings.ToLower(rt.Kind.Info.Name) + "/x-" + node
 	}
 
 	path = strings.NewReplacer(
 		"{namespace}", "default", "{name}", name, "{hash}", p.hash[of], "{what}", "secrets",
-	).Replace(rt.path)
+	).Replace(rt.Path())
 	switch {
-	case rt.operation == "list" && slices.Contains(rt.kind.Info.Indexes, "node"):
+	case rt.Operation == "list" && slices.Contains(rt.Kind.Info.Indexes, "node"):
 		path += "?node=" + node
-	case strings.HasSuffix(rt.path, "/drained"):
+	case strings.HasSuffix(rt.Path(), "/drained"):
 		path += "?timeout=0s"
-	case rt.path == "/v1/images" && rt.method == "DELETE":
+	case rt.Path() == "/v1/images" && rt.Method() == "DELETE":
 		path += "?reference=nginx:1"
 	}
 
 	switch {
-	case rt.path == "/v1/batch":
+	case rt.Path() == "/v1/batch":
 		body = `{"writes":[{"status":{"kind":"Pod","meta":{"name":"x-` + node +
 			`","namespace":"default"},"status":{"phase":"running"}}}]}`
-	case rt.path == "/v1/events":
+	case rt.Path() == "/v1/events":
 		body = `{"subject":{"kind":"Pod","namespace":"default","name":"x-` + node + `"},"event":{"reason":"r"}}`
-	case rt.operation == "put" || rt.operation == "plan":
-		body = `{"spec":` + sample(rt.kind.Info) + `}`
-	case rt.operation == "status":
+	case rt.Operation == "put" || rt.Operation == "plan":
+		body = `{"spec":` + sample(rt.Kind.Info) + `}`
+	case rt.Operation == "status":
 		body = `{"status":{}}`
-	case rt.doc.in != nil:
+	case rt.In != nil:
 		body = `{}`
 	}
 
@@ -269,11 +270,11 @@ var allowedForNodes = []string{
 var allowedForOwnObjects = []string{
 	"GET /v1/pods",
 	"GET /v1/namespaces/{namespace}/pods",
-	"GET " + podPath,
-	"GET " + podPath + "/usage",
-	"GET " + podPath + "/drained",
-	"PUT " + podPath + "/status",
-	"POST " + podPath + "/identity",
+	"GET " + httpapi.PodPath,
+	"GET " + httpapi.PodPath + "/usage",
+	"GET " + httpapi.PodPath + "/drained",
+	"PUT " + httpapi.PodPath + "/status",
+	"POST " + httpapi.PodPath + "/identity",
 	"GET /v1/volumes",
 	"GET /v1/namespaces/{namespace}/volumes",
 	"GET /v1/namespaces/{namespace}/volumes/{name}",
@@ -309,14 +310,14 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 	before := p.readRevisions(t, "w1")
 	for _, node := range []string{"w2", "w1"} { // the objects of the other node first
 		for _, rt := range p.routes() {
-			pattern := rt.method + " " + rt.path
+			pattern := rt.Pattern
 
 			isOwnObject := node == "w1" && slices.Contains(allowedForOwnObjects, pattern)
 
 			allowed := slices.Contains(allowedForNodes, pattern) || isOwnObject
 			path, body := p.buildRequest(rt, node)
 			paths := []string{path}
-			if rt.operation == "list" {
+			if rt.Operation == "list" {
 				separator := "?"
 				if strings.Contains(path, "?") {
 					separator = "&"
@@ -330,7 +331,7 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 				var got string
 
 				testkit.Eventually(t, "/readyz does not time out", func() bool { // as it may on a busy machine
-					code, got = p.sendAs(t, "w1", rt.method, path, body)
+					code, got = p.sendAs(t, "w1", rt.Method(), path, body)
 					return path != "/readyz" || code != http.StatusServiceUnavailable
 				})
 
@@ -341,7 +342,7 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 
 				leaksSecret := !strings.Contains(path, "/versions/") && strings.Contains(got, "hunter2")
 				if !isExpected || leaksSecret {
-					t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.method, path, code, got, allowed)
+					t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.Method(), path, code, got, allowed)
 				}
 			}
 		}

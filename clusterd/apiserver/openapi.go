@@ -13,6 +13,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -107,16 +108,16 @@ func (s *Server) describe() *huma.OpenAPI {
 	}
 
 	for _, rt := range s.routes() {
-		rt.path = strings.Replace(rt.path, "...}", "}", 1) // OpenAPI has no parameters for the rest of a path
+		rt.Pattern = strings.Replace(rt.Pattern, "...}", "}", 1) // OpenAPI has no parameters for the rest of a path
 
-		item := doc.Paths[rt.path]
+		item := doc.Paths[rt.Path()]
 		if item == nil {
 			item = &huma.PathItem{}
-			doc.Paths[rt.path] = item
+			doc.Paths[rt.Path()] = item
 		}
 
 		op := d.describeOperation(rt)
-		switch rt.method {
+		switch rt.Method() {
 		case http.MethodGet:
 			item.Get = op
 		case http.MethodPut:
@@ -133,24 +134,24 @@ func (s *Server) describe() *huma.OpenAPI {
 
 var pathParam = regexp.MustCompile(`\{(\w+)\}`)
 
-func (d *describer) describeOperation(rt route) *huma.Operation {
+func (d *describer) describeOperation(rt httpapi.Route) *huma.Operation {
 	op := &huma.Operation{
 		OperationID: operationID(rt),
-		Summary:     rt.doc.summary,
+		Summary:     rt.Summary,
 		Parameters:  describeParameters(rt),
 	}
-	if rt.kind != nil {
-		op.Tags = []string{rt.kind.Info.Plural}
+	if rt.Kind != nil {
+		op.Tags = []string{rt.Kind.Info.Plural}
 	}
 
-	if rt.public {
+	if rt.Public {
 		op.Security = []map[string][]string{{}}
 	}
 
-	if rt.doc.in != nil || rt.doc.body != "" {
+	if rt.In != nil || rt.Body != "" {
 		op.RequestBody = &huma.RequestBody{
 			Required: true,
-			Content:  d.describeContent(rt.doc.in, cmp.Or(rt.doc.body, "application/json")),
+			Content:  d.describeContent(rt.In, cmp.Or(rt.Body, "application/json")),
 		}
 	}
 
@@ -160,17 +161,17 @@ func (d *describer) describeOperation(rt route) *huma.Operation {
 }
 
 // describeParameters returns the parameters in the path, the query and the headers of a route.
-func describeParameters(rt route) (all []*huma.Param) {
-	for _, match := range pathParam.FindAllStringSubmatch(rt.path, -1) {
+func describeParameters(rt httpapi.Route) (all []*huma.Param) {
+	for _, match := range pathParam.FindAllStringSubmatch(rt.Path(), -1) {
 		all = append(all, &huma.Param{Name: match[1], In: "path", Required: true, Schema: newTextSchema()})
 	}
 
-	for _, p := range rt.doc.query {
-		all = append(all, &huma.Param{Name: p.name, In: "query", Description: p.doc, Schema: newTextSchema()})
+	for _, p := range rt.Query {
+		all = append(all, &huma.Param{Name: p.Name, In: "query", Description: p.Doc, Schema: newTextSchema()})
 	}
 
-	for _, p := range rt.doc.header {
-		all = append(all, &huma.Param{Name: p.name, In: "header", Description: p.doc, Schema: newTextSchema()})
+	for _, p := range rt.Header {
+		all = append(all, &huma.Param{Name: p.Name, In: "header", Description: p.Doc, Schema: newTextSchema()})
 	}
 
 	return all
@@ -186,22 +187,22 @@ func (countSchema) Schema(huma.Registry) *huma.Schema {
 func newTextSchema() *huma.Schema { return &huma.Schema{Type: huma.TypeString} }
 
 // describeResponses returns the responses of a route by status code.
-func (d *describer) describeResponses(rt route) map[string]*huma.Response {
+func (d *describer) describeResponses(rt httpapi.Route) map[string]*huma.Response {
 	success := &huma.Response{Description: "Success"}
 	switch {
-	case rt.doc.list:
+	case rt.List:
 		success.Content = map[string]*huma.MediaType{
-			"application/json":     {Schema: d.describeList(rt.doc.out)},
-			"application/x-ndjson": {Schema: d.describeChange(rt.doc.out)},
+			"application/json":     {Schema: d.describeList(rt.Out)},
+			"application/x-ndjson": {Schema: d.describeChange(rt.Out)},
 		}
-	case rt.doc.out != nil || rt.doc.media != "":
-		success.Content = d.describeContent(rt.doc.out, cmp.Or(rt.doc.media, "application/json"))
+	case rt.Out != nil || rt.Media != "":
+		success.Content = d.describeContent(rt.Out, cmp.Or(rt.Media, "application/json"))
 	}
 
 	responses := map[string]*huma.Response{}
-	responses[strconv.Itoa(cmp.Or(rt.doc.status, http.StatusOK))] = success
+	responses[strconv.Itoa(cmp.Or(rt.Status, http.StatusOK))] = success
 
-	if slices.Contains(rt.doc.header, ifAbsent) {
+	if slices.Contains(rt.Header, httpapi.IfAbsent) {
 		responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
 			Description: "Created",
 			Content:     success.Content,
@@ -213,7 +214,7 @@ func (d *describer) describeResponses(rt route) map[string]*huma.Response {
 		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: d.problem}},
 	}
 
-	if !rt.public {
+	if !rt.Public {
 		revision := &huma.Param{Description: "Store revision of the state in the response.", Schema: newTextSchema()}
 		for _, r := range responses {
 			r.Headers = map[string]*huma.Param{api.HeaderRevision: revision}
@@ -281,12 +282,12 @@ func (d *describer) describeChange(t reflect.Type) *huma.Schema {
 }
 
 // operationID returns a unique and stable ID, such as put-namespaced-apps-one-status.
-func operationID(rt route) string {
-	id := strings.ToLower(rt.method)
-	for part := range strings.SplitSeq(strings.TrimPrefix(rt.path, "/v1"), "/") {
+func operationID(rt httpapi.Route) string {
+	id := strings.ToLower(rt.Method())
+	for part := range strings.SplitSeq(strings.TrimPrefix(rt.Path(), "/v1"), "/") {
 		switch {
 		case part == "":
-		case part == "namespaces" && strings.Contains(rt.path, "{namespace}"):
+		case part == "namespaces" && strings.Contains(rt.Path(), "{namespace}"):
 		case part == "{namespace}":
 			id += "-namespaced"
 		case part == "{name}":

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -20,33 +21,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
 )
 
-// route is a row of the route table, from which the router and the OpenAPI document are built.
-type route struct {
-	method, path string
-	kind         *state.Kind // nil if the route has several kinds or none
-	operation    string      // label in the metrics; empty if the route is not measured
-	permission   api.Verb    // permission that the caller needs, and action in the audit log
-	routine      bool        // nodes send such requests all the time
-	sensitive    bool        // a read that is in the audit log, although its permission is only read
-	public       bool        // needs no authentication
-	degraded     bool        // authenticates with the last known state if the store does not respond
-	doc          doc
-	serve        handler
-}
-
-// handler serves an authenticated request. The router writes the response for its error.
-type handler func(w http.ResponseWriter, r *request) error
-
-// canDryRun reports whether the route has the parameter dry_run.
-func (rt route) canDryRun() bool {
-	return slices.Contains(rt.doc.query, dryRunParam) || slices.Contains(rt.doc.query, checkOnlyParam)
-}
-
 // newMux returns the handler of all routes.
 func (s *Server) newMux() http.Handler {
 	mux := http.NewServeMux()
 	for _, rt := range s.routes() {
-		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) { s.serveRoute(w, r, rt) })
+		mux.HandleFunc(rt.Pattern, func(w http.ResponseWriter, r *http.Request) { s.serveRoute(w, r, rt) })
 	}
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -57,21 +36,21 @@ func (s *Server) newMux() http.Handler {
 }
 
 // serveRoute serves a request, writes its error, and records it in the audit log and the metrics.
-func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) {
+func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.Route) {
 	began := time.Now()
 	req := &request{
 		Request:    r,
-		Kind:       rt.kind,
-		Operation:  rt.operation,
-		Permission: rt.permission,
-		Routine:    rt.routine,
-		Sensitive:  rt.sensitive,
-		CanDryRun:  rt.canDryRun(),
+		Kind:       rt.Kind,
+		Operation:  rt.Operation,
+		Permission: rt.Permission,
+		Routine:    rt.Routine,
+		Sensitive:  rt.Sensitive,
+		CanDryRun:  rt.CanDryRun(),
 	}
 
 	var err error
-	if rt.public {
-		err = rt.serve(w, req)
+	if rt.Public {
+		err = rt.Serve(w, req)
 	} else {
 		err = s.serveAuthenticated(w, req, rt)
 	}
@@ -86,7 +65,7 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) {
 }
 
 // serveAuthenticated authenticates the caller, waits for a slot of flow control and calls the handler.
-func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt route) error {
+func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
 	if isCertificateExpired(r.TLS) {
 		w.Header().Set("Connection", "close") // the client reconnects with its renewed certificate
 	}
@@ -120,7 +99,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt route)
 
 	defer r.ReleaseSlots()
 
-	err = rt.serve(w, r)
+	err = rt.Serve(w, r)
 	if err != nil {
 		s.setRevision(w) // the cache may have been empty before
 	}
@@ -129,11 +108,11 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt route)
 }
 
 // identify authenticates the caller of a route.
-func (s *Server) identify(w http.ResponseWriter, r *request, rt route) (state.Caller, error) {
+func (s *Server) identify(w http.ResponseWriter, r *request, rt httpapi.Route) (state.Caller, error) {
 	switch {
-	case isStaleAllowed(r.Request) && slices.Contains(rt.doc.header, allowStale) && !r.Flag("watch"):
+	case isStaleAllowed(r.Request) && slices.Contains(rt.Header, httpapi.AllowStale) && !r.Flag("watch"):
 		return s.identifyAllowingStale(w, r)
-	case rt.degraded:
+	case rt.Degraded:
 		return s.authenticator.identify(r.Request, s.authenticator.readLatestOrLast)
 	}
 

@@ -12,6 +12,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"reflect"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -51,6 +52,17 @@ type Snapshot struct {
 	Sealed []byte `json:"sealed"`
 	// Root is the root key, encrypted with the passphrase. It is missing without a passphrase.
 	Root *keys.Wrapped `json:"root,omitempty"`
+}
+
+func (s *Server) snapshotRoutes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "POST /v1/snapshot",
+		Permission: api.VerbSnapshot,
+		Serve:      s.serveSnapshot,
+		Summary:    "Download a snapshot of the cluster",
+		In:         reflect.TypeFor[api.SnapshotRequest](),
+		Media:      "application/x-tar",
+	}}
 }
 
 // serveSnapshot serves POST /v1/snapshot.

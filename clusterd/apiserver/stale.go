@@ -12,14 +12,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// allowStale is the header with which a user accepts the last known state. Routes that have it only
-// read the state.
-var allowStale = param{
-	api.HeaderAllowStale,
-	"true: if the store does not answer, respond with the last known state of this server. The header " +
-		api.HeaderStale + " of the response then has its age and the missing servers. Only for users, and not for watches.",
-}
-
 func isStaleAllowed(r *http.Request) bool {
 	return r.Method == http.MethodGet && r.Header.Get(api.HeaderAllowStale) == "true"
 }

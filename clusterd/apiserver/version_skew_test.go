@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -120,7 +121,7 @@ func TestNewerMachines(t *testing.T) {
 			},
 			{
 				"PUT",
-				podPath + "/status",
+				httpapi.PodPath + "/status",
 				"/v1/namespaces/default/pods/web/status",
 				addUnknownFields(t, pod, "containers"),
 				200,
@@ -222,20 +223,20 @@ func TestNewerMachines(t *testing.T) {
 		}
 
 		for _, rt := range s.routes() {
-			forMachines := rt.permission == api.VerbJoin || rt.permission == api.VerbReport || rt.routine
+			forMachines := rt.Permission == api.VerbJoin || rt.Permission == api.VerbReport || rt.Routine
 			// machines write only some statuses; controllers and users write the others
-			if rt.kind != nil && rt.operation == "status" {
-				_, part, _ := strings.Cut(rt.path, "{name}/")
+			if rt.Kind != nil && rt.Operation == "status" {
+				_, part, _ := strings.Cut(rt.Path(), "{name}/")
 				machineParts := map[*state.Kind]string{
 					state.Nodes:   "status",
 					state.Pods:    "status",
 					state.Volumes: "data",
 				}
-				forMachines = machineParts[rt.kind] == part
+				forMachines = machineParts[rt.Kind] == part
 			}
 
-			if forMachines && rt.doc.in != nil && !slices.Contains(covered, rt.path) {
-				t.Errorf("machines use %s %s: add a test case with an unknown field", rt.method, rt.path)
+			if forMachines && rt.In != nil && !slices.Contains(covered, rt.Path()) {
+				t.Errorf("machines use %s %s: add a test case with an unknown field", rt.Method(), rt.Path())
 			}
 		}
 	})

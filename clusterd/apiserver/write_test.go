@@ -83,11 +83,11 @@ func TestLifecycleOfEachKind(t *testing.T) {
 func TestRoutesRequireAuthentication(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		for _, rt := range s.routes() {
-			if rt.public {
+			if rt.Public {
 				continue
 			}
 
-			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.path)
+			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.Path())
 			for _, auth := range []string{
 				"",
 				"Bearer",
@@ -95,7 +95,7 @@ func TestRoutesRequireAuthentication(t *testing.T) {
 				"Basic YTpi",
 				"Bearer ct_tabc_" + strings.Repeat("0", 48),
 			} {
-				r := httptest.NewRequest(rt.method, path, nil)
+				r := httptest.NewRequest(rt.Method(), path, nil)
 				if auth != "" {
 					r.Header.Set("Authorization", auth)
 				}
@@ -105,7 +105,7 @@ func TestRoutesRequireAuthentication(t *testing.T) {
 
 				if w.Code != 401 || w.Header().Get("WWW-Authenticate") == "" ||
 					w.Header().Get("Content-Type") != "application/problem+json" {
-					t.Errorf("%s %s with Authorization %q: %d %s, want 401", rt.method, path, auth, w.Code, w.Body)
+					t.Errorf("%s %s with Authorization %q: %d %s, want 401", rt.Method(), path, auth, w.Code, w.Body)
 				}
 			}
 		}

@@ -2,12 +2,46 @@ package certificates
 
 import (
 	"net/http"
+	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
+
+// Routes returns the API routes that serve certificates and trust.
+func (v *Vault) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/certificate",
+			Kind:       state.Routes,
+			Permission: api.VerbRead,
+			Sensitive:  true,
+			Serve:      v.ServeKeyPair,
+			Summary: "Read the certificate of a route with its private key. " +
+				"Only nodes that serve routes may read it",
+			Out: reflect.TypeFor[api.EdgeKeys](),
+		},
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/trust",
+			Kind:       state.Routes,
+			Permission: api.VerbRead,
+			Sensitive:  true,
+			Serve:      v.ServeTrust,
+			Summary: "Read the users and certificate authorities that a route names. " +
+				"Only nodes that serve routes may read them",
+			Out: reflect.TypeFor[api.Trust](),
+		},
+		{
+			Pattern:    "GET " + api.RouteCAPath,
+			Permission: api.VerbRead,
+			Serve:      v.ServeAuthority,
+			Summary:    "Read the certificate authority of routes with the issuer cluster",
+			Out:        reflect.TypeFor[api.RouteCA](),
+		},
+	}
+}
 
 // ServeKeyPair handles GET …/routes/{name}/certificate.
 func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {

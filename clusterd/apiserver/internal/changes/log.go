@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -159,6 +160,30 @@ func (f filter) matches(ref api.Ref) bool {
 	hasName := f.name == "" || f.name == ref.Name
 
 	return isInNamespace && hasKind && hasName
+}
+
+// Routes returns the route that lists changes.
+func (l *Log) Routes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "GET /v1/changes",
+		Permission: api.VerbRead,
+		Serve:      l.ServeChanges,
+		Summary: "List who changed which declared object in the last 30 days, newest first. " +
+			"Only objects that the caller may read are included",
+		Out: reflect.TypeFor[api.RecordedChanges](),
+		Query: []httpapi.Param{
+			{Name: "namespace", Doc: "Only objects of this namespace, and the namespace itself."},
+			{Name: "kind", Doc: "Only objects of this kind, such as apps."},
+			{Name: "name", Doc: "Only objects with this name."},
+			{Name: "since", Doc: "Only changes of this last duration, such as 24h, or after this time."},
+			{
+				Name: "limit",
+				Doc: "Number of changes, from 1 to 1000. Defaults to 100. " +
+					"The changes of one transaction are never split, so there may be more.",
+			},
+			{Name: "continue", Doc: "The value continue of the previous page."},
+		},
+	}}
 }
 
 // ServeChanges handles GET /v1/changes. It returns the changes of objects that the user may read.

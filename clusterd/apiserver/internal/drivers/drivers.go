@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"time"
 	"unicode"
@@ -35,6 +36,20 @@ type Broker struct {
 	Cache   *state.Cache
 	Keyring *keyring.Keyring
 	Tunnels nodes.Tunnels // nil: agents cannot connect
+}
+
+// Routes returns the route with which nodes read attachments.
+func (b *Broker) Routes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "GET /v1/namespaces/{namespace}/volumes/{name}/attachment",
+		Kind:       state.Volumes,
+		Permission: api.VerbRead,
+		Sensitive:  true,
+		Serve:      b.ServeAttachment,
+		Summary: "Read what a driver needs to mount a volume, with its secret. " +
+			"Only nodes to which it is attached may read it",
+		Out: reflect.TypeFor[api.DriverVolume](),
+	}}
 }
 
 // ServeAttachment handles GET …/volumes/{name}/attachment.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -71,6 +72,19 @@ func New(cache *state.Cache, space *space.Monitor, admission *admission.Controll
 			wake:      wait.NewSignal(),
 		},
 	}
+}
+
+// Routes returns the route that accepts events.
+func (rec *Recorder) Routes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "POST /v1/events",
+		Permission: api.VerbReport,
+		Routine:    true,
+		Serve:      rec.ServeEvent,
+		Summary:    "Report an event of an object",
+		In:         reflect.TypeFor[api.EventReport](),
+		Status:     http.StatusAccepted,
+	}}
 }
 
 // ServeEvent answers POST /v1/events.

@@ -3,6 +3,7 @@ package leadership
 import (
 	"encoding/json"
 	"net/http"
+	"reflect"
 	"sync"
 	"time"
 
@@ -168,6 +169,19 @@ func (l *Leases) grant(node string, fence int64) error {
 	defer l.mu.Unlock()
 
 	return l.table.Grant(node, fence, time.Now())
+}
+
+// Routes returns the route with which nodes renew their run leases.
+func (l *Leadership) Routes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "POST /v1/nodes/{name}/lease",
+		Kind:       state.Nodes,
+		Permission: api.VerbStatus,
+		Routine:    true,
+		Serve:      l.ServeLease,
+		Summary:    "Renew the run lease of a node",
+		Out:        reflect.TypeFor[api.LeaseAnswer](),
+	}}
 }
 
 // ServeLease handles POST /v1/nodes/{name}/lease, which renews the run lease of a node.

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"reflect"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -53,6 +54,36 @@ func (h *Handler) limit(caller string) error {
 	}
 
 	return nil
+}
+
+// Routes returns the routes with which users log in and out.
+func (h *Handler) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET " + api.LoginPath,
+			Public:     true,
+			Permission: api.VerbRead,
+			Serve:      h.ServeOptions,
+			Summary:    "List the logins for people",
+			Out:        reflect.TypeFor[api.LoginOptions](),
+		},
+		{
+			Pattern:    "POST " + api.LoginPath,
+			Public:     true,
+			Permission: api.VerbLogin,
+			Serve:      h.ServeLogin,
+			Summary:    "Exchange an ID token for a token of the cluster, or renew such a token",
+			In:         reflect.TypeFor[api.LoginRequest](),
+			Out:        reflect.TypeFor[api.LoginResponse](),
+		},
+		{
+			Pattern:    "DELETE " + api.LoginPath,
+			Permission: api.VerbLogout,
+			Serve:      h.ServeLogout,
+			Summary:    "Revoke the caller's token, which is from a login",
+			Status:     http.StatusNoContent,
+		},
+	}
 }
 
 // ServeOptions serves GET, which needs no authentication.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -35,6 +36,30 @@ const (
 	// node reports its health.
 	JoinGrace = 15 * time.Second
 )
+
+// Routes returns the routes with which machines get their certificates.
+func (m *Manager) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST /v1/renew",
+			Public:     true, // the certificate may have expired, so the handler checks its key
+			Permission: api.VerbJoin,
+			Serve:      m.ServeRenew,
+			Summary:    "Renew the certificate of the calling node",
+			In:         reflect.TypeFor[pki.RenewRequest](),
+			Out:        reflect.TypeFor[pki.JoinResponse](),
+		},
+		{
+			Pattern:    "POST /v1/join",
+			Public:     true,
+			Permission: api.VerbJoin,
+			Serve:      m.ServeJoin,
+			Summary:    "Join a machine to the cluster with a join token",
+			In:         reflect.TypeFor[pki.JoinRequest](),
+			Out:        reflect.TypeFor[pki.JoinResponse](),
+		},
+	}
+}
 
 // ServeJoin handles POST /v1/join, which exchanges a join token for the certificate of a node
 // or server.

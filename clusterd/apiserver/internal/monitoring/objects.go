@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"reflect"
 	"slices"
 	"strconv"
 	"time"
@@ -16,6 +17,41 @@ import (
 )
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// Routes returns the routes that Prometheus uses to scrape the cluster.
+func (h *Handler) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET /v1/metrics/objects",
+			Permission: api.VerbRead,
+			Serve:      h.ServeObjects,
+			Summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, " +
+				"under the names of kube-state-metrics",
+			Media: "text/plain",
+			Query: []httpapi.Param{httpapi.StaleParam},
+		},
+		{
+			Pattern:    "GET /v1/prometheus/targets",
+			Permission: api.VerbRead,
+			Serve:      h.ServeTargets,
+			Summary:    "List what Prometheus can scrape, in the format of http_sd_configs",
+			Out:        reflect.TypeFor[ScrapeTargets](),
+			Query: []httpapi.Param{
+				{
+					Name: "role",
+					Doc: "pod: TCP ports of running pods. node: metrics of nodes and their containers. server: " +
+						"metrics of servers. Defaults to pod.",
+				},
+				{
+					Name: "through",
+					Doc: "api: scrape pods through the API, from outside the cluster. " +
+						"The token of Prometheus needs the permission to connect to pods.",
+				},
+				httpapi.StaleParam,
+			},
+		},
+	}
+}
 
 // ServeObjects answers GET /v1/metrics/objects.
 func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error {

@@ -11,6 +11,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"net/http"
+	"reflect"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
@@ -55,6 +56,37 @@ type claims struct {
 
 var claimNames = []string{
 	"iss", "sub", "aud", "exp", "nbf", "iat", "jti", "namespace", "app", "job", "pod", "pod_uid", "node", "node_uid",
+}
+
+// Routes returns the routes that sign the identity tokens of pods, and let others verify them.
+func (i *Issuer) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST " + httpapi.PodPath + "/identity",
+			Kind:       state.Pods,
+			Permission: api.VerbRead,
+			Serve:      i.ServeTokens,
+			Summary:    "Sign a token for each identity of a pod. Only the node that runs the pod may ask for them",
+			Out:        reflect.TypeFor[api.PodIdentity](),
+			Query:      []httpapi.Param{{Name: "uid", Doc: "UID that the pod must have."}},
+		},
+		{
+			Pattern:    "GET " + api.DiscoveryPath,
+			Public:     true,
+			Permission: api.VerbRead,
+			Serve:      i.ServeDiscovery,
+			Summary:    "Read the OpenID Connect configuration of the issuer of identity tokens",
+			Out:        reflect.TypeFor[api.Discovery](),
+		},
+		{
+			Pattern:    "GET " + api.JWKSPath,
+			Public:     true,
+			Permission: api.VerbRead,
+			Serve:      i.ServeKeys,
+			Summary:    "Read the public keys that verify identity tokens",
+			Media:      "application/json",
+		},
+	}
 }
 
 // ServeTokens handles POST …/pods/{name}/identity.

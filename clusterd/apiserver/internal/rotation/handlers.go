@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"strings"
 	"time"
 
@@ -14,6 +15,34 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
+
+// Routes returns the routes that list and rotate the shared keys.
+func (m *Manager) Routes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET /v1/keys",
+			Permission: api.VerbRotate,
+			Serve:      m.ServeKeys,
+			Summary:    "List the IDs of the shared keys, and the progress of a rotation",
+			Out:        reflect.TypeFor[api.Keys](),
+		},
+		{
+			Pattern:    "POST /v1/keys/{what}",
+			Permission: api.VerbRotate,
+			Serve:      m.ServeRotate,
+			Summary:    "Rotate the keys for gossip, secrets or identity tokens, or the certificate authorities",
+			Out:        reflect.TypeFor[api.Keys](),
+			Query: []httpapi.Param{
+				{
+					Name: "forget",
+					Doc: "true: trust only the newest certificate authority, replace all identity keys at once, " +
+						"or remove the previous encryption keys of secrets. " +
+						"Earlier backups can then no longer be read.",
+				},
+			},
+		},
+	}
+}
 
 // ServeKeys handles GET /v1/keys, which returns the IDs of the keys and the progress of a
 // rotation.

@@ -1,0 +1,257 @@
+package nodes
+
+import (
+	"net/http"
+	"reflect"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Routes returns the routes that reach the agents of nodes, and those that agents call.
+func (m *Manager) Routes() []httpapi.Route {
+	all := []httpapi.Route{
+		{
+			Pattern:    "GET " + httpapi.PodPath + "/logs",
+			Kind:       state.Pods,
+			Permission: api.VerbLogs,
+			Serve:      m.ServeLogs,
+			Summary:    "Read the logs of a container. They remain for up to 24h after the pod was deleted",
+			Media:      "text/plain",
+			Query: []httpapi.Param{
+				{Name: "container", Doc: "Name of the container. Defaults to the main container."},
+				{Name: "follow", Doc: "true: continue with new lines."},
+				{Name: "tail", Doc: "Number of last lines to return. Defaults to all lines."},
+				{Name: "since", Doc: "Return only lines of this last duration, such as 10m."},
+				{Name: "previous", Doc: "true: return the logs of the run before the last restart."},
+				{Name: "timestamps", Doc: "true: start each line with its time."},
+				{Name: "uid", Doc: "UID of the pod, if another one has its name now."},
+				{Name: "node", Doc: "Node that has the logs of a deleted pod. By default, all nodes are asked."},
+			},
+		},
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/logs",
+			Kind:       state.Pods,
+			Permission: api.VerbLogs,
+			Serve:      m.ServeLogList,
+			Summary:    "List the pods whose logs can be read, including deleted pods",
+			Out:        reflect.TypeFor[api.PodLogs](),
+			Query: []httpapi.Param{
+				{Name: "app", Doc: "Only pods of this app."},
+				{Name: "job", Doc: "Only pods of this job."},
+			},
+		},
+		{
+			Pattern:    "GET " + httpapi.PodPath + "/usage",
+			Kind:       state.Pods,
+			Permission: api.VerbRead,
+			Serve:      m.ServePodUsage,
+			Summary:    "Measure the resource usage of a pod",
+			Out:        reflect.TypeFor[api.UsageAnswer](),
+		},
+		{
+			Pattern:    "GET /v1/usage",
+			Permission: api.VerbRead,
+			Serve:      m.ServeUsage,
+			Summary:    "Measure the resource usage of pods",
+			Out:        reflect.TypeFor[api.UsageAnswer](),
+			Query: []httpapi.Param{
+				{Name: "namespace", Doc: "Only pods of this namespace."},
+				{Name: "node", Doc: "Only pods on this node."},
+			},
+		},
+		{
+			Pattern:    "POST " + httpapi.PodPath + "/exec",
+			Kind:       state.Pods,
+			Permission: api.VerbExec,
+			Serve:      m.ServePodStream("exec"),
+			Summary:    "Run a command in a container, over a connection that is upgraded to clusterd-exec",
+			Status:     http.StatusSwitchingProtocols,
+			Query: []httpapi.Param{
+				{Name: "container", Doc: "Name of the container. Defaults to the main container."},
+				{Name: "command", Doc: "Program and arguments, one parameter for each."},
+				{Name: "tty", Doc: "true: allocate a terminal."},
+				{Name: "stdin", Doc: "true: send input to the command."},
+				httpapi.CheckOnlyParam,
+			},
+		},
+		{
+			Pattern:    "POST " + httpapi.PodPath + "/connect",
+			Kind:       state.Pods,
+			Permission: api.VerbConnect,
+			Serve:      m.ServePodStream("connect"),
+			Summary:    "Connect to a port of a pod, over a connection that is upgraded to clusterd-exec",
+			Status:     http.StatusSwitchingProtocols,
+			Query:      []httpapi.Param{{Name: "port", Doc: "Port number."}, httpapi.CheckOnlyParam},
+		},
+		{
+			Pattern:    "GET " + httpapi.PodPath + "/proxy/{port}/{path...}",
+			Kind:       state.Pods,
+			Permission: api.VerbConnect,
+			Serve:      m.ServePodProxy,
+			Summary:    "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass",
+			Media:      "*/*",
+		},
+		{
+			Pattern:    "GET " + httpapi.PodPath + "/drained",
+			Kind:       state.Pods,
+			Permission: api.VerbRead,
+			Serve:      m.ServeDrained,
+			Summary:    "Wait until no node sends new connections to the pod",
+			Out:        reflect.TypeFor[api.DrainedAnswer](),
+			Query: []httpapi.Param{
+				{Name: "timeout", Doc: "Maximum time to wait. Defaults to 2s."},
+				{Name: "answered", Doc: "true: also wait until the pod has begun to answer all requests of edges."},
+				{
+					Name: "pending",
+					Doc:  "A node of the previous answer. It stays pending until it reports or dies. Repeatable.",
+				},
+			},
+		},
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/edges",
+			Kind:       state.Routes,
+			Permission: api.VerbRead,
+			Serve:      m.ServeEdges,
+			Summary:    "Wait until all edges serve the route, and list those that do not",
+			Out:        reflect.TypeFor[api.RouteEdges](),
+			Header:     []httpapi.Param{httpapi.AllowStale},
+			Query:      []httpapi.Param{{Name: "timeout", Doc: "Maximum time to wait. Defaults to 2s."}},
+		},
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/logs",
+			Kind:       state.Routes,
+			Permission: api.VerbLogs,
+			Serve:      m.ServeAccessLog,
+			Summary: "Read the access log of the route on one node. " +
+				"It requires the permission to read the logs of pods",
+			Media: "text/plain",
+			Query: []httpapi.Param{
+				{Name: "node", Doc: "Name of the node."},
+				{Name: "follow", Doc: "true: continue with new lines."},
+				{Name: "tail", Doc: "Number of last lines to return. Defaults to all lines."},
+				{Name: "since", Doc: "Return only lines of this last duration, such as 10m."},
+				{Name: "timestamps", Doc: "true: start each line with its time."},
+			},
+		},
+		{
+			Pattern:    "POST /v1/nodes/{name}/applied",
+			Kind:       state.Nodes,
+			Permission: api.VerbStatus,
+			Routine:    true,
+			Serve:      m.ServeApplied,
+			Summary:    "Acknowledge the endpoint changes that a node's service proxy has applied",
+			In:         reflect.TypeFor[api.AppliedReport](),
+			Status:     http.StatusNoContent,
+		},
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/transfer/{operation}",
+			Kind:       state.Volumes,
+			Permission: api.VerbStatus,
+			Routine:    true,
+			Serve:      m.ServeTransfer,
+			Summary:    "Send a request to the target of a volume's move. Only its source node may do that",
+			Body:       "application/octet-stream",
+			Media:      "application/octet-stream",
+			Query: []httpapi.Param{
+				{Name: "move", Doc: "ID of the attempt."},
+				{Name: "session", Doc: "ID that the operation open has returned."},
+				{Name: "sequence", Doc: "Number of the request within the session."},
+			},
+		},
+		{
+			Pattern:    "GET /v1/tunnel",
+			Permission: api.VerbConnect,
+			Routine:    true,
+			Serve:      m.ServeTunnel,
+			Summary:    "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel",
+			Status:     http.StatusSwitchingProtocols,
+		},
+		{
+			Pattern:    "GET /v1/demand",
+			Permission: api.VerbRead,
+			Serve:      m.ServeDemand,
+			Summary: "Ask all edges for the open requests of apps that scale by them. " +
+				"It requires the permission to read the apps of all namespaces",
+			Out: reflect.TypeFor[api.DemandAnswer](),
+		},
+		{
+			Pattern:    "POST /v1/nodes/{name}/wake",
+			Kind:       state.Nodes,
+			Permission: api.VerbStatus,
+			Routine:    true,
+			Serve:      m.ServeWake,
+			Summary:    "Wake the sleeping apps for which the edge of a node holds requests",
+			In:         reflect.TypeFor[api.WakeRequest](),
+			Status:     http.StatusNoContent,
+		},
+		{
+			Pattern:    "POST /v1/images",
+			Permission: api.VerbLoad,
+			Serve:      m.ServeImages,
+			Summary:    "Load an image archive, in OCI layout or Docker's format, onto all connected nodes",
+			Body:       "application/x-tar",
+			Media:      "application/x-ndjson",
+			Out:        reflect.TypeFor[api.ImageProgress](),
+		},
+		{
+			Pattern:    "DELETE /v1/images",
+			Permission: api.VerbLoad,
+			Serve:      m.ServeRemoveImage,
+			Summary:    "Remove an image from all connected nodes without a pod that uses it",
+			Media:      "application/x-ndjson",
+			Out:        reflect.TypeFor[api.ImageProgress](),
+			Query:      []httpapi.Param{{Name: "reference", Doc: "Reference of the image."}},
+		},
+		{
+			Pattern:    "GET /v1/images/{name}/archive",
+			Kind:       state.Images,
+			Permission: api.VerbRead,
+			Serve:      m.ServeArchive,
+			Summary:    "Download a loaded image from a node that has it",
+			Media:      "application/x-tar",
+		},
+		{
+			Pattern:    "GET /v1/nodes/{name}/images",
+			Kind:       state.Nodes,
+			Permission: api.VerbRead,
+			Serve:      m.ForwardToNode("/v1/images"),
+			Summary:    "List the images on a node",
+			Out:        reflect.TypeFor[api.NodeImages](),
+		},
+		{
+			Pattern:    "GET /v1/nodes/{name}/metrics",
+			Kind:       state.Nodes,
+			Permission: api.VerbRead,
+			Serve:      m.ForwardToNode("/metrics"),
+			Summary:    "Read the Prometheus metrics of a node",
+			Media:      "text/plain",
+		},
+	}
+
+	for _, k := range []*state.Kind{state.Apps, state.Services} {
+		all = append(all, httpapi.Route{
+			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/served",
+			Kind:       k,
+			Permission: api.VerbRead,
+			Serve:      m.ServeServed,
+			Summary:    "Wait up to 20 seconds until the nodes route to the ready pods, and resolve their names",
+			Out:        reflect.TypeFor[api.ServedAnswer](),
+		})
+	}
+
+	for _, k := range []*state.Kind{state.Apps, state.Routes} {
+		all = append(all, httpapi.Route{
+			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/series",
+			Kind:       k,
+			Permission: api.VerbRead,
+			Serve:      m.ServeSeries,
+			Summary:    "Read the requests, errors, latency and resource usage of the last hour",
+			Out:        reflect.TypeFor[api.Series](),
+			Header:     []httpapi.Param{httpapi.AllowStale},
+		})
+	}
+
+	return all
+}

@@ -1,0 +1,280 @@
+package objects
+
+import (
+	"net/http"
+	"reflect"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+var (
+	digestParam = httpapi.Param{
+		Name: "digest",
+		Doc:  "Image of an app or job with the digest to use for it, such as nginx:1.27@sha256:…. It may be repeated.",
+	}
+	ifMatch = httpapi.Param{
+		Name: "If-Match",
+		Doc:  "Generation that the object must have, or the request fails with 412.",
+	}
+	requestID = httpapi.Param{
+		Name: api.HeaderRequestID,
+		Doc:  "Idempotency key of the write. A repeated request with the same key returns the result of the first one.",
+	}
+	fence = httpapi.Param{
+		Name: api.HeaderFence,
+		Doc:  "Revision of the leader's fencing key. The write fails if another server has become the leader.",
+	}
+	originParam = httpapi.Param{
+		Name: api.HeaderOrigin,
+		Doc: "Run that makes the write, stored as meta.origin: workspace, run, " +
+			"commit and url in the form of a query string, such as run=42&commit=3f2c1d0.",
+	}
+	writeHeaders    = []httpapi.Param{requestID, fence}
+	ownershipParams = []httpapi.Param{
+		{
+			Name: "replaces",
+			Doc: "Claim that the object must have. The writer replaces the resource with this claim: " +
+				"the object gets the next claim, apps restart, jobs run again, and secrets are generated again.",
+		},
+		{
+			Name: "adopt",
+			Doc:  "true: take over an existing object from the resource that manages it. The object gets a new claim.",
+		},
+	}
+)
+
+// Routes returns the routes that read and write objects.
+func (h *Handler) Routes() (all []httpapi.Route) {
+	for _, k := range api.Kinds {
+		all = append(all, h.kindRoutes(state.KindOf(k))...)
+	}
+
+	return append(all, h.specialRoutes()...)
+}
+
+// kindRoutes returns the routes of a kind.
+func (h *Handler) kindRoutes(k *state.Kind) []httpapi.Route {
+	collection := "/v1/" + k.Info.Plural
+	rows := []httpapi.Route{h.listRoute(k, collection)}
+
+	if k.Namespaced() {
+		collection = "/v1/namespaces/{namespace}/" + k.Info.Plural
+		rows = append(rows, h.listRoute(k, collection))
+	}
+
+	one := collection + "/{name}"
+	rows = slices.Concat(rows, h.commonRoutes(k, one), h.optionalRoutes(k, one))
+
+	for i := range rows {
+		rows[i].Kind = k
+		if rows[i].Out == nil {
+			rows[i].Out = k.Info.Object
+		}
+	}
+
+	return rows
+}
+
+// listRoute returns the route that lists and watches the collection at path.
+func (h *Handler) listRoute(k *state.Kind, path string) httpapi.Route {
+	list := httpapi.Route{
+		Pattern:    "GET " + path,
+		Operation:  httpapi.OperationList,
+		Permission: api.VerbRead,
+		Serve:      h.ServeList,
+		Summary:    "List or watch " + k.Info.Plural,
+		Header:     []httpapi.Param{httpapi.AllowStale},
+		List:       true,
+		Query: []httpapi.Param{
+			{Name: "label", Doc: "Only objects with this label, as key=value. It can be repeated."},
+			{Name: "limit", Doc: "Maximum number of objects. The response has a value for continue if there are more."},
+			{Name: "continue", Doc: "The value continue of the previous page."},
+			{Name: "watch", Doc: "true: stream changes as lines of JSON."},
+			{
+				Name: "from",
+				Doc: "Only with watch: stream changes after this revision. " +
+					"Without it, the stream starts with all objects.",
+			},
+			httpapi.StaleParam,
+		},
+	}
+	if k == state.Pods {
+		list.Query = append(list.Query, httpapi.Param{
+			Name: "view",
+			Doc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
+				"node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
+		})
+	}
+
+	for _, name := range k.Info.Indexes {
+		list.Query = append(list.Query, httpapi.Param{Name: name, Doc: "Only objects with this " + name + "."})
+	}
+
+	return list
+}
+
+// deleteRoute returns the route that deletes the object at path.
+func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
+	summary := "Delete one object"
+	query := []httpapi.Param{
+		{Name: "uid", Doc: "Delete only the object with this UID."},
+		{
+			Name: "claim",
+			Doc: "Delete the object only if it has this claim, or no claim if the value is empty. " +
+				"Otherwise the object is returned unchanged.",
+		},
+		httpapi.DryRunParam,
+	}
+	if k.Info.TwoStep {
+		summary = "Request the deletion of one object. It is removed when nothing depends on it any more"
+		query = append(query, httpapi.Param{
+			Name: "final",
+			Doc:  "true: remove an object whose deletion was requested. Only controllers may use it.",
+		})
+	}
+
+	if k == state.Namespaces {
+		query = append(query, httpapi.Param{
+			Name: "force",
+			Doc:  "true: also delete the objects in it, as with force_destroy.",
+		})
+	}
+
+	return httpapi.Route{
+		Pattern:    "DELETE " + path,
+		Operation:  "delete",
+		Permission: api.VerbDelete,
+		Serve:      h.ServeDelete,
+		Summary:    summary,
+		Query:      query,
+		Header:     append([]httpapi.Param{ifMatch, originParam}, writeHeaders...),
+	}
+}
+
+// commonRoutes returns the routes that every object has at its path one.
+func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "GET " + one,
+			Operation:  "get",
+			Permission: api.VerbRead,
+			Serve:      h.ServeGet,
+			Summary:    "Read one object",
+			Query:      []httpapi.Param{httpapi.StaleParam},
+			Header:     []httpapi.Param{httpapi.AllowStale},
+		},
+		{
+			Pattern:    "PUT " + one,
+			Operation:  "put",
+			Permission: api.VerbWrite,
+			Serve:      h.ServePut,
+			Summary:    "Create one object, or replace its spec and labels",
+			In:         k.Info.Object,
+			Query:      append([]httpapi.Param{httpapi.DryRunParam, digestParam}, ownershipParams...),
+			Header:     append([]httpapi.Param{httpapi.IfAbsent, ifMatch, originParam}, writeHeaders...),
+		},
+		h.deleteRoute(k, one),
+		{
+			Pattern:    "PUT " + one + "/status",
+			Operation:  "status",
+			Permission: api.VerbStatus,
+			Routine:    true,
+			Serve:      h.statusHandler(""),
+			Summary:    "Replace the status of one object",
+			In:         k.Info.Object,
+			Header:     writeHeaders,
+		},
+	}
+}
+
+// optionalRoutes returns the routes below the path one that only the objects of some kinds have.
+func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Route) {
+	if !k.Info.Derived {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "POST " + one + "/replacements",
+			Operation:  "note-replacement",
+			Permission: api.VerbWrite,
+			Serve:      h.ServeNoteReplacement,
+			Summary:    "Note that a plan replaces the resource that manages the object. The object does not change",
+			In:         reflect.TypeFor[api.Replacement](),
+			Status:     http.StatusNoContent,
+		}, httpapi.Route{
+			Pattern:    "GET " + one + "/replacements",
+			Operation:  "replacements",
+			Permission: api.VerbRead,
+			Serve:      h.ServeReplacements,
+			Summary:    "List the planned replacements of the resource that manages the object",
+			Out:        reflect.TypeFor[api.Replacements](),
+		})
+	}
+
+	if k.Info.HasProtection() {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "DELETE " + one + "/protection",
+			Operation:  "unprotect",
+			Permission: api.VerbWrite,
+			Serve:      h.ServeUnprotect,
+			Summary:    "Allow the deletion of the object for an hour, despite its deletion_protection",
+			Out:        k.Info.Object,
+			Header:     writeHeaders,
+		})
+	}
+
+	if !k.Info.Derived {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "POST " + one + "/plan",
+			Operation:  "plan",
+			Permission: api.VerbPlan,
+			Serve:      h.ServePlan,
+			Summary:    "Compute the effects of a write without writing",
+			In:         k.Info.Object,
+			Out:        reflect.TypeFor[api.WritePlan](),
+			Query: []httpapi.Param{
+				{Name: "nodes", Doc: "true: also return for each node whether a pod could run there."},
+				{
+					Name: "only_images",
+					Doc: "true: for an app or job, return only the current digests of the images, " +
+						"as for a new object.",
+				},
+				digestParam,
+			},
+		})
+	}
+
+	if explain.IsSupported(k.Info.Name) {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "GET " + one + "/why",
+			Operation:  "why",
+			Permission: api.VerbRead,
+			Serve:      h.ServeExplanation,
+			Summary:    "Explain the state of the object, and how to fix problems",
+			Out:        reflect.TypeFor[api.Explanation](),
+			Header:     []httpapi.Param{httpapi.AllowStale},
+			Query:      []httpapi.Param{httpapi.StaleParam},
+		})
+	}
+
+	for _, part := range k.Info.Parts {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "PUT " + one + "/" + part,
+			Operation:  "status",
+			Permission: admission.VerbOfPart(part),
+			Routine:    true,
+			Serve:      h.statusHandler(part),
+			Summary:    "Replace the " + part + " in the status of one object",
+			In:         k.Info.Object,
+			Header:     writeHeaders,
+		})
+	}
+
+	return rows
+}
+
+func (h *Handler) statusHandler(part string) httpapi.Handler {
+	return func(w http.ResponseWriter, r *httpapi.Request) error { return h.ServeStatus(w, r, part) }
+}
