@@ -1,13 +1,13 @@
 // Package apiserver serves the API of the cluster. All parts of clusterd read and change the
 // state of the cluster through it, and only it accesses the store.
 //
-// This package has the route table, authentication and the composition of the server. The packages
+// This package has the router, authentication and the composition of the server. The packages
 // below internal do the work:
 //   - store: keys, revisions and transactions, in an embedded etcd, an external etcd or memory
 //   - state: kinds, snapshots, the cache with its watches, and transactions on objects
 //   - objects: handlers for reads, writes, watches, batches, plans and explanations
-//   - admission: validation, quotas, permissions of namespaces, bindings and image digests
-//   - admission/hosts, admission/ipam: hosts of routes; addresses, node ports and subnets
+//   - kinds: the rules of each kind for admission, quota, status, deletion and plans
+//   - kinds/hosts, kinds/ipam: hosts of routes; addresses, node ports and subnets
 //   - auth: authorization, and the end of streams whose caller has lost access
 //   - flowcontrol: fair queuing of requests
 //   - idempotency: results of requests, for retries with the same idempotency key
@@ -36,7 +36,7 @@
 //     certificate.
 //
 // A write goes through these steps: the router finds the route and authenticates the caller.
-// Package admission parses and validates the object, and plans the transaction. Package state
+// Package kinds parses and validates the object, and plans the transaction. Package state
 // commits it if nothing that the plan has read has changed, and otherwise plans again. The watch of
 // the store then updates state.Cache, which serves reads and watches.
 package apiserver
@@ -55,8 +55,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
@@ -66,6 +64,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/logins"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
@@ -97,13 +97,13 @@ func NewMemoryStore() *MemoryStore { return store.NewMemory() }
 type ExternalEtcd = store.ExternalEtcd
 
 // Registry resolves the tags of images to digests.
-type Registry = admission.Registry
+type Registry = kinds.Registry
 
 // LoginVerifier checks the ID tokens of logins.
 type LoginVerifier = logins.Verifier
 
 // Planner predicts on which nodes pods would run.
-type Planner = objects.Planner
+type Planner = kinds.Planner
 
 // Tunnels connects to the agents of nodes.
 type Tunnels = nodes.Tunnels
@@ -221,7 +221,7 @@ type Server struct {
 	monitoring            *monitoring.Handler
 	podIdentity           *podidentity.Issuer
 	events                *events.Recorder
-	admission             *admission.Controller
+	admission             *kinds.Controller
 	idempotency           *idempotency.Recorder
 	changes               *changes.Log
 	auditBudgets          auditBudgets
@@ -308,8 +308,8 @@ func (s *Server) initState(networks ipam.Networks) {
 		MaxBytes:  maxChangesSize,
 	})
 
-	s.admission = &admission.Controller{
-		Queries:   slots.Pool{Size: admission.MaxQueries, PerNamespace: admission.MaxNamespaceQueries},
+	s.admission = &kinds.Controller{
+		Queries:   slots.Pool{Size: kinds.MaxQueries, PerNamespace: kinds.MaxNamespaceQueries},
 		Committer: s.committer,
 		Networks:  networks,
 		Keys:      s.keyring,
@@ -446,7 +446,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {
-	return admission.ExpireVolumeReports(ctx, s.store, s.cfg.ReplacedVolumes)
+	return kinds.ExpireVolumeReports(ctx, s.store, s.cfg.ReplacedVolumes)
 }
 
 // leaderRetry is the delay before a step of the start is repeated while the store has no leader.
@@ -476,11 +476,11 @@ func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Conte
 // the cluster. The default namespace cannot be deleted, so it shows that the cluster exists.
 func (s *Server) bootstrap(ctx context.Context) error {
 	t := s.admission.Begin(state.NewSnapshot(0), state.SystemCaller("bootstrap"))
-	if err := admission.WriteDefaultNamespace(t); err != nil {
+	if err := kinds.WriteDefaultNamespace(t); err != nil {
 		return err
 	}
 
-	if err := admission.WriteDefaultRoles(t); err != nil {
+	if err := kinds.WriteDefaultRoles(t); err != nil {
 		return err
 	}
 

@@ -60,13 +60,12 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 		addWorkload(job, "job", job.Effective.Elastic())
 	}
 
-	kinds := []string{api.Volumes.Name, api.Services.Name, api.Routes.Name}
-	if hasQuota {
-		kinds = append(kinds, api.Configs.Name, api.Secrets.Name, api.Contents.Name)
-	}
+	for _, k := range api.Kinds {
+		if !isChargedAlone(k.Info(), hasQuota) {
+			continue
+		}
 
-	for _, kind := range kinds {
-		for _, o := range snap.ListKind(kind, namespace) {
+		for _, o := range snap.ListKind(k.Info().Name, namespace) {
 			sum = sum.Plus(declared(o))
 		}
 	}
@@ -79,6 +78,18 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 	}
 
 	return sum
+}
+
+// isChargedAlone reports whether the objects of a kind count towards the usage, and have no pods.
+func isChargedAlone(k api.Info, hasQuota bool) bool {
+	switch k.Name {
+	case api.Apps.Name, api.Jobs.Name:
+		return false
+	case api.Configs.Name, api.Secrets.Name, api.Contents.Name:
+		return hasQuota
+	}
+
+	return k.Scope == api.Namespaced && !k.Derived
 }
 
 // sumLivePods returns the charge of the pods that have not ended.

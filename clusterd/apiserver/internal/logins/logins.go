@@ -13,8 +13,8 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/podidentity"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -33,7 +33,7 @@ type Verifier interface {
 // Handler serves api.LoginPath.
 type Handler struct {
 	Cache     *state.Cache
-	Admission *admission.Controller
+	Admission *kinds.Controller
 	Verifier  Verifier // nil: only pods can log in
 	Pods      *podidentity.Issuer
 
@@ -156,7 +156,7 @@ func (h *Handler) ServeLogin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	var spec api.TokenSpec
 
-	_, err = h.Admission.Commit(r.Context(), writer, func(t *admission.Txn) (err error) {
+	_, err = h.Admission.Commit(r.Context(), writer, func(t *kinds.Txn) (err error) {
 		spec, err = g.stage(t)
 		return err
 	})
@@ -244,7 +244,7 @@ func (h *Handler) ServeLogout(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r.AddAuditedAction(api.VerbLogout, api.Logins.Ref("", token.Spec.Login.Name))
 
-	_, err := h.Admission.Commit(r.Context(), writer, func(t *admission.Txn) error {
+	_, err := h.Admission.Commit(r.Context(), writer, func(t *kinds.Txn) error {
 		return removeToken(t, token.Meta.Name)
 	})
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -28,7 +28,7 @@ type Manager struct {
 	External   *store.ExternalEtcd // if the operator runs the store
 	Cache      *state.Cache
 	Keyring    *keyring.Keyring
-	Admission  *admission.Controller
+	Admission  *kinds.Controller
 	Leadership *leadership.Leadership
 
 	Issuer Issuer // nil: machines cannot join

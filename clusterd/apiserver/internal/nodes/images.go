@@ -19,9 +19,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -366,8 +366,8 @@ func (m *Manager) deleteImage(r *httpapi.Request, reference string) error {
 
 	ref := state.Images.Ref("", api.ImageName(reference))
 
-	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *admission.Txn) error {
-		_, err := admission.DeleteObject(t, state.Images, ref, admission.Deletion{})
+	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *kinds.Txn) error {
+		_, err := kinds.DeleteObject(t, state.Images, ref, kinds.Deletion{})
 		if api.Is(err, api.NotFound) {
 			return nil // nodes pulled it from a registry
 		}
@@ -501,7 +501,7 @@ func completeReference(ref string) string {
 // image are removed.
 func (m *Manager) recordImage(r *httpapi.Request, image api.ImageSpec) error {
 	name := api.ImageName(image.Reference)
-	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), r.By, func(t *admission.Txn) error {
+	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), r.By, func(t *kinds.Txn) error {
 		merged := image
 		if old := t.Peek(state.Images.Key("", name)); old != nil {
 			var previous api.ImageSpec
@@ -516,13 +516,13 @@ func (m *Manager) recordImage(r *httpapi.Request, image api.ImageSpec) error {
 			}
 		}
 
-		in, err := admission.ParseSpec(state.Images, "", name, state.Marshal(map[string]any{"spec": merged}))
+		in, err := kinds.ParseSpec(state.Images, "", name, state.Marshal(map[string]any{"spec": merged}))
 		if err != nil {
 			return err
 		}
 
 		in.Meta.Labels = nil
-		_, _, err = admission.PutSpec(t, in, admission.Precondition{})
+		_, _, err = kinds.PutSpec(t, in, kinds.Precondition{})
 
 		return err
 	})

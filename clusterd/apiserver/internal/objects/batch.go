@@ -7,10 +7,10 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -20,7 +20,7 @@ import (
 
 // stagedWrite adds one write of a batch to a transaction. It was validated as far as that is
 // possible without the state of the cluster.
-type stagedWrite func(t *admission.Txn) error
+type stagedWrite func(t *kinds.Txn) error
 
 // ServeBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
 func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
@@ -36,7 +36,7 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 
 	request := h.Idempotency.Begin(r)
 
-	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
+	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
 		return request.Do(t, func() (idempotency.Record, error) {
 			return idempotency.Record{Code: http.StatusOK}, stageBatch(t, batch.Preconditions, writes)
 		})
@@ -80,7 +80,7 @@ func prepareWrites(r *httpapi.Request, ops []api.BatchWrite) ([]stagedWrite, err
 
 // stageBatch checks the preconditions of a batch and stages its writes. It continues after a write
 // that fails, to report all of them.
-func stageBatch(t *admission.Txn, preconditions []api.BatchPrecondition, writes []stagedWrite) error {
+func stageBatch(t *kinds.Txn, preconditions []api.BatchPrecondition, writes []stagedWrite) error {
 	for i, p := range preconditions {
 		if err := checkPrecondition(t, p); err != nil {
 			return addErrorPath(fmt.Sprintf("preconditions[%d]", i), err)
@@ -107,10 +107,8 @@ func describeWrite(op api.BatchWrite) (api.Verb, api.Ref) {
 		}
 
 		return api.VerbDelete, op.Delete.Ref
-	case op.Bind != nil:
-		return api.VerbBind, api.Pods.Ref(op.Bind.Namespace, op.Bind.Pod)
-	case op.CreatePods != nil:
-		return verb, api.Ref{Kind: api.Pods.Name}
+	case op.Bind != nil, op.CreatePods != nil:
+		return describePodWrite(op)
 	case op.Create != nil:
 		raw = op.Create
 	case op.Status != nil:
@@ -176,27 +174,17 @@ func prepareSpec(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
 		return nil, err
 	}
 
-	in, err := admission.ParseSpec(k, ref.Namespace, ref.Name, raw)
+	in, err := kinds.ParseSpec(k, ref.Namespace, ref.Name, raw)
 	if err != nil {
 		return nil, err
 	}
 
 	in.RestoreRollout = op.Rollout
 
-	return func(t *admission.Txn) error {
-		_, _, err := admission.PutSpec(t, in, admission.Precondition{CreateOnly: op.Create != nil})
+	return func(t *kinds.Txn) error {
+		_, _, err := kinds.PutSpec(t, in, kinds.Precondition{CreateOnly: op.Create != nil})
 		return err
 	}, nil
-}
-
-// prepareBind prepares the binding of a pod to a node.
-func prepareBind(by state.Caller, binding *api.Binding) (stagedWrite, error) {
-	action := auth.Action{Verb: api.VerbBind, Kind: state.Pods, Namespace: binding.Namespace, Name: binding.Pod}
-	if err := auth.Authorize(by, action); err != nil {
-		return nil, err
-	}
-
-	return func(t *admission.Txn) error { return admission.BindPod(t, *binding) }, nil
 }
 
 // prepareDelete prepares a deletion. DeleteObject authorizes it.
@@ -206,64 +194,16 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 		return nil, err
 	}
 
-	return func(t *admission.Txn) error {
-		deletion := admission.Deletion{UID: op.UID, Final: op.Final, Force: op.Force}
+	return func(t *kinds.Txn) error {
+		deletion := kinds.Deletion{UID: op.UID, Final: op.Final, Force: op.Force}
 
-		_, err := admission.DeleteObject(t, k, op.Ref, deletion)
+		_, err := kinds.DeleteObject(t, k, op.Ref, deletion)
 		isGone := api.Is(err, api.NotFound) || api.Is(err, api.Precondition)
 		if op.UID != "" && isGone {
 			return nil // the object with this UID was deleted before
 		}
 
 		return err
-	}, nil
-}
-
-// preparePods prepares the creation of many pods. It validates their template only once.
-func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
-	if by.Role != state.RoleSystem {
-		return nil, api.Errorf(api.Denied,
-			"only the cluster's controllers may use create_pods: use create for each pod")
-	}
-
-	for i, pod := range batch.Pods {
-		if !httpapi.IsPlausibleName(pod.Name) || pod.UID == "" {
-			return nil, api.Errorf(api.BadRequest, "create_pods.pods[%d] must have a valid name and a uid", i)
-		}
-	}
-
-	template, err := admission.ParseSpec(state.Pods, "", "", batch.Template)
-	if err != nil {
-		return nil, err
-	}
-
-	return func(t *admission.Txn) error {
-		for _, each := range batch.Pods {
-			in := *template
-			in.Meta.Name = each.Name
-			in.UID = each.UID
-
-			pod := *template.Typed.(*api.Pod)
-			pod.Meta.Name = each.Name
-			pod.Meta.UID = each.UID
-			pod.Spec.Node = each.Node
-			in.Typed = &pod
-
-			if each.Node != "" {
-				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
-				if err != nil {
-					return fmt.Errorf("decode spec of %s: %w", in.Ref(), err)
-				}
-
-				in.Spec = spec
-			}
-
-			if _, _, err := admission.PutSpec(t, &in, admission.Precondition{CreateOnly: true}); err != nil {
-				return err
-			}
-		}
-
-		return nil
 	}, nil
 }
 
@@ -274,13 +214,13 @@ func prepareStatus(by state.Caller, raw json.RawMessage) (stagedWrite, error) {
 		return nil, err
 	}
 
-	in, err := admission.ParseStatus(k, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(by))
+	in, err := kinds.ParseStatus(k, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(by))
 	if err != nil {
 		return nil, err
 	}
 
-	return func(t *admission.Txn) error {
-		_, err := admission.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
+	return func(t *kinds.Txn) error {
+		_, err := kinds.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
 		return err
 	}, nil
 }
@@ -315,7 +255,7 @@ func parseRef(raw json.RawMessage) (*state.Kind, api.Ref, error) {
 }
 
 // checkPrecondition returns an error if the object in the transaction does not match p.
-func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
+func checkPrecondition(t *kinds.Txn, p api.BatchPrecondition) error {
 	k, err := state.FindKind(p.Ref.Kind)
 	if err != nil {
 		return err
@@ -339,7 +279,7 @@ func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 	case p.Absent && o == nil:
 		return nil
 	case p.Absent:
-		return state.Conflict(api.Precondition, p.Ref, "already exists: %s", admission.DescribeLastWrite(o))
+		return state.Conflict(api.Precondition, p.Ref, "already exists: %s", kinds.DescribeLastWrite(o))
 	case o == nil:
 		return state.Conflict(api.Precondition, p.Ref, "does not exist")
 	case p.UID != "" && p.UID != o.Meta.UID:

@@ -8,10 +8,10 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -19,21 +19,20 @@ import (
 
 // Handler serves the endpoints of objects.
 type Handler struct {
-	Store       store.Store
-	Cache       *state.Cache
-	Keyring     *keyring.Keyring
-	Admission   *admission.Controller
-	Idempotency *idempotency.Recorder
-	Connections *auth.Connections
-	Planner     Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
-	Log         hclog.Logger
+	Store        store.Store
+	Cache        *state.Cache
+	Keyring      *keyring.Keyring
+	Admission    *kinds.Controller
+	Idempotency  *idempotency.Recorder
+	Connections  *auth.Connections
+	Planner      kinds.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
+	ResolveTrust kinds.TrustResolver
+	Log          hclog.Logger
 
 	// AskEdges returns which nodes serve the current revision of a route.
 	AskEdges func(
 		ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration,
 	) (api.RouteEdges, error)
-	// ResolveTrust returns the users and certificate authorities of a route, and their problems.
-	ResolveTrust func(get func(key string) *state.Object, route *api.Route) (api.Trust, []api.TrustProblem, error)
 	// RecordListSize is called with the number of objects in each list without a limit.
 	RecordListSize func(k *state.Kind, n int)
 	// Ended is closed when the server stops. It ends all watches.

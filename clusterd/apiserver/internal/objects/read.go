@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -70,7 +71,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	}
 
 	options := []string{"limit", "continue", "watch", "from", "label", "stale"}
-	if r.Kind == state.Pods {
+	if kinds.RulesOf(r.Kind).EncodeBrief != nil {
 		options = append(options, viewParam)
 	}
 
@@ -301,5 +302,27 @@ func (h *Handler) listNextPage(r *httpapi.Request, sel *state.Selector, token st
 		if !stored.More {
 			return p, nil
 		}
+	}
+}
+
+// viewParam is the query parameter that selects how lists and watches return objects.
+const viewParam = "view"
+
+// encoder returns the JSON of an object in a response. It may use the empty buffer for it.
+type encoder func(o *state.Object, buffer []byte) []byte
+
+func encodeWhole(o *state.Object, _ []byte) []byte { return o.Body }
+
+// chooseEncoder returns the encoder for a list or watch.
+func chooseEncoder(r *httpapi.Request) (encoder, error) {
+	encodeBrief := kinds.RulesOf(r.Kind).EncodeBrief
+
+	switch v := r.URL.Query().Get(viewParam); {
+	case v == "":
+		return encodeWhole, nil
+	case v == "brief" && encodeBrief != nil:
+		return encodeBrief, nil
+	default:
+		return nil, api.Errorf(api.BadRequest, "view must be \"brief\" or empty, got %q", v)
 	}
 }

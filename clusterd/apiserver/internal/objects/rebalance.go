@@ -3,9 +3,9 @@ package objects
 import (
 	"net/http"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -44,9 +44,9 @@ func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 		return nil
 	}
 
-	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
+	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
 		for _, m := range plan.Moves {
-			if err := admission.MarkForRebalance(t, m); err != nil {
+			if err := kinds.MarkForRebalance(t, m); err != nil {
 				return err
 			}
 		}

@@ -5,8 +5,8 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
@@ -103,12 +103,8 @@ func (h *Handler) listRoute(k *state.Kind, path string) httpapi.Route {
 			httpapi.StaleParam,
 		},
 	}
-	if k == state.Pods {
-		list.Query = append(list.Query, httpapi.Param{
-			Name: "view",
-			Doc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
-				"node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
-		})
+	if doc := kinds.RulesOf(k).BriefDoc; doc != "" {
+		list.Query = append(list.Query, httpapi.Param{Name: viewParam, Doc: doc})
 	}
 
 	for _, name := range k.Info.Indexes {
@@ -138,7 +134,7 @@ func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
 		})
 	}
 
-	if k == state.Namespaces {
+	if kinds.RulesOf(k).ContainsObjects {
 		query = append(query, httpapi.Param{
 			Name: "force",
 			Doc:  "true: also delete the objects in it, as with force_destroy.",
@@ -210,23 +206,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Serve:      h.ServeReplacements,
 			Summary:    "List the planned replacements of the resource that manages the object",
 			Out:        reflect.TypeFor[api.Replacements](),
-		})
-	}
-
-	if k.Info.HasProtection() {
-		rows = append(rows, httpapi.Route{
-			Pattern:    "DELETE " + one + "/protection",
-			Operation:  "unprotect",
-			Permission: api.VerbWrite,
-			Serve:      h.ServeUnprotect,
-			Summary:    "Allow the deletion of the object for an hour, despite its deletion_protection",
-			Out:        k.Info.Object,
-			Header:     writeHeaders,
-		})
-	}
-
-	if !k.Info.Derived {
-		rows = append(rows, httpapi.Route{
+		}, httpapi.Route{
 			Pattern:    "POST " + one + "/plan",
 			Operation:  "plan",
 			Permission: api.VerbPlan,
@@ -243,6 +223,18 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 				},
 				digestParam,
 			},
+		})
+	}
+
+	if k.Info.HasProtection() {
+		rows = append(rows, httpapi.Route{
+			Pattern:    "DELETE " + one + "/protection",
+			Operation:  "unprotect",
+			Permission: api.VerbWrite,
+			Serve:      h.ServeUnprotect,
+			Summary:    "Allow the deletion of the object for an hour, despite its deletion_protection",
+			Out:        k.Info.Object,
+			Header:     writeHeaders,
 		})
 	}
 
@@ -263,7 +255,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
 			Operation:  "status",
-			Permission: admission.VerbOfPart(part),
+			Permission: kinds.VerbOfPart(part),
 			Routine:    true,
 			Serve:      h.statusHandler(part),
 			Summary:    "Replace the " + part + " in the status of one object",

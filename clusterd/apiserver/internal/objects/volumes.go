@@ -1,226 +1,167 @@
 package objects
 
 import (
-	"fmt"
-	"maps"
+	"cmp"
 	"net/http"
-	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
 )
 
 // ServeAcceptEmpty handles POST …/volumes/{name}/accept-empty.
 func (h *Handler) ServeAcceptEmpty(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, admission.AcceptEmptyVolume)
+	return h.changeExisting(w, r, api.VerbDelete, kinds.AcceptEmptyVolume)
 }
 
 // ServeKeep handles POST …/volumes/{name}/keep.
 func (h *Handler) ServeKeep(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbWrite, admission.KeepVolumeData)
+	return h.changeExisting(w, r, api.VerbWrite, kinds.KeepVolumeData)
 }
 
 // ServeAdopt handles POST …/volumes/{name}/adopt.
 func (h *Handler) ServeAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 
-	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
+	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
 		if err := auth.AuthorizeAdoption(t.By, r.Action(api.VerbWrite, old)); err != nil {
 			return nil, err
 		}
 
-		return admission.AdoptVolumeData(t, old, query.Get("node"), query.Get("id"))
+		return kinds.AdoptVolumeData(t, old, query.Get("node"), query.Get("id"))
 	})
 }
 
 // ServeFree handles DELETE /v1/nodes/{name}/volumes.
 func (h *Handler) ServeFree(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
-		return admission.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
+	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
+		return kinds.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
 	})
 }
 
-// changeExisting commits a change of the request's object, if the caller has the permission.
-func (h *Handler) changeExisting(
-	w http.ResponseWriter, r *httpapi.Request, verb api.Verb,
-	change func(*admission.Txn, *state.Object) (*state.Object, error),
-) error {
+// ServeRestore handles POST …/volumes/{name}/restore.
+func (h *Handler) ServeRestore(w http.ResponseWriter, r *httpapi.Request) error {
+	query := r.URL.Query()
+	request := api.RestoreRequest{At: query.Get("at"), Node: query.Get("node")}
+
+	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
+		return kinds.RestoreVolume(t, old, request)
+	})
+}
+
+// ServeRepository handles GET …/volumes/{name}/repository. The node of the volume gets what opens the repository of
+// its backups, or of the restore that it waits for.
+func (h *Handler) ServeRepository(w http.ResponseWriter, r *httpapi.Request) error {
 	key, err := r.Key()
 	if err != nil {
 		return err
 	}
 
-	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
-		old := t.Read(key)
-		if err := auth.Authorize(t.By, r.Action(verb, old)); err != nil {
-			return nil, 0, err
-		}
+	snap, err := r.Latest(h.Cache)
+	if err != nil {
+		return err
+	}
 
-		if old == nil {
-			return nil, 0, t.Missing(r.Ref())
-		}
+	if r.By.Role != state.RoleNode || state.DataNode(snap.Get(key)) != r.By.Name {
+		return api.Errorf(api.Denied, "%s may not open the repository of %s: only its node may", r.By.Identity, r.Ref())
+	}
 
-		o, err := change(t, old)
+	v, volumeErr := state.View[*api.Volume](snap.Get(key))
+	ns, namespaceErr := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", r.Ref().Namespace)))
 
-		return o, http.StatusOK, err
-	})
+	if err := cmp.Or(volumeErr, namespaceErr); err != nil {
+		return err
+	}
+
+	namespace := api.Deref(ns).Effective
+
+	repository, secret, err := findRepository(snap, namespace, v, r.URL.Query().Get("for") == "restore")
+	if err != nil {
+		return err
+	}
+
+	values, err := h.readBackupSecret(snap, v, secret)
+	if err != nil {
+		return err
+	}
+
+	w.Header().Set("Cache-Control", "no-store")
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.BackupAccess{
+		Repository: repository,
+		Secret:     values,
+		To:         netpolicy.To.Entries(netpolicy.DefaultsOf(namespace)),
+		Bound:      netpolicy.To.Entries(netpolicy.BoundOf(namespace)),
+	}))
+
+	return nil
 }
 
-// findVolumeWarnings returns why the pods of an app or job would wait for their volumes.
-func findVolumeWarnings(t *admission.Txn, o *state.Object) ([]api.PlanWarning, error) {
-	_, template, err := admission.ReadPodTemplates(o)
-	if err != nil || len(template.Uses()) == 0 {
-		return nil, err
+// findRepository returns the repository for the backups or the pending restore of a volume, and the name of its secret.
+func findRepository(
+	snap *state.Snapshot, namespace api.NamespaceSpec, v *api.Volume, isRestore bool,
+) (repository, secret string, err error) {
+	from := &api.VolumeFrom{BackupOf: v.Meta.Name}
+	if isRestore {
+		from = api.FindPendingRestore(v)
 	}
 
-	replicas := 1
+	if from == nil {
+		return "", "", state.Conflict(api.Conflict, v.Ref(), "waits for no restore")
+	}
 
-	if o.Kind == state.Apps {
-		app, err := state.View[*api.App](o)
+	repository = from.Repository
+	secret = from.Secret
+
+	if name := from.BackupOf; name != "" {
+		source, err := state.View[*api.Volume](snap.Get(state.Volumes.Key(v.Meta.Namespace, name)))
 		if err != nil {
-			return nil, err
+			return "", "", err
 		}
 
-		replicas = api.DesiredAwake(app)
+		backup := api.Deref(source).Spec.ChooseBackup(namespace)
+		if backup == nil {
+			return "", "", state.Conflict(api.Conflict, v.Ref(),
+				"there is no volume %s with backups, and no backup of the namespace applies: "+
+					"set from.repository and from.secret", name)
+		}
+
+		repository = backup.RepositoryOf(v.Meta.Namespace, name)
+		secret = backup.Secret
 	}
 
-	if replicas == 0 {
-		return nil, nil
+	if !kinds.AllowsRepository(api.Deref(namespace.Powers), repository) {
+		return "", "", state.Conflict(api.Conflict, v.Ref(),
+			"namespace %s does not allow the directory %s: add it to powers.host_paths", v.Meta.Namespace, repository)
 	}
 
-	lost, err := findLostVolumes(t, o.Meta.Namespace, template.VolumeNames(replicas))
+	return repository, secret, nil
+}
+
+// readBackupSecret returns the current values of those keys of a secret that restic may get.
+func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name string) (map[string]string, error) {
+	texts, exists, err := h.Keyring.ReadSecret(snap, v.Meta.Namespace, name)
 	if err != nil {
 		return nil, err
 	}
 
-	writers, err := findOtherWriters(t, o, template)
-
-	return append(lost, writers...), err
-}
-
-// findLostVolumes returns a warning for each of the volumes that is lost, or would be once it is declared.
-func findLostVolumes(t *admission.Txn, namespace string, names []string) (warnings []api.PlanWarning, err error) {
-	const maxWarnings = 10
-
-	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
-	if err != nil {
-		return nil, err
+	if !exists {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it", name)
 	}
 
-	for _, name := range names {
-		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(namespace, name)))
-		if err != nil {
-			return nil, err
-		}
+	if texts[restic.PasswordKey] == "" {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s has no key %s: add it", name, restic.PasswordKey)
+	}
 
-		if v == nil {
-			v = &api.Volume{Meta: api.Meta{Namespace: namespace, Name: name}}
-		}
-
-		problem := api.FindVolumeHold(v, nodes)
-		if v.Status.Phase == api.VolumeLost {
-			problem = &api.Cause{Reason: v.Status.Reason, Message: v.Status.Message}
-		}
-
-		if problem != nil && len(warnings) < maxWarnings {
-			warnings = append(warnings, api.PlanWarning{
-				Reason:  api.WarnLostVolume,
-				Summary: "Pods would wait for the data of volume " + name,
-				Message: problem.Message,
-			})
+	allowed := map[string]string{}
+	for _, key := range restic.SecretKeys {
+		if value := texts[key]; value != "" {
+			allowed[key] = value
 		}
 	}
 
-	return warnings, nil
-}
-
-// findOtherWriters returns a warning for each other app that writes to a volume to which the template writes. If the
-// volume is shared, it only warns of apps that disagree about one of its directories.
-func findOtherWriters(
-	t *admission.Txn, o *state.Object, template api.PodTemplate,
-) (warnings []api.PlanWarning, err error) {
-	fields := map[string]string{} // by volume
-	template.EachWrittenVolume(func(field, volume string) { fields[volume] = field })
-
-	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
-		if err != nil {
-			return nil, err
-		}
-
-		apps, err := admission.ListWritingApps(t, o.Meta.Namespace, name)
-		if err != nil {
-			return nil, err
-		}
-
-		for _, app := range apps {
-			isSame := o.Kind == state.Apps && app.Meta.Name == o.Meta.Name
-
-			switch {
-			case isSame || api.DesiredAwake(app) == 0:
-			case v != nil && v.Effective.IsShared():
-				warnings = append(warnings, findDisagreements(template, app, name)...)
-			default:
-				warnings = append(warnings, api.NewSecondWriterWarning(fields[name], name, app.Ref()))
-			}
-		}
-	}
-
-	return warnings, nil
-}
-
-// findDisagreements returns a warning for each setting of a directory in a shared volume whose effect depends on
-// whether the pods of the template or those of another app start first.
-func findDisagreements(template api.PodTemplate, other *api.App, volume string) (warnings []api.PlanWarning) {
-	warn := func(field, setting, advice string) {
-		warnings = append(warnings, api.PlanWarning{
-			Reason:   api.WarnSecondWriter,
-			Path:     "spec." + field + "." + setting,
-			Summary:  fmt.Sprintf("App %s also sets %s for this path in volume %s", other.Meta.Name, setting, volume),
-			Message:  "The result depends on which pod starts first. " + advice,
-			Requires: other.Ref(),
-		})
-	}
-
-	template.EachMount(func(field, _ string, m api.Mount) {
-		other.Effective.EachMount(func(_, _ string, theirs api.Mount) {
-			if m.Volume != volume || theirs.Volume != volume || m.Path != theirs.Path {
-				return
-			}
-
-			if m.Owner != "" && theirs.Owner != "" && m.Owner != theirs.Owner {
-				warn(field, "owner", "Set the same owner in both apps.")
-			}
-
-			if m.Mode != "" && theirs.Mode != "" && m.Permissions() != theirs.Permissions() {
-				warn(field, "mode", "Set the same mode in both apps.")
-			}
-		})
-	})
-
-	return warnings
-}
-
-// listSharedVolumes returns the usable volumes that keep all pods of an app or job on one node.
-func listSharedVolumes(t *admission.Txn, o *state.Object) (shared []*api.Volume, err error) {
-	_, template, err := admission.ReadPodTemplates(o)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, name := range template.VolumeNames(0) {
-		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
-		if err != nil {
-			return nil, err
-		}
-
-		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() && !v.Status.Move.HoldsPods() {
-			shared = append(shared, v)
-		}
-	}
-
-	return shared, nil
+	return allowed, nil
 }

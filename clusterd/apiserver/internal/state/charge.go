@@ -1,6 +1,7 @@
 package state
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -19,25 +20,9 @@ func (o *Object) SetCharge(typed api.Any) {
 	}
 }
 
-// TakesQuota reports whether objects of a kind use quota.
-func TakesQuota(k *Kind) bool {
-	return slices.ContainsFunc(Charged, func(c ChargedKind) bool { return c.Kind == k })
-}
+// TakesQuota reports whether objects of a kind use quota: all that users declare in a namespace, and the versions of
+// configs and secrets. Other derived objects are charged through their owners.
+func TakesQuota(k *Kind) bool { return k == Contents || (k.Namespaced() && !k.Info.Derived) }
 
-// ChargedKind is a kind whose objects use quota.
-type ChargedKind struct {
-	Kind  *Kind
-	Index string // index of pods by their owner of this kind; "" if it has none
-}
-
-// Charged are the kinds whose objects use quota.
-var Charged = []ChargedKind{
-	{Kind: Apps, Index: "app"},
-	{Kind: Jobs, Index: "job"},
-	{Kind: Volumes},
-	{Kind: Services},
-	{Kind: Routes},
-	{Kind: Configs},
-	{Kind: Secrets},
-	{Kind: Contents},
-}
+// Charged are the kinds whose objects use quota, in no particular order.
+var Charged = slices.DeleteFunc(slices.Collect(maps.Values(Kinds)), func(k *Kind) bool { return !TakesQuota(k) })

@@ -1,0 +1,92 @@
+package kinds
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+)
+
+// checkWorkloadPowers is checkPodPowers for an app or a job, which also has access rules.
+func checkWorkloadPowers(t *Txn, ref api.Ref, pod api.PodTemplate, access *api.Access) error {
+	if err := t.postponeBlocked(checkPodPowers(t, ref, pod)); err != nil || !access.HasRules() {
+		return err
+	}
+
+	c, err := newPowersCheck(t, ref.Namespace)
+	if err != nil {
+		return err
+	}
+
+	c.checkAccess(access)
+
+	return c.err(ref)
+}
+
+// checkDefaultAccess refuses a namespace whose default rules exceed its own upper bound.
+func checkDefaultAccess(namespace *api.Namespace) error {
+	c := powersCheck{namespace: namespace.Meta.Name, powers: api.Deref(namespace.Spec.Powers)}
+	c.checkAccess(namespace.Spec.Access)
+
+	if c.errs != nil {
+		return state.Invalid(namespace.Ref(), c.errs)
+	}
+
+	return nil
+}
+
+// checkAccess adds an error for each entry that powers.access does not cover.
+func (c *powersCheck) checkAccess(access *api.Access) {
+	for _, d := range netpolicy.Directions {
+		bound := netpolicy.Parse(api.Namespaces.Ref("", c.namespace), d.Entries(c.powers.Access))
+
+		for i, entry := range d.Entries(access) {
+			if peer, err := api.ParsePeer(entry, c.namespace); err == nil && !bound.Covers(peer) {
+				c.errs.Addf(fmt.Sprintf("spec.access.%s[%d]", d, i),
+					"namespace %s does not allow %q: remove it, or add it to powers.access.%s of the namespace",
+					c.namespace, entry, d)
+			}
+		}
+	}
+}
+
+// markRestricted marks a new pod to which access rules apply. Pods and rules reach a node
+// separately, so the node could otherwise start the pod before it has the rules.
+func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
+	if api.Deref(pod.Spec.HostNetwork) {
+		return nil
+	}
+
+	keys := []string{state.Namespaces.Key("", pod.Meta.Namespace)}
+	if pod.Spec.App != "" {
+		keys = append(keys, state.Apps.Key(pod.Meta.Namespace, pod.Spec.App))
+	} else if pod.Spec.Job != "" {
+		keys = append(keys, state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job))
+	}
+
+	for _, key := range keys {
+		owner := t.Peek(key)
+		if owner == nil || !bytes.Contains(owner.Effective, []byte(`"access"`)) { // much faster than decoding
+			continue
+		}
+
+		var spec struct {
+			Access *api.Access
+			Powers struct{ Access *api.Access } // of the namespace
+		}
+		if err := json.Unmarshal(owner.Effective, &spec); err != nil {
+			return fmt.Errorf("decode the effective spec of %s: %w", owner.Ref(), err)
+		}
+
+		if spec.Access.HasRules() || spec.Powers.Access.HasRules() {
+			pod.Spec.Restricted = true
+			o.Spec = state.Marshal(pod.Spec)
+			break
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,211 @@
+package kinds
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// The backup of a namespace is copied into the effective specs of its volumes when either is written. A write of a
+// volume reads the namespace and writes backupGuard, so no volume misses a change.
+
+// maxInheritingVolumes keeps a change of a namespace's backup within one transaction.
+const maxInheritingVolumes = 400
+
+func backupGuard(namespace string) string { return state.GuardPrefix + "backup/" + namespace }
+
+// admitBackup gives a volume the backup of its namespace, and checks what it declares about backups.
+func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
+	namespace, err := readNamespace(t, v.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Volume](old)
+	if err != nil {
+		return err
+	}
+
+	v.Effective.Backup = v.Spec.ChooseBackup(namespace)
+	t.WriteGuard(backupGuard(v.Meta.Namespace))
+
+	was := api.Deref(previous)
+	hasNewSource := v.Spec.From != nil && !reflect.DeepEqual(v.Spec.From, was.Spec.From)
+
+	if hasNewSource && (was.Status.Data.HasExisted() || was.Status.DataID != "") {
+		return state.InvalidField(v.Ref(), "spec.from",
+			"applies only to a new volume, and this one has data: declare a volume with another name, or run %s",
+			api.VolumeCommand("restore", v))
+	}
+
+	if err := authorizeCommands(t, was.Spec, v); err != nil {
+		return err
+	}
+
+	c := powersCheck{namespace: v.Meta.Namespace, powers: api.Deref(namespace.Powers)}
+	if backup := v.Spec.Backup; backup.IsEnabled() {
+		c.checkBackup(backup, backup.RepositoryOf(v.Meta.Namespace, v.Meta.Name))
+	}
+
+	if hasNewSource {
+		c.checkRepository("from.repository", v.Spec.From.Repository)
+	}
+
+	next := *v
+	next.Status = was.Status
+
+	if from := api.FindPendingRestore(&next); from != nil && (hasNewSource || v.Spec.Node != was.Spec.Node) {
+		if err := c.checkRestoreNode(t, from, v.Spec.Node); err != nil {
+			return err
+		}
+	}
+
+	return t.postponeBlocked(c.err(v.Ref()))
+}
+
+// checkRestoreNode keeps a restore off the nodes whose taints the namespace may not tolerate. It needs no pod, so the
+// scheduler does not. The node of the original is always allowed: it may be the only one that has the repository.
+func (c *powersCheck) checkRestoreNode(t *Txn, from *api.VolumeFrom, name string) error {
+	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", name)))
+	if err != nil || node == nil {
+		return err
+	}
+
+	if state.DataNode(t.Peek(state.Volumes.Key(c.namespace, from.BackupOf))) != name {
+		taint := api.Untolerated(node.Effective.Taints, c.powers.Tolerate)
+		c.require("node", taint == "", fmt.Sprintf("tolerate = [%q]", taint))
+	}
+
+	return nil
+}
+
+// authorizeCommands refuses changes that run commands or copy data, unless the caller could do so with a job.
+func authorizeCommands(t *Txn, was api.VolumeSpec, v *api.Volume) error {
+	selectFields := func(s api.VolumeSpec) api.VolumeSpec {
+		return api.VolumeSpec{Backup: s.Backup, BeforeCopy: s.BeforeCopy, From: s.From}
+	}
+
+	if t.isPlan || reflect.DeepEqual(selectFields(was), selectFields(v.Spec)) {
+		return nil
+	}
+
+	err := auth.Authorize(t.By, auth.Action{Verb: api.VerbWrite, Kind: state.Jobs, Namespace: v.Meta.Namespace})
+	if err != nil {
+		return state.Conflict(api.Denied, v.Ref(), "backup, before_copy and from need the right to write jobs: %v", err)
+	}
+
+	return nil
+}
+
+// checkBackup checks a backup whose repositories are at or below a location.
+func (c *powersCheck) checkBackup(backup *api.Backup, location string) {
+	c.checkRepository("backup.to", location)
+
+	if check := backup.Check; check != nil {
+		c.checkRegistry("backup.check.image", check.Image)
+		c.require("backup.check.user", !isRoot(check.User) || !c.powers.ForPods().ForbidsRoot, "root = true")
+	}
+}
+
+func (c *powersCheck) checkRepository(field, repository string) {
+	c.require(field, AllowsRepository(c.powers, repository), fmt.Sprintf("host_paths = [%q]", repository))
+}
+
+// AllowsRepository reports whether a repository is no directory of a node, or one that pods could mount. Nodes check
+// the addresses of other repositories.
+func AllowsRepository(powers api.Powers, repository string) bool {
+	return !api.IsDirectoryRepository(repository) || isWithin(repository, powers.HostPaths)
+}
+
+// passOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. Their shadows may
+// exceed the quota, as after it was lowered.
+func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
+	name := ns.Meta.Name
+
+	if backup := ns.Spec.Backup; backup.IsEnabled() {
+		c := powersCheck{namespace: name, powers: api.Deref(ns.Effective.Powers)}
+		c.checkBackup(backup, strings.TrimSuffix(backup.RepositoryOf(name, ""), "/"))
+
+		if c.errs != nil {
+			return state.Invalid(ns.Ref(), c.errs)
+		}
+	}
+
+	previous, err := state.View[*api.Namespace](old)
+	if err != nil || previous == nil || reflect.DeepEqual(previous.Spec.Backup, ns.Spec.Backup) {
+		return err
+	}
+
+	t.Read(backupGuard(name))
+
+	volumes, err := state.ViewStaged(t.Txn, api.Volumes)
+	changed := 0
+
+	for _, v := range volumes {
+		backup := v.Spec.ChooseBackup(ns.Spec)
+		if v.Meta.Namespace != name || reflect.DeepEqual(backup, v.Effective.Backup) {
+			continue
+		}
+
+		changed++
+		if changed > maxInheritingVolumes {
+			return state.InvalidField(ns.Ref(), "spec.backup",
+				"applies to more than %d volumes: set backup on the volumes instead", maxInheritingVolumes)
+		}
+
+		err = cmp.Or(err, setEffectiveBackup(t, v, backup))
+	}
+
+	return err
+}
+
+func setEffectiveBackup(t *Txn, v *api.Volume, backup *api.Backup) (err error) {
+	o := t.Read(state.Volumes.Key(v.Meta.Namespace, v.Meta.Name)).Copy()
+	o.Meta.Generation++ // nodes detect corrections by it
+
+	if o.Effective, err = setField(o.Effective, backup, "backup"); err != nil {
+		return err
+	}
+
+	changed := *v
+	changed.Effective.Backup = backup
+	o.SetCharge(&changed)
+	t.Put(o)
+
+	return nil
+}
+
+// warnLongFreeze adds a warning if a backup is declared, and a node that has or may get a volume with it cannot track
+// changes. only is the node of the volume, or "" for any.
+func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only string) error {
+	if !backup.IsEnabled() {
+		return nil
+	}
+
+	nodes, err := state.ViewAll(snap, api.Nodes)
+
+	for _, n := range nodes {
+		cause, lacks := n.Status.Lacks[api.CapabilityChangeTracking]
+		if !lacks || cmp.Or(only, n.Meta.Name) != n.Meta.Name {
+			continue
+		}
+
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnLongFreeze,
+			Path:    "spec.backup",
+			Summary: "Node " + n.Meta.Name + " cannot track the changes of volumes",
+			Message: fmt.Sprintf("A backup there stops all writes while it compares the whole volume, which takes "+
+				"several seconds for each GiB, and fails after backup.max_freeze. "+
+				"Raise that, or repair the node: %s", cause),
+		})
+
+		break
+	}
+
+	return err
+}

@@ -1,0 +1,173 @@
+package kinds
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+func admitBackupStatus(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
+		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
+	}
+
+	return nil
+}
+
+// RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
+func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
+	from := api.FindPendingRestore(v)
+	isOutdated := from == nil || v.Status.Unconfirmed == api.ReasonDataAmbiguous
+
+	if isOutdated && v.Effective.Backup.IsEnabled() {
+		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
+	}
+
+	if from = cmp.Or(from, v.Effective.From); from == nil {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has no backups: set backup on the volume or its namespace")
+	}
+
+	from.At = cmp.Or(request.At, from.At)
+	if err := from.Validate(); err != nil {
+		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
+	}
+
+	if err := checkWorthRestoring(t, old, v, from.At); err != nil {
+		return nil, err
+	}
+
+	node, err := chooseRestoreNode(t, v, request.Node)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := checkRoomForRestore(t, v, node); err != nil {
+		return nil, err
+	}
+
+	if node != v.Status.Node {
+		if err := authorizeRestoreNode(t, v, from, node); err != nil {
+			return nil, err
+		}
+	}
+
+	id := api.NewUID()
+
+	return replaceVolumeData(t, old, v, api.VolumeStatus{
+		Phase:        api.VolumePending,
+		Node:         node,
+		DataID:       id,
+		AcceptsEmpty: true,
+		RestoreFrom:  from,
+		Backup:       api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
+	})
+}
+
+func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
+	c, err := newPowersCheck(t, v.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if err := c.checkRestoreNode(t, from, node); err != nil {
+		return err
+	}
+
+	return c.err(v.Ref())
+}
+
+// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore
+// that is known to fail.
+func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	kept := v.Status.Backup.Kept
+	limit, err := time.Parse(time.RFC3339, at)
+
+	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
+	isID := !isLatest && err != nil
+	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
+	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
+	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Time.After(limit) })
+	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
+	list := api.VolumeCommand("backups", v)
+
+	switch {
+	case isProtected(old, t.Now):
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
+				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
+	case isID && isComplete && !hasID:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
+	case err == nil && isComplete && !hasTime:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup up to %s: %s lists them", at, list)
+	case isLatest && hasNone:
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has no good backup yet: to restore an earlier one from its repository, set --at")
+	case isLatest && slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return b.Unrelated }):
+		return state.Conflict(api.Conflict, old.Ref(),
+			"shares its repository with an earlier volume of this name: set --at to an ID from %s", list)
+	}
+
+	return nil
+}
+
+// checkRoomForRestore refuses to stop the pods of a working volume if a node has no space for its restored data.
+func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	n, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", node)))
+	if err != nil {
+		return err
+	}
+
+	free := api.Deref(n).Status.Volumes.Free
+	freesShadow := node == v.Status.Node && v.Effective.Backup.IsEnabled() && v.Status.Backup.LastGood.ID != ""
+
+	// A node without any space may be below its reserve, which the shadow would fill first.
+	const noSpace = 1 << 20
+
+	fits := free.Bytes() >= v.Effective.Size.Bytes() || (freesShadow && free.Bytes() > noSpace)
+	if free == "" || fits {
+		return nil
+	}
+
+	return state.Conflict(api.Conflict, v.Ref(), "needs %s on node %s beside its previous data, and the disk has no "+
+		"room for that: free space there, or choose another node with --node", v.Effective.Size, node)
+}
+
+// chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.
+func chooseRestoreNode(t *Txn, v *api.Volume, requested string) (string, error) {
+	declared := v.Effective.Node
+	absences := []api.Reason{api.ReasonNodeDead, api.ReasonNodeLeft, api.ReasonNodeDeleted}
+	isGone := slices.Contains(absences, v.Status.Reason)
+	isDeclaredGone := isGone && declared == v.Status.Node
+	isOtherRequested := declared != "" && cmp.Or(requested, declared) != declared
+
+	switch {
+	case isDeclaredGone || isOtherRequested:
+		return "", state.Conflict(api.Conflict, v.Ref(), "is declared on node %s: remove node from the volume first",
+			declared)
+	case requested != "" && t.Read(state.Nodes.Key("", requested)) == nil:
+		return "", t.Missing(api.Nodes.Ref("", requested))
+	case isGone:
+		return cmp.Or(requested, declared), nil
+	}
+
+	return cmp.Or(requested, declared, v.Status.Node), nil
+}

@@ -1,0 +1,93 @@
+package kinds
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// The powers max_priority and max_pids are upper bounds for fields that have a default. A declared value above the
+// bound is refused. A default above it is lowered in each new pod, so that nobody is refused for a value that they
+// never wrote, and a lower bound also applies to apps that are not written again.
+
+// applyPodBounds lowers the defaults of a pod to the bounds of its namespace, and checks its other values.
+func applyPodBounds(t *Txn, o *state.Object, pod *api.Pod) error {
+	c, err := newPowersCheck(t, o.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if c.powers.HighestPriority() < api.DefaultPriority || c.powers.HighestPIDs() < api.DefaultPIDs {
+		pod.Spec.PodTemplate = lowerDefaults(pod.Spec.PodTemplate, c.powers)
+		o.Spec = state.Marshal(pod.Spec)
+	}
+
+	return c.checkBounds(o, &pod.Spec.PodTemplate)
+}
+
+// checkBounds refuses a priority or a limit of processes above the bounds of the namespace.
+func (c *powersCheck) checkBounds(o *state.Object, declared *api.PodTemplate) error {
+	c.requireAtMost("placement.priority", api.Deref(declared.Placement).Priority, c.powers.HighestPriority(),
+		"max_priority")
+	c.checkPIDs("", declared.Limits)
+
+	for _, name := range slices.Sorted(maps.Keys(declared.Init)) {
+		c.checkPIDs("init."+name+".", declared.Init[name].Limits)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(declared.Sidecars)) {
+		c.checkPIDs("sidecars."+name+".", declared.Sidecars[name].Limits)
+	}
+
+	return c.err(o.Ref())
+}
+
+// checkPIDs checks the limits of the container at a field path, which is empty or ends with a dot.
+func (c *powersCheck) checkPIDs(path string, limits *api.Limits) {
+	c.requireAtMost(path+"limits.pids", api.Deref(limits).PIDs, c.powers.HighestPIDs(), "max_pids")
+}
+
+// requireAtMost adds an error for the field if its value is above the bound that a power sets.
+func (c *powersCheck) requireAtMost(field string, value *int, bound int, power string) {
+	if value != nil && *value > bound {
+		c.errs.Addf("spec."+field,
+			"namespace %s allows at most %d, got %d: lower it, or set powers = { %s = %[3]d } on the namespace",
+			c.namespace, bound, *value, power)
+	}
+}
+
+// lowerDefaults returns a copy of a pod's template in which no default is above its bound.
+func lowerDefaults(pod api.PodTemplate, powers api.Powers) api.PodTemplate {
+	lower := func(value *int, standard, bound int) *int {
+		if value == nil || *value == standard {
+			return new(min(standard, bound))
+		}
+
+		return value
+	}
+	lowerPIDs := func(limits *api.Limits) *api.Limits {
+		lowered := api.Deref(limits)
+		lowered.PIDs = lower(lowered.PIDs, api.DefaultPIDs, powers.HighestPIDs())
+
+		return &lowered
+	}
+
+	pod = api.Clone(pod)
+	pod.Placement = new(api.Deref(pod.Placement))
+	pod.Placement.Priority = lower(pod.Placement.Priority, api.DefaultPriority, powers.HighestPriority())
+	pod.Limits = lowerPIDs(pod.Limits)
+
+	for name, c := range pod.Init {
+		c.Limits = lowerPIDs(c.Limits)
+		pod.Init[name] = c
+	}
+
+	for name, c := range pod.Sidecars {
+		c.Limits = lowerPIDs(c.Limits)
+		pod.Sidecars[name] = c
+	}
+
+	return pod
+}

@@ -1,0 +1,25 @@
+package kinds
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/ipam"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var nodeRules = Rules{
+	admit: admitTyped(func(t *Txn, old *state.Object, node *api.Node) error {
+		return t.Controller.Networks.AllocateSubnet(t.Txn, old, node)
+	}),
+	admitReport: admitBounded(admitNodeStatus),
+	admitParts:  map[string]statusFunc{"volumes": admitNodeVolumes},
+	release: func(t *Txn, old *state.Object, typed api.Any) error {
+		ipam.ReleaseSubnet(t.Txn, typed.(*api.Node))
+		t.RemoveIfExists(state.NodeIdentityKey(old.Meta.Name))
+
+		return nil
+	},
+}
+
+var serverRules = Rules{
+	release: func(t *Txn, old *state.Object, _ api.Any) error { return t.Controller.RemoveServer(t, old) },
+}

@@ -1,0 +1,125 @@
+package kinds
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
+)
+
+// Plan collects the errors, warnings and effects of a planned write.
+type Plan struct{ api.WritePlan }
+
+// warn adds a warning.
+func (p *Plan) warn(w api.PlanWarning) { p.Warnings = append(p.Warnings, w) }
+
+// AddRejection adds the reason why the write would be rejected. An invalid object is an error. What
+// other changes may resolve before the write is only a warning. Any other error is returned.
+func (p *Plan) AddRejection(err error) error {
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok {
+		return err
+	}
+
+	switch {
+	case e.Code == api.Invalid && e.Blocker == nil:
+		p.Errors = append(p.Errors, e.Fields...)
+		if len(e.Fields) == 0 {
+			p.Errors = append(p.Errors, api.FieldError{Message: e.Message})
+		}
+
+		return nil
+	case e.Blocker != nil, e.Code == api.Conflict, e.Code == api.Precondition, e.Code == api.NotFound:
+		p.Warnings = append(p.Warnings, e.Warnings()...)
+		return nil
+	}
+
+	return err
+}
+
+// PlanOptions are what a plan uses beyond the state of the cluster.
+type PlanOptions struct {
+	Planner      Planner // may be nil: then the plan has no placement
+	ResolveTrust TrustResolver
+	EachNode     bool // the placement covers each node, and registries are not queried
+}
+
+// PlanWrite returns what a write would do on the latest state. The revision may be 0 if it would be rejected.
+func (c *Controller) PlanWrite(
+	ctx context.Context, by state.Caller, in *Write, options PlanOptions,
+) (p Plan, revision int64, err error) {
+	run := dryRun{PlanOptions: options, by: by}
+	revision, err = c.DryRun(ctx, by, func(t *Txn) error { return run.stage(t, in) })
+
+	for _, rejection := range run.blocked {
+		p.Warnings = append(p.Warnings, rejection.Warnings()...)
+	}
+
+	p.Quota = run.quota
+	if auth.CanRead(by, in.Ref()) { // even the paths would tell whether a guessed value is right
+		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")
+	}
+
+	if err != nil {
+		err = p.AddRejection(err)
+	} else if plan := RulesOf(in.Kind).plan; plan != nil {
+		err = plan(ctx, &run, &p)
+	}
+
+	return p, revision, err
+}
+
+// dryRun is what the transaction of a planned write has found.
+type dryRun struct {
+	PlanOptions
+	by      state.Caller
+	base    *state.Snapshot // before the write
+	old     *state.Object   // nil if the write creates the object
+	next    *state.Object   // nil if the write is rejected
+	blocked []*api.Error    // rejections that other objects can resolve
+	quota   []api.QuotaEffect
+	workloadState
+}
+
+// stage stages a write, and records what it would do.
+func (d *dryRun) stage(t *Txn, in *Write) (err error) {
+	t.isPlan = true
+	t.Digests.NoQueries = d.EachNode
+
+	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	d.base = t.Base()
+	d.next, _, err = PutSpec(t, in, Precondition{})
+	d.blocked = t.Blocked
+
+	if observe := RulesOf(in.Kind).observe; observe != nil {
+		return cmp.Or(observe(t, in, d), err)
+	}
+
+	return err
+}
+
+// oldSpec returns the spec before the write, which is empty for a new object.
+func (d *dryRun) oldSpec() json.RawMessage {
+	if d.old == nil {
+		return json.RawMessage(`{}`)
+	}
+
+	return d.old.Spec
+}
+
+// newSpec returns the spec after the write. That of a secret never has its values.
+func (d *dryRun) newSpec(in *Write) json.RawMessage {
+	switch {
+	case !RulesOf(in.Kind).hasSecretSpec:
+		return in.Spec
+	case d.next != nil:
+		return d.next.Spec
+	}
+
+	return d.oldSpec()
+}

@@ -1,0 +1,203 @@
+package kinds
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkPodPowers refuses pods that need powers which their namespace does not have, such as
+// privileged containers or host networking. The write depends on the namespace, so a power
+// that is revoked at the same time cannot be used.
+func checkPodPowers(t *Txn, ref api.Ref, pod api.PodTemplate) error {
+	c, err := newPowersCheck(t, ref.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if api.Deref(pod.HostNetwork) {
+		c.require("host_network", api.Deref(c.powers.HostNetwork), "host_network = true")
+	}
+
+	if api.Deref(pod.HostUsers) {
+		c.require("host_users", api.Deref(c.powers.HostUsers), "host_users = true")
+	}
+
+	if d := pod.Driver; d != nil {
+		c.require("driver.name", slices.Contains(c.powers.Drivers, d.Name), fmt.Sprintf("drivers = [%q]", d.Name))
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Sysctls)) {
+		c.require(fmt.Sprintf("sysctls[%q]", name), c.powers.AllowsSysctl(name), fmt.Sprintf("sysctls = [%q]", name))
+	}
+
+	for i, taint := range api.Deref(pod.Placement).Tolerate {
+		field := fmt.Sprintf("placement.tolerate[%d]", i)
+		c.require(field, c.powers.AllowsToleration(taint), fmt.Sprintf("tolerate = [%q]", taint))
+	}
+
+	c.checkContainer("", pod.Container)
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Init)) {
+		c.checkContainer("init."+name+".", api.Container(pod.Init[name]))
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Sidecars)) {
+		c.checkContainer("sidecars."+name+".", pod.Sidecars[name])
+	}
+
+	pod.EachMount(func(field, _ string, m api.Mount) {
+		if m.Host == "" {
+			return
+		}
+
+		c.require(field+".host", isWithin(m.Host, c.powers.HostPaths), fmt.Sprintf("host_paths = [%q]", m.Host))
+	})
+
+	return c.err(ref)
+}
+
+// recordPodPowers gives a new pod the powers of its namespace that the scheduler and its node enforce. An existing
+// pod keeps its powers. The powers in the request are ignored.
+func recordPodPowers(t *Txn, old, o *state.Object, pod *api.Pod) error {
+	c, err := newPowersCheck(t, pod.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Pod](old)
+	if err != nil {
+		return err
+	}
+
+	powers := c.powers.ForPods()
+	if previous != nil {
+		powers = previous.Spec.Powers
+	}
+
+	if pod.Spec.Powers != powers {
+		pod.Spec.Powers = powers
+		o.Spec = state.Marshal(pod.Spec)
+	}
+
+	return nil
+}
+
+// powersCheck compares the fields of a spec with the powers of its namespace, and collects
+// the fields that are not allowed.
+type powersCheck struct {
+	namespace string
+	powers    api.Powers
+	errs      api.Errors
+}
+
+func newPowersCheck(t *Txn, namespace string) (*powersCheck, error) {
+	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", namespace)))
+	if err != nil {
+		return nil, err
+	}
+
+	return &powersCheck{namespace: namespace, powers: api.Deref(api.Deref(ns).Effective.Powers)}, nil
+}
+
+// require adds an error for the field unless it is allowed. power is the setting of the
+// namespace that would allow it.
+func (c *powersCheck) require(field string, allowed bool, power string) {
+	if !allowed {
+		c.errs.Addf("spec."+field, "namespace %s does not allow it: remove it, or set powers = { %s } on the namespace",
+			c.namespace, power)
+	}
+}
+
+// checkContainer checks the container at a field path, which is empty or ends with a dot.
+func (c *powersCheck) checkContainer(path string, container api.Container) {
+	c.checkRegistry(path+"image", container.Image)
+
+	for _, name := range api.PriorityUlimits {
+		if container.Ulimits[name] != "" {
+			c.require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"), `capabilities = ["SYS_NICE"]`)
+		}
+	}
+
+	security := container.Security
+	if security == nil {
+		return
+	}
+
+	path += "security."
+	privileged := api.Deref(c.powers.Privileged)
+
+	if api.Deref(security.Privileged) {
+		c.require(path+"privileged", privileged, "privileged = true")
+	}
+
+	if c.powers.ForPods().ForbidsRoot {
+		const power = "root = true"
+
+		c.require(path+"user", !isRoot(security.User), power)
+
+		if api.Deref(security.Privileged) { // which makes false the default of no_new_privileges
+			c.require(path+"privileged", false, power)
+		} else {
+			c.require(path+"no_new_privileges", security.NoNewPrivileges == nil || *security.NoNewPrivileges, power)
+		}
+
+		for i, name := range security.Add {
+			c.require(fmt.Sprintf("%sadd[%d]", path, i), strings.TrimPrefix(name, "CAP_") != "SETUID", power)
+		}
+	}
+
+	if security.Seccomp == api.ProfileUnconfined {
+		c.require(path+"seccomp", privileged, "privileged = true")
+	}
+
+	if security.AppArmor == api.ProfileUnconfined {
+		c.require(path+"apparmor", privileged, "privileged = true")
+	}
+
+	for i, name := range security.Add {
+		name = strings.TrimPrefix(name, "CAP_")
+		c.require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name), fmt.Sprintf("capabilities = [%q]", name))
+	}
+
+	for i, device := range security.Devices {
+		field := fmt.Sprintf("%sdevices[%d]", path, i)
+		c.require(field, slices.Contains(c.powers.Devices, device), fmt.Sprintf("devices = [%q]", device))
+	}
+}
+
+// isRoot reports whether a value of security.user names root. The node checks other names, which only the image
+// can resolve.
+func isRoot(user string) bool {
+	name, _, _ := strings.Cut(user, ":")
+	id, err := strconv.Atoi(name)
+
+	return name == "root" || (err == nil && id == 0)
+}
+
+// allowsCapability reports whether containers may add a capability, given without CAP_.
+func (c *powersCheck) allowsCapability(name string) bool {
+	return slices.Contains(api.DefaultCapabilities, name) ||
+		slices.ContainsFunc(c.powers.Capabilities, func(p string) bool { return strings.TrimPrefix(p, "CAP_") == name })
+}
+
+func (c *powersCheck) err(ref api.Ref) error {
+	if c.errs == nil {
+		return nil
+	}
+
+	return state.Invalid(ref, c.errs).BlockedBy(api.BlockedPowers, api.Namespaces.Ref("", c.namespace))
+}
+
+// isWithin reports whether path is one of dirs or below one of them. All paths must be clean.
+// The node checks that no part of the path is a symbolic link.
+func isWithin(path string, dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool {
+		return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
+	})
+}

@@ -1,0 +1,45 @@
+package kinds
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/ipam"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var serviceRules = Rules{
+	admit: admitTyped(func(t *Txn, old *state.Object, service *api.Service) error {
+		if err := t.postponeBlocked(checkServicePowers(t, service)); err != nil {
+			return err
+		}
+
+		return t.Controller.Networks.AllocateService(t.Txn, old, service)
+	}),
+	release: func(t *Txn, _ *state.Object, typed api.Any) error {
+		ipam.ReleaseService(t.Txn, typed.(*api.Service))
+		return nil
+	},
+}
+
+// checkServicePowers refuses node ports and external addresses that the namespace does not allow.
+func checkServicePowers(t *Txn, s *api.Service) error {
+	c, err := newPowersCheck(t, s.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	allowed := c.powers.NodePorts == nil || *c.powers.NodePorts
+	for _, name := range slices.Sorted(maps.Keys(s.Spec.Ports)) {
+		if s.Spec.Ports[name].NodePort != nil {
+			c.require("ports."+name+".node_port", allowed, "node_ports = true")
+		}
+	}
+
+	if s.Spec.IsExternal() {
+		c.require("external", api.Deref(c.powers.External), "external = true")
+	}
+
+	return c.err(s.Ref())
+}

@@ -1,0 +1,102 @@
+package kinds
+
+import (
+	"encoding/json"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// The claim of an object names the Terraform resource that manages it, see api.Claim. A write
+// can make another resource the manager, by replacement or by adoption.
+
+// Takeover makes another Terraform resource the manager of the written object. The zero value
+// does not change the manager.
+type Takeover struct {
+	// Replaced is the claim of the resource that the writer replaces. The object starts over
+	// like a new one. nil means that the writer replaces none.
+	Replaced *api.Claim
+	// Adopt makes the writer the manager even if a resource of another Terraform state manages
+	// the object. The object continues as it is.
+	Adopt bool
+	// Release makes no resource the manager of the object.
+	Release bool
+}
+
+func (o Takeover) isReplacement() bool { return o.Replaced != nil }
+
+func newClaim() api.Claim { return api.Claim(api.NewUID()).Next() }
+
+// chooseClaim returns the claim of a new object. It is empty unless the client requests one: a
+// client that keeps no claims, such as the CLI, could not name the claim when it deletes the object.
+func chooseClaim(in *Write) api.Claim {
+	if !in.Takeover.Adopt || in.Kind.Info.Derived {
+		return ""
+	}
+
+	return newClaim()
+}
+
+// checkTakeover refuses to take over an object that another resource has taken over in the meantime.
+func checkTakeover(old *state.Object, by Takeover) error {
+	if !by.isReplacement() {
+		return nil
+	}
+
+	if *by.Replaced != old.Meta.Claim {
+		return state.Conflict(api.Precondition, old.Ref(), "was taken over by another resource since it was read: %s",
+			DescribeLastWrite(old))
+	}
+
+	return nil
+}
+
+// applyTakeover sets the new claim of an object that is taken over.
+func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
+	switch {
+	case by.isReplacement():
+		o.Meta.Claim = o.Meta.Claim.Next()
+		if *by.Replaced == "" {
+			o.Meta.Claim = newClaim()
+		}
+
+		if replace := t.rulesOf(o.Kind).replace; replace != nil {
+			if err := replace(t, o); err != nil {
+				return err
+			}
+		}
+	case by.Adopt:
+		o.Meta.Claim = newClaim()
+	case by.Release:
+		o.Meta.Claim = ""
+	default:
+		return nil
+	}
+
+	t.RemoveIfExists(replacementsKey(o.Ref()))
+
+	return nil
+}
+
+// setField returns a copy of a JSON object in which the field at path has the value.
+func setField(object json.RawMessage, value any, path ...string) (json.RawMessage, error) {
+	if len(path) == 0 {
+		return state.Marshal(value), nil
+	}
+
+	fields := map[string]json.RawMessage{}
+	if len(object) > 0 {
+		if err := json.Unmarshal(object, &fields); err != nil {
+			return nil, err
+		}
+	}
+
+	field, err := setField(fields[path[0]], value, path[1:]...)
+	if err != nil {
+		return nil, err
+	}
+
+	fields[path[0]] = field
+
+	return state.Marshal(fields), nil
+}
