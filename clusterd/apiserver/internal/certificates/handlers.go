@@ -74,12 +74,7 @@ func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 
 // readRouteForEdge returns the route of a request, unless the caller is no edge.
 func (v *Vault) readRouteForEdge(r *httpapi.Request) (*state.Snapshot, *api.Route, error) {
-	key, err := r.Key()
-	if err != nil {
-		return nil, nil, err
-	}
-
-	snap, err := r.Latest(v.Cache)
+	o, snap, err := r.FindLatest(v.Cache)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -88,7 +83,7 @@ func (v *Vault) readRouteForEdge(r *httpapi.Request) (*state.Snapshot, *api.Rout
 		return nil, nil, err
 	}
 
-	route, err := state.View[*api.Route](snap.Get(key))
+	route, err := state.View[*api.Route](o)
 	if err == nil && route == nil {
 		err = snap.Missing(r.Ref())
 	}

@@ -54,17 +54,12 @@ func (b *Broker) Routes() []httpapi.Route {
 
 // ServeAttachment handles GET …/volumes/{name}/attachment.
 func (b *Broker) ServeAttachment(w http.ResponseWriter, r *httpapi.Request) error {
-	key, err := r.Key()
+	o, snap, err := r.FindLatest(b.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(b.Cache)
-	if err != nil {
-		return err
-	}
-
-	v, err := state.View[*api.Volume](snap.Get(key))
+	v, err := state.View[*api.Volume](o)
 	if err != nil {
 		return err
 	}

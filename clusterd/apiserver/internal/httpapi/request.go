@@ -144,6 +144,21 @@ func (r *Request) Latest(cache *state.Cache) (*state.Snapshot, error) {
 	return snap, err
 }
 
+// FindLatest returns the object in the path, or nil, with the result of Latest. It does not authorize the caller.
+func (r *Request) FindLatest(cache *state.Cache) (*state.Object, *state.Snapshot, error) {
+	key, err := r.Key()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	snap, err := r.Latest(cache)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	return snap.Get(key), snap, nil
+}
+
 // Snapshot returns the snapshot for a read: the cached one with ?stale=true, otherwise the latest.
 func (r *Request) Snapshot(cache *state.Cache) (*state.Snapshot, error) {
 	if r.Flag("stale") {

@@ -33,17 +33,11 @@ func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error 
 
 	r.ReleaseSlots() // a large image takes minutes
 
-	key, err := r.Key()
+	o, snap, err := r.FindLatest(m.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(m.Cache)
-	if err != nil {
-		return err
-	}
-
-	o := snap.Get(key)
 	if o == nil {
 		return snap.Missing(r.Ref())
 	}

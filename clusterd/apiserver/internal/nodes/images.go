@@ -281,17 +281,12 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 		return err
 	}
 
-	key, err := r.Key()
+	o, _, err := r.FindLatest(m.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(m.Cache)
-	if err != nil {
-		return err
-	}
-
-	if snap.Get(key) == nil {
+	if o == nil {
 		return state.NotFound(ref)
 	}
 

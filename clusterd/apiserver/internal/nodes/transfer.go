@@ -16,17 +16,12 @@ var transferOperations = []string{"open", "pull", "hashes", "write", "sync", "fi
 // to the target, since nodes accept no connections from each other. Each request is checked against the latest
 // state, so a source reaches only that node, for that volume, and only until the attempt has ended.
 func (m *Manager) ServeTransfer(w http.ResponseWriter, r *httpapi.Request) error {
-	key, err := r.Key()
+	o, _, err := r.FindLatest(m.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(m.Cache)
-	if err != nil {
-		return err
-	}
-
-	move := state.MoveOf(snap.Get(key))
+	move := state.MoveOf(o)
 	operation := r.PathValue("operation")
 
 	switch {

@@ -98,17 +98,11 @@ func errNoTunnels() error {
 
 // findPod returns the pod in the request's path if the client has the permission verb for it.
 func (m *Manager) findPod(r *httpapi.Request, verb api.Verb) (*state.Object, *state.Snapshot, error) {
-	key, err := r.Key()
+	pod, snap, err := r.FindLatest(m.Cache)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	snap, err := r.Latest(m.Cache)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	pod := snap.Get(key)
 	if pod != nil || r.By.Role != state.RoleNode { // a node may learn that its own pod was deleted
 		if err := auth.Authorize(r.By, r.Action(verb, pod)); err != nil {
 			return nil, nil, err

@@ -58,17 +58,12 @@ func (h *Handler) ServeReplacements(w http.ResponseWriter, r *httpapi.Request) e
 		}
 	}
 
-	key, err := r.Key()
+	o, snap, err := r.FindLatest(h.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(h.Cache)
-	if err != nil {
-		return err
-	}
-
-	if snap.Get(key) == nil {
+	if o == nil {
 		return snap.Missing(r.Ref())
 	}
 

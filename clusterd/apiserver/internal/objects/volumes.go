@@ -56,21 +56,16 @@ func (h *Handler) ServeRestore(w http.ResponseWriter, r *httpapi.Request) error 
 // ServeRepository handles GET …/volumes/{name}/repository. The node of the volume gets what opens the repository of
 // its backups, or of the restore that it waits for.
 func (h *Handler) ServeRepository(w http.ResponseWriter, r *httpapi.Request) error {
-	key, err := r.Key()
+	o, snap, err := r.FindLatest(h.Cache)
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(h.Cache)
-	if err != nil {
-		return err
-	}
-
-	if r.By.Role != state.RoleNode || state.DataNode(snap.Get(key)) != r.By.Name {
+	if r.By.Role != state.RoleNode || state.DataNode(o) != r.By.Name {
 		return api.Errorf(api.Denied, "%s may not open the repository of %s: only its node may", r.By.Identity, r.Ref())
 	}
 
-	v, volumeErr := state.View[*api.Volume](snap.Get(key))
+	v, volumeErr := state.View[*api.Volume](o)
 	ns, namespaceErr := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", r.Ref().Namespace)))
 
 	if err := cmp.Or(volumeErr, namespaceErr); err != nil {

@@ -91,17 +91,12 @@ func (i *Issuer) Routes() []httpapi.Route {
 
 // ServeTokens handles POST …/pods/{name}/identity.
 func (i *Issuer) ServeTokens(w http.ResponseWriter, r *httpapi.Request) error {
-	key, err := r.Key()
+	o, snap, err := r.FindLatest(i.Cache) // the pod may have ended just before
 	if err != nil {
 		return err
 	}
 
-	snap, err := r.Latest(i.Cache) // the pod may have ended just before
-	if err != nil {
-		return err
-	}
-
-	pod, err := state.View[*api.Pod](snap.Get(key))
+	pod, err := state.View[*api.Pod](o)
 	if err != nil {
 		return err
 	}
