@@ -129,7 +129,10 @@ func testBinary(t *testing.T, c *cluster) {
 					},
 				},
 				Sidecars: map[string]api.Container{
-					"log": {Image: "vector:1", Program: api.Program{Args: []string{"-q"}, Env: map[string]string{"A": "1"}}},
+					"log": {
+						Image:   "vector:1",
+						Program: api.Program{Args: []string{"-q"}, Env: map[string]string{"A": "1"}},
+					},
 				},
 				Placement: &api.Placement{Require: map[string]string{}},
 			},

@@ -199,8 +199,10 @@ func TestDestroyNamesDataOfApps(t *testing.T) {
 		Meta: api.Meta{Namespace: o.name, Name: "queue"},
 		Spec: api.AppSpec{
 			PodTemplate: api.PodTemplate{Container: api.Container{
-				Image:             "queue:1",
-				ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/data": {Volume: "disk", Size: "1Gi"}}},
+				Image: "queue:1",
+				ContainerSettings: api.ContainerSettings{
+					Mounts: map[string]api.Mount{"/data": {Volume: "disk", Size: "1Gi"}},
+				},
 			}},
 			Stateful:           &api.Stateful{},
 			DeletionProtection: new(false),

@@ -127,7 +127,10 @@ func TestNodeWithAnotherClaimKeepsData(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	container := api.Container{Image: "redis:7", ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/data": {Volume: "data"}}}}
+	container := api.Container{
+		Image:             "redis:7",
+		ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/data": {Volume: "data"}}},
+	}
 
 	_, err = client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Namespace: "default", Name: "db"},

@@ -22,7 +22,12 @@ func makeVolume(t *testing.T, c *client.Client, name string, spec api.VolumeSpec
 func makePodWithMounts(t *testing.T, c *client.Client, name string, mounts map[string]api.Mount) {
 	t.Helper()
 	p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
-	p.Spec.Container = api.Container{Image: "nginx:1", CPU: "10m", Memory: "8Mi", ContainerSettings: api.ContainerSettings{Mounts: mounts}}
+	p.Spec.Container = api.Container{
+		Image:             "nginx:1",
+		CPU:               "10m",
+		Memory:            "8Mi",
+		ContainerSettings: api.ContainerSettings{Mounts: mounts},
+	}
 	must(client.Of(c, api.Pods).Create(t.Context(), p))(t)
 }
 

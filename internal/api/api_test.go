@@ -364,7 +364,10 @@ func TestDrainSummary(t *testing.T) {
 
 // TestErrorsHaveAFixedOrder requires that the same spec always gets the same message.
 func TestErrorsHaveAFixedOrder(t *testing.T) {
-	container := Container{Image: "nginx:1", ContainerSettings: ContainerSettings{Mounts: map[string]Mount{"/d": {Volume: "v"}}}}
+	container := Container{
+		Image:             "nginx:1",
+		ContainerSettings: ContainerSettings{Mounts: map[string]Mount{"/d": {Volume: "v"}}},
+	}
 	template := PodTemplate{Container: container}
 
 	for name, spec := range map[string]interface{ Validate() error }{

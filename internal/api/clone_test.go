@@ -5,7 +5,10 @@ import "testing"
 func TestClone(t *testing.T) {
 	a := AppSpec{
 		PodTemplate: PodTemplate{
-			Container: Container{Health: &Health{HTTP: "/"}, Program: Program{Command: []string{"a"}, Env: map[string]string{"k": "v"}}},
+			Container: Container{
+				Health:  &Health{HTTP: "/"},
+				Program: Program{Command: []string{"a"}, Env: map[string]string{"k": "v"}},
+			},
 		},
 	}
 	b := Clone(a)

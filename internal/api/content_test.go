@@ -130,9 +130,13 @@ func TestConfigsShareNoVersion(t *testing.T) {
 func TestBinaryDataAsVariable(t *testing.T) {
 	binary := ContentCandidate{Hash: "b", Keys: []string{"key"}, BinaryKeys: []string{"key"}, Declared: true}
 	text := ContentCandidate{Hash: "t", Keys: []string{"key"}}
-	variable := PodTemplate{Container: Container{ContainerSettings: ContainerSettings{Secrets: map[string]string{"KEY": "jks/key"}}}}
+	variable := PodTemplate{
+		Container: Container{ContainerSettings: ContainerSettings{Secrets: map[string]string{"KEY": "jks/key"}}},
+	}
 
-	file := PodTemplate{Container: Container{ContainerSettings: ContainerSettings{Files: map[string]File{"/key": {Secret: "jks/key"}}}}}
+	file := PodTemplate{
+		Container: Container{ContainerSettings: ContainerSettings{Files: map[string]File{"/key": {Secret: "jks/key"}}}},
+	}
 	resolve := func(t PodTemplate, all ...ContentCandidate) ResolvedContents {
 		return ResolveContents(t, func(string) []ContentCandidate { return all })
 	}
@@ -174,7 +178,10 @@ func TestNamedVersions(t *testing.T) {
 			spec.Image = "web:1"
 			spec.Configs = map[string]string{"A": test.variable}
 			spec.Sidecars = map[string]Container{
-				"log": {Image: "log:1", ContainerSettings: ContainerSettings{Files: map[string]File{"/b": {Config: test.file}}}},
+				"log": {
+					Image:             "log:1",
+					ContainerSettings: ContainerSettings{Files: map[string]File{"/b": {Config: test.file}}},
+				},
 			}
 
 			resolved := ResolveContents(spec.PodTemplate, candidates)

@@ -93,16 +93,22 @@ func TestUlimits(t *testing.T) {
 	spec := AppSpec{
 		PodTemplate: PodTemplate{
 			Container: Container{
-				Image:             "nginx:1",
-				ContainerSettings: ContainerSettings{Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"}},
+				Image: "nginx:1",
+				ContainerSettings: ContainerSettings{
+					Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"},
+				},
 			},
 			Sidecars: map[string]Container{
 				"log": {
-					Image:             "log:1",
-					ContainerSettings: ContainerSettings{Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"}},
+					Image: "log:1",
+					ContainerSettings: ContainerSettings{
+						Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"},
+					},
 				},
 			},
-			Init: map[string]Init{"first": {ContainerSettings: ContainerSettings{Ulimits: map[string]string{"nproc": "1:"}}}},
+			Init: map[string]Init{
+				"first": {ContainerSettings: ContainerSettings{Ulimits: map[string]string{"nproc": "1:"}}},
+			},
 		},
 	}
 

@@ -94,7 +94,9 @@ func TestMountValidation(t *testing.T) {
 func TestScratchIsChargedByName(t *testing.T) {
 	var template PodTemplate
 	template.Mounts = map[string]Mount{"/a": {Scratch: "8Mi", Name: "tmp"}, "/b": {Scratch: "8Mi", Name: "tmp"}}
-	template.Sidecars = map[string]Container{"log": {ContainerSettings: ContainerSettings{Mounts: map[string]Mount{"/a": {Scratch: "1Mi"}}}}}
+	template.Sidecars = map[string]Container{
+		"log": {ContainerSettings: ContainerSettings{Mounts: map[string]Mount{"/a": {Scratch: "1Mi"}}}},
+	}
 
 	if got, want := template.sumScratchOnDisk(), int64(9<<20); got != want {
 		t.Errorf("got %d bytes, want %d", got, want)
@@ -135,7 +137,10 @@ func TestMountOwner(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		return Container{Image: "nginx", ContainerSettings: ContainerSettings{Security: &Security{User: user}, Mounts: map[string]Mount{"/d": m}}}
+		return Container{
+			Image:             "nginx",
+			ContainerSettings: ContainerSettings{Security: &Security{User: user}, Mounts: map[string]Mount{"/d": m}},
+		}
 	}
 	for _, tc := range []struct {
 		name                string

@@ -87,7 +87,10 @@ func TestChargesDoNotOverflow(t *testing.T) {
 func TestScratchIsChargedOnce(t *testing.T) {
 	mounts := map[string]Mount{"/disk": {Scratch: "3Mi"}, "/memory": {Scratch: "1Gi", Memory: new(true)}}
 
-	pod := PodTemplate{Container: Container{ContainerSettings: ContainerSettings{Mounts: mounts}}, Init: map[string]Init{"first": {ContainerSettings: ContainerSettings{Mounts: mounts}}}}
+	pod := PodTemplate{
+		Container: Container{ContainerSettings: ContainerSettings{Mounts: mounts}},
+		Init:      map[string]Init{"first": {ContainerSettings: ContainerSettings{Mounts: mounts}}},
+	}
 	if got := pod.ChargePod()[QuotaStorage]; got != 3<<20 {
 		t.Errorf("got %s of storage, want 3Mi", Size(got))
 	}

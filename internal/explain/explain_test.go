@@ -254,7 +254,11 @@ func TestApp(t *testing.T) {
 		return a
 	}
 	lastConfig := app(api.RolloutComplete, nil, 2)
-	template := api.PodTemplate{Container: api.Container{ContainerSettings: api.ContainerSettings{Configs: map[string]string{"LEVEL": "web/level"}}}}
+	template := api.PodTemplate{
+		Container: api.Container{
+			ContainerSettings: api.ContainerSettings{Configs: map[string]string{"LEVEL": "web/level"}},
+		},
+	}
 	listVersions := func(string) []api.ContentCandidate {
 		return []api.ContentCandidate{{Hash: "a", Keys: []string{"level"}}}
 	}

@@ -86,7 +86,10 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.cut.Store(false)
 		c.after(30 * time.Second)
 
-		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.ReasonIsolated || st.Message == "" {
+		if st := c.get(
+			"db-0-7",
+		).Status; st.Phase != api.PhaseFailed || st.Reason != api.ReasonIsolated ||
+			st.Message == "" {
 			t.Errorf("status is %+v, want failed because of isolation", st)
 		}
 

@@ -114,7 +114,10 @@ func TestAllContainersDescribeTheSameSandbox(t *testing.T) {
 			s.HostNetwork = new(true)
 			s.Sysctls = sysctls
 			s.Sidecars = map[string]api.Container{
-				"vpn": {Image: "vpn:1", ContainerSettings: api.ContainerSettings{Security: &api.Security{Privileged: new(true)}}},
+				"vpn": {
+					Image:             "vpn:1",
+					ContainerSettings: api.ContainerSettings{Security: &api.Security{Privileged: new(true)}},
+				},
 			}
 		})
 		c.after(5 * time.Second)

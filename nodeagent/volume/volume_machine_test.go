@@ -217,7 +217,11 @@ func TestSizeIsEnforced(t *testing.T) {
 		"/memory": {Scratch: "8Mi", Memory: new(true)},
 	})
 	p.Spec.Sidecars = map[string]api.Container{
-		"log": {ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/tmp": {Scratch: "8Mi"}, "/other": {Scratch: "8Mi"}}}},
+		"log": {
+			ContainerSettings: api.ContainerSettings{
+				Mounts: map[string]api.Mount{"/tmp": {Scratch: "8Mi"}, "/other": {Scratch: "8Mi"}},
+			},
+		},
 	}
 
 	at := n.mount(p)

@@ -203,7 +203,11 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	return &api.Cause{Reason: api.ReasonUnschedulable, Message: active[0].Status.Message, Pod: active[0].Meta.Name}, recheck
+	return &api.Cause{
+		Reason:  api.ReasonUnschedulable,
+		Message: active[0].Status.Message,
+		Pod:     active[0].Meta.Name,
+	}, recheck
 }
 
 // describeDeadline returns the cause of a run whose deadline has passed. It names the oldest active pod.

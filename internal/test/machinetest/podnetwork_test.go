@@ -50,7 +50,8 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 		}
 
 		described := c.must(t, "describe", "node", out)
-		if !strings.Contains(described, string(api.ReasonPodsUnreachable)) || !strings.Contains(described, "forwarding") {
+		if !strings.Contains(described, string(api.ReasonPodsUnreachable)) ||
+			!strings.Contains(described, "forwarding") {
 			t.Errorf("describe does not contain the reason or the fix:\n%s", described)
 		}
 

@@ -29,7 +29,10 @@ func TestMaliciousNode(t *testing.T) {
 		Meta: api.Meta{Name: "web", Namespace: "default"},
 		Spec: api.AppSpec{
 			PodTemplate: api.PodTemplate{
-				Container: api.Container{Image: "nginx:1.27", ContainerSettings: api.ContainerSettings{Secrets: map[string]string{"URL": "db/url"}}},
+				Container: api.Container{
+					Image:             "nginx:1.27",
+					ContainerSettings: api.ContainerSettings{Secrets: map[string]string{"URL": "db/url"}},
+				},
 			},
 		},
 	}

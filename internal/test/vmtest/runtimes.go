@@ -305,8 +305,11 @@ func (s *suite) testDockerImage() error {
 
 	err := s.putApp("default", "web", api.AppSpec{
 		PodTemplate: api.PodTemplate{
-			Container: api.Container{Image: "web:1", Program: api.Program{Command: []string{"/bin/busybox", "sleep", "100000"}}},
-			Stop:      &api.Stop{GracePeriod: "1s"},
+			Container: api.Container{
+				Image:   "web:1",
+				Program: api.Program{Command: []string{"/bin/busybox", "sleep", "100000"}},
+			},
+			Stop: &api.Stop{GracePeriod: "1s"},
 		},
 	})
 	if err != nil {

@@ -113,10 +113,12 @@ func (s *suite) testExistingVolume() error {
 		err := s.putApp("users", "db", api.AppSpec{
 			PodTemplate: api.PodTemplate{
 				Container: api.Container{
-					Image:             "postgres:15",
-					Memory:            "256Mi",
-					Program:           api.Program{Env: map[string]string{"POSTGRES_PASSWORD": "unused"}},
-					ContainerSettings: api.ContainerSettings{Mounts: map[string]api.Mount{"/var/lib/postgresql/data": {Volume: "db"}}},
+					Image:   "postgres:15",
+					Memory:  "256Mi",
+					Program: api.Program{Env: map[string]string{"POSTGRES_PASSWORD": "unused"}},
+					ContainerSettings: api.ContainerSettings{
+						Mounts: map[string]api.Mount{"/var/lib/postgresql/data": {Volume: "db"}},
+					},
 				},
 				HostUsers: &run.hostUsers,
 			},

@@ -357,7 +357,10 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 		return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: keyErr.Error()}
 	}
 
-	return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: "the edge has not received the certificates or users yet"}
+	return api.EdgeProblem{
+		Reason:  api.ReasonEdgeOutdated,
+		Message: "the edge has not received the certificates or users yet",
+	}
 }
 
 // Stop stops the edge of a node whose agent does not run.

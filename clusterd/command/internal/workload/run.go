@@ -105,7 +105,9 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 	app := &api.App{
 		Kind: api.Apps.Name,
 		Meta: meta,
-		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: image, Program: api.Program{Args: args}}}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: image, Program: api.Program{Args: args}}},
+		},
 	}
 
 	if o.replicas != 1 {

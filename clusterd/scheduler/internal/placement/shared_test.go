@@ -19,7 +19,11 @@ func newSharedVolume(node string) *api.Volume {
 
 func newSharingApp(name string, replicas int, cpu api.CPU) *api.App {
 	spec := api.AppSpec{Replicas: &replicas}
-	spec.Container = api.Container{CPU: cpu, Memory: "64Mi", ContainerSettings: api.ContainerSettings{Mounts: sharedMounts}}
+	spec.Container = api.Container{
+		CPU:               cpu,
+		Memory:            "64Mi",
+		ContainerSettings: api.ContainerSettings{Mounts: sharedMounts},
+	}
 
 	return &api.App{Meta: api.Meta{Namespace: "default", Name: name}, Effective: spec}
 }
