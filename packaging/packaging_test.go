@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/debversion"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/acmetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"

@@ -7,11 +7,11 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/terminal"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 // Server implements the provider protocol. It passes requests to the framework, except for
-// the most frequent ones of a plan, see direct.go.
+// the most frequent ones of a plan, see server_direct.go.
 type Server struct {
 	tfprotov6.ProviderServer
 	tfprotov6.ListResourceServer

@@ -5,7 +5,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 // Addresses returns the addresses of the cluster, to which a team's registry must not lead the server.

@@ -6,7 +6,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 )
 
 // diagnosticRoutes returns the routes that examine nodes and servers. They work without a majority of the servers,

@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
 )
 
 // Identity is an authenticated caller.

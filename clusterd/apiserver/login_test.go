@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 

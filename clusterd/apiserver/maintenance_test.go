@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 )
 
 func TestServerInstallsOnlyWhileOthersAreIdle(t *testing.T) {

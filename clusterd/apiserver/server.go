@@ -80,8 +80,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
-	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 )
 
 // Store holds the state of a cluster. Package etcdstore opens those that are not in memory.

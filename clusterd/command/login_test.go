@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/idptest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 )
 
 // serveExec connects the page's terminal to a program in a container. The frames of tunnel.Frames pass

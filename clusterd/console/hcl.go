@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/hcl/v2/hclsyntax"
 	ctyjson "github.com/zclconf/go-cty/cty/json"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/declarable"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/declarable"
 )
 
 // serveHCL answers with the resource blocks that declare the objects of the request, one for each.

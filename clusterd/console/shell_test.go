@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 )
 
 // echoShell is a program that writes back what it reads, and ends with q. The pod "gone" does not

@@ -32,8 +32,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/token"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/volume"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // Scheduler chooses nodes for pods and for volumes that move.

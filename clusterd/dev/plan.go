@@ -22,7 +22,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 )
 

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
 )
 
 // Simulated is a local cluster with a real server and simulated nodes. It may be stopped or not exist yet.

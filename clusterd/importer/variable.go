@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
 // Variable is an input variable of the configuration.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/login/issuerhttp"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/issuerhttp"
-	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 const (

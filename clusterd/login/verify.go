@@ -21,8 +21,8 @@ import (
 	"golang.org/x/oauth2"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 // Verifier verifies ID tokens. It is safe for concurrent use.

@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/idptest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placementtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // Arguments for the function that AssignNodes returns.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"sync"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // maxMoves limits the pods that one rebalance moves.

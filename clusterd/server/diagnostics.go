@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Etcd configures an external etcd cluster for the cluster's state.

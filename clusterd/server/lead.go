@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // lead runs the scheduler and the controllers while this server is the leader. It returns

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // metrics has the Prometheus metrics of a server. Only the leader reports those of pods,

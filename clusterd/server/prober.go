@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
 // outageDuration is how long no request is sent to a registry that did not answer. Otherwise

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
 // TestRegistryOutage checks that a registry without an answer gets no requests for a while. A

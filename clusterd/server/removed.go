@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // removedFile in the data directory records that the server was removed from the cluster, and

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Snapshot is the metadata of a snapshot.

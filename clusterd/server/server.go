@@ -29,17 +29,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/login"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
 // Server is a server of the control plane. Callers of Open must call Run, which releases its

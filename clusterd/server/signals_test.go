@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
 // gossipWithGroup is gossip with a member that stands for three hollow nodes.

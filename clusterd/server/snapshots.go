@@ -11,9 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cron"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
 // SnapshotsDir in the data directory has the scheduled snapshots.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/cron"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
 )
 
 // Jobs run pods of one template to completion.

@@ -34,9 +34,9 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 )
 
 // Config has the addresses of a cluster and the client's credentials.

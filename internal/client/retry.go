@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // The delays of Retry start between 50 and 100 ms, and double up to between 2.5 and 5 s. The jitter keeps

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 )
 
 // servers holds the addresses of a cluster and the server in use. Copies of a Client share

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 // Backend is the app of a service with its namespace, which has the default access rules. Either

@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 )
 
 // TryServers calls try with each IP address of the servers (host:port), until one succeeds or returns a

@@ -31,7 +31,7 @@
 //	PUT    /v1/images                                             takes an OCI layout tar
 //	DELETE /v1/images?reference=nginx:1
 //
-// An exec session consists of frames (internal/tunnel): the caller sends stdin, close
+// An exec session consists of frames (internal/net/tunnel): the caller sends stdin, close
 // stdin and resize. The agent sends stdout, stderr and finally exit. A connection to a
 // port uses the same frames: stdin carries what the caller sends, stdout what the pod
 // sends.
@@ -55,10 +55,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"

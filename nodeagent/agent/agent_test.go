@@ -18,8 +18,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile/logstream"
-	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile/logstream"
 )
 
 // Edge is the node's proxy for routes.

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // serveRenewal makes the node replace its key, because another machine has the same one.

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile/logstream"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile/logstream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 

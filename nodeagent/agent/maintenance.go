@@ -6,7 +6,7 @@ import (
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 )
 
 func (a *Agent) serveMaintenanceStatus(w http.ResponseWriter, _ *http.Request) error {

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 )
 
 // Addresses returns the addresses (host:port) of the servers, sorted and without

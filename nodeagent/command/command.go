@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance/helper"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/helper"
 )
 
 // Main runs the command line of the process and returns its exit code.

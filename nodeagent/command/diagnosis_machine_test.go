@@ -17,8 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
 // checkLogAfterCrashes crashes the agent, and checks that the next one serves the log with the crash.

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
-	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"

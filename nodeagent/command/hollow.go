@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
-	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
 )

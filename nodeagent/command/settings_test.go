@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/settings/settingstest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings/settingstest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 )
 
 func TestSeriesKeepsPodsThatAreGone(t *testing.T) {

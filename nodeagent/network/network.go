@@ -40,8 +40,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // DefaultGateway is the gateway and DNS resolver of every pod.

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 // Every node has a network namespace that is connected like a pod's but has no process.

@@ -16,7 +16,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 // A node also probes itself from its namespace for probes. Silence alone proves nothing, because the machine may

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 // clusterAddresses has the addresses of the cluster that change while the node runs.

@@ -9,9 +9,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"

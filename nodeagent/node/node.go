@@ -19,10 +19,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"

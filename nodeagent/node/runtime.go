@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"

@@ -13,7 +13,7 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/sensitive"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 )
 

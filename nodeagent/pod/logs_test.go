@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"

@@ -3,7 +3,7 @@ package pod
 import (
 	"sync"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // taskQueue passes functions to the goroutine that owns the state they change.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Read decodes a file. ok is false, and the value is zero, if the file is missing or damaged.

@@ -11,9 +11,9 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"

@@ -12,8 +12,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // lockFile is the path of the file that the supervisor of a node locks while it runs. It has the

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 )
 

@@ -29,9 +29,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
-	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // fillsDir has the state of each directory that gets files of an image. It is beside contentDir: pods cannot reach

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 var (

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // externalServices have external addresses in their spec or status.

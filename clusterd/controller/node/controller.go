@@ -17,9 +17,9 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // eventSource is api.Event.By of the events that this package records.

@@ -10,10 +10,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // The app controller evicts the pods of apps from a node that is drained, each when its replacement is

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route/dns01"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 const (

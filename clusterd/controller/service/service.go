@@ -15,8 +15,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/access"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // planService returns the changes of the endpoint slices of a service, and its status. A nil service

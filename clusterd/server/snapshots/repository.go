@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
 // The files of a snapshot in a repository.

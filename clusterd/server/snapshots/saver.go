@@ -21,10 +21,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cron"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 )
 
 // Source is the server whose snapshots are saved.

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
 // uploadIfDue makes the leader copy its newest snapshot to the repository. If all servers did, they would wait for

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // ErrExited means that the process no longer runs.

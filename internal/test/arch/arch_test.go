@@ -221,7 +221,7 @@ func TestNamespacesChangeOnOwnThreads(t *testing.T) {
 func TestTransportsLimitHeaders(t *testing.T) {
 	for _, p := range packages(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module)
-		if !strings.HasPrefix(dir, "nodeagent/") && dir != "internal/tunnel" {
+		if !strings.HasPrefix(dir, "nodeagent/") && dir != "internal/net/tunnel" {
 			continue
 		}
 

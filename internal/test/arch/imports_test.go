@@ -33,7 +33,7 @@ var importRules = []struct{ why, from, except, imports string }{
 	},
 	{
 		why:     "controllers read snapshots, and write through the API",
-		from:    "clusterd/controller clusterd/scheduler internal/reconcile",
+		from:    "clusterd/controller clusterd/scheduler clusterd/reconcile",
 		imports: "clusterd/apiserver clusterd/server",
 	},
 	{

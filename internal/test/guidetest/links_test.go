@@ -62,7 +62,7 @@ func TestLinks(t *testing.T) {
 }
 
 // TestSourcePaths checks that files and directories of the source code exist if a page names
-// them, such as `provider/app.go`. CONTRIBUTING.md describes how to add a kind named widget.
+// them, such as `provider/resource_app.go`. CONTRIBUTING.md describes how to add a kind named widget.
 func TestSourcePaths(t *testing.T) {
 	path := regexp.MustCompile(
 		"`((?:clusterd|decisions|docs|examples|internal|nodeagent|packaging|provider)/[\\w./-]*)`",

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // formatBenchDatabase returns PostgreSQL as the app name, on the volume of the same name. attributes are further

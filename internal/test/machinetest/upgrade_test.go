@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // The versions of the packages in TestUpgradeCommand. The daemons of the first report that of the build.

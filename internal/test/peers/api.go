@@ -10,8 +10,8 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // object is a JSON object.

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/usage"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // measurement records one or more rows of the table.

@@ -13,9 +13,9 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // cluster consists of servers and simulated nodes, each of them a process.

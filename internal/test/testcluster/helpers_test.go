@@ -12,8 +12,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 func TestMain(m *testing.M) { Main(m) }

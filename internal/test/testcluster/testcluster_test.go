@@ -13,9 +13,9 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
 // TestAcknowledgedWritesSurviveKill (property P1) checks that acknowledged writes exist

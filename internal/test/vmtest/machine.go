@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // bootLimit is how long the machine may take to boot. It is emulated, and other programs

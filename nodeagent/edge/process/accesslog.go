@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 )
 
 // The edge has no files. It writes its access log to a named pipe, and the agent stores it like the

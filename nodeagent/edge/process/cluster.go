@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 )
 
 // clusterInterval is the time between two lookups of the cluster's addresses.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 func TestServerThatDoesNotResolveKeepsItsAddress(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 const (

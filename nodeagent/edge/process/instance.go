@@ -22,8 +22,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (

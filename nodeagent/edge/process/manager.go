@@ -16,8 +16,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 

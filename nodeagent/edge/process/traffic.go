@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 )
 
 // TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 

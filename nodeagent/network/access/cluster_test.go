@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
 )
 
 // Protocol is an IP protocol number.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 )

@@ -22,7 +22,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
 )
 
 // Target is what to check. Without HTTP and GRPC, an open connection is enough.

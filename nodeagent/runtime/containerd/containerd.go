@@ -27,10 +27,10 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
-	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
 )

@@ -17,7 +17,7 @@ import (
 	"github.com/containerd/platforms"
 	"github.com/distribution/reference"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 )

@@ -26,7 +26,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )

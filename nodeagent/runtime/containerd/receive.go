@@ -19,7 +19,7 @@ import (
 	"github.com/containerd/platforms"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 

@@ -25,9 +25,9 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
-	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
 )

@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"

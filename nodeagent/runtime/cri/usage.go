@@ -10,7 +10,7 @@ import (
 
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/usage"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"

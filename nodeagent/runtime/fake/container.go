@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"

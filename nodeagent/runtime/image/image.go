@@ -25,7 +25,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 

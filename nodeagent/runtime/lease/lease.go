@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Lease is the content of the file.

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup/sandbox"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/blockcopy"

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
 
 func TestDialerRefusesWhatPodsMayNotReach(t *testing.T) {

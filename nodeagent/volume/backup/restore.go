@@ -15,8 +15,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup/sandbox"
 )

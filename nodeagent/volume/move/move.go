@@ -16,7 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 

@@ -19,8 +19,8 @@ import (
 	"text/template"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/debversion"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/blocked"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // BodyTimeout is how long a client may take to send a body. Without it, a client could keep a

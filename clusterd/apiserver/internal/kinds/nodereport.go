@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
 )
 
 // The status of a node is corrected and never refused, so that its operator can see what is wrong. Its address

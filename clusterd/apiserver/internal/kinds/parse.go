@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Write is a decoded request to write the spec or the status of an object.

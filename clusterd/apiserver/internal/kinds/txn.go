@@ -18,7 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 )
 
 // Controller commits writes that pass admission.

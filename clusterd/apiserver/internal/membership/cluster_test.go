@@ -23,11 +23,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const day = 24 * time.Hour

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // The cluster has a level, see api.Level, which never decreases. The leader raises it to the

@@ -17,8 +17,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"

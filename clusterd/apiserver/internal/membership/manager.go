@@ -15,7 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
 // Manager manages the members of a cluster.

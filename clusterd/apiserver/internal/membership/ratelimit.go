@@ -3,7 +3,7 @@ package membership
 import (
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
 // Limits for each node. Renewals bypass flow control, because their callers are authenticated late.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/cron"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
 )
 
 // listScheduled returns the jobs with a schedule, which are CronJobs in Kubernetes.

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 // ServeAcceptEmpty handles POST …/volumes/{name}/accept-empty.

@@ -3,7 +3,7 @@ package state
 import (
 	"fmt"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // LevelKey holds the level of the cluster, see api.Level. It is written when the cluster is created.

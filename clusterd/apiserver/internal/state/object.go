@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Load is what pods reserve on a node. Pods that have ended reserve nothing.

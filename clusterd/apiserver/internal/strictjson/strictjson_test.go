@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // specs are valid specs by kind.

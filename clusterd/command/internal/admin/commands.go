@@ -9,8 +9,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/fleet"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance"
-	"github.com/clusterd/terraform-provider-clusterd/internal/maintenance/helper"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/helper"
 )
 
 // commands creates the commands of this package, which share the environment.

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 func (c commands) newRebalanceCommand() *cobra.Command {

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // placementTimeout is how long the restore of all lost volumes waits for pods to give the volumes a node.

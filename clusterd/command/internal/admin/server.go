@@ -16,9 +16,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diagnostics"
-	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
-	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
 // exitDamaged is the exit code of a server with damaged data: EX_DATAERR of sysexits.h. The systemd unit

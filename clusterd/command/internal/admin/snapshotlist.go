@@ -13,7 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
 // defaultSecretFile has the password and the credentials of the repository of snapshots.

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/terminal"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 // Env is the environment of one command.

@@ -6,7 +6,7 @@ import (
 	"os"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 )
 
 // ExitCode is an error that ends the program with this code and prints nothing.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
-	"github.com/clusterd/terraform-provider-clusterd/internal/terminal"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/terminal"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
 )
 
 // collectFrom returns the files of the archive of a cluster. It has the objects in lists, by the path of each

@@ -12,7 +12,7 @@ import (
 	"unicode"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
 )
 
 // redacted replaces a value in the archive.

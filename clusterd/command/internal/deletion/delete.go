@@ -16,8 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // deleteOptions are the flags of `clusterd delete`.

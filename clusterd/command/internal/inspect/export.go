@@ -10,10 +10,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/declarable"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/declarable"
-	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
 func (c commands) newExportCommand() *cobra.Command {

@@ -17,8 +17,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/login/issuerhttp"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/issuerhttp"
 )
 
 // userTimeout is how long a person may take to log in at the provider.

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 )
 
 type commands struct{ *cli.Env }

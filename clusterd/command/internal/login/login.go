@@ -19,8 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/credentials"
-	"github.com/clusterd/terraform-provider-clusterd/internal/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 

@@ -3,7 +3,7 @@ package output
 import (
 	"io"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/terminal"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 // EscapeControls returns a writer for text that others control, such as messages of

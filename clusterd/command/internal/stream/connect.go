@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 )
 
 // Subresources of a pod that are streams of frames in both directions.

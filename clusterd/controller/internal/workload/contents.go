@@ -3,8 +3,8 @@ package workload
 import (
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // ContentGrace is how long a rollout or run waits for a config or secret that does not exist. The

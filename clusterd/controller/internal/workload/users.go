@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
 // These indexes find the users of a config or secret, such as config/web.

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"sync"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/locks"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 

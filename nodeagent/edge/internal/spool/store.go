@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/stall"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 const (

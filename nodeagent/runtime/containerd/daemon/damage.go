@@ -14,7 +14,7 @@ import (
 
 	"github.com/containerd/containerd/v2/core/snapshots"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/boltfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/boltfile"
 )
 
 // FindDamage returns an error with the way out if the daemon cannot work with its databases. It finds

@@ -15,7 +15,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Annotations of a container's spec with settings for the shim.

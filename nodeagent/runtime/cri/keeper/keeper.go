@@ -24,7 +24,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/launch"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"

@@ -11,7 +11,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 const version = 1

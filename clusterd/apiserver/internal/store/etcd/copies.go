@@ -13,8 +13,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/storage/datadir"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/boltfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/boltfile"
 )
 
 // Two copies of a member's data directory share one vote, and each lacks the writes that the other has

@@ -25,8 +25,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/boltfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/boltfile"
 )
 
 // etcd ends the process when it meets a damaged file. If files are missing, it may instead start a new

@@ -18,8 +18,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 )
 
 // Embedded is a Store with an embedded etcd member. Clients use a unix socket that only this

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // External is a Store in an external etcd, which may be shared by several servers and other

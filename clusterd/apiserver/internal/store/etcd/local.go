@@ -17,8 +17,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/boltfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/boltfile"
 )
 
 // DatabasePath returns the database of the member with this data directory.

@@ -25,8 +25,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 // Members may start at new addresses. Two members can exchange messages if one of them knows the address of

@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
 var _ store.Snapshotter = (*Embedded)(nil)

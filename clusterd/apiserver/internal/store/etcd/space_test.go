@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/internal/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 )
 
 func TestOnlyMemberRefusesWritesOnFullDisk(t *testing.T) {

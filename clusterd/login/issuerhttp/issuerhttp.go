@@ -1,0 +1,67 @@
+// Package issuerhttp has the HTTP client for identity providers. Its requests have TLS unless they go to loopback,
+// and are limited in duration and in the size of the response.
+package issuerhttp
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+)
+
+const (
+	timeout     = 20 * time.Second
+	maxResponse = 1 << 20 // bytes of the body, and of the headers
+)
+
+// NewClient returns a client that trusts the CA certificates in PEM format, or without any those of the system.
+// With a policy, it also refuses the addresses that the policy does not allow.
+func NewClient(caCertificate string, policy *egress.Policy) (*http.Client, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if caCertificate != "" {
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM([]byte(caCertificate)) {
+			return nil, errors.New("ca_certificate of the login has no valid certificate")
+		}
+	}
+
+	base := &http.Transport{
+		Proxy:                  http.ProxyFromEnvironment,
+		TLSClientConfig:        config,
+		DisableKeepAlives:      true, // requests are rare, and nobody has to close the client
+		MaxResponseHeaderBytes: maxResponse,
+	}
+
+	var next http.RoundTripper = base
+	if policy != nil {
+		next = egress.NewTransport(base, *policy)
+	}
+
+	return &http.Client{Transport: transport{next}, Timeout: timeout}, nil
+}
+
+type transport struct{ next http.RoundTripper }
+
+func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if err := api.CheckProviderURL(req.URL.Scheme + "://" + req.URL.Host); err != nil {
+		if req.Body != nil {
+			req.Body.Close()
+		}
+
+		return nil, fmt.Errorf("the address %w", err)
+	}
+
+	resp, err := t.next.RoundTrip(req.WithContext(egress.AllowHTTP(req.Context())))
+	if err != nil {
+		return nil, err
+	}
+
+	resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponse)
+
+	return resp, nil
+}

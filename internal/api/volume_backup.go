@@ -1,0 +1,273 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"path"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
+)
+
+// Backup declares the backups of a volume.
+type Backup struct {
+	To          string        `json:"to,omitempty" doc:"Where the backups go: s3:https://HOST/BUCKET/PREFIX, or an existing directory of the volume's node that powers.host_paths allows. Each volume has the restic repository <to>/<namespace>/<name>. Required unless enabled is false."`
+	Secret      string        `json:"secret,omitempty" doc:"Name of the secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. Keep the password outside the cluster, too. Required unless enabled is false."`
+	Schedule    string        `json:"schedule,omitempty" doc:"When to back up, in cron syntax and UTC. The first backup is made as soon as the volume has data, and a missed one is made up for." default:"@hourly"`
+	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Default: the last 6, and 24 hourly, 7 daily and 8 weekly ones."`
+	MaxFreeze   Duration      `json:"max_freeze,omitempty" doc:"How long writes to the volume may wait for a backup, which fails after that. Raise it only on nodes that cannot track changes." default:"5s"`
+	RestoreTest string        `json:"restore_test,omitempty" doc:"When to restore the newest backup into a temporary volume on the same node, in cron syntax and UTC. That volume counts towards the quota. By default there are no scheduled tests."`
+	Check       *RestoreCheck `json:"check,omitempty" doc:"Command that must succeed on the restored files for a restore test to pass."`
+	Enabled     *bool         `json:"enabled,omitempty" doc:"false turns backups off, also those that the namespace declares. Existing backups are kept. Default: true."`
+}
+
+// BackupKeep is the retention of backups.
+type BackupKeep struct {
+	Last    *int `json:"last,omitempty" doc:"Number of newest backups to keep. Without it, a backup replaces the previous one of the same hour, also a manual one."`
+	Hourly  *int `json:"hourly,omitempty" doc:"Number of hours of which the last backup is kept."`
+	Daily   *int `json:"daily,omitempty" doc:"Number of days of which the last backup is kept."`
+	Weekly  *int `json:"weekly,omitempty" doc:"Number of weeks of which the last backup is kept."`
+	Monthly *int `json:"monthly,omitempty" doc:"Number of months of which the last backup is kept."`
+	Yearly  *int `json:"yearly,omitempty" doc:"Number of years of which the last backup is kept."`
+}
+
+// RestoreCheck is the job that judges the files of a restore test.
+type RestoreCheck struct {
+	Image    string   `json:"image" doc:"Image of the command."`
+	Command  []string `json:"command" doc:"Program and its arguments. It runs as a job, with the restored files in /data, which it may change."`
+	User     string   `json:"user,omitempty" doc:"User of the command, as in security.user. Defaults to that of the image."`
+	Memory   Memory   `json:"memory,omitempty" doc:"Memory of the command, such as 512Mi. Defaults to that of jobs."`
+	PullAuth string   `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the image's registry."`
+	Deadline Duration `json:"deadline,omitempty" doc:"Time after which the command is stopped, and the test has failed." default:"1h"`
+}
+
+// VolumeFrom names the backup with which a volume starts.
+type VolumeFrom struct {
+	BackupOf   string `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace. If it no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
+	Repository string `json:"repository,omitempty" doc:"A restic repository: <to>/<namespace>/<name> of the volume that was backed up."`
+	Secret     string `json:"secret,omitempty" doc:"Only with repository, and required with it: name of a secret like that of backup."`
+	At         string `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. If the repository has backups of unrelated volumes with one name, only an ID is accepted." default:"latest"`
+}
+
+// AtLatest is the value of VolumeFrom.At for the newest backup.
+const AtLatest = "latest"
+
+const (
+	maxRepositoryLength = 380 // with namespace and name, it fits into a string of a node's report
+	maxKeptBackups      = 1000
+)
+
+var (
+	snapshotIDRE = regexp.MustCompile(`^[0-9a-f]{8,64}$`)
+	bucketPathRE = regexp.MustCompile(`^(/[\w=+-][\w.=+-]*)+/?$`)
+)
+
+// IsEnabled reports whether backups are made. b may be nil.
+func (b *Backup) IsEnabled() bool { return b != nil && *or(b.Enabled, true) }
+
+// RepositoryOf returns the restic repository of a volume.
+func (b *Backup) RepositoryOf(namespace, name string) string {
+	return strings.TrimSuffix(b.To, "/") + "/" + namespace + "/" + name
+}
+
+// IsDirectoryRepository reports whether a valid repository is a directory of a node, and not on S3.
+func IsDirectoryRepository(repository string) bool { return path.IsAbs(repository) }
+
+// ParseS3Repository returns the URL in a repository such as s3:https://s3.example.com/backups.
+func ParseS3Repository(repository string) (*url.URL, error) {
+	address, isS3 := strings.CutPrefix(repository, "s3:")
+
+	u, err := url.Parse(address)
+	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Hostname() != ""
+
+	// The value is not quoted, because it may contain a password.
+	if !isS3 || !isHTTP || address != u.Scheme+"://"+u.Host+u.Path || !bucketPathRE.MatchString(u.Path) {
+		return nil, errors.New("must be s3:https://HOST/BUCKET with an optional prefix and without credentials, " +
+			"or the absolute path of a directory")
+	}
+
+	return u, nil
+}
+
+func checkRepository(repository string) error {
+	switch {
+	case repository == "":
+		return ErrRequired
+	case len(repository) > maxRepositoryLength:
+		return fmt.Errorf("must have at most %d bytes, got %d", maxRepositoryLength, len(repository))
+	case IsDirectoryRepository(repository):
+		return checkHostPath(repository)
+	}
+
+	_, err := ParseS3Repository(repository)
+
+	return err
+}
+
+func checkRequiredName(name string) error {
+	if name == "" {
+		return ErrRequired
+	}
+
+	return CheckName(name)
+}
+
+func checkOptionalSchedule(schedule string) error {
+	if schedule == "" {
+		return nil
+	}
+
+	_, err := cron.Parse(schedule, "")
+
+	return err
+}
+
+func (b *Backup) validate() error {
+	if !b.IsEnabled() {
+		return nil
+	}
+
+	var errs Errors
+	errs.Add("to", checkRepository(b.To))
+	errs.Add("secret", checkRequiredName(b.Secret))
+	errs.Add("schedule", checkOptionalSchedule(b.Schedule))
+	errs.Add("keep", b.Keep.validate())
+	errs.Add("max_freeze", b.MaxFreeze.Check(100*time.Millisecond, time.Hour))
+	errs.Add("restore_test", checkOptionalSchedule(b.RestoreTest))
+	errs.Add("check", b.Check.validate())
+
+	return errs.Err()
+}
+
+func (k *BackupKeep) validate() error {
+	if k == nil {
+		return nil
+	}
+
+	counts := map[string]*int{
+		"last":    k.Last,
+		"hourly":  k.Hourly,
+		"daily":   k.Daily,
+		"weekly":  k.Weekly,
+		"monthly": k.Monthly,
+		"yearly":  k.Yearly,
+	}
+
+	var errs Errors
+
+	keepsAny := false
+	for _, field := range sortedKeys(counts) {
+		errs.Add(field, checkRange(counts[field], 0, maxKeptBackups))
+		keepsAny = keepsAny || Deref(counts[field]) != 0
+	}
+
+	if !keepsAny {
+		errs.Addf("", "must keep a backup: set a number, such as daily = 7, or remove keep")
+	}
+
+	return errs.Err()
+}
+
+func (c *RestoreCheck) validate() error {
+	if c == nil {
+		return nil
+	}
+
+	var errs Errors
+	errs.Add("image", checkImage(c.Image))
+	errs.Add("memory", checkReservedMemory(c.Memory))
+	errs.Add("deadline", c.Deadline.Check(time.Second, 12*time.Hour))
+
+	if len(c.Command) == 0 {
+		errs.Add("command", ErrRequired)
+	}
+
+	if c.User != "" {
+		errs.Add("user", checkUser(c.User))
+	}
+
+	if c.PullAuth != "" {
+		errs.Add("pull_auth", CheckName(c.PullAuth))
+	}
+
+	return errs.Err()
+}
+
+// withDefaults returns a copy with the defaults, or nil if no backups are made.
+func (b *Backup) withDefaults() *Backup {
+	if !b.IsEnabled() {
+		return nil
+	}
+
+	full := *b
+	full.Schedule = cmp.Or(b.Schedule, "@hourly")
+	full.Keep = cmp.Or(b.Keep, &BackupKeep{Last: new(6), Hourly: new(24), Daily: new(7), Weekly: new(8)})
+	full.MaxFreeze = cmp.Or(b.MaxFreeze, "5s")
+
+	if b.Check != nil {
+		full.Check = new(*b.Check)
+		full.Check.Deadline = cmp.Or(b.Check.Deadline, "1h")
+	}
+
+	return &full
+}
+
+// Validate returns all violations. f may be nil.
+func (f *VolumeFrom) Validate() error {
+	var errs Errors
+
+	switch {
+	case f == nil:
+		return nil
+	case countSet(f.BackupOf, f.Repository) != 1:
+		errs.Addf("", "set exactly one of backup_of and repository")
+	case f.Repository != "":
+		errs.Add("repository", checkRepository(f.Repository))
+		errs.Add("secret", checkRequiredName(f.Secret))
+	case f.Secret != "":
+		errs.Addf("secret", "requires repository: backup_of uses the secret of that volume's backup")
+	default:
+		errs.Add("backup_of", CheckName(f.BackupOf))
+	}
+
+	_, err := time.Parse(time.RFC3339, f.At)
+	if err != nil && cmp.Or(f.At, AtLatest) != AtLatest && !snapshotIDRE.MatchString(f.At) {
+		errs.Addf("at", "must be latest, a time such as 2027-01-31T12:00:00Z, or the ID of a backup, got %.80q", f.At)
+	}
+
+	return errs.Err()
+}
+
+// ChooseBackup returns the effective backup of a volume with this spec in a namespace, or nil.
+func (s VolumeSpec) ChooseBackup(namespace NamespaceSpec) *Backup {
+	if s.Driver != nil {
+		return nil
+	}
+
+	return cmp.Or(s.Backup, namespace.Backup).withDefaults()
+}
+
+// DiskBytes returns what the volume takes of its node's disk. Backups read a second copy. Call it on an
+// effective spec.
+func (s VolumeSpec) DiskBytes() int64 {
+	if s.Backup.IsEnabled() {
+		return addAmounts(s.Size.Bytes(), s.Size.Bytes())
+	}
+
+	return s.Size.Bytes()
+}
+
+// SecretNames returns the secrets for the volume's backups, restore and driver. Call it on an effective spec.
+func (s VolumeSpec) SecretNames() (names []string) {
+	for _, name := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret, Deref(s.Driver).Secret} {
+		if name != "" {
+			names = append(names, name)
+		}
+	}
+
+	return names
+}

@@ -1,0 +1,111 @@
+// Package logstream sends log files as responses to HTTP requests.
+package logstream
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+)
+
+// Options are the parameters that every request for a log has.
+type Options struct {
+	logfile.Query
+
+	Timestamps bool // each line starts with its time
+}
+
+// ParseOptions reads the parameters follow, timestamps, tail and since. Its errors are api.BadRequest.
+func ParseOptions(params url.Values) (o Options, err error) {
+	for name, flag := range map[string]*bool{"follow": &o.Follow, "timestamps": &o.Timestamps} {
+		if text := params.Get(name); text != "" {
+			if *flag, err = strconv.ParseBool(text); err != nil {
+				return o, badParameter(name, text, "true or false")
+			}
+		}
+	}
+
+	if text := params.Get("tail"); text != "" {
+		if o.Tail, err = strconv.Atoi(text); err != nil || o.Tail < 0 {
+			return o, badParameter("tail", text, "a number of lines, such as 100")
+		}
+
+		if o.Tail == 0 {
+			o.Tail = -1
+		}
+	}
+
+	if text := params.Get("since"); text != "" {
+		if d, err := time.ParseDuration(text); err == nil {
+			o.Since = time.Now().Add(-d)
+		} else if o.Since, err = time.Parse(time.RFC3339, text); err != nil {
+			return o, badParameter("since", text, "a duration such as 5m, or a time such as 2026-01-02T15:04:05Z")
+		}
+	}
+
+	return o, nil
+}
+
+func badParameter(name, value, accepted string) error {
+	return api.Errorf(api.BadRequest, "%s must be %s, got %.40q", name, accepted, value)
+}
+
+// Writer sends lines of logs to a client. Use NewWriter.
+type Writer struct {
+	// IsSelected reports whether a line is sent. Nil selects all.
+	IsSelected func(logfile.Line) bool
+
+	w          http.ResponseWriter
+	timestamps bool
+	inLine     bool // the last line was sent in part
+}
+
+// NewWriter returns a Writer for a response that has not started.
+func NewWriter(w http.ResponseWriter, timestamps bool) *Writer {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	return &Writer{w: w, timestamps: timestamps}
+}
+
+// Copy sends the lines of a log. It flushes only at the end of the log: with a flush for each line, a client
+// falls behind a busy program, and misses the files that rotation deletes meanwhile.
+func (l *Writer) Copy(ctx context.Context, path string, q logfile.Query) error {
+	flush := func() { _ = http.NewResponseController(l.w).Flush() }
+	flush() // the client sees immediately that it is connected
+	defer flush()
+
+	q.OnWait = flush
+	for line, err := range logfile.ReadLines(ctx, path, q) {
+		if err != nil {
+			return err
+		}
+
+		if l.IsSelected != nil {
+			if !l.IsSelected(line) {
+				continue
+			}
+
+			line.Partial = false // its other parts are not selected
+		}
+
+		text := line.Text
+		if !line.Partial {
+			text += "\n"
+		}
+
+		if l.timestamps && !l.inLine {
+			text = line.At.Format(time.RFC3339Nano) + " " + text
+		}
+
+		l.inLine = line.Partial
+		if _, err := io.WriteString(l.w, text); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,189 @@
+package netpolicy
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+)
+
+// Party is an endpoint with its rules. Only pods have rules.
+type Party struct {
+	Endpoint
+	Own, Defaults *api.Access // of its workload and of its namespace
+	Powers        api.Powers  // of its namespace
+	IsHidden      bool        // the user may not read them
+}
+
+func (e Endpoint) String() string {
+	switch {
+	case e.IsPod():
+		return e.Workload.String()
+	case e.IsNode:
+		return "a node"
+	case e.Address.IsValid():
+		return e.Address.String()
+	}
+
+	return cmp.Or(e.Host, "outside")
+}
+
+// verdict is the result of a check. The highest of both lists counts.
+type verdict int
+
+const (
+	allowed verdict = iota
+	dependsOnPort
+	unknown
+	refused
+)
+
+var verdictTexts = map[verdict]string{
+	allowed:       "are allowed",
+	dependsOnPort: "depend on the port",
+	unknown:       "depend on rules that you may not read",
+	refused:       "are refused",
+}
+
+// Explain returns for people whether a client may connect to a server, why, and the HCL that
+// would allow it. A zero port asks about all ports.
+func Explain(client, server Party, port api.PeerPort) string {
+	toVerdict, toText := explainDirection(To, client, server.Endpoint, port)
+	fromVerdict, fromText := explainDirection(From, server, client.Endpoint, port)
+
+	if client.IsPod() && !client.IsHidden && !api.Deref(client.Powers.Metadata) && isMetadata(server.Endpoint) {
+		toVerdict = refused
+		toText += fmt.Sprintf("%s is an address of metadata services, which namespace %s does not allow.\n"+
+			"Fix: set powers = { metadata = true } on the namespace. It applies to new pods.\n",
+			server, client.Workload.Namespace)
+	}
+
+	target := server.String()
+	if port.Number != 0 {
+		target = fmt.Sprintf("port %s of %s", port, server)
+	}
+
+	return fmt.Sprintf("Connections from %s to %s %s.\n\n%s%s",
+		client, target, verdictTexts[max(toVerdict, fromVerdict)], toText, fromText)
+}
+
+// gateway is the gateway and resolver of pods. It is link-local, but no metadata service.
+var gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
+
+func isMetadata(e Endpoint) bool {
+	return e.Host == "metadata.google.internal" || (cloudmetadata.Contains(e.Address) && e.Address != gateway)
+}
+
+// explainDirection explains the list of a subject, and its upper bound.
+func explainDirection(d Direction, subject Party, peer Endpoint, port api.PeerPort) (verdict, string) {
+	listVerdict, text := explainList(d, subject, peer, port)
+
+	bound := Parse(subject.Workload, d.Entries(subject.Powers.Access))
+	if !subject.IsPod() || bound.Allows(subject.Workload, peer, port) {
+		return listVerdict, text
+	}
+
+	namespace := subject.Workload.Namespace
+	name := fmt.Sprintf("powers.access.%s of namespace %s", d, namespace)
+
+	if port.Number == 0 && slices.ContainsFunc(bound.Peers, peer.Matches) {
+		return max(listVerdict, dependsOnPort), text + name + " allows only some ports.\n"
+	}
+
+	return refused, text + fmt.Sprintf("%s is an upper bound, and has no entry for it.\nFix: add %q to that power.\n",
+		name, formatEntry(peer, namespace, port))
+}
+
+func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (verdict, string) {
+	entries := d.Entries(subject.Own)
+	name := fmt.Sprintf("access.%s of %s", d, subject)
+	if entries == nil && d.Entries(subject.Defaults) != nil {
+		entries = d.Entries(subject.Defaults)
+		name += " is the default of its namespace. It"
+	}
+
+	list := Parse(subject.Workload, entries)
+	switch {
+	case !subject.IsPod():
+		return allowed, ""
+	case subject.IsHidden && entries == nil:
+		return unknown, fmt.Sprintf("%s is unknown: ask the team of namespace %s.\n", name, subject.Workload.Namespace)
+	case list == nil && d.Entries(subject.Powers.Access) != nil:
+		return allowed, name + " is not set, so powers.access of its namespace applies.\n"
+	case list == nil:
+		return allowed, name + " is not set, which allows every peer.\n"
+	case subject.Workload == peer.Workload:
+		return allowed, name + " does not apply to its own pods.\n"
+	}
+
+	matching := slices.DeleteFunc(slices.Clone(entries), func(entry string) bool {
+		p, err := api.ParsePeer(entry, subject.Workload.Namespace)
+		return err != nil || !peer.Matches(p)
+	})
+	switch {
+	case list.Allows(subject.Workload, peer, port):
+		return allowed, fmt.Sprintf("%s has %s.\n", name, quote(matching))
+	case len(matching) > 0 && port.Number == 0:
+		return dependsOnPort, fmt.Sprintf("%s has only %s.\n", name, quote(matching))
+	}
+
+	text := fmt.Sprintf("%s has no entry for %s.\n", name, peer)
+	if len(matching) > 0 {
+		text = fmt.Sprintf("%s has only %s.\n", name, quote(matching))
+	}
+
+	if peer.Host != "" && list.has(port, func(p api.Peer) bool { return p.Type == api.PeerNetwork }) {
+		text += "One of its networks may still have the address of the name. Ask about the address to check that.\n"
+	}
+
+	entries = append(slices.Clone(entries), formatEntry(peer, subject.Workload.Namespace, port))
+
+	return refused, text + fmt.Sprintf("Fix: set this in %s:\n\n%s\n", subject, formatAccess(subject.Own, d, entries))
+}
+
+// formatEntry returns the entry that names a peer in a list of the given namespace.
+func formatEntry(peer Endpoint, namespace string, port api.PeerPort) string {
+	entry := peer.String()
+	switch {
+	case peer.IsPod():
+		entry = peer.Workload.Name
+		if p, _ := api.ParsePeer(entry, namespace); p.Namespace != peer.Workload.Namespace {
+			entry = peer.Workload.Namespace + "/" + entry
+		}
+	case peer.IsNode:
+		entry = "nodes"
+	case peer.Address.Is6() && port.Number != 0:
+		entry = "[" + entry + "]"
+	}
+
+	if port.Number != 0 {
+		entry += ":" + port.String()
+	}
+
+	return entry
+}
+
+// formatAccess returns the HCL of own with other entries in one list.
+func formatAccess(own *api.Access, changed Direction, entries []string) string {
+	lists := map[Direction][]string{From: From.Entries(own), To: To.Entries(own)}
+	lists[changed] = entries
+	if lists[From] == nil || lists[To] == nil {
+		return fmt.Sprintf("  access = { %s = [%s] }\n", changed, quote(entries))
+	}
+
+	return fmt.Sprintf("  access = {\n    from = [%s]\n    to   = [%s]\n  }\n", quote(lists[From]), quote(lists[To]))
+}
+
+func quote(entries []string) string {
+	quoted := make([]string, len(entries))
+	for i, entry := range entries {
+		quoted[i] = strconv.Quote(entry)
+	}
+
+	return strings.Join(quoted, ", ")
+}

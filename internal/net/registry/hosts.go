@@ -1,0 +1,501 @@
+package registry
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/containerd/containerd/v2/core/remotes"
+	"github.com/containerd/containerd/v2/core/remotes/docker"
+	"github.com/containerd/containerd/v2/core/remotes/docker/config"
+	"github.com/containerd/errdefs"
+	"github.com/pelletier/go-toml/v2"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+)
+
+// DefaultDir is the default directory of the operator's settings for registries. It has the
+// layout of containerd's certs.d: <registry>/hosts.toml, and _default/hosts.toml for all
+// registries without settings of their own.
+const DefaultDir = "/etc/clusterd/registries"
+
+const (
+	hostsFile  = "hosts.toml"
+	defaultFor = "_default"
+)
+
+// Resolver resolves and fetches images. It reads the settings of their registry once, so use
+// a new one for each pull.
+type Resolver struct {
+	resolver    remotes.Resolver
+	client      *Client
+	credentials Credentials
+
+	mu        sync.Mutex
+	registry  string // whose hosts were read
+	hosts     []docker.RegistryHost
+	file      string      // with the settings of the registry; empty: it has none
+	endpoints []*endpoint // the hosts, if there are settings
+}
+
+// NewResolver returns a resolver that authenticates with the credentials.
+func (c *Client) NewResolver(credentials Credentials) *Resolver {
+	r := &Resolver{client: c, credentials: credentials}
+	r.resolver = docker.NewResolver(docker.ResolverOptions{Hosts: r.listHosts})
+
+	return r
+}
+
+// listHosts returns the hosts at which the images of a registry are requested, in this order:
+// its mirrors, and then the registry itself.
+func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.hosts != nil && r.registry == registry {
+		return r.hosts, nil
+	}
+
+	hosts, err := r.configureHosts(registry)
+	if err != nil {
+		return nil, err
+	}
+
+	r.registry = registry
+	r.hosts = hosts
+
+	return hosts, nil
+}
+
+// configureHosts reads the settings of a registry, and sets file and endpoints.
+func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error) {
+	r.hosts = nil
+	r.file = ""
+	r.endpoints = nil
+
+	ownHost := registry
+	if registry == "docker.io" {
+		ownHost = "registry-1.docker.io"
+	}
+
+	// Mirrors and the targets of redirects do not get the credentials.
+	credentials := func(host string) (string, string, error) {
+		if host != ownHost {
+			return "", "", nil
+		}
+
+		return r.credentials.Username, r.credentials.Password, nil
+	}
+
+	dir, err := config.HostDirFromRoot(r.client.dir)(registry)
+	if r.client.dir == "" || errdefs.IsNotFound(err) {
+		authorizer := docker.NewDockerAuthorizer(
+			docker.WithAuthClient(&http.Client{Transport: tokenTransport{r.client.transport}}),
+			docker.WithAuthCreds(credentials),
+		)
+
+		return docker.ConfigureDefaultRegistries(
+			docker.WithClient(&http.Client{Transport: r.client.transport}),
+			docker.WithAuthorizer(authorizer),
+		)(registry)
+	}
+
+	if err != nil {
+		return nil, err
+	}
+
+	file := filepath.Join(dir, hostsFile)
+
+	named, err := readHostsFile(file)
+	if err != nil {
+		return nil, err
+	}
+
+	hosts, err := config.ConfigureHosts(context.Background(), config.HostOptions{
+		HostDir:      func(string) (string, error) { return dir, nil },
+		Credentials:  credentials,
+		UpdateClient: r.client.newClientUpdate(named),
+	})(registry)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+
+	if filepath.Base(dir) != defaultFor {
+		ownHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
+	}
+
+	r.file = file
+	r.endpoints = insertEndpoints(hosts, named)
+
+	return hosts, nil
+}
+
+// insertEndpoints makes the requests of each host go through an endpoint. The last host is the registry itself.
+// named are the hosts in the file.
+func insertEndpoints(hosts []docker.RegistryHost, named []*url.URL) (endpoints []*endpoint) {
+	tokenClients := map[*http.Client]bool{} // the authorizers keep the original clients
+
+	for i := range hosts {
+		host := &hosts[i]
+		_, project, _ := strings.Cut(host.Path, "/v2/")
+
+		// containerd changes the scheme of a host to https if it has TLS settings, and falls back to http.
+		isHTTPHost := func(u *url.URL) bool { return u.Scheme == "http" && u.Host == host.Host }
+		isSetToHTTP := slices.ContainsFunc(named, isHTTPHost)
+		isLocalWithoutURL := docker.IsLocalhost(host.Host) && len(named) == 0
+
+		e := &endpoint{
+			url:        host.Scheme + "://" + host.Host,
+			isMirror:   i < len(hosts)-1,
+			isRenamed:  project != "",
+			allowsHTTP: isSetToHTTP || isLocalWithoutURL,
+			transport:  host.Client.Transport,
+			authorizer: host.Authorizer,
+		}
+		endpoints = append(endpoints, e)
+
+		tokenClients[host.Client] = true
+		client := *host.Client
+		client.Transport = e
+		host.Client = &client
+		host.Authorizer = e
+	}
+
+	for client := range tokenClients {
+		client.Transport = tokenTransport{client.Transport}
+	}
+
+	return endpoints
+}
+
+// SettingsTime returns when the operator's settings for a registry last changed. It is zero if
+// there are none.
+func (c *Client) SettingsTime(registry string) time.Time {
+	dir, err := config.HostDirFromRoot(c.dir)(registry)
+	if c.dir == "" || err != nil {
+		return time.Time{}
+	}
+
+	file, err := os.Stat(filepath.Join(dir, hostsFile))
+	if err != nil {
+		return time.Time{}
+	}
+
+	return file.ModTime()
+}
+
+// newClientUpdate returns a function that prepares the clients of a file's hosts. The first client gets
+// our limits. containerd derives the others from that one, and then sets their dial_timeout.
+func (c *Client) newClientUpdate(named []*url.URL) config.UpdateClientFunc {
+	isFirst := true
+
+	return func(client *http.Client) error {
+		base, ok := client.Transport.(*http.Transport)
+		if !ok {
+			return nil // it has the transport of the first client
+		}
+
+		if isFirst {
+			setLimits(base)
+		}
+
+		isFirst = false
+		client.Transport = c.newTransport(base, named)
+
+		return nil
+	}
+}
+
+// newTransport returns a transport for which the named hosts, and those with a directory, count as configured.
+func (c *Client) newTransport(base *http.Transport, named []*url.URL) http.RoundTripper {
+	return egress.NewTransport(base, egress.Policy{
+		Cluster: c.cluster,
+		IsConfigured: func(hostPort string) bool {
+			isNamed := slices.ContainsFunc(named, func(u *url.URL) bool { return egress.HostPort(u) == hostPort })
+			return isNamed || c.hasDirectory(hostPort)
+		},
+	})
+}
+
+// hasDirectory reports whether a host has a directory of its own. Without a port, a directory stands for 443.
+func (c *Client) hasDirectory(hostPort string) bool {
+	host, port, _ := net.SplitHostPort(hostPort)
+	entries, _ := os.ReadDir(c.dir) // without it, no host is configured
+
+	return slices.ContainsFunc(entries, func(entry fs.DirEntry) bool {
+		name := entry.Name()
+		isDefaultPort := name == host && name != defaultFor && port == "443"
+
+		return isDefaultPort || name == hostPort || name == host+"_"+port+"_"
+	})
+}
+
+// Explain returns why a pull with the resolver failed. If the registry has settings, and no host
+// has returned the image, the message has the problem of each host, and the file.
+func (r *Resolver) Explain(err error) *Error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	result := *ClassifyError(err)
+	isOutage := true
+
+	var failures []string
+	for _, e := range r.endpoints {
+		switch problem, succeeded := e.lastResult(); {
+		case succeeded:
+			return ClassifyError(err) // the cause is something else, such as a full disk
+		case problem != nil:
+			result = *problem // the last one is that of the registry itself, which decides whether the image exists
+			isOutage = isOutage && result.Unreachable
+			failures = append(failures, e.describe()+": "+problem.Message)
+		}
+	}
+
+	if len(failures) > 0 {
+		result.Unreachable = isOutage // otherwise a mirror may have other images
+		result.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
+	}
+
+	return &result
+}
+
+// endpoint is a mirror, or the registry itself. It records why its last request failed. A
+// mirror that does not respond gets no more requests of the same pull.
+type endpoint struct {
+	url        string
+	isMirror   bool
+	isRenamed  bool // the host has the images below a path, such as /v2/cache/docker.io
+	allowsHTTP bool // also for its tokens and redirects
+	transport  http.RoundTripper
+	authorizer docker.Authorizer
+
+	mu        sync.Mutex
+	succeeded bool   // the last request
+	problem   *Error // why the last request failed
+	outage    error  // why the host did not respond
+}
+
+func (e *endpoint) describe() string {
+	if e.isMirror {
+		return "mirror " + e.url
+	}
+
+	return e.url
+}
+
+// lastResult returns why the last request failed, or whether it succeeded. Neither is set before
+// the first request.
+func (e *endpoint) lastResult() (problem *Error, succeeded bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	return e.problem, e.succeeded
+}
+
+// RoundTrip sends a request.
+func (e *endpoint) RoundTrip(req *http.Request) (*http.Response, error) {
+	e.mu.Lock()
+	outage := e.outage
+	e.mu.Unlock()
+
+	if outage != nil && e.isMirror {
+		return nil, outage
+	}
+
+	resp, err := e.transport.RoundTrip(req.WithContext(e.withScheme(req.Context())))
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	e.problem = nil
+	e.outage = err
+
+	switch {
+	case err != nil:
+		e.problem = ClassifyError(err)
+	case resp.StatusCode == http.StatusNotFound:
+		e.problem = &Error{NotFound: true, Message: notFound}
+	case isDenial(resp.StatusCode):
+		e.problem = &Error{Denied: true, Message: accessDenied}
+	case resp.StatusCode >= http.StatusBadRequest:
+		e.problem = &Error{Message: "responded with " + resp.Status}
+	}
+
+	e.succeeded = e.problem == nil
+
+	return resp, err
+}
+
+// Authorize adds the credentials or the token to a request.
+func (e *endpoint) Authorize(ctx context.Context, req *http.Request) error {
+	if e.isRenamed {
+		ctx = withoutValues{ctx}
+	}
+
+	return e.recordAuth(e.authorizer.Authorize(e.withScheme(ctx), req))
+}
+
+// withScheme returns the context for the requests on behalf of the host.
+func (e *endpoint) withScheme(ctx context.Context) context.Context {
+	if e.allowsHTTP {
+		return egress.AllowHTTP(ctx)
+	}
+
+	return ctx
+}
+
+// withoutValues is a context without its values. With them, containerd requests a token for the
+// image's name in its own registry, too. A host that has the image under another name denies
+// that. The host's response has the right scope.
+type withoutValues struct{ context.Context }
+
+func (withoutValues) Value(any) any { return nil }
+
+// AddResponses handles a response that requires authentication.
+func (e *endpoint) AddResponses(ctx context.Context, responses []*http.Response) error {
+	return e.recordAuth(e.authorizer.AddResponses(ctx, responses))
+}
+
+func (e *endpoint) recordAuth(err error) error {
+	if err != nil {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+
+		e.problem = ClassifyError(err)
+		e.succeeded = false
+	}
+
+	return err
+}
+
+// hostSettings are the settings of one host in hosts.toml.
+type hostSettings struct {
+	Capabilities []string       `toml:"capabilities"`
+	CA           any            `toml:"ca"`
+	Client       any            `toml:"client"`
+	SkipVerify   *bool          `toml:"skip_verify"`
+	Header       map[string]any `toml:"header"`
+	OverridePath bool           `toml:"override_path"`
+	DialTimeout  string         `toml:"dial_timeout"`
+}
+
+// readHostsFile returns the hosts that a file names, or an error if containerd's parser does not
+// accept it. containerd ignores such a file, and unknown settings, and connects to the registry
+// without its mirrors.
+func readHostsFile(path string) (named []*url.URL, err error) {
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil // the directory may have only certificates
+	}
+
+	if err != nil {
+		return nil, err
+	}
+
+	var file struct {
+		hostSettings
+		Server string                  `toml:"server"`
+		Host   map[string]hostSettings `toml:"host"`
+	}
+	if err := toml.NewDecoder(bytes.NewReader(data)).DisallowUnknownFields().Decode(&file); err != nil {
+		return nil, locateDecodeError(path, err)
+	}
+
+	if file.Server != "" {
+		server, err := parseHostURL(file.Server)
+		if err != nil {
+			return nil, fmt.Errorf("%s: server %w", path, err)
+		}
+
+		named = append(named, server)
+	}
+
+	if err := file.check(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+
+	for host, settings := range file.Host {
+		mirror, err := parseHostURL(host)
+		if err == nil {
+			err = settings.check()
+		}
+
+		if err != nil {
+			return nil, fmt.Errorf("%s: host %q: %w", path, host, err)
+		}
+
+		named = append(named, mirror)
+	}
+
+	return named, nil
+}
+
+// locateDecodeError adds the file and the line to an error of the TOML decoder.
+func locateDecodeError(path string, err error) error {
+	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok && len(unknown.Errors) > 0 {
+		line, _ := unknown.Errors[0].Position()
+		return fmt.Errorf("%s:%d: unknown setting %s", path, line, strings.Join(unknown.Errors[0].Key(), "."))
+	}
+
+	if invalid, ok := errors.AsType[*toml.DecodeError](err); ok {
+		line, _ := invalid.Position()
+		return fmt.Errorf("%s:%d: %w", path, line, err)
+	}
+
+	return fmt.Errorf("%s: %w", path, err)
+}
+
+func parseHostURL(text string) (*url.URL, error) {
+	if !strings.HasPrefix(text, "http") {
+		text = "https://" + text
+	}
+
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" {
+		return nil, fmt.Errorf("must be a URL such as https://mirror.example:5000, got %q", text)
+	}
+
+	return u, nil
+}
+
+// check returns an error for values that have the right type but are not accepted.
+func (s hostSettings) check() error {
+	for _, c := range s.Capabilities {
+		if !slices.Contains([]string{"pull", "resolve", "push", "referrers"}, strings.ToLower(c)) {
+			return fmt.Errorf("capabilities must be pull, resolve, push or referrers, got %q", c)
+		}
+	}
+
+	if _, err := time.ParseDuration(s.DialTimeout); s.DialTimeout != "" && err != nil {
+		return fmt.Errorf("dial_timeout must be a duration such as 2s, got %q", s.DialTimeout)
+	}
+
+	for name, value := range map[string]any{"ca": s.CA, "client": s.Client} {
+		switch value.(type) {
+		case nil, string, []any:
+		default:
+			return fmt.Errorf("%s must be a file or a list of files, got %v", name, value)
+		}
+	}
+
+	return nil
+}
+
+// setLimits makes an unreachable host fail within seconds, and limits the size of headers.
+func setLimits(t *http.Transport) {
+	t.DialContext = (&net.Dialer{Timeout: egress.DialTimeout}).DialContext
+	t.MaxResponseHeaderBytes = maxHeaderSize
+	t.TLSHandshakeTimeout = 5 * time.Second
+	t.ResponseHeaderTimeout = 30 * time.Second
+}

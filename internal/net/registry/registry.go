@@ -1,0 +1,139 @@
+// Package registry resolves images at container registries. Nodes use it to pull images,
+// API servers to resolve digests.
+//
+// Invariants:
+//   - Credentials are sent only to the image's registry, not to its mirrors, and never appear
+//     in errors.
+//   - An unreachable registry is detected within seconds.
+//   - All requests pass package egress, also those for tokens and after redirects.
+//   - Only hosts that the operator has set to http, or has configured on loopback, are used
+//     without TLS.
+package registry
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+
+	"github.com/containerd/containerd/v2/core/remotes/docker"
+	remoteerrors "github.com/containerd/containerd/v2/core/remotes/errors"
+	"github.com/containerd/errdefs"
+	"github.com/containerd/log"
+	"github.com/distribution/reference"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+)
+
+// Credentials are for one registry. The zero value means anonymous access.
+type Credentials struct{ Username, Password string }
+
+// Client talks to registries. Create it with New.
+type Client struct {
+	transport http.RoundTripper // for registries without settings
+	dir       string
+	cluster   func() egress.Cluster
+}
+
+// New returns a client that reuses its connections. dir has the operator's settings for
+// registries, see DefaultDir. They are read again for each image. Empty: there are none.
+// cluster returns the addresses that only configured registries may have, beside local ones. It may be nil.
+func New(dir string, cluster func() egress.Cluster) (*Client, error) {
+	// The library logs what its errors also contain.
+	if err := log.SetLevel("fatal"); err != nil {
+		return nil, err
+	}
+
+	if cluster == nil {
+		cluster = func() egress.Cluster { return egress.Cluster{} }
+	}
+
+	base := http.DefaultTransport.(*http.Transport).Clone()
+	setLimits(base)
+
+	c := &Client{dir: dir, cluster: cluster}
+	c.transport = c.newTransport(base, nil)
+
+	return c, nil
+}
+
+// ResolveDigest returns the current digest of an image tag. The error is a *Error.
+func (c *Client) ResolveDigest(ctx context.Context, name string, credentials Credentials) (string, error) {
+	ref, err := Normalize(name)
+	if err != nil {
+		return "", &Error{Message: err.Error()}
+	}
+
+	resolver := c.NewResolver(credentials)
+
+	_, desc, err := resolver.Resolve(ctx, ref.String())
+	if err != nil {
+		return "", resolver.Explain(err)
+	}
+
+	return desc.Digest.String(), nil
+}
+
+// Normalize returns the full name of an image: nginx becomes
+// docker.io/library/nginx:latest. A tag is dropped if there is a digest.
+func Normalize(name string) (reference.Named, error) {
+	ref, err := reference.ParseDockerRef(name)
+	if err != nil {
+		return nil, fmt.Errorf("image %q: %w", name, err)
+	}
+
+	return ref, nil
+}
+
+// Error is why a registry did not return an image.
+type Error struct {
+	NotFound    bool // the registry responded, and does not have the image
+	Denied      bool // access denied
+	Unreachable bool // no response: other images of this registry cannot be pulled either
+	Message     string
+}
+
+func (e *Error) Error() string { return e.Message }
+
+const (
+	accessDenied = "access denied: the image is private, or the credentials are wrong"
+	notFound     = "the registry has no such image"
+)
+
+// ClassifyError turns an error of a resolver into a *Error.
+func ClassifyError(err error) *Error {
+	if classified, ok := errors.AsType[*Error](err); ok {
+		return classified
+	}
+
+	if refusal, ok := errors.AsType[*egress.RefusedError](err); ok {
+		return &Error{
+			Message: "request refused: " + refusal.Message + ", and the operator has not configured this host " +
+				"in the settings for registries (registries_dir)",
+		}
+	}
+
+	status, _ := errors.AsType[remoteerrors.ErrUnexpectedStatus](err)
+	dns, unresolved := errors.AsType[*net.DNSError](err)
+	op, unreachable := errors.AsType[*net.OpError](err)
+
+	switch {
+	case errors.Is(err, docker.ErrInvalidAuthorization), isDenial(status.StatusCode):
+		return &Error{Denied: true, Message: accessDenied}
+	case errdefs.IsNotFound(err):
+		return &Error{NotFound: true, Message: notFound}
+	case unresolved:
+		return &Error{Unreachable: true, Message: dns.Error()}
+	case unreachable:
+		return &Error{Unreachable: true, Message: op.Error()}
+	case errors.Is(err, context.DeadlineExceeded):
+		return &Error{Unreachable: true, Message: "the registry did not respond in time"}
+	}
+
+	return &Error{Message: err.Error()}
+}
+
+func isDenial(status int) bool {
+	return status == http.StatusUnauthorized || status == http.StatusForbidden
+}

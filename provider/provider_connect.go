@@ -1,0 +1,82 @@
+package provider
+
+import (
+	"context"
+	"errors"
+	"os"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-framework/provider"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	writeorigin "github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
+)
+
+// connect creates the client. It opens a connection only to log in with an ID token.
+func (c *cluster) connect(ctx context.Context, s settings, userAgent string, resp *provider.ConfigureResponse) {
+	given := credentials.Settings{
+		Cluster:       s.Cluster.ValueString(),
+		Address:       s.Address.ValueString(),
+		Token:         s.Token.ValueString(),
+		Login:         s.Login.ValueString(),
+		CACertificate: s.CACertificate.ValueString(),
+		CAFile:        s.CAFile.ValueString(),
+	}
+
+	conn, err := credentials.Resolve(given, client.Config{
+		UserAgent: userAgent,
+		Origin:    writeorigin.Detect(os.Getenv, readSelectedWorkspace()),
+	})
+	if err == nil {
+		c.ca = conn.CA
+		c.client, err = client.New(conn.Config)
+	}
+
+	if err != nil {
+		addSettingError(err, &resp.Diagnostics)
+		return
+	}
+
+	// Report a refused login once, and not for each resource. After other errors, the next request tries again.
+	ctx, cancel := context.WithTimeout(ctx, planTimeout)
+	defer cancel()
+
+	if _, err := c.client.Token(ctx); err != nil && !api.IsTransient(err) {
+		resp.Diagnostics.AddAttributeError(path.Root("login"), "Cannot log in", toSentence(err.Error()))
+	}
+}
+
+// addSettingError adds an error at the attribute that it is about. Errors without one are about the address.
+func addSettingError(err error, diags *diag.Diagnostics) {
+	setting := credentials.SettingAddress
+	if e, ok := errors.AsType[*credentials.Error](err); ok {
+		setting = e.Setting
+	}
+
+	summary := "Invalid " + string(setting)
+	detail := toSentence(err.Error())
+
+	switch {
+	case errors.Is(err, credentials.ErrNoAddress):
+		summary = "Missing cluster address"
+		detail = "Set address in the provider block, or the environment variable CLUSTERD_ADDR, " +
+			"to https://host:port of a server, or run clusterd login. For a local cluster, clusterd dev env prints it."
+	case errors.Is(err, credentials.ErrNoToken):
+		summary = "Missing token"
+		detail = "Run clusterd login, or set login or token in the provider block, or the environment variable " +
+			"CLUSTERD_TOKEN. For a local cluster, clusterd dev env prints it."
+	case api.Is(err, api.Denied): // client.DevClusterGone
+		summary = "The local cluster is not running"
+	case setting == credentials.SettingAddress:
+		summary = "Invalid cluster address"
+	case setting == credentials.SettingCACertificate, setting == credentials.SettingCAFile:
+		summary = "Invalid CA certificate"
+	case setting == credentials.SettingToken, setting == credentials.SettingLogin:
+		summary = "Cannot log in"
+	}
+
+	diags.AddAttributeError(path.Root(string(setting)), summary, detail)
+}
