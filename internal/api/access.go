@@ -48,8 +48,15 @@ func checkPeerCount(entries []string) error {
 	return nil
 }
 
+// maxSourceLength fits the longest namespace, app and port. Each endpoint slice has a copy of the entry.
+const maxSourceLength = 140
+
 // checkSource checks an entry of Access.From.
 func checkSource(entry string) error {
+	if len(entry) > maxSourceLength {
+		return fmt.Errorf("must have at most %d characters, got %d", maxSourceLength, len(entry))
+	}
+
 	peer, err := ParsePeer(entry, DefaultNamespace)
 	if err != nil {
 		return err

@@ -46,6 +46,17 @@ func TestParsePeer(t *testing.T) {
 	}
 }
 
+func TestSourcesHaveALimitedLength(t *testing.T) {
+	name := strings.Repeat("a", 63)
+	if err := checkSource(name + "/" + name + ":65535/udp"); err != nil {
+		t.Errorf("the longest names: got %v, want no error", err)
+	}
+
+	if checkSource("outside:"+strings.Repeat("0", 1000)+"80") == nil {
+		t.Error("a padded port: got no error, want one")
+	}
+}
+
 func FuzzParsePeer(f *testing.F) {
 	for entry := range validPeers {
 		f.Add(entry)

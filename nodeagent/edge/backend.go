@@ -5,6 +5,7 @@ package edge
 import (
 	"cmp"
 	"net/netip"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -36,10 +37,12 @@ type backend struct {
 
 // backendApp is the app whose pods a backend has.
 type backendApp struct {
-	name    string
-	clients *netpolicy.List // nil allows all
+	target  api.EndpointsTarget
+	clients *netpolicy.List // parsed from target; nil allows all
 	ports   []uint16        // that its pods have, or will have after a wake
 }
+
+func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
 
 // pick returns a pod like upstream.Pool.Pick, and the app to which it belongs.
 func (b *backend) pick(stickyID string, failed []*upstream.Pod) (*upstream.Pod, *backendApp) {
@@ -122,10 +125,12 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 	targets := listReadyTargets(slices.DeleteFunc(slices.Clone(s.endpoints), isOfPreviousApp), port, isOnLoopback)
 	wakePort := uint16(settings.WakePorts[port])
 
-	app := &backendApp{
-		name:    settings.Target.App,
-		clients: netpolicy.ParseTarget(b.service.namespace, settings.Target),
-		ports:   listPorts(targets, wakePort),
+	app := new(api.Deref(b.app.Load()))
+	app.ports = listPorts(targets, wakePort)
+
+	if !reflect.DeepEqual(app.target, settings.Target) { // long lists are too costly to parse for each pod
+		app.target = settings.Target
+		app.clients = netpolicy.ParseTarget(b.service.namespace, settings.Target)
 	}
 
 	removed := b.set(app, targets)

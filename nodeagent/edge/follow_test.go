@@ -66,6 +66,15 @@ func TestWaitingRequestFollowsItsRouteUnlessProtectionsChange(t *testing.T) {
 			},
 			want: refused,
 		},
+		"whose service gets an app that trusts identity headers": {
+			change: func(f *fixture) {
+				f.setRoute("wiki", `"service": "next", "defaults": {"auth": {"service": "sso", "headers": ["X-User"]}}`)
+				putService(&f.state, "web", f.startPod("next", echo))
+				f.state.Endpoints[len(f.state.Endpoints)-1].Spec.Target.App = "next"
+				f.proxy.Update(f.state)
+			},
+			want: refused,
+		},
 		"deleted": {
 			change: func(f *fixture) {
 				f.state.Routes = nil

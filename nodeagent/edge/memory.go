@@ -10,9 +10,9 @@ import (
 
 // memoryLimit has the thresholds for the memory of the process, in bytes. "Heap" includes the stacks.
 type memoryLimit struct {
-	maxLive  int64 // of heap and sockets, without garbage; 0 for no limit
-	maxHeap  int64 // of the heap, with garbage
-	maxTotal int64 // of heap and sockets, with garbage
+	maxLive  int64 // limit for heap and sockets, without garbage; 0 for no limit
+	maxHeap  int64 // limit for the heap, with garbage
+	maxTotal int64 // limit for heap and sockets, with garbage
 
 	readSockets func() int64
 }

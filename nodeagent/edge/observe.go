@@ -180,7 +180,7 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 	if w.match.route != nil {
 		target := series.Target{Namespace: entry.Namespace, Route: entry.Route}
 		if sent.backend != nil {
-			target.App = api.Deref(sent.backend.app.Load()).name
+			target.App = sent.backend.appName()
 		}
 
 		status := cmp.Or(api.Deref(failed).status, w.status) // a response that breaks off has begun with another one

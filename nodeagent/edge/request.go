@@ -24,7 +24,7 @@ import (
 // request is the request of a client, as the rules see it.
 type request struct {
 	in    *http.Request // its headers are edited in place for the pod
-	table *table        // that was current at start
+	table *table        // routing table when the request arrived
 	start time.Time
 	id    [1]string // as the value of a header
 

@@ -68,6 +68,13 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 			return nil, err
 		}
 
+		if s.canForgeIdentity(s.sent.backend.appName()) {
+			s.sent.pod.Skip()
+			s.sent.pod = nil
+
+			return nil, errRouteChanged
+		}
+
 		s.picker.beginDemand(s.sent.backend)
 
 		resp, err := s.tryPod(ctx, out, w)
@@ -91,6 +98,23 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 
 		s.sent.retries++
 	}
+}
+
+// canForgeIdentity reports whether an app trusts a header that was not removed from the request. That can happen if
+// the rule has got another service since then, or the service another app.
+func (s *sender) canForgeIdentity(app string) bool {
+	admitted := s.match.route
+	if app == "" || slices.Contains(admitted.apps, app) {
+		return false
+	}
+
+	for header, apps := range s.picker.proxy.table.Load().identity {
+		if header.namespace == admitted.namespace && apps[app] && !s.req.table.isIdentityHeader(admitted, header.name) {
+			return true
+		}
+	}
+
+	return false
 }
 
 // tryPod makes one attempt with the pod that was picked last.
@@ -135,13 +159,6 @@ func (s *sender) followRoute() error {
 	next := current.routes[admitted.objectName]
 	if next == nil || !admitted.hasSameProtections(next) {
 		return errRouteChanged
-	}
-
-	// The new route must not remove a header that the previous one has let pass.
-	for header := range current.identity {
-		if current.isIdentityHeader(next, header.name) && !s.req.table.isIdentityHeader(admitted, header.name) {
-			return errRouteChanged
-		}
 	}
 
 	i := slices.IndexFunc(next.rules, func(r *rule) bool { return r.key == s.match.rule.key && len(r.services) > 0 })

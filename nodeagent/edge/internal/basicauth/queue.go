@@ -10,7 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
-// Percentages of the free places in the queue that one party can take.
+// Percentages of the free slots in the queue that one client or namespace can take.
 const (
 	clientShare    = 20
 	namespaceShare = 50
@@ -36,13 +36,13 @@ func newQueue(workers, maxWaiting int) *queue {
 
 // run waits for a worker and calls job. It fails if the queue is full, or ctx ends first.
 func (q *queue) run(ctx context.Context, namespace string, client netip.Addr, job func()) error {
-	hasPlace := q.clients.Acquire(client, clientShare)
-	if !hasPlace {
+	hasSlot := q.clients.Acquire(client, clientShare)
+	if !hasSlot {
 		return errQueueFull
 	}
 
-	hasPlace = q.namespaces.Acquire(namespace, namespaceShare)
-	if !hasPlace {
+	hasSlot = q.namespaces.Acquire(namespace, namespaceShare)
+	if !hasSlot {
 		q.clients.Release(client)
 		return errQueueFull
 	}
