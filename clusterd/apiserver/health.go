@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// serverRoutes returns the routes about this server and its caller.
-func (s *Server) serverRoutes() []httpapi.Route {
+// metaRoutes returns the routes about this server and its caller.
+func (s *Server) metaRoutes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "GET /v1/me",
@@ -22,7 +22,7 @@ func (s *Server) serverRoutes() []httpapi.Route {
 			Serve:      s.authenticator.serveMe,
 			Summary:    "Read who the caller is, and what it may do",
 			Out:        reflect.TypeFor[api.Me](),
-			Header:     []httpapi.Param{httpapi.AllowStale},
+			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
 		},
 		{
 			Pattern:    "GET /v1/openapi.json",

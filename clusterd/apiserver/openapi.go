@@ -202,7 +202,7 @@ func (d *describer) describeResponses(rt httpapi.Route) map[string]*huma.Respons
 	responses := map[string]*huma.Response{}
 	responses[strconv.Itoa(cmp.Or(rt.Status, http.StatusOK))] = success
 
-	if slices.Contains(rt.Header, httpapi.IfAbsent) {
+	if slices.Contains(rt.Header, httpapi.IfAbsentHeader) {
 		responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
 			Description: "Created",
 			Content:     success.Content,

@@ -110,7 +110,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 // identify authenticates the caller of a route.
 func (s *Server) identify(w http.ResponseWriter, r *request, rt httpapi.Route) (state.Caller, error) {
 	switch {
-	case isStaleAllowed(r.Request) && slices.Contains(rt.Header, httpapi.AllowStale) && !r.Flag("watch"):
+	case isStaleAllowed(r.Request) && slices.Contains(rt.Header, httpapi.AllowStaleHeader) && !r.Flag("watch"):
 		return s.identifyAllowingStale(w, r)
 	case rt.Degraded:
 		return s.authenticator.identify(r.Request, s.authenticator.readLatestOrLast)

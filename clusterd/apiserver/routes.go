@@ -25,6 +25,6 @@ func (s *Server) routes() []httpapi.Route {
 		s.diagnosticRoutes(),
 		s.maintenanceRoutes(),
 		s.snapshotRoutes(),
-		s.serverRoutes(),
+		s.metaRoutes(),
 	)
 }

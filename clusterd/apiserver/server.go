@@ -221,7 +221,7 @@ type Server struct {
 	monitoring            *monitoring.Handler
 	podIdentity           *podidentity.Issuer
 	events                *events.Recorder
-	admission             *kinds.Controller
+	admission             *kinds.Admission
 	idempotency           *idempotency.Recorder
 	changes               *changes.Log
 	auditBudgets          auditBudgets
@@ -308,7 +308,7 @@ func (s *Server) initState(networks ipam.Networks) {
 		MaxBytes:  maxChangesSize,
 	})
 
-	s.admission = &kinds.Controller{
+	s.admission = &kinds.Admission{
 		Queries:   slots.Pool{Size: kinds.MaxQueries, PerNamespace: kinds.MaxNamespaceQueries},
 		Committer: s.committer,
 		Networks:  networks,

@@ -18,6 +18,11 @@ func On[O api.Any](k *api.Kind[O], refs func(*Snapshot, O) []api.Ref) Source {
 	return Source{kind: k.Name, refs: func(s *Snapshot, o api.Any) []api.Ref { return refs(s, o.(O)) }}
 }
 
+// OnKind is like On, for a kind of any type.
+func OnKind(k api.AnyKind, refs func(*Snapshot, api.Any) []api.Ref) Source {
+	return Source{kind: k.Info().Name, refs: refs}
+}
+
 // Each returns a Source that enqueues each changed object.
 func Each[O api.Any](k *api.Kind[O]) Source {
 	return On(k, func(_ *Snapshot, o O) []api.Ref { return ListRefs(k, o) })

@@ -147,35 +147,29 @@ type controller struct {
 func NewLoop() reconcile.Loop {
 	c := &controller{summedAt: map[string]time.Time{}, warnedAt: map[string]time.Time{}}
 
-	always := func(*api.Namespace) bool { return true }
 	isDeleting := func(ns *api.Namespace) bool { return ns.Meta.IsDeleting() }
-	hasQuota := func(ns *api.Namespace) bool { return ns.Effective.Quota != nil }
 
-	return reconcile.Loop{
-		Name: "namespace",
-		Watch: []reconcile.Source{
-			reconcile.Each(api.Namespaces),
-			onMember(api.Apps, always),
-			onMember(api.Jobs, always),
-			onMember(api.Services, always),
-			onMember(api.Routes, always),
-			onMember(api.Volumes, always),
-			onMember(api.Configs, hasQuota),
-			onMember(api.Secrets, hasQuota),
-			onMember(api.Contents, hasQuota),
-			onMember(api.EndpointSlices, isDeleting),
-			onMember(api.Pods, isDeleting),
-			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
-				return reconcile.If(isChargedByPods(snap, pod), api.Namespaces.Ref("", pod.Meta.Namespace))
-			}),
-		},
-		Reconcile: c.reconcile,
+	watch := []reconcile.Source{
+		reconcile.Each(api.Namespaces),
+		onMember(api.EndpointSlices, isDeleting),
+		onMember(api.Pods, isDeleting),
+		reconcile.On(api.Pods, func(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
+			return reconcile.If(isChargedByPods(snap, pod), api.Namespaces.Ref("", pod.Meta.Namespace))
+		}),
 	}
+	for _, k := range api.Kinds {
+		if kind := k.Info(); isCharged(kind, true) {
+			isAffected := func(ns *api.Namespace) bool { return isCharged(kind, ns.Effective.Quota != nil) }
+			watch = append(watch, onMember(k, isAffected))
+		}
+	}
+
+	return reconcile.Loop{Name: "namespace", Watch: watch, Reconcile: c.reconcile}
 }
 
 // onMember returns a source that enqueues the namespace of each changed object, if it is affected.
-func onMember[O api.Any](k *api.Kind[O], isAffected func(*api.Namespace) bool) reconcile.Source {
-	return reconcile.On(k, func(snap *reconcile.Snapshot, o O) []api.Ref {
+func onMember(k api.AnyKind, isAffected func(*api.Namespace) bool) reconcile.Source {
+	return reconcile.OnKind(k, func(snap *reconcile.Snapshot, o api.Any) []api.Ref {
 		name := o.GetMeta().Namespace
 		ns := reconcile.Get(snap, api.Namespaces, "", name)
 

@@ -52,21 +52,20 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 		sum = sum.Plus(declared(o).WithPods(live, isElastic))
 	}
 
-	for _, app := range reconcile.List(snap, api.Apps, namespace) {
-		addWorkload(app, "app", app.Effective.Elastic())
-	}
-
-	for _, job := range reconcile.List(snap, api.Jobs, namespace) {
-		addWorkload(job, "job", job.Effective.Elastic())
-	}
-
 	for _, k := range api.Kinds {
-		if !isChargedAlone(k.Info(), hasQuota) {
+		if !isCharged(k.Info(), hasQuota) {
 			continue
 		}
 
 		for _, o := range snap.ListKind(k.Info().Name, namespace) {
-			sum = sum.Plus(declared(o))
+			switch o := o.(type) {
+			case *api.App:
+				addWorkload(o, "app", o.Effective.Elastic())
+			case *api.Job:
+				addWorkload(o, "job", o.Effective.Elastic())
+			default:
+				sum = sum.Plus(declared(o))
+			}
 		}
 	}
 
@@ -80,11 +79,9 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 	return sum
 }
 
-// isChargedAlone reports whether the objects of a kind count towards the usage, and have no pods.
-func isChargedAlone(k api.Info, hasQuota bool) bool {
+// isCharged reports whether the objects of a kind count towards the usage.
+func isCharged(k api.Info, hasQuota bool) bool {
 	switch k.Name {
-	case api.Apps.Name, api.Jobs.Name:
-		return false
 	case api.Configs.Name, api.Secrets.Name, api.Contents.Name:
 		return hasQuota
 	}

@@ -1,6 +1,6 @@
 // Package driver is the contract between the agent and CSI drivers, real or simulated.
 //
-// Invariants of every implementation, which drivertest checks:
+// Invariants, which drivertest checks for the CSI client:
 //   - Calls are idempotent by the ID of the volume, so a caller that was killed repeats them.
 //   - Only Create creates a volume, and only Delete removes data. Mount fails for a volume that does not exist.
 //   - A new volume is empty, and all users can write to it.

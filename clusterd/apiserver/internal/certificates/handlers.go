@@ -18,7 +18,7 @@ func (v *Vault) Routes() []httpapi.Route {
 			Kind:       state.Routes,
 			Permission: api.VerbRead,
 			Sensitive:  true,
-			Serve:      v.ServeKeyPair,
+			Serve:      v.serveKeyPair,
 			Summary: "Read the certificate of a route with its private key. " +
 				"Only nodes that serve routes may read it",
 			Out: reflect.TypeFor[api.EdgeKeys](),
@@ -28,7 +28,7 @@ func (v *Vault) Routes() []httpapi.Route {
 			Kind:       state.Routes,
 			Permission: api.VerbRead,
 			Sensitive:  true,
-			Serve:      v.ServeTrust,
+			Serve:      v.serveTrust,
 			Summary: "Read the users and certificate authorities that a route names. " +
 				"Only nodes that serve routes may read them",
 			Out: reflect.TypeFor[api.Trust](),
@@ -36,15 +36,15 @@ func (v *Vault) Routes() []httpapi.Route {
 		{
 			Pattern:    "GET " + api.RouteCAPath,
 			Permission: api.VerbRead,
-			Serve:      v.ServeAuthority,
+			Serve:      v.serveAuthority,
 			Summary:    "Read the certificate authority of routes with the issuer cluster",
 			Out:        reflect.TypeFor[api.RouteCA](),
 		},
 	}
 }
 
-// ServeKeyPair handles GET …/routes/{name}/certificate.
-func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
+// serveKeyPair handles GET …/routes/{name}/certificate.
+func (v *Vault) serveKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 	snap, route, err := v.readRouteForEdge(r)
 	if err != nil {
 		return err
@@ -106,8 +106,8 @@ func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 	return nil
 }
 
-// ServeAuthority handles GET /v1/route-ca. Every caller may read the certificate.
-func (v *Vault) ServeAuthority(w http.ResponseWriter, r *httpapi.Request) error {
+// serveAuthority handles GET /v1/route-ca. Every caller may read the certificate.
+func (v *Vault) serveAuthority(w http.ResponseWriter, r *httpapi.Request) error {
 	authority, err := v.ReadAuthority(r.Context())
 	if err != nil {
 		return err

@@ -20,8 +20,8 @@ import (
 // maxTrustBytes limits what one route makes each edge keep. A secret is charged once, but many rules can name it.
 const maxTrustBytes = api.MaxContent
 
-// ServeTrust handles GET …/routes/{name}/trust.
-func (v *Vault) ServeTrust(w http.ResponseWriter, r *httpapi.Request) error {
+// serveTrust handles GET …/routes/{name}/trust.
+func (v *Vault) serveTrust(w http.ResponseWriter, r *httpapi.Request) error {
 	snap, route, err := v.readRouteForEdge(r)
 	if err != nil {
 		return err

@@ -167,7 +167,7 @@ func (l *Log) Routes() []httpapi.Route {
 	return []httpapi.Route{{
 		Pattern:    "GET /v1/changes",
 		Permission: api.VerbRead,
-		Serve:      l.ServeChanges,
+		Serve:      l.serveChanges,
 		Summary: "List who changed which declared object in the last 30 days, newest first. " +
 			"Only objects that the caller may read are included",
 		Out: reflect.TypeFor[api.RecordedChanges](),
@@ -186,8 +186,8 @@ func (l *Log) Routes() []httpapi.Route {
 	}}
 }
 
-// ServeChanges handles GET /v1/changes. It returns the changes of objects that the user may read.
-func (l *Log) ServeChanges(w http.ResponseWriter, r *httpapi.Request) error {
+// serveChanges handles GET /v1/changes. It returns the changes of objects that the user may read.
+func (l *Log) serveChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode || r.By.Role == state.RoleServer {
 		return api.Errorf(api.Denied, "%s may not read who changed objects: only users may", r.By.Identity)
 	}

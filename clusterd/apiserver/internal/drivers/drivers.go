@@ -45,15 +45,15 @@ func (b *Broker) Routes() []httpapi.Route {
 		Kind:       state.Volumes,
 		Permission: api.VerbRead,
 		Sensitive:  true,
-		Serve:      b.ServeAttachment,
+		Serve:      b.serveAttachment,
 		Summary: "Read what a driver needs to mount a volume, with its secret. " +
 			"Only nodes to which it is attached may read it",
 		Out: reflect.TypeFor[api.DriverVolume](),
 	}}
 }
 
-// ServeAttachment handles GET …/volumes/{name}/attachment.
-func (b *Broker) ServeAttachment(w http.ResponseWriter, r *httpapi.Request) error {
+// serveAttachment handles GET …/volumes/{name}/attachment.
+func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) error {
 	o, snap, err := r.FindLatest(b.Cache)
 	if err != nil {
 		return err

@@ -51,14 +51,14 @@ type buffer struct {
 type Recorder struct {
 	cache     *state.Cache
 	space     *space.Monitor
-	admission *kinds.Controller
+	admission *kinds.Admission
 	log       hclog.Logger
 	buffer    buffer
 	writing   sync.Mutex // held while events are written
 }
 
 // New returns a Recorder.
-func New(cache *state.Cache, space *space.Monitor, admission *kinds.Controller, log hclog.Logger) *Recorder {
+func New(cache *state.Cache, space *space.Monitor, admission *kinds.Admission, log hclog.Logger) *Recorder {
 	return &Recorder{
 		cache:     cache,
 		space:     space,
@@ -80,15 +80,15 @@ func (rec *Recorder) Routes() []httpapi.Route {
 		Pattern:    "POST /v1/events",
 		Permission: api.VerbReport,
 		Routine:    true,
-		Serve:      rec.ServeEvent,
+		Serve:      rec.serveEvent,
 		Summary:    "Report an event of an object",
 		In:         reflect.TypeFor[api.EventReport](),
 		Status:     http.StatusAccepted,
 	}}
 }
 
-// ServeEvent answers POST /v1/events.
-func (rec *Recorder) ServeEvent(w http.ResponseWriter, r *httpapi.Request) error {
+// serveEvent answers POST /v1/events.
+func (rec *Recorder) serveEvent(w http.ResponseWriter, r *httpapi.Request) error {
 	report, err := httpapi.DecodeBody[api.EventReport](w, r, maxBodySize, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err

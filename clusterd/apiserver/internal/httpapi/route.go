@@ -67,11 +67,11 @@ var (
 		Name: "dry_run",
 		Doc:  "true: only check whether the request is allowed and possible, and respond with 204.",
 	}
-	IfAbsent = Param{Name: "If-None-Match", Doc: "*: only create the object. The request fails if it exists."}
+	IfAbsentHeader = Param{Name: "If-None-Match", Doc: "*: only create the object. The request fails if it exists."}
 
-	// AllowStale is the header with which a user accepts the last known state. Routes that have it only
+	// AllowStaleHeader is the header with which a user accepts the last known state. Routes that have it only
 	// read the state.
-	AllowStale = Param{
+	AllowStaleHeader = Param{
 		Name: api.HeaderAllowStale,
 		Doc: "true: if the store does not answer, respond with the last known state of this server. The header " +
 			api.HeaderStale + " of the response then has its age and the missing servers. " +

@@ -34,7 +34,7 @@ type Recorder struct {
 	Store      store.Store
 	Cache      *state.Cache
 	Space      *space.Monitor
-	Admission  *kinds.Controller
+	Admission  *kinds.Admission
 	Leadership *leadership.Leadership
 	Log        hclog.Logger
 }

@@ -14,7 +14,7 @@ import (
 
 var networkRules = Rules{
 	admit: admitTyped(func(t *Txn, _ *state.Object, network *api.Network) error {
-		return t.Controller.Networks.AllocateNetwork(t.Txn, network)
+		return t.admission.Networks.AllocateNetwork(t.Txn, network)
 	}),
 	release: func(t *Txn, _ *state.Object, _ api.Any) error { return ipam.ReleaseNetwork(t.Txn) },
 	plan:    warnDNSSecrets,

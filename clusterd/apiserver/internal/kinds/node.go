@@ -8,9 +8,10 @@ import (
 
 var nodeRules = Rules{
 	admit: admitTyped(func(t *Txn, old *state.Object, node *api.Node) error {
-		return t.Controller.Networks.AllocateSubnet(t.Txn, old, node)
+		return t.admission.Networks.AllocateSubnet(t.Txn, old, node)
 	}),
 	admitReport: admitBounded(admitNodeStatus),
+	partVerbs:   map[string]api.Verb{"off": api.VerbWrite},
 	admitParts:  map[string]statusFunc{"volumes": admitNodeVolumes},
 	release: func(t *Txn, old *state.Object, typed api.Any) error {
 		ipam.ReleaseSubnet(t.Txn, typed.(*api.Node))
@@ -18,8 +19,4 @@ var nodeRules = Rules{
 
 		return nil
 	},
-}
-
-var serverRules = Rules{
-	release: func(t *Txn, old *state.Object, _ api.Any) error { return t.Controller.RemoveServer(t, old) },
 }

@@ -50,11 +50,11 @@ type PlanOptions struct {
 }
 
 // PlanWrite returns what a write would do on the latest state. The revision may be 0 if it would be rejected.
-func (c *Controller) PlanWrite(
+func (a *Admission) PlanWrite(
 	ctx context.Context, by state.Caller, in *Write, options PlanOptions,
 ) (p Plan, revision int64, err error) {
 	run := dryRun{PlanOptions: options, by: by}
-	revision, err = c.DryRun(ctx, by, func(t *Txn) error { return run.stage(t, in) })
+	revision, err = a.DryRun(ctx, by, func(t *Txn) error { return run.stage(t, in) })
 
 	for _, rejection := range run.blocked {
 		p.Warnings = append(p.Warnings, rejection.Warnings()...)

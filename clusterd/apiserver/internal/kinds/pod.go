@@ -12,6 +12,7 @@ import (
 var podRules = Rules{
 	prepare:     copyPod,
 	admit:       admitPod,
+	partVerbs:   map[string]api.Verb{"move": api.VerbMove},
 	admitReport: admitBounded(admitPodStatus),
 	checkStatus: checkPhaseChange,
 	release:     releasePod,

@@ -44,7 +44,7 @@ func NoteReplacement(t *Txn, o *state.Object, note api.Replacement) error {
 		return state.Conflict(api.Precondition, o.Ref(), "is managed by another resource: %s", DescribeLastWrite(o))
 	}
 
-	if err := t.Controller.Space.Check(o.Ref()); err != nil {
+	if err := t.admission.Space.Check(o.Ref()); err != nil {
 		return err
 	}
 

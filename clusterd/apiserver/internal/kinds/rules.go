@@ -12,7 +12,7 @@ import (
 // Rules are what the API server does for one kind beyond storing its objects, like a registry strategy of
 // Kubernetes. All fields are optional. In their functions, old is the stored object or nil, and o is its next version.
 type Rules struct {
-	// authorize refuses a write of a spec that the caller's roles allow only for some specs.
+	// authorize checks permissions that depend on the spec.
 	authorize func(t *Txn, old *state.Object, in *Write) error
 	// prepare returns the write to store, before it is compared with old. It must not change in.
 	prepare func(t *Txn, old *state.Object, in *Write) (*Write, error)
@@ -32,6 +32,8 @@ type Rules struct {
 	admitReport statusFunc
 	// admitParts check parts of the status by name, whoever writes them.
 	admitParts map[string]statusFunc
+	// partVerbs has the permissions for the parts that users write. All others require api.VerbStatus.
+	partVerbs map[string]api.Verb
 	// checkStatus checks a changed status after it was merged with its parts.
 	checkStatus func(t *Txn, old, o *state.Object, part string) error
 
@@ -39,7 +41,8 @@ type Rules struct {
 	keep func(t *Txn, old *state.Object, d Deletion) (isKept bool, err error)
 	// findObstacle returns why neither o nor its namespace can be deleted, or "".
 	findObstacle func(t *Txn, o *state.Object) string
-	// checkDeletion runs instead of checkObstacles. With removeNow, nothing is left for a controller to clean up.
+	// checkDeletion runs instead of checkObstacles, which it must call itself if the kind has deletion_protection.
+	// With removeNow, nothing is left for a controller to clean up.
 	checkDeletion func(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error)
 	// release frees what an object has reserved, when it is removed.
 	release func(t *Txn, old *state.Object, typed api.Any) error
@@ -47,7 +50,7 @@ type Rules struct {
 	canSkipMark bool
 	// hasNoEvents is set if no events are stored about the objects.
 	hasNoEvents bool
-	// ContainsObjects is set if a deletion looks for objects inside, which its parameter force deletes too.
+	// ContainsObjects is set if objects of the kind contain others. A deletion with force deletes those too.
 	ContainsObjects bool
 
 	// observe reads what plan needs in the transaction of a planned write, also of a rejected one.

@@ -15,7 +15,7 @@ var serviceRules = Rules{
 			return err
 		}
 
-		return t.Controller.Networks.AllocateService(t.Txn, old, service)
+		return t.admission.Networks.AllocateService(t.Txn, old, service)
 	}),
 	release: func(t *Txn, _ *state.Object, typed api.Any) error {
 		ipam.ReleaseService(t.Txn, typed.(*api.Service))

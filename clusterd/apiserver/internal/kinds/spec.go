@@ -20,7 +20,7 @@ type Precondition struct {
 // PutSpec creates an object, or replaces its spec and labels.
 func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool, err error) {
 	ref := in.Ref()
-	if err := t.Controller.Space.Check(ref); err != nil {
+	if err := t.admission.Space.Check(ref); err != nil {
 		return nil, false, err
 	}
 

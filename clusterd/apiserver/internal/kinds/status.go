@@ -1,6 +1,7 @@
 package kinds
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"reflect"
@@ -29,7 +30,7 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 	}
 
 	action := auth.Action{
-		Verb:      VerbOfPart(part),
+		Verb:      t.rulesOf(in.Kind).VerbOfPart(part),
 		Kind:      in.Kind,
 		Namespace: in.Meta.Namespace,
 		Name:      in.Meta.Name,
@@ -80,12 +81,15 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 	return o, nil
 }
 
+// intentPart is the part in which any kind takes the requests of users.
+const intentPart = "intent"
+
 // maxIntentBytes limits the intent of an app, job or route. Teams write it, and no quota is checked for it.
 const maxIntentBytes = 8 << 10
 
 // checkIntentSize refuses an intent with which a team could fill the store.
 func checkIntentSize(in *Write, part string) error {
-	if part != "intent" {
+	if part != intentPart {
 		return nil
 	}
 
@@ -149,15 +153,12 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 
 // VerbOfPart returns the permission that a write of a status part requires; part is empty for
 // the rest of the status.
-func VerbOfPart(part string) api.Verb {
-	switch part {
-	case "intent", "off", "consent": // users write these
+func (r *Rules) VerbOfPart(part string) api.Verb {
+	if part == intentPart {
 		return api.VerbWrite
-	case "move":
-		return api.VerbMove
 	}
 
-	return api.VerbStatus
+	return cmp.Or(r.partVerbs[part], api.VerbStatus)
 }
 
 // admitReport returns what is stored of a status or a part that nodes write. It returns others unchanged.

@@ -1,8 +1,6 @@
 package kinds
 
 import (
-	"encoding/json"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -76,27 +74,4 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 	t.RemoveIfExists(replacementsKey(o.Ref()))
 
 	return nil
-}
-
-// setField returns a copy of a JSON object in which the field at path has the value.
-func setField(object json.RawMessage, value any, path ...string) (json.RawMessage, error) {
-	if len(path) == 0 {
-		return state.Marshal(value), nil
-	}
-
-	fields := map[string]json.RawMessage{}
-	if len(object) > 0 {
-		if err := json.Unmarshal(object, &fields); err != nil {
-			return nil, err
-		}
-	}
-
-	field, err := setField(fields[path[0]], value, path[1:]...)
-	if err != nil {
-		return nil, err
-	}
-
-	fields[path[0]] = field
-
-	return state.Marshal(fields), nil
 }

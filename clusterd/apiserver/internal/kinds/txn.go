@@ -1,6 +1,6 @@
 // Package kinds admits, charges, deletes and plans objects by the rules of their kinds.
 //
-// PutSpec, PutStatus, DeleteObject and PlanWrite are the same for all kinds. Everything else is in one Rules value
+// PutSpec, PutStatus, DeleteObject and PlanWrite are the same for all kinds. What differs is in one Rules value
 // for each kind, such as volumeRules in volume.go. rules.go registers them.
 //
 // Each check reads its data through a transaction. If the data changes before the commit,
@@ -21,8 +21,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 )
 
-// Controller commits writes that pass admission.
-type Controller struct {
+// Admission commits writes that pass the rules of their kinds.
+type Admission struct {
 	Committer *state.Committer
 	Networks  ipam.Networks
 	Keys      *keyring.Keyring
@@ -40,7 +40,7 @@ type Controller struct {
 // of one batch share a Txn, so together they cannot exceed a limit either.
 type Txn struct {
 	*state.Txn
-	Controller  *Controller
+	admission   *Admission
 	boundLoad   map[string]state.Load // by node: requests of bound pods minus those of removed pods
 	removedPods map[string]bool       // by key; a pod may be created again under the same key
 	hostPorts   map[hostPort]string   // value: the pod that was bound with the port
@@ -49,7 +49,7 @@ type Txn struct {
 	isDryRun    bool
 	Digests     ImageDigests
 
-	// rulesOf is RulesOf. A rule that named that function would be an initialization cycle.
+	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
 	rulesOf func(*state.Kind) *Rules
 
 	// isPlan makes checks go on after a rejection that another object can resolve. Such a transaction
@@ -59,15 +59,15 @@ type Txn struct {
 }
 
 // Begin returns a transaction on snap that the caller commits.
-func (c *Controller) Begin(snap *state.Snapshot, by state.Caller) *Txn {
-	return c.newTxn(state.NewTxn(snap, by), nil)
+func (a *Admission) Begin(snap *state.Snapshot, by state.Caller) *Txn {
+	return a.newTxn(state.NewTxn(snap, by), nil)
 }
 
 // newTxn wraps t. known contains the digests that registries returned to earlier attempts.
-func (c *Controller) newTxn(t *state.Txn, known digestResults) *Txn {
+func (a *Admission) newTxn(t *state.Txn, known digestResults) *Txn {
 	return &Txn{
 		Txn:         t,
-		Controller:  c,
+		admission:   a,
 		rulesOf:     RulesOf,
 		Digests:     ImageDigests{results: known},
 		boundLoad:   map[string]state.Load{},
@@ -81,8 +81,8 @@ func (c *Controller) newTxn(t *state.Txn, known digestResults) *Txn {
 // Commit runs plan and writes what it staged, see state.Committer.Commit. In the same transaction,
 // it records the changes that users make to declared objects. If plan needs
 // image digests that are not known, Commit queries the registries and runs plan again.
-func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
-	return c.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
+func (a *Admission) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
+	return a.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
 		size := 0 // of the record of the last attempt
 		recorded := func(t *state.Txn) error {
 			size = 0
@@ -91,20 +91,20 @@ func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn
 				return err
 			}
 
-			if !c.Space.IsFull() {
+			if !a.Space.IsFull() {
 				size = changes.Record(t)
 			}
 
 			return nil
 		}
 
-		revision, err := c.Committer.Commit(ctx, by, recorded)
+		revision, err := a.Committer.Commit(ctx, by, recorded)
 		if errors.Is(err, store.ErrFull) { // a full store gets smaller writes
-			c.Space.RetryAsFull(ctx, func() { revision, err = c.Committer.Commit(ctx, by, recorded) })
+			a.Space.RetryAsFull(ctx, func() { revision, err = a.Committer.Commit(ctx, by, recorded) })
 		}
 
 		if size > 0 { // also after an error: a write that timed out may have been committed
-			c.Changes.CountWritten(size)
+			a.Changes.CountWritten(size)
 		}
 
 		return revision, err
@@ -112,27 +112,27 @@ func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn
 }
 
 // DryRun runs plan on the newest state and changes nothing.
-func (c *Controller) DryRun(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
+func (a *Admission) DryRun(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
 	marked := func(t *Txn) error {
 		t.isDryRun = true
 		return plan(t)
 	}
 
-	return c.withDigests(ctx, marked, func(plan func(*state.Txn) error) (int64, error) {
-		return c.Committer.DryRun(ctx, by, plan)
+	return a.withDigests(ctx, marked, func(plan func(*state.Txn) error) (int64, error) {
+		return a.Committer.DryRun(ctx, by, plan)
 	})
 }
 
 // withDigests calls run with plan. As long as plan lacks image digests, it queries the
 // registries and calls run again.
-func (c *Controller) withDigests(
+func (a *Admission) withDigests(
 	ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error),
 ) (int64, error) {
 	var known digestResults
 	for {
 		var last *Txn
 		revision, err := run(func(t *state.Txn) error {
-			last = c.newTxn(t, known)
+			last = a.newTxn(t, known)
 
 			err := plan(last)
 			if len(last.Digests.missing) > 0 {
@@ -145,6 +145,6 @@ func (c *Controller) withDigests(
 			return revision, err
 		}
 
-		known = c.queryRegistries(ctx, last)
+		known = a.queryRegistries(ctx, last)
 	}
 }

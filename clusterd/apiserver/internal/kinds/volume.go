@@ -15,6 +15,7 @@ var volumeRules = Rules{
 	admit:       admitVolume,
 	replace:     checkVolumeIsEmpty,
 	isRecreated: true, // for the ordinals of apps that have not stopped yet
+	partVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
 	admitParts: map[string]statusFunc{
 		"data":   admitVolumeData,
 		"copy":   admitBounded(admitVolumeCopy),

@@ -3,6 +3,7 @@ package kinds
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -418,4 +419,27 @@ func listSharedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (share
 	}
 
 	return shared, nil
+}
+
+// setField returns a copy of a JSON object in which the field at path has the value.
+func setField(object json.RawMessage, value any, path ...string) (json.RawMessage, error) {
+	if len(path) == 0 {
+		return state.Marshal(value), nil
+	}
+
+	fields := map[string]json.RawMessage{}
+	if len(object) > 0 {
+		if err := json.Unmarshal(object, &fields); err != nil {
+			return nil, err
+		}
+	}
+
+	field, err := setField(fields[path[0]], value, path[1:]...)
+	if err != nil {
+		return nil, err
+	}
+
+	fields[path[0]] = field
+
+	return state.Marshal(fields), nil
 }

@@ -178,14 +178,14 @@ func (l *Leadership) Routes() []httpapi.Route {
 		Kind:       state.Nodes,
 		Permission: api.VerbStatus,
 		Routine:    true,
-		Serve:      l.ServeLease,
+		Serve:      l.serveLease,
 		Summary:    "Renew the run lease of a node",
 		Out:        reflect.TypeFor[api.LeaseAnswer](),
 	}}
 }
 
-// ServeLease handles POST /v1/nodes/{name}/lease, which renews the run lease of a node.
-func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error {
+// serveLease handles POST /v1/nodes/{name}/lease, which renews the run lease of a node.
+func (l *Leadership) serveLease(w http.ResponseWriter, r *httpapi.Request) error {
 	node := r.PathValue("name")
 	if err := auth.AuthorizeNode(r.By, node); err != nil {
 		return err

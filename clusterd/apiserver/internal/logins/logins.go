@@ -33,7 +33,7 @@ type Verifier interface {
 // Handler serves api.LoginPath.
 type Handler struct {
 	Cache     *state.Cache
-	Admission *kinds.Controller
+	Admission *kinds.Admission
 	Verifier  Verifier // nil: only pods can log in
 	Pods      *podidentity.Issuer
 
@@ -63,7 +63,7 @@ func (h *Handler) Routes() []httpapi.Route {
 			Pattern:    "GET " + api.LoginPath,
 			Public:     true,
 			Permission: api.VerbRead,
-			Serve:      h.ServeOptions,
+			Serve:      h.serveOptions,
 			Summary:    "List the logins for people",
 			Out:        reflect.TypeFor[api.LoginOptions](),
 		},
@@ -71,7 +71,7 @@ func (h *Handler) Routes() []httpapi.Route {
 			Pattern:    "POST " + api.LoginPath,
 			Public:     true,
 			Permission: api.VerbLogin,
-			Serve:      h.ServeLogin,
+			Serve:      h.serveLogin,
 			Summary:    "Exchange an ID token for a token of the cluster, or renew such a token",
 			In:         reflect.TypeFor[api.LoginRequest](),
 			Out:        reflect.TypeFor[api.LoginResponse](),
@@ -79,15 +79,15 @@ func (h *Handler) Routes() []httpapi.Route {
 		{
 			Pattern:    "DELETE " + api.LoginPath,
 			Permission: api.VerbLogout,
-			Serve:      h.ServeLogout,
+			Serve:      h.serveLogout,
 			Summary:    "Revoke the caller's token, which is from a login",
 			Status:     http.StatusNoContent,
 		},
 	}
 }
 
-// ServeOptions serves GET, which needs no authentication.
-func (h *Handler) ServeOptions(w http.ResponseWriter, r *httpapi.Request) error {
+// serveOptions serves GET, which needs no authentication.
+func (h *Handler) serveOptions(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := h.limit(r.RemoteHost()); err != nil {
 		return err
 	}
@@ -122,8 +122,8 @@ func (h *Handler) ServeOptions(w http.ResponseWriter, r *httpapi.Request) error 
 	return nil
 }
 
-// ServeLogin serves POST, which needs no authentication.
-func (h *Handler) ServeLogin(w http.ResponseWriter, r *httpapi.Request) error {
+// serveLogin serves POST, which needs no authentication.
+func (h *Handler) serveLogin(w http.ResponseWriter, r *httpapi.Request) error {
 	req, err := httpapi.DecodeBody[api.LoginRequest](w, r, maxBody, strictjson.CheckKnown)
 	if err != nil {
 		return err
@@ -235,8 +235,8 @@ func refuse(code api.Code, login *api.Login, reason error) error {
 	return api.Errorf(code, "login %s refused: %s", login.Meta.Name, reason)
 }
 
-// ServeLogout serves DELETE, which revokes the caller's token. That needs no permission.
-func (h *Handler) ServeLogout(w http.ResponseWriter, r *httpapi.Request) error {
+// serveLogout serves DELETE, which revokes the caller's token. That needs no permission.
+func (h *Handler) serveLogout(w http.ResponseWriter, r *httpapi.Request) error {
 	token := r.By.Login
 	if token == nil || token.Meta.Name != r.By.Token {
 		return api.Errorf(api.Denied, "this token is not from a login: revoke it with clusterd delete token")

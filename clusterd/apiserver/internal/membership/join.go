@@ -44,7 +44,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Pattern:    "POST /v1/renew",
 			Public:     true, // the certificate may have expired, so the handler checks its key
 			Permission: api.VerbJoin,
-			Serve:      m.ServeRenew,
+			Serve:      m.serveRenew,
 			Summary:    "Renew the certificate of the calling node",
 			In:         reflect.TypeFor[pki.RenewRequest](),
 			Out:        reflect.TypeFor[pki.JoinResponse](),
@@ -53,7 +53,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Pattern:    "POST /v1/join",
 			Public:     true,
 			Permission: api.VerbJoin,
-			Serve:      m.ServeJoin,
+			Serve:      m.serveJoin,
 			Summary:    "Join a machine to the cluster with a join token",
 			In:         reflect.TypeFor[pki.JoinRequest](),
 			Out:        reflect.TypeFor[pki.JoinResponse](),
@@ -61,9 +61,9 @@ func (m *Manager) Routes() []httpapi.Route {
 	}
 }
 
-// ServeJoin handles POST /v1/join, which exchanges a join token for the certificate of a node
+// serveJoin handles POST /v1/join, which exchanges a join token for the certificate of a node
 // or server.
-func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 	if m.Issuer == nil {
 		return api.Errorf(api.Unready, "this server has no CA, so machines cannot join through it")
 	}

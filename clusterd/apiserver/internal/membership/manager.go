@@ -28,7 +28,7 @@ type Manager struct {
 	External   *store.ExternalEtcd // if the operator runs the store
 	Cache      *state.Cache
 	Keyring    *keyring.Keyring
-	Admission  *kinds.Controller
+	Admission  *kinds.Admission
 	Leadership *leadership.Leadership
 
 	Issuer Issuer // nil: machines cannot join

@@ -14,11 +14,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// ServeRenew handles POST /v1/renew, which gives a node a new key and certificate. A node calls it before
+// serveRenew handles POST /v1/renew, which gives a node a new key and certificate. A node calls it before
 // its certificate expires, and after each boot. Servers sign their own, because they have the key of the CA.
 //
 // The handshake has proved only that the caller has the key of its certificate.
-func (m *Manager) ServeRenew(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveRenew(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
 		return api.Errorf(api.Unauthenticated, "a renewal requires the certificate of a node, which may have expired")
 	}

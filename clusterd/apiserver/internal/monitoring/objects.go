@@ -24,7 +24,7 @@ func (h *Handler) Routes() []httpapi.Route {
 		{
 			Pattern:    "GET /v1/metrics/objects",
 			Permission: api.VerbRead,
-			Serve:      h.ServeObjects,
+			Serve:      h.serveObjects,
 			Summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, " +
 				"under the names of kube-state-metrics",
 			Media: "text/plain",
@@ -33,7 +33,7 @@ func (h *Handler) Routes() []httpapi.Route {
 		{
 			Pattern:    "GET /v1/prometheus/targets",
 			Permission: api.VerbRead,
-			Serve:      h.ServeTargets,
+			Serve:      h.serveTargets,
 			Summary:    "List what Prometheus can scrape, in the format of http_sd_configs",
 			Out:        reflect.TypeFor[ScrapeTargets](),
 			Query: []httpapi.Param{
@@ -53,8 +53,8 @@ func (h *Handler) Routes() []httpapi.Route {
 	}
 }
 
-// ServeObjects answers GET /v1/metrics/objects.
-func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error {
+// serveObjects answers GET /v1/metrics/objects.
+func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error {
 	v, err := h.open(r, state.Pods, state.Apps)
 	if err != nil {
 		return err

@@ -30,9 +30,9 @@ type ScrapeTarget struct {
 	Labels  map[string]string `json:"labels" doc:"Labels for relabeling, and the path of the metrics."`
 }
 
-// ServeTargets answers GET /v1/prometheus/targets in the format of Prometheus' http_sd_configs. After an
+// serveTargets answers GET /v1/prometheus/targets in the format of Prometheus' http_sd_configs. After an
 // error, Prometheus keeps its last targets.
-func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveTargets(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 	if err := httpapi.CheckParameters(query, "role", "through", "stale"); err != nil {
 		return err

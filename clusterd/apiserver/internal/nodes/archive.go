@@ -19,10 +19,10 @@ import (
 // maxTransfers is how many images this server copies between nodes at the same time.
 const maxTransfers = 4
 
-// ServeArchive answers GET /v1/images/{name}/archive. A node downloads an image that is in no registry,
+// serveArchive answers GET /v1/images/{name}/archive. A node downloads an image that is in no registry,
 // because it was loaded with "clusterd image load". The server copies the image from another node, since nodes
 // accept no connections from each other. It stores nothing of it.
-func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveArchive(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role != state.RoleNode {
 		return api.Errorf(api.Denied, "only nodes can download images from the server")
 	}

@@ -60,7 +60,7 @@ func FuzzImageUpload(f *testing.F) {
 	})
 }
 
-// checkUpload processes an upload like ServeImages, and checks the result if there is no error.
+// checkUpload processes an upload like serveImages, and checks the result if there is no error.
 func checkUpload(t *testing.T, m *Manager, body io.Reader) error {
 	path, err := m.spoolBody(httptest.NewRecorder(), &httpapi.Request{Request: httptest.NewRequest("POST", "/", body)})
 	if err != nil {

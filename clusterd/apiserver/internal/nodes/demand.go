@@ -24,8 +24,8 @@ import (
 // agent, and may still serve. But one broken machine must not keep all apps awake for ever.
 const maxEdgeSilence = time.Hour
 
-// ServeDemand answers GET /v1/demand with the requests that all edges have open.
-func (m *Manager) ServeDemand(w http.ResponseWriter, r *httpapi.Request) error {
+// serveDemand answers GET /v1/demand with the requests that all edges have open.
+func (m *Manager) serveDemand(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Apps}); err != nil {
 		return err
 	}
@@ -106,8 +106,8 @@ func mayServe(health api.NodeHealth) bool {
 	}
 }
 
-// ServeWake answers POST /v1/nodes/{name}/wake, with which an edge asks for the pods of sleeping apps.
-func (m *Manager) ServeWake(w http.ResponseWriter, r *httpapi.Request) error {
+// serveWake answers POST /v1/nodes/{name}/wake, with which an edge asks for the pods of sleeping apps.
+func (m *Manager) serveWake(w http.ResponseWriter, r *httpapi.Request) error {
 	const maxBody = 32 << 10
 
 	node := r.PathValue("name")

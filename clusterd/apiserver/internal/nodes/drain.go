@@ -95,8 +95,8 @@ func (m *Manager) listUnreported(snap *state.Snapshot, nodes, connected []string
 	})
 }
 
-// ServeApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
-func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error {
+// serveApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
+func (m *Manager) serveApplied(w http.ResponseWriter, r *httpapi.Request) error {
 	node := r.PathValue("name")
 	if err := auth.AuthorizeNode(r.By, node); err != nil {
 		return err
@@ -138,10 +138,10 @@ func parseTimeout(r *httpapi.Request) (time.Duration, error) {
 	return min(timeout, maxTimeout), nil
 }
 
-// ServeDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
+// serveDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
 // pod, or after the timeout. With answered=true, it also waits until no edge has pending requests for the pod.
 // The parameter pending repeats the nodes of the previous answer, which may have been that of another server.
-func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error {
 	timeout, err := parseTimeout(r)
 	if err != nil {
 		return err

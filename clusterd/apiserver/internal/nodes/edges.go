@@ -23,8 +23,8 @@ const (
 	edgeRetryDelay = 200 * time.Millisecond // before a pending edge is asked again
 )
 
-// ServeEdges answers GET …/routes/{name}/edges. It responds as soon as no edge is pending, or after the timeout.
-func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
+// serveEdges answers GET …/routes/{name}/edges. It responds as soon as no edge is pending, or after the timeout.
+func (m *Manager) serveEdges(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}
@@ -51,9 +51,9 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
-// ServeAccessLog answers GET …/routes/{name}/logs with the access log of one edge. It requires the permission to
+// serveAccessLog answers GET …/routes/{name}/logs with the access log of one edge. It requires the permission to
 // read the logs of the namespace's pods, which get the same requests.
-func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
 	action := auth.Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: r.PathValue("namespace")}
 
 	route, _, err := m.findObject(r, action)

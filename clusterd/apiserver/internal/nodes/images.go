@@ -33,10 +33,10 @@ const (
 	imageTimeout = 10 * time.Minute // for one node to load it
 )
 
-// ServeImages answers POST /v1/images. It loads the images in the body, a tar archive in OCI
+// serveImages answers POST /v1/images. It loads the images in the body, a tar archive in OCI
 // layout or Docker's format, into all connected nodes. The response has an api.ImageProgress in JSON
 // per line; the last one has the result.
-func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveImages(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Images}); err != nil {
 		return err
 	}
@@ -268,9 +268,9 @@ func newAgentError(resp *http.Response) *agentError {
 
 func (e *agentError) Error() string { return e.message }
 
-// ForwardToNode returns a handler below /v1/nodes/{name} that forwards the request to path of the node's
+// newForwarder returns a handler below /v1/nodes/{name} that forwards the request to path of the node's
 // agent.
-func (m *Manager) ForwardToNode(path string) func(http.ResponseWriter, *httpapi.Request) error {
+func (m *Manager) newForwarder(path string) func(http.ResponseWriter, *httpapi.Request) error {
 	return func(w http.ResponseWriter, r *httpapi.Request) error { return m.forwardToNode(w, r, path) }
 }
 
@@ -300,9 +300,9 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 	return nil
 }
 
-// ServeRemoveImage answers DELETE /v1/images. It removes an image from all connected nodes. Nodes with pods
+// serveRemoveImage answers DELETE /v1/images. It removes an image from all connected nodes. Nodes with pods
 // that use the image keep it and report that.
-func (m *Manager) ServeRemoveImage(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveRemoveImage(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Images}); err != nil {
 		return err
 	}

@@ -16,9 +16,9 @@ import (
 // Nodes keep the logs of deleted pods for a while. The store has no record of them, so the server asks the nodes.
 // Each node reports the namespace of the logs, for which the caller must have the permission to read logs.
 
-// ServeLogs answers GET …/pods/{name}/logs. If the pod was deleted, or another pod has its name now, the log comes
+// serveLogs answers GET …/pods/{name}/logs. If the pod was deleted, or another pod has its name now, the log comes
 // from the node that keeps it.
-func (m *Manager) ServeLogs(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveLogs(w http.ResponseWriter, r *httpapi.Request) error {
 	uid := r.URL.Query().Get("uid")
 	pod, _, err := m.findPod(r, r.Permission)
 	switch {
@@ -90,8 +90,8 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (log api.
 	return log, notFound
 }
 
-// ServeLogList answers GET /v1/namespaces/{namespace}/logs.
-func (m *Manager) ServeLogList(w http.ResponseWriter, r *httpapi.Request) error {
+// serveLogList answers GET /v1/namespaces/{namespace}/logs.
+func (m *Manager) serveLogList(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, r.Action(r.Permission, nil)); err != nil {
 		return err
 	}

@@ -29,9 +29,9 @@ var (
 	}
 )
 
-// ServePodProxy answers GET …/pods/{name}/proxy/{port}/{path…} with the response of a pod to the same GET
+// servePodProxy answers GET …/pods/{name}/proxy/{port}/{path…} with the response of a pod to the same GET
 // request. It needs the same permission as a connection to the port.
-func (m *Manager) ServePodProxy(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error {
 	pod, _, err := m.findPod(r, r.Permission)
 	if err != nil {
 		return err

@@ -18,8 +18,8 @@ import (
 // recordingDelay is the time that agents have to record a step after it has ended.
 const recordingDelay = 2 * time.Second
 
-// ServeSeries answers GET …/series of an app or a route.
-func (m *Manager) ServeSeries(w http.ResponseWriter, r *httpapi.Request) error {
+// serveSeries answers GET …/series of an app or a route.
+func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}

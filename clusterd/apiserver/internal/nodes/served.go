@@ -20,9 +20,9 @@ const (
 	maxNamedNodes = 5                // in an api.ServedAnswer
 )
 
-// ServeServed answers GET …/served of a service or an app. It responds as soon as the controller has written the
+// serveServed answers GET …/served of a service or an app. It responds as soon as the controller has written the
 // endpoints and the nodes have acknowledged them, or after a timeout.
-func (m *Manager) ServeServed(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot wait for the services of other nodes")
 	}

@@ -40,7 +40,7 @@ type Config struct {
 
 	Tunnels     Tunnels // nil: agents cannot connect
 	Cache       *state.Cache
-	Admission   *kinds.Controller
+	Admission   *kinds.Admission
 	Connections *auth.Connections
 	Spool       spool.Dir
 	Log         hclog.Logger
@@ -74,8 +74,8 @@ func (m *Manager) Connected() []string {
 	return m.Tunnels.Connected()
 }
 
-// ServeTunnel answers GET /v1/tunnel.
-func (m *Manager) ServeTunnel(w http.ResponseWriter, r *httpapi.Request) error {
+// serveTunnel answers GET /v1/tunnel.
+func (m *Manager) serveTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role != state.RoleNode {
 		return api.Errorf(api.Denied, "only a node with a client certificate can open a tunnel")
 	}
@@ -116,8 +116,8 @@ func (m *Manager) findPod(r *httpapi.Request, verb api.Verb) (*state.Object, *st
 	return pod, snap, nil
 }
 
-// ServePodStream returns a handler for …/exec or …/connect of a pod.
-func (m *Manager) ServePodStream(subpath string) func(http.ResponseWriter, *httpapi.Request) error {
+// servePodStream returns a handler for …/exec or …/connect of a pod.
+func (m *Manager) servePodStream(subpath string) func(http.ResponseWriter, *httpapi.Request) error {
 	return func(w http.ResponseWriter, r *httpapi.Request) error {
 		o, _, err := m.findPod(r, r.Permission)
 		if err != nil {

@@ -49,8 +49,8 @@ type nodeUsage struct {
 	items     []api.PodUsage
 }
 
-// ServeUsage answers GET /v1/usage with the usage of all pods, or of those in a namespace or on a node.
-func (m *Manager) ServeUsage(w http.ResponseWriter, r *httpapi.Request) error {
+// serveUsage answers GET /v1/usage with the usage of all pods, or of those in a namespace or on a node.
+func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request) error {
 	namespace := r.URL.Query().Get("namespace")
 	node := r.URL.Query().Get("node")
 
@@ -63,24 +63,29 @@ func (m *Manager) ServeUsage(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	return m.serveUsage(w, r, namespace, func(o *state.Object) bool {
+	return m.respondWithUsage(w, r, namespace, func(o *state.Object) bool {
 		isOnNode := node == "" || state.BoundNode(o) == node
 		return isOnNode && pods.Matches(o)
 	})
 }
 
-// ServePodUsage answers GET …/pods/{name}/usage.
-func (m *Manager) ServePodUsage(w http.ResponseWriter, r *httpapi.Request) error {
+// servePodUsage answers GET …/pods/{name}/usage.
+func (m *Manager) servePodUsage(w http.ResponseWriter, r *httpapi.Request) error {
 	o, _, err := m.findPod(r, api.VerbRead)
 	if err != nil {
 		return err
 	}
 
-	return m.serveUsage(w, r, o.Meta.Namespace, func(other *state.Object) bool { return other.Meta.UID == o.Meta.UID })
+	return m.respondWithUsage(
+		w,
+		r,
+		o.Meta.Namespace,
+		func(other *state.Object) bool { return other.Meta.UID == o.Meta.UID },
+	)
 }
 
-// serveUsage answers with the usage of the pods that isSelected accepts. It asks only their nodes.
-func (m *Manager) serveUsage(
+// respondWithUsage answers with the usage of the pods that isSelected accepts. It asks only their nodes.
+func (m *Manager) respondWithUsage(
 	w http.ResponseWriter, r *httpapi.Request, namespace string, isSelected func(*state.Object) bool,
 ) error {
 	if m.Tunnels == nil {

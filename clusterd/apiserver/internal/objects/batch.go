@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -18,12 +19,28 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
+func (h *Handler) batchRoutes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST /v1/batch",
+			Operation:  "batch",
+			Permission: api.VerbWrite,
+			Routine:    true,
+			Serve:      h.serveBatch,
+			Summary:    "Make several writes in one transaction",
+			In:         reflect.TypeFor[api.Batch](),
+			Out:        reflect.TypeFor[api.BatchAnswer](),
+			Header:     writeHeaders,
+		},
+	}
+}
+
 // stagedWrite adds one write of a batch to a transaction. It was validated as far as that is
 // possible without the state of the cluster.
 type stagedWrite func(t *kinds.Txn) error
 
-// ServeBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
-func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
+// serveBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
+func (h *Handler) serveBatch(w http.ResponseWriter, r *httpapi.Request) error {
 	batch, err := httpapi.DecodeBody[api.Batch](w, r, api.MaxBatch, strictjson.Check)
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package objects
 import (
 	"encoding/json"
 	"net/http"
+	"reflect"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -11,9 +12,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServeVersion handles GET …/configs/{name}/versions/{hash} and GET
+func (h *Handler) contentRoutes() (all []httpapi.Route) {
+	for _, k := range []*state.Kind{state.Configs, state.Secrets} {
+		all = append(all, httpapi.Route{
+			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/versions/{hash}",
+			Kind:       k,
+			Permission: api.VerbRead,
+			Sensitive:  k == state.Secrets,
+			Serve:      h.serveVersion,
+			Summary:    "Read the values of one version. Only nodes with a pod that uses the version may read it",
+			Out:        reflect.TypeFor[api.ContentVersion](),
+		})
+	}
+
+	return all
+}
+
+// serveVersion handles GET …/configs/{name}/versions/{hash} and GET
 // …/secrets/{name}/versions/{hash}. It returns the values of one version.
-func (h *Handler) ServeVersion(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveVersion(w http.ResponseWriter, r *httpapi.Request) error {
 	if _, err := r.Key(); err != nil {
 		return err
 	}

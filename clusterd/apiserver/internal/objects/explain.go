@@ -14,9 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// ServeExplanation handles GET …/{name}/why. It explains the state of an object from one snapshot of
+// serveExplanation handles GET …/{name}/why. It explains the state of an object from one snapshot of
 // the object, its events, and its pods with their nodes and volumes.
-func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) error {
 	key, err := r.Key()
 	if err != nil {
 		return err

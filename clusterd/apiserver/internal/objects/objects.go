@@ -1,5 +1,5 @@
 // Package objects serves the endpoints that every kind of object has: read, write, watch, batch,
-// plan and explain.
+// plan and explain. It also serves the actions of namespaces and volumes, rebalance, and the versions of contents.
 package objects
 
 import (
@@ -22,7 +22,7 @@ type Handler struct {
 	Store        store.Store
 	Cache        *state.Cache
 	Keyring      *keyring.Keyring
-	Admission    *kinds.Controller
+	Admission    *kinds.Admission
 	Idempotency  *idempotency.Recorder
 	Connections  *auth.Connections
 	Planner      kinds.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable

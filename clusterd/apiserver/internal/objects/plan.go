@@ -11,9 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServePlan handles POST …/{name}/plan. It returns what a write of the object in the body would do,
+// servePlan handles POST …/{name}/plan. It returns what a write of the object in the body would do,
 // and does not write it.
-func (h *Handler) ServePlan(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, r.Action(api.VerbPlan, nil)); err != nil {
 		return err
 	}

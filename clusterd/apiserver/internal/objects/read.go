@@ -21,8 +21,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServeGet handles GET of one object.
-func (h *Handler) ServeGet(w http.ResponseWriter, r *httpapi.Request) error {
+// serveGet handles GET of one object.
+func (h *Handler) serveGet(w http.ResponseWriter, r *httpapi.Request) error {
 	key, err := r.Key()
 	if err != nil {
 		return err
@@ -103,8 +103,8 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	return sel, nil
 }
 
-// ServeList handles GET of a collection. It lists objects, or watches them with ?watch=true.
-func (h *Handler) ServeList(w http.ResponseWriter, r *httpapi.Request) error {
+// serveList handles GET of a collection. It lists objects, or watches them with ?watch=true.
+func (h *Handler) serveList(w http.ResponseWriter, r *httpapi.Request) error {
 	sel, err := parseSelector(r)
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package objects
 
 import (
 	"net/http"
+	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -10,10 +11,23 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServeRebalance handles POST /v1/rebalance. The scheduler chooses the pods to move, and they are
+func (h *Handler) rebalanceRoutes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST /v1/rebalance",
+			Permission: api.VerbMove,
+			Serve:      h.serveRebalance,
+			Summary:    "Move pods so that apps are spread over the nodes and the fullest nodes get less load",
+			Out:        reflect.TypeFor[api.Rebalance](),
+			Query:      []httpapi.Param{{Name: "namespace", Doc: "Only pods of this namespace."}, httpapi.DryRunParam},
+		},
+	}
+}
+
+// serveRebalance handles POST /v1/rebalance. The scheduler chooses the pods to move, and they are
 // marked. The controller of their apps then replaces them, within the limits of each app's update
 // strategy. With ?dry_run=true no pod is marked.
-func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 	namespace := query.Get("namespace")
 

@@ -10,9 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServeNoteReplacement handles POST of an object's replacements. A note lets an apply take the object
+// serveNoteReplacement handles POST of an object's replacements. A note lets an apply take the object
 // over, so the permission to plan is not enough.
-func (h *Handler) ServeNoteReplacement(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveNoteReplacement(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, r.Action(api.VerbWrite, nil)); err != nil {
 		return err
 	}
@@ -49,8 +49,8 @@ func (h *Handler) ServeNoteReplacement(w http.ResponseWriter, r *httpapi.Request
 	return nil
 }
 
-// ServeReplacements handles GET of an object's replacements.
-func (h *Handler) ServeReplacements(w http.ResponseWriter, r *httpapi.Request) error {
+// serveReplacements handles GET of an object's replacements.
+func (h *Handler) serveReplacements(w http.ResponseWriter, r *httpapi.Request) error {
 	// Only plans and applies need the notes. Nodes, which read some objects, do not.
 	for _, verb := range []api.Verb{api.VerbRead, api.VerbPlan} {
 		if err := auth.Authorize(r.By, r.Action(verb, nil)); err != nil {

@@ -54,7 +54,14 @@ func (h *Handler) Routes() (all []httpapi.Route) {
 		all = append(all, h.kindRoutes(state.KindOf(k))...)
 	}
 
-	return append(all, h.specialRoutes()...)
+	return slices.Concat(
+		all,
+		h.namespaceRoutes(),
+		h.rebalanceRoutes(),
+		h.batchRoutes(),
+		h.volumeRoutes(),
+		h.contentRoutes(),
+	)
 }
 
 // kindRoutes returns the routes of a kind.
@@ -86,9 +93,9 @@ func (h *Handler) listRoute(k *state.Kind, path string) httpapi.Route {
 		Pattern:    "GET " + path,
 		Operation:  httpapi.OperationList,
 		Permission: api.VerbRead,
-		Serve:      h.ServeList,
+		Serve:      h.serveList,
 		Summary:    "List or watch " + k.Info.Plural,
-		Header:     []httpapi.Param{httpapi.AllowStale},
+		Header:     []httpapi.Param{httpapi.AllowStaleHeader},
 		List:       true,
 		Query: []httpapi.Param{
 			{Name: "label", Doc: "Only objects with this label, as key=value. It can be repeated."},
@@ -145,7 +152,7 @@ func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
 		Pattern:    "DELETE " + path,
 		Operation:  "delete",
 		Permission: api.VerbDelete,
-		Serve:      h.ServeDelete,
+		Serve:      h.serveDelete,
 		Summary:    summary,
 		Query:      query,
 		Header:     append([]httpapi.Param{ifMatch, originParam}, writeHeaders...),
@@ -159,20 +166,20 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 			Pattern:    "GET " + one,
 			Operation:  "get",
 			Permission: api.VerbRead,
-			Serve:      h.ServeGet,
+			Serve:      h.serveGet,
 			Summary:    "Read one object",
 			Query:      []httpapi.Param{httpapi.StaleParam},
-			Header:     []httpapi.Param{httpapi.AllowStale},
+			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
 		},
 		{
 			Pattern:    "PUT " + one,
 			Operation:  "put",
 			Permission: api.VerbWrite,
-			Serve:      h.ServePut,
+			Serve:      h.servePut,
 			Summary:    "Create one object, or replace its spec and labels",
 			In:         k.Info.Object,
 			Query:      append([]httpapi.Param{httpapi.DryRunParam, digestParam}, ownershipParams...),
-			Header:     append([]httpapi.Param{httpapi.IfAbsent, ifMatch, originParam}, writeHeaders...),
+			Header:     append([]httpapi.Param{httpapi.IfAbsentHeader, ifMatch, originParam}, writeHeaders...),
 		},
 		h.deleteRoute(k, one),
 		{
@@ -195,7 +202,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Pattern:    "POST " + one + "/replacements",
 			Operation:  "note-replacement",
 			Permission: api.VerbWrite,
-			Serve:      h.ServeNoteReplacement,
+			Serve:      h.serveNoteReplacement,
 			Summary:    "Note that a plan replaces the resource that manages the object. The object does not change",
 			In:         reflect.TypeFor[api.Replacement](),
 			Status:     http.StatusNoContent,
@@ -203,14 +210,14 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Pattern:    "GET " + one + "/replacements",
 			Operation:  "replacements",
 			Permission: api.VerbRead,
-			Serve:      h.ServeReplacements,
+			Serve:      h.serveReplacements,
 			Summary:    "List the planned replacements of the resource that manages the object",
 			Out:        reflect.TypeFor[api.Replacements](),
 		}, httpapi.Route{
 			Pattern:    "POST " + one + "/plan",
 			Operation:  "plan",
 			Permission: api.VerbPlan,
-			Serve:      h.ServePlan,
+			Serve:      h.servePlan,
 			Summary:    "Compute the effects of a write without writing",
 			In:         k.Info.Object,
 			Out:        reflect.TypeFor[api.WritePlan](),
@@ -231,7 +238,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Pattern:    "DELETE " + one + "/protection",
 			Operation:  "unprotect",
 			Permission: api.VerbWrite,
-			Serve:      h.ServeUnprotect,
+			Serve:      h.serveUnprotect,
 			Summary:    "Allow the deletion of the object for an hour, despite its deletion_protection",
 			Out:        k.Info.Object,
 			Header:     writeHeaders,
@@ -243,10 +250,10 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Pattern:    "GET " + one + "/why",
 			Operation:  "why",
 			Permission: api.VerbRead,
-			Serve:      h.ServeExplanation,
+			Serve:      h.serveExplanation,
 			Summary:    "Explain the state of the object, and how to fix problems",
 			Out:        reflect.TypeFor[api.Explanation](),
-			Header:     []httpapi.Param{httpapi.AllowStale},
+			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
 			Query:      []httpapi.Param{httpapi.StaleParam},
 		})
 	}
@@ -255,7 +262,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
 			Operation:  "status",
-			Permission: kinds.VerbOfPart(part),
+			Permission: kinds.RulesOf(k).VerbOfPart(part),
 			Routine:    true,
 			Serve:      h.statusHandler(part),
 			Summary:    "Replace the " + part + " in the status of one object",
@@ -268,5 +275,5 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 }
 
 func (h *Handler) statusHandler(part string) httpapi.Handler {
-	return func(w http.ResponseWriter, r *httpapi.Request) error { return h.ServeStatus(w, r, part) }
+	return func(w http.ResponseWriter, r *httpapi.Request) error { return h.serveStatus(w, r, part) }
 }

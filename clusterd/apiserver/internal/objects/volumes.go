@@ -3,6 +3,7 @@ package objects
 import (
 	"cmp"
 	"net/http"
+	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -13,18 +14,92 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
-// ServeAcceptEmpty handles POST …/volumes/{name}/accept-empty.
-func (h *Handler) ServeAcceptEmpty(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) volumeRoutes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/accept-empty",
+			Operation:  "accept-empty",
+			Kind:       state.Volumes,
+			Permission: api.VerbDelete,
+			Serve:      h.serveAcceptEmpty,
+			Summary:    "Let a lost volume start empty, once. Its pods are replaced",
+			Out:        reflect.TypeFor[api.Volume](),
+			Header:     writeHeaders,
+		},
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/keep",
+			Operation:  "keep",
+			Kind:       state.Volumes,
+			Permission: api.VerbWrite,
+			Serve:      h.serveKeep,
+			Summary:    "Confirm the data that a volume has after a restore, so that its pods start",
+			Out:        reflect.TypeFor[api.Volume](),
+			Header:     writeHeaders,
+		},
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/restore",
+			Operation:  "restore",
+			Kind:       state.Volumes,
+			Permission: api.VerbDelete,
+			Serve:      h.serveRestore,
+			Summary:    "Replace the data of a volume by one of its backups. Its pods are replaced",
+			Out:        reflect.TypeFor[api.Volume](),
+			Query: []httpapi.Param{
+				{Name: "at", Doc: "Which backup, as in from.at."},
+				{Name: "node", Doc: "Node that gets the data."},
+			},
+			Header: writeHeaders,
+		},
+		{
+			Pattern:    "GET /v1/namespaces/{namespace}/volumes/{name}/repository",
+			Kind:       state.Volumes,
+			Permission: api.VerbRead,
+			Sensitive:  true,
+			Serve:      h.serveRepository,
+			Summary:    "Read the location and the credentials of a volume's backups. Only its node may read them",
+			Out:        reflect.TypeFor[api.BackupAccess](),
+			Query:      []httpapi.Param{{Name: "for", Doc: "restore: those of the backup that the volume waits for."}},
+		},
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/adopt",
+			Operation:  "adopt",
+			Kind:       state.Volumes,
+			Permission: api.VerbWrite,
+			Serve:      h.serveAdopt,
+			Summary:    "Give a volume the unknown data that has its name. Its pods are replaced",
+			Out:        reflect.TypeFor[api.Volume](),
+			Query: []httpapi.Param{
+				{Name: "node", Doc: "Only data on this node."},
+				{Name: "id", Doc: "Only the data with this ID."},
+			},
+			Header: writeHeaders,
+		},
+		{
+			Pattern:    "DELETE /v1/nodes/{name}/volumes",
+			Operation:  "free",
+			Kind:       state.Nodes,
+			Permission: api.VerbDelete,
+			Serve:      h.serveFree,
+			Summary:    "Ask a node to delete the data of an unknown volume",
+			Out:        reflect.TypeFor[api.Node](),
+			Query:      []httpapi.Param{{Name: "id", Doc: "ID of the data."}},
+			Header:     writeHeaders,
+		},
+	}
+}
+
+// serveAcceptEmpty handles POST …/volumes/{name}/accept-empty.
+func (h *Handler) serveAcceptEmpty(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbDelete, kinds.AcceptEmptyVolume)
 }
 
-// ServeKeep handles POST …/volumes/{name}/keep.
-func (h *Handler) ServeKeep(w http.ResponseWriter, r *httpapi.Request) error {
+// serveKeep handles POST …/volumes/{name}/keep.
+func (h *Handler) serveKeep(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbWrite, kinds.KeepVolumeData)
 }
 
-// ServeAdopt handles POST …/volumes/{name}/adopt.
-func (h *Handler) ServeAdopt(w http.ResponseWriter, r *httpapi.Request) error {
+// serveAdopt handles POST …/volumes/{name}/adopt.
+func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 
 	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
@@ -36,15 +111,15 @@ func (h *Handler) ServeAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	})
 }
 
-// ServeFree handles DELETE /v1/nodes/{name}/volumes.
-func (h *Handler) ServeFree(w http.ResponseWriter, r *httpapi.Request) error {
+// serveFree handles DELETE /v1/nodes/{name}/volumes.
+func (h *Handler) serveFree(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
 		return kinds.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
 	})
 }
 
-// ServeRestore handles POST …/volumes/{name}/restore.
-func (h *Handler) ServeRestore(w http.ResponseWriter, r *httpapi.Request) error {
+// serveRestore handles POST …/volumes/{name}/restore.
+func (h *Handler) serveRestore(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 	request := api.RestoreRequest{At: query.Get("at"), Node: query.Get("node")}
 
@@ -53,9 +128,9 @@ func (h *Handler) ServeRestore(w http.ResponseWriter, r *httpapi.Request) error 
 	})
 }
 
-// ServeRepository handles GET …/volumes/{name}/repository. The node of the volume gets what opens the repository of
+// serveRepository handles GET …/volumes/{name}/repository. The node of the volume gets what opens the repository of
 // its backups, or of the restore that it waits for.
-func (h *Handler) ServeRepository(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) error {
 	o, snap, err := r.FindLatest(h.Cache)
 	if err != nil {
 		return err

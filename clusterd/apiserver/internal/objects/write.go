@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ServePut handles PUT of an object.
-func (h *Handler) ServePut(w http.ResponseWriter, r *httpapi.Request) error {
+// servePut handles PUT of an object.
+func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 	verb := api.VerbWrite
 	if r.Flag("dry_run") {
 		verb = api.VerbPlan
@@ -190,10 +190,10 @@ func encodeIdentity(o *state.Object) []byte {
 	return (&state.Object{Kind: o.Kind, Meta: &meta, Spec: []byte(`{}`)}).Encode()
 }
 
-// ServeStatus handles PUT of an object's status, or of one part of the status if part is not empty.
+// serveStatus handles PUT of an object's status, or of one part of the status if part is not empty.
 // The rest of the body is ignored. Status fields that this server's version does not know are
 // preserved.
-func (h *Handler) ServeStatus(w http.ResponseWriter, r *httpapi.Request, part string) error {
+func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part string) error {
 	key, err := r.Key()
 	if err != nil {
 		return err
@@ -227,8 +227,8 @@ func parseClaim(r *httpapi.Request, param string) *api.Claim {
 	return new(api.Claim(r.URL.Query().Get(param)))
 }
 
-// ServeDelete handles DELETE of an object.
-func (h *Handler) ServeDelete(w http.ResponseWriter, r *httpapi.Request) error {
+// serveDelete handles DELETE of an object.
+func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 	if _, err := r.Key(); err != nil {
 		return err
 	}
@@ -259,29 +259,13 @@ func (h *Handler) ServeDelete(w http.ResponseWriter, r *httpapi.Request) error {
 	})
 }
 
-// ServeUnprotect handles DELETE of an object's protection: the object can be deleted for an
+// serveUnprotect handles DELETE of an object's protection: the object can be deleted for an
 // hour, and its declared spec stays. Like a change of deletion_protection, this takes the
 // permission to write the object. The permission to delete is not enough.
-func (h *Handler) ServeUnprotect(w http.ResponseWriter, r *httpapi.Request) error {
+func (h *Handler) serveUnprotect(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
 		next := old.Copy()
 		next.Meta.UnprotectedUntil = t.Now.Add(api.UnprotectedFor)
-		t.Put(next)
-
-		return next, nil
-	})
-}
-
-// ServeCancelDeletion handles DELETE of a namespace's deletion. The namespace stays, with the
-// objects that were not deleted yet.
-func (h *Handler) ServeCancelDeletion(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
-		if !old.Meta.IsDeleting() {
-			return old, nil
-		}
-
-		next := old.Copy()
-		next.Meta.DeletedAt = nil
 		t.Put(next)
 
 		return next, nil

@@ -65,7 +65,7 @@ func (i *Issuer) Routes() []httpapi.Route {
 			Pattern:    "POST " + httpapi.PodPath + "/identity",
 			Kind:       state.Pods,
 			Permission: api.VerbRead,
-			Serve:      i.ServeTokens,
+			Serve:      i.serveTokens,
 			Summary:    "Sign a token for each identity of a pod. Only the node that runs the pod may ask for them",
 			Out:        reflect.TypeFor[api.PodIdentity](),
 			Query:      []httpapi.Param{{Name: "uid", Doc: "UID that the pod must have."}},
@@ -74,7 +74,7 @@ func (i *Issuer) Routes() []httpapi.Route {
 			Pattern:    "GET " + api.DiscoveryPath,
 			Public:     true,
 			Permission: api.VerbRead,
-			Serve:      i.ServeDiscovery,
+			Serve:      i.serveDiscovery,
 			Summary:    "Read the OpenID Connect configuration of the issuer of identity tokens",
 			Out:        reflect.TypeFor[api.Discovery](),
 		},
@@ -89,8 +89,8 @@ func (i *Issuer) Routes() []httpapi.Route {
 	}
 }
 
-// ServeTokens handles POST …/pods/{name}/identity.
-func (i *Issuer) ServeTokens(w http.ResponseWriter, r *httpapi.Request) error {
+// serveTokens handles POST …/pods/{name}/identity.
+func (i *Issuer) serveTokens(w http.ResponseWriter, r *httpapi.Request) error {
 	o, snap, err := r.FindLatest(i.Cache) // the pod may have ended just before
 	if err != nil {
 		return err
@@ -207,8 +207,8 @@ func describePod(pod *api.Pod) (claims, error) {
 	return c, nil
 }
 
-// ServeDiscovery handles GET api.DiscoveryPath.
-func (i *Issuer) ServeDiscovery(w http.ResponseWriter, _ *httpapi.Request) error {
+// serveDiscovery handles GET api.DiscoveryPath.
+func (i *Issuer) serveDiscovery(w http.ResponseWriter, _ *httpapi.Request) error {
 	httpapi.RespondAnonymous(w, documentCaching, api.Discovery{
 		Issuer:        i.URL,
 		JWKSURI:       i.URL + api.JWKSPath,

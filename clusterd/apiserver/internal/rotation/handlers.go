@@ -29,7 +29,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		{
 			Pattern:    "POST /v1/keys/{what}",
 			Permission: api.VerbRotate,
-			Serve:      m.ServeRotate,
+			Serve:      m.serveRotate,
 			Summary:    "Rotate the keys for gossip, secrets or identity tokens, or the certificate authorities",
 			Out:        reflect.TypeFor[api.Keys](),
 			Query: []httpapi.Param{
@@ -95,9 +95,9 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 	return nil
 }
 
-// ServeRotate handles POST /v1/keys/{what}. With ?forget=true it removes old keys: those that
+// serveRotate handles POST /v1/keys/{what}. With ?forget=true it removes old keys: those that
 // decrypt no secret any more, all authorities except the newest one, or all identity keys except a new one.
-func (m *Manager) ServeRotate(w http.ResponseWriter, r *httpapi.Request) error {
+func (m *Manager) serveRotate(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := authorizeRotation(r); err != nil {
 		return err
 	}

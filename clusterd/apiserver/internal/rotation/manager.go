@@ -29,7 +29,7 @@ type Manager struct {
 	Store         store.Store
 	Cache         *state.Cache
 	Keyring       *keyring.Keyring
-	Admission     *kinds.Controller
+	Admission     *kinds.Admission
 	Leadership    *leadership.Leadership
 	Log           hclog.Logger
 }

@@ -2,10 +2,8 @@ package kinds
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -14,82 +12,6 @@ import (
 // A preview is a namespace whose quota, defaults, powers and access are those of its template. They are copied
 // into its effective spec when either of them is written. A write of a preview reads its template and writes the
 // template's guard key. So it neither misses a change of the template nor exceeds previews.max.
-
-// authorizeNamespaceWrite refuses a write of a namespace that the right to manage previews does not cover,
-// unless the caller has the right for all namespaces. old is the current version, or nil.
-func authorizeNamespaceWrite(t *Txn, old *state.Object, in *Write) error {
-	next := in.Typed.(*api.Namespace)
-	if !auth.IsLimitedToPreviews(t.By, next.Meta.Name) {
-		return nil
-	}
-
-	if err := auth.AuthorizePreview(t.By, next); err != nil {
-		return err
-	}
-
-	var labels map[string]string
-	if old != nil {
-		current, err := state.View[*api.Namespace](old)
-		if err != nil {
-			return err
-		}
-
-		if err := auth.AuthorizePreview(t.By, current); err != nil {
-			return err
-		}
-
-		labels = current.Meta.Labels
-	}
-
-	if !maps.Equal(labels, in.Meta.Labels) {
-		return state.Conflict(api.Denied, in.Ref(),
-			"token %s may not change the labels of a namespace, because others may select by them: use description",
-			t.By.Name)
-	}
-
-	return nil
-}
-
-// admitNamespace checks a namespace, and applies templates: its own to ns, or ns to its previews.
-func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
-	if err := checkNamespaceUpdate(old, ns); err != nil {
-		return err
-	}
-
-	switch {
-	case ns.Spec.PreviewOf != "":
-		return admitPreview(t, old == nil, ns)
-	case ns.Spec.Previews != nil:
-		if err := admitTemplate(t, ns); err != nil {
-			return err
-		}
-	}
-
-	return checkDefaultAccess(ns)
-}
-
-// checkNamespaceUpdate refuses to turn a namespace that was meant to stay into one that is not.
-func checkNamespaceUpdate(old *state.Object, ns *api.Namespace) error {
-	previous, err := state.View[*api.Namespace](old)
-	if err != nil || previous == nil {
-		return err
-	}
-
-	if ns.Spec.PreviewOf != previous.Spec.PreviewOf {
-		return state.InvalidField(ns.Ref(), "spec.preview_of",
-			"cannot change from %q to %q: create a namespace with another name",
-			previous.Spec.PreviewOf, ns.Spec.PreviewOf)
-	}
-
-	isPermanent := previous.Spec.ExpiresAfter == "" && previous.Spec.PreviewOf == ""
-	if isPermanent && ns.Spec.ExpiresAfter != "" {
-		return state.InvalidField(ns.Ref(), "spec.expires_after",
-			"cannot be added to an existing namespace, whose objects were meant to stay: "+
-				"remove it, or create a namespace with another name")
-	}
-
-	return nil
-}
 
 // admitPreview gives a preview the settings of its template.
 func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {

@@ -23,7 +23,7 @@ import (
 //
 // Registries are not queried while a transaction is planned. Instead, the transaction fails with
 // errDigestsMissing, the registries are queried, and the transaction is planned again, see
-// Controller.withDigests. An image whose digest is still unknown is stored without one, and each
+// Admission.withDigests. An image whose digest is still unknown is stored without one, and each
 // node resolves it.
 
 // ImageDigests contains the image digests that a transaction uses, by image reference.
@@ -212,7 +212,7 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 		return DigestResult{digest: loaded.Digest}
 	}
 
-	if t.Controller.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
+	if t.admission.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
 		return DigestResult{}
 	}
 

@@ -10,15 +10,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// admitBackupStatus refuses the report of a node about data that the volume no longer has.
-func admitBackupStatus(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
-	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
-		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
-	}
-
-	return nil
-}
-
 // RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
 func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
 	v, err := decodeVolume(old)

@@ -84,7 +84,7 @@ type digestResults map[digestQuery]DigestResult
 
 // queryRegistries runs the missing queries of t, and returns all results so far. A query that
 // timed out has a result too, so the write does not repeat it.
-func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults {
+func (a *Admission) queryRegistries(ctx context.Context, t *Txn) digestResults {
 	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
 	defer cancel()
 
@@ -96,7 +96,7 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 
 	for _, q := range t.Digests.missing {
 		wg.Go(func() {
-			result := c.queryRegistry(ctx, t, q)
+			result := a.queryRegistry(ctx, t, q)
 
 			mu.Lock()
 			defer mu.Unlock()
@@ -111,24 +111,24 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 }
 
 // queryRegistry asks the registry of one image for its digest, with the credentials of its pull secret.
-func (c *Controller) queryRegistry(ctx context.Context, t *Txn, q digestQuery) DigestResult {
+func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) DigestResult {
 	var pullSecret api.Ref
 	if q.pullAuth != "" {
 		pullSecret = state.Secrets.Ref(q.namespace, q.pullAuth)
 	}
 
-	username, password, err := c.readPullSecret(t.Base(), t.By, q)
+	username, password, err := a.readPullSecret(t.Base(), t.By, q)
 	if err != nil {
 		return DigestResult{Err: err, PullSecret: pullSecret}
 	}
 
-	release, err := c.Queries.Acquire(ctx, q.namespace, nil)
+	release, err := a.Queries.Acquire(ctx, q.namespace, nil)
 	if err != nil {
 		return DigestResult{Err: errTooManyQueries}
 	}
 	defer release()
 
-	digest, err := c.Registry.Digest(ctx, q.reference, username, password)
+	digest, err := a.Registry.Digest(ctx, q.reference, username, password)
 	if err == nil {
 		return DigestResult{digest: digest}
 	}
@@ -142,7 +142,7 @@ func (c *Controller) queryRegistry(ctx context.Context, t *Txn, q digestQuery) D
 
 // readPullSecret returns the credentials in the pull secret of an image. They are empty if the
 // image has none.
-func (c *Controller) readPullSecret(
+func (a *Admission) readPullSecret(
 	snap *state.Snapshot, by state.Caller, q digestQuery,
 ) (username, password string, err error) {
 	if q.pullAuth == "" {
@@ -164,7 +164,7 @@ func (c *Controller) readPullSecret(
 		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no values", q.pullAuth)
 	}
 
-	_, values, err := c.Keys.Contents(version, snap.Get)
+	_, values, err := a.Keys.Contents(version, snap.Get)
 	if err != nil {
 		return "", "", err
 	}

@@ -79,7 +79,7 @@ func readAddressRules(t *Txn, node *api.Node) (addressRules, error) {
 	from := t.By.Address
 	isSource := func(s *api.Server) bool { return hostOf(s.Spec.Address) == from.String() }
 	subnet, _ := netip.ParsePrefix(node.Effective.Subnet) // an invalid one contains nothing
-	ranges := t.Controller.Networks
+	ranges := t.admission.Networks
 
 	return addressRules{
 		node:     node.Meta.Name,
