@@ -71,7 +71,7 @@ func TestIdentityIsRemovedForAllServicesOfAnApp(t *testing.T) {
 	f.startService("web", echo)
 	f.startService("logs", echo)
 	f.startService("alias", echo)
-	f.state.Services[len(f.state.Services)-1].Effective.App = "web"
+	f.state.Endpoints[len(f.state.Endpoints)-1].Spec.Target.App = "web"
 
 	f.setPaths(`"/": {"auth": {"service": "sso", "headers": ["X-User", "Authorization"]}}`)
 	f.setRoute("hooks", `"service": "alias"`)
@@ -159,7 +159,7 @@ func FuzzRequestHeaders(f *testing.F) {
 
 	state := State{KeyPairs: map[string]api.KeyPair{}}
 	putRoute(&state, "shop", `"service": "web", "defaults": {`+forwardAuth+`}`)
-	routes := buildTable(state, &table{}, nil)
+	routes := buildTable(state, nil, &table{}, nil)
 
 	f.Fuzz(func(t *testing.T, name string) {
 		request := fmt.Sprintf("%s%s: forged\r\n\r\n", rawGet, name)

@@ -146,6 +146,7 @@ func TestOnlyAdmittedRequestsCount(t *testing.T) {
 
 	// Nor do they keep it awake.
 	f.setSleepingService("web", newEndpoint("web", &net.TCPAddr{Port: 8080}))
+	f.setAccess("web")
 	f.expect("GET / -> 403 | Clusterd-Error: access_denied")
 
 	web := f.proxy.table.Load().backends[backendKey{service: objectName{"team", "web"}}]

@@ -72,8 +72,8 @@ var finalRejections = map[string]int{
 
 // statusFiles check what nodes and controllers write, and the commands for the data of volumes.
 var statusFiles = []string{
-	"backupstatus.go", "bind.go", "nodereport.go", "rebalance.go", "podreport.go", "status.go", "volumedata.go",
-	"volumemove.go",
+	"node_report.go", "pod_bind.go", "pod_report.go", "rebalance.go", "status.go", "volume_data.go", "volume_move.go",
+	"volume_restore.go",
 }
 
 // TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can

@@ -447,3 +447,12 @@ func changeStatusOfAll(
 
 	return nil
 }
+
+// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+func admitBackupStatus(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
+		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
+	}
+
+	return nil
+}
