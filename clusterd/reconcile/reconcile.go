@@ -74,7 +74,7 @@ func (r *Request) Commit(ctx context.Context, writes []api.BatchWrite, further .
 	return err
 }
 
-// RecordWrite tells the loop the result of a write that has not used Client.
+// RecordWrite records the result of a write that has not used Client.
 func (r *Request) RecordWrite(revision int64, err error) { r.loop.recordWrite(revision, err) }
 
 // Refresh replaces the snapshot by one with all writes before the call. It is for a request that has waited long,

@@ -99,6 +99,7 @@ func testRandomRules(t *testing.T, c *cluster) {
 
 		gate := c.readGate(otherNode)
 		isExposed := list.IsExposed(api.PeerPort{Number: 80})
+
 		checkEdge := func(client *host) {
 			want := isExposed && list.Allows(db, client.Endpoint, api.PeerPort{Number: 80})
 			if got := gate.Allows(c.translate(client.ip), list, 80); got != want {
