@@ -173,10 +173,11 @@ test-provider: build $(NFPM) ## Run the provider's tests with another program; n
 
 # The tests of the API server compare openapi.json.
 .PHONY: check
-check: ## Check the generated documentation, and build for one platform of each system
+check: ## Check the generated documentation, build for one platform of each system, and compile the long tests
 	provider/generate-docs.sh --check
 	@$(MAKE) cross PLATFORMS='linux/arm64 darwin/arm64 windows/amd64'
 	GOOS=darwin GOARCH=arm64 go list -export -test -deps ./... >/dev/null
+	set -e; for tags in long long,chaos long,upgrade; do go list -export -test -tags $$tags ./internal/test/machinetest >/dev/null; done
 
 .PHONY: fuzz
 fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)

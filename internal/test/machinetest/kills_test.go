@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -146,24 +145,4 @@ func (c *cluster) kill(t *testing.T, rng *rand.Rand) string {
 	endProcesses(t, syscall.SIGKILL, pid)
 
 	return fmt.Sprintf("%s, process %d", kind.name, pid)
-}
-
-// listLeftovers lists the processes, mounts and cgroups of the cluster's pods and daemons, without
-// names and numbers that differ between pods.
-func (c *cluster) listLeftovers(t *testing.T) (out []string) {
-	for _, line := range listTraces(t, c.name) {
-		switch {
-		case strings.HasPrefix(line, "process "):
-			out = append(out, strings.TrimSpace(line))
-		case strings.HasPrefix(line, "mount "):
-			if f := strings.Fields(line); len(f) > 5 {
-				out = append(out, "mount "+f[5])
-			}
-		}
-	}
-
-	groups, _ := filepath.Glob("/sys/fs/cgroup/memory/clusterd/" + c.name + "/*/pods/*")
-	slices.Sort(out)
-
-	return append(out, groups...)
 }
