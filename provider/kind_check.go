@@ -132,6 +132,8 @@ func listInputs(w api.PlanWarning) []string {
 		return append([]string{"placement", "ports", "host_network"}, sizeAttributes...)
 	case api.WarnOutage, api.WarnLostVolume, api.WarnSecondWriter:
 		return sizeAttributes
+	case api.WarnOtherData, api.WarnUnmountedData:
+		return []string{"name", "mounts", "sidecars", "stateful"}
 	case api.WarnNoRoute:
 		return []string{"name", "scale"}
 	case api.WarnMissingImage, api.WarnUnknownImage:

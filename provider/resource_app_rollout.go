@@ -231,7 +231,13 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		next += " Until then each plan shows this change."
 	case api.RolloutPaused:
 		problem.summary += " and is paused"
-		next += " Because of update.on_failure = \"pause\", the current pods stay until then."
+
+		if len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == "" {
+			next += " The current pods stay until then, because members have been ready with the change, " +
+				"and the previous version may not be able to use their data."
+		} else {
+			next += " Because of update.on_failure = \"pause\", the current pods stay until then."
+		}
 	default:
 		switch {
 		case failed.Generation != 1:

@@ -52,11 +52,17 @@ func findDrainProblem(n *api.Node) *failure {
 		return nil
 	}
 
+	detail := "It continues in the cluster: " + formatDrainProgress(n) + "."
+	if api.IsDrainBlocked(n) {
+		detail += "\n\nBring the missing members back, and apply again. To go on without them, which can cost the quorum, " +
+			"set drain.force = true."
+	}
+
 	return &failure{
 		object:     n.Ref(),
 		unfinished: true,
 		summary:    "Node " + n.Meta.Name + ": the drain has not ended",
-		detail:     "It continues in the cluster: " + formatDrainProgress(n) + ".",
+		detail:     detail,
 	}
 }
 
@@ -74,13 +80,15 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 	last, f := awaitEnd(ctx, r, n, process[*api.Node]{
 		name:     "the drain",
 		progress: formatDrainProgress,
-		hasEnded: isDrained,
+		hasEnded: func(now *api.Node) bool { return isDrained(now) || api.IsDrainBlocked(now) },
 		advice:   "To continue waiting, apply again, or increase timeouts.",
 	})
 
 	switch {
 	case f != nil && f.deleted:
 		return nil
+	case f == nil && api.IsDrainBlocked(last):
+		return findDrainProblem(last)
 	case f == nil && last.Spec.Drain == nil:
 		return &failure{
 			pending: true,

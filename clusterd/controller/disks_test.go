@@ -281,13 +281,19 @@ func TestRestoreDoesNotUndoTheEndOfAPod(t *testing.T) {
 // listRunning returns the names of the pods of an app that have a running container.
 func (s *diskSim) listRunning(app string) (names []string) {
 	for _, node := range s.nodes {
-		containers, err := node.Runtime.List(s.ctx)
-		s.check(err)
+		names = append(names, s.listRunningOn(node, app)...)
+	}
 
-		for _, c := range containers {
-			if name := c.Labels[plan.LabelPod]; c.State == runtime.Running && strings.HasPrefix(name, app+"-") {
-				names = append(names, name)
-			}
+	return names
+}
+
+func (s *diskSim) listRunningOn(node *diskNode, app string) (names []string) {
+	containers, err := node.Runtime.List(s.ctx)
+	s.check(err)
+
+	for _, c := range containers {
+		if name := c.Labels[plan.LabelPod]; c.State == runtime.Running && strings.HasPrefix(name, app+"-") {
+			names = append(names, name)
 		}
 	}
 
@@ -365,6 +371,15 @@ type disk struct {
 
 // startDiskSim starts a server and two nodes, saves a snapshot, and declares the apps.
 func startDiskSim(t *testing.T, seed uint64) *diskSim {
+	s := startEmptyDiskSim(t, seed, 2)
+	s.saveSnapshot()
+	s.declare()
+
+	return s
+}
+
+// startEmptyDiskSim starts a server and nodes.
+func startEmptyDiskSim(t *testing.T, seed uint64, nodes int) *diskSim {
 	s := &diskSim{
 		testCluster: &testCluster{t: t, ctx: t.Context(), signals: newFakeSignals(), ns: api.DefaultNamespace},
 		rng:         rand.New(rand.NewPCG(seed, 58)),
@@ -381,13 +396,11 @@ func startDiskSim(t *testing.T, seed uint64) *diskSim {
 	s.check(err)
 	s.startServer(apiserver.NewMemoryStore(), false)
 
-	for i := range 2 {
+	for i := range nodes {
 		s.addDiskNode(i + 1)
 	}
 
 	time.Sleep(time.Second)
-	s.saveSnapshot()
-	s.declare()
 
 	return s
 }

@@ -152,11 +152,15 @@ func (s *Scheduler) onNode(previous, current *api.Node) {
 }
 
 func (s *Scheduler) onApp(previous, current *api.App) {
-	if previous != nil && current != nil && !isRedeclared(&previous.Meta, &current.Meta) {
-		return
+	if previous == nil || current == nil || isRedeclared(&previous.Meta, &current.Meta) || hasOtherRooms(previous, current) {
+		s.activate(s.state.SetApp(previous, current))
 	}
+}
 
-	s.state.SetApp(previous, current)
+// hasOtherRooms reports whether a new status of an app changes how many rooms it needs, or where.
+func hasOtherRooms(previous, current *api.App) bool {
+	return api.Desired(previous) != api.Desired(current) ||
+		!slices.Equal(previous.Status.Rollout.HostNodes, current.Status.Rollout.HostNodes)
 }
 
 // isRedeclared reports whether more than the status of an object has changed.
@@ -167,6 +171,7 @@ func isRedeclared(previous, current *api.Meta) bool {
 func (s *Scheduler) onVolume(previous, current *api.Volume) {
 	if current == nil {
 		s.state.DeleteVolume(previous)
+		s.activate(placement.RoomFreed)
 	} else {
 		s.activate(s.state.SetVolume(current))
 	}

@@ -2,7 +2,9 @@ package server
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"time"
@@ -22,12 +24,14 @@ const minOutageWait = 2 * time.Second
 
 // registries resolves image references to digests, for the API server.
 type registries struct {
-	resolve func(ctx context.Context, reference string, as registry.Credentials) (string, error)
+	resolve     func(ctx context.Context, reference string, as registry.Credentials) (string, error)
+	listVolumes func(ctx context.Context, reference string, as registry.Credentials) ([]string, error)
 	// settingsTime returns when the settings for a registry last changed. It ends an outage.
 	settingsTime func(registry string) time.Time
 
 	mu      sync.Mutex
-	outages map[string]outage // by registry
+	outages map[string]outage              // by registry
+	volumes map[[sha256.Size]byte][]string // by hash of the reference and the credentials
 }
 
 // outage describes a registry that did not answer.
@@ -43,7 +47,13 @@ func newRegistries(dir string, cluster func() egress.Cluster) (*registries, erro
 		return nil, err
 	}
 
-	return &registries{resolve: c.ResolveDigest, settingsTime: c.SettingsTime, outages: map[string]outage{}}, nil
+	return &registries{
+		resolve:      c.ResolveDigest,
+		listVolumes:  c.ListVolumes,
+		settingsTime: c.SettingsTime,
+		outages:      map[string]outage{},
+		volumes:      map[[sha256.Size]byte][]string{},
+	}, nil
 }
 
 // errLocalRegistry is the error for registries on localhost.
@@ -51,29 +61,75 @@ var errLocalRegistry = errors.New(
 	"cannot resolve images of a registry on localhost: it is a different one on each node",
 )
 
-// Digest returns the digest of an image. During an outage of the registry, it returns the
-// error of the last request.
-func (r *registries) Digest(ctx context.Context, reference, username, password string) (string, error) {
+// Digest returns the digest of an image.
+func (r *registries) Digest(ctx context.Context, reference, username, password string) (digest string, err error) {
+	err = r.ask(ctx, reference, func() (err error) {
+		digest, err = r.resolve(ctx, reference, registry.Credentials{Username: username, Password: password})
+		return err
+	})
+
+	return digest, err
+}
+
+// maxCachedImages limits the images whose volumes a server remembers.
+const maxCachedImages = 4096
+
+// ListVolumes returns the paths that an image declares with VOLUME. It remembers them, because registries count each
+// request for a manifest as a pull.
+func (r *registries) ListVolumes(ctx context.Context, reference, username, password string) ([]string, error) {
+	key := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", reference, username, password))
+
+	r.mu.Lock()
+	paths, isKnown := r.volumes[key]
+	r.mu.Unlock()
+
+	if isKnown {
+		return paths, nil
+	}
+
+	err := r.ask(ctx, reference, func() (err error) {
+		paths, err = r.listVolumes(ctx, reference, registry.Credentials{Username: username, Password: password})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if len(r.volumes) == maxCachedImages {
+		clear(r.volumes)
+	}
+
+	r.volumes[key] = paths
+
+	return paths, nil
+}
+
+// ask calls send, which queries the registry of an image. During an outage of the registry, it returns the error of
+// the last request instead.
+func (r *registries) ask(ctx context.Context, reference string, send func() error) error {
 	ref, err := api.ParseImage(reference)
 	if err != nil {
-		return "", err
+		return err
 	}
 
 	if isLocalRegistry(ref.Registry) {
-		return "", errLocalRegistry
+		return errLocalRegistry
 	}
 
 	settings := r.settingsTime(ref.Registry)
 	if why := r.getOutage(ref.Registry, settings, time.Now()); why != "" {
-		return "", errors.New(why)
+		return errors.New(why)
 	}
 
 	start := time.Now()
 
-	digest, err := r.resolve(ctx, reference, registry.Credentials{Username: username, Password: password})
+	err = send()
 	failure, ok := errors.AsType[*registry.Error](err)
 	if !ok {
-		return digest, err
+		return err
 	}
 
 	why := ref.Registry + ": " + failure.Message
@@ -85,12 +141,12 @@ func (r *registries) Digest(ctx context.Context, reference, username, password s
 
 	switch {
 	case failure.NotFound:
-		return "", api.Errorf(api.NotFound, "%s", why)
+		return api.Errorf(api.NotFound, "%s", why)
 	case failure.Denied:
-		return "", api.Errorf(api.Denied, "%s", why)
+		return api.Errorf(api.Denied, "%s", why)
 	}
 
-	return "", errors.New(why)
+	return errors.New(why)
 }
 
 func (r *registries) setOutage(host string, o outage) {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/json"
@@ -156,6 +157,11 @@ func (s AppSpec) WithDefaults() AppSpec {
 
 	if s.Stateful != nil {
 		s.Stateful = new(s.Stateful.withDefaults())
+		update.OnFailure = cmp.Or(Deref(s.Update).OnFailure, OnFailurePause)
+	}
+
+	if s.Stateful != nil && s.WritesHost() != "" {
+		s.Placement.OnePer = cmp.Or(s.Placement.OnePer, DomainNode) // two members would share the directory
 	}
 
 	switch {
@@ -175,11 +181,11 @@ func (s AppSpec) WithDefaults() AppSpec {
 func (s AppSpec) hasFixedPods() bool { return s.Stateful != nil || Deref(s.PerNode) }
 
 // defaultSurge returns 0 where a second pod cannot run beside the first: pods of the same
-// ordinal or node. It is also 0 for pods that write to a volume, even a shared one: two versions of a program must
-// not meet there by default. Otherwise all old pods may be stopping at once, so that a program that is slow to stop
-// delays no wave.
+// ordinal or node. It is also 0 for pods that write to a host directory or a volume, even a shared one: two versions
+// of a program must not meet there by default. Otherwise all old pods may be stopping at once, so that a program that
+// is slow to stop delays no wave.
 func (s AppSpec) defaultSurge() Count {
-	if s.hasFixedPods() || s.Writes() != "" {
+	if s.hasFixedPods() || s.WritesData() {
 		return "0"
 	}
 

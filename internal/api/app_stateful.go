@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"hash/fnv"
+	"slices"
+	"strings"
 )
 
 // Label returns a DNS label of name and suffix. A name that is too long is cut, and gets a
@@ -41,8 +43,8 @@ const (
 
 // Stateful declares that the pods of an app have stable identities: db-0, db-1 and so on.
 type Stateful struct {
-	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off. auto: keep for a pod that can run nowhere else when it is created, because it has a local volume or only one node fits its placement, and otherwise stop." enum:"auto,stop,keep" default:"auto"`
-	Order       string `json:"order,omitempty" doc:"ordered: pods start in ascending and change in descending order, each when the previous one is ready. parallel: all at the same time." enum:"ordered,parallel" default:"ordered"`
+	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off. auto: keep for a pod that can run nowhere else when it is created, because it has a local volume, writes to a host directory or only one node fits its placement, and otherwise stop." enum:"auto,stop,keep" default:"auto"`
+	Order       string `json:"order,omitempty" doc:"How pods start. parallel: all together, which members need to form a quorum. ordered: in ascending order, each when the previous one is ready. Either way, updates replace one pod at a time by default, the last ordinal first." enum:"ordered,parallel" default:"parallel"`
 }
 
 func (s Stateful) validate() error {
@@ -55,7 +57,60 @@ func (s Stateful) validate() error {
 
 func (s Stateful) withDefaults() Stateful {
 	s.OnIsolation = cmp.Or(s.OnIsolation, AutoIsolated)
-	s.Order = cmp.Or(s.Order, OrderOrdered)
+	s.Order = cmp.Or(s.Order, OrderParallel)
 
 	return s
+}
+
+// OrdinalVolumes returns the names of the volumes that an ordinal has for itself.
+func (t PodTemplate) OrdinalVolumes(ordinal int) (names []string) {
+	t.EachMount(func(_, _ string, m Mount) {
+		if name := VolumeOfOrdinal(m.Volume, ordinal); m.Size != "" && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	})
+
+	return names
+}
+
+// DescribeQuorumRisk returns why maintenance must not stop a pod of a stateful app: fewer than min_available other
+// members are ready. It names the missing ones, and is "" if the pod may stop. pods are those of the app.
+//
+// A member that is not ready is needed too, because the others may wait for it to form a quorum.
+func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node) string {
+	healthOf := func(p *Pod) NodeHealth { return Deref(nodes[p.Spec.Node]).Status.Health }
+
+	desired := Desired(app)
+	isMember := app.Effective.Stateful != nil && pod.Spec.Ordinal != nil && *pod.Spec.Ordinal < desired
+	isBroken := pod.Status.Fatal != nil && !pod.Status.Ready
+	isOff := healthOf(pod).Verdict == VerdictDead || healthOf(pod).Verdict == VerdictLeft
+
+	if !isMember || isBroken || isOff || pod.Meta.IsDeleting() {
+		return ""
+	}
+
+	isReady := map[int]bool{}
+	for _, p := range pods {
+		mayBeOutdated := healthOf(p).Gone() || healthOf(p).Verdict == VerdictPartitioned
+		if p.Spec.Ordinal != nil && p.Status.Ready && !p.Meta.IsDeleting() && !mayBeOutdated {
+			isReady[*p.Spec.Ordinal] = true
+		}
+	}
+
+	var missing []string
+	for ordinal := range desired {
+		if ordinal != *pod.Spec.Ordinal && !isReady[ordinal] {
+			missing = append(missing, OrdinalName(app.Meta.Name, ordinal))
+		}
+	}
+
+	needed := min(MinAvailable(app), desired-1)
+	if desired-1-len(missing) >= needed {
+		return ""
+	}
+
+	const maxNames = 5
+
+	return fmt.Sprintf("app %s/%s needs %s (min_available), and is missing %s", app.Meta.Namespace, app.Meta.Name,
+		countOf(needed, "ready member"), strings.Join(missing[:min(len(missing), maxNames)], ", "))
 }

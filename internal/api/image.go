@@ -26,6 +26,7 @@ type ImageSpec struct {
 	Reference string   `json:"reference" doc:"Full reference, such as docker.io/library/nginx:1.27."`
 	Digest    string   `json:"digest" doc:"Digest, such as sha256:…."`
 	Size      int64    `json:"size,omitempty" doc:"Size in bytes."`
+	Volumes   []string `json:"volumes,omitempty" doc:"Paths that the image declares with VOLUME."`
 	Nodes     []string `json:"nodes,omitempty" doc:"Nodes that have the image."`
 }
 

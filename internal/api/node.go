@@ -86,10 +86,11 @@ func (s NodeSpec) Closed() string {
 
 // Drain moves the pods of a node to other nodes. Each pod stops when its replacement is ready,
 // and no app falls below its min_available. At the deadline, the remaining pods are stopped
-// without replacement.
+// without replacement, except the members that a stateful app needs.
 type Drain struct {
-	Deadline Duration `json:"deadline,omitempty" doc:"Time after which pods without a ready replacement are stopped." default:"10m"`
+	Deadline Duration `json:"deadline,omitempty" doc:"Time after which pods without a ready replacement are stopped. If that would take a stateful app below its min_available, the drain is blocked instead." default:"10m"`
 	Volumes  string   `json:"volumes,omitempty" doc:"move: volumes that declare no node move to other nodes, and their pods run until the copy is ready, also after the deadline. wait: volumes stay, and their pods stop until the node takes pods again." enum:"move,wait" default:"move"`
+	Force    *bool    `json:"force,omitempty" doc:"Stops members of stateful apps even if that takes them below min_available, which can cost their quorum. Default: false."`
 	Reboot   string   `json:"reboot,omitempty" doc:"Set only by clusterd node reboot: the boot_id of the node before the reboot. The command resumes and ends such a drain."`
 }
 
@@ -167,18 +168,31 @@ type NodeStatus struct {
 const (
 	DrainRunning  = "draining" // pods are moving to other nodes
 	DrainDeadline = "deadline" // the deadline has passed, and the remaining pods are being stopped
+	DrainBlocked  = "blocked"  // the deadline has passed, and a stateful app cannot spare its member
 	DrainDone     = "drained"  // no pods are left
 )
 
 // DrainStatus is the progress of a drain.
 type DrainStatus struct {
-	Phase      string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. drained: no pods are left." enum:"draining,deadline,drained"`
+	Phase      string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. blocked: the deadline has passed, and a stateful app cannot spare its member. drained: no pods are left." enum:"draining,deadline,blocked,drained"`
 	StartedAt  time.Time `json:"started_at,omitzero" doc:"Start of the drain, from which the deadline counts."`
 	StopsAt    time.Time `json:"stops_at,omitzero" doc:"Deadline, when the remaining pods are stopped."`
 	EndedAt    time.Time `json:"ended_at,omitzero" doc:"When the last pod had left."`
 	Remaining  int       `json:"remaining" doc:"Number of pods that have not ended."`
 	Volumes    int       `json:"volumes,omitempty" doc:"Number of volumes whose moves have not ended."`
 	WaitingFor []string  `json:"waiting_for,omitempty" doc:"What the drain waits for, by volume and pod, at most 10 lines."`
+	BlockedBy  string    `json:"blocked_by,omitempty" doc:"Only in the phase blocked: which app is missing which members."`
+}
+
+// IsDrainForced reports whether a node is drained without regard to quorums. The node may be nil.
+func IsDrainForced(n *Node) bool { return n != nil && Deref(Deref(n.Effective.Drain).Force) }
+
+// IsDrainBlocked reports whether the drain of a node is blocked, and was neither forced nor prolonged since.
+func IsDrainBlocked(n *Node) bool {
+	st := Deref(n.Status.Drain)
+	isCurrent := st.StopsAt.Equal(st.StartedAt.Add(Deref(n.Effective.Drain).Deadline.D()))
+
+	return st.Phase == DrainBlocked && isCurrent && !IsDrainForced(n)
 }
 
 // Summary returns the progress in one line.
@@ -191,6 +205,8 @@ func (d DrainStatus) Summary() string {
 	switch {
 	case d.Phase == DrainDone:
 		return "drained"
+	case d.Phase == DrainBlocked:
+		return "blocked: " + d.BlockedBy
 	case d.Phase == DrainDeadline && d.Volumes > 0:
 		return "deadline passed: " + left + " left"
 	case d.Phase == DrainDeadline:

@@ -31,7 +31,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route,driver_update"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,unprotected,unserved,nodes_skipped,no_route,driver_update,other_data,unmounted_data,split_backup"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -62,6 +62,9 @@ const (
 	WarnNodesSkipped  WarningReason = "nodes_skipped"  // nodes without a capability get no pod of a per_node app
 	WarnNoRoute       WarningReason = "no_route"       // no route leads to an app that scales by requests
 	WarnDriverUpdate  WarningReason = "driver_update"  // the mounts of a driver may end with its pods
+	WarnOtherData     WarningReason = "other_data"     // pods may start on empty or other data in place of their own
+	WarnUnmountedData WarningReason = "unmounted_data" // a VOLUME of an image has no mount
+	WarnSplitBackup   WarningReason = "split_backup"   // the volumes of a pod are backed up at different moments
 )
 
 // Change is the difference of one field. From is empty for an added field, and To for a

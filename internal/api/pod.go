@@ -55,6 +55,7 @@ type PodSpec struct {
 	OnIsolation string            `json:"on_isolation,omitempty" doc:"Reaction of the node when it loses the control plane. stop: it stops the pod when its run lease has ended. keep: it keeps the pod running, and the pod is not replaced before somebody confirms that the node is off. Empty: it keeps the pod running."`
 	Once        bool              `json:"once,omitempty" doc:"The main container is not restarted. The pod ends with it."`
 	Target      string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
+	HostNode    string            `json:"host_node,omitempty" doc:"The only node on which the pod may be placed, because earlier pods have written to a host directory there."`
 	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
 
 	VolumeIDs     map[string]string `json:"volume_ids,omitempty" doc:"IDs of the data of the pod's volumes, by name. They are set together with the node, and the pod never gets other data."`
@@ -150,7 +151,7 @@ type PodStatus struct {
 	Message        string                     `json:"message,omitempty" doc:"The reason for people."`
 	AwaitsCapacity bool                       `json:"awaits_capacity,omitempty" doc:"The pod is unschedulable because nodes are full. It fits when other pods leave."`
 	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
-	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume."`
+	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume or host directory."`
 	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous or nodes_unreported."`
 	Lacks          NodeCapability             `json:"lacks,omitempty" doc:"The pod is unschedulable because the nodes that it could use lack this capability."`
 	Fatal          *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
@@ -211,7 +212,7 @@ func readyColumn(p *Pod) string {
 
 		all++
 
-		if c.Ready {
+		if c.Ready && p.Status.Reason != ReasonUnreachable { // the last report of a dead node is outdated
 			ready++
 		}
 	}

@@ -16,11 +16,11 @@ type Placement struct {
 	Prefer       map[string]string `json:"prefer,omitempty" doc:"Labels that the node should have if possible, in the same form as require."`
 	Spread       string            `json:"spread,omitempty" doc:"Node label over whose values the pods are spread, such as zone. Pods are always spread over nodes."`
 	MaxSkew      *int              `json:"max_skew,omitempty" doc:"Maximum difference between the number of pods per value of spread, among values where pods fit. By default, spread is only a preference."`
-	OnePer       string            `json:"one_per,omitempty" doc:"Allows at most one pod of the app for each value of this node label, or for each node with \"node\"."`
+	OnePer       string            `json:"one_per,omitempty" doc:"Allows at most one pod of the app for each value of this node label, or for each node with \"node\". Defaults to \"node\" for stateful apps that write to a host directory."`
 	Affinity     map[string]string `json:"affinity,omitempty" doc:"Places pods where pods of other apps run, by app name, such as cache = \"node\" for the same node, or cache = \"zone\" for the same zone."`
 	AntiAffinity map[string]string `json:"anti_affinity,omitempty" doc:"Places pods where no pods of other apps run, by app name, such as batch = \"node\"."`
 	Tolerate     []string          `json:"tolerate,omitempty" doc:"Taints that do not keep the pods away, as key=value or key, such as dedicated=shop. The namespace must allow them."`
-	Priority     *int              `json:"priority,omitempty" doc:"Priority from 0 to 100. Pods with higher priority are placed first. If there is no room for them, they displace pods with lower priority. The namespace must allow more than 50." default:"50"`
+	Priority     *int              `json:"priority,omitempty" doc:"Priority from 0 to 100. Pods with higher priority are placed first. If there is no room for them, they displace pods with lower priority, except those of stateful apps and the only pod of an app with local data. The namespace must allow more than 50." default:"50"`
 }
 
 // DefaultPriority is the default priority of pods.

@@ -91,6 +91,7 @@ const (
 	ReasonPodDrained    Reason = "drained"        // a drain stops a pod at its deadline
 	ReasonDrainRunning  Reason = "drain_draining" // a drain waits for pods
 	ReasonDrainDeadline Reason = "drain_deadline" // the deadline of a drain has passed
+	ReasonDrainBlocked  Reason = "drain_blocked"  // a stateful app cannot spare a member at the deadline
 	ReasonDrainDone     Reason = "drain_drained"  // a drained node has no pods left
 	ReasonUndrained     Reason = "undrained"      // a node takes pods again
 
@@ -120,6 +121,8 @@ const (
 	ReasonRolledBack   Reason = "rolled_back"    // the last change failed, and the previous version was restored
 	ReasonPodsNotReady Reason = "pods_not_ready" // the app, or the app of a service, has fewer ready pods than declared
 	ReasonSleeping     Reason = "sleeping"       // the app, or that of a service or route, has no pod until the next request
+
+	ReasonMajorityOnNode Reason = "majority_on_node" // one node has most members of a stateful app
 
 	ReasonRunInProgress Reason = "run_in_progress" // a run of the job is in progress
 	ReasonRunBlocked    Reason = "run_blocked"     // a run waits until the pods of another one have stopped

@@ -140,7 +140,31 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
 	}
 
+	x.addMajority(a)
+
 	return x.Explanation
+}
+
+// addMajority warns if one node has most members of a stateful app.
+func (x *explanation) addMajority(a *api.App) {
+	desired := api.Desired(a)
+	members := map[string]int{} // by node
+
+	for _, p := range x.pods {
+		node := cmp.Or(p.Spec.Node, p.Status.DataNode)
+		if p.Spec.Ordinal != nil && *p.Spec.Ordinal < desired && node != "" && !p.Status.Phase.HasEnded() {
+			members[node]++
+		}
+	}
+
+	for node, n := range members {
+		if n > 1 && 2*n > desired {
+			x.addWarning(newCause(api.Nodes.Ref("", node), api.ReasonMajorityOnNode,
+				fmt.Sprintf("node %s has the majority, %d of %d members, so its failure costs the quorum", node, n, desired),
+				"Add nodes until each member can have its own, and drain "+node+". "+
+					`To keep members apart, set placement.one_per = "node".`))
+		}
+	}
 }
 
 // Job explains the state of a job from its runs and its pods.

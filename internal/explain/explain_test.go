@@ -417,3 +417,22 @@ func TestAppInBackoffNamesItsLastFailure(t *testing.T) {
 		t.Errorf("with a replacement: got the causes %+v, want none", got.Causes)
 	}
 }
+
+func TestMajorityOnOneNode(t *testing.T) {
+	for nodes, want := range map[string]bool{"a": false, "a b c": false, "a a b b": false, "a b a": true} {
+		var pods []*api.Pod
+		for i, node := range strings.Fields(nodes) {
+			pods = append(pods, &api.Pod{
+				Spec:   api.PodSpec{Node: node, Ordinal: &i},
+				Status: api.PodStatus{Phase: api.PhaseRunning, Ready: true},
+			})
+		}
+
+		app := &api.App{Effective: api.AppSpec{Replicas: new(len(pods))}, Status: api.AppStatus{Ready: len(pods)}}
+
+		x := App(app, pods, Dependencies{Node: func(string) *api.Node { return nil }})
+		if got := strings.Contains(x.Summary, "node a has the majority"); got != want {
+			t.Errorf("members on %s: got %q, want a warning: %t", nodes, x.Summary, want)
+		}
+	}
+}

@@ -64,6 +64,11 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 				pod.Status.Lacks.Setting() + ". For why a node lacks it: clusterd describe node NAME"
 		}
 
+		if pod != nil && pod.Spec.HostNode != "" {
+			return "Only node " + pod.Spec.HostNode + " has the pod's host directory: bring the node back, or free capacity " +
+				"on it. To start without that data, select another node in placement.require."
+		}
+
 		if c.DataNode != "" {
 			return "Only node " + c.DataNode +
 				" has the data of the pod's volume: bring the node back, or free capacity on it. Details: " +

@@ -89,6 +89,8 @@ type Node struct {
 	Backlog atomic.Bool
 	// Client, unless it is 0, numbers the connection that occupies all pods, so that their checks time out.
 	Client atomic.Uint32
+	// Check, unless it is nil, must succeed for network checks of pods to pass. Set it before the first pod.
+	Check func() error
 
 	cfg   Config
 	clock lease.Clock
@@ -212,6 +214,12 @@ func (p prober) Probe(ctx context.Context, t probe.Target) error {
 
 	if err := ctx.Err(); err != nil {
 		return err
+	}
+
+	if p.node.Check != nil {
+		if err := p.node.Check(); err != nil {
+			return err
+		}
 	}
 
 	if err := p.node.Runtime.Probe(ctx, t.Container); err != nil {

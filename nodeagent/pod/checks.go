@@ -28,7 +28,7 @@ var errNoAnswer = errors.New("no answer")
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
 	run := w.observed.Runs[w.runID(s)]
-	spec.Health = plan.HealthOf(spec.Health, run)
+	spec.Health = plan.HealthOf(&w.pod, spec.Health, run)
 
 	key := plan.CheckKey(s.Container, s.Arg)
 	state := w.observed.Checks[key]

@@ -3,12 +3,14 @@ package pod
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // The servers start a pod only after the previous one with its ordinal or volume has ended. A restore makes them
-// forget pods that still run, so the node keeps that order itself until it has stopped those.
+// forget pods that still run, so the node keeps that order itself until it has stopped those. No lock protects a host
+// directory, so its pods also wait for one that the servers have deleted while the node was cut off.
 
 // predecessor is a forgotten pod that must be gone before another one starts.
 type predecessor struct {
@@ -16,10 +18,17 @@ type predecessor struct {
 	removed <-chan struct{} // closed when the pod has left nothing on the node
 }
 
-// listClaims returns keys for the ordinal and the volumes of a pod.
+// hostClaim starts the claim of the host directories of an app.
+const hostClaim = "host "
+
+// listClaims returns keys for the ordinal, the host directories and the volumes of a pod.
 func listClaims(p *api.Pod) (claims []string) {
 	if p.Spec.Ordinal != nil {
 		claims = append(claims, fmt.Sprintf("ordinal %s/%s/%d", p.Meta.Namespace, p.Spec.App, *p.Spec.Ordinal))
+	}
+
+	if p.Spec.App != "" && p.Spec.WritesHost() != "" {
+		claims = append(claims, hostClaim+p.Meta.Namespace+"/"+p.Spec.App)
 	}
 
 	for _, use := range p.Spec.Uses() {
@@ -29,12 +38,14 @@ func listClaims(p *api.Pod) (claims []string) {
 	return claims
 }
 
-// findPredecessors returns the pods with one of the claims that the API server has neither listed nor deleted.
+// findPredecessors returns the pods with one of the claims that the API server does not have any more.
 func (m *Manager) findPredecessors(claims []string) (found []predecessor) {
-	isClaimed := func(claim string) bool { return slices.Contains(claims, claim) }
-
 	for _, w := range m.pods {
-		if w.isWithdrawn && !w.deleted && slices.ContainsFunc(w.claims, isClaimed) {
+		isClaimed := func(claim string) bool {
+			return slices.Contains(claims, claim) && (!w.deleted || strings.HasPrefix(claim, hostClaim))
+		}
+
+		if w.isWithdrawn && slices.ContainsFunc(w.claims, isClaimed) {
 			found = append(found, predecessor{name: w.name, removed: w.removed})
 		}
 	}
@@ -48,7 +59,7 @@ func (w *worker) checkPredecessors() error {
 		select {
 		case <-other.removed:
 		default:
-			return fmt.Errorf("waits until pod %s has stopped, which has the same ordinal or volume", other.name)
+			return fmt.Errorf("waits until pod %s has stopped, which has the same ordinal or data", other.name)
 		}
 	}
 

@@ -139,7 +139,9 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	for replans := 0; ; replans++ {
 		p := ComputePlan(app, state)
 
-		err := c.apply(ctx, r, app, p, requireNodes(snap, state, p))
+		preconditions := append(requireNodes(snap, state, p), workload.RequireMembers(snap, p.Stop)...)
+
+		err := c.apply(ctx, r, app, p, preconditions)
 		if err == nil {
 			return workload.Earlier(p.requeueAfter, nextScale), nil
 		}

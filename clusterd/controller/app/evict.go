@@ -10,10 +10,27 @@ import (
 // evictions has the running pods that have to leave their nodes.
 type evictions map[*api.Pod]workload.Eviction
 
-func findEvictions(s workload.State, pods []*api.Pod) evictions {
+// findEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
+// eviction.
+func findEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
 	found := evictions{}
 	for _, pod := range pods {
-		if e, ok := s.EvictionOf(pod); ok && !s.StaysForMove(pod) {
+		e, isEvicted := s.EvictionOf(pod)
+		if !isEvicted || s.StaysForMove(pod) {
+			continue
+		}
+
+		isNeeded := false
+		if pod.Spec.Ordinal != nil {
+			staying, _ := found.split(pods)
+			isNeeded = api.DescribeQuorumRisk(app, pod, staying, s.Nodes) != ""
+		}
+
+		switch {
+		case !isNeeded:
+			found[pod] = e
+		case api.IsDrainForced(s.Nodes[pod.Spec.Node]):
+			e.Deadline = s.Now
 			found[pod] = e
 		}
 	}
@@ -44,12 +61,15 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 }
 
 // mustStopFirst reports whether an evicted pod has to stop before its replacement can start: only one
-// pod at a time may write to a volume, or only pods of one node.
+// pod at a time may write to a volume, or only pods of one node. The replacement would also get the same
+// host directory.
 func (e evictions) mustStopFirst() bool {
 	for pod, eviction := range e {
 		// The pods of a disk have the run lease.
 		hasOnlyClusterVolumes := len(pod.Spec.VolumeDrivers) == len(pod.Spec.Uses()) && pod.Spec.OnIsolation == ""
-		if eviction.IsForced && pod.Spec.Writes() != "" && !hasOnlyClusterVolumes {
+		writesLocalVolume := pod.Spec.Writes() != "" && !hasOnlyClusterVolumes
+
+		if (eviction.IsForced && writesLocalVolume) || pod.Spec.WritesHost() != "" {
 			return true
 		}
 	}

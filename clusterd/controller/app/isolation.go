@@ -13,16 +13,17 @@ func (p *stateful) chooseIsolation(t api.PodTemplate) string {
 		return declared
 	}
 
-	if p.hasLocalVolume(t) || p.countCandidates(t.Placement) == 1 {
+	if p.hasLocalData(t) || p.countCandidates(t.Placement) == 1 {
 		return api.KeepIsolated
 	}
 
 	return api.StopIsolated
 }
 
-// hasLocalVolume reports whether a pod has a volume that is on one node, or does not exist yet.
-func (p *stateful) hasLocalVolume(t api.PodTemplate) bool {
-	return slices.ContainsFunc(t.Uses(), func(use api.VolumeUse) bool {
+// hasLocalData reports whether a pod writes to a host directory, or has a volume that is on one node or does not
+// exist yet.
+func (p *stateful) hasLocalData(t api.PodTemplate) bool {
+	return t.WritesHost() != "" || slices.ContainsFunc(t.Uses(), func(use api.VolumeUse) bool {
 		return api.Deref(p.state.Volumes[use.Name]).Effective.Driver == nil
 	})
 }
@@ -47,7 +48,7 @@ func (p *stateful) countCandidates(placement *api.Placement) (count int) {
 // leave do not change that, because they must not restart pods.
 func (p *stateful) hasDeclaredIsolation(pod *api.Pod) bool {
 	isAuto := p.app.Effective.Stateful.OnIsolation == api.AutoIsolated
-	dependsOnNodes := isAuto && !p.hasLocalVolume(pod.Spec.PodTemplate)
+	dependsOnNodes := isAuto && !p.hasLocalData(pod.Spec.PodTemplate)
 
 	return dependsOnNodes || pod.Spec.OnIsolation == p.chooseIsolation(pod.Spec.PodTemplate)
 }

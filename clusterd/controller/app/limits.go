@@ -31,18 +31,17 @@ type healthLimits struct {
 	settleFor  time.Duration // all pods, before the rollout ends
 }
 
-// computeLimits returns the limits of an app that needs a number of pods.
-func computeLimits(app *api.App, desired int, r revisions, pods podSets, evicted evictions, s workload.State) limits {
+// computeLimits returns the limits of an app whose status has the number of pods that it needs now.
+func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s workload.State) limits {
 	update := api.Deref(app.Effective.Update)
-	sized := *app
-	sized.Status.Desired = desired
+	desired := app.Status.Desired
 
 	l := limits{
 		healthLimits: chooseHealthLimits(app, r, pods),
 		desired:      desired,
 		canary:       min(api.Deref(update.Canary), desired),
 		maxParallel:  update.CountParallel(desired),
-		minAvailable: api.MinAvailable(&sized),
+		minAvailable: api.MinAvailable(app),
 	}
 
 	// An ordinal has one pod at a time, and each has to prove itself.

@@ -113,14 +113,18 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	p.mode = newMode(p)
 	p.Status.Desired = p.mode.countDesired()
 	p.startRollout(app, s)
+	recordHostNodes(&p.Status.Rollout, app, s)
 	p.dropUnplacedReplicas(app, s)
 	silentEdge := p.planSleep(app, s)
 
 	p.revisions = newRevisions(app, &p.Status)
 	p.pods = p.mode.classifyPods(newPodSets(s.Pods, p.target.name))
 	p.names = newPodNames(app.Meta.Name, s.Pods)
-	p.evictions = findEvictions(s, p.pods.running())
-	p.limits = computeLimits(app, p.Status.Desired, p.revisions, p.pods, p.evictions, s)
+
+	sized := *app
+	sized.Status.Desired = p.Status.Desired
+	p.evictions = findEvictions(&sized, s, p.pods.running())
+	p.limits = computeLimits(&sized, p.revisions, p.pods, p.evictions, s)
 
 	p.allowedSurge = p.surge
 	if s.MaxSurge > 0 {

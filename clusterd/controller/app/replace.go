@@ -190,6 +190,10 @@ func (p *planner) createPod(rev revision, node string) {
 		return // it could not start
 	}
 
+	if p.awaitsHostNode(rev) {
+		return
+	}
+
 	ref := batch.RefOf(api.Apps, p.app)
 	name := p.names.next(rev.name)
 	if c := p.state.Refused[api.Pods.Ref(ref.Namespace, name)]; c != nil {
@@ -205,6 +209,7 @@ func (p *planner) createPod(rev revision, node string) {
 			Revision:    rev.name,
 			Contents:    rev.contents,
 			Target:      node,
+			HostNode:    rev.findHostNode(0),
 			Powers:      p.state.Powers, // for AssignNodes, which comes before admission
 		},
 	})

@@ -12,6 +12,19 @@ type revision struct {
 	template api.PodTemplate
 	name     string
 	contents map[string]string // versions of the configs and secrets
+
+	staysWithHost bool
+	rollout       *api.Rollout // has the nodes of the host directories
+}
+
+func newRevision(spec api.AppSpec, ro *api.Rollout) revision {
+	return revision{
+		template:      spec.PodTemplate,
+		name:          ro.Revision,
+		contents:      ro.Contents,
+		staysWithHost: spec.StaysWithHost(),
+		rollout:       ro,
+	}
 }
 
 // isComplete reports whether all configs and secrets that the pods of the revision use exist.
@@ -38,18 +51,18 @@ func newRevisions(app *api.App, status *api.AppStatus) revisions {
 
 	r := revisions{
 		rollout:  ro,
-		target:   revision{template: app.Effective.PodTemplate, name: ro.Revision, contents: ro.Contents},
+		target:   newRevision(app.Effective, ro),
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
 	}
 
 	var spec api.AppSpec
 	if err := json.Unmarshal(api.Deref(last).Spec, &spec); err == nil {
-		r.healthy = revision{
-			template: spec.WithDefaults().Pinned(last.Images).PodTemplate,
-			name:     last.Revision,
-			contents: last.Contents,
-		}
+		r.healthy = newRevision(spec.WithDefaults().Pinned(last.Images), last)
+	}
+
+	if r.isResize {
+		r.healthy.rollout = ro // it knows the nodes of new ordinals
 	}
 
 	return r

@@ -19,7 +19,7 @@ import (
 //	             all pods healthy
 //	in_progress ─────────────────────────────► complete
 //	     │ failed or aborted ───┬─ no healthy revision before, or a rollback ──► failed
-//	     │                      ├─ on_failure = pause ─────────────────────────► paused
+//	     │                      ├─ on_failure = pause, or upgraded members ────► paused
 //	     │                      └─ otherwise: last healthy revision restored ──► rolled_back
 //	     └─ a newer change has to be rolled out ───────────────────────────────► superseded
 //
@@ -69,6 +69,8 @@ func (p *Plan) startRollout(app *api.App, s workload.State) {
 		ContentsHash: contentsHash,
 		StartedAt:    s.Now,
 		ProgressAt:   s.Now,
+		Upgraded:     previous.Upgraded,
+		HostNodes:    inheritHostNodes(&previous, app, s.Nodes),
 	}
 	if previous.Generation == generation {
 		st.Rollout.Reason = describeTrigger(&previous, &st.Rollout)
@@ -221,6 +223,7 @@ func (p *planner) continueRollout() {
 func (p *planner) completeRollout() {
 	ro := &p.Status.Rollout
 	ro.Phase = api.RolloutComplete
+	ro.Upgraded = nil
 	ro.EndedAt = p.now
 	ro.HeldSince = time.Time{}
 	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
@@ -258,11 +261,14 @@ func (p *planner) failRollout(c *api.Cause) {
 	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro.Images)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
+	declared := api.Deref(p.app.Spec.Update).OnFailure
+	pausesByDefault := declared == "" && len(ro.Upgraded) > 0
+
 	switch {
 	case healthy == nil || ro.IsRollback() || changesNothing:
 		ro.Phase = api.RolloutFailed
 		p.addWarning(api.ReasonRolloutFailed, "generation %d failed: %s", ro.Generation, c.Message)
-	case p.update.OnFailure == api.OnFailurePause || refusal != nil:
+	case declared == api.OnFailurePause || pausesByDefault || refusal != nil:
 		ro.Phase = api.RolloutPaused
 		p.addWarning(api.ReasonRolloutPaused, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:

@@ -1,8 +1,10 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
@@ -37,7 +39,24 @@ func (p *stateful) classifyPods(pods podSets) podSets {
 	pods.outdated = slices.Concat(pods.outdated, workload.Filter(pods.current, isOutdated))
 	pods.current = slices.DeleteFunc(pods.current, isOutdated)
 
+	p.recordUpgraded(pods.current)
+
 	return pods
+}
+
+// recordUpgraded adds the ordinals to the rollout whose pods are ready with its change.
+func (p *stateful) recordUpgraded(current []*api.Pod) {
+	ro := p.rollout
+	if ro.Phase == api.RolloutComplete || ro.IsRollback() || p.isFirst {
+		return
+	}
+
+	for _, pod := range workload.Ready(current) {
+		isChanged := !p.isResize || p.isNew(pod)
+		if isChanged && !slices.Contains(ro.Upgraded, ordinalOf(pod)) {
+			ro.Upgraded = append(slices.Clone(ro.Upgraded), ordinalOf(pod))
+		}
+	}
 }
 
 // stopUnneeded has nothing to do, because such pods count as outdated.
@@ -46,7 +65,13 @@ func (*stateful) stopUnneeded() {}
 func (*stateful) findFailure(int) *api.Cause { return nil }
 
 func (p *stateful) fillGaps(rev revision) {
-	p.fill(p.listVacant(), func(int) revision { return rev })
+	p.fill(p.listVacant(), func(ordinal int) revision {
+		if slices.Contains(p.rollout.Upgraded, ordinal) {
+			return p.target // the previous version may not be able to read its data
+		}
+
+		return rev
+	})
 	p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 
 	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
@@ -70,44 +95,53 @@ func (p *stateful) isOrdered() bool {
 	return api.Deref(p.app.Effective.Stateful).Order == api.OrderOrdered
 }
 
-// updatePods plans the next step towards one healthy pod of the target revision per ordinal. Canary pods
-// have the last ordinals.
+// updatePods plans the next step towards one healthy pod of the target revision per ordinal.
 func (p *stateful) updatePods(parallel int) {
-	first := 0
-	canary := p.countCanary()
-	if canary > 0 {
-		first = p.desired - canary
-	}
-
 	p.stopSurplus(p.minAvailable)
 	p.growVolumes()
-	p.fill(p.listDue(), func(ordinal int) revision {
-		if ordinal < first {
-			return p.healthy
-		}
+	p.fill(p.listDue(), func(int) revision { return p.target })
 
-		return p.target
-	})
-	p.stopOutdated(first, parallel)
-
-	if canary > 0 {
-		p.holdCanary()
+	if p.needsRepair() {
+		parallel = p.desired
 	}
+
+	p.stopOutdated(parallel)
 }
 
-// stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. Ready pods
-// keep running while fewer than minReady others are ready.
-func (p *stateful) stopSurplus(minReady int) {
-	isSurplus := func(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
-	pods := workload.Filter(p.pods.outdated, isSurplus)
-	slices.SortFunc(pods, compareLastFirst)
+// electionTime is how long all members may be unready because a rollout has stopped their leader.
+const electionTime = 30 * time.Second
 
-	if p.isOrdered() && slices.ContainsFunc(p.pods.stopping, isSurplus) {
-		return
+// needsRepair reports whether a rollout should replace all members at once, because none is ready: one repaired
+// member alone would find no peer. It requeues the app if that may only be an election.
+func (p *stateful) needsRepair() bool {
+	if p.rollout.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
+		return false
 	}
 
+	hasBegun := slices.ContainsFunc(p.pods.all, func(pod *api.Pod) bool { return p.isNew(pod) || pod.Meta.IsDeleting() })
+	left := min(electionTime, p.update.Deadline.D()/2) - p.now.Sub(p.rollout.ProgressAt)
+
+	if hasBegun && left > 0 {
+		p.requeue(left)
+		return false
+	}
+
+	return true
+}
+
+func (p *stateful) isSurplus(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
+
+// stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. At most maxParallel stop at
+// a time, because members may need a quorum to leave. Ready pods keep running while fewer than minReady others are
+// ready.
+func (p *stateful) stopSurplus(minReady int) {
+	pods := workload.Filter(p.pods.outdated, p.isSurplus)
+	slices.SortFunc(pods, compareLastFirst)
+
+	allowed := max(0, p.maxParallel-p.countLeaving())
+
 	ready := len(workload.Ready(p.pods.running()))
-	for _, pod := range pods {
+	for _, pod := range pods[:min(len(pods), allowed)] {
 		if pod.Status.Ready {
 			if ready <= minReady {
 				return
@@ -117,11 +151,14 @@ func (p *stateful) stopSurplus(minReady int) {
 		}
 
 		p.stopPod(pod, surplus, "more pods than replicas")
-
-		if p.isOrdered() {
-			return
-		}
 	}
+}
+
+// countLeaving returns how many surplus pods are stopping on nodes that are not dead.
+func (p *stateful) countLeaving() int {
+	return len(workload.Filter(p.pods.stopping, func(pod *api.Pod) bool {
+		return p.isSurplus(pod) && !mayRunOnDeadNode(pod, p.state.Nodes)
+	}))
 }
 
 // isVacant reports whether an ordinal has no pod after this plan.
@@ -210,6 +247,10 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 		template, sizes := withOrdinalVolumes(rev.template, n)
 		p.planVolumes(sizes)
 
+		if p.mustAvoidMembers(n) && !p.hasLocalData(template) {
+			template.Placement.OnePer = cmp.Or(template.Placement.OnePer, api.DomainNode)
+		}
+
 		p.Create = append(p.Create, &api.Pod{
 			Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.app.Meta.Labels, Owner: &ref},
 			Spec: api.PodSpec{
@@ -219,17 +260,33 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 				Contents:    rev.contents,
 				Ordinal:     &n,
 				Epoch:       epoch,
+				HostNode:    rev.findHostNode(n),
 				OnIsolation: p.chooseIsolation(template),
 			},
 		})
 	}
 }
 
+// mustAvoidMembers reports whether a drain has stopped the pod of an ordinal, and each member had a node of its own.
+// Its replacement then waits for such a node, because nothing would separate two members again.
+func (p *stateful) mustAvoidMembers(ordinal int) bool {
+	previous := p.podOf[ordinal]
+	if previous == nil || api.Deref(p.state.Nodes[previous.Spec.Node]).Effective.Drain == nil {
+		return false
+	}
+
+	nodes := map[string]bool{}
+	for _, pod := range p.podOf {
+		nodes[cmp.Or(pod.Spec.Node, pod.Meta.UID)] = true
+	}
+
+	return len(nodes) == len(p.podOf)
+}
+
 // stopOutdated stops outdated and evicted pods, so that new ones can take their ordinals. It starts
 // with pods that are not ready, and then takes the last ordinal first. At most parallel pods are
-// not healthy at a time, and ready pods keep running while only minAvailable are ready. Outdated pods
-// of ordinals below first are not replaced.
-func (p *stateful) stopOutdated(first, parallel int) {
+// not healthy at a time, and ready pods keep running while only minAvailable are ready, or surplus members leave.
+func (p *stateful) stopOutdated(parallel int) {
 	outdated := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < p.desired })
 	stay, evicted := p.evictions.split(p.pods.current)
 
@@ -237,10 +294,9 @@ func (p *stateful) stopOutdated(first, parallel int) {
 	parallel -= p.desired - healthy - len(outdated) - len(evicted) // these replacements have started
 	available := healthy + len(workload.Ready(outdated)) + len(workload.Ready(evicted))
 
-	replaced := workload.Filter(append(outdated, evicted...), func(pod *api.Pod) bool {
-		_, isEvicted := p.evictions[pod]
-		return isEvicted || ordinalOf(pod) >= first
-	})
+	isShrinking := len(outdated) < len(p.pods.outdated) || p.countLeaving() > 0
+
+	replaced := slices.Concat(outdated, evicted)
 	slices.SortFunc(replaced, compareLastFirst)
 
 	for _, pod := range slices.Concat(workload.Filter(replaced, isUnready), workload.Ready(replaced)) {
@@ -248,7 +304,8 @@ func (p *stateful) stopOutdated(first, parallel int) {
 			return
 		}
 
-		if pod.Status.Ready && available <= p.minAvailable {
+		canSpare := available > p.minAvailable && !isShrinking
+		if pod.Status.Ready && !canSpare {
 			return
 		}
 

@@ -124,6 +124,7 @@ func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 	}
 
 	writes = append(writes, workload.DeletePods(nil, p.stop)...)
+	unchanged = append(unchanged, workload.RequireMembers(r.Snapshot, p.stop)...)
 
 	if err := batch.Apply(ctx, r, writes, unchanged...); err != nil {
 		return err

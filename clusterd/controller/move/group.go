@@ -39,13 +39,7 @@ func (s state) listUsers() (users []user) {
 
 		// Ordinals beyond the replicas keep their volumes. There are no more of them than volumes.
 		for ordinal := 0; app.Effective.Stateful != nil && ordinal < len(s.volumes); ordinal++ {
-			names := slices.Clone(shared)
-			pod.Spec.EachMount(func(_, _ string, m api.Mount) {
-				if m.Size != "" {
-					names = append(names, api.VolumeOfOrdinal(m.Volume, ordinal))
-				}
-			})
-
+			names := slices.Concat(shared, pod.Spec.OrdinalVolumes(ordinal))
 			users = append(users, user{pod: pod, volumes: names, isAbsent: true})
 		}
 	}
@@ -89,6 +83,39 @@ func (s state) findGroup(first *api.Volume, users []user) group {
 	}
 
 	return g
+}
+
+// findMemberVolumes returns by node a volume of another ordinal of the group's app that is there, or moves there.
+func (s state) findMemberVolumes(g group) map[string]string {
+	isMember := map[string]bool{}
+
+	for _, app := range s.apps {
+		var names []string
+		for ordinal := 0; app.Effective.Stateful != nil && ordinal < len(s.volumes); ordinal++ {
+			names = append(names, app.Effective.OrdinalVolumes(ordinal)...)
+		}
+
+		if slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return slices.Contains(names, v.Meta.Name) }) {
+			for _, name := range names {
+				isMember[name] = true
+			}
+		}
+	}
+
+	byNode := map[string]string{}
+
+	for _, v := range s.volumes {
+		if !isMember[v.Meta.Name] || !api.IsMovable(v) || slices.Contains(g.volumes, v) {
+			continue
+		}
+
+		byNode[v.Status.Node] = v.Meta.Name
+		if v.Status.Move.IsUnderway() {
+			byNode[v.Status.Move.To] = v.Meta.Name
+		}
+	}
+
+	return byNode
 }
 
 // addUser adds a user if it mounts a volume of the group. Pods that exist must come first.

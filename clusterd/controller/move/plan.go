@@ -3,6 +3,7 @@ package move
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -249,6 +250,13 @@ func (p *planner) findObstacle(g group) string {
 		return "only that node has the data, and it is not running: bring it back"
 	}
 
+	for _, pod := range slices.Concat(g.pods, g.absent) {
+		if app := p.findApp(pod.Spec.App); app != nil && app.Effective.StaysWithHost() && g.findDeclaredNode() == "" {
+			return fmt.Sprintf("app %s also writes to the host directory %s, which cannot move: "+
+				"drain with --volumes wait", app.Meta.Name, app.Effective.WritesHost())
+		}
+	}
+
 	for _, v := range g.volumes {
 		switch st := v.Status; {
 		case st.Move.IsCommitted():
@@ -336,18 +344,28 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 		return "", "node " + declared + " does not exist"
 	case declared != "":
 		return p.findTargetAmong(g, func(node string) bool { return node == declared })
-	case previous.To != "":
+	}
+
+	members := p.findMemberVolumes(g)
+	delete(members, source)
+
+	isAllowed := func(node string) bool { return node != source && members[node] == "" }
+
+	if previous.To != "" {
 		staysWithIt := previous.Failures == 0 || previous.Failures%2 == 1
 
 		target, _ = p.findTargetAmong(g, func(node string) bool {
-			return node != source && (node == previous.To) == staysWithIt
+			return isAllowed(node) && (node == previous.To) == staysWithIt
 		})
 		if target != "" {
 			return target, ""
 		}
 	}
 
-	target, problem = p.findTargetAmong(g, func(node string) bool { return node != source })
+	target, problem = p.findTargetAmong(g, isAllowed)
+	if len(members) > 0 {
+		problem += ", apart from those of other members (" + strings.Join(slices.Sorted(maps.Values(members)), ", ") + ")"
+	}
 
 	return target, problem + "; add a node, or drain with --volumes wait"
 }
@@ -368,12 +386,17 @@ func (p *planner) stopWhenReady(g group) {
 		return
 	}
 
-	if !p.isUrgent(g) {
+	if !slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return v.Status.HasConsent() }) {
 		move.Reason, move.Message = p.findObjection(g)
 	}
 
 	if move.Reason != "" {
 		p.setAll(g, move)
+		return
+	}
+
+	if member := p.findMemberVolumes(g)[move.To]; member != "" && g.findDeclaredNode() == "" {
+		p.fail(g, "the target has got volume "+member+" of another member")
 		return
 	}
 
@@ -385,18 +408,23 @@ func (p *planner) stopWhenReady(g group) {
 	p.stopPods(g)
 }
 
-// isUrgent reports whether a user has accepted any downtime, or the deadline of a drain has passed.
-func (p *planner) isUrgent(g group) bool {
-	drain := api.Deref(p.nodes[g.move().From].Status.Drain)
-	hasConsent := func(v *api.Volume) bool { return v.Status.HasConsent() }
-
-	return drain.Phase == api.DrainDeadline || slices.ContainsFunc(g.volumes, hasConsent)
-}
-
-// findObjection returns why the pods of a group may not stop now. The reason is "" if they may.
+// findObjection returns why the pods of a group may not stop now. The reason is "" if they may. After the
+// deadline of a drain, only quorums count.
 func (p *planner) findObjection(g group) (api.Reason, string) {
 	running := workload.Filter(g.listBound(), func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() })
 	wayOut := "; to stop its pods anyway, run " + api.VolumeCommand("move", g.volumes[0]) + " --now"
+	source := p.nodes[g.move().From]
+	isForced := api.IsDrainForced(source)
+
+	for _, pod := range running {
+		if risk := p.describeQuorumRisk(pod); risk != "" && !isForced {
+			return api.ReasonMoveAwaitsPods, "waits, because " + risk + wayOut
+		}
+	}
+
+	if phase := api.Deref(source.Status.Drain).Phase; phase == api.DrainDeadline || phase == api.DrainBlocked {
+		return "", ""
+	}
 
 	for _, v := range g.volumes {
 		if report := v.Status.CurrentCopy(); len(running) > 0 && report.Downtime.D() > maxDowntime {
@@ -410,7 +438,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 			return api.ReasonMoveAwaitsPods, "waits until pod " + pod.Meta.Name + " has ended" + wayOut
 		}
 
-		if pod.Status.Ready && !p.canSpare(g, pod.Spec.App) {
+		if pod.Status.Ready && pod.Spec.Ordinal == nil && !p.canSpare(g, pod.Spec.App) {
 			return api.ReasonMoveAwaitsPods, "waits until more pods of app " + pod.Spec.App + " are ready" + wayOut
 		}
 	}
@@ -418,15 +446,38 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 	return "", ""
 }
 
+// describeQuorumRisk returns why a stateful app cannot spare a pod, or "".
+func (s state) describeQuorumRisk(pod *api.Pod) string {
+	app := s.findApp(pod.Spec.App)
+	if app == nil {
+		return ""
+	}
+
+	members := workload.Filter(s.pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
+
+	return api.DescribeQuorumRisk(app, pod, members, s.nodes)
+}
+
+// findApp returns the app with a name, or nil.
+func (s state) findApp(name string) *api.App {
+	for _, app := range s.apps {
+		if app.Meta.Name == name {
+			return app
+		}
+	}
+
+	return nil
+}
+
 // canSpare reports whether an app keeps min_available without the pods of a group. If its other pods are too few for
 // that, all of them must be ready.
 func (p *planner) canSpare(g group, name string) bool {
-	i := slices.IndexFunc(p.apps, func(app *api.App) bool { return app.Meta.Name == name })
-	if i < 0 {
+	app := p.findApp(name)
+	if app == nil {
 		return true
 	}
 
-	others := api.Desired(p.apps[i])
+	others := api.Desired(app)
 	ready := 0
 
 	for _, pod := range p.pods {
@@ -439,7 +490,7 @@ func (p *planner) canSpare(g group, name string) bool {
 		}
 	}
 
-	return ready >= min(api.MinAvailable(p.apps[i]), others)
+	return ready >= min(api.MinAvailable(app), others)
 }
 
 // stopPods stops the pods of a group, and asks for the last round when all have ended.

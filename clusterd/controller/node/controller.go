@@ -80,7 +80,7 @@ func refsOfNode(snap *reconcile.Snapshot, name string) []api.Ref {
 
 // refsOfApp returns what to reconcile after a change of an app, which may no longer pin its pods.
 func refsOfApp(snap *reconcile.Snapshot, app *api.App) []api.Ref {
-	if !api.Deref(app.Effective.PerNode) {
+	if !api.Deref(app.Effective.PerNode) && len(app.Status.Rollout.HostNodes) == 0 {
 		return nil
 	}
 

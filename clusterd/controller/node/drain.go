@@ -31,6 +31,7 @@ const (
 var drainReasons = map[string]api.Reason{
 	api.DrainRunning:  api.ReasonDrainRunning,
 	api.DrainDeadline: api.ReasonDrainDeadline,
+	api.DrainBlocked:  api.ReasonDrainBlocked,
 	api.DrainDone:     api.ReasonDrainDone,
 }
 
@@ -67,7 +68,7 @@ type appFinder func(*api.Pod) (*api.App, []*api.Pod)
 // computeDrainPlan returns the next step for a node. pods are those on the node, and volumes those that it has or
 // moves. The status stores when the drain started, so that another leader can continue it.
 func computeDrainPlan(
-	n *api.Node, pods []*api.Pod, volumes []*api.Volume, appOf appFinder, now time.Time,
+	n *api.Node, pods []*api.Pod, volumes []*api.Volume, appOf appFinder, nodes map[string]*api.Node, now time.Time,
 ) (p drainPlan) {
 	drain := n.Effective.Drain
 	if drain == nil {
@@ -122,8 +123,18 @@ func computeDrainPlan(
 			})
 		}
 
+		risk := describeQuorumRisk(n, pod, appOf, nodes)
+		if left <= 0 && risk != "" {
+			st.Phase = api.DrainBlocked
+			st.BlockedBy = risk
+		}
+
 		if len(st.WaitingFor) < maxDrainWaits {
 			why := describeWait(n, pod, volumes, appOf)
+			if risk != "" {
+				why = "keeps running: " + risk
+			}
+
 			st.WaitingFor = append(st.WaitingFor, fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, why))
 		}
 	}
@@ -131,6 +142,20 @@ func computeDrainPlan(
 	p.requeueAfter = workload.Earlier(drainInterval, left)
 
 	return p
+}
+
+// describeQuorumRisk returns why the drain of a node must not stop a pod, or "".
+func describeQuorumRisk(n *api.Node, pod *api.Pod, appOf appFinder, nodes map[string]*api.Node) string {
+	if pod.Spec.Ordinal == nil || api.IsDrainForced(n) {
+		return ""
+	}
+
+	app, members := appOf(pod)
+	if app == nil {
+		return ""
+	}
+
+	return api.DescribeQuorumRisk(app, pod, members, nodes)
 }
 
 // holdsDrain reports whether the drain of a node waits for the move of a volume. A move that waits holds it until
@@ -280,7 +305,7 @@ func reconcileDrain(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 		return app, reconcile.By(r.Snapshot, api.Pods, "app", pod.Meta.Namespace, pod.Spec.App)
 	}
 	pods := reconcile.By(r.Snapshot, api.Pods, "node", "", r.Ref.Name)
-	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), findApp, api.Now())
+	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), findApp, r.Snapshot.Nodes(), api.Now())
 
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {
@@ -345,7 +370,7 @@ func writeProgress(ctx context.Context, r *reconcile.Request, n *api.Node, statu
 		Reason:  drainReasons[current.Phase],
 		Message: current.Summary(),
 		By:      eventSource,
-		Warning: current.Phase == api.DrainDeadline,
+		Warning: current.Phase == api.DrainDeadline || current.Phase == api.DrainBlocked,
 	}
 	if status == nil {
 		e.Reason = api.ReasonUndrained

@@ -57,7 +57,7 @@ func TestDrainPlanGolden(t *testing.T) {
 			return nil, workload.Filter(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
 		}
 
-		return computeDrainPlan(n, onNode, nil, appOf, plantest.Now)
+		return computeDrainPlan(n, onNode, nil, appOf, nil, plantest.Now)
 	})
 }
 
@@ -178,7 +178,7 @@ func TestDrainWaitsForMoves(t *testing.T) {
 			n.Status.Drain = &api.DrainStatus{StartedAt: plantest.Ago(test.started)}
 			v := &api.Volume{Status: api.VolumeStatus{Node: "w1", Move: test.move, Data: api.VolumeData{Size: "1Gi"}}}
 
-			got := computeDrainPlan(n, nil, []*api.Volume{v}, nil, plantest.Now).status
+			got := computeDrainPlan(n, nil, []*api.Volume{v}, nil, nil, plantest.Now).status
 			if got.Phase != test.want || (len(got.WaitingFor) == 0) != (test.want == api.DrainDone) {
 				t.Errorf("got %+v, want %s, and what it waits for", got, test.want)
 			}

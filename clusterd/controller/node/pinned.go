@@ -26,8 +26,12 @@ func (s State) describePin(pod *api.Pod, n *api.Node) string {
 		}
 	}
 
-	if app := s.AppOf(pod.Meta.Namespace, pod.Spec.App); app != nil && api.Deref(app.Effective.PerNode) {
+	switch app := s.AppOf(pod.Meta.Namespace, pod.Spec.App); {
+	case app == nil:
+	case api.Deref(app.Effective.PerNode):
 		return "its app has one pod per node"
+	case app.Effective.StaysWithHost() && app.Effective.KeepsHostNode(n):
+		return "it writes to the host directory " + app.Effective.WritesHost()
 	}
 
 	acceptsPod := func(other *api.Node) bool {

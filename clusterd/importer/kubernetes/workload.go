@@ -124,8 +124,8 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 	if w.kind == kindStatefulSet {
 		app.Stateful = &api.Stateful{}
 
-		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") == "Parallel" {
-			app.Stateful.Order = api.OrderParallel
+		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") != "Parallel" && app.MostReplicas() > 1 {
+			app.Stateful.Order = api.OrderOrdered
 		}
 
 		if service := spec.Get("serviceName"); service.Text() != "" {
@@ -166,7 +166,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 	surge := api.Count(rolling.Get("maxSurge").Text())
 	unavailable := api.Count(rolling.Get("maxUnavailable").Text())
 
-	canSurge := app.Stateful == nil && app.PerNode == nil && app.Writes() == ""
+	canSurge := app.Stateful == nil && app.PerNode == nil && !app.WritesData()
 	forbidsSurge := surge != "" && surge.IsNone()
 
 	switch {

@@ -18,6 +18,17 @@ const (
 	checkLive   = "live"
 )
 
+// HealthOf returns the health checks of a container's run, or nil. In a member of a stateful app, the one-line check
+// decides only about readiness: it fails while the peers are down, and a restart would not help.
+func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Health {
+	h := addImageCheck(declared, run)
+	if h == nil || pod.Spec.Ordinal == nil {
+		return h
+	}
+
+	return &api.Health{GracePeriod: h.GracePeriod, Start: h.Start, Ready: h.Readiness(), Live: h.Live}
+}
+
 // CheckOf returns the declared check of a kind, or nil.
 func CheckOf(h *api.Health, kind string) *api.Check {
 	switch kind {

@@ -49,8 +49,8 @@ func EncodeImageCheck(image string, check runtime.ImageCheck) (string, error) {
 	}
 }
 
-// HealthOf returns the health checks of a run: the declared ones, completed with the check of its image.
-func HealthOf(declared *api.Health, run runtime.Status) *api.Health {
+// addImageCheck returns the health checks of a run: the declared ones, completed with the check of its image.
+func addImageCheck(declared *api.Health, run runtime.Status) *api.Health {
 	label, isFromImage := run.Labels[LabelImageCheck]
 	if declared == nil || !isFromImage {
 		return declared
@@ -93,5 +93,5 @@ func boundDuration(d, fallback, most time.Duration) api.Duration {
 // health returns the health checks of the current run of a container, or nil.
 func (s *state) health(name string) *api.Health {
 	run, _ := s.currentRun(name)
-	return HealthOf(s.spec(name).Health, run)
+	return HealthOf(s.pod, s.spec(name).Health, run)
 }

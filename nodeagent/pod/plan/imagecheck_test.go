@@ -48,7 +48,7 @@ func TestTimingOfImageCheck(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			h := HealthOf(&test.declared, runtime.Status{Labels: map[string]string{LabelImageCheck: label}})
+			h := addImageCheck(&test.declared, runtime.Status{Labels: map[string]string{LabelImageCheck: label}})
 			if got := fmt.Sprintf("%s %s %s %d", h.Interval, h.Timeout, h.GracePeriod, *h.Threshold); got != test.want {
 				t.Errorf("got %s, want %s", got, test.want)
 			}

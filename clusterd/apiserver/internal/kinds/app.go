@@ -2,6 +2,7 @@ package kinds
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"time"
@@ -15,7 +16,7 @@ var appRules = Rules{
 	replace: func(t *Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
 	charge:  chargeApp,
 	observe: observeWorkload,
-	plan:    planWorkload,
+	plan:    planApp,
 	workload: &workloadRules{
 		podIndex: "app",
 		planPods: planAppPods,
@@ -40,6 +41,10 @@ func admitApp(t *Txn, old, o *state.Object, in *Write) error {
 	app.Effective = app.Effective.Pinned(digests)
 
 	if err := t.postponeBlocked(checkAppWriters(t, app)); err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(checkVolumeOwners(t, app)); err != nil {
 		return err
 	}
 
@@ -116,6 +121,11 @@ func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charg
 	return sum
 }
 
+func planApp(ctx context.Context, run *dryRun, p *Plan) error {
+	p.warnUnmountedVolumes(ctx, run)
+	return planWorkload(ctx, run, p)
+}
+
 func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
 	old, err := state.View[*api.App](run.old)
 	if err != nil {
@@ -124,6 +134,10 @@ func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 
 	app := next.(*api.App)
 	if err := p.warnUnrouted(run.base, old, app); err != nil {
+		return "", err
+	}
+
+	if err := p.warnAboutData(run.base, old, app); err != nil {
 		return "", err
 	}
 
@@ -185,6 +199,9 @@ func describeOutageAdvice(old, next *api.App) string {
 	case volume != "":
 		return "The old pod stops before the new one starts, because it writes to volume " + volume + ". " +
 			`If both may write at once, set writers = "node" for the volume, and surge = 1 with strategy = "rolling".`
+	case next.Effective.WritesHost() != "":
+		return "The old pod stops before the new one starts, because it can write to " + next.Effective.WritesHost() +
+			" on its node. If it only reads, set read_only = true. If both may write at once, set surge = 1."
 	}
 
 	return "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."

@@ -145,12 +145,7 @@ func addMissingDigests(t *Txn, namespace string, template api.PodTemplate, diges
 		return err
 	}
 
-	query := digestQuery{namespace: namespace, pullAuth: template.PullAuth}
-	if query.pullAuth == "" {
-		query.pullAuth = api.Deref(settings.Defaults).PullAuth
-		query.isDefault = true
-	}
-
+	query := newDigestQuery(namespace, settings, template)
 	t.Digests.Unresolved = map[string]DigestResult{}
 
 	for _, image := range template.Floating() {

@@ -1,6 +1,7 @@
 package kinds
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -71,6 +72,15 @@ type digestQuery struct {
 	pullAuth  string // name of the pull secret; "" for none
 	isDefault bool   // pullAuth is the default of the namespace
 	reference string
+}
+
+// newDigestQuery returns the query for the images of a template, without a reference.
+func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.PodTemplate) digestQuery {
+	return digestQuery{
+		namespace: namespace,
+		pullAuth:  cmp.Or(template.PullAuth, api.Deref(settings.Defaults).PullAuth),
+		isDefault: template.PullAuth == "",
+	}
 }
 
 // DigestResult is the result of a digestQuery.

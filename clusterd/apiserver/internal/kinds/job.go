@@ -52,6 +52,10 @@ func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 	isChanged := old == nil || job.Effective.Revision() != old.Status.Revision
 	p.Runs = isChanged && job.Spec.Schedule == "" && !api.Deref(job.Spec.Suspend)
 
+	if err := p.warnAnyHost(run.base, job.Effective.PodTemplate, 1); err != nil {
+		return "", err
+	}
+
 	if job.Spec.Parallelism != nil {
 		countField = "spec.parallelism"
 	}

@@ -77,6 +77,7 @@ func (a *Admission) PlanWrite(
 // dryRun is what the transaction of a planned write has found.
 type dryRun struct {
 	PlanOptions
+	txn     *Txn // has ended; for reads of what it has staged
 	by      state.Caller
 	base    *state.Snapshot // before the write
 	old     *state.Object   // nil if the write creates the object
@@ -92,6 +93,7 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 	t.Digests.NoQueries = d.EachNode
 
 	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	d.txn = t
 	d.base = t.Base()
 	d.next, _, err = PutSpec(t, in, Precondition{})
 	d.blocked = t.Blocked

@@ -72,6 +72,10 @@ func planVolume(_ context.Context, run *dryRun, p *Plan) error {
 		return err
 	}
 
+	if err := p.warnPartialBackup(run, v); err != nil {
+		return err
+	}
+
 	return p.warnLongFreeze(run.base, v.Effective.Backup, cmp.Or(v.Effective.Node, v.Status.Node))
 }
 

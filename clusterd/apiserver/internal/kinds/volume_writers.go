@@ -59,7 +59,15 @@ func listWrittenVolumes(app *api.App) (names []string) {
 }
 
 // listWritingApps returns the apps whose pods can write to a volume, except those that are being deleted.
-func listWritingApps(t *Txn, namespace, volume string) (apps []*api.App, err error) {
+func listWritingApps(t *Txn, namespace, volume string) ([]*api.App, error) {
+	apps, err := listAppsWithVolumes(t, namespace)
+	isOther := func(app *api.App) bool { return !slices.Contains(listWrittenVolumes(app), volume) }
+
+	return slices.DeleteFunc(apps, isOther), err
+}
+
+// listAppsWithVolumes returns the apps that may mount volumes, except those that are being deleted.
+func listAppsWithVolumes(t *Txn, namespace string) (apps []*api.App, err error) {
 	t.Snapshot().Each(state.Apps.Prefix(namespace), "", func(o *state.Object) bool {
 		hasVolumes := bytes.Contains(o.Spec, []byte(`"volume"`)) // much faster than decoding
 		if o.Meta.IsDeleting() || !hasVolumes {
@@ -69,7 +77,7 @@ func listWritingApps(t *Txn, namespace, volume string) (apps []*api.App, err err
 		var app *api.App
 
 		app, err = state.View[*api.App](o)
-		if err == nil && slices.Contains(listWrittenVolumes(app), volume) {
+		if err == nil {
 			apps = append(apps, app)
 		}
 

@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"archive/tar"
 	"bufio"
 	"bytes"
 	"compress/gzip"
@@ -10,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 	"net/url"
 	"os"
@@ -19,11 +19,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
 // Limits of an image upload.
@@ -373,15 +376,6 @@ func (m *Manager) deleteImage(r *httpapi.Request, reference string) error {
 	return err
 }
 
-// ociIndex is the part of an OCI layout's index.json that names images.
-type ociIndex struct {
-	Manifests []struct {
-		Digest      string            `json:"digest"`
-		Size        int64             `json:"size"`
-		Annotations map[string]string `json:"annotations"`
-	} `json:"manifests"`
-}
-
 // Annotations with the name of an image.
 const (
 	fullNameAnnotation = "io.containerd.image.name"          // always a complete reference
@@ -396,9 +390,19 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	}
 	defer f.Close()
 
-	index, size, err := readIndex(tar.NewReader(f))
+	archive, err := listArchive(f)
 	if err != nil {
 		return nil, err
+	}
+
+	index, err := archive.readIndex()
+	if err != nil {
+		return nil, err
+	}
+
+	var size int64
+	for _, file := range archive.files {
+		size += file.Size()
 	}
 
 	var out []api.ImageSpec
@@ -414,7 +418,7 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 
 		// The digest becomes a part of the references in pods.
 		ref, err := api.ParseImage(name)
-		if _, digestErr := api.ParseImage("image@" + manifest.Digest); err != nil || digestErr != nil {
+		if _, digestErr := api.ParseImage("image@" + manifest.Digest.String()); err != nil || digestErr != nil {
 			return nil, newLayoutError(
 				"its index.json has the invalid image %q with the digest %q",
 				name,
@@ -422,7 +426,12 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 			)
 		}
 
-		out = append(out, api.ImageSpec{Reference: ref.String(), Digest: manifest.Digest, Size: size})
+		image := api.ImageSpec{Reference: ref.String(), Digest: manifest.Digest.String(), Size: size}
+		if len(out) < maxInspected {
+			image.Volumes, _ = registry.ReadVolumes(manifest, archive.openBlob) // nodes report a damaged image
+		}
+
+		out = append(out, image)
 	}
 
 	if len(out) == 0 {
@@ -436,40 +445,32 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	return out, nil
 }
 
-// readIndex returns the index.json of an archive, and the size of all its files in bytes.
-func readIndex(archive *tar.Reader) (index *ociIndex, size int64, err error) {
-	for {
-		header, err := archive.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
+// maxInspected limits the images of an archive whose configurations are read.
+const maxInspected = 100
 
-		if err != nil {
-			return nil, 0, newLayoutError("it is not a tar archive")
-		}
-
-		size += header.Size
-
-		if strings.TrimPrefix(header.Name, "./") != "index.json" {
-			continue
-		}
-
-		content, err := io.ReadAll(io.LimitReader(archive, maxIndexSize))
-		if err == nil {
-			err = json.Unmarshal(content, &index)
-		}
-
-		if err != nil {
-			return nil, 0, newLayoutError("its index.json is not valid")
-		}
-	}
-
-	if index == nil {
-		return nil, 0, newLayoutError(
+// readIndex returns the index.json of an archive.
+func (a *dockerArchive) readIndex() (index ocispec.Index, err error) {
+	file := a.open("index.json")
+	if file == nil {
+		return index, newLayoutError(
 			"it has no index.json and no manifest.json; create it with docker save or podman save, not with export")
 	}
 
-	return index, size, nil
+	if err := json.NewDecoder(io.LimitReader(file, maxIndexSize)).Decode(&index); err != nil {
+		return index, newLayoutError("its index.json is not valid")
+	}
+
+	return index, nil
+}
+
+// openBlob returns a part of an image in OCI layout, or fs.ErrNotExist. Its digest must be valid.
+func (a *dockerArchive) openBlob(part ocispec.Descriptor) (io.ReadCloser, error) {
+	file := a.open("blobs/" + part.Digest.Algorithm().String() + "/" + part.Digest.Encoded())
+	if file == nil {
+		return nil, fs.ErrNotExist
+	}
+
+	return io.NopCloser(io.NewSectionReader(file, 0, file.Size())), nil
 }
 
 // newLayoutError returns the error for an upload that is not an archive of images.

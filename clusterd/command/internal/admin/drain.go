@@ -20,6 +20,7 @@ func (c commands) newDrainCommand() *cobra.Command {
 		deadline time.Duration
 		volumes  string
 		noWait   bool
+		force    bool
 	)
 
 	cmd := &cobra.Command{
@@ -29,7 +30,9 @@ func (c commands) newDrainCommand() *cobra.Command {
 
 A pod stops when its replacement is ready, and no app falls below its min_available.
 Pods that cannot be replaced are stopped at the deadline. A pod of a stateful app
-stops before its replacement starts.
+stops before its replacement starts, and never joins another member on its node. If
+the app cannot spare the pod, the command fails at the deadline, and names the missing
+members. --force stops the pod anyway.
 
 Volumes that declare no node move while their pods run. The pods then restart on the
 new node. With --volumes wait the volumes stay, as for a reboot, and their pods stay
@@ -43,7 +46,7 @@ clusterd node undrain cancels it.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			start := func(n *api.Node) bool { return startDrain(n, deadline, volumes) }
+			start := func(n *api.Node) bool { return startDrain(n, deadline, volumes, force) }
 
 			n, err := c.updateNode(ctx, cl, args[0], start)
 			if err != nil {
@@ -61,6 +64,7 @@ clusterd node undrain cancels it.`,
 
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
 	cmd.Flags().StringVar(&volumes, "volumes", "", "move, or wait to leave the volumes on the node (default move)")
+	cmd.Flags().BoolVar(&force, "force", false, "stop members of stateful apps even if that costs their quorum")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
 
 	return cmd
@@ -68,13 +72,17 @@ clusterd node undrain cancels it.`,
 
 // startDrain declares a drain, and reports whether the node has changed. Zero values keep the settings of
 // a drain in progress, unless it is that of a reboot.
-func startDrain(n *api.Node, deadline time.Duration, volumes string) bool {
+func startDrain(n *api.Node, deadline time.Duration, volumes string, force bool) bool {
 	drain := api.Deref(n.Spec.Drain)
 	if drain.Reboot != "" { // a reboot must not end a drain that somebody has asked for, or keep its volumes
 		drain = api.Drain{}
 	}
 
 	drain.Volumes = cmp.Or(volumes, drain.Volumes)
+
+	if force {
+		drain.Force = &force
+	}
 
 	if deadline > 0 {
 		drain.Deadline = api.Duration(deadline.String())
@@ -128,6 +136,12 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		case current.Status.Drain == nil:
 			c.SetWaiting(cli.LeadingServer + " to start the drain of " + current.Ref().String())
 			return false
+		case api.IsDrainBlocked(current):
+			result = fmt.Errorf("%s is not drained: %s\nThe drain continues when enough members are ready. "+
+				"To cancel it: clusterd node undrain %s. To go on and risk the quorum: clusterd node drain %[3]s --force",
+				n.Ref(), current.Status.Drain.BlockedBy, n.Meta.Name)
+
+			return true
 		case current.Status.Drain.Phase == api.DrainDone:
 			fmt.Fprintf(c.Out, "%s is drained\n", n.Ref())
 			c.printVolumesOn(ctx, cl, n.Meta.Name)

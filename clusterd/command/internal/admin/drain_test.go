@@ -16,7 +16,7 @@ func TestDrainKeepsTheSettingsOfUsersOnly(t *testing.T) {
 		"drain of a reboot": {byReboot, api.Drain{}},
 	} {
 		node := &api.Node{Spec: api.NodeSpec{Drain: &c.before}}
-		startDrain(node, 0, "")
+		startDrain(node, 0, "", false)
 
 		if got := *node.Spec.Drain; got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)

@@ -37,6 +37,43 @@ func (o operator) listAppsOn(ctx context.Context, node string) (apps []*api.App,
 	return apps, nil
 }
 
+// forceAdvice ends the error of a command that a quorum stops.
+const forceAdvice = "bring the members back, or go on and risk the quorum with --force"
+
+// checkQuorums returns an error if a stateful app cannot spare its member on a node.
+func (o operator) checkQuorums(ctx context.Context, node string) error {
+	pods, _, err := client.Of(o.client, api.Pods).List(ctx, "", client.By("node", node))
+	if err != nil {
+		return err
+	}
+
+	for _, pod := range pods {
+		if pod.Spec.Ordinal == nil || pod.Status.Phase.HasEnded() {
+			continue
+		}
+
+		app, err := client.Of(o.client, api.Apps).Get(ctx, pod.Meta.Namespace, pod.Spec.App)
+		if api.Is(err, api.NotFound) {
+			continue
+		}
+
+		if err != nil {
+			return err
+		}
+
+		members, _, err := client.Of(o.client, api.Pods).List(ctx, pod.Meta.Namespace, client.By("app", pod.Spec.App))
+		if err != nil {
+			return err
+		}
+
+		if risk := api.DescribeQuorumRisk(app, pod, members, nil); risk != "" {
+			return fmt.Errorf("%s: %s", risk, forceAdvice)
+		}
+	}
+
+	return nil
+}
+
 // awaitApps waits until each app has as many ready pods as before, or as it needs now.
 func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 	for _, previous := range before {

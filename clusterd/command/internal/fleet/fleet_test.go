@@ -31,6 +31,7 @@ type simulation struct {
 	volumes  []*api.Volume
 	ofServer map[string]api.MaintenanceStatus // by name
 	app      api.App
+	force    bool
 	verdicts map[api.MaintenanceAction]api.MaintenancePhase // how requests end; done by default
 	requests []string                                       // such as "w1 reboot"
 }
@@ -73,6 +74,8 @@ func (s *simulation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		"/v1/nodes":   []api.Node{s.nodes["w1"].Node, s.nodes["w2"].Node},
 		"/v1/pods":    s.pods,
 		"/v1/volumes": s.volumes,
+
+		"/v1/namespaces/shop/pods": s.pods,
 	}
 
 	var response any
@@ -190,13 +193,14 @@ func (s *simulation) run(
 
 func (s *simulation) upgrade(interruptAfter time.Duration, input string) string {
 	return s.run(interruptAfter, input, func(ctx context.Context, o operator) error {
-		return (&upgrade{operator: o, version: "2.0.0", timeout: downtime + time.Minute}).run(ctx)
+		return (&upgrade{operator: o, version: "2.0.0", timeout: downtime + time.Minute, force: s.force}).run(ctx)
 	})
 }
 
 func (s *simulation) reboot(interruptAfter time.Duration) string {
 	return s.run(interruptAfter, "", func(ctx context.Context, o operator) error {
-		return (&reboot{operator: o, node: nodeNamed("w1"), deadline: downtime, timeout: downtime}).run(ctx)
+		r := &reboot{operator: o, node: nodeNamed("w1"), deadline: downtime, timeout: downtime, force: s.force}
+		return r.run(ctx)
 	})
 }
 
@@ -422,5 +426,21 @@ func TestRebootDoesNotWaitForPinnedPods(t *testing.T) {
 		s.volumes = []*api.Volume{{Meta: api.Meta{Namespace: "shop", Name: "data"}}}
 
 		s.want(s.reboot(time.Hour), "has rebooted", rebooted)
+	})
+}
+
+func TestMaintenanceNamesTheMissingMember(t *testing.T) {
+	simulate(t, func(_ *testing.T, s *simulation) {
+		s.addPod().Spec.Ordinal = new(0)
+		s.addPod().Spec.Ordinal = new(2)
+		s.app.Effective = api.AppSpec{Replicas: new(3), Stateful: &api.Stateful{}}
+
+		s.want(s.reboot(time.Hour), "is missing web-1", "")
+		s.wantSpec(api.NodeSpec{})
+		s.want(s.upgrade(time.Hour, "yes\n"), "is missing web-1", "")
+
+		s.force = true
+		s.app.Status.Ready = 0 // the simulation takes the ready pods down
+		s.want(s.upgrade(time.Hour, "yes\n"), "Upgrade complete", bothInstalled)
 	})
 }

@@ -22,6 +22,7 @@ type reboot struct {
 
 	deadline time.Duration // of the drain
 	timeout  time.Duration // after that
+	force    bool
 
 	node       machine
 	bootID     string // of the boot that ends
@@ -41,7 +42,8 @@ func NewRebootCommand(env *cli.Env) *cobra.Command {
 
 Volumes stay on the node, and their pods are down during the reboot. A node that was
 cordoned or drained before stays so. A machine that is also a server reboots only
-while all other servers are healthy.
+while all other servers are healthy. The command fails if a stateful app cannot spare
+its member on the node, unless you use --force.
 
 An interrupt before the reboot cancels the drain. After it, run the command again to
 resume: it does not reboot twice, unless the node was drained before.`,
@@ -63,6 +65,7 @@ resume: it does not reboot twice, unless the node was drained before.`,
 
 	cmd.Flags().DurationVar(&r.deadline, "deadline", 10*time.Minute, "when to stop pods that cannot be replaced")
 	cmd.Flags().DurationVar(&r.timeout, "timeout", 20*time.Minute, "how long the rest may take, beside --deadline")
+	cmd.Flags().BoolVar(&r.force, "force", false, "stop members of stateful apps even if that costs their quorum")
 
 	return cmd
 }
@@ -127,6 +130,12 @@ func (r *reboot) prepare(ctx context.Context, node *api.Node) error {
 		return fmt.Errorf("it is %s: reboot it on the machine", node.Status.Health.Verdict)
 	}
 
+	if !r.force {
+		if err := r.checkQuorums(ctx, r.node.name); err != nil {
+			return err
+		}
+	}
+
 	waitingFor, err := r.checkOtherServers(ctx, node)
 	if err != nil {
 		return err
@@ -175,18 +184,21 @@ func (r *reboot) updateNode(ctx context.Context, change func(*api.Node) bool) er
 
 // startDrain declares a drain, unless the node has one. The drain records the boot, for a run that resumes it.
 func (r *reboot) startDrain(node *api.Node) bool {
-	if node.Spec.Drain != nil {
-		return false
+	isNew := node.Spec.Drain == nil
+	if isNew {
+		r.hasDrained = true
+		node.Spec.Drain = &api.Drain{
+			Deadline: api.Duration(r.deadline.String()),
+			Volumes:  api.DrainKeepsVolumes,
+			Reboot:   r.bootID,
+		}
 	}
 
-	r.hasDrained = true
-	node.Spec.Drain = &api.Drain{
-		Deadline: api.Duration(r.deadline.String()),
-		Volumes:  api.DrainKeepsVolumes,
-		Reboot:   r.bootID,
+	if r.force {
+		node.Spec.Drain.Force = new(true)
 	}
 
-	return true
+	return isNew || r.force
 }
 
 // endDrain removes the drain of this reboot, and no other.
@@ -213,6 +225,8 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("the drain was cancelled by %s", node.Meta.WrittenBy)
 	case node.Status.Drain == nil:
 		return cli.LeadingServer + " to start the drain", nil
+	case api.IsDrainBlocked(node):
+		return "", fmt.Errorf("%s: %s", node.Status.Drain.BlockedBy, forceAdvice)
 	}
 
 	pods, _, err := client.Of(r.client, api.Pods).List(ctx, "", client.By("node", r.node.name))
@@ -263,7 +277,7 @@ func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool 
 	return hasPinned
 }
 
-// isPinned reports whether a pod waits for a replacement that cannot start, because its volume is on the node.
+// isPinned reports whether a pod waits for a replacement that cannot start, because its data is on the node.
 // Stateful pods and jobs need no replacement: they wait for the other pods of their app, or for their own end.
 func isPinned(pod *api.Pod, volumes []*api.Volume) bool {
 	if pod.Spec.App == "" || pod.Spec.Ordinal != nil || pod.Meta.IsDeleting() {
@@ -272,7 +286,7 @@ func isPinned(pod *api.Pod, volumes []*api.Volume) bool {
 
 	names := pod.Spec.VolumeNames(0)
 
-	return slices.ContainsFunc(volumes, func(v *api.Volume) bool {
+	return pod.Spec.WritesHost() != "" || slices.ContainsFunc(volumes, func(v *api.Volume) bool {
 		return v.Meta.Namespace == pod.Meta.Namespace && slices.Contains(names, v.Meta.Name)
 	})
 }

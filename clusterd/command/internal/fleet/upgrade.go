@@ -29,6 +29,7 @@ type upgrade struct {
 	isConfirmed bool
 	isDryRun    bool
 	noRollback  bool
+	force       bool
 }
 
 // NewUpgradeCommand returns clusterd upgrade.
@@ -43,7 +44,8 @@ leader last, and then the nodes. Containers keep running.
 
 Each machine installs the package from its signed repository, and goes back to its
 previous version if the new one does not keep running. The command checks each
-machine, and stops at the first problem. Run it again to resume.
+machine, and stops at the first problem. Run it again to resume. A failed upgrade can take
+its node down, so it also stops at a node whose member a stateful app cannot spare.
 
 An older version works too, as long as it supports the level of the cluster.`,
 		Example: `  clusterd upgrade 0.2.0 --dry-run
@@ -61,6 +63,7 @@ An older version works too, as long as it supports the level of the cluster.`,
 	flags := cmd.Flags()
 	flags.BoolVar(&u.isConfirmed, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&u.isDryRun, "dry-run", false, "only show the plan")
+	flags.BoolVar(&u.force, "force", false, "also upgrade nodes whose members a stateful app cannot spare")
 	flags.StringSliceVar(&u.skip, "skip", nil, "nodes to leave out, separated by commas")
 	flags.DurationVar(&u.timeout, "timeout", 20*time.Minute, "how long each machine may take")
 	flags.BoolVar(&u.noRollback, "no-rollback", false,
@@ -316,8 +319,11 @@ func (u *upgrade) upgradeNode(ctx context.Context, m machine) error {
 		}
 
 		apps, err = u.listAppsOn(ctx, m.name)
+		if err != nil || u.force {
+			return err
+		}
 
-		return err
+		return u.checkQuorums(ctx, m.name)
 	})
 	if err != nil {
 		return err

@@ -3,9 +3,11 @@ package workload
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -81,4 +83,26 @@ func Names(pods []*api.Pod) string {
 	}
 
 	return strings.Join(names, ", ")
+}
+
+// maxMemberPreconditions limits the members that one transaction checks, because the store limits its keys.
+const maxMemberPreconditions = 16
+
+// RequireMembers returns the preconditions that the ready members of stateful apps are unchanged, if others stop.
+// Otherwise a rollout and the move of a volume could each stop the one member that the app can spare.
+func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api.BatchPrecondition) {
+	i := slices.IndexFunc(stops, func(s Stop) bool { return s.Pod.Spec.Ordinal != nil })
+	if i < 0 {
+		return nil
+	}
+
+	member := stops[i].Pod
+	for _, pod := range Ready(reconcile.By(snap, api.Pods, "app", member.Meta.Namespace, member.Spec.App)) {
+		isStopped := slices.ContainsFunc(stops, func(s Stop) bool { return s.Pod.Meta.UID == pod.Meta.UID })
+		if !isStopped && len(preconditions) < maxMemberPreconditions {
+			preconditions = append(preconditions, snap.RequireUnchanged(batch.RefOf(api.Pods, pod)))
+		}
+	}
+
+	return preconditions
 }

@@ -52,6 +52,13 @@ func (q *query) isOpen(i int) bool {
 func (s *State) FindMoveTarget(
 	volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool,
 ) (target, problem string) {
+	rooms := s.reserveRooms()
+	defer rooms.releaseAll()
+
+	for _, v := range volumes {
+		rooms.releaseWith(v)
+	}
+
 	defer s.setAside(volumes, pods)()
 
 	if len(pods) == 0 {
@@ -63,6 +70,7 @@ func (s *State) FindMoveTarget(
 		r := newRequest(pod)
 		r.mounts = slices.DeleteFunc(r.mounts, s.isLocalVolume) // the target must reach the others
 		r.target = ""
+		r.hostNode = ""
 		classes[k] = s.newClass(r)
 	}
 

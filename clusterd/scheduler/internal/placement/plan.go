@@ -198,6 +198,9 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 	p := preemption{State: s, allowance: allowance}
 	defer p.release()
 
+	rooms := s.reserveRooms()
+	defer rooms.releaseAll()
+
 	for pod := range pods {
 		if limit <= 0 {
 			break
@@ -211,6 +214,9 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 				waiting[key] = append(waiting[key], c)
 			}
 		}
+
+		hasRoom := rooms.releaseFor(pod.Pod)
+		c.isFull = c.isFull && !hasRoom
 
 		if i := s.chooseNode(c); i >= 0 {
 			limit--
@@ -227,7 +233,12 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 			continue
 		}
 
-		decisions = append(decisions, p.decidePending(c, pod))
+		d := p.decidePending(c, pod)
+		decisions = append(decisions, d)
+
+		if hasRoom && d.Nominated == "" {
+			rooms.hold(ordinalOf(pod.Pod))
+		}
 	}
 
 	return decisions
@@ -268,8 +279,17 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 	type template struct{ revision, target string } // identifies pods with equal requests
 
+	if len(pods) == 0 {
+		return nil
+	}
+
+	rooms := s.reserveRooms()
+	defer rooms.releaseAll()
+
 	classes := map[template]*class{}
 	for _, pod := range pods {
+		rooms.releaseFor(pod)
+
 		key := template{pod.Spec.Revision, pod.Spec.Target}
 		c := classes[key]
 		if c == nil {

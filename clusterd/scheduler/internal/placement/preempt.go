@@ -178,7 +178,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	for _, uid := range p.onNode[i] {
 		other := p.placed[uid]
 		switch {
-		case other.priority >= r.priority:
+		case other.priority >= r.priority || p.isProtected(other):
 		case other.isLeaving() || p.isPreempted[uid]:
 			free.add(+1, &other.resources)
 		default:

@@ -148,7 +148,7 @@ func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 // isMovable reports whether a pod is a ready replica of an app that any node could replace.
 func isMovable(pod *api.Pod) bool {
 	isReplica := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil
-	return isReplica && pod.Status.Ready && !pod.Meta.IsDeleting()
+	return isReplica && pod.Status.Ready && !pod.Meta.IsDeleting() && pod.Spec.WritesHost() == ""
 }
 
 // listRequired returns the labels in whose domains other apps have an affinity for an app, by that app.

@@ -35,6 +35,10 @@ type request struct {
 	priority int
 	target   string // the only node that is allowed, or ""
 	lastNode string // that had the images when the app fell asleep, or ""
+	hostNode string // that has the host directories of earlier pods, or ""
+
+	isMember   bool // of a stateful app
+	writesData bool
 
 	needs []api.NodeCapability
 
@@ -83,6 +87,16 @@ func newRequest(pod *api.Pod) *request {
 		r.key += " on " + r.target
 	}
 
+	r.hostNode = pod.Spec.HostNode
+	if r.hostNode != "" {
+		r.key += " data on " + r.hostNode
+	}
+
+	r.isMember = pod.Spec.Ordinal != nil
+	if r.isMember {
+		r.key += " member"
+	}
+
 	r.lastNode = api.Deref(pod.Spec.Wake).Node
 	if r.lastNode != "" {
 		r.key += " last on " + r.lastNode
@@ -93,13 +107,14 @@ func newRequest(pod *api.Pod) *request {
 
 func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *request {
 	r := &request{
-		resources: requestOf(t),
-		app:       owner,
-		revision:  revisionKey(owner, revision),
-		priority:  api.DefaultPriority,
-		namespace: namespace,
-		mounts:    listMounts(namespace, t),
-		ports:     t.NodePorts(),
+		resources:  requestOf(t),
+		app:        owner,
+		revision:   revisionKey(owner, revision),
+		priority:   api.DefaultPriority,
+		namespace:  namespace,
+		mounts:     listMounts(namespace, t),
+		ports:      t.NodePorts(),
+		writesData: t.WritesData(),
 	}
 	r.key = fmt.Sprint(r.revision, r.resources, r.mounts, r.ports)
 

@@ -185,6 +185,10 @@ func (s *State) newScorer(c *class) scorer {
 		sc.ofApp = count.onNode // includes those of the revision
 	}
 
+	if c.request.isMember {
+		sc.ofRevision = sc.ofApp // members of other revisions keep their nodes
+	}
+
 	return sc
 }
 

@@ -10,8 +10,9 @@ import (
 // The first pod that mounts a shared volume chooses the node of all others. So it prefers one with room for all
 // apps that name the volume.
 
-// SetApp records what the pods of an app need on the nodes of its volumes. previous and current may be nil.
-func (s *State) SetApp(previous, current *api.App) {
+// SetApp records what the pods of an app need on the nodes of its volumes. previous and current may be nil. It
+// returns the changes for which pending pods may have waited.
+func (s *State) SetApp(previous, current *api.App) Changes {
 	if previous != nil {
 		w, _ := NewWorkload(previous, api.PodPowers{}) // an app is a workload
 		s.removeDemand(w)
@@ -21,6 +22,8 @@ func (s *State) SetApp(previous, current *api.App) {
 		w, _ := NewWorkload(current, api.PodPowers{})
 		s.addDemand(w)
 	}
+
+	return s.setRooms(previous, current)
 }
 
 func (s *State) addDemand(w Workload) {

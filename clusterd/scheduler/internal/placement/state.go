@@ -39,6 +39,10 @@ type State struct {
 	volumes  map[string]*volume // by namespace/name; nil if volumes are ignored
 	// demands has what all pods of an app need, by the volumes that it names and by app.
 	demands map[string]map[string]resources
+
+	rooms        map[ordinal]*room
+	occupants    map[ordinal]int   // placed pods that write data
+	volumeOwners map[string]string // the app whose ordinal has a volume, by namespace/name
 }
 
 // node is what decisions depend on, apart from the load.
@@ -81,7 +85,7 @@ func (p placement) isLeaving() bool { return p.isEvicted || p.pod.Meta.IsDeletin
 
 // countPinned returns 1 if the pod cannot be replaced on another node, and else 0.
 func (p placement) countPinned() int {
-	if p.target != "" || len(p.mounts) > 0 {
+	if p.target != "" || len(p.mounts) > 0 || p.writesData {
 		return 1
 	}
 
@@ -120,6 +124,10 @@ func NewStateWithoutVolumes() *State {
 		repelled: map[string]map[string]affinityTerm{},
 		failures: map[string]map[int]int{},
 		demands:  map[string]map[string]resources{},
+
+		rooms:        map[ordinal]*room{},
+		occupants:    map[ordinal]int{},
+		volumeOwners: map[string]string{},
 	}
 }
 
@@ -294,6 +302,7 @@ func (s *State) RemovePod(uid string) Changes {
 
 	delete(s.placed, uid)
 	s.count(p, -1)
+	s.countOccupant(p, -1)
 
 	return RoomFreed | PodsChanged
 }
@@ -319,6 +328,7 @@ func (s *State) MarkEvicted(uid string) {
 func (s *State) place(uid string, r *request, i int, pod *api.Pod) {
 	p := placement{node: i, request: r, pod: pod}
 	s.count(p, +1)
+	s.countOccupant(p, +1)
 
 	if c := s.counts[r.revision]; c.shared == nil {
 		c.shared = r

@@ -138,6 +138,7 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 	for _, m := range r.mounts {
 		name := m.Name[len(r.namespace)+1:]
 		v := s.volumes[m.Name]
+		owner := cmp.Or(s.volumeOwners[m.Name], r.app)
 
 		switch {
 		case v == nil:
@@ -146,6 +147,8 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 			return api.ReasonVolume, fmt.Sprintf("volume %s is being deleted", name)
 		case v.hold.Reason != "":
 			return v.hold.Reason, fmt.Sprintf("volume %s is unavailable: %s", name, v.hold.Message)
+		case !m.ReadOnly && owner != r.app && !v.object.Effective.IsShared():
+			return api.ReasonVolumeInUse, fmt.Sprintf("volume %s belongs to a member of %s", name, describeOwner(owner))
 		case !m.ReadOnly && v.findBlockingWriter() != "":
 			return api.ReasonVolumeInUse, fmt.Sprintf(
 				"volume %s is used by pod %s, and one pod at a time may write to it", name, v.findBlockingWriter())
@@ -155,7 +158,7 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 	return "", ""
 }
 
-// findDataNode returns the node that has the data of the pod's volumes, or "".
+// findDataNode returns the node that has the data of the pod's volumes or host directories, or "".
 func (s *State) findDataNode(r *request) string {
 	for _, m := range r.mounts {
 		if v := s.volumes[m.Name]; v != nil && v.dataNode() != "" {
@@ -163,7 +166,7 @@ func (s *State) findDataNode(r *request) string {
 		}
 	}
 
-	return ""
+	return r.hostNode
 }
 
 // findRemoteVolume returns the first volume of the pod whose data is on another node than node i, and that node.

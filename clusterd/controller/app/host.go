@@ -1,0 +1,63 @@
+package app
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// inheritHostNodes returns the nodes of host directories for the rollout after previous. Only a change of the spec
+// leaves a node, because its plan has warned about that.
+func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api.Node) []string {
+	names := slices.Clone(previous.HostNodes)
+	for i, name := range names {
+		if previous.Generation != app.Meta.Generation && !app.Effective.KeepsHostNode(nodes[name]) {
+			names[i] = ""
+		}
+	}
+
+	return names
+}
+
+// recordHostNodes adds to a rollout the nodes on which pods have got their first host directories.
+func recordHostNodes(ro *api.Rollout, app *api.App, s workload.State) {
+	if !app.Effective.StaysWithHost() {
+		return
+	}
+
+	for _, pod := range s.Pods {
+		node := pod.Spec.Node
+		ordinal := api.Deref(pod.Spec.Ordinal)
+
+		isKnown := ro.HostNode(ordinal) != "" || slices.Contains(ro.HostNodes, node)
+		if isKnown || pod.Spec.WritesHost() == "" || !app.Effective.KeepsHostNode(s.Nodes[node]) {
+			continue
+		}
+
+		names := make([]string, max(len(ro.HostNodes), ordinal+1)) // snapshots share the previous list
+		copy(names, ro.HostNodes)
+		names[ordinal] = node
+		ro.HostNodes = names
+	}
+}
+
+// findHostNode returns the only node on which a pod of the revision may run, or "".
+func (r revision) findHostNode(ordinal int) string {
+	if !r.staysWithHost {
+		return ""
+	}
+
+	return r.rollout.HostNode(ordinal)
+}
+
+// awaitsHostNode reports whether further replicas must wait until the first one has chosen the node for all.
+func (p *planner) awaitsHostNode(rev revision) bool {
+	if !rev.staysWithHost || rev.findHostNode(0) != "" {
+		return false
+	}
+
+	return slices.ContainsFunc(slices.Concat(p.pods.running(), p.Create), func(pod *api.Pod) bool {
+		return pod.Spec.Revision == rev.name && pod.Spec.Node == "" && pod.Spec.HostNode == ""
+	})
+}

@@ -1,0 +1,215 @@
+package placement
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// A pod with local data can run on only one node. Its room there belongs to its ordinal, so no other pod gets it between
+// a stop and the next start. The only pod of an app that is not stateful counts as ordinal 0.
+
+// ordinal identifies the successive pods that have the same data.
+type ordinal struct {
+	app    string // as in OwnerOf
+	number int
+}
+
+func ordinalOf(pod *api.Pod) ordinal { return ordinal{OwnerOf(pod), api.Deref(pod.Spec.Ordinal)} }
+
+// room is what an ordinal needs on the node of its data.
+type room struct {
+	request  *request // of its last pod, so that a change which does not fit takes nothing from other ordinals
+	hadPod   bool     // otherwise request is that of the app
+	volumes  []string // named namespace/name
+	hostNode string
+}
+
+// countRooms returns how many ordinals of an app may have data on a node. The app may be nil.
+func countRooms(app *api.App) int {
+	if app == nil || app.Meta.IsDeleting() || api.Deref(app.Effective.PerNode) || !app.Effective.WritesData() {
+		return 0
+	}
+
+	if desired := api.Desired(app); app.Effective.Stateful != nil || desired == 1 {
+		return desired
+	}
+
+	return 0
+}
+
+// setRooms replaces the rooms and volumes of an app's ordinals. previous and current may be nil.
+func (s *State) setRooms(previous, current *api.App) (changes Changes) {
+	meta := cmp.Or(current, previous).Meta
+	prefix := meta.Namespace + "/"
+	owner := prefix + meta.Name
+
+	before := map[int]*room{}
+
+	for n := 0; s.rooms[ordinal{owner, n}] != nil; n++ {
+		before[n] = s.rooms[ordinal{owner, n}]
+		delete(s.rooms, ordinal{owner, n})
+
+		for _, name := range before[n].volumes {
+			if s.volumeOwners[name] == owner {
+				delete(s.volumeOwners, name)
+			}
+		}
+
+		changes = RoomFreed | PodsChanged
+	}
+
+	for n := range countRooms(current) {
+		spec := &current.Effective
+		r := &room{request: newTemplateRequest(meta.Namespace, owner, "", &spec.PodTemplate)}
+
+		if last := before[n]; last != nil && last.hadPod {
+			r.request = last.request
+			r.hadPod = true
+		}
+
+		for _, name := range spec.OrdinalVolumes(n) {
+			s.volumeOwners[prefix+name] = owner
+		}
+
+		for _, name := range append(spec.OrdinalVolumes(n), spec.VolumeNames(0)...) {
+			r.volumes = append(r.volumes, prefix+name)
+		}
+
+		if spec.StaysWithHost() {
+			r.hostNode = current.Status.Rollout.HostNode(n)
+		}
+
+		s.rooms[ordinal{owner, n}] = r
+	}
+
+	return changes
+}
+
+// countOccupant records that a pod uses the room of its ordinal (sign +1), or does not any more (-1).
+func (s *State) countOccupant(p placement, sign int) {
+	if p.pod == nil || !p.writesData {
+		return
+	}
+
+	o := ordinalOf(p.pod)
+
+	s.occupants[o] += sign
+	if s.occupants[o] == 0 {
+		delete(s.occupants, o)
+	}
+
+	if r := s.rooms[o]; r != nil {
+		r.request = p.request
+		r.hadPod = true
+	}
+}
+
+// findRoomNode returns the node that has the data of a room, or "". The room may be nil.
+func (s *State) findRoomNode(r *room) string {
+	if r == nil {
+		return ""
+	}
+
+	for _, name := range r.volumes {
+		if v := s.volumes[name]; v != nil && api.IsMovable(v.object) {
+			return v.object.Status.Node
+		}
+	}
+
+	return r.hostNode
+}
+
+// isProtected reports whether a pod must not be preempted, because it may be part of a quorum or owns its room.
+func (s *State) isProtected(p placement) bool {
+	return p.isMember || (p.writesData && s.findRoomNode(s.rooms[ordinalOf(p.pod)]) != "")
+}
+
+// reservations has the rooms that count as pods during one decision.
+type reservations struct {
+	*State
+	held map[ordinal]placement
+}
+
+// reserveRooms reserves the rooms of the ordinals that have no pod on a node. The caller must call releaseAll.
+func (s *State) reserveRooms() reservations {
+	var used, unused []ordinal
+
+	for o, r := range s.rooms {
+		switch {
+		case s.occupants[o] > 0:
+		case r.hadPod:
+			used = append(used, o)
+		default:
+			unused = append(unused, o)
+		}
+	}
+
+	reserved := reservations{State: s, held: map[ordinal]placement{}}
+
+	for _, vacant := range [][]ordinal{used, unused} {
+		slices.SortFunc(vacant, func(a, b ordinal) int {
+			return cmp.Or(strings.Compare(a.app, b.app), a.number-b.number)
+		})
+
+		for _, o := range vacant {
+			reserved.hold(o)
+		}
+	}
+
+	return reserved
+}
+
+// hold reserves the room of an ordinal if it is free. Two ordinals that do not fit together would else block each other.
+func (r reservations) hold(o ordinal) {
+	i, hasNode := r.index[r.findRoomNode(r.rooms[o])]
+	if !hasNode {
+		return
+	}
+
+	needs := *r.rooms[o].request
+	needs.mounts = nil
+	needs.affinity = nil
+	needs.maxSkew = 0
+
+	if r.loads[i].free.covers(&needs.resources) && allowsAll(r.updateConstraints(&class{request: &needs}), i) {
+		r.held[o] = placement{node: i, request: &needs}
+		r.count(r.held[o], +1)
+	}
+}
+
+func (r reservations) release(o ordinal) {
+	r.count(r.held[o], -1)
+	delete(r.held, o)
+}
+
+// releaseFor gives a pod the room of its ordinal. It returns whether that was reserved.
+func (r reservations) releaseFor(pod *api.Pod) bool {
+	if len(r.held) == 0 {
+		return false
+	}
+
+	_, isHeld := r.held[ordinalOf(pod)]
+	if isHeld {
+		r.release(ordinalOf(pod))
+	}
+
+	return isHeld
+}
+
+// releaseWith releases the rooms of the ordinals that have a volume.
+func (r reservations) releaseWith(v *api.Volume) {
+	for o := range r.held {
+		if slices.Contains(r.rooms[o].volumes, v.Meta.Namespace+"/"+v.Meta.Name) {
+			r.release(o)
+		}
+	}
+}
+
+func (r reservations) releaseAll() {
+	for o := range r.held {
+		r.release(o)
+	}
+}
