@@ -117,13 +117,13 @@ func TestUpgradedMembersAreNotRolledBack(t *testing.T) {
 
 		tc.machine[tc.listPodsOf("db")[0].Spec.Node].breakImage("good")
 		tc.requirePhase(tc.rollOut("db", quorumSpec("good:2"), 2*time.Minute), api.RolloutPaused)
+		tc.requirePhase(tc.rollOut("db", quorumSpec("absent:2"), 2*time.Minute), api.RolloutPaused)
 
 		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, tc.listPodsOf("db")[2].Meta.Name, ""); err != nil {
 			t.Fatal(err)
 		}
 
 		time.Sleep(time.Minute)
-		tc.requirePhase(tc.rollOut("db", quorumSpec("absent:2"), 2*time.Minute), api.RolloutPaused)
 
 		for _, pod := range tc.listPodsOf("db")[1:] {
 			if !strings.HasPrefix(pod.Spec.Image, "good:2") {
@@ -177,7 +177,8 @@ func TestAppsStayWithHostDirectories(t *testing.T) {
 	})
 }
 
-// TestSuccessorWaitsForHostDirectory replaces a pod that still runs on a node without its agent.
+// TestSuccessorWaitsForHostDirectory replaces a pod that still runs on a node without its agent, and then renames
+// its app. The observer of the simulation fails the test if two pods run.
 func TestSuccessorWaitsForHostDirectory(t *testing.T) {
 	skipIfRacing(t)
 
@@ -188,10 +189,16 @@ func TestSuccessorWaitsForHostDirectory(t *testing.T) {
 		node.stop()
 		node.stop = nil
 		s.signals.set(node.name, health.GossipAlive, agentDisconnected)
-		s.applyApp("wiki", hostSpec("good:2", ""))
+		s.applyApp("wiki", hostSpec("ignores-term:2", ""))
 		time.Sleep(90 * time.Second)
 		s.powerOn(node)
 		s.requirePhase(s.waitForRollout("wiki", 2, 3*time.Minute), api.RolloutComplete)
+
+		s.check(client.Of(s.client, api.Apps).Delete(s.ctx, s.ns, "wiki", ""))
+		synctest.Wait()
+
+		renamed := hostSpec("good:2", `,"placement":{"affinity":{"wiki":"node"}}`)
+		s.requirePhase(s.rollOut("wiki-renamed", renamed, 3*time.Minute), api.RolloutComplete)
 	})
 }
 

@@ -77,6 +77,7 @@ type Rollout struct {
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`
+	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
 	HostNodes    []string          `json:"host_nodes,omitempty" doc:"Nodes that have the writable host directories of the app: one for each ordinal, or one for all pods."`
 	Cause        *Cause            `json:"cause,omitempty" doc:"Why the rollout failed."`
 	Spec         json.RawMessage   `json:"spec,omitempty" doc:"The declared spec, to which the app can be rolled back."`

@@ -52,6 +52,7 @@ type PodSpec struct {
 	Contents    map[string]string `json:"contents,omitempty" doc:"Versions of the configs and secrets that the pod uses: hash by config/name or secret/name."`
 	Ordinal     *int              `json:"ordinal,omitempty" doc:"Ordinal of the pod in its stateful app, from 0."`
 	Epoch       int64             `json:"epoch,omitempty" doc:"Orders the pods of one ordinal: a newer pod has a larger epoch."`
+	HasPeers    bool              `json:"has_peers,omitempty" doc:"Its stateful app had several members when it was created. Only a start or live check then restarts it."`
 	OnIsolation string            `json:"on_isolation,omitempty" doc:"Reaction of the node when it loses the control plane. stop: it stops the pod when its run lease has ended. keep: it keeps the pod running, and the pod is not replaced before somebody confirms that the node is off. Empty: it keeps the pod running."`
 	Once        bool              `json:"once,omitempty" doc:"The main container is not restarted. The pod ends with it."`
 	Target      string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`

@@ -173,6 +173,8 @@ func (m *Manager) enqueueForAll(task func(*worker)) {
 func (m *Manager) setPod(p api.Pod, asOf int64) {
 	p.Kind = api.Pods.Name
 	if w := m.pods[p.Meta.UID]; w != nil {
+		w.isStopping = p.Meta.IsDeleting()
+
 		if w.isWithdrawn {
 			w.returned = &p
 		} else {

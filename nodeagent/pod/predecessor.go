@@ -10,7 +10,7 @@ import (
 
 // The servers start a pod only after the previous one with its ordinal or volume has ended. A restore makes them
 // forget pods that still run, so the node keeps that order itself until it has stopped those. No lock protects a host
-// directory, so its pods also wait for one that the servers have deleted while the node was cut off.
+// directory, so its pods also wait for any that stops: that of a renamed app, or of a node that was cut off.
 
 // predecessor is a forgotten pod that must be gone before another one starts.
 type predecessor struct {
@@ -18,7 +18,7 @@ type predecessor struct {
 	removed <-chan struct{} // closed when the pod has left nothing on the node
 }
 
-// hostClaim starts the claim of the host directories of an app.
+// hostClaim starts the claim of a host directory.
 const hostClaim = "host "
 
 // listClaims returns keys for the ordinal, the host directories and the volumes of a pod.
@@ -27,9 +27,11 @@ func listClaims(p *api.Pod) (claims []string) {
 		claims = append(claims, fmt.Sprintf("ordinal %s/%s/%d", p.Meta.Namespace, p.Spec.App, *p.Spec.Ordinal))
 	}
 
-	if p.Spec.App != "" && p.Spec.WritesHost() != "" {
-		claims = append(claims, hostClaim+p.Meta.Namespace+"/"+p.Spec.App)
-	}
+	p.Spec.EachMount(func(_, _ string, m api.Mount) {
+		if isCollector := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isCollector {
+			claims = append(claims, hostClaim+m.Host)
+		}
+	})
 
 	for _, use := range p.Spec.Uses() {
 		claims = append(claims, fmt.Sprintf("volume %s/%s", p.Meta.Namespace, use.Name))
@@ -38,14 +40,19 @@ func listClaims(p *api.Pod) (claims []string) {
 	return claims
 }
 
-// findPredecessors returns the pods with one of the claims that the API server does not have any more.
+// findPredecessors returns the pods with one of the claims that must be gone first.
 func (m *Manager) findPredecessors(claims []string) (found []predecessor) {
 	for _, w := range m.pods {
 		isClaimed := func(claim string) bool {
-			return slices.Contains(claims, claim) && (!w.deleted || strings.HasPrefix(claim, hostClaim))
+			isLeaving := w.isWithdrawn && !w.deleted
+			if strings.HasPrefix(claim, hostClaim) {
+				isLeaving = w.isWithdrawn || w.isStopping
+			}
+
+			return isLeaving && slices.Contains(claims, claim)
 		}
 
-		if w.isWithdrawn && slices.ContainsFunc(w.claims, isClaimed) {
+		if slices.ContainsFunc(w.claims, isClaimed) {
 			found = append(found, predecessor{name: w.name, removed: w.removed})
 		}
 	}

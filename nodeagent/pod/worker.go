@@ -62,6 +62,7 @@ type worker struct {
 	// These fields belong to Manager.
 	deleted     bool     // the API server has deleted the pod
 	isWithdrawn bool     // the API server has deleted the pod, or has not listed it for this node
+	isStopping  bool     // the pod is being deleted
 	returned    *api.Pod // the pod as reported after that; it gets a new worker when this one has finished
 	needsLease  bool
 	isPerNode   bool

@@ -20,6 +20,10 @@ func findEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
 			continue
 		}
 
+		if !e.IsForced && app.Effective.StaysWithHost() {
+			continue // its replacement would get the same node
+		}
+
 		isNeeded := false
 		if pod.Spec.Ordinal != nil {
 			staying, _ := found.split(pods)

@@ -261,7 +261,12 @@ func (m *model) checkStopOrder(p Plan) {
 // checkDrains checks that no pod stays on a drained node for longer than it may.
 func (m *model) checkDrains() {
 	for _, pod := range m.listRunning() {
-		mustStop := m.isOverdue(pod)
+		staying := workload.Filter(workload.Ready(m.listRunning()), func(other *api.Pod) bool {
+			return !m.isDrained(other.Spec.Node) && ordinalOf(other) < api.Desired(m.app)
+		})
+		isNeeded := pod.Spec.Ordinal != nil && len(staying) < api.MinAvailable(m.app)
+
+		mustStop := m.isOverdue(pod) && !isNeeded
 		if m.isDrainedPerNode(pod) {
 			mustStop = !m.served[pod.Spec.Node]
 		}

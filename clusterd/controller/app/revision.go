@@ -27,6 +27,16 @@ func newRevision(spec api.AppSpec, ro *api.Rollout) revision {
 	}
 }
 
+// readRevision returns the revision of an earlier rollout. Its name is "" if the rollout is nil or has no spec.
+func readRevision(ro *api.Rollout) revision {
+	var spec api.AppSpec
+	if err := json.Unmarshal(api.Deref(ro).Spec, &spec); err != nil {
+		return revision{}
+	}
+
+	return newRevision(spec.WithDefaults().Pinned(ro.Images), ro)
+}
+
 // isComplete reports whether all configs and secrets that the pods of the revision use exist.
 func (r revision) isComplete() bool {
 	return !slices.ContainsFunc(r.template.ContentUses(), func(u api.ContentUse) bool { return r.contents[u.Of] == "" })
@@ -52,13 +62,9 @@ func newRevisions(app *api.App, status *api.AppStatus) revisions {
 	r := revisions{
 		rollout:  ro,
 		target:   newRevision(app.Effective, ro),
+		healthy:  readRevision(last),
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
-	}
-
-	var spec api.AppSpec
-	if err := json.Unmarshal(api.Deref(last).Spec, &spec); err == nil {
-		r.healthy = newRevision(spec.WithDefaults().Pinned(last.Images), last)
 	}
 
 	if r.isResize {

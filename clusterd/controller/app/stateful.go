@@ -44,7 +44,8 @@ func (p *stateful) classifyPods(pods podSets) podSets {
 	return pods
 }
 
-// recordUpgraded adds the ordinals to the rollout whose pods are ready with its change.
+// recordUpgraded adds the ordinals to the rollout whose pods are ready with its change. Without a health check, a
+// program is ready even if it exits at once, so it must have run for a while.
 func (p *stateful) recordUpgraded(current []*api.Pod) {
 	ro := p.rollout
 	if ro.Phase == api.RolloutComplete || ro.IsRollback() || p.isFirst {
@@ -53,7 +54,9 @@ func (p *stateful) recordUpgraded(current []*api.Pod) {
 
 	for _, pod := range workload.Ready(current) {
 		isChanged := !p.isResize || p.isNew(pod)
-		if isChanged && !slices.Contains(ro.Upgraded, ordinalOf(pod)) {
+		hasStarted := pod.Spec.Health != nil || p.now.Sub(pod.Status.ReadyAt) >= p.update.HealthyFor.D()
+
+		if isChanged && hasStarted && !slices.Contains(ro.Upgraded, ordinalOf(pod)) {
 			ro.Upgraded = append(slices.Clone(ro.Upgraded), ordinalOf(pod))
 		}
 	}
@@ -67,7 +70,7 @@ func (*stateful) findFailure(int) *api.Cause { return nil }
 func (p *stateful) fillGaps(rev revision) {
 	p.fill(p.listVacant(), func(ordinal int) revision {
 		if slices.Contains(p.rollout.Upgraded, ordinal) {
-			return p.target // the previous version may not be able to read its data
+			return p.findLastRevision(ordinal) // the previous version may not be able to read its data
 		}
 
 		return rev
@@ -79,6 +82,24 @@ func (p *stateful) fillGaps(rev revision) {
 	} else if n := p.countRolledBackSurplus(); n > 0 {
 		p.stopSurplus(p.Status.Ready - n)
 	}
+}
+
+// findLastRevision returns the revision of the last pod of an ordinal, which may be that of an earlier paused rollout.
+// If that is unknown, it returns the target.
+func (p *stateful) findLastRevision(ordinal int) revision {
+	name := api.Deref(p.podOf[ordinal]).Spec.Revision
+
+	i := slices.IndexFunc(p.Status.History, func(ro api.Rollout) bool { return ro.Revision == name })
+	if i < 0 || name == p.target.name {
+		return p.target
+	}
+
+	rev := readRevision(&p.Status.History[i])
+	if rev.name == "" {
+		return p.target
+	}
+
+	return rev
 }
 
 // ordinalOf returns the ordinal of a pod. Pods that were created before the app became stateful have
@@ -97,9 +118,16 @@ func (p *stateful) isOrdered() bool {
 
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal.
 func (p *stateful) updatePods(parallel int) {
-	p.stopSurplus(p.minAvailable)
+	minReady := p.minAvailable
+	if slices.ContainsFunc(p.pods.running(), p.isMissed) {
+		minReady = p.desired // a surplus member stands in for it
+	}
+
+	p.stopSurplus(minReady)
 	p.growVolumes()
 	p.fill(p.listDue(), func(int) revision { return p.target })
+
+	p.recordOutage()
 
 	if p.needsRepair() {
 		parallel = p.desired
@@ -108,28 +136,39 @@ func (p *stateful) updatePods(parallel int) {
 	p.stopOutdated(parallel)
 }
 
-// electionTime is how long all members may be unready because a rollout has stopped their leader.
-const electionTime = 30 * time.Second
+// electionTime returns how long all members may be unready because a rollout has stopped their leader.
+func (p *stateful) electionTime() time.Duration { return min(30*time.Second, p.update.Deadline.D()/2) }
+
+// recordOutage records in the rollout since when no member is ready.
+func (p *stateful) recordOutage() {
+	ro := p.rollout
+	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
+		ro.DownSince = time.Time{}
+		return
+	}
+
+	ro.DownSince = cmp.Or(ro.DownSince, p.now)
+	p.requeue(p.electionTime() - p.now.Sub(ro.DownSince))
+}
 
 // needsRepair reports whether a rollout should replace all members at once, because none is ready: one repaired
-// member alone would find no peer. It requeues the app if that may only be an election.
+// member alone would find no peer.
 func (p *stateful) needsRepair() bool {
-	if p.rollout.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
+	since := p.rollout.DownSince
+	if since.IsZero() {
 		return false
 	}
 
-	hasBegun := slices.ContainsFunc(p.pods.all, func(pod *api.Pod) bool { return p.isNew(pod) || pod.Meta.IsDeleting() })
-	left := min(electionTime, p.update.Deadline.D()/2) - p.now.Sub(p.rollout.ProgressAt)
-
-	if hasBegun && left > 0 {
-		p.requeue(left)
-		return false
-	}
-
-	return true
+	return p.StartsRollout || p.now.Sub(since) >= p.electionTime()
 }
 
 func (p *stateful) isSurplus(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
+
+// isMissed reports whether a pod is a member that stays, and has a node but is not ready. While an app becomes
+// stateful, there is no quorum to keep.
+func (p *stateful) isMissed(pod *api.Pod) bool {
+	return !p.isSurplus(pod) && !pod.Status.Ready && pod.Spec.Node != "" && p.podOf[api.MaxReplicas] == nil
+}
 
 // stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. At most maxParallel stop at
 // a time, because members may need a quorum to leave. Ready pods keep running while fewer than minReady others are
@@ -260,6 +299,7 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 				Contents:    rev.contents,
 				Ordinal:     &n,
 				Epoch:       epoch,
+				HasPeers:    p.app.Effective.MostReplicas() > 1,
 				HostNode:    rev.findHostNode(n),
 				OnIsolation: p.chooseIsolation(template),
 			},
@@ -271,8 +311,15 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 // Its replacement then waits for such a node, because nothing would separate two members again.
 func (p *stateful) mustAvoidMembers(ordinal int) bool {
 	previous := p.podOf[ordinal]
-	if previous == nil || api.Deref(p.state.Nodes[previous.Spec.Node]).Effective.Drain == nil {
+	if previous == nil {
 		return false
+	}
+
+	isDrained := false
+	for name, n := range p.state.Nodes {
+		if n.Effective.Drain != nil && cmp.Or(previous.Spec.Node, name) == name { // without a node, it still waited
+			isDrained = true
+		}
 	}
 
 	nodes := map[string]bool{}
@@ -280,7 +327,7 @@ func (p *stateful) mustAvoidMembers(ordinal int) bool {
 		nodes[cmp.Or(pod.Spec.Node, pod.Meta.UID)] = true
 	}
 
-	return len(nodes) == len(p.podOf)
+	return isDrained && len(nodes) == len(p.podOf)
 }
 
 // stopOutdated stops outdated and evicted pods, so that new ones can take their ordinals. It starts
@@ -304,7 +351,8 @@ func (p *stateful) stopOutdated(parallel int) {
 			return
 		}
 
-		canSpare := available > p.minAvailable && !isShrinking
+		canSpare := available > p.minAvailable && !isShrinking &&
+			api.DescribeQuorumRisk(p.app, pod, p.pods.all, p.state.Nodes) == ""
 		if pod.Status.Ready && !canSpare {
 			return
 		}

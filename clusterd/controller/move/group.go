@@ -1,6 +1,7 @@
 package move
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -90,8 +91,10 @@ func (s state) findMemberVolumes(g group) map[string]string {
 	isMember := map[string]bool{}
 
 	for _, app := range s.apps {
+		members := cmp.Or(app.Effective.MostReplicas(), len(s.volumes)) // a stopped app may start all of them again
+
 		var names []string
-		for ordinal := 0; app.Effective.Stateful != nil && ordinal < len(s.volumes); ordinal++ {
+		for ordinal := 0; app.Effective.Stateful != nil && ordinal < members; ordinal++ {
 			names = append(names, app.Effective.OrdinalVolumes(ordinal)...)
 		}
 

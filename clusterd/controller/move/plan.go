@@ -251,9 +251,9 @@ func (p *planner) findObstacle(g group) string {
 	}
 
 	for _, pod := range slices.Concat(g.pods, g.absent) {
-		if app := p.findApp(pod.Spec.App); app != nil && app.Effective.StaysWithHost() && g.findDeclaredNode() == "" {
+		if app := p.findApp(pod.Spec.App); app != nil && app.Effective.StaysWithHost() {
 			return fmt.Sprintf("app %s also writes to the host directory %s, which cannot move: "+
-				"drain with --volumes wait", app.Meta.Name, app.Effective.WritesHost())
+				"remove that mount, or drain with --volumes wait", app.Meta.Name, app.Effective.WritesHost())
 		}
 	}
 

@@ -22,7 +22,7 @@ const (
 // decides only about readiness: it fails while the peers are down, and a restart would not help.
 func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Health {
 	h := addImageCheck(declared, run)
-	if h == nil || pod.Spec.Ordinal == nil {
+	if h == nil || !pod.Spec.HasPeers {
 		return h
 	}
 

@@ -27,6 +27,7 @@ func (p *Plan) warnAboutData(snap *state.Snapshot, old, app *api.App) error {
 
 	p.warnLeftData(app, before, after)
 	p.warnInheritedData(snap, app, subtractMounts(after, before))
+	p.warnOtherHostWriters(snap, app, subtractMounts(after, before))
 
 	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
 }
@@ -127,6 +128,31 @@ func (p *Plan) warnInheritedData(snap *state.Snapshot, app *api.App, added []dat
 			})
 		}
 	}
+}
+
+// warnOtherHostWriters warns of new mounts of host directories to which another app of the namespace writes.
+func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []dataMount) {
+	if !app.Effective.StaysWithHost() {
+		return
+	}
+
+	snap.Each(state.Apps.Prefix(app.Meta.Namespace), "", func(o *state.Object) bool {
+		other, _ := state.View[*api.App](o) // one that cannot be decoded has no pods
+
+		api.Deref(other).Effective.EachMount(func(_, _ string, theirs api.Mount) {
+			i := slices.IndexFunc(added, func(m dataMount) bool { return m.Host != "" && m.Host == theirs.Host })
+			if i >= 0 && !api.Deref(theirs.ReadOnly) {
+				p.warn(api.PlanWarning{
+					Reason:  api.WarnSecondWriter,
+					Path:    "spec." + added[i].field,
+					Summary: "App " + o.Meta.Name + " also writes to " + added[i].String(),
+					Message: "Two databases on one directory damage it. If this app replaces that one, destroy that first.",
+				})
+			}
+		})
+
+		return true
+	})
 }
 
 // splitBackupAdvice is the message of api.WarnSplitBackup.

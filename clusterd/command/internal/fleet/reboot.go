@@ -284,9 +284,13 @@ func isPinned(pod *api.Pod, volumes []*api.Volume) bool {
 		return false
 	}
 
+	if at := api.Deref(pod.Spec.Placement); pod.Spec.WritesHost() != "" && at.Spread == "" && at.OnePer == "" {
+		return true
+	}
+
 	names := pod.Spec.VolumeNames(0)
 
-	return pod.Spec.WritesHost() != "" || slices.ContainsFunc(volumes, func(v *api.Volume) bool {
+	return slices.ContainsFunc(volumes, func(v *api.Volume) bool {
 		return v.Meta.Namespace == pod.Meta.Namespace && slices.Contains(names, v.Meta.Name)
 	})
 }

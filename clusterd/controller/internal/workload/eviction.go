@@ -62,9 +62,7 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	canMove := pod.Spec.App != "" && pod.Spec.Target == ""
-	isUnreachable := n.Status.Health.Reason == api.ReasonPodsUnreachable
-
-	if canMove && isUnreachable && pod.Spec.Ordinal == nil && pod.Spec.WritesHost() == "" {
+	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.ReasonPodsUnreachable {
 		return Eviction{
 			Reason:  api.ReasonPodsUnreachable,
 			Message: "pods of node " + n.Meta.Name + " cannot be reached",

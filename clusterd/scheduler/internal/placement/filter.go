@@ -139,16 +139,7 @@ var filters = append([]filter{
 			})
 		},
 	},
-	{
-		waitsFor: NodeChanged,
-		fits:     func(q *query, i int) bool { return q.hostNode == "" || q.hostNode == q.nodes[i].name },
-		describe: func(q *query, refused []int) []cause {
-			n := len(refused)
-
-			return []cause{newCause(0, "its host directory is on node %s and not on %d %s",
-				q.hostNode, n, plural(n, "other", "others"))}
-		},
-	},
+	hostFilter,
 	diskFilter,
 	driverFilter,
 	{

@@ -70,7 +70,6 @@ func (s *State) FindMoveTarget(
 		r := newRequest(pod)
 		r.mounts = slices.DeleteFunc(r.mounts, s.isLocalVolume) // the target must reach the others
 		r.target = ""
-		r.hostNode = ""
 		classes[k] = s.newClass(r)
 	}
 

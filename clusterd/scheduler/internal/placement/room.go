@@ -25,6 +25,29 @@ type room struct {
 	hadPod   bool     // otherwise request is that of the app
 	volumes  []string // named namespace/name
 	hostNode string
+	// memberHosts has the nodes with the host directories of all ordinals, also of those beyond the replicas.
+	memberHosts []string
+}
+
+// hostFilter keeps a pod on the node of its host directories, and a new member away from those of the others.
+var hostFilter = filter{
+	waitsFor: NodeChanged | PodsChanged,
+	fits: func(q *query, i int) bool {
+		if q.hostNode != "" {
+			return q.hostNode == q.nodes[i].name
+		}
+
+		return !q.isMember || !slices.Contains(api.Deref(q.rooms[ordinal{app: q.app}]).memberHosts, q.nodes[i].name)
+	},
+	describe: func(q *query, refused []int) []cause {
+		n := len(refused)
+		if q.hostNode == "" {
+			return []cause{newCause(n, "%s the host directory of another member", plural(n, "has", "have"))}
+		}
+
+		return []cause{newCause(0, "its host directory is on node %s and not on %d %s",
+			q.hostNode, n, plural(n, "other", "others"))}
+	},
 }
 
 // countRooms returns how many ordinals of an app may have data on a node. The app may be nil.
@@ -80,6 +103,7 @@ func (s *State) setRooms(previous, current *api.App) (changes Changes) {
 
 		if spec.StaysWithHost() {
 			r.hostNode = current.Status.Rollout.HostNode(n)
+			r.memberHosts = current.Status.Rollout.HostNodes
 		}
 
 		s.rooms[ordinal{owner, n}] = r
