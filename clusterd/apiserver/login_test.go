@@ -359,3 +359,16 @@ func TestRenewalsAreLimited(t *testing.T) {
 		}
 	})
 }
+
+func TestLoginRuleWithoutTenant(t *testing.T) {
+	runIssuingCluster(t, func(c issuingCluster) {
+		login := func(issuer string) string {
+			return `{"spec":{"issuer":"` + issuer + `","audience":"clusterd",
+				"rules":{"a":{"claims":{"app":"runner"},"roles":["shop/deployer"]}}}}`
+		}
+
+		wantResponse(c.T, c.server, system, "PUT", "/v1/logins/a", login(issuerURL), 422, "pods of all namespaces")
+		wantResponse(c.T, c.server, system, "POST", "/v1/logins/a/plan", login("https://ci.test"), 200, "may admit")
+		put(c.T, c.server, "/v1/logins/a", login("https://ci.test"), 201)
+	})
+}

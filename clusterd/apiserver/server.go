@@ -316,6 +316,8 @@ func (s *Server) initState(networks ipam.Networks) {
 		Space:     s.space,
 		Registry:  s.cfg.Registry,
 		Changes:   s.changes,
+
+		IdentityIssuer: cmp.Or(s.cfg.IdentityIssuer, s.cfg.Keys.DefaultIssuer()),
 	}
 
 	s.idempotency = &idempotency.Recorder{
@@ -410,7 +412,7 @@ func (s *Server) initRouter() {
 	}
 
 	s.podIdentity = &podidentity.Issuer{
-		URL:       cmp.Or(s.cfg.IdentityIssuer, s.cfg.Keys.DefaultIssuer()),
+		URL:       s.admission.IdentityIssuer,
 		Cache:     s.cache,
 		Keyring:   s.keyring,
 		EnsureKey: s.rotation.EnsureIdentityKey,

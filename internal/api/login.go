@@ -110,16 +110,65 @@ func (s LoginSpec) Validate() error {
 		errs.Addf("rules", "must have at least one rule")
 	}
 
-	// Everybody can get an ID token from a CI service, and from Google.
-	isShared := s.Audience != "" || s.Issuer == "https://accounts.google.com"
-
 	for _, name := range sortedKeys(s.Rules) {
 		at := FieldPath("rules", name)
 		errs.Add(at, CheckName(name))
-		errs.Add(at, s.Rules[name].validate(isShared))
+		errs.Add(at, s.Rules[name].validate())
+	}
+
+	if slices.Contains(sharedIssuers, s.normalizeIssuer()) {
+		for _, name := range s.ListOpenRules() {
+			errs.Addf(FieldPath("rules", name)+".claims", "admits other customers of the issuer: %s", TenantAdvice)
+		}
 	}
 
 	return errs.Err()
+}
+
+// sharedIssuers give ID tokens to everybody.
+var sharedIssuers = []string{
+	"https://accounts.google.com",
+	"https://agent.buildkite.com",
+	"https://app.eu.terraform.io",
+	"https://app.terraform.io",
+	"https://gitlab.com",
+	"https://token.actions.githubusercontent.com",
+}
+
+// tenantIssuerPrefixes are followed by the name of one customer, who alone gets ID tokens from that issuer.
+var tenantIssuerPrefixes = []string{
+	"https://api.bitbucket.org/2.0/workspaces/",
+	"https://oidc.circleci.com/org/",
+	"https://token.actions.githubusercontent.com/",
+	"https://vstoken.dev.azure.com/",
+}
+
+// TenantAdvice says how to correct a rule of ListOpenRules.
+var TenantAdvice = "add one of the claims " + strings.Join(tenantClaims, ", ") +
+	`; a "*" in it must follow the whole name of the owner, as in acme/*`
+
+func (s LoginSpec) normalizeIssuer() string { return strings.TrimRight(strings.ToLower(s.Issuer), "/") }
+
+// ListOpenRules returns the names of the rules that name no tenant, if the issuer has or may have several.
+func (s LoginSpec) ListOpenRules() (names []string) {
+	issuer := s.normalizeIssuer()
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(issuer, prefix) }
+
+	hasOneTenant := s.Audience == "" || slices.ContainsFunc(tenantIssuerPrefixes, hasPrefix)
+	if hasOneTenant && !slices.Contains(sharedIssuers, issuer) {
+		return nil
+	}
+
+	for _, name := range sortedKeys(s.Rules) {
+		claims := s.Rules[name].Claims
+		isTenant := func(claim string) bool { return isTenantClaim(claim, claims[claim]) }
+
+		if len(claims) > 0 && !slices.ContainsFunc(sortedKeys(claims), isTenant) {
+			names = append(names, name)
+		}
+	}
+
+	return names
 }
 
 func (s LoginSpec) validateClient() error {
@@ -184,15 +233,11 @@ func checkCACertificate(text string) error {
 	return nil
 }
 
-// validate returns all violations. isShared means that strangers get ID tokens from the issuer, too.
-func (r LoginRule) validate(isShared bool) error {
+func (r LoginRule) validate() error {
 	var errs Errors
-
-	hasTenant := false
 
 	for _, name := range sortedKeys(r.Claims) {
 		pattern := r.Claims[name]
-		hasTenant = hasTenant || isTenantClaim(name, pattern)
 
 		switch {
 		case pattern == "":
@@ -202,12 +247,8 @@ func (r LoginRule) validate(isShared bool) error {
 		}
 	}
 
-	switch {
-	case len(r.Claims) == 0:
+	if len(r.Claims) == 0 {
 		errs.Addf("claims", "must have at least one claim, such as groups or repository")
-	case isShared && !hasTenant:
-		errs.Addf("claims", `admits other customers of the issuer: add one of the claims %s; `+
-			`a "*" in it must follow the whole name of the owner, as in acme/*`, strings.Join(tenantClaims, ", "))
 	}
 
 	if len(r.Roles) == 0 {

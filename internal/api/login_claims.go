@@ -30,6 +30,7 @@ var tenantClaims = []string{
 	"sub", "namespace", claimEmail, "hd",
 	"repository", "repository_id", "repository_owner", "repository_owner_id", // GitHub
 	"project_path", "project_id", "namespace_path", "namespace_id", // GitLab
+	"organization_slug", "organization_id", // Buildkite
 	"terraform_organization_name", "terraform_organization_id", "terraform_workspace_id", "terraform_full_workspace",
 }
 
@@ -67,6 +68,21 @@ func isClaimMatch(pattern, value string) bool {
 	return ok && strings.HasSuffix(rest, parts[len(parts)-1])
 }
 
+// addressClaims have an email address or a domain, and are compared without case.
+var addressClaims = []string{claimEmail, "upn", "hd"}
+
+// lowerASCII changes only A to Z. With the rules of Unicode, a look-alike such as the Kelvin sign would match k.
+func lowerASCII(text string) string {
+	lower := []byte(text)
+	for i, b := range lower {
+		if 'A' <= b && b <= 'Z' {
+			lower[i] += 'a' - 'A'
+		}
+	}
+
+	return string(lower)
+}
+
 // isTrusted reports whether the provider vouches for a claim. At many providers, users can enter any address.
 func (s LoginSpec) isTrusted(claims LoginClaims, name string) bool {
 	if name != claimEmail {
@@ -82,7 +98,13 @@ func (s LoginSpec) isTrusted(claims LoginClaims, name string) bool {
 
 // findMatch returns the value of a claim that matches a pattern.
 func (s LoginSpec) findMatch(claims LoginClaims, name, pattern string) (string, bool) {
-	i := slices.IndexFunc(claims[name], func(value string) bool { return isClaimMatch(pattern, value) })
+	i := slices.IndexFunc(claims[name], func(value string) bool {
+		if slices.Contains(addressClaims, name) {
+			return isClaimMatch(lowerASCII(pattern), lowerASCII(value))
+		}
+
+		return isClaimMatch(pattern, value)
+	})
 	if i < 0 || !s.isTrusted(claims, name) {
 		return "", false
 	}
@@ -151,47 +173,62 @@ func (s LoginSpec) ListClaims() (names []string) {
 	return names
 }
 
-// ExplainMismatch returns why no rule matches: a claim that fails in the closest rule. The error has nothing
-// of the rules but the name of that claim.
+// ExplainMismatch returns why no rule matches: a claim that fails in the closest of the rules that match in part.
+// Without such a rule, any may be meant for the user, so it names a claim of each. The error has nothing of the rules
+// but the names of these claims.
 func (s LoginSpec) ExplainMismatch(claims LoginClaims) error {
-	var closest []string
-
-	isClosestForeign := true
+	var closest, failed []string
 
 	for _, name := range sortedKeys(s.Rules) {
-		mismatches, isForeign := s.findMismatches(s.Rules[name], claims)
+		rule := s.Rules[name]
+		mismatches, isStranger := s.findMismatches(rule, claims)
+		failed = append(failed, mismatches[0])
 
-		isCloser := !isForeign && (isClosestForeign || len(mismatches) < len(closest))
-		if closest == nil || isCloser {
+		isPartial := !isStranger && len(mismatches) < len(rule.Claims)
+		isCloser := closest == nil || len(mismatches) < len(closest)
+
+		if isPartial && isCloser {
 			closest = mismatches
-			isClosestForeign = isForeign
 		}
 	}
 
-	return fmt.Errorf("no rule matches: %w", s.explainClaim(claims, closest[0]))
+	if closest != nil {
+		failed = closest[:1]
+	}
+
+	slices.Sort(failed)
+
+	return fmt.Errorf("no rule matches: %w", s.explainClaims(claims, slices.Compact(failed)...))
 }
 
-// explainClaim returns the error for a claim that is missing or not accepted.
-func (s LoginSpec) explainClaim(claims LoginClaims, name string) error {
+// explainClaims returns the error for claims of different rules that are missing or not accepted.
+func (s LoginSpec) explainClaims(claims LoginClaims, names ...string) error {
+	var causes []string
+	for _, name := range names {
+		causes = append(causes, s.describeFailedClaim(claims, name))
+	}
+
+	return fmt.Errorf("%s; received the claims %s",
+		strings.Join(causes, "; for another rule, "), FormatClaimValues(sortedKeys(claims)))
+}
+
+func (s LoginSpec) describeFailedClaim(claims LoginClaims, name string) string {
 	isOverage := len(claims["_claim_names."+name]) > 0 || len(claims["has"+name]) > 0
-	received := FormatClaimValues(sortedKeys(claims))
 
 	switch {
 	case len(claims[name]) == 0 && isOverage:
-		return fmt.Errorf("the provider left out the claim %s, as Entra ID does above 200 groups: "+
+		return fmt.Sprintf("the provider left out the claim %s, as Entra ID does above 200 groups: "+
 			"let it send only the groups of this application, or let rules match email", name)
 	case len(claims[name]) == 0 && name == "groups":
-		return fmt.Errorf("the claim groups is missing: it may need a scope, and Google never sends it; "+
-			"received the claims %s", received)
+		return "the claim groups is missing: it may need a scope, and Google never sends it"
 	case len(claims[name]) == 0:
-		return fmt.Errorf("the claim %s is missing; received the claims %s", name, received)
+		return fmt.Sprintf("the claim %s is missing", name)
 	case !s.isTrusted(claims, name):
-		return fmt.Errorf("the claim %s is not true: verify your address at the provider; "+
+		return fmt.Sprintf("the claim %s is not true: verify your address at the provider; "+
 			"a provider that never sends it needs assume_email_verified in the login", claimEmailVerified)
 	}
 
-	return fmt.Errorf("the claim %s is not accepted with %s; received the claims %s",
-		name, FormatClaimValues(claims[name]), received)
+	return fmt.Sprintf("the claim %s is not accepted with %s", name, FormatClaimValues(claims[name]))
 }
 
 // FormatClaimValues returns the first values of a claim for a message, each written like a name.
@@ -267,7 +304,7 @@ func (s LoginSpec) NameUser(login string, claims LoginClaims) (string, error) {
 
 	for _, name := range what {
 		if claims.First(name) == "" || !s.isTrusted(claims, name) {
-			return "", fmt.Errorf("the user has no name: %w", s.explainClaim(claims, name))
+			return "", fmt.Errorf("the user has no name: %w", s.explainClaims(claims, name))
 		}
 
 		parts = append(parts, claims.First(name))

@@ -36,9 +36,45 @@ func TestLoginRulesMustNameATenant(t *testing.T) {
 			rule.Claims[name] = pattern
 		}
 
-		spec := LoginSpec{Issuer: "https://ci.test", Audience: "clusterd", Rules: map[string]LoginRule{"a": rule}}
+		spec := LoginSpec{Issuer: "https://gitlab.com", Audience: "clusterd", Rules: map[string]LoginRule{"a": rule}}
 		if err := spec.Validate(); (err == nil) != isAccepted {
 			t.Errorf("claims %q: got the error %v, want them accepted: %v", claims, err, isAccepted)
+		}
+	}
+}
+
+func TestOnlySharedIssuersRefuseOpenRules(t *testing.T) {
+	rules := map[string]LoginRule{"a": {Claims: map[string]string{"project": "1"}, Roles: []string{"admin"}}}
+
+	type verdict struct{ isOpen, isRefused bool }
+
+	for issuer, want := range map[string]verdict{
+		"https://token.actions.githubusercontent.com":      {true, true},
+		"https://GitLab.com/":                              {true, true},
+		"https://ci.test":                                  {true, false},
+		"https://token.actions.githubusercontent.com/acme": {},
+		"https://api.bitbucket.org/2.0/workspaces/acme/x":  {},
+	} {
+		spec := LoginSpec{Issuer: issuer, Audience: "clusterd", Rules: rules}
+		if got := (verdict{len(spec.ListOpenRules()) > 0, spec.Validate() != nil}); got != want {
+			t.Errorf("%s: got %+v, want %+v", issuer, got, want)
+		}
+	}
+}
+
+func TestOnlyAddressesMatchWithoutCase(t *testing.T) {
+	for _, test := range []struct {
+		claim, pattern, value string
+		want                  bool
+	}{
+		{"email", "*@acme.com", "Alice@Acme.com", true},
+		{"email", "Alice@ACME.com", "alice@acme.com", true},
+		{"email", "kim@acme.com", "\u212aim@acme.com", false},
+		{"groups", "ops", "Ops", false},
+	} {
+		spec := LoginSpec{AssumeEmailVerified: true}
+		if _, got := spec.findMatch(LoginClaims{test.claim: {test.value}}, test.claim, test.pattern); got != test.want {
+			t.Errorf("%+v: got %t", test, got)
 		}
 	}
 }
@@ -89,6 +125,9 @@ func TestLoginGrantsTheRolesOfAllMatches(t *testing.T) {
 func TestRefusalNamesOnlyTheClaim(t *testing.T) {
 	for want, claims := range map[string]LoginClaims{
 		"groups is not accepted with [sales%1B%5B2J]; received the claims [groups]": {"groups": {"sales\x1b[2J"}},
+
+		"email is not accepted with [a@b.test]":       {"email": {"a@b.test"}, "email_verified": {"true"}},
+		"matches: the claim amr is missing; received": {"groups": {"hidden-ops"}},
 
 		"groups is missing": {"sub": {"a"}},
 		"above 200 groups":  {"_claim_names.groups": {"src1"}},

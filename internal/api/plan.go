@@ -55,7 +55,7 @@ const (
 	WarnNoRoom        WarningReason = "no_room"        // the pods would not fit on any node
 	WarnLostVolume    WarningReason = "lost_volume"    // pods would wait for the data of a volume
 	WarnVolumeMove    WarningReason = "volume_move"    // the data of a volume would be copied to another node
-	WarnUnprotected   WarningReason = "unprotected"    // a rule of a route drops the address lists of another
+	WarnUnprotected   WarningReason = "unprotected"    // a rule of a route or a login may admit strangers
 	WarnUnserved      WarningReason = "unserved"       // a login or a delegation of a route lacks something
 	WarnSecondWriter  WarningReason = "second_writer"  // another app writes to the same volume
 	WarnLongFreeze    WarningReason = "long_freeze"    // a node would freeze a volume while it compares all of it

@@ -22,7 +22,7 @@ var finalRejections = map[string]int{
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,
-	"checkLogin":              1,
+	"checkLogin":              2,
 	"authorizeCommands":       1,
 	"passOnBackup":            2,
 	"bindToLogin":             2,

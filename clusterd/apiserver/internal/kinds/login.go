@@ -1,6 +1,7 @@
 package kinds
 
 import (
+	"context"
 	"maps"
 	"slices"
 
@@ -9,13 +10,37 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var loginRules = Rules{admit: admitTyped(checkLogin)}
+var loginRules = Rules{admit: admitTyped(checkLogin), plan: warnOpenRules}
 
-// checkLogin refuses a login that grants permissions that the caller does not have.
+// warnOpenRules warns of rules that name no tenant of an unknown issuer. For shared issuers, they are refused.
+func warnOpenRules(_ context.Context, run *dryRun, p *Plan) error {
+	login, err := state.View[*api.Login](run.next)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range login.Spec.ListOpenRules() {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnUnprotected,
+			Path:    api.FieldPath("spec.rules", name) + ".claims",
+			Summary: "Rule " + name + " may admit other customers of the issuer",
+			Message: "Unless " + login.Spec.Issuer + " serves only your organization, " + api.TenantAdvice,
+		})
+	}
+
+	return nil
+}
+
+// checkLogin refuses a login that grants permissions that the caller does not have, or that admits pods of any team.
 func checkLogin(t *Txn, _ *state.Object, login *api.Login) error {
 	if isTemporary(t.By) {
 		return state.Conflict(api.Denied, login.Ref(),
 			"%s has logged in for a limited time, and a login would give access beyond it: ask an admin", t.By.Name)
+	}
+
+	if open := login.Spec.ListOpenRules(); len(open) > 0 && login.Spec.Issuer == t.admission.IdentityIssuer {
+		return state.InvalidField(login.Ref(), api.FieldPath("spec.rules", open[0])+".claims",
+			"admits pods of all namespaces: add the claim namespace, or a sub that starts with one, such as shop/*")
 	}
 
 	var granted api.TokenSpec

@@ -34,6 +34,8 @@ type Admission struct {
 	RemoveServer func(*Txn, *state.Object) error
 	// Changes counts the size of the records of changes that were committed.
 	Changes *changes.Log
+	// IdentityIssuer is the claim iss of the identity tokens of pods.
+	IdentityIssuer string
 }
 
 // Txn is a transaction with the resources that its writes have reserved so far. The writes
