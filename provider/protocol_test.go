@@ -39,13 +39,13 @@ func newStringObject(name, value string) tftypes.Value {
 func newPlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
 	t.Helper()
 
-	p, diags := configurePlugin(t, config)
+	p, diags := configurePlugin(t.Context(), t, config)
 	t.Cleanup(p.server.Disconnect)
 
 	return p, diags
 }
 
-func configurePlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
+func configurePlugin(ctx context.Context, t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
 	t.Helper()
 
 	schema, err := readSchema()
@@ -55,7 +55,7 @@ func configurePlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnost
 
 	p := &plugin{t, newServer(t), schema}
 
-	resp, err := p.server.ConfigureProvider(t.Context(), &tfprotov6.ConfigureProviderRequest{
+	resp, err := p.server.ConfigureProvider(ctx, &tfprotov6.ConfigureProviderRequest{
 		Config: p.newValue(schema.Provider.ValueType(), config),
 	})
 	if err != nil {
@@ -71,7 +71,10 @@ func configurePlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnost
 func (p *plugin) startNext(config attrs) *plugin {
 	p.t.Helper()
 
-	next, diags := configurePlugin(p.t, config)
+	offline, cancel := context.WithCancel(p.t.Context())
+	cancel() // so that it does not connect to ask whether the cluster is passive
+
+	next, diags := configurePlugin(offline, p.t, config)
 	if len(diags) > 0 {
 		p.t.Fatalf("configure the provider: got %q, want no diagnostics", formatDiagnostics(diags))
 	}

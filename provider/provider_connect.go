@@ -3,7 +3,9 @@ package provider
 import (
 	"context"
 	"errors"
+	"net/http"
 	"os"
+	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -15,7 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 )
 
-// connect creates the client. It opens a connection only to log in with an ID token.
+// connect creates the client. It logs in if it has an ID token, and warns of a passive cluster.
 func (c *cluster) connect(ctx context.Context, s settings, userAgent string, resp *provider.ConfigureResponse) {
 	given := credentials.Settings{
 		Cluster:       s.Cluster.ValueString(),
@@ -46,6 +48,23 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 
 	if _, err := c.client.Token(ctx); err != nil && !api.IsTransient(err) {
 		resp.Diagnostics.AddAttributeError(path.Root("login"), "Cannot log in", toSentence(err.Error()))
+		return
+	}
+
+	c.warnIfPassive(ctx, &resp.Diagnostics)
+}
+
+// passiveTimeout is short, because the same apply may have yet to create the cluster.
+const passiveTimeout = 2 * time.Second
+
+// warnIfPassive warns once in each plan, also in one without changes. Resources report a cluster that does not answer.
+func (c *cluster) warnIfPassive(ctx context.Context, diags *diag.Diagnostics) {
+	ctx, cancel := context.WithTimeout(ctx, passiveTimeout)
+	defer cancel()
+
+	var me api.Me
+	if err := c.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err == nil && me.Cluster.Passive {
+		diags.AddWarning("The cluster is passive", api.PassiveWarning)
 	}
 }
 

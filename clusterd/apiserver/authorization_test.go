@@ -140,6 +140,7 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbLogs, "GET", one+"/profile", "")
 				try(api.VerbMaintain, "GET", one+"/maintenance", "")
 				try(api.VerbMaintain, "POST", one+"/maintenance", "{}")
+				try(api.VerbMaintain, "POST", api.ActivatePath, "")
 				try(api.VerbSnapshot, "POST", "/v1/snapshot", "{}")
 				try(api.VerbRotate, "GET", "/v1/keys", "")
 				try(api.VerbRotate, "POST", "/v1/keys/none", "")

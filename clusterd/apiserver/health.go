@@ -124,10 +124,11 @@ func (s *Server) measure(r *request, code int, took time.Duration) {
 
 // Stats are the current figures of a server, for its metrics.
 type Stats struct {
-	IsLeader bool
-	Level    int   // level of the cluster
-	Watches  int   // open watches
-	Revision int64 // newest store revision in the cache
+	IsLeader  bool
+	IsPassive bool  // the cluster was restored, and not activated
+	Level     int   // level of the cluster
+	Watches   int   // open watches
+	Revision  int64 // newest store revision in the cache
 	// Behind is the number of store revisions that the cache lacks, or -1 if the store does not
 	// respond.
 	Behind   int64
@@ -156,6 +157,8 @@ func (s *Server) Stats(ctx context.Context) Stats {
 
 	if snap := s.cache.Current(); snap != nil {
 		stats.Revision = snap.Revision
+		stats.IsPassive = snap.IsPassive()
+
 		if level, err := snap.ClusterLevel(); err == nil {
 			stats.Level = level.Level
 		}

@@ -25,6 +25,7 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Nodes}),
 		Cluster:      a.cluster,
 	}
+	me.Cluster.Passive = snap.IsPassive()
 
 	switch certificate := clientCertificate(r.TLS); {
 	case r.By.Token != "": // users of the local socket have no token

@@ -25,6 +25,7 @@ func (s *Server) routes() []httpapi.Route {
 		s.diagnosticRoutes(),
 		s.maintenanceRoutes(),
 		s.snapshotRoutes(),
+		s.activationRoutes(),
 		s.metaRoutes(),
 	)
 }

@@ -156,6 +156,8 @@ type Config struct {
 	KeptPods []*api.Pod
 	// ReplacedVolumes have got other data since the snapshot, so their pods wait for a user. They need ResetServers.
 	ReplacedVolumes []api.Ref
+	// PassiveSince is set at the first start after a restore. The zero time makes the cluster active.
+	PassiveSince *time.Time
 
 	// IdentityIssuer is the claim iss of the identity tokens of pods. It defaults to Keys.DefaultIssuer.
 	IdentityIssuer string
@@ -438,7 +440,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
 
-	for _, step := range append(steps, s.bootstrap) {
+	for _, step := range append(steps, s.setPassiveSince, s.bootstrap) {
 		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}

@@ -98,6 +98,7 @@ var calls = map[string]struct {
 	"role set":            {args: []string{"r", "--rule", "read apps in default"}},
 	"token create":        {args: []string{"--role", "reader"}},
 	"version":             {},
+	"activate":            {},
 	"snapshot save":       {args: []string{"-"}},
 	"import compose":      {local: "files"},
 	"import kubernetes":   {local: "files"},

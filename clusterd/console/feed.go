@@ -30,6 +30,7 @@ type feed struct {
 	pending map[string]bool   // watches that have not listed their objects yet
 	lost    map[string]string // watches that are interrupted, with the error
 	stale   string            // the warning while reads get the last known state
+	passive string            // the warning while the cluster is passive
 }
 
 // rowKey identifies an object in the messages to tabs.
@@ -58,6 +59,8 @@ func (f *feed) run(ctx context.Context) error {
 	if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
 		return err
 	}
+
+	f.setPassive(me.Cluster.Passive)
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -98,12 +101,16 @@ func (f *feed) run(ctx context.Context) error {
 const majorityInterval = 5 * time.Second
 
 // checkMajority reads from the cluster until ctx ends, so that setStale is called. The watches of a
-// server that has lost its majority stay open, and only fall silent.
+// server that has lost its majority stay open, and only fall silent. It also notices an activation.
 func (f *feed) checkMajority(ctx context.Context) {
 	for wait.Sleep(ctx, majorityInterval) == nil {
-		if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, nil); err != nil {
+		var me api.Me
+		if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
 			f.setStale(nil) // if no server answers, the watches report it
+			continue
 		}
+
+		f.setPassive(me.Cluster.Passive)
 	}
 }
 
@@ -321,11 +328,25 @@ func (f *feed) setStale(stale *api.Stale) {
 		warning = stale.String()
 	}
 
+	f.setWarning(&f.stale, warning)
+}
+
+func (f *feed) setPassive(isPassive bool) {
+	warning := ""
+	if isPassive {
+		warning = api.PassiveWarning
+	}
+
+	f.setWarning(&f.passive, warning)
+}
+
+// setWarning changes a warning of f, and tells the tabs.
+func (f *feed) setWarning(field *string, warning string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	if warning != f.stale {
-		f.stale = warning
+	if warning != *field {
+		*field = warning
 		f.notifyAll()
 	}
 }
@@ -366,6 +387,8 @@ type message struct {
 	Synced bool                         `json:"synced"`          // the tab has all objects
 	Lost   string                       `json:"lost,omitempty"`  // why the cluster is not connected
 	Stale  string                       `json:"stale,omitempty"` // why the rows are the last known state, and its age
+
+	Passive string `json:"passive,omitempty"` // the warning of a passive cluster
 }
 
 // take returns the changes that the tab has not sent yet, and whether there are more.
@@ -373,7 +396,7 @@ func (f *feed) take(t *tab) (m message, more bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	m = message{Rows: map[string][]json.RawMessage{}, Gone: map[string][]string{}, Stale: f.stale}
+	m = message{Rows: map[string][]json.RawMessage{}, Gone: map[string][]string{}, Stale: f.stale, Passive: f.passive}
 	if names := slices.Sorted(maps.Keys(f.lost)); len(names) > 0 {
 		m.Lost = f.lost[names[0]]
 	}

@@ -51,3 +51,25 @@ func TestLostMajorityIsShown(t *testing.T) {
 		}
 	})
 }
+
+func TestPassiveClusterIsShownUntilItsActivation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isPassive atomic.Bool
+
+		f := newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"cluster":{"passive":%t}}`, isPassive.Load())
+		})), hclog.NewNullLogger())
+
+		go f.checkMajority(t.Context())
+
+		for _, want := range []string{api.PassiveWarning, ""} {
+			isPassive.Store(want != "")
+			time.Sleep(2 * majorityInterval)
+			synctest.Wait()
+
+			if shown, _ := f.take(&tab{}); shown.Passive != want {
+				t.Errorf("the warning is %q, want %q", shown.Passive, want)
+			}
+		}
+	})
+}

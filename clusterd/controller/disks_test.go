@@ -322,6 +322,8 @@ type diskSim struct {
 	nodes   []*diskNode
 	tunnels diskTunnels
 
+	passiveSince *time.Time // for the next start of the server
+
 	keys       *keys.Set
 	store      *apiserver.MemoryStore
 	running    atomic.Pointer[apiserver.Server] // nil while the server is stopped
@@ -494,6 +496,7 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 		Tunnels:         &s.tunnels,
 		ResetServers:    isRestored,
 		ReplacedVolumes: s.replaced,
+		PassiveSince:    s.passiveSince,
 	})
 	s.check(err)
 

@@ -72,6 +72,40 @@ func TestDiskLeavesIsolatedNode(t *testing.T) {
 	}
 }
 
+// TestPassiveClusterLeavesDisksAlone checks that pods keep running after a restore, and that a disk leaves a node that
+// seems dead only after the activation.
+func TestPassiveClusterLeavesDisksAlone(t *testing.T) {
+	runDriverSim(t, 1, &hollow.Array{}, func(s *driverSim) {
+		first := s.findWriter()
+		pods := s.listReady("db")
+		attached := fmt.Sprint(s.getStored("disk").Attached)
+		skip := s.server.Revision() + 1000
+
+		s.stopServer()
+		s.passiveSince = new(api.Now())
+		s.startServer(s.snapshot.Copy(skip), true)
+		s.watch(time.Minute)
+
+		if got := s.listReady("db"); !slices.Equal(got, pods) || s.findWriter() != first {
+			s.t.Fatalf("got the ready pods %v, want %v", got, pods)
+		}
+
+		s.setCutOff(first, true)
+		s.watch(time.Minute)
+		s.expectCause("db", api.ReasonClusterPassive)
+
+		if got := fmt.Sprint(s.getStored("disk").Attached); got != attached {
+			s.t.Fatalf("the disk is attached to %s, want %s", got, attached)
+		}
+
+		s.check(s.client.Call(s.ctx, http.MethodPost, api.ActivatePath, nil, nil, nil))
+		s.waitFor("another node has the disk", 2*time.Minute, func() bool {
+			s.checkDisk()
+			return s.findWriter() != nil && s.findWriter() != first
+		})
+	})
+}
+
 // TestSharedVolumeOfDriver takes a volume on two nodes through its life.
 func TestSharedVolumeOfDriver(t *testing.T) {
 	runDriverSim(t, 1, &hollow.Array{}, func(s *driverSim) {

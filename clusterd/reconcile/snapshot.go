@@ -3,6 +3,7 @@ package reconcile
 import (
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/google/btree"
 
@@ -150,6 +151,14 @@ func (s *Snapshot) collectNodes() map[string]*api.Node {
 
 	return nodes
 }
+
+// PassiveSince returns when a passive cluster was restored, and the zero time for an active one.
+func (s *Snapshot) PassiveSince() time.Time {
+	return api.PassiveSince(Get(s, api.Namespaces, "", api.DefaultNamespace))
+}
+
+// IsPassive reports whether the cluster was restored and not activated. It must then change nothing outside of itself.
+func (s *Snapshot) IsPassive() bool { return !s.PassiveSince().IsZero() }
 
 // RequireUnchanged returns the precondition that an object is still as in s, or still absent.
 func (s *Snapshot) RequireUnchanged(ref api.Ref) api.BatchPrecondition {

@@ -18,6 +18,17 @@ func On[O api.Any](k *api.Kind[O], refs func(*Snapshot, O) []api.Ref) Source {
 	return Source{kind: k.Name, refs: func(s *Snapshot, o api.Any) []api.Ref { return refs(s, o.(O)) }}
 }
 
+// OnActivation returns a Source that enqueues all objects of a kind when a passive cluster was activated.
+func OnActivation[O api.Any](k *api.Kind[O]) Source {
+	return On(api.Namespaces, func(s *Snapshot, ns *api.Namespace) []api.Ref {
+		if ns.Status.PassiveSince.IsZero() || s.IsPassive() {
+			return nil
+		}
+
+		return ListRefs(k, List(s, k, "")...)
+	})
+}
+
 // OnKind is like On, for a kind of any type.
 func OnKind(k api.AnyKind, refs func(*Snapshot, api.Any) []api.Ref) Source {
 	return Source{kind: k.Info().Name, refs: refs}

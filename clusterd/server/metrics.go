@@ -240,6 +240,7 @@ func newDesc(name, help string) *prometheus.Desc { return prometheus.NewDesc(nam
 
 var (
 	leaderDesc  = newDesc("clusterd_leader", "1 if this server is the leader.")
+	passiveDesc = newDesc("clusterd_passive", "1 if the cluster was restored, and has not been activated.")
 	levelDesc   = newDesc("clusterd_level", "Level of the stored format that all servers support.")
 	watchesDesc = newDesc("clusterd_watches", "Open watches on this server.")
 	slotsDesc   = newDesc("clusterd_api_slots_in_use",
@@ -265,7 +266,7 @@ var (
 func (statsCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		leaderDesc, levelDesc, watchesDesc, slotsDesc, waitingDesc, refusedDesc, commitsDesc, conflictDesc,
-		revisionDesc, behindDesc, reachedDesc, sizeDesc, inUseDesc, quotaDesc,
+		revisionDesc, behindDesc, reachedDesc, sizeDesc, inUseDesc, quotaDesc, passiveDesc,
 	} {
 		ch <- d
 	}
@@ -293,6 +294,7 @@ func (s statsCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 
 	gauge(leaderDesc, oneIf(stats.IsLeader))
+	gauge(passiveDesc, oneIf(stats.IsPassive))
 	gauge(levelDesc, int64(stats.Level))
 	gauge(watchesDesc, int64(stats.Watches))
 	gauge(slotsDesc, int64(stats.Requests.InUse))

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
@@ -71,10 +72,11 @@ func HasEmbeddedStore(dir string) bool { return fileExists(filepath.Join(dir, st
 // restoreNotesFile in the data directory has the restoreNotes until the first start after a restore.
 const restoreNotesFile = "restore-notes.json"
 
-// restoreNotes are the parts of a RestorePlan that the restored server carries out.
+// restoreNotes are the parts of a restore that the restored server carries out.
 type restoreNotes struct {
 	KeptPods        []*api.Pod `json:"kept_pods"`
 	ReplacedVolumes []api.Ref  `json:"replaced_volumes"`
+	PassiveSince    *time.Time `json:"passive_since"` // the zero time if the restore activates the cluster
 }
 
 // loadRestoreNotes returns the contents of restoreNotesFile, if it exists.
@@ -96,8 +98,13 @@ func loadRestoreNotes(dir string) (notes restoreNotes, err error) {
 }
 
 // saveRestoreNotes writes restoreNotesFile.
-func saveRestoreNotes(dir string, plan RestorePlan) error {
-	encoded, err := json.Marshal(restoreNotes{KeptPods: plan.Kept, ReplacedVolumes: plan.OtherData})
+func saveRestoreNotes(dir string, c RestoreConfig) error {
+	notes := restoreNotes{KeptPods: c.Plan.Kept, ReplacedVolumes: c.Plan.OtherData, PassiveSince: new(api.Now())}
+	if c.Activate {
+		notes.PassiveSince = &time.Time{}
+	}
+
+	encoded, err := json.Marshal(notes)
 	if err != nil {
 		return err
 	}
@@ -113,6 +120,8 @@ type RestoreConfig struct {
 	KeysFile   string // keys.json of a server of the cluster
 	// Plan may be zero. Then nodes stop all pods that are newer than the snapshot.
 	Plan RestorePlan
+	// Activate says that the original cluster is off for good. Otherwise the restored one is passive.
+	Activate bool
 }
 
 // Restore writes a snapshot to an empty data directory. A server that starts with it is a
@@ -154,11 +163,11 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	return head, s.restoreDataDir(c.Snapshot, set, c.Plan)
+	return head, s.restoreDataDir(c, set)
 }
 
 // restoreDataDir writes the store of a snapshot and its keys to the data directory.
-func (s *Server) restoreDataDir(snapshot string, set *keys.Set, plan RestorePlan) error {
+func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 	dir := s.cfg.DataDir
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("create the data directory: %w", err)
@@ -171,12 +180,12 @@ func (s *Server) restoreDataDir(snapshot string, set *keys.Set, plan RestorePlan
 
 	defer os.Remove(db)
 
-	head, err := OpenSnapshot(snapshot, db)
+	head, err := OpenSnapshot(c.Snapshot, db)
 	if err != nil {
 		return err
 	}
 
-	if err := saveRestoreNotes(dir, plan); err != nil {
+	if err := saveRestoreNotes(dir, c); err != nil {
 		return err
 	}
 

@@ -103,7 +103,7 @@ func TestRestorePlanNamesVolumesWithOtherData(t *testing.T) {
 	}
 
 	dir := t.TempDir()
-	if err := saveRestoreNotes(dir, plan); err != nil {
+	if err := saveRestoreNotes(dir, RestoreConfig{Plan: plan}); err != nil {
 		t.Fatal(err)
 	}
 

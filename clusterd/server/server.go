@@ -150,6 +150,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 
 	conf.KeptPods = notes.KeptPods
 	conf.ReplacedVolumes = notes.ReplacedVolumes
+	conf.PassiveSince = notes.PassiveSince
 
 	conf.ClusterExists = clusterExists
 	if err := s.openAPI(ctx, conf, joined.members); err != nil {
@@ -537,6 +538,10 @@ func (s *Server) listGossipSeeds() []string {
 		if other.Meta.Name != s.cfg.Name {
 			seeds = append(seeds, other.Spec.Gossip)
 		}
+	}
+
+	if s.api.IsPassive() { // the nodes may be those of the original; its own nodes join this server
+		return seeds
 	}
 
 	for _, node := range nodes {

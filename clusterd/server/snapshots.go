@@ -134,4 +134,12 @@ func (s snapshotSource) ClusterID(ctx context.Context) (string, error) {
 	return namespace.Meta.UID[:min(length, len(namespace.Meta.UID))], nil
 }
 
-func (s snapshotSource) Role() api.ServerRole { return s.server.api.Role() }
+// Role never returns the leader's role in a passive cluster, because only the leader uploads.
+func (s snapshotSource) Role() api.ServerRole {
+	role := s.server.api.Role()
+	if role == api.ServerLeader && s.server.api.IsPassive() {
+		return api.ServerVoter
+	}
+
+	return role
+}

@@ -60,6 +60,19 @@ func TestScheduledSnapshotRestores(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	restored, stop := start(t, dir, etcd, schedule)
+	testkit.Eventually(t, "the restored server leads", func() bool { return restored.api.Role() == api.ServerLeader })
+
+	if role := (snapshotSource{restored}).Role(); role == api.ServerLeader {
+		t.Error("the restored cluster uploads snapshots before its activation")
+	}
+
+	if err := admin(t, restored, dir).Call(t.Context(), "POST", api.ActivatePath, nil, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	stop()
+
 	if after, _ := runUntilSaved(); len(after) != 2 {
 		t.Errorf("got the snapshots %v, want %s and one of the restored cluster", after, before[0])
 	}

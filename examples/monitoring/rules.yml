@@ -56,6 +56,13 @@ groups:
         annotations:
           summary: The certificate authority of the cluster expires within 180 days.
           fix: Run "clusterd keys rotate authorities", and give the new ca.crt to all clients.
+      - alert: ClusterPassive
+        expr: max(clusterd_passive) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The cluster was restored and is passive. It makes no backups, and starts no scheduled jobs.
+          fix: If the original cluster is off for good, run "clusterd activate". Never activate a recovery drill.
       - alert: SnapshotNotSaved
         expr: time() - clusterd_snapshot_success_due_timestamp_seconds{to="disk"} > 3600
         labels: { severity: warning }

@@ -15,6 +15,20 @@ tests:
             exp_annotations:
               summary: No server is the leader. Pods keep running, but nothing is replaced or changed.
               fix: Start the missing servers. See "clusterd get servers" and the log of each server.
+  - name: ClusterPassive
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_passive{instance="s1"}', values: '1x10 0x10' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ClusterPassive
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The cluster was restored and is passive. It makes no backups, and starts no scheduled jobs.
+              fix: If the original cluster is off for good, run "clusterd activate". Never activate a recovery drill.
+      - eval_time: 15m
+        alertname: ClusterPassive
   - name: ServerDown
     interval: 1m
     input_series:

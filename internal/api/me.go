@@ -18,4 +18,5 @@ type Me struct {
 type MyCluster struct {
 	Name    string `json:"name,omitempty" doc:"Name of the cluster, as its servers configure it."`
 	Version string `json:"version" doc:"Version of the server that responds."`
+	Passive bool   `json:"passive,omitempty" doc:"The cluster was restored from a snapshot, and has not been activated."`
 }

@@ -224,6 +224,8 @@ type NamespaceStatus struct {
 	Used     Used     `json:"used,omitzero" doc:"Resources that count towards the quota."`
 
 	ExpiresAt time.Time `json:"expires_at,omitzero" doc:"When the namespace is deleted, unless it is changed before."`
+
+	PassiveSince time.Time `json:"passive_since,omitzero" doc:"Only in the namespace default: when the cluster was restored, until it is activated."`
 }
 
 // HasExpiryWarning reports whether the namespace expires soon, or has expired and cannot be deleted.

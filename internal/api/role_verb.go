@@ -26,7 +26,7 @@ const (
 	VerbJoin     Verb = "join"     // join machines as nodes or servers
 	VerbRotate   Verb = "rotate"   // rotate the keys that members share
 	VerbSnapshot Verb = "snapshot" // download a snapshot of the whole cluster
-	VerbMaintain Verb = "maintain" // install versions on nodes and servers, and reboot nodes
+	VerbMaintain Verb = "maintain" // install versions on nodes and servers, reboot nodes, and activate a cluster
 	VerbPreview  Verb = "preview"  // create, change and delete the namespaces that are previews; it includes plan
 )
 

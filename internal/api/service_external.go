@@ -52,6 +52,7 @@ type ExternalStatus struct {
 	Node    string `json:"node,omitempty" doc:"Node that holds the addresses."`
 	Reason  Reason `json:"reason,omitempty" doc:"Why the addresses do not answer: no_holder or not_announced."`
 	Message string `json:"message,omitempty" doc:"The reason for people."`
+	Passive bool   `json:"passive,omitempty" doc:"The cluster is passive, so the node holds the addresses only while no other machine answers for them."`
 }
 
 // Addresses returns the addresses, IPv4 first.

@@ -157,7 +157,8 @@ const (
 
 // HasDriverProblem reports whether the volume waits for something that may need a person.
 func (s VolumeStatus) HasDriverProblem() bool {
-	return s.Reason == ReasonDriverUnavailable || s.Reason == ReasonDriverError || s.Reason == ReasonStillAttached
+	return s.Reason == ReasonDriverUnavailable || s.Reason == ReasonDriverError || s.Reason == ReasonStillAttached ||
+		s.Reason == ReasonClusterPassive
 }
 
 // DriverStatus is what the cluster knows of a volume in its driver.

@@ -116,6 +116,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonDriverUnavailable, api.ReasonDriverError, api.ReasonMountBroken:
 		return "Check the app of the driver, its logs, and the driver settings of the volume. Details: " +
 			volumesCommand(pod)
+	case api.ReasonClusterPassive:
+		return api.PassiveFix
 	case api.ReasonStillAttached:
 		return "Bring the node back, or confirm that it is off. Details: " + volumesCommand(pod)
 	case api.ReasonVolumeSize:

@@ -144,6 +144,9 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now 
 		state = api.StateWaiting
 		fix = "Put a valid certificate for all hosts into the key tls.crt of the secret, " +
 			"and its private key into tls.key."
+	case api.ReasonClusterPassive:
+		state = api.StateWaiting
+		fix = api.PassiveFix
 	case api.ReasonNoACMEAccount:
 		state = api.StateWaiting
 		fix = `Set acme in clusterd_network, or set tls = { issuer = "cluster" }.`

@@ -119,8 +119,10 @@ const Status = () => {
 }
 
 function Banner() {
-  const { stale, problem } = cluster
-  if (!stale.value && !problem.value) return null
+  const { stale, problem, passive } = cluster
+  if (!stale.value && !problem.value) {
+    return passive.value ? html`<p class="banner" role="alert">${passive.value}</p>` : null
+  }
 
   const text = stale.value
     ? `${toSentence(stale.value)} Nothing can be changed.`

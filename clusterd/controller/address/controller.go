@@ -28,6 +28,9 @@ func NewLoop() reconcile.Loop {
 		Name: "address",
 		Watch: []reconcile.Source{
 			reconcile.On(api.Networks, func(*reconcile.Snapshot, *api.Network) []api.Ref { return planIf(true) }),
+			reconcile.On(api.Namespaces, func(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
+				return planIf(!ns.Status.PassiveSince.IsZero())
+			}),
 			reconcile.On(api.Nodes, func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
 				return planIf(len(n.Status.Networks) > 0)
 			}),
@@ -107,6 +110,10 @@ func listRequests(snap *reconcile.Snapshot) (all []request) {
 		}
 
 		all = append(all, r)
+	}
+
+	for i := range all {
+		all[i].isPassive = snap.IsPassive()
 	}
 
 	return all

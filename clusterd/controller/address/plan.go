@@ -22,6 +22,8 @@ type request struct {
 	status   api.ExternalStatus
 	network  *api.NetworkSpec // set for the addresses of routes, which need an edge node
 	podNodes map[string]bool  // preferred nodes; false if the node has only draining pods
+
+	isPassive bool // the original of this cluster may hold the addresses
 }
 
 // change is a new status of an object.
@@ -110,6 +112,7 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 	holder, fit := p.chooseHolder(r)
 	if holder != nil {
 		s.Node = holder.Meta.Name
+		s.Passive = r.isPassive
 	}
 
 	isMissing := func(a netip.Addr) bool { return !slices.Contains(holder.Status.ExternalAddresses, a.String()) }
@@ -128,6 +131,9 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 		s.Reason = api.ReasonNoHolder
 		s.Message = fmt.Sprintf("no edge in the network of %s works; node %s: %s",
 			s.FormatAddresses(), s.Node, holder.Status.EdgeFailure)
+	case r.isPassive && slices.ContainsFunc(s.Addresses(), isMissing):
+		s.Reason = api.ReasonNotAnnounced
+		s.Message = api.DescribePassive("takes " + s.FormatAddresses() + " only if no other machine answers for it")
 	case slices.ContainsFunc(s.Addresses(), isMissing):
 		s.Reason = api.ReasonNotAnnounced
 		s.Message = fmt.Sprintf("node %s has not announced %s yet", s.Node, s.FormatAddresses())

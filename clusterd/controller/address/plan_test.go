@@ -128,3 +128,14 @@ func newNodes() (all []*api.Node) {
 
 	return all
 }
+
+func TestHolderLearnsWhetherTheClusterIsPassive(t *testing.T) {
+	r := request{spec: api.ExternalSpec{ExternalIP: "10.0.0.100"}}
+
+	for _, r.isPassive = range []bool{true, false} {
+		r.status = computePlan([]request{r}, newNodes(), time.Unix(1000, 0)).changes[0].to
+		if r.status.Node == "" || r.status.Passive != r.isPassive {
+			t.Errorf("got %+v, want a holder, and passive = %t", r.status, r.isPassive)
+		}
+	}
+}

@@ -4,6 +4,7 @@
 //   - The users of a volume are its pods that have not ended. Nothing else is stored about them.
 //   - A call is made only while the stored status names it, so another leader repeats or undoes it.
 //   - A disk is attached to a node only after it was detached from all others.
+//   - A passive cluster makes no calls, and changes no attachments.
 package csi
 
 import (
@@ -69,6 +70,7 @@ func NewLoop(drivers Drivers) reconcile.Loop {
 		Name: "csi",
 		Watch: []reconcile.Source{
 			reconcile.Each(api.Volumes),
+			reconcile.OnActivation(api.Volumes),
 			reconcile.On(api.Pods, listVolumesOfPod),
 			reconcile.On(api.Nodes, func(snap *reconcile.Snapshot, _ *api.Node) []api.Ref { return listWaiting(snap) }),
 		},
@@ -97,7 +99,7 @@ func listWaiting(snap *reconcile.Snapshot) []api.Ref {
 
 // observe returns the state of a volume, and the pods of its controller that are ready.
 func observe(snap *reconcile.Snapshot, v *api.Volume) (s state, controllers []*api.Pod) {
-	s = state{volume: v, nodes: snap.Nodes()}
+	s = state{volume: v, nodes: snap.Nodes(), isPassive: snap.IsPassive()}
 	s.users = workload.Filter(podsByVolume.List(snap, v.Meta.Namespace, v.Meta.Name), func(p *api.Pod) bool {
 		return p.Spec.VolumeIDs[v.Meta.Name] == v.Meta.UID && !p.Status.Phase.HasEnded()
 	})

@@ -17,6 +17,7 @@ type state struct {
 	users         []*api.Pod // that have a node and have not ended
 	nodes         map[string]*api.Node
 	hasController bool // a pod of the driver's controller is ready
+	isPassive     bool // the volume may be in use by the original of this cluster
 }
 
 // call is a call of the driver. node is that of the attachment, if it is about one.
@@ -100,6 +101,14 @@ func computePlan(s state) plan {
 	slices.Sort(p.status.UsedBy)
 	slices.Sort(p.wanted)
 	p.wanted = slices.Compact(p.wanted)
+
+	needsDriver := p.driver.Handle != "" || p.driver.Requested || len(p.wanted) > 0
+	if s.isPassive && needsDriver {
+		p.status.Phase = cmp.Or(p.status.Phase, api.VolumePending)
+		p.wait(api.ReasonClusterPassive, "%s", api.DescribePassive("calls no CSI drivers"))
+
+		return p.plan
+	}
 
 	if p.driver.Handle == "" && p.declared.Handle != "" && len(p.wanted) > 0 {
 		p.driver.Handle = p.declared.Handle

@@ -17,6 +17,7 @@ func TestPlanGolden(t *testing.T) {
 		ConfirmedOff    bool
 		Deleting        bool
 		Restored        bool
+		Passive         bool
 		NoController    bool
 	}
 
@@ -34,7 +35,7 @@ func TestPlanGolden(t *testing.T) {
 			v.Status.Unconfirmed = api.ReasonNodesUnreported
 		}
 
-		s := state{volume: v, nodes: map[string]*api.Node{}, hasController: !g.NoController}
+		s := state{volume: v, nodes: map[string]*api.Node{}, hasController: !g.NoController, isPassive: g.Passive}
 
 		for _, name := range []string{"w1", "w2", "w3"} {
 			n := &api.Node{Meta: api.Meta{Name: name}}

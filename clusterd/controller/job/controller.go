@@ -33,6 +33,7 @@ func NewLoop(now func() time.Time) reconcile.Loop {
 		Workers: 2,
 		Watch: append(workload.OnContents(listUsers),
 			reconcile.Each(api.Jobs),
+			reconcile.OnActivation(api.Jobs),
 			reconcile.OwnerOf(api.Pods, api.Jobs, func(p *api.Pod) string { return p.Spec.Job }),
 			reconcile.On(api.Nodes, listJobsOfNode),
 		),

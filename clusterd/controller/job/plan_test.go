@@ -34,6 +34,7 @@ type givenJob struct {
 	Intent         string
 	Runs           []givenRun
 	Deleting       bool
+	Passive        *float64           // when a passive cluster was restored
 	Resumed        *float64           // when the control plane came back, or nil if it was never away
 	Pods           []plantest.Pod     // Of is the run
 	Drains         map[string]float64 // by node: when its drain started
@@ -128,6 +129,10 @@ func TestPlanGolden(t *testing.T) {
 		s := workload.State{Nodes: map[string]*api.Node{}, Now: plantest.Now}
 		if g.Resumed != nil {
 			s.ResumedAt = plantest.Ago(*g.Resumed)
+		}
+
+		if g.Passive != nil {
+			s.PassiveSince = plantest.Ago(*g.Passive)
 		}
 
 		for _, p := range g.Pods {

@@ -183,6 +183,10 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 		return api.ReasonSkippedSuspend, "suspended: runs start only on request"
 	}
 
+	if p.spec.Schedule != "" && p.isPassive() {
+		return api.ReasonClusterPassive, passiveMessage
+	}
+
 	i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped })
 	if i >= 0 && p.status.Runs[i].Phase == api.RunFailed {
 		return api.ReasonRunFailed, fmt.Sprintf("run %s failed: %s", p.status.Runs[i].Name, p.status.Runs[i].Message)
@@ -192,6 +196,10 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 }
 
 func (p *planner) describeRun(run *api.Run) (reason api.Reason, message string) {
+	if p.awaitsActivation(run) {
+		return api.ReasonClusterPassive, api.DescribePassive("creates no pods for run " + run.Name)
+	}
+
 	if other := p.findBlocker(run); other != nil {
 		return api.ReasonRunBlocked, fmt.Sprintf("run %s waits until the pods of run %s have stopped",
 			run.Name, other.Name)

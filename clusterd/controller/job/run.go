@@ -264,7 +264,7 @@ func (p *planner) stopRemainingPods(run *api.Run) {
 
 // createPods creates the pods that a run needs now.
 func (p *planner) createPods(run *api.Run) {
-	if run.Phase != api.RunRunning || p.findBlocker(run) != nil {
+	if run.Phase != api.RunRunning || p.findBlocker(run) != nil || p.awaitsActivation(run) {
 		return
 	}
 

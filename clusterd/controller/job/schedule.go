@@ -191,6 +191,9 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	case !tick.IsZero() && api.Deref(p.spec.Suspend):
 		p.skipRun(name, tick, api.ReasonSkippedSuspend, "the job is suspended")
 		return false
+	case !tick.IsZero() && p.isPassive():
+		p.skipRun(name, tick, api.ReasonClusterPassive, passiveMessage)
+		return false
 	case late > p.spec.CatchUp.D():
 		p.skipRun(name, tick, api.ReasonSkippedCatchUp,
 			fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.spec.CatchUp))
@@ -208,6 +211,15 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	p.startRun(name, tick)
 
 	return true
+}
+
+var passiveMessage = api.DescribePassive("starts no scheduled jobs")
+
+func (p *planner) isPassive() bool { return !p.state.PassiveSince.IsZero() }
+
+// awaitsActivation reports whether a run of a passive cluster is from its snapshot. The original may have finished it.
+func (p *planner) awaitsActivation(run *api.Run) bool {
+	return run.StartedAt.Before(p.state.PassiveSince)
 }
 
 func (p *planner) listRunning() (runs []*api.Run) {

@@ -229,6 +229,7 @@ func (c *controller) reconcileActive(
 ) (requeueAfter time.Duration, err error) {
 	e := c.planExpiry(ns)
 	status := e.status()
+	status.PassiveSince = ns.Status.PassiveSince
 
 	if e.isDue {
 		refusal, err := expire(ctx, r, ns)

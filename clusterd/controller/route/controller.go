@@ -72,6 +72,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 
 	watch := []reconcile.Source{
 		reconcile.Each(api.Routes),
+		reconcile.OnActivation(api.Routes),
 		reconcile.On(api.Networks, func(snap *reconcile.Snapshot, _ *api.Network) []api.Ref {
 			return listRefs(reconcile.List(snap, api.Routes, ""))
 		}),
@@ -163,6 +164,7 @@ func (c *controller) reconcile(
 func (c *controller) observe(ctx context.Context, snap *reconcile.Snapshot, route *api.Route) (s state, err error) {
 	s.Route = api.Clone(route)
 	s.ACME = api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName)).Effective.ACME
+	s.IsPassive = snap.IsPassive()
 	s.DNSSecrets = listDNSSecretVersions(snap, s.ACME)
 
 	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {

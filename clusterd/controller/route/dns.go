@@ -25,7 +25,11 @@ func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 	return reconcile.Loop{
 		Name:  "dns-cleanup",
 		Watch: []reconcile.Source{reconcile.Signal(start, api.NetworkRef)},
-		Reconcile: func(ctx context.Context, _ *reconcile.Request) (time.Duration, error) {
+		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			if r.Snapshot.IsPassive() {
+				return cleanupInterval, nil
+			}
+
 			if delay := time.Until(firstRun); delay > 0 {
 				return delay, nil
 			}

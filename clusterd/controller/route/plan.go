@@ -20,6 +20,7 @@ type state struct {
 	Secret map[string]string // values of tls.secret; nil if it does not exist
 
 	DNSSecrets []string // versions of the secrets in acme.dns, sorted
+	IsPassive  bool     // the ACME account and the DNS zones may be in use by the original of this cluster
 }
 
 // selectIssuer returns the source of the route's certificate, or "" if it needs none.
@@ -190,6 +191,13 @@ func planACME(p plan, s state, now time.Time) plan {
 	}
 
 	switch {
+	case s.IsPassive && now.Before(renewAt):
+		p.wakeAt = renewAt
+	case s.IsPassive:
+		p.issuance = &api.Issuance{
+			Reason:  api.ReasonClusterPassive,
+			Message: api.DescribePassive("orders no certificates"),
+		}
 	case now.Before(renewAt) && now.Before(s.Record.CheckAt) && status.ObservedRetry.Equal(status.Intent.Retry):
 		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
 	case now.Before(renewAt):

@@ -17,6 +17,7 @@ func TestPlan(t *testing.T) {
 	failed := func(s *state) {
 		s.Route.Status.Issuance = &api.Issuance{Failures: 1, RetryAt: start.Add(61 * day), Account: s.hashSettings()}
 	}
+	passive := func(s *state) { s.IsPassive = true }
 	retried := func(s *state) { s.Route.Status.Intent.Retry = start }
 	reissue := func(s *state) { s.Route.Status.Intent.Reissue = start }
 	reissued := func(s *state) { s.Route.Status.ObservedReissue = start }
@@ -44,6 +45,8 @@ func TestPlan(t *testing.T) {
 		"valid":                           {nil, 0, checkInterval, ""},
 		"renewal information is old":      {nil, day, 0, stepCheck},
 		"due":                             {nil, 60 * day, 0, stepOrder},
+		"passive":                         {[]change{passive}, day, 60 * day, ""},
+		"passive and due":                 {[]change{passive}, 60 * day, 0, ""},
 		"expired":                         {nil, 100 * day, 0, stepOrder},
 		"in the backoff":                  {[]change{failed}, 60 * day, 61 * day, ""},
 		"after the backoff":               {[]change{failed}, 61 * day, 0, stepOrder},

@@ -66,6 +66,7 @@ func TestRecoverWholeCluster(t *testing.T) {
 	operator.Follow(t, storage("Join the nodes"))
 	loadImages()
 	operator.Follow(t, storage("Restore the volumes"))
+	operator.Follow(t, storage("Activate the cluster"))
 
 	url := "http://" + c.nodes(t)[0].Status.Address + ":30082/api/products"
 	testkit.EventuallyNoError(t, "the shop has the product that is newer than the snapshot", func() error {
@@ -81,6 +82,8 @@ func TestRecoverWholeCluster(t *testing.T) {
 	shop.Follow(t, []guidetest.Block{{Language: "sh", Text: newToken + "terraform plan -detailed-exitcode"}})
 
 	c.terraform(t, dumpReader).apply(t) // fails if the volume has started empty
+
+	c.waitForOutput(t, "uploaded", "get", "servers")
 
 	list := c.must(t, "snapshot", "list", "--from", s3.Location("cluster"), "--secret-file", etc+"/snapshot.env")
 	if rows := strings.Count(list, "\n") - 1; rows < 2 {

@@ -82,7 +82,7 @@ func TestServersReplaced(t *testing.T) {
 		c.must(t, "role", "set", "late", "--rule", "read nodes")
 
 		c.wipe(t, "s1", "s2", "s3", "s4")
-		c.must(t, "snapshot", "restore", snap, "--passphrase-file", phrase,
+		c.must(t, "snapshot", "restore", snap, "--passphrase-file", phrase, "--activate",
 			"--name", "s1", "--advertise", c.serverAddress(t, "s1"), "--data-dir", c.disk("s1"))
 		c.must(t, "dev", "server", "start", "s1", "--name", c.name)
 		c.readEnv(t)

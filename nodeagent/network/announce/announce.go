@@ -8,6 +8,7 @@
 //   - The kernel answers for the addresses, so they work while the agent or all servers are down.
 //   - If another machine answers for an address, the node holds it only while a server confirms
 //     the assignment. So a node with outdated assignments does not take an address back.
+//     A passive cluster confirms none, so it does not take the addresses of its original.
 //   - Programs of the node cannot be reached at an external address, except the edge at its own.
 //   - Only addresses that this package has added are removed.
 //   - Everything happens in the network namespace of the thread that called Open.
@@ -60,12 +61,13 @@ type Announcer struct {
 	interval      time.Duration
 	wake          wait.Signal
 
-	mu       sync.Mutex
-	assigned owners
-	isLive   map[string]bool // by kind: the assignments are from a server, not from disk
-	wanted   owners          // addresses to probe
-	networks []string
-	held     []string
+	mu        sync.Mutex
+	assigned  owners
+	isLive    map[string]bool  // by kind: the assignments are from a server, not from disk
+	isPassive map[api.Ref]bool // by owner: the assignment is from a passive cluster
+	wanted    owners           // addresses to probe
+	networks  []string
+	held      []string
 
 	// The following fields belong to the goroutine of Run.
 	mayHold   map[netip.Addr]bool // results of the last probe
@@ -91,6 +93,7 @@ func Open(cfg Config) (*Announcer, error) {
 		wake:          wait.NewSignal(),
 		assigned:      owners{},
 		isLive:        map[string]bool{},
+		isPassive:     map[api.Ref]bool{},
 	}
 	if err := a.updateStatus(); err != nil {
 		m.close()
@@ -147,8 +150,10 @@ func (a *Announcer) Run(ctx context.Context) error {
 // planAddresses returns the addresses that may be this node's, and those of them to hold now.
 //
 // Assignments from disk may be outdated. They do not remove an address, and add one only after
-// a probe.
-func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[netip.Addr]bool) (wanted, hold owners) {
+// a probe. Those of a passive cluster need a probe, too.
+func planAddresses(
+	assigned, held owners, isLive map[string]bool, isPassive map[api.Ref]bool, mayHold map[netip.Addr]bool,
+) (wanted, hold owners) {
 	wanted = maps.Clone(assigned)
 	hold = owners{}
 
@@ -163,7 +168,8 @@ func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[ne
 
 		may, isProbed := mayHold[address]
 		if !isProbed {
-			may = isHeld || isLive[owner.Kind]
+			isConfirmed := isLive[owner.Kind] && !isPassive[owner]
+			may = isHeld || isConfirmed
 		}
 
 		if may {
@@ -179,7 +185,7 @@ func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[ne
 func (a *Announcer) reconcile(toRepeat map[netip.Addr]bool) error {
 	before := maps.Clone(a.machine.held)
 	a.mu.Lock()
-	wanted, hold := planAddresses(a.assigned, before, a.isLive, a.mayHold)
+	wanted, hold := planAddresses(a.assigned, before, a.isLive, a.isPassive, a.mayHold)
 	a.wanted = wanted
 	a.mu.Unlock()
 

@@ -39,6 +39,7 @@ type testNode struct {
 	runDir    string
 	stop      func()
 	hasServer atomic.Bool  // which confirms that the node is the holder
+	isPassive bool         // its cluster
 	conflicts atomic.Int64 // calls of ReadHolder
 }
 
@@ -70,7 +71,7 @@ func (n *testNode) start() {
 			return "", errors.New("no server answers")
 		}
 
-		return n.Name, nil
+		return getConfirmedHolder(api.ExternalStatus{Node: n.Name, Passive: n.isPassive}), nil
 	}
 	log := hclog.New(&hclog.LoggerOptions{Name: n.Name, Output: n.t.Output()})
 	var err error
@@ -93,7 +94,7 @@ func (n *testNode) start() {
 // setHolder passes the holder of the edge's addresses to the node.
 func (n *testNode) setHolder(holder *testNode, revision int64) {
 	network := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{ExternalSpec: ofEdge}}}
-	network.Status.External.Node = holder.Name
+	network.Status.External = api.ExternalStatus{Node: holder.Name, Passive: n.isPassive}
 	n.SetNetwork(network, revision)
 }
 
@@ -178,6 +179,27 @@ func TestOutdatedHolderReleasesAddress(t *testing.T) {
 	// Without a conflict, the saved assignment counts.
 	b.Shell(t, "ip link set eth0 down")
 	client.awaitAnswer(a)
+}
+
+func TestPassiveClusterTakesOnlyFreeAddresses(t *testing.T) {
+	original, drill, client := newNetwork(t)
+	original.hasServer.Store(true)
+	original.setHolder(original, fromServer)
+	client.awaitAnswer(original)
+
+	drill.isPassive = true
+	drill.hasServer.Store(true)
+	drill.setHolder(drill, fromServer)
+	testkit.Eventually(t, "it has probed twice", func() bool {
+		if drill.countHeld() > 0 {
+			t.Fatal("the passive cluster took the address of its original")
+		}
+
+		return drill.conflicts.Load() >= 4
+	})
+
+	original.Shell(t, "ip link set eth0 down")
+	client.awaitAnswer(drill)
 }
 
 func TestAddressesSurviveTheAgent(t *testing.T) {

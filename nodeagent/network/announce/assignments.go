@@ -18,7 +18,7 @@ func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision 
 		maps.DeleteFunc(a.assigned, func(_ netip.Addr, owner api.Ref) bool { return owner != api.NetworkRef })
 
 		for _, s := range services {
-			a.assign(refOf(s), s.Effective.ExternalSpec, s.Status.External.Node)
+			a.assign(refOf(s), s.Effective.ExternalSpec, s.Status.External)
 		}
 	})
 }
@@ -26,12 +26,12 @@ func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision 
 // Service takes in a change of a service.
 func (a *Announcer) Service(event api.WatchEvent[*api.Service]) {
 	if s := event.Object; s != nil {
-		holder := s.Status.External.Node
+		status := s.Status.External
 		if event.Type == api.EventDelete {
-			holder = ""
+			status.Node = ""
 		}
 
-		a.changeAssignments(func() { a.assign(refOf(s), s.Effective.ExternalSpec, holder) })
+		a.changeAssignments(func() { a.assign(refOf(s), s.Effective.ExternalSpec, status) })
 	}
 }
 
@@ -43,7 +43,7 @@ func (*Announcer) Endpoints(api.WatchEvent[*api.Endpoints]) {}
 func (a *Announcer) SetNetwork(n *api.Network, revision int64) {
 	a.changeAssignments(func() {
 		a.isLive[api.Networks.Name] = revision > 0
-		a.assign(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec, n.Status.External.Node)
+		a.assign(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec, n.Status.External)
 	})
 }
 
@@ -65,10 +65,13 @@ func (a *Announcer) changeAssignments(change func()) {
 
 // assign replaces the addresses of an owner. They come from its effective spec, because users
 // with the permission to write its status could put any address there.
-func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, holder string) {
+func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, status api.ExternalStatus) {
 	maps.DeleteFunc(a.assigned, func(_ netip.Addr, other api.Ref) bool { return other == owner })
+	delete(a.isPassive, owner)
 
-	if holder == a.cfg.Node {
+	if status.Node == a.cfg.Node {
+		a.isPassive[owner] = status.Passive
+
 		for _, address := range spec.ExternalAddresses() {
 			a.assigned[address] = owner
 		}
@@ -80,11 +83,20 @@ func NewHolderReader(c *client.Client) func(context.Context, api.Ref) (string, e
 	return func(ctx context.Context, owner api.Ref) (string, error) {
 		if owner == api.NetworkRef {
 			n, err := client.Of(c, api.Networks).Get(ctx, "", owner.Name)
-			return api.Deref(n).Status.External.Node, err
+			return getConfirmedHolder(api.Deref(n).Status.External), err
 		}
 
 		s, err := client.Of(c, api.Services).Get(ctx, owner.Namespace, owner.Name)
 
-		return api.Deref(s).Status.External.Node, err
+		return getConfirmedHolder(api.Deref(s).Status.External), err
 	}
+}
+
+// getConfirmedHolder returns the node that may take the addresses from another machine. A passive cluster has none.
+func getConfirmedHolder(status api.ExternalStatus) string {
+	if status.Passive {
+		return ""
+	}
+
+	return status.Node
 }

@@ -68,6 +68,10 @@ func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 		return api.Errorf(api.Denied, "%s may not mount %s: only nodes with a pod of it may", r.By.Identity, r.Ref())
 	}
 
+	if snap.IsPassive() { // the node may only have the name of the one to which the volume is attached
+		return api.Errorf(api.Conflict, "%s", api.DescribePassive("mounts no CSI volumes"))
+	}
+
 	attachment := api.Deref(v.Status.Driver.FindAttachment(r.By.Name))
 	if attachment.Phase != api.Attached || v.Status.Unconfirmed != "" {
 		if v.Status.HasDriverProblem() || v.Status.Reason == api.ReasonDriverPending {

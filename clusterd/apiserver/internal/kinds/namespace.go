@@ -22,7 +22,8 @@ var namespaceRules = Rules{
 
 		return passOnBackup(t, old, ns)
 	}),
-	keep: keepDefaultNamespace,
+	keep:        keepDefaultNamespace,
+	checkStatus: keepPassiveSince,
 	checkDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
 		return false, checkNamespaceDeletion(t, old, d.Force)
 	},

@@ -59,6 +59,9 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	}
 
 	explanation.Events = events
+	if snap.IsPassive() {
+		explain.AddPassive(&explanation)
+	}
 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(explanation))
 

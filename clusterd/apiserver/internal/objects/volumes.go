@@ -140,6 +140,11 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		return api.Errorf(api.Denied, "%s may not open the repository of %s: only its node may", r.By.Identity, r.Ref())
 	}
 
+	// Only a backup locks the repository, writes to it and prunes it.
+	if snap.IsPassive() && r.URL.Query().Get("for") == "backup" {
+		return api.Errorf(api.Conflict, "%s", api.DescribePassive("makes no backups"))
+	}
+
 	v, volumeErr := state.View[*api.Volume](o)
 	ns, namespaceErr := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", r.Ref().Namespace)))
 

@@ -106,6 +106,10 @@ func (i *Issuer) serveTokens(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	if snap.IsPassive() {
+		return api.Errorf(api.Conflict, "%s", api.DescribePassive("signs no identity tokens"))
+	}
+
 	set, err := i.EnsureKey(r.Context(), snap)
 	if err != nil {
 		return err

@@ -268,3 +268,9 @@ func (s *Snapshot) IsEdge(name string) (bool, error) {
 
 	return err == nil && node != nil && network.Effective.IsEdge(node.Meta.Labels), err
 }
+
+// IsPassive reports whether the cluster was restored and not activated, or whether that is unknown.
+func (s *Snapshot) IsPassive() bool {
+	ns, err := View[*api.Namespace](s.Get(Namespaces.Key("", api.DefaultNamespace)))
+	return err != nil || !api.PassiveSince(ns).IsZero()
+}

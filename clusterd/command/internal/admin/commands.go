@@ -35,6 +35,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 			newServerCommand(env),
 			fleet.NewUpgradeCommand(env),
 			c.newSnapshotCommand(),
+			c.newActivateCommand(),
 			c.newRecoverCommand(),
 			helper.NewCommand(maintenance.Server, defaultDataDir),
 		),

@@ -200,6 +200,9 @@ The snapshot is a file, or with --from one in a repository, which also has its k
 The restored server starts as a single-member cluster. Join the other servers
 afterwards. Nodes connect if the server has the address of a previous one.
 
+The restored cluster is passive, so that a recovery drill leaves the original alone. If the
+original is off for good, use --activate, or run clusterd activate later.
+
 The command first shows what the restore stops and forgets. It compares the snapshot with
 the running cluster, or else with the previous data directory. Newer pods of stateless apps
 then keep running until a rolling update replaces them. Other pods that the snapshot does
@@ -258,6 +261,10 @@ created by users are valid as at the time of the snapshot.`,
 			fmt.Fprintf(c.Out, "restored %s to %s: %s\n%s\n",
 				args[0], cfg.DataDir, formatContent(snapshot), formatStartHint(cfg.Config))
 
+			if !cfg.Activate {
+				fmt.Fprintln(c.Out, api.PassiveWarning)
+			}
+
 			return nil
 		},
 	}
@@ -269,11 +276,36 @@ created by users are valid as at the time of the snapshot.`,
 	cmd.Flags().StringVar(&previousDir, "previous-data-dir", "",
 		"data directory of a stopped server to compare with (default: the newest of <data-dir>.*)")
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the restore would stop and forget")
+	cmd.Flags().BoolVar(&cfg.Activate, "activate", false,
+		"take the place of the original cluster, which must be off for good; never for a recovery drill")
 	repository.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("from", "keys")
 	cmd.MarkFlagsMutuallyExclusive("from", "passphrase-file")
 
 	return cmd
+}
+
+func (c commands) newActivateCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "activate",
+		Short: "Let a restored cluster take the place of its original",
+		Long: `Let a restored cluster take the place of its original, which must be off for good.
+
+The cluster then uploads and prunes backups and snapshots, attaches CSI volumes, signs
+identity tokens, starts scheduled jobs, orders ACME certificates and takes over external
+addresses. This cannot be undone. Never activate a recovery drill.`,
+		Example: "  clusterd activate",
+		Args:    cobra.NoArgs,
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			if err := cl.Call(ctx, http.MethodPost, api.ActivatePath, nil, nil, nil); err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "the cluster at %s is active\n", cl.Address())
+
+			return nil
+		}),
+	}
 }
 
 func (c commands) newRecoverCommand() *cobra.Command {

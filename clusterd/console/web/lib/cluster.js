@@ -154,6 +154,7 @@ export const cluster = {
   pods: new Pods(),
   synced: signal(false), // all objects have arrived
   problem: signal(''), // why the cluster is not connected
+  passive: signal(''), // the warning of a restored cluster that has not been activated
   stale: signal(''), // why the objects are the last known state, and its age
   now: signal(Date.now()),
   me: signal(null),
@@ -216,7 +217,7 @@ function clearTables() {
   cluster.synced.value = false
 }
 
-function applyChanges({ rows = {}, gone = {}, synced, lost = '', stale = '' }) {
+function applyChanges({ rows = {}, gone = {}, synced, lost = '', stale = '', passive = '' }) {
   for (const kind of new Set([...Object.keys(rows), ...Object.keys(gone)])) {
     cluster[kind]?.change(rows[kind] ?? [], gone[kind] ?? [])
   }
@@ -224,6 +225,7 @@ function applyChanges({ rows = {}, gone = {}, synced, lost = '', stale = '' }) {
   cluster.synced.value ||= synced // large changes arrive in parts, and only the last one says so
   cluster.problem.value = lost
   cluster.stale.value = stale
+  cluster.passive.value = passive
 }
 
 setInterval(() => {

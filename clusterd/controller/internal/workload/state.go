@@ -41,6 +41,8 @@ type State struct {
 	MaxSurge int
 	// RoomFreedAt is when the last stopping pod of the app has ended, or zero if that is not known.
 	RoomFreedAt time.Time
+	// PassiveSince is when a passive cluster was restored, and zero in an active one.
+	PassiveSince time.Time
 	// ResumedAt is when this server began to lead, or when its last stall has ended.
 	ResumedAt time.Time
 	Now       time.Time
@@ -87,6 +89,8 @@ func NewState(r *reconcile.Request, pods []*api.Pod, now time.Time) State {
 		Refused:   batch.Refusals{},
 		ResumedAt: now.Add(-time.Since(r.ResumedAt())), // also right after the clock was set
 		Now:       now,
+
+		PassiveSince: snap.PassiveSince(),
 	}
 }
 

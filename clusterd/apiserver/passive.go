@@ -1,0 +1,58 @@
+package apiserver
+
+import (
+	"context"
+	"net/http"
+	"reflect"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (s *Server) setPassiveSince(ctx context.Context) error {
+	if s.cfg.PassiveSince == nil {
+		return nil
+	}
+
+	return kinds.SetPassiveSince(ctx, s.store, *s.cfg.PassiveSince)
+}
+
+// IsPassive reports whether the cluster was restored and not activated, or whether that is not known yet.
+func (s *Server) IsPassive() bool {
+	snap := s.cache.Current()
+	return snap == nil || snap.IsPassive()
+}
+
+func (s *Server) activationRoutes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "POST " + api.ActivatePath,
+		Operation:  "activate",
+		Permission: api.VerbMaintain,
+		Serve:      s.serveActivate,
+		Summary:    "Let a restored cluster take the place of its original. An active cluster does not change",
+		Out:        reflect.TypeFor[api.MyCluster](),
+	}}
+}
+
+// serveActivate serves POST api.ActivatePath.
+func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMaintain, Kind: state.Servers}); err != nil {
+		return err
+	}
+
+	if r.By.Role == state.RoleServer { // servers have the verb to pass on upgrades
+		return api.Errorf(api.Denied, "%s may not activate the cluster: only users may", r.By.Identity)
+	}
+
+	revision, err := s.admission.Commit(r.Context(), r.By, kinds.Activate)
+	if err != nil {
+		return err
+	}
+
+	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(s.authenticator.cluster))
+
+	return nil
+}

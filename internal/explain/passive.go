@@ -1,0 +1,17 @@
+package explain
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// AddPassive makes the explanation of an object in a passive cluster say so, unless it does already.
+func AddPassive(x *api.Explanation) {
+	if slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == api.ReasonClusterPassive }) {
+		return
+	}
+
+	cause := newCause(x.Ref, api.ReasonClusterPassive, "the cluster was restored, and is passive", api.PassiveFix)
+	x.Causes = append(x.Causes[:min(len(x.Causes), maxCauses-1)], cause)
+}
