@@ -180,7 +180,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"replicas": 2}`,
 			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu": 70, "memory": 80, "requests": 20, "idle": "1h", "down_window": "1m", "up_window": "1s"}}`,
 			`{"replicas": null, "per_node": true}`,
-			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "parameters": {"type": "gp3"}}}`,
+			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "secret": "db", "parameters": {"type": "gp3"}}}`,
 			`{"stateful": {"on_isolation": "keep", "order": "parallel"}, "mounts": {"/data": {"volume": "data", "size": "64Mi"}},
 				"init": {"first": {"mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}, "sidecars": {"log": {"image": "log:1", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}}`,
 			`{"update": {"strategy": "recreate", "max_parallel": 2, "surge": 0, "min_available": 0, "healthy_for": "1s", "deadline": "1m", "failure_budget": 1, "on_failure": "pause"}}`,
@@ -220,7 +220,7 @@ var attributeCases = map[string]*attributeCase{
 		}, podTemplates...), terraformOptions...),
 		replacements: []string{`{"name": "mend2"}`, `{"namespace": "default"}`},
 		unsupported: []string{"mounts.*.size", "init.*.mounts.*.size", "sidecars.*.mounts.*.size",
-			"driver.name", "driver.socket", "driver.role", "driver.parameters"},
+			"driver.name", "driver.socket", "driver.role", "driver.secret", "driver.parameters"},
 	},
 	"Config": {
 		kind: api.Configs.Info(),

@@ -111,8 +111,8 @@ func TestVolumeThatWaitsForARestoreIsNeverEmpty(t *testing.T) {
 		}
 
 		report(`{"size":"1Gi","new":true}`, 409, "not created empty")
-		report(`{"size":"1Gi","new":true,"origin":"first"}`, 200, "first")
-		report(`{"size":"1Gi","origin":"forged"}`, 200, "first")
+		report(`{"size":"1Gi","new":true,"restored":{"id":"first"}}`, 200, "first")
+		report(`{"size":"1Gi","restored":{"id":"forged"}}`, 200, "first")
 
 		wantResponse(t, s, system, "PUT", backedUpPath, `{"spec":{"size":"1Gi","from":{"backup_of":"new"}}}`,
 			422, "only to a new volume")
@@ -180,6 +180,104 @@ func TestPlanWarnsOfBackupsOnNodesThatTrackNoChanges(t *testing.T) {
 			warnings := must(client.Of(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings
 			if got := len(warnings) == 1 && warnings[0].Reason == api.WarnLongFreeze; got != want {
 				t.Errorf("node %q: got %+v, want a warning: %t", node, warnings, want)
+			}
+		}
+	})
+}
+
+func TestVolumeWaitsWhileItsRepositoryMayHaveNewerData(t *testing.T) {
+	const newer = `,"newer":{"id":"11111111"}`
+
+	from := &api.VolumeFrom{BackupOf: "seed"}
+
+	for name, tc := range map[string]struct {
+		from                 *api.VolumeFrom
+		result, action, want string
+	}{
+		"backups":               {nil, newer, "/restore", `"restore_from":{"backup_of":"data"`},
+		"backups beside from":   {from, newer, "/restore", `"restore_from":{"backup_of":"data"`},
+		"from is confirmed":     {from, newer, "/keep", `"accepts_empty":true`},
+		"unreadable repository": {from, `,"error":"down"`, "/keep", `"accepts_empty":true`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+				agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup, From: tc.from})
+				check := `{"generation":1,"ended_at":"2000-01-01T00:00:00Z"` + tc.result + `}`
+
+				wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
+					`{"status":{"backup":{"check":`+check+`}}}`, 200, "")
+				wantResponse(t, s, agent, "PUT", backedUpPath+"/data",
+					`{"status":{"data":{"size":"1Gi","new":true,"restored":{"id":"2"}}}}`, 409, "is unavailable")
+
+				pod := must(client.Of(c, api.Pods).Get(t.Context(), "default", "a"))(t)
+				if got, want := pod.Meta.IsDeleting(), tc.result == newer; got != want {
+					t.Errorf("the waiting pod is replaced: got %t, want %t", got, want)
+				}
+
+				wantResponse(t, s, system, "POST", backedUpPath+tc.action, "", 200, tc.want)
+			})
+		})
+	}
+}
+
+func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = backedUpPath + "/repository"
+
+		granted := &api.Backup{To: testBackup.To, Secret: "platform/backup"}
+
+		makeNamespace(t, c, "platform", api.NamespaceSpec{})
+		makeNamespace(t, c, "default", api.NamespaceSpec{Backup: granted})
+		put(t, s, "/v1/namespaces/platform/secrets/backup", `{"spec":{"data":{"RESTIC_PASSWORD":"hunter2"}}}`, 201)
+
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi"})
+		wantResponse(t, s, agent, "GET", path, "", 200, "hunter2")
+
+		for repository, code := range map[string]int{
+			granted.To + "/default/old":               200,
+			granted.To + "/bank/db":                   409,
+			granted.To + "/default-2/db":              409,
+			granted.To + "/default/bank/db":           409,
+			"s3:https://evil.test/backups/default/db": 409,
+		} {
+			put(t, s, backedUpPath,
+				`{"spec":{"size":"1Gi","from":{"secret":"platform/backup","repository":"`+repository+`"}}}`, 200)
+			wantResponse(t, s, agent, "GET", path+"?for=restore", "", code, "")
+		}
+
+		put(t, s, backedUpPath, `{"spec":{"size":"1Gi","backup":{"secret":"platform/db","to":"`+granted.To+`"}}}`, 200)
+		wantResponse(t, s, agent, "GET", path, "", 409, "may not use secret")
+
+		wantResponse(t, s, system, "PUT", "/v1/namespaces/default-pr",
+			`{"spec":{"preview_of":"default","backup":{"secret":"platform/backup","to":"s3:https://evil.test/b"}}}`,
+			422, "in the preview itself")
+	})
+}
+
+func TestPlanWarnsOfFewerBackupsAndReadableKeys(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
+		makeNamespace(t, c, "shop", api.NamespaceSpec{Backup: &testBackup})
+
+		for name, tc := range map[string]struct {
+			secret string
+			keep   *api.BackupKeep
+			want   api.WarningReason
+		}{
+			"period added":      {"backup", &api.BackupKeep{Monthly: new(12)}, ""},
+			"period off":        {"backup", &api.BackupKeep{Daily: new(0)}, api.WarnFewerBackups},
+			"team's secret":     {"other", nil, api.WarnBackupKeys},
+			"platform's secret": {"platform/backup", nil, ""},
+		} {
+			ns := &api.Namespace{Meta: api.Meta{Name: "shop"}}
+			ns.Spec.Backup = &api.Backup{To: testBackup.To, Secret: tc.secret, Keep: tc.keep}
+
+			var got api.WarningReason
+			for _, w := range must(client.Of(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings {
+				got += w.Reason
+			}
+
+			if got != tc.want {
+				t.Errorf("%s: got the warning %q, want %q", name, got, tc.want)
 			}
 		}
 	})

@@ -81,3 +81,33 @@ func TestOnlyItsNodesGetTheSecretOfAVolume(t *testing.T) {
 		}
 	})
 }
+
+func TestVolumeGetsTheSecretOfItsDriver(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = "/v1/namespaces/default/volumes/data"
+
+		makeNode(t, c, "w1", "1", "1Gi")
+		makeNamespace(t, c, "csi",
+			api.NamespaceSpec{Powers: &api.Powers{Privileged: new(true), Drivers: []string{"a"}}})
+		put(t, s, "/v1/namespaces/csi/secrets/keys", `{"spec":{"data":{"key":"hunter2"}}}`, 201)
+		makeVolume(t, c, "data",
+			api.VolumeSpec{Size: "1Gi", Writers: api.WritersCluster, Driver: &api.VolumeDriver{Name: "a"}})
+		makePodWithMounts(t, c, "user", map[string]api.Mount{"/d": {Volume: "data"}})
+
+		driver := must(client.Of(c, api.Pods).Get(t.Context(), "default", "user"))(t)
+		driver.Meta = api.Meta{Namespace: "csi", Name: "driver"}
+		driver.Spec.Node = "w1"
+		driver.Spec.Mounts = nil
+		driver.Spec.Security = &api.Security{Privileged: new(true)}
+		driver.Spec.Driver = &api.Driver{Name: "a", Secret: "keys"}
+		must(client.Of(c, api.Pods).Create(t.Context(), driver))(t)
+
+		w1 := must(client.Of(c, api.Nodes).Get(t.Context(), "", "w1"))(t)
+		w1.Status.Drivers = []api.NodeDriver{{Name: "a"}}
+		must(client.Of(c, api.Nodes).PutStatus(t.Context(), w1))(t)
+
+		bindPod(t, c, "user", "w1")
+		put(t, s, path+"/status", `{"status":{"driver":{"attachments":[{"node":"w1","phase":"attached"}]}}}`, 200)
+		wantResponse(t, s, Identity{Role: RoleNode, Name: "w1"}, "GET", path+"/attachment", "", 200, "hunter2")
+	})
+}

@@ -137,8 +137,9 @@ var fieldClasses = map[string]fieldClass{
 	"JobSpec.deadline triggers suspend":               harmless("it starts or ends the team's own runs"),
 	"JobSpec.deletion_protection":                     harmless("it keeps only the team's own object"),
 
-	"Driver.name":                   needsPower("drivers", "app", `"driver": {"name": "ebs", "role": "controller"}`),
-	"Driver.socket role parameters": harmless("only an app with the power drivers has it"),
+	"Driver.name": needsPower("drivers", "app", `"driver": {"name": "ebs", "role": "controller"}`),
+
+	"Driver.socket role parameters secret": harmless("only an app with the power drivers has it"),
 
 	"VolumeDriver.name secret": bounded("the volume gets new data, whose size is charged, with the team's own secret"),
 	"VolumeDriver.parameters": needsPower("driver_settings", "volume",
@@ -159,7 +160,7 @@ var fieldClasses = map[string]fieldClass{
 		`"backup": {"to": "s3:https://s3.example.com/b", "secret": "s", "enabled": true}`),
 	"BackupKeep.last hourly daily weekly monthly yearly": harmless("it removes only the team's own backups"),
 
-	"Backup.secret max_freeze": harmless("it concerns only the team's own secret, backups and volume"),
+	"Backup.secret max_freeze": bounded("a secret of another namespace opens only the team's own backups"),
 	"Backup.schedule":          bounded("restic has limits, and a namespace has a share of a node's slots"),
 	"Backup.restore_test":      bounded("one test at a time, whose volume and job are charged"),
 	"RestoreCheck.image command user memory pull_auth deadline": bounded("it is admitted as a job"),

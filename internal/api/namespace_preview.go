@@ -36,6 +36,11 @@ func (s NamespaceSpec) validatePreview() error {
 	var errs Errors
 	errs.Add("preview_of", CheckName(s.PreviewOf))
 
+	// Teams write previews, and could send the credentials to any address.
+	if secret := Deref(s.Backup).Secret; isQualifiedName(secret) {
+		errs.Addf("backup.secret", "must be the name of a secret in the preview itself, got %s", secret)
+	}
+
 	isSet := map[string]bool{
 		"quota":    s.Quota != nil,
 		"defaults": s.Defaults != nil,

@@ -119,10 +119,12 @@ type VolumeStatus struct {
 	Consent MoveConsent `json:"consent,omitzero" doc:"Written when a user accepts the downtime of the move."`
 
 	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
-	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes have."`
+	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes and backups have."`
 	Unconfirmed  Reason `json:"unconfirmed,omitempty" doc:"Why no pod starts on the data after a restore, which may have undone a user's choice of other data. nodes_unreported ends when all nodes have reported. data_ambiguous ends when a user chooses."`
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
+
+	CheckRequest string `json:"check_request,omitempty" doc:"Set by a restore of the cluster. No pod starts until the node has looked for newer backups, and backup.check repeats the value."`
 
 	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`
@@ -135,10 +137,11 @@ type VolumeData struct {
 	ID      string `json:"id,omitempty" doc:"ID of the data that this report is about. Defaults to the UID of the volume."`
 	Size    Memory `json:"size,omitempty" doc:"Current size of the filesystem. Empty before it exists."`
 	New     bool   `json:"new,omitempty" doc:"The node has just created the empty filesystem. Pods get it after the server has accepted this report."`
-	Origin  string `json:"origin,omitempty" doc:"Only for restored data: ID of the first data from which it descends."`
 	Removed bool   `json:"removed,omitempty" doc:"The data of the deleted volume was removed."`
 	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem with the volume on the node: data_missing, volume_damaged or node_error."`
 	Message string `json:"message,omitempty" doc:"The problem for people."`
+
+	Restored BackupInfo `json:"restored,omitzero" doc:"The backup from which the data was restored."`
 
 	MoveID string `json:"move_id,omitempty" doc:"Move whose copy the node has taken over, until that move has ended."`
 

@@ -16,9 +16,9 @@ import (
 // Backup declares the backups of a volume.
 type Backup struct {
 	To          string        `json:"to,omitempty" doc:"Where the backups go: s3:https://HOST/BUCKET/PREFIX, or an existing directory of the volume's node that powers.host_paths allows. Each volume has the restic repository <to>/<namespace>/<name>. Required unless enabled is false."`
-	Secret      string        `json:"secret,omitempty" doc:"Name of the secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. Keep the password outside the cluster, too. Required unless enabled is false."`
+	Secret      string        `json:"secret,omitempty" doc:"Name of the secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. A namespace can name a secret that its team cannot read, such as platform/backup. Its volumes can use that only with the same to. Keep the password outside the cluster, too. Required unless enabled is false."`
 	Schedule    string        `json:"schedule,omitempty" doc:"When to back up, in cron syntax and UTC. The first backup is made as soon as the volume has data, and a missed one is made up for." default:"@hourly"`
-	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Default: the last 6, and 24 hourly, 7 daily and 8 weekly ones."`
+	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Each period has its own default, and 0 turns it off."`
 	MaxFreeze   Duration      `json:"max_freeze,omitempty" doc:"How long writes to the volume may wait for a backup, which fails after that. Raise it only on nodes that cannot track changes." default:"5s"`
 	RestoreTest string        `json:"restore_test,omitempty" doc:"When to restore the newest backup into a temporary volume on the same node, in cron syntax and UTC. That volume counts towards the quota. By default there are no scheduled tests."`
 	Check       *RestoreCheck `json:"check,omitempty" doc:"Command that must succeed on the restored files for a restore test to pass."`
@@ -27,10 +27,10 @@ type Backup struct {
 
 // BackupKeep is the retention of backups.
 type BackupKeep struct {
-	Last    *int `json:"last,omitempty" doc:"Number of newest backups to keep. Without it, a backup replaces the previous one of the same hour, also a manual one."`
-	Hourly  *int `json:"hourly,omitempty" doc:"Number of hours of which the last backup is kept."`
-	Daily   *int `json:"daily,omitempty" doc:"Number of days of which the last backup is kept."`
-	Weekly  *int `json:"weekly,omitempty" doc:"Number of weeks of which the last backup is kept."`
+	Last    *int `json:"last,omitempty" doc:"Number of newest backups to keep. With 0, a backup replaces the previous one of the same hour, also a manual one." default:"6"`
+	Hourly  *int `json:"hourly,omitempty" doc:"Number of hours of which the last backup is kept." default:"24"`
+	Daily   *int `json:"daily,omitempty" doc:"Number of days of which the last backup is kept." default:"7"`
+	Weekly  *int `json:"weekly,omitempty" doc:"Number of weeks of which the last backup is kept." default:"8"`
 	Monthly *int `json:"monthly,omitempty" doc:"Number of months of which the last backup is kept."`
 	Yearly  *int `json:"yearly,omitempty" doc:"Number of years of which the last backup is kept."`
 }
@@ -50,7 +50,7 @@ type VolumeFrom struct {
 	BackupOf   string `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace. If it no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
 	Repository string `json:"repository,omitempty" doc:"A restic repository: <to>/<namespace>/<name> of the volume that was backed up."`
 	Secret     string `json:"secret,omitempty" doc:"Only with repository, and required with it: name of a secret like that of backup."`
-	At         string `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. If the repository has backups of unrelated volumes with one name, only an ID is accepted." default:"latest"`
+	At         string `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. Only the backups of the volume that backup_of names count. Without those, a repository with backups of several volumes needs an ID." default:"latest"`
 }
 
 // AtLatest is the value of VolumeFrom.At for the newest backup.
@@ -116,6 +116,23 @@ func checkRequiredName(name string) error {
 	return CheckName(name)
 }
 
+func checkBackupSecret(secret string) error {
+	if isQualifiedName(secret) {
+		return nil
+	}
+
+	return checkRequiredName(secret)
+}
+
+// ResolveSecret returns the secret that an object in a namespace means by name or namespace/name.
+func ResolveSecret(namespace, secret string) Ref {
+	if other, name, isQualified := strings.Cut(secret, "/"); isQualified {
+		return Secrets.Ref(other, name)
+	}
+
+	return Secrets.Ref(namespace, secret)
+}
+
 func checkOptionalSchedule(schedule string) error {
 	if schedule == "" {
 		return nil
@@ -133,7 +150,7 @@ func (b *Backup) validate() error {
 
 	var errs Errors
 	errs.Add("to", checkRepository(b.To))
-	errs.Add("secret", checkRequiredName(b.Secret))
+	errs.Add("secret", checkBackupSecret(b.Secret))
 	errs.Add("schedule", checkOptionalSchedule(b.Schedule))
 	errs.Add("keep", b.Keep.validate())
 	errs.Add("max_freeze", b.MaxFreeze.Check(100*time.Millisecond, time.Hour))
@@ -143,19 +160,47 @@ func (b *Backup) validate() error {
 	return errs.Err()
 }
 
-func (k *BackupKeep) validate() error {
-	if k == nil {
-		return nil
+// withDefaults returns a copy with the default of each period. k may be nil.
+func (k *BackupKeep) withDefaults() *BackupKeep {
+	full := Deref(k)
+	full.Last = or(full.Last, 6)
+	full.Hourly = or(full.Hourly, 24)
+	full.Daily = or(full.Daily, 7)
+	full.Weekly = or(full.Weekly, 8)
+
+	return &full
+}
+
+// listCounts returns the effective numbers by the names of their fields. k may be nil.
+func (k *BackupKeep) listCounts() map[string]*int {
+	full := k.withDefaults()
+
+	return map[string]*int{
+		"last":    full.Last,
+		"hourly":  full.Hourly,
+		"daily":   full.Daily,
+		"weekly":  full.Weekly,
+		"monthly": full.Monthly,
+		"yearly":  full.Yearly,
+	}
+}
+
+// ListLowered returns a text such as "daily from 7 to 3" for each period of which next keeps less. Both may be nil.
+func (k *BackupKeep) ListLowered(next *BackupKeep) (lowered []string) {
+	before := k.listCounts()
+	after := next.listCounts()
+
+	for _, field := range sortedKeys(before) {
+		if was, is := Deref(before[field]), Deref(after[field]); is < was {
+			lowered = append(lowered, fmt.Sprintf("%s from %d to %d", field, was, is))
+		}
 	}
 
-	counts := map[string]*int{
-		"last":    k.Last,
-		"hourly":  k.Hourly,
-		"daily":   k.Daily,
-		"weekly":  k.Weekly,
-		"monthly": k.Monthly,
-		"yearly":  k.Yearly,
-	}
+	return lowered
+}
+
+func (k *BackupKeep) validate() error {
+	counts := k.listCounts()
 
 	var errs Errors
 
@@ -205,7 +250,7 @@ func (b *Backup) withDefaults() *Backup {
 
 	full := *b
 	full.Schedule = cmp.Or(b.Schedule, "@hourly")
-	full.Keep = cmp.Or(b.Keep, &BackupKeep{Last: new(6), Hourly: new(24), Daily: new(7), Weekly: new(8)})
+	full.Keep = b.Keep.withDefaults()
 	full.MaxFreeze = cmp.Or(b.MaxFreeze, "5s")
 
 	if b.Check != nil {
@@ -227,7 +272,7 @@ func (f *VolumeFrom) Validate() error {
 		errs.Addf("", "set exactly one of backup_of and repository")
 	case f.Repository != "":
 		errs.Add("repository", checkRepository(f.Repository))
-		errs.Add("secret", checkRequiredName(f.Secret))
+		errs.Add("secret", checkBackupSecret(f.Secret))
 	case f.Secret != "":
 		errs.Addf("secret", "requires repository: backup_of uses the secret of that volume's backup")
 	default:
@@ -261,11 +306,12 @@ func (s VolumeSpec) DiskBytes() int64 {
 	return s.Size.Bytes()
 }
 
-// SecretNames returns the secrets for the volume's backups, restore and driver. Call it on an effective spec.
-func (s VolumeSpec) SecretNames() (names []string) {
-	for _, name := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret, Deref(s.Driver).Secret} {
-		if name != "" {
-			names = append(names, name)
+// SecretNames returns the secrets in the volume's namespace for its backups, restore and driver. Call it on an
+// effective spec.
+func (s VolumeSpec) SecretNames(namespace string) (names []string) {
+	for _, secret := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret, Deref(s.Driver).Secret} {
+		if ref := ResolveSecret(namespace, secret); secret != "" && ref.Namespace == namespace {
+			names = append(names, ref.Name)
 		}
 	}
 

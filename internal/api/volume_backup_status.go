@@ -35,6 +35,10 @@ type BackupStatus struct {
 	LastGood   BackupInfo   `json:"last_good,omitzero" doc:"The last good backup."`
 	Kept       []BackupInfo `json:"kept,omitempty" doc:"The newest 64 backups in the repository as of the last good one, newest first."`
 
+	Check      BackupCheck `json:"check,omitzero" doc:"The last search for backups that are newer than the data."`
+	PrunedAt   time.Time   `json:"pruned_at,omitzero" doc:"When the space of removed backups was last freed."`
+	AppendOnly bool        `json:"append_only,omitempty" doc:"The store denies deletions, so keep has no effect."`
+
 	ScrubbedAt   time.Time `json:"scrubbed_at,omitzero" doc:"Time of the last backup for which the whole volume was compared with its copy."`
 	SuspectUntil time.Time `json:"suspect_until,omitzero" doc:"The backups between scrubbed_at and this time have yet to be marked as suspect."`
 }
@@ -48,7 +52,7 @@ type BackupInfo struct {
 	Time      time.Time `json:"time,omitzero" doc:"When the volume had this content."`
 	UsedBytes int64     `json:"used_bytes,omitempty" doc:"Space that was used in the volume."`
 	Suspect   bool      `json:"suspect,omitempty" doc:"A later check has found a fault that this backup may have. It is restored only by its ID."`
-	Unrelated bool      `json:"unrelated,omitempty" doc:"It is of other data with the name of the volume. It is never removed."`
+	Unrelated bool      `json:"unrelated,omitempty" doc:"It is of another volume with the same name."`
 }
 
 // BackupStep is what a backup or a restore does now.
@@ -111,6 +115,7 @@ type RestoreTestStatus struct {
 // BackupAccess is what a node needs to open a repository. Only the node of the volume gets it.
 type BackupAccess struct {
 	Repository string            `json:"repository" doc:"The repository in restic's syntax."`
+	Volume     string            `json:"volume" doc:"UID of the volume whose backups latest refers to."`
 	Secret     map[string]string `json:"secret" doc:"The keys of the secret that restic may get."`
 	To         []string          `json:"to,omitzero" doc:"Where pods of the namespace may connect to by default, as in access.to."`
 	Bound      []string          `json:"bound,omitzero" doc:"The upper bound of that, as in powers.access.to."`

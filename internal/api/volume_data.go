@@ -10,7 +10,7 @@ import (
 // Reasons of volumes that no pod may mount.
 const (
 	ReasonDataMissing     Reason = "data_missing"     // its node had the data, and does not have it now
-	ReasonDataUnclaimed   Reason = "data_unclaimed"   // it has no data, but a node has data with its name
+	ReasonDataUnclaimed   Reason = "data_unclaimed"   // it has no data, but a node or its repository may have some
 	ReasonDataAmbiguous   Reason = "data_ambiguous"   // it was restored, and other data with its name may be newer
 	ReasonNodesUnreported Reason = "nodes_unreported" // after a restore, a node may have data with its name
 )
@@ -101,11 +101,12 @@ func FindVolumeHold(v *Volume, nodes []*Node) *Cause {
 	isSettled := st.Data.HasExisted() || st.AcceptsEmpty
 
 	if isSettled && !isMissing {
-		return findRestoreHold(v, nodes)
+		return cmp.Or(findRestoreHold(v, nodes), FindBackupHold(v))
 	}
 
-	// The loss of a disk or of a node does not decide for the user.
-	hadTwin := st.Reason == ReasonDataUnclaimed || st.Unconfirmed == ReasonDataAmbiguous
+	// The loss of a disk or of a node does not decide for the user. A hold for backups ends with its cause.
+	wasHeldForTwin := st.Reason == ReasonDataUnclaimed && !st.Backup.Check.HasHeld
+	hadTwin := wasHeldForTwin || st.Unconfirmed == ReasonDataAmbiguous
 	startEmpty := SuggestRestore(v) + "to start with an empty volume, run " + VolumeCommand("accept-empty", v)
 	twins := FindVolumeTwins(v, nodes)
 
@@ -134,7 +135,7 @@ func FindVolumeHold(v *Volume, nodes []*Node) *Cause {
 		return &Cause{Reason: ReasonDataUnclaimed, Message: message}
 	}
 
-	return findUnreportedNode(nodes, startEmpty)
+	return cmp.Or(findUnreportedNode(nodes, startEmpty), FindBackupHold(v))
 }
 
 // findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil.

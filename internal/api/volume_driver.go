@@ -21,6 +21,7 @@ type Driver struct {
 	Socket     string            `json:"socket,omitempty" doc:"Path at which the container listens. Its directory is replaced by an empty one." default:"/csi/csi.sock"`
 	Role       string            `json:"role,omitempty" doc:"node: the pods mount volumes, which requires per_node and security.privileged. controller: they create, attach, grow and delete volumes." enum:"both,node,controller" default:"both"`
 	Parameters map[string]string `json:"parameters,omitempty" doc:"Parameters of all volumes that the controller creates, as in a StorageClass. Those of a volume override them."`
+	Secret     string            `json:"secret,omitempty" doc:"Name of a secret in the namespace of the app, with the credentials for all volumes that name none. Their teams cannot read it. Set it in the apps of both roles."`
 }
 
 // ServesNode reports whether the driver mounts volumes. It may be nil.
@@ -53,6 +54,10 @@ func (t PodTemplate) validateDriver() error {
 	errs.Add("role", checkOneOf(d.Role, DriverBoth, DriverNode, DriverController))
 	errs.Add("socket", checkContainerPath(d.Socket))
 	errs.Add("parameters", checkParameters(d.Parameters))
+
+	if d.Secret != "" {
+		errs.Add("secret", CheckName(d.Secret))
+	}
 
 	if _, isMount := t.Mounts[path.Dir(d.Socket)]; isMount || path.Dir(d.Socket) == "/" {
 		errs.Addf("socket", "needs a directory of its own, such as /csi/csi.sock, got %s", d.Socket)
@@ -94,7 +99,7 @@ func checkParameters(parameters map[string]string) error {
 type VolumeDriver struct {
 	Name       string            `json:"name" doc:"Name of the driver, as in driver.name of its apps."`
 	Parameters map[string]string `json:"parameters,omitempty" doc:"Parameters of the driver, as in a StorageClass. With handle, they are the attributes of the existing volume. The namespace must allow them."`
-	Secret     string            `json:"secret,omitempty" doc:"Name of a secret with credentials. The driver gets all its keys."`
+	Secret     string            `json:"secret,omitempty" doc:"Name of a secret with credentials. The driver gets all its keys. Defaults to driver.secret of the driver's app."`
 	MountFlags []string          `json:"mount_flags,omitempty" doc:"Options for the mount, such as noatime. A change applies to later mounts. The namespace must allow them."`
 	Handle     string            `json:"handle,omitempty" doc:"ID of an existing volume of the driver, which is used instead of a new one. Its data is kept when the volume is deleted. The namespace must allow it."`
 }

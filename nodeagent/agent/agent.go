@@ -112,6 +112,8 @@ type Config struct {
 	Nodes func([]*api.Node)
 	// Volumes is called with all volumes of the node whenever one changes. May be nil.
 	Volumes func([]*api.Volume)
+	// ChecksBackups is true if the node reports api.BackupCheck. Pods then wait for that.
+	ChecksBackups bool
 	// ProbePods returns which addresses the pods of this node can reach. Each address is
 	// the ProbeAddress of a node. Nil: the pod network is not probed. It requires Nodes.
 	ProbePods func(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error)

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -23,12 +25,32 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 		}
 
 		label := volume.Label{Namespace: p.Meta.Namespace, Name: use.Name}
-		if err := k.prepare(ctx, p.Spec.VolumeIDs[use.Name], label); err != nil {
+		if err := k.prepareAfterCheck(ctx, p.Spec.VolumeIDs[use.Name], label); err != nil {
 			return nil, fmt.Errorf("volume %s: %w", use.Name, err)
 		}
 	}
 
 	return k.Storage.Mount(ctx, p)
+}
+
+var errBackupsUnchecked = errors.New("waits until its node has looked for newer backups in its repository")
+
+// prepareAfterCheck is like prepare, but allows for the usual duration of a backup check, which is no failure.
+func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label volume.Label) error {
+	const patience, interval = 10 * time.Second, 250 * time.Millisecond
+
+	deadline := time.Now().Add(patience)
+
+	for {
+		err := k.prepare(ctx, id, label)
+		if !errors.Is(err, errBackupsUnchecked) || time.Now().After(deadline) {
+			return err
+		}
+
+		if err := wait.Sleep(ctx, interval); err != nil {
+			return err
+		}
+	}
 }
 
 // prepare returns nil if a pod may mount the data with an ID. It creates a volume that has never existed.
@@ -74,7 +96,8 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 			loss, api.VolumeCommand("accept-empty", v))
 	}
 
-	if v.Status.Unconfirmed != "" {
+	isUnchecked := k.checksBackups && api.NeedsBackupCheck(v, v.Status.Backup.Check)
+	if v.Status.Unconfirmed != "" || isUnchecked {
 		return k.refuseUnconfirmed(v, st)
 	}
 
@@ -102,7 +125,7 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 	return nil
 }
 
-// refuseUnconfirmed returns why a pod must wait after a restore. It notes that in the label, so that the pod
+// refuseUnconfirmed returns why a pod must wait for newer data. It notes that in the label, so that the pod
 // also waits while no server answers.
 func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 	label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsUnconfirmed: true}
@@ -115,6 +138,10 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
+	}
+
+	if v.Status.Unconfirmed == "" {
+		return errBackupsUnchecked
 	}
 
 	return errors.New("waits until its data is confirmed, because the cluster was restored")

@@ -70,6 +70,8 @@ type volumeKeeper struct {
 	log    hclog.Logger
 	notify func([]*api.Volume) // may be nil
 
+	checksBackups bool
+
 	locks       locks.Set // by ID
 	wake        wait.Signal
 	isReportDue atomic.Bool        // the server needs the list of volumes, even if that has not changed
@@ -85,6 +87,8 @@ func newVolumeKeeper(cfg Config) *volumeKeeper {
 		log:     cfg.Log,
 		notify:  cfg.Volumes,
 		wake:    wait.NewSignal(),
+
+		checksBackups: cfg.ChecksBackups,
 	}
 }
 
@@ -208,7 +212,7 @@ func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted tim
 func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
 	id := api.VolumeDataID(v)
 	previous := v.Status.Data
-	data := api.VolumeData{ID: id, Size: previous.Size, Origin: previous.Origin}
+	data := api.VolumeData{ID: id, Size: previous.Size, Restored: previous.Restored}
 
 	if v.Meta.IsDeleting() {
 		err := k.removeOwnData(ctx, v)

@@ -47,6 +47,7 @@ func (n *Node) openAgent() error {
 		Connected:      n.servers.ResendApplied,
 		Nodes:          n.setNodes,
 		Volumes:        n.backups.SetVolumes,
+		ChecksBackups:  true,
 
 		Status:        n.status,
 		StatusChanged: n.statusChanged,

@@ -86,6 +86,7 @@ func planStep(s state, now time.Time) plan {
 	var restore *api.Cause
 	if s.Restored != nil {
 		restore = api.DescribeRestore(s.Restored)
+		p.status.Snapshot = cmp.Or(s.Restored.Status.Data.Restored.ID, p.status.Snapshot) // latest may be newer by now
 	}
 
 	job := api.Deref(s.Job)
@@ -105,6 +106,7 @@ func planStep(s state, now time.Time) plan {
 	case restore != nil:
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
+	case p.status.Snapshot != v.Status.RestoreTest.Snapshot:
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
@@ -158,7 +160,7 @@ func newVolume(v *api.Volume) *api.Volume {
 		Node:               v.Status.Node,
 		DeletionProtection: new(false),
 		Backup:             &api.Backup{Enabled: new(false)},
-		From:               &api.VolumeFrom{BackupOf: v.Meta.Name, At: v.Status.RestoreTest.Snapshot},
+		From:               &api.VolumeFrom{BackupOf: v.Meta.Name, At: api.AtLatest},
 	}}
 }
 

@@ -12,6 +12,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
+var errUploaded = errors.New("the repository has the snapshot")
+
 // uploadIfDue makes the leader copy its newest snapshot to the repository. If all servers did, they would wait for
 // each other's locks.
 func (s *Saver) uploadIfDue(ctx context.Context) error {
@@ -33,6 +35,16 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	repository.Env = append(repository.Env, "GOMAXPROCS=1")
 	repository.OnRetry = func(cause string) { s.cfg.Log.Warn("snapshot upload retries", "error", cause) }
 
+	if err := os.RemoveAll(s.cfg.StagingDir); err != nil {
+		return err
+	}
+	defer os.RemoveAll(s.cfg.StagingDir)
+
+	repository.CacheDir, err = filepath.Abs(filepath.Join(s.cfg.StagingDir, "cache"))
+	if err != nil {
+		return err
+	}
+
 	host := s.cfg.Server + "-" + newest.series
 	if err := s.upload(ctx, repository, host, newest); err != nil {
 		return fmt.Errorf("upload a snapshot to %s: %w", s.cfg.To, err)
@@ -41,7 +53,9 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	s.update(func() { s.uploadedAt = newest.time })
 
 	err = repository.Forget(ctx, host, restic.Retention{Last: max(s.cfg.Keep.Last, 1), Daily: s.cfg.Keep.Daily})
-	if err != nil {
+	if errors.Is(err, restic.ErrDenied) {
+		s.cfg.Log.Info("old snapshots stay in an append-only store", "repository", s.cfg.To)
+	} else if err != nil {
 		return fmt.Errorf("the snapshot is uploaded, but old ones are not removed from %s: %w", s.cfg.To, err)
 	}
 
@@ -58,37 +72,39 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 		}
 	}
 
-	if _, err := repository.Prepare(ctx); err != nil {
-		return err
-	}
-
-	existing, err := repository.Snapshots(ctx)
-	if err != nil {
-		return err
-	}
-
-	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }
-	if slices.ContainsFunc(existing, isSame) {
-		return nil
-	}
-
 	cluster, err := s.cfg.Source.ClusterID(ctx)
 	if err != nil {
 		return err
 	}
 
-	defer os.RemoveAll(s.cfg.StagingDir)
+	opts := restic.BackupOptions{
+		Dir:      filepath.Join(s.cfg.StagingDir, "files"),
+		Host:     host,
+		Tags:     []string{clusterTag + "=" + cluster, serverTag + "=" + s.cfg.Server},
+		Time:     snapshot.time,
+		ReadsAll: true, // an attempt that has found a loss may have been interrupted
+	}
+	isIntact := true
+	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }
 
-	if err := s.stage(snapshot); err != nil {
-		return err
+	summary, err := repository.Upload(ctx, restic.Source{
+		OnLoss: func(packs int) {
+			isIntact = false
+
+			s.cfg.Log.Error("repository has lost files of earlier snapshots", "repository", s.cfg.To, "files", packs)
+		},
+		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
+			if isIntact && slices.ContainsFunc(earlier, isSame) {
+				return opts, errUploaded
+			}
+
+			return opts, s.stage(snapshot, opts.Dir)
+		},
+	})
+	if errors.Is(err, errUploaded) {
+		return nil
 	}
 
-	summary, err := repository.Backup(ctx, restic.BackupOptions{
-		Dir:  s.cfg.StagingDir,
-		Host: host,
-		Tags: []string{clusterTag + "=" + cluster, serverTag + "=" + s.cfg.Server},
-		Time: snapshot.time,
-	})
 	if err != nil {
 		return err
 	}
@@ -108,12 +124,7 @@ func findExisting(path string) string {
 }
 
 // stage fills the staging directory. Its links keep the files as they are, whatever the server does meanwhile.
-func (s *Saver) stage(snapshot file) error {
-	dir := s.cfg.StagingDir
-	if err := os.RemoveAll(dir); err != nil {
-		return err
-	}
-
+func (s *Saver) stage(snapshot file, dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}

@@ -15,8 +15,8 @@ var lostPackPattern = regexp.MustCompile(`^pack [0-9a-f]+: (does not exist|unexp
 
 var errPacksChecked = errors.New("the packs are checked")
 
-// CountLostPacks returns how many packs the index lists that the store does not have in full. It reads no pack.
-func (r *Repository) CountLostPacks(ctx context.Context) (lost int, err error) {
+// countLostPacks returns how many packs the index lists that the store does not have in full. It reads no pack.
+func (r *Repository) countLostPacks(ctx context.Context) (lost int, err error) {
 	checkCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
@@ -28,7 +28,7 @@ func (r *Repository) CountLostPacks(ctx context.Context) (lost int, err error) {
 	}
 
 	err = r.run(checkCtx, command{
-		args:   []string{"check", "--no-lock"},
+		args:   []string{"check", "--no-lock", "--with-cache"},
 		stdout: &lineWriter{onLine: stopAfterPacks},
 		onMessage: func(line []byte) {
 			if lostPackPattern.Match(line) {
@@ -41,9 +41,4 @@ func (r *Repository) CountLostPacks(ctx context.Context) (lost int, err error) {
 	}
 
 	return 0, err
-}
-
-// RebuildIndex removes lost packs from the index, so that a backup with ReadsAll uploads their data again.
-func (r *Repository) RebuildIndex(ctx context.Context) error {
-	return r.run(ctx, command{args: []string{"rebuild-index", "--quiet"}})
 }

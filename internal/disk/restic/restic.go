@@ -38,6 +38,10 @@ type Repository struct {
 	// Secret holds the password and the credentials. Keys that are not in SecretKeys are ignored.
 	Secret map[string]string
 
+	// CacheDir keeps restic from asking the store for each directory. Callers must use an empty one for each upload or
+	// restore, so that it hides no file that the store has lost.
+	CacheDir string
+
 	// Env holds more variables as KEY=VALUE, such as TMPDIR, HTTPS_PROXY or SSL_CERT_FILE. They are not checked,
 	// so they must come from the machine's administrator.
 	Env []string
@@ -110,6 +114,9 @@ type Summary struct {
 // months and years that have one. Periods are those of UTC.
 type Retention struct {
 	Last, Hourly, Daily, Weekly, Monthly, Yearly int
+
+	// DefersPrune leaves the data of removed snapshots to a later call, because finding it reads all directories.
+	DefersPrune bool
 }
 
 const (
@@ -138,26 +145,13 @@ func CheckLocation(location string) error {
 	}
 }
 
-// Prepare makes the repository ready for a backup: it creates it if it is missing, and otherwise calls Unlock.
-func (r *Repository) Prepare(ctx context.Context) (isNew bool, err error) {
-	if err := r.Unlock(ctx); !errors.Is(err, ErrNoRepository) {
-		return false, err
-	}
-
-	if err := r.run(ctx, command{args: []string{"init"}, timeout: shortTimeout}); err != nil {
-		return false, err
-	}
-
-	return true, nil
-}
-
 // Unlock removes stale locks: those older than 30 minutes, and those of ended processes with this host name.
 func (r *Repository) Unlock(ctx context.Context) error {
-	return r.run(ctx, command{args: []string{"unlock"}, timeout: shortTimeout})
+	return r.runOnce(ctx, command{args: []string{"unlock"}, timeout: shortTimeout})
 }
 
-// Backup saves a directory. If a file cannot be read, it removes the snapshot again and returns ErrIncomplete.
-func (r *Repository) Backup(ctx context.Context, opts BackupOptions) (Summary, error) {
+// backUp saves a directory. If a file cannot be read, it removes the snapshot again and returns ErrIncomplete.
+func (r *Repository) backUp(ctx context.Context, opts BackupOptions) (Summary, error) {
 	args := []string{"backup", "--json", "--host=" + opts.Host}
 
 	for _, tag := range opts.Tags {
@@ -220,14 +214,16 @@ func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
 }
 
 // Forget removes the snapshots of one host that keep does not cover, and the data that only they use. It always
-// keeps the newest. It fails with ErrLocked while another process writes to the repository.
+// keeps the newest. It fails with ErrLocked while another process writes to the repository, and with
+// ErrDenied if the store is append-only.
 func (r *Repository) Forget(ctx context.Context, host string, keep Retention) error {
-	if host == "" || keep == (Retention{}) {
+	if host == "" || keep == (Retention{DefersPrune: keep.DefersPrune}) {
 		return errors.New("removing old snapshots needs a host and a retention")
 	}
 
 	return r.run(ctx, command{args: []string{
-		"forget", "--prune", "--quiet", "--host=" + host, "--group-by=host",
+		"forget", "--quiet", "--host=" + host, "--group-by=host",
+		"--prune=" + strconv.FormatBool(!keep.DefersPrune),
 		"--keep-last=" + strconv.Itoa(max(keep.Last, 1)),
 		"--keep-hourly=" + strconv.Itoa(keep.Hourly),
 		"--keep-daily=" + strconv.Itoa(keep.Daily),

@@ -32,10 +32,6 @@ func TestRepositoryOnS3(t *testing.T) {
 		t.Fatalf("before the first backup: got %v, want %v", err, ErrNoRepository)
 	}
 
-	if isNew, err := repository.Prepare(ctx); err != nil || !isNew {
-		t.Fatalf("Prepare returned %t, %v, want a new repository", isNew, err)
-	}
-
 	dir := t.TempDir()
 	start := time.Now().UTC().Truncate(time.Second).Add(-time.Hour)
 	backUp := func(host, content string, at time.Time) (Summary, error) {
@@ -43,7 +39,10 @@ func TestRepositoryOnS3(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		return repository.Backup(ctx, BackupOptions{Dir: dir, Host: host, Tags: []string{"size=1Gi"}, Time: at})
+		opts := BackupOptions{Dir: dir, Host: host, Tags: []string{"size=1Gi"}, Time: at}
+		summary, _, err := upload(t, new(repository), opts)
+
+		return summary, err
 	}
 
 	var last Summary
@@ -187,7 +186,7 @@ func TestIncompleteBackupIsRemoved(t *testing.T) {
 		forget) echo $3 >`+dir+`/forgotten;;
 	esac`)
 
-	_, err := repository.Backup(t.Context(), BackupOptions{Dir: dir, Host: "own"})
+	_, err := repository.backUp(t.Context(), BackupOptions{Dir: dir, Host: "own"})
 	forgotten, _ := os.ReadFile(filepath.Join(dir, "forgotten"))
 
 	if !errors.Is(err, ErrIncomplete) || string(forgotten) != "36313bca\n" {

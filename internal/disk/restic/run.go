@@ -43,8 +43,20 @@ type command struct {
 	timeout time.Duration
 }
 
-// run runs restic, and returns when it has ended.
-func (r *Repository) run(parent context.Context, c command) error {
+// run runs restic, and returns when it has ended. It removes stale locks that are in the way.
+func (r *Repository) run(ctx context.Context, c command) error {
+	if err := r.runOnce(ctx, c); !errors.Is(err, ErrLocked) {
+		return err
+	}
+
+	if err := r.Unlock(ctx); err != nil {
+		return fmt.Errorf("%w, and stale locks were not removed: %s", ErrLocked, err.Error())
+	}
+
+	return r.runOnce(ctx, c)
+}
+
+func (r *Repository) runOnce(parent context.Context, c command) error {
 	if err := CheckLocation(r.Location); err != nil {
 		return err
 	}
@@ -106,7 +118,12 @@ func (r *Repository) run(parent context.Context, c command) error {
 }
 
 func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "restic", append([]string{"--no-cache"}, c.args...)...)
+	cache := "--no-cache"
+	if r.CacheDir != "" {
+		cache = "--cache-dir=" + r.CacheDir
+	}
+
+	cmd := exec.CommandContext(ctx, "restic", append([]string{cache}, c.args...)...)
 	cmd.Dir = c.dir
 	cmd.WaitDelay = stopTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }

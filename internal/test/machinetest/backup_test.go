@@ -88,7 +88,7 @@ resource "clusterd_namespace" "default" {
     to         = %q
     secret     = "backup"
     schedule   = "@yearly"
-    keep       = { last = 2 }
+    keep       = { last = 2, hourly = 0, daily = 0, weekly = 0 }
     max_freeze = "1m"
     check      = { image = "postgres:15", command = ["pg_controldata", "/data/pgdata"] }
   }`, b.s3.Location("prod")))
@@ -213,7 +213,7 @@ func (b *backupTest) killResticAt(t *testing.T, method, dir string) string {
 	b.s3.SetFault(func(_ http.ResponseWriter, r *http.Request) (isKilled bool) {
 		if r.Method == method && strings.Contains(r.URL.Path, dir) {
 			once.Do(func() {
-				for _, pid := range b.findPrograms(t, "w1", "restic --no-cache") {
+				for _, pid := range b.findPrograms(t, "w1", "restic --cache-dir=/cache") {
 					isKilled = syscall.Kill(pid, syscall.SIGKILL) == nil
 				}
 			})
@@ -228,7 +228,7 @@ func (b *backupTest) killResticAt(t *testing.T, method, dir string) string {
 
 func (b *backupTest) testResticKilled(t *testing.T) {
 	requireContains(t, b.killResticAt(t, http.MethodPut, "/db/data/"), "restic backup failed: signal: killed")
-	requireContains(t, b.killResticAt(t, http.MethodDelete, "/db/index/"), "Old backups were not removed")
+	requireContains(t, b.killResticAt(t, http.MethodDelete, "/db/snapshots/"), "Old backups were not removed")
 
 	if locks := b.s3.Keys(t, "prod/default/db/locks/"); len(locks) != 1 {
 		t.Errorf("got the locks %q, want only that of the prune", locks)
@@ -345,7 +345,7 @@ func (b *backupTest) testRestoreInPlace(t *testing.T) {
 
 // testDirectory backs up an empty volume into a directory, and restores it after the volume was deleted.
 func (b *backupTest) testDirectory(t *testing.T) {
-	b.module.write(t, b.hcl+fmt.Sprintf(`
+	files := fmt.Sprintf(`
 resource "clusterd_volume" "files" {
   name                = "files"
   size                = "16Mi"
@@ -358,7 +358,8 @@ resource "clusterd_job" "files" {
   image   = "postgres:15"
   command = ["true"]
   mounts  = { "/data" = { volume = clusterd_volume.files.name, owner = "7:8", mode = "0750" } }
-}`, b.dir))
+}`, b.dir)
+	b.module.write(t, b.hcl+files)
 	b.module.apply(t)
 	b.must(t, "volume", "backup", "files")
 
@@ -377,6 +378,20 @@ resource "clusterd_job" "again" {
   mounts  = { "/data" = { volume = clusterd_volume.again.name, read_only = true } }
 }`, b.dir))
 	b.module.apply(t)
+
+	// A new volume with the old name does not start empty.
+	volume, _, _ := strings.Cut(files, `resource "clusterd_job"`)
+	b.module.write(t, b.hcl+volume+`
+resource "clusterd_app" "files" {
+  name    = "files"
+  image   = "postgres:15"
+  command = ["bash", "-c", "trap exit TERM; sleep 1000 & wait"]
+  mounts  = { "/data" = { volume = clusterd_volume.files.name } }
+}`)
+
+	out, _ := b.module.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
+	requireContains(t, out, "repository has the backup")
+	requireContains(t, b.must(t, "volume", "restore", "files"), "is restored from backup")
 }
 
 // testStockRestic runs PostgreSQL on files that restic has restored without the cluster.

@@ -31,39 +31,40 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	}
 	defer repo.close()
 
-	earlier, err := a.prepareRepository(ctx, repo)
-	if err != nil {
-		return repo.explain(err)
-	}
+	var staged stagedBackup
+	var stageErr error
 
-	a.setStep(api.StepCopying)
-
-	shadow, err := a.refreshShadow(ctx, v)
-	if err != nil {
-		return err
-	}
-
-	a.setStep(api.StepUploading)
-
-	// restic takes the content of unchanged files from the previous backup, and would inherit its faults. A full
-	// comparison may have repaired some without notice, so restic then reads everything, too.
-	_, st := a.read()
-
-	info, err := a.upload(ctx, v, repo, restic.BackupOptions{
-		Time:     chooseTime(earlier, a.findOrigin(v), shadow.At),
-		ReadsAll: shadow.IsScrubbed || !st.SuspectUntil.IsZero(),
+	summary, err := repo.Upload(ctx, restic.Source{
+		OnLoss: func(packs int) { a.recordLoss(ctx, repo, packs) },
+		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
+			staged, stageErr = a.stage(ctx, v, repo, earlier)
+			return staged.options, stageErr
+		},
 	})
-	if err != nil {
-		return err
+
+	if staged.release != nil {
+		staged.release()
 	}
 
-	a.log.Info("volume backed up", "snapshot", info.ID, "frozen", shadow.Frozen)
-	a.setStep(api.StepPruning)
+	if err != nil {
+		return cmp.Or(stageErr, repo.explain(err))
+	}
 
-	err = a.prune(ctx, v, repo)
+	info := api.BackupInfo{ID: summary.ID, Time: staged.options.Time, UsedBytes: staged.usedBytes}
 
 	a.update(func(st *api.BackupStatus) {
-		if shadow.IsScrubbed && st.SuspectUntil.IsZero() {
+		st.Repository = repo.name
+		st.LastGood = info
+		st.Run.Snapshot = info.ID
+		st.Run.AddedBytes = summary.AddedBytes
+	})
+	a.log.Info("volume backed up", "snapshot", info.ID, "frozen", staged.shadow.Frozen)
+	a.setStep(api.StepPruning)
+
+	err = a.prune(ctx, v, repo, staged.earlier+1)
+
+	a.update(func(st *api.BackupStatus) {
+		if staged.shadow.IsScrubbed && st.SuspectUntil.IsZero() {
 			st.ScrubbedAt = info.Time
 		}
 	})
@@ -75,50 +76,14 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	return nil
 }
 
-// findOrigin returns the origin of the volume's snapshots.
-func (a attempt) findOrigin(v *api.Volume) string { return cmp.Or(v.Status.Data.Origin, a.id) }
-
-// prepareRepository creates or repairs the repository, and returns its snapshots.
-func (a attempt) prepareRepository(ctx context.Context, repo *repository) ([]restic.Snapshot, error) {
-	isNew, err := repo.Prepare(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	if isNew {
-		if _, st := a.read(); st.Repository == repo.name {
-			a.recordAlarm(ctx, "repository "+repo.name+" did not exist, so this node has none of the earlier backups")
-		}
-
-		return nil, nil
-	}
-
-	if err := a.repairIndex(ctx, repo); err != nil {
-		return nil, err
-	}
-
-	return repo.Snapshots(ctx)
-}
-
-// repairIndex keeps the next backup from relying on data that the store has lost. Any earlier backup may lack that.
-func (a attempt) repairIndex(ctx context.Context, repo *repository) error {
-	lost, err := repo.CountLostPacks(ctx)
-	if err != nil || lost == 0 {
-		return err
-	}
-
+// recordLoss makes all earlier backups suspect, because any may lack the packs that the store has lost.
+func (a attempt) recordLoss(ctx context.Context, repo *repository, packs int) {
 	a.update(func(st *api.BackupStatus) {
 		st.ScrubbedAt = time.Time{}
 		st.SuspectUntil = st.LastGood.Time
 	})
 	a.recordAlarm(ctx, fmt.Sprintf("repository %s has lost %d of its files, so the earlier backups are suspect; "+
-		"the next one uploads what is missing: check the lifecycle rules and the disks of the store", repo.name, lost))
-
-	if err := repo.RebuildIndex(ctx); err != nil {
-		return fmt.Errorf("%w, and its index was not rebuilt: %w", restic.ErrDamaged, err)
-	}
-
-	return nil
+		"the next one uploads what is missing: check the lifecycle rules and the disks of the store", repo.name, packs))
 }
 
 func (a attempt) recordAlarm(ctx context.Context, message string) {
@@ -163,58 +128,69 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 	return result, err
 }
 
-// upload saves the files of the shadow. It completes opts, which has Time and ReadsAll.
-func (a attempt) upload(
-	ctx context.Context, v *api.Volume, repo *repository, opts restic.BackupOptions,
-) (info api.BackupInfo, err error) {
-	dir, release, err := a.cfg.Store.MountShadow(a.id)
-	if err != nil {
-		return info, err
+// stagedBackup is a shadow that restic can read until release is called.
+type stagedBackup struct {
+	options   restic.BackupOptions
+	shadow    volume.ShadowResult
+	usedBytes int64
+	earlier   int // number of snapshots in the repository
+	release   func()
+}
+
+// stage refreshes the shadow, and shows its files to restic.
+func (a attempt) stage(
+	ctx context.Context, v *api.Volume, repo *repository, earlier []restic.Snapshot,
+) (stagedBackup, error) {
+	if _, st := a.read(); len(earlier) == 0 && st.Repository == repo.name {
+		a.recordAlarm(ctx, "repository "+repo.name+" is empty, so this node has none of the earlier backups")
 	}
 
-	defer func() {
-		if err := release(); err != nil {
+	a.setStep(api.StepCopying)
+
+	shadow, err := a.refreshShadow(ctx, v)
+	if err != nil {
+		return stagedBackup{}, err
+	}
+
+	a.setStep(api.StepUploading)
+
+	dir, unmount, err := a.cfg.Store.MountShadow(a.id)
+	if err != nil {
+		return stagedBackup{}, err
+	}
+
+	source, tags, err := a.describeFiles(dir)
+	if err != nil {
+		return stagedBackup{}, errors.Join(err, unmount())
+	}
+
+	hide := repo.showFiles(sandbox.Mount{Source: source}, nil)
+	release := func() {
+		hide()
+
+		if err := unmount(); err != nil {
 			a.log.Warn("shadow of a volume not unmounted", "error", err)
 		}
-	}()
-
-	info.Time = opts.Time
-	info.UsedBytes = measureUsed(dir)
-
-	dir, tags, err := a.describeFiles(dir)
-	if err != nil {
-		return info, err
 	}
 
-	opts.Dir = filesPath
-	opts.Host = a.id
-	opts.OnProgress = func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) }
-	opts.Tags = slices.Concat(tags, []string{
-		tagOrigin + "=" + a.findOrigin(v),
-		tagSize + "=" + string(v.Status.Data.Size),
-		fmt.Sprintf("%s=%d", tagUsed, info.UsedBytes),
-	})
-
-	var summary restic.Summary
-
-	err = repo.withFiles(sandbox.Mount{Source: dir}, nil, func() (err error) {
-		summary, err = repo.Backup(ctx, opts)
-		return err
-	})
-	if err != nil {
-		return info, repo.explain(err)
+	_, st := a.read()
+	used := measureUsed(dir)
+	options := restic.BackupOptions{
+		Dir:  filesPath,
+		Host: a.id,
+		Time: chooseTime(earlier, v.Meta.UID, shadow.At),
+		Tags: slices.Concat(tags, []string{
+			tagVolume + "=" + v.Meta.UID,
+			tagSize + "=" + string(v.Status.Data.Size),
+			fmt.Sprintf("%s=%d", tagUsed, used),
+		}),
+		// restic takes the content of unchanged files from the previous backup, and would inherit its faults. A full
+		// comparison may have repaired some without notice, so restic then reads everything, too.
+		ReadsAll:   shadow.IsScrubbed || !st.SuspectUntil.IsZero(),
+		OnProgress: func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) },
 	}
 
-	info.ID = summary.ID
-
-	a.update(func(st *api.BackupStatus) {
-		st.Repository = repo.name
-		st.LastGood = info
-		st.Run.Snapshot = info.ID
-		st.Run.AddedBytes = summary.AddedBytes
-	})
-
-	return info, nil
+	return stagedBackup{options: options, shadow: shadow, usedBytes: used, earlier: len(earlier), release: release}, nil
 }
 
 // describeFiles returns the directory that restic saves for dir, and the tags for what restic does not save.
@@ -266,21 +242,42 @@ func measureUsed(dir string) int64 {
 	return int64(st.Blocks-st.Bfree) * st.Bsize
 }
 
-// prune marks suspect backups, removes old ones, and lists the rest.
-func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) error {
+// prune marks suspect backups, removes old ones, and lists the rest. count is how many there are before.
+func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository, count int) error {
 	latest, st := a.read()
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
+	keep := toRetention(v.Effective.Backup.Keep)
+	keep.DefersPrune = time.Since(st.PrunedAt).Abs() < pruneInterval
+
 	if err == nil && canPrune(latest) {
-		err = repo.Forget(ctx, a.id, toRetention(v.Effective.Backup.Keep))
+		err = repo.Forget(ctx, a.id, keep)
+
+		// The same key has just written a backup, so the denial is a protection, and no fault.
+		if errors.Is(err, restic.ErrDenied) {
+			err = nil
+
+			a.update(func(st *api.BackupStatus) { st.AppendOnly = true })
+		}
 	}
 
 	all, listErr := repo.Snapshots(ctx)
-	if listErr == nil {
-		a.update(func(st *api.BackupStatus) { st.Kept = listKept(all, a.findOrigin(v)) })
+	if listErr != nil {
+		return cmp.Or(err, listErr)
 	}
 
-	return cmp.Or(err, listErr)
+	hasRemoved := err == nil && len(all) < count // restic prunes only then
+
+	a.update(func(st *api.BackupStatus) {
+		st.Kept = listKept(all, v.Meta.UID)
+		st.AppendOnly = st.AppendOnly && !hasRemoved
+
+		if hasRemoved && !keep.DefersPrune {
+			st.PrunedAt = api.Now()
+		}
+	})
+
+	return err
 }
 
 func (a attempt) markSuspects(ctx context.Context, repo *repository) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
@@ -52,6 +53,7 @@ type Keeper struct {
 	// Pods wait for a restore, so it must not wait for backups, which may take hours.
 	backupSlots  slots.Pool
 	restoreSlots slots.Pool
+	checkSlots   slots.Pool
 
 	mu      sync.Mutex
 	volumes map[string]*api.Volume // by the ID of their data
@@ -63,6 +65,7 @@ func New(cfg Config) *Keeper {
 		cfg:          cfg,
 		wake:         wait.NewSignal(),
 		backupSlots:  slots.Pool{Size: 2, PerNamespace: 2},
+		checkSlots:   slots.Pool{Size: 2, PerNamespace: 2},
 		restoreSlots: slots.Pool{Size: 2, PerNamespace: 2},
 	}
 }
@@ -87,6 +90,10 @@ func (k *Keeper) SetVolumes(all []*api.Volume) {
 func (k *Keeper) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
+
+	if _, err := mounts.Unmount(k.cacheDir()); err != nil {
+		k.cfg.Log.Warn("caches of interrupted backups not removed", "error", err)
+	}
 
 	workers := map[string]*worker{}
 
@@ -234,6 +241,9 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	case next == taskNone:
 	case due.After(now):
 		timeout = time.After(min(due.Sub(now), maxSleep))
+	case next == taskCheck:
+		w.checkBackups(ctx, v)
+		return
 	case next == taskBackup:
 		w.runTask(ctx, v, &w.backupSlots, selectBackup, api.ReasonBackupFailed, attempt.backUp)
 		return

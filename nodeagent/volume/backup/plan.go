@@ -4,8 +4,9 @@
 //   - A backup is a complete snapshot of a shadow that has passed its checks. It takes nothing from a suspect
 //     backup, or from a pack that the store has lost.
 //   - The host name of a snapshot is the ID of the volume's data. Retention removes no snapshot of other data.
-//   - A restore never guesses between unrelated data with one name, and a volume gets its image only when all files
-//     are there.
+//   - A snapshot has the UID of its volume. A restore never guesses between other volumes with the same name.
+//   - A volume gets its image only when all files are there.
+//   - A volume is neither restored nor backed up while its repository may have newer data than a user has chosen.
 //   - One restic at a time runs for a volume, in a sandbox.
 package backup
 
@@ -27,6 +28,7 @@ type task string
 
 const (
 	taskNone    task = ""
+	taskCheck   task = "check"
 	taskBackup  task = "backup"
 	taskRestore task = "restore"
 )
@@ -43,12 +45,19 @@ const (
 // scrubInterval is a bit less than a day, so that each daily backup is a scrub.
 const scrubInterval = 23 * time.Hour
 
+// pruneInterval is how often the space of removed backups is freed.
+const pruneInterval = 23 * time.Hour
+
 // planTask returns the next task for a volume, and when it is due. st is the latest status.
 func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due time.Time) {
 	data := v.Status.Data
 
 	switch {
-	case v.Meta.IsDeleting() || v.Status.IsHeld() || v.Status.Unconfirmed != "":
+	case v.Meta.IsDeleting() || v.Status.Unconfirmed != "" || data.Reason == api.ReasonDataMissing:
+		return taskNone, now
+	case api.NeedsBackupCheck(v, st.Check):
+		return taskCheck, planCheck(v, st.Check, now)
+	case v.Status.IsHeld():
 		return taskNone, now
 	case v.Status.Move.HoldsPods(): // the last round of a move must be the only copy
 		return taskNone, now
@@ -56,11 +65,49 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 		return taskNone, now
 	case api.FindPendingRestore(v) != nil:
 		return taskRestore, planRestore(v, st.Restore, now)
-	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New && data.Reason != api.ReasonDataMissing:
+	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New:
 		return taskBackup, planBackup(v, st, now)
 	}
 
 	return taskNone, now
+}
+
+func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
+	switch {
+	case !last.IsAbout(v) || last.EndedAt.After(now):
+		return now
+	case last.Error != "":
+		return last.EndedAt.Add(minRestoreDelay)
+	}
+
+	return last.EndedAt.Add(minBackupDelay) // a user may remove the backups
+}
+
+// findNewer returns the newest snapshot in the repository of a volume, unless the volume has that data, is about to
+// get it, or has left it behind. restoresOwn is true if its pending restore reads the same repository.
+func findNewer(all []restic.Snapshot, v *api.Volume, restoresOwn bool) api.BackupInfo {
+	if len(all) == 0 {
+		return api.BackupInfo{}
+	}
+
+	newest := all[len(all)-1]
+	isKnown := func(b api.BackupInfo) bool { return b.ID == newest.ShortID() }
+	isCovered := false
+
+	switch st := v.Status; {
+	case st.Data.HasExisted():
+		isOwn := newest.Host == api.VolumeDataID(v)
+		isCovered = isOwn || isKnown(st.Data.Restored) || slices.ContainsFunc(st.Backup.Kept, isKnown)
+	case restoresOwn:
+		chosen, err := chooseSnapshot(all, api.FindPendingRestore(v).At, v.Meta.UID)
+		isCovered = err != nil || chosen.ID == newest.ID // the restore reports the error
+	}
+
+	if isCovered {
+		return api.BackupInfo{}
+	}
+
+	return describeSnapshot(newest)
 }
 
 func planRestore(v *api.Volume, last api.BackupRun, now time.Time) time.Time {
@@ -104,7 +151,7 @@ func computeRetryTime(run api.BackupRun, minDelay time.Duration) time.Time {
 
 // The keys of the tags of a snapshot, which are key=value.
 const (
-	tagOrigin  = "origin"  // ID of the first data from which this data descends through restores
+	tagVolume  = "volume"  // its UID, which outlasts moves and restores
 	tagOwner   = "owner"   // of the top directory, as uid:gid; restic does not store it
 	tagMode    = "mode"    // of the top directory, in octal
 	tagSize    = "size"    // of the volume
@@ -113,18 +160,18 @@ const (
 	tagSuspect = "suspect" // a later scrub has failed
 )
 
-// originOf returns what all snapshots of one history have in common.
-func originOf(s restic.Snapshot) string { return cmp.Or(s.Tag(tagOrigin), s.Host, s.ShortID()) }
+// volumeOf returns the UID of a snapshot's volume, or a substitute if another program has made it.
+func volumeOf(s restic.Snapshot) string { return cmp.Or(s.Tag(tagVolume), s.Host, s.ShortID()) }
 
 func isSuspect(s restic.Snapshot) bool { return s.Tag(tagSuspect) != "" }
 
 // chooseTime returns the time of a new snapshot whose data is as of at. It is after that of its predecessors, because
 // latest and retention must not depend on the clocks of nodes. restic has whole seconds.
-func chooseTime(earlier []restic.Snapshot, origin string, at time.Time) time.Time {
+func chooseTime(earlier []restic.Snapshot, uid string, at time.Time) time.Time {
 	seconds := at.Unix()
 
 	for _, s := range earlier {
-		if originOf(s) == origin {
+		if volumeOf(s) == uid {
 			seconds = max(seconds, s.Time.Unix()+1)
 		}
 	}
@@ -148,6 +195,7 @@ func checkClock(newest, now time.Time) error {
 
 // checkNewest returns an error if the snapshot for latest is older than one that the volume is known to have had.
 func checkNewest(chosen restic.Snapshot, at string, kept []api.BackupInfo) error {
+	kept = slices.DeleteFunc(slices.Clone(kept), func(b api.BackupInfo) bool { return b.Unrelated })
 	if cmp.Or(at, api.AtLatest) != api.AtLatest || len(kept) == 0 || !kept[0].Time.After(chosen.Time) {
 		return nil
 	}
@@ -155,6 +203,17 @@ func checkNewest(chosen restic.Snapshot, at string, kept []api.BackupInfo) error
 	return fmt.Errorf("it lacks the newest backup, %s of %s, which may be in a directory of another node or disk: "+
 		"bring that back, or set at to %s for the one of %s",
 		kept[0].ID, kept[0].Time.Format(time.RFC3339), chosen.ShortID(), chosen.Time.UTC().Format(time.RFC3339))
+}
+
+// checkNotReplaced returns an error if another volume has newer snapshots than the one for latest. After a restore of
+// the cluster, that volume may be the successor of this one.
+func checkNotReplaced(chosen restic.Snapshot, at string, all []restic.Snapshot) error {
+	if cmp.Or(at, api.AtLatest) != api.AtLatest || chosen.ID == all[len(all)-1].ID {
+		return nil
+	}
+
+	return errors.New("it has newer backups of a volume that the restored cluster does not know: set at to an ID" +
+		listChoices(all))
 }
 
 // suggestSize returns the size for a restore that has not fit. original is that of the volume that was backed up, and
@@ -168,8 +227,8 @@ func suggestSize(tooSmall, original, files int64) string {
 	return fmt.Sprintf("%dMi", max(needed, original)>>20)
 }
 
-// chooseSnapshot returns the snapshot that from.at names. all is sorted by time.
-func chooseSnapshot(all []restic.Snapshot, at string) (restic.Snapshot, error) {
+// chooseSnapshot returns the snapshot that from.at names for the volume with a UID. all is sorted by time.
+func chooseSnapshot(all []restic.Snapshot, at, uid string) (restic.Snapshot, error) {
 	limit, err := time.Parse(time.RFC3339, at)
 	isTime := err == nil
 
@@ -182,39 +241,30 @@ func chooseSnapshot(all []restic.Snapshot, at string) (restic.Snapshot, error) {
 		return all[i], nil
 	}
 
+	hasOwn := slices.ContainsFunc(all, func(s restic.Snapshot) bool { return volumeOf(s) == uid })
 	candidates := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool {
-		return isTime && s.Time.After(limit)
+		isTooNew := isTime && s.Time.After(limit)
+		isForeign := hasOwn && volumeOf(s) != uid
+
+		return isTooNew || isForeign
 	})
-	if hasSeveralHistories(candidates) {
-		return restic.Snapshot{}, errors.New("it has backups of several volumes with this name, " +
-			"such as of an empty one that replaced a lost one: set at to an ID" + listChoices(candidates))
-	}
 
 	if len(candidates) == 0 {
 		return restic.Snapshot{}, fmt.Errorf("it has no backup for at = %q%s", at, listChoices(all))
 	}
 
 	newest := candidates[len(candidates)-1]
+	if slices.ContainsFunc(candidates, func(s restic.Snapshot) bool { return volumeOf(s) != volumeOf(newest) }) {
+		return restic.Snapshot{}, errors.New("it has backups of several volumes with this name, " +
+			"such as of an empty one that replaced a lost one: set at to an ID" + listChoices(candidates))
+	}
+
 	if isSuspect(newest) {
 		return restic.Snapshot{}, fmt.Errorf("its backup %s is suspect: set at to that ID, or to another time",
 			newest.ShortID())
 	}
 
 	return newest, nil
-}
-
-// hasSeveralHistories reports whether the newest snapshot is not the successor of all others: some have another
-// origin, or are of a copy that was in use at the same time.
-func hasSeveralHistories(all []restic.Snapshot) bool {
-	if len(all) == 0 {
-		return false
-	}
-
-	newest := all[len(all)-1]
-	first := slices.IndexFunc(all, func(s restic.Snapshot) bool { return s.Host == newest.Host })
-
-	return slices.ContainsFunc(all[first:], func(s restic.Snapshot) bool { return s.Host != newest.Host }) ||
-		slices.ContainsFunc(all[:first], func(s restic.Snapshot) bool { return originOf(s) != originOf(newest) })
 }
 
 // listChoices returns the end of an error: the newest snapshot of each data.
@@ -244,11 +294,11 @@ func describeSnapshot(s restic.Snapshot) api.BackupInfo {
 	return api.BackupInfo{ID: s.ShortID(), Time: s.Time.UTC(), UsedBytes: used, Suspect: isSuspect(s)}
 }
 
-// listKept returns the newest snapshots for the status of data with an origin.
-func listKept(all []restic.Snapshot, origin string) (kept []api.BackupInfo) {
+// listKept returns the newest snapshots for the status of the volume with a UID.
+func listKept(all []restic.Snapshot, uid string) (kept []api.BackupInfo) {
 	for _, s := range slices.Backward(all[max(0, len(all)-api.MaxListedBackups):]) {
 		info := describeSnapshot(s)
-		info.Unrelated = originOf(s) != origin
+		info.Unrelated = volumeOf(s) != uid
 		kept = append(kept, info)
 	}
 

@@ -20,6 +20,7 @@ func TestPlanTask(t *testing.T) {
 	awaitRestore := func(v *api.Volume) {
 		v.Effective.From = &api.VolumeFrom{BackupOf: "other"}
 		v.Status.Data = api.VolumeData{}
+		v.Status.Backup.Check = api.BackupCheck{Generation: 1, EndedAt: noon}
 	}
 
 	for name, tc := range map[string]struct {
@@ -55,6 +56,13 @@ func TestPlanTask(t *testing.T) {
 		"restore failed": {
 			func(v *api.Volume) { awaitRestore(v); v.Status.Backup.Restore = v.Status.Backup.Run },
 			taskRestore, noon.Add(time.Second + minRestoreDelay),
+		},
+		"no data yet":      {func(v *api.Volume) { v.Status.Data.Size = "" }, taskCheck, now},
+		"cluster restored": {func(v *api.Volume) { v.Status.CheckRequest = "x" }, taskCheck, now},
+		"source changed":   {func(v *api.Volume) { awaitRestore(v); v.Meta.Generation++ }, taskCheck, now},
+		"check failed": {
+			func(v *api.Volume) { awaitRestore(v); v.Status.Backup.Check.Error = "down" },
+			taskCheck, noon.Add(minRestoreDelay),
 		},
 		"accepted empty": {func(v *api.Volume) { awaitRestore(v); v.Status.DataID = "empty" }, taskNone, now},
 	} {
@@ -101,16 +109,17 @@ func TestChooseSnapshot(t *testing.T) {
 		"time before all":          {[]string{"a"}, "2027-01-01T00:00:00Z", "it has no backup for"},
 		"empty repository":         {nil, "latest", "it has no backup for"},
 		"unknown ID":               {[]string{"a"}, "abcdef12", "it has no backup with"},
-		"restored data continues":  {[]string{"a", "b origin=a"}, "latest", "11111111"},
-		"an empty volume followed": {[]string{"a", "b origin=b"}, "latest", several},
-		"time before that one":     {[]string{"a", "b origin=b"}, "2027-01-31T12:30:00Z", "00000000"},
-		"ID chooses":               {[]string{"a", "b origin=b"}, "00000000", "00000000"},
-		"a copy runs beside it":    {[]string{"a", "b origin=a", "a"}, "latest", several},
+		"restored data continues":  {[]string{"a", "b volume=a"}, "latest", "11111111"},
+		"an empty volume followed": {[]string{"a", "b volume=b"}, "latest", several},
+		"time before that one":     {[]string{"a", "b volume=b"}, "2027-01-31T12:30:00Z", "00000000"},
+		"ID chooses":               {[]string{"a", "b volume=b"}, "00000000", "00000000"},
+		"own among others":         {[]string{"a", "own", "b volume=own", "c"}, "latest", "22222222"},
+		"time before the own":      {[]string{"a", "own"}, "2027-01-31T12:30:00Z", "it has no backup for"},
 		"suspect":                  {[]string{"a", "a suspect=true"}, "latest", "its backup 11111111 is suspect"},
 		"suspect by ID":            {[]string{"a", "a suspect=true"}, "11111111", "11111111"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			snapshot, err := chooseSnapshot(makeSnapshots(tc.all...), tc.at)
+			snapshot, err := chooseSnapshot(makeSnapshots(tc.all...), tc.at, "own")
 
 			got := snapshot.ID
 			if err != nil {
@@ -134,7 +143,7 @@ func TestSuspectsAreTheOwnBackupsSinceTheLastScrub(t *testing.T) {
 }
 
 func TestSnapshotsKeepTheirOrderWhateverTheClockSays(t *testing.T) {
-	earlier := makeSnapshots("a", "b origin=a", "unrelated")
+	earlier := makeSnapshots("a", "b volume=a", "unrelated")
 	newest := earlier[1].Time
 
 	for name, tc := range map[string]struct {
@@ -198,6 +207,41 @@ func TestBackupsAreKeptWhileInDoubt(t *testing.T) {
 	} {
 		if got := canPrune(&api.Volume{Status: tc.status}); got != tc.want {
 			t.Errorf("%s: got %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
+func TestFindNewer(t *testing.T) {
+	for name, tc := range map[string]struct {
+		all             []string
+		size            api.Memory
+		known, at, want string
+	}{
+		"first volume":               {},
+		"cluster installed again":    {all: []string{"a", "a"}, want: "11111111"},
+		"from names the newest":      {all: []string{"a", "a"}, at: "latest"},
+		"from names an older one":    {all: []string{"a", "a"}, at: "00000000", want: "11111111"},
+		"data has the newest":        {all: []string{"a", "own"}, size: "1Gi"},
+		"data was replaced since":    {all: []string{"own", "b volume=own"}, size: "1Gi", want: "11111111"},
+		"user has chosen older data": {all: []string{"a", "a"}, size: "1Gi", known: "11111111"},
+	} {
+		v := &api.Volume{Meta: api.Meta{UID: "own"}}
+		v.Effective.From = &api.VolumeFrom{At: tc.at}
+		v.Status.Data.Size = tc.size
+		v.Status.Backup.Kept = []api.BackupInfo{{ID: tc.known}}
+
+		if got := findNewer(makeSnapshots(tc.all...), v, tc.at != "").ID; got != tc.want {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+		}
+	}
+}
+
+func TestRestoredClusterDoesNotIgnoreTheSuccessorOfAVolume(t *testing.T) {
+	all := makeSnapshots("own", "successor")
+
+	for at, isRefused := range map[string]bool{"latest": true, "00000000": false} {
+		if err := checkNotReplaced(all[0], at, all); (err != nil) != isRefused {
+			t.Errorf("%s: got %v, want a refusal: %t", at, err, isRefused)
 		}
 	}
 }

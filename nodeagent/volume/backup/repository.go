@@ -31,6 +31,7 @@ import (
 // The paths that restic sees.
 const (
 	filesPath      = "/data"
+	cachePath      = "/cache"
 	repositoryPath = "/repository"
 )
 
@@ -38,6 +39,8 @@ const (
 type repository struct {
 	restic.Repository
 	name    string // as the user knows it
+	volume  string // UID of the volume whose backups latest refers to
+	cache   string // mount point on the node
 	sandbox sandbox.Sandbox
 	dir     *os.File // of a repository on the node
 }
@@ -57,7 +60,8 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 			Secret:   access.Secret,
 			Env:      []string{"GOMAXPROCS=2", "GOMEMLIMIT=1GiB"},
 		},
-		name: access.Repository,
+		name:   access.Repository,
+		volume: access.Volume,
 		sandbox: sandbox.Sandbox{
 			Hostname:     name,
 			Cgroup:       filepath.Join(w.cfg.Cgroup, name),
@@ -68,7 +72,7 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 	r.Start = func(cmd *exec.Cmd) error { return r.sandbox.Start(cmd) }
 
 	if api.IsDirectoryRepository(r.name) {
-		err = r.mountDirectory(t == taskBackup)
+		err = r.mountDirectory(t)
 	} else {
 		err = r.checkReachable(ctx)
 	}
@@ -77,7 +81,32 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		return nil, r.explain(err)
 	}
 
+	if err := r.mountCache(filepath.Join(w.cacheDir(), name)); err != nil {
+		r.close()
+		return nil, fmt.Errorf("create the cache of restic: %w", err)
+	}
+
 	return r, nil
+}
+
+func (k *Keeper) cacheDir() string { return filepath.Join(k.cfg.RunDir, "cache") }
+
+// mountCache gives restic an empty cache. It is in memory, where it counts towards the limit of the sandbox: on the
+// disk, a hostile repository could fill the node.
+func (r *repository) mountCache(point string) error {
+	if err := os.MkdirAll(point, 0o700); err != nil {
+		return err
+	}
+
+	if err := unix.Mount("cache", point, "tmpfs", unix.MS_NOEXEC, "mode=0700"); err != nil {
+		return err
+	}
+
+	r.cache = point
+	r.CacheDir = cachePath
+	r.sandbox.Mounts = append(r.sandbox.Mounts, sandbox.Mount{Source: point, Target: cachePath, IsWritable: true})
+
+	return nil
 }
 
 func (w *worker) fetchAccess(ctx context.Context, t task) (access api.BackupAccess, err error) {
@@ -95,6 +124,11 @@ func (w *worker) fetchAccess(ctx context.Context, t task) (access api.BackupAcce
 }
 
 func (r *repository) close() {
+	if r.cache != "" {
+		_ = unix.Unmount(r.cache, unix.MNT_DETACH) // the next start of the agent tries again
+		_ = os.Remove(r.cache)
+	}
+
 	r.sandbox.Close()
 
 	if r.dir != nil {
@@ -111,16 +145,15 @@ func (r *repository) explain(err error) error {
 	return fmt.Errorf("repository %s: %w", r.name, err)
 }
 
-// withFiles calls run while restic can see a directory at filesPath, and has further capabilities.
-func (r *repository) withFiles(files sandbox.Mount, capabilities []int, run func() error) error {
+// showFiles lets restic see a directory at filesPath, with further capabilities, until hide is called.
+func (r *repository) showFiles(files sandbox.Mount, capabilities []int) (hide func()) {
 	previous := r.sandbox
-	defer func() { r.sandbox = previous }()
 
 	files.Target = filesPath
 	r.sandbox.Mounts = append(slices.Clone(previous.Mounts), files)
 	r.sandbox.Capabilities = slices.Concat(previous.Capabilities, capabilities)
 
-	return run()
+	return func() { r.sandbox = previous }
 }
 
 // checkReachable fails at once and with the cause where restic would try for minutes, and learn only that the
@@ -174,7 +207,18 @@ func newDialer(
 
 // mountDirectory gives the sandbox the directory of the repository. For a backup it creates that, but not the
 // directory backup.to, which may be a disk that is not mounted.
-func (r *repository) mountDirectory(isForBackup bool) (err error) {
+func (r *repository) mountDirectory(t task) (err error) {
+	if _, err := os.Lstat(r.name); t == taskCheck && errors.Is(err, os.ErrNotExist) {
+		to, err := openDirectory(filepath.Dir(filepath.Dir(r.name)))
+		if err != nil {
+			return err
+		}
+		defer to.Close()
+
+		return restic.ErrNoRepository
+	}
+
+	isForBackup := t == taskBackup
 	if isForBackup {
 		namespaceDir := filepath.Dir(r.name)
 		if err := cmp.Or(createDirectory(namespaceDir), createDirectory(r.name)); err != nil {

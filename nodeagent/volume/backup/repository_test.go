@@ -47,7 +47,7 @@ func TestDirectoryIsNeitherInventedNorReachedThroughLinks(t *testing.T) {
 		"/unmounted/shop/data": "has no directory",
 		"/link/data":           "symbolic link",
 	} {
-		err := (&repository{name: dir + path}).mountDirectory(true)
+		err := (&repository{name: dir + path}).mountDirectory(taskBackup)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", path, err, want)
 		}

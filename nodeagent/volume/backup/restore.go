@@ -45,9 +45,13 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 
 	at := api.FindPendingRestore(v).At
 
-	snapshot, err := chooseSnapshot(all, at)
+	snapshot, err := chooseSnapshot(all, at, repo.volume)
 	if err == nil {
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
+	}
+
+	if err == nil && v.Status.CheckRequest != "" {
+		err = checkNotReplaced(snapshot, at, all)
 	}
 
 	if err != nil {
@@ -76,7 +80,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return err
 	}
 
-	data := api.VolumeData{ID: a.id, Size: size, New: true, Origin: originOf(snapshot)}
+	data := api.VolumeData{ID: a.id, Size: size, New: true, Restored: describeSnapshot(snapshot)}
 	if err := a.reportData(ctx, v, data); err != nil {
 		return err
 	}
@@ -106,10 +110,9 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 	})
 
 	if snapshot.Tag(tagEmpty) == "" {
-		err := repo.withFiles(sandbox.Mount{Source: dir, IsWritable: true}, restoreCapabilities, func() error {
-			return repo.Restore(ctx, snapshot.ID, filesPath, nil)
-		})
-		if err != nil {
+		defer repo.showFiles(sandbox.Mount{Source: dir, IsWritable: true}, restoreCapabilities)()
+
+		if err := repo.Restore(ctx, snapshot.ID, filesPath, nil); err != nil {
 			return repo.explain(err)
 		}
 	}

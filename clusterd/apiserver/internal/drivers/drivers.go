@@ -6,6 +6,7 @@ package drivers
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -82,7 +83,7 @@ func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 	}
 
 	attached := describeVolume(v, r.By.Name)
-	if attached.Secrets, err = b.readSecret(snap, v); err != nil {
+	if attached.Secrets, err = b.readSecret(snap, v, findNodeDriver(snap, v, r.By.Name)); err != nil {
 		return err
 	}
 
@@ -125,16 +126,43 @@ func describeVolume(v *api.Volume, node string) api.DriverVolume {
 	}
 }
 
-// readSecret returns the current values of the secret of a volume's driver.
-func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume) (map[string]string, error) {
+// findNodeDriver returns the newest pod that mounts the volumes of a volume's driver on a node, or nil.
+func findNodeDriver(snap *state.Snapshot, v *api.Volume, node string) (newest *api.Pod) {
+	snap.EachWhere(state.Pods, "driver", v.Effective.Driver.Name, func(o *state.Object) bool {
+		if state.BoundNode(o) != node {
+			return true
+		}
+
+		pod, err := state.View[*api.Pod](o)
+		isNewer := newest == nil || o.Meta.CreatedAt.After(newest.Meta.CreatedAt)
+
+		if err == nil && isNewer && pod.Spec.Driver.ServesNode() {
+			newest = pod
+		}
+
+		return true
+	})
+
+	return newest
+}
+
+// readSecret returns the current values of a volume's secret, or else of that of the driver's pod, which may be nil.
+func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod) (map[string]string, error) {
+	namespace := v.Meta.Namespace
 	name := v.Effective.Driver.Secret
+
+	if name == "" && driver != nil {
+		namespace = driver.Meta.Namespace
+		name = api.Deref(driver.Spec.Driver).Secret
+	}
+
 	if name == "" {
 		return nil, nil
 	}
 
-	texts, exists, err := b.Keyring.ReadSecret(snap, v.Meta.Namespace, name)
+	texts, exists, err := b.Keyring.ReadSecret(snap, namespace, name)
 	if err == nil && !exists {
-		err = api.Errorf(api.Conflict, "secret %s does not exist: create it", name)
+		err = api.Errorf(api.Conflict, "secret %s does not exist: create it in namespace %s", name, namespace)
 	}
 
 	return texts, err
@@ -160,7 +188,8 @@ func (b *Broker) CallDriver(
 	}
 
 	if action != api.DriverRelease {
-		if call.Volume.Secrets, err = b.readSecret(snap, v); err != nil {
+		recipient := cmp.Or(controller, findNodeDriver(snap, v, node))
+		if call.Volume.Secrets, err = b.readSecret(snap, v, recipient); err != nil {
 			return result, err
 		}
 	}

@@ -193,13 +193,12 @@ func (p *Plan) warnSplitBackups(snap *state.Snapshot, app *api.App, mounts []dat
 
 // warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. That app
 // has no change, and so no plan.
-func (p *Plan) warnPartialBackup(run *dryRun, v *api.Volume) error {
-	previous, err := state.View[*api.Volume](run.old)
-	if err != nil || previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
-		return err
+func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
+	if previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
+		return nil
 	}
 
-	apps, err := listAppsWithVolumes(run.txn, v.Meta.Namespace)
+	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
 
 	for _, app := range apps {
 		claims := listVolumeClaims(app, 1)

@@ -35,6 +35,15 @@ var namespaceRules = Rules{
 			return err
 		}
 
+		previous, err := state.View[*api.Namespace](run.old)
+		if err != nil {
+			return err
+		}
+
+		was := api.Deref(previous).Spec.Backup
+		p.warnFewerBackups(was, ns.Spec.Backup)
+		p.warnReadableKeys(was, ns)
+
 		return p.warnLongFreeze(run.base, ns.Spec.Backup, "")
 	},
 }

@@ -72,7 +72,14 @@ func planVolume(_ context.Context, run *dryRun, p *Plan) error {
 		return err
 	}
 
-	if err := p.warnPartialBackup(run, v); err != nil {
+	previous, err := state.View[*api.Volume](run.old)
+	if err != nil {
+		return err
+	}
+
+	p.warnFewerBackups(api.Deref(previous).Effective.Backup, v.Effective.Backup)
+
+	if err := p.warnPartialBackup(run.txn, previous, v); err != nil {
 		return err
 	}
 

@@ -122,6 +122,22 @@ func AllowsRepository(powers api.Powers, repository string) bool {
 	return !api.IsDirectoryRepository(repository) || isWithin(repository, powers.HostPaths)
 }
 
+// AllowsSecret reports whether the volumes of a namespace may open a repository with a secret. One of another
+// namespace must be that of granted, the namespace's backup, and opens only <to>/<namespace>/<name>.
+func AllowsSecret(namespace string, granted *api.Backup, secret, repository string) bool {
+	if api.ResolveSecret(namespace, secret).Namespace == namespace {
+		return true
+	}
+
+	if !granted.IsEnabled() || granted.Secret != secret {
+		return false
+	}
+
+	name, isBelow := strings.CutPrefix(repository, granted.RepositoryOf(namespace, ""))
+
+	return isBelow && api.CheckName(strings.TrimSuffix(name, "/")) == nil
+}
+
 // passOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. Their shadows may
 // exceed the quota, as after it was lowered.
 func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
@@ -208,4 +224,44 @@ func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only str
 	}
 
 	return err
+}
+
+// warnFewerBackups adds a warning if the retention of a repository is lowered. Both backups may be nil.
+func (p *Plan) warnFewerBackups(was, next *api.Backup) {
+	if !was.IsEnabled() || !next.IsEnabled() || was.RepositoryOf("", "") != next.RepositoryOf("", "") {
+		return
+	}
+
+	if lowered := was.Keep.ListLowered(next.Keep); len(lowered) > 0 {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnFewerBackups,
+			Path:    "spec.backup",
+			Summary: "Fewer backups are kept",
+			Message: "This lowers backup.keep: " + strings.Join(lowered, ", ") +
+				". The next backup permanently removes those that are no longer covered.",
+		})
+	}
+}
+
+// warnReadableKeys adds a warning if the namespace of a team gets a store whose keys the team can read. It cannot wait
+// for a second namespace with that store, because one apply may create both. was may be nil.
+func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
+	next := ns.Spec.Backup
+	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {
+		return
+	}
+
+	isUnchanged := was.IsEnabled() && was.To == next.To && was.Secret == next.Secret
+	if isUnchanged || api.IsDirectoryRepository(next.To) || strings.Contains(next.Secret, "/") {
+		return
+	}
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnBackupKeys,
+		Path:    "spec.backup",
+		Summary: "Deployers of namespace " + ns.Meta.Name + " can read the keys of the backup store",
+		Message: fmt.Sprintf("They can read and delete all backups that these keys open, also those of other teams. "+
+			`Keep the secret in another namespace, as in secret = "platform/%[1]s". `+
+			`If the keys belong to this team alone, set secret = "%[2]s/%[1]s".`, next.Secret, ns.Meta.Name),
+	})
 }

@@ -54,7 +54,7 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 		return nil, state.Conflict(api.Precondition, old.Ref(), "has got other data since it was read")
 	case data.New && previous.HasExisted() && !previous.New:
 		return nil, state.Conflict(api.Conflict, old.Ref(), "has had data, so it is not created again")
-	case data.New && data.Origin == "" && api.FindPendingRestore(v) != nil:
+	case data.New && data.Restored.ID == "" && api.FindPendingRestore(v) != nil:
 		return nil, state.Conflict(api.Conflict, old.Ref(), "waits for a restore, so it is not created empty")
 	case data.New:
 		if err := checkVolumeNotHeld(t, old.Ref(), v); err != nil {
@@ -62,7 +62,11 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 		}
 	}
 
-	data.Origin = cmp.Or(previous.Origin, dataIDPattern.FindString(data.Origin))
+	if previous.HasExisted() {
+		data.Restored = previous.Restored
+	}
+
+	data.Restored.ID = dataIDPattern.FindString(data.Restored.ID)
 	data.Size = cmp.Or(cleanSize(data.Size), previous.Size)
 	data.Message = clip(data.Message, maxVolumeMessage)
 	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
@@ -189,23 +193,32 @@ func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
 	})
 }
 
-// KeepVolumeData confirms the data that a volume has after a restore, whatever other data nodes have.
+// KeepVolumeData confirms the data that a volume has after a restore, or gets by from, whatever other data nodes and
+// backups have.
 func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
 	}
 
-	if data := v.Status.Data; !data.HasExisted() || data.Reason == api.ReasonDataMissing {
+	hasData := v.Status.Data.HasExisted() && v.Status.Data.Reason != api.ReasonDataMissing
+	hasHeldSource := api.FindPendingRestore(v) != nil && api.FindBackupHold(v) != nil
+
+	if !hasData && !hasHeldSource {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"has no data to keep: clusterd get volumes -o wide says what it waits for")
 	}
 
-	if v.Status.Unconfirmed == "" {
+	needsCheck := api.NeedsBackupCheck(v, v.Status.Backup.Check)
+	if v.Status.Unconfirmed == "" && !needsCheck {
 		return old, nil
 	}
 
 	o := old.Copy()
+	if o.Status, err = setField(o.Status, needsCheck || v.Status.AcceptsEmpty, "accepts_empty"); err != nil {
+		return nil, err
+	}
+
 	if o.Status, err = setField(o.Status, "", "unconfirmed"); err != nil {
 		return nil, err
 	}
@@ -306,17 +319,22 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 
 	t.WriteGuard(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
-	for _, pod := range listVolumeUsers(t, v) {
-		if current := t.Read(pod.Key); current != nil {
-			markDeleted(t, current)
-		}
-	}
+	replaceVolumeUsers(t, v)
 
 	o := old.Copy()
 	o.Status = state.Marshal(status)
 	t.Put(o)
 
 	return o, nil
+}
+
+// replaceVolumeUsers stops the pods that mount a volume, so that their owners create new ones.
+func replaceVolumeUsers(t *Txn, v *api.Volume) {
+	for _, pod := range listVolumeUsers(t, v) {
+		if current := t.Read(pod.Key); current != nil {
+			markDeleted(t, current)
+		}
+	}
 }
 
 // FreeUnknownVolume asks a node to delete the data of an unknown volume, and returns the node.
@@ -402,6 +420,13 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 		return nil, err
 	}
 
+	// Newer data may be on no node any more, and only in the backups.
+	if v.Effective.Backup.IsEnabled() {
+		if status, err = setField(status, api.NewUID(), "check_request"); err != nil {
+			return nil, err
+		}
+	}
+
 	// The real attempt may have failed since, so a copy that the snapshot knows as complete may be outdated.
 	if v.Status.Move.Step != "" {
 		if status, err = clearMove(status); err != nil {
@@ -449,9 +474,15 @@ func changeStatusOfAll(
 }
 
 // admitBackupStatus refuses the report of a node about data that the volume no longer has.
-func admitBackupStatus(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
 	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
 		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
+	}
+
+	// Only a user can end this hold. The next pods are unschedulable, so that an apply fails before its deadline.
+	check := status.Backup.Check
+	if check.Newer.ID != "" && check.IsAbout(v) && api.NeedsBackupCheck(v, check) && !v.Status.Data.HasExisted() {
+		replaceVolumeUsers(t, v)
 	}
 
 	return nil

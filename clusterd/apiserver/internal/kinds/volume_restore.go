@@ -19,7 +19,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 
 	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
 	from := api.FindPendingRestore(v)
-	isOutdated := from == nil || v.Status.Unconfirmed == api.ReasonDataAmbiguous
+	hasNewer := api.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
+	isOutdated := from == nil || hasNewer || v.Status.Unconfirmed == api.ReasonDataAmbiguous
 
 	if isOutdated && v.Effective.Backup.IsEnabled() {
 		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
@@ -53,6 +54,12 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		}
 	}
 
+	// The node must know if the volume itself may have been replaced since the snapshot of the cluster.
+	checkRequest := ""
+	if !v.Status.Data.HasExisted() || api.NeedsBackupCheck(v, v.Status.Backup.Check) {
+		checkRequest = v.Status.CheckRequest
+	}
+
 	id := api.NewUID()
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
@@ -60,6 +67,7 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		Node:         node,
 		DataID:       id,
 		AcceptsEmpty: true,
+		CheckRequest: checkRequest,
 		RestoreFrom:  from,
 		Backup:       api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
 	})
@@ -92,7 +100,7 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	isID := !isLatest && err != nil
 	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
-	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Time.After(limit) })
+	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
 	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
 	list := api.VolumeCommand("backups", v)
 
@@ -108,9 +116,6 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	case isLatest && hasNone:
 		return state.Conflict(api.Conflict, old.Ref(),
 			"has no good backup yet: to restore an earlier one from its repository, set --at")
-	case isLatest && slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return b.Unrelated }):
-		return state.Conflict(api.Conflict, old.Ref(),
-			"shares its repository with an earlier volume of this name: set --at to an ID from %s", list)
 	}
 
 	return nil

@@ -154,19 +154,20 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 
 	namespace := api.Deref(ns).Effective
 
-	repository, secret, err := findRepository(snap, namespace, v, r.URL.Query().Get("for") == "restore")
+	source, err := findRepository(snap, namespace, v, r.URL.Query().Get("for") == "restore")
 	if err != nil {
 		return err
 	}
 
-	values, err := h.readBackupSecret(snap, v, secret)
+	values, err := h.readBackupSecret(snap, v, source.secret)
 	if err != nil {
 		return err
 	}
 
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.BackupAccess{
-		Repository: repository,
+		Repository: source.location,
+		Volume:     source.volume,
 		Secret:     values,
 		To:         netpolicy.To.Entries(netpolicy.DefaultsOf(namespace)),
 		Bound:      netpolicy.To.Entries(netpolicy.BoundOf(namespace)),
@@ -175,50 +176,66 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 	return nil
 }
 
-// findRepository returns the repository for the backups or the pending restore of a volume, and the name of its secret.
+// repository says where the backups of a volume are.
+type repository struct {
+	location string
+	secret   string // name, or namespace/name
+	volume   string // UID; empty if the volume no longer exists
+}
+
+// findRepository returns the repository for the backups or the pending restore of a volume.
 func findRepository(
 	snap *state.Snapshot, namespace api.NamespaceSpec, v *api.Volume, isRestore bool,
-) (repository, secret string, err error) {
+) (repository, error) {
 	from := &api.VolumeFrom{BackupOf: v.Meta.Name}
 	if isRestore {
 		from = api.FindPendingRestore(v)
 	}
 
 	if from == nil {
-		return "", "", state.Conflict(api.Conflict, v.Ref(), "waits for no restore")
+		return repository{}, state.Conflict(api.Conflict, v.Ref(), "waits for no restore")
 	}
 
-	repository = from.Repository
-	secret = from.Secret
+	found := repository{location: from.Repository, secret: from.Secret, volume: v.Meta.UID}
 
 	if name := from.BackupOf; name != "" {
 		source, err := state.View[*api.Volume](snap.Get(state.Volumes.Key(v.Meta.Namespace, name)))
 		if err != nil {
-			return "", "", err
+			return repository{}, err
 		}
 
 		backup := api.Deref(source).Spec.ChooseBackup(namespace)
 		if backup == nil {
-			return "", "", state.Conflict(api.Conflict, v.Ref(),
+			return repository{}, state.Conflict(api.Conflict, v.Ref(),
 				"there is no volume %s with backups, and no backup of the namespace applies: "+
 					"set from.repository and from.secret", name)
 		}
 
-		repository = backup.RepositoryOf(v.Meta.Namespace, name)
-		secret = backup.Secret
+		found.location = backup.RepositoryOf(v.Meta.Namespace, name)
+		found.secret = backup.Secret
+		found.volume = api.Deref(source).Meta.UID
 	}
 
-	if !kinds.AllowsRepository(api.Deref(namespace.Powers), repository) {
-		return "", "", state.Conflict(api.Conflict, v.Ref(),
-			"namespace %s does not allow the directory %s: add it to powers.host_paths", v.Meta.Namespace, repository)
+	if !kinds.AllowsRepository(api.Deref(namespace.Powers), found.location) {
+		return repository{}, state.Conflict(api.Conflict, v.Ref(),
+			"namespace %s does not allow the directory %s: add it to powers.host_paths",
+			v.Meta.Namespace, found.location)
 	}
 
-	return repository, secret, nil
+	if !kinds.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
+		return repository{}, state.Conflict(api.Conflict, v.Ref(),
+			"namespace %s may not use secret %s for %s: use to and secret of the namespace's backup, or an own secret",
+			v.Meta.Namespace, found.secret, found.location)
+	}
+
+	return found, nil
 }
 
 // readBackupSecret returns the current values of those keys of a secret that restic may get.
 func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name string) (map[string]string, error) {
-	texts, exists, err := h.Keyring.ReadSecret(snap, v.Meta.Namespace, name)
+	ref := api.ResolveSecret(v.Meta.Namespace, name)
+
+	texts, exists, err := h.Keyring.ReadSecret(snap, ref.Namespace, ref.Name)
 	if err != nil {
 		return nil, err
 	}

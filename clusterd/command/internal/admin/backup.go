@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -192,8 +194,14 @@ func (c commands) listBackups(ctx context.Context, cl *client.Client, args []str
 		running = st.Run.Progress()
 	}
 
+	retention := ""
+	if st.AppendOnly {
+		retention = "none, because the store denies deletions"
+	}
+
 	for _, line := range output.FormatFields(
 		"Repository", st.Repository,
+		"Retention", retention,
 		"In progress", running,
 		"Restore test passed", output.FormatAge(v.Status.RestoreTest.PassedAt),
 		"Problem", api.Deref(api.FindBackupProblem(v)).Message,
@@ -209,7 +217,7 @@ func describeBackup(b api.BackupInfo) string {
 	case b.Suspect:
 		return "suspect"
 	case b.Unrelated:
-		return "of an earlier volume"
+		return "of another volume"
 	}
 
 	return "-"
@@ -327,7 +335,12 @@ func (c commands) startRestore(
 	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
 ) (*api.Volume, error) {
 	if to == "" {
-		return c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+		v, err := c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+		if err == nil {
+			c.warnOtherMembers(ctx, cl, v)
+		}
+
+		return v, err
 	}
 
 	source, err := c.getVolume(ctx, cl, args)
@@ -339,7 +352,7 @@ func (c commands) startRestore(
 		request.Node = cmp.Or(request.Node, source.Status.Node)
 	}
 
-	return client.Of(cl, api.Volumes).Create(ctx, &api.Volume{
+	v, err := client.Of(cl, api.Volumes).Create(ctx, &api.Volume{
 		Meta: api.Meta{Namespace: source.Meta.Namespace, Name: to},
 		Spec: api.VolumeSpec{
 			Size: source.Spec.Size,
@@ -347,10 +360,44 @@ func (c commands) startRestore(
 			From: &api.VolumeFrom{BackupOf: source.Meta.Name, At: request.At},
 		},
 	})
+	if err == nil && !v.Effective.Backup.IsEnabled() {
+		fmt.Fprintf(c.Err, "%s is not backed up: to keep using it, declare it with backup.\n", v.Ref())
+	}
+
+	return v, err
+}
+
+// warnOtherMembers says that replication may undo the restore of one ordinal's volume.
+func (c commands) warnOtherMembers(ctx context.Context, cl *client.Client, v *api.Volume) {
+	apps, _, _ := client.Of(cl, api.Apps).List(ctx, v.Meta.Namespace, nil) // a restore needs no right to read them
+	pods, _, _ := client.Of(cl, api.Pods).List(ctx, v.Meta.Namespace, nil)
+
+	if others := listOtherMembers(v.Meta.Name, apps, pods); len(others) > 0 {
+		fmt.Fprintf(c.Err, "Warning: other ordinals keep running on their data: %s. If they replicate, they overwrite "+
+			"the restored data. To go back in time, scale the app to 0 and restore all its volumes, "+
+			"or start a second app on volumes with from.\n", strings.Join(others, ", "))
+	}
+}
+
+// listOtherMembers returns the running pods of the other ordinals, if a volume is that of an ordinal.
+func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []string) {
+	isOwner := map[string]bool{}
+	for _, app := range apps {
+		isOwner[app.Meta.Name] = slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), volume)
+	}
+
+	for _, pod := range pods {
+		isMember := pod.Spec.Ordinal != nil && isOwner[api.Deref(pod.Meta.Owner).Name]
+		if isMember && pod.Status.Phase == api.PhaseRunning && pod.Spec.VolumeIDs[volume] == "" {
+			names = append(names, pod.Meta.Name)
+		}
+	}
+
+	return names
 }
 
 func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume) error {
-	_, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
+	v, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
 		switch restore := api.DescribeRestore(v); {
 		case restore == nil:
 			return "", nil
@@ -367,7 +414,9 @@ func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.V
 		return err
 	}
 
-	fmt.Fprintf(c.Out, "%s is restored\n", v.Ref())
+	backup := v.Status.Data.Restored
+	fmt.Fprintf(c.Out, "%s is restored from backup %s of %s (%s ago)\n",
+		v.Ref(), backup.ID, backup.Time.Format(time.RFC3339), api.Age(backup.Time))
 
 	return nil
 }

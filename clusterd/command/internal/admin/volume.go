@@ -117,7 +117,8 @@ func (c commands) newKeepCommand() *cobra.Command {
 		Use:   "keep <volume>",
 		Short: "Confirm the data that a volume has after a restore",
 		Long: `Let pods start on the data that a volume has in the restored snapshot, although a node
-has other data with its name or has not reported yet.
+has other data with its name or has not reported yet, or its repository has newer backups.
+A new volume gets the backup that its from names, although it has backups of its own.
 
 No data is deleted. Other data stays an unknown volume, which you can adopt or free.`,
 		Example:           "  clusterd volume keep data-0",

@@ -127,13 +127,24 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 			users = append(users, "namespace/"+ref.Namespace)
 		}
 
+		namespaces, _, err := client.Of(cl, api.Namespaces).List(ctx, "", nil)
+		if err != nil && !api.Is(err, api.Denied) {
+			return nil, err
+		}
+
+		for _, other := range namespaces {
+			if api.Deref(other.Spec.Backup).Secret == ref.Namespace+"/"+ref.Name {
+				users = append(users, "namespace/"+other.Meta.Name)
+			}
+		}
+
 		volumes, _, err := client.Of(cl, api.Volumes).List(ctx, ref.Namespace, nil)
 		if err != nil && !api.Is(err, api.Denied) {
 			return nil, err
 		}
 
 		for _, v := range volumes {
-			if slices.Contains(v.Effective.SecretNames(), ref.Name) {
+			if slices.Contains(v.Effective.SecretNames(ref.Namespace), ref.Name) {
 				users = append(users, "volume/"+v.Meta.Name)
 			}
 		}
@@ -193,6 +204,10 @@ func isUsedByRoute(route api.RouteSpec, ref api.Ref) bool {
 // usesObject reports whether a template uses a config, secret or volume. A stateful app
 // has a volume for each of its replicas.
 func usesObject(t api.PodTemplate, ref api.Ref, replicas int) bool {
+	if ref == api.Secrets.Ref(ref.Namespace, api.Deref(t.Driver).Secret) {
+		return true
+	}
+
 	if ref.Kind != api.Volumes.Name {
 		return slices.ContainsFunc(t.ContentUses(), func(u api.ContentUse) bool {
 			return api.ContentRef(ref.Namespace, u.Of) == ref

@@ -51,7 +51,7 @@ func ListContents(t api.PodTemplate) (contents []string) {
 
 // ListVolumeContents returns the secrets for the backups and the restore of a volume, each once.
 func ListVolumeContents(v *api.Volume) (contents []string) {
-	for _, name := range slices.Compact(v.Effective.SecretNames()) {
+	for _, name := range slices.Compact(v.Effective.SecretNames(v.Meta.Namespace)) {
 		contents = append(contents, "secret/"+name)
 	}
 

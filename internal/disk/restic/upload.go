@@ -1,0 +1,70 @@
+package restic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
+// Source provides the files of an upload. Both functions are required.
+type Source struct {
+	// OnLoss is called if the store has lost packs, which any earlier snapshot may need.
+	OnLoss func(packs int)
+	// Stage makes the files ready, once the repository is. earlier has its snapshots, the oldest first. An error ends
+	// the upload, which returns it.
+	Stage func(earlier []Snapshot) (BackupOptions, error)
+}
+
+// Upload adds a snapshot that relies on nothing that the store has lost. It creates a missing repository.
+func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error) {
+	lost := 0
+
+	earlier, err := r.Snapshots(ctx)
+	if errors.Is(err, ErrNoRepository) {
+		err = r.run(ctx, command{args: []string{"init"}, timeout: shortTimeout})
+	} else if err == nil {
+		lost, err = r.countLostPacks(ctx)
+	}
+
+	if err != nil {
+		return Summary{}, err
+	}
+
+	if lost > 0 {
+		source.OnLoss(lost)
+
+		if err := r.rebuildIndex(ctx); err != nil {
+			return Summary{}, err
+		}
+	}
+
+	opts, err := source.Stage(earlier)
+	if err != nil {
+		return Summary{}, err
+	}
+
+	opts.ReadsAll = opts.ReadsAll || lost > 0
+
+	summary, err := r.backUp(ctx, opts)
+	if !errors.Is(err, ErrIncomplete) || opts.ReadsAll {
+		return summary, err
+	}
+
+	// That is also how restic reports that the store has lost the index of the previous snapshot.
+	if err := r.rebuildIndex(ctx); err != nil {
+		return Summary{}, err
+	}
+
+	opts.ReadsAll = true
+
+	return r.backUp(ctx, opts)
+}
+
+// rebuildIndex makes the index list exactly the packs that the store has.
+func (r *Repository) rebuildIndex(ctx context.Context) error {
+	if err := r.run(ctx, command{args: []string{"rebuild-index", "--quiet"}}); err != nil {
+		return fmt.Errorf("%w, and its index was not rebuilt: %w", ErrDamaged, err)
+	}
+
+	return nil
+}

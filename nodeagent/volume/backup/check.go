@@ -1,0 +1,59 @@
+//go:build linux
+
+package backup
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+)
+
+// checkBackups reports whether the repository has newer data than pods would get.
+func (w *worker) checkBackups(ctx context.Context, v *api.Volume) {
+	release, err := w.checkSlots.Acquire(ctx, w.ref.Namespace, nil)
+	if err != nil {
+		return
+	}
+	defer release()
+
+	newer, err := w.fetchNewer(ctx, v)
+	if ctx.Err() != nil {
+		return
+	}
+
+	check := api.BackupCheck{
+		Request:    v.Status.CheckRequest,
+		Generation: v.Meta.Generation,
+		EndedAt:    api.Now(),
+		Newer:      newer,
+	}
+	if err != nil && !errors.Is(err, restic.ErrNoRepository) {
+		check.Error = err.Error()
+	}
+
+	w.update(func(st *api.BackupStatus) {
+		check.HasHeld = st.Check.HasHeld || !check.HasPassed()
+		st.Check = check
+	})
+}
+
+func (w *worker) fetchNewer(ctx context.Context, v *api.Volume) (api.BackupInfo, error) {
+	repo, err := w.openRepository(ctx, taskCheck)
+	if err != nil {
+		return api.BackupInfo{}, err
+	}
+	defer repo.close()
+
+	all, err := repo.Snapshots(ctx)
+	if err != nil {
+		return api.BackupInfo{}, repo.explain(err)
+	}
+
+	from := api.Deref(api.FindPendingRestore(v))
+	restoresOwn := from.BackupOf == v.Meta.Name || strings.TrimSuffix(from.Repository, "/") == repo.name
+
+	return findNewer(all, v, restoresOwn), nil
+}
