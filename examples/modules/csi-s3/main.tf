@@ -16,7 +16,8 @@ resource "clusterd_app" "this" {
   security  = { privileged = true }
 
   driver = {
-    name = var.name
+    name   = var.name
+    secret = var.secret
     # s3fs stores owners and modes. With default_permissions, the kernel checks them as on a disk.
     parameters = {
       mounter = "s3fs"

@@ -3,6 +3,12 @@ variable "bucket" {
   type        = string
 }
 
+variable "secret" {
+  description = "Name of the secret with the keys of the bucket, in the namespace of the driver."
+  type        = string
+  default     = "s3"
+}
+
 variable "name" {
   description = "Name of the driver, and of its app."
   type        = string
