@@ -67,7 +67,7 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 		return err
 	}
 
-	return removeIfExists(due)
+	return atomicfile.Remove(due)
 }
 
 // revokeAdminTokens deletes the admin tokens among all that servers have created, except the one with

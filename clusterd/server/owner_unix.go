@@ -7,9 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
-// chownToDirOwner changes the owner of all files in a directory to the owner of the directory.
+// chownToDirOwner durably changes the owner of all files in a directory to the owner of the directory.
 // Root restores and recovers data directories, but the server runs as another user.
 func chownToDirOwner(dir string) error {
 	info, err := os.Stat(dir)
@@ -22,11 +24,16 @@ func chownToDirOwner(dir string) error {
 		return nil
 	}
 
-	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+	err = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 
 		return os.Lchown(path, int(owner.Uid), int(owner.Gid))
 	})
+	if err != nil {
+		return err
+	}
+
+	return atomicfile.SyncFileSystem(dir)
 }

@@ -174,7 +174,7 @@ func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 	}
 
 	db := filepath.Join(dir, "restore.db")
-	if err := removeIfExists(db); err != nil { // from an interrupted restore
+	if err := atomicfile.Remove(db); err != nil { // from an interrupted restore
 		return err
 	}
 
@@ -271,7 +271,7 @@ func Recover(ctx context.Context, cfg Config) error {
 
 // markSingleMember writes singleMemberFile, and removes removedFile.
 func markSingleMember(dir string) error {
-	if err := removeIfExists(filepath.Join(dir, removedFile)); err != nil {
+	if err := atomicfile.Remove(filepath.Join(dir, removedFile)); err != nil {
 		return err
 	}
 

@@ -36,6 +36,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
@@ -260,7 +261,7 @@ func (s *Server) openAPI(ctx context.Context, conf apiserver.Config, members map
 // recordStart notes in the data directory that the server is part of its cluster, and removes the files
 // that were only for this start.
 func (s *Server) recordStart() error {
-	if err := removeIfExists(filepath.Join(s.cfg.DataDir, storeMembersFile)); err != nil {
+	if err := atomicfile.Remove(filepath.Join(s.cfg.DataDir, storeMembersFile)); err != nil {
 		return err
 	}
 
@@ -268,11 +269,11 @@ func (s *Server) recordStart() error {
 		return err
 	}
 
-	if err := removeIfExists(filepath.Join(s.cfg.DataDir, restoreNotesFile)); err != nil {
+	if err := atomicfile.Remove(filepath.Join(s.cfg.DataDir, restoreNotesFile)); err != nil {
 		return err
 	}
 
-	return removeIfExists(filepath.Join(s.cfg.DataDir, singleMemberFile))
+	return atomicfile.Remove(filepath.Join(s.cfg.DataDir, singleMemberFile))
 }
 
 // openStore opens the external or the embedded etcd. It returns nil if the state is in memory.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -17,6 +16,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
@@ -53,7 +53,7 @@ type mesh struct {
 }
 
 // RemoveKey deletes the WireGuard key below Config.DataDir, if there is one. The next Open creates another.
-func RemoveKey(dataDir string) error { return os.RemoveAll(filepath.Join(dataDir, keyFile)) }
+func RemoveKey(dataDir string) error { return atomicfile.Remove(filepath.Join(dataDir, keyFile)) }
 
 // openMesh changes nothing in the kernel. The namespace for probes must exist.
 func (n *Network) openMesh() (_ *mesh, err error) {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
@@ -102,7 +103,7 @@ func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (me
 
 	// After a crash, the previous key together with the ID of the new token would count as a finished join.
 	previous, _, _ := pki.FilePaths(membership.IdentityDir(s.cfg.DataDir))
-	if err := os.Remove(previous); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := atomicfile.Remove(previous); err != nil {
 		return member, fmt.Errorf("remove the node's previous key: %w", err)
 	}
 

@@ -97,7 +97,10 @@ func (f dirFill) run(write func(dir string) error) (isOccupied bool, err error) 
 	case err != nil:
 		return false, err
 	case isOccupied:
-		_ = os.MkdirAll(f.done, 0o700) // a full volume must not keep its app from starting
+		// A full volume must not keep its app from starting.
+		_ = os.MkdirAll(f.done, 0o700)
+		_ = atomicfile.SyncDir(filepath.Dir(f.done))
+
 		return true, nil
 	}
 
@@ -124,7 +127,7 @@ func (f dirFill) prepare(write func(dir string) error) (isOccupied bool, err err
 		return false, err
 	}
 
-	if err := syncFileSystem(f.partial); err != nil {
+	if err := atomicfile.SyncFileSystem(f.partial); err != nil {
 		return false, err
 	}
 
@@ -133,16 +136,6 @@ func (f dirFill) prepare(write func(dir string) error) (isOccupied bool, err err
 	}
 
 	return false, os.Rename(f.partial, f.ready)
-}
-
-func syncFileSystem(path string) error {
-	file, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-
-	return unix.Syncfs(int(file.Fd()))
 }
 
 func (f dirFill) isOccupied() (bool, error) {

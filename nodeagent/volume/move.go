@@ -279,7 +279,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes shows how to free that")
 	}
 
-	if err := errors.Join(s.SetLabel(uid, label), atomicfile.SyncDir(s.volumes())); err != nil {
+	if err := s.SetLabel(uid, label); err != nil {
 		return nil, err
 	}
 

@@ -60,7 +60,7 @@ func (s *Store) beginRestore(uid string, label Label) error {
 		return err
 	}
 
-	if err := errors.Join(atomicfile.SyncDir(s.volumes()), atomicfile.Remove(s.image(uid))); err != nil {
+	if err := atomicfile.Remove(s.image(uid)); err != nil {
 		return err
 	}
 

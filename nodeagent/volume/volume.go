@@ -201,10 +201,6 @@ func (s *Store) Create(uid string, label Label, size int64) error {
 		return err
 	}
 
-	if err := atomicfile.SyncDir(s.volumes()); err != nil {
-		return err
-	}
-
 	flags := append(chooseLayout(size), "-L", fileSystemName(uid))
 	if err := create(s.image(uid), size, (*atomicfile.File).Commit, flags...); err != nil {
 		return err

@@ -1,7 +1,7 @@
 // Package atomicfile replaces files so that readers see the old or the new content, and never a part of it.
 //
-// Write and File.Commit are also durable: after they return, the new content survives a power loss.
-// They sync the file and its directory. New files get mode 0600, and missing directories 0700.
+// Write, File.Commit and Remove are also durable: after they return, the change survives a power loss.
+// They sync the file and its directories. New files get mode 0600, and missing directories 0700.
 package atomicfile
 
 import (
@@ -54,12 +54,19 @@ func write(path string, data []byte, commit func(*File) error) error {
 type File struct {
 	*os.File
 
-	target string
+	target      string
+	changedDirs []string // the directory of target, and the parents of those that Create has made
 }
 
 // Create starts to replace the file at path. Callers must defer Discard.
 func Create(path string) (*File, error) {
 	dir := filepath.Dir(path)
+
+	changedDirs := []string{dir}
+	for d := dir; isMissing(d) && d != filepath.Dir(d); d = filepath.Dir(d) {
+		changedDirs = append(changedDirs, filepath.Dir(d))
+	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("replace %s: %w", path, err)
 	}
@@ -69,7 +76,12 @@ func Create(path string) (*File, error) {
 		return nil, fmt.Errorf("replace %s: %w", path, err)
 	}
 
-	return &File{File: temporary, target: path}, nil
+	return &File{File: temporary, target: path, changedDirs: changedDirs}, nil
+}
+
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, os.ErrNotExist)
 }
 
 // Commit closes the file, and makes it the content of its path atomically and durably.
@@ -82,7 +94,13 @@ func (f *File) Commit() error {
 		return err
 	}
 
-	return SyncDir(filepath.Dir(f.target))
+	for _, dir := range f.changedDirs {
+		if err := SyncDir(dir); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // CommitVolatile is Commit without waiting for the disk. See WriteVolatile.
@@ -104,13 +122,21 @@ func (f *File) Discard() {
 	_ = os.Remove(f.Name())
 }
 
-// Remove removes the file at path if it exists, and its leftovers: see RemoveLeftovers.
+// Remove durably removes the file at path if it exists, and its leftovers: see RemoveLeftovers.
 func Remove(path string) error {
 	if err := RemoveLeftovers(path); err != nil {
 		return err
 	}
 
-	return removeIfExists(path)
+	if isMissing(path) {
+		return nil
+	}
+
+	if err := removeIfExists(path); err != nil {
+		return err
+	}
+
+	return SyncDir(filepath.Dir(path))
 }
 
 // RemoveLeftovers removes the uncommitted content that killed processes have left for path.
