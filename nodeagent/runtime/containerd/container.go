@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
@@ -54,7 +55,7 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
 
-	if err := retryUnpacked(ctx, image, func() error { return r.newContainer(ctx, c, image) }); err != nil {
+	if err := r.retryUnpacked(ctx, image, func() error { return r.newContainer(ctx, c, image) }); err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, explainSpecError(err, c))
 	}
 
@@ -63,12 +64,14 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 
 // retryUnpacked calls a function that makes a snapshot of an image. If the image was not unpacked yet, it does
 // that and calls it again.
-func retryUnpacked(ctx context.Context, image client.Image, makeSnapshot func() error) error {
+func (r *Runtime) retryUnpacked(ctx context.Context, image client.Image, makeSnapshot func() error) error {
+	r.checkImageOnce(ctx, image)
+
 	if err := makeSnapshot(); !errdefs.IsNotFound(err) {
 		return err
 	}
 
-	if err := image.Unpack(ctx, snapshotter); err != nil {
+	if err := r.unpack(ctx, image, layerdir.Metadata); err != nil {
 		return err
 	}
 

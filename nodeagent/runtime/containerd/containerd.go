@@ -133,7 +133,7 @@ func Open(c Config) (*Runtime, error) {
 	}
 
 	return &Runtime{
-		imageStore: &imageStore{client: daemon, registries: registries},
+		imageStore: &imageStore{client: daemon, registries: registries, log: c.Log},
 		config:     c,
 		client:     daemon,
 		shimGroup:  shimGroup,

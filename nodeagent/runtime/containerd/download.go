@@ -53,27 +53,27 @@ func newSourceLabel(host string, c runtime.Credentials) string {
 	return fmt.Sprintf("clusterd.io/source.%x", sha256.Sum256(fmt.Appendf(nil, "%q%q%q", host, c.Username, c.Password)))
 }
 
-// run stores the image for the platform of this node, and returns its layers. ctx must have a lease.
-func (d *download) run(ctx context.Context, root ocispec.Descriptor) ([]ocispec.Descriptor, error) {
+// run stores the image for the platform of this node. ctx must have a lease.
+func (d *download) run(ctx context.Context, root ocispec.Descriptor) error {
 	// Containers get their manifest from the same function, so an index cannot lead them to another one.
 	manifest, err := images.Manifest(ctx, d, root, platforms.Default())
 	if err != nil {
-		return nil, err
+		return err
 	}
 
 	if len(manifest.Layers) > maxLayers {
-		return nil, fmt.Errorf("the image has %d layers, and at most %d are allowed", len(manifest.Layers), maxLayers)
+		return fmt.Errorf("the image has %d layers, and at most %d are allowed", len(manifest.Layers), maxLayers)
 	}
 
 	if err := d.getDocument(ctx, manifest.Config, maxConfigSize); err != nil {
-		return nil, err
+		return err
 	}
 
 	layers := slices.DeleteFunc(manifest.Layers, func(l ocispec.Descriptor) bool {
 		return !images.IsLayerType(l.MediaType)
 	})
 	if err := d.getLayers(ctx, layers); err != nil {
-		return nil, err
+		return err
 	}
 
 	// The garbage collection keeps the blobs to which the root refers.
@@ -82,7 +82,7 @@ func (d *download) run(ctx context.Context, root ocispec.Descriptor) ([]ocispec.
 		references["containerd.io/gc.ref.content."+digest] = digest
 	}
 
-	return layers, addLabels(ctx, d.store, root, references)
+	return addLabels(ctx, d.store, root, references)
 }
 
 // ReaderAt downloads and opens an index, a manifest or a config.
@@ -155,6 +155,10 @@ func (d *download) add(blob ocispec.Descriptor) (isNew bool) {
 func (d *download) get(ctx context.Context, blob ocispec.Descriptor) error {
 	if err := blob.Digest.Validate(); err != nil {
 		return fmt.Errorf("digest of a part of the image: %w", err)
+	}
+
+	if err := removeIfTruncated(ctx, d.store, d.leases, blob.Digest); err != nil {
+		return err
 	}
 
 	lease, _ := leases.FromContext(ctx)

@@ -16,9 +16,12 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/containerd/platforms"
 	"github.com/distribution/reference"
+	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 )
 
@@ -26,8 +29,12 @@ import (
 type imageStore struct {
 	client     *client.Client
 	registries *registry.Client
-	described  sync.Map // runtime.Image without its reference, by digest
-	unpacked   sync.Map // imageFiles by digest
+	described  sync.Map  // runtime.Image without its reference, by digest
+	unpacked   sync.Map  // imageFiles by digest
+	checked    sync.Map  // digests of the images whose layers this process has checked
+	checks     locks.Set // by digest of the image
+	repairs    locks.Set // by snapshot of the layer
+	log        hclog.Logger
 }
 
 // image returns an image by its reference. A reference with a digest also finds the image
@@ -169,6 +176,7 @@ func (s *imageStore) RemoveImage(ctx context.Context, name string) error {
 
 	if err == nil {
 		s.described.Delete(image.Target().Digest.String())
+		s.checked.Delete(image.Target().Digest.String())
 		s.unpacked.Delete(image.Target().Digest.String())
 		err = s.client.ImageService().Delete(ctx, image.Name(), images.SynchronousDelete())
 	}
@@ -182,6 +190,10 @@ func (s *imageStore) RemoveImage(ctx context.Context, name string) error {
 
 // Import adds the named images of an OCI layout tar and unpacks them.
 func (s *imageStore) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, error) {
+	if err := s.removeTruncatedBlobs(ctx); err != nil {
+		return nil, fmt.Errorf("import images: %w", err)
+	}
+
 	removeUnused, err := s.nameByDigest(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("import images: %w", err)
@@ -220,7 +232,7 @@ func (s *imageStore) finishImport(ctx context.Context, record images.Image) (run
 	}
 
 	image := client.NewImageWithPlatform(s.client, record, platforms.Default())
-	if err := image.Unpack(ctx, snapshotter); err != nil {
+	if err := s.unpack(ctx, image, layerdir.Content); err != nil {
 		return runtime.Image{}, fmt.Errorf("import image %s: %w", record.Name, err)
 	}
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
 // maxIndexSize limits the index.json of an archive, in bytes.
@@ -71,7 +72,7 @@ func (s *imageStore) Receive(ctx context.Context, name, digest string, from io.R
 	}
 
 	image := client.NewImageWithPlatform(s.client, records[0], platforms.Default())
-	if err := image.Unpack(ctx, snapshotter); err != nil {
+	if err := s.unpack(ctx, image, layerdir.Metadata); err != nil {
 		removeErr := s.RemoveImage(context.WithoutCancel(ctx), name)
 		return runtime.Image{}, errors.Join(fmt.Errorf("receive image %s: %w", name, err), removeErr)
 	}

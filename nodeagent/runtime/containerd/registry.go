@@ -5,13 +5,10 @@ package containerd
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/remotes/docker"
-	"github.com/containerd/containerd/v2/pkg/labels"
-	"github.com/containerd/containerd/v2/pkg/rootfs"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/platforms"
 	"github.com/distribution/reference"
@@ -19,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
 // pulledLabel marks the images that came from a registry.
@@ -72,8 +70,7 @@ func (s *imageStore) pull(
 		defer stopReports()
 	}
 
-	layers, err := d.run(ctx, root)
-	if err != nil {
+	if err := d.run(ctx, root); err != nil {
 		return runtime.Image{}, err
 	}
 
@@ -90,7 +87,7 @@ func (s *imageStore) pull(
 		return runtime.Image{}, err
 	}
 
-	if err := s.unpackVerified(ctx, image, layers); err != nil {
+	if err := s.unpack(ctx, image, layerdir.Metadata); err != nil {
 		return runtime.Image{}, err
 	}
 
@@ -129,79 +126,14 @@ func checkSettingsSize(ctx context.Context, image client.Image) error {
 	return nil
 }
 
-// unpackVerified unpacks an image. containerd finds unpacked layers by the diff IDs in the config, which
-// could be those of a private image. So a layer that is unpacked already must match its diff ID, too.
-func (s *imageStore) unpackVerified(ctx context.Context, image client.Image, layers []ocispec.Descriptor) error {
-	diffIDs, err := image.RootFS(ctx)
-	if err != nil {
-		return err
-	}
-
-	if len(diffIDs) != len(layers) {
-		return fmt.Errorf("the image has %d layers, but %d diff IDs", len(layers), len(diffIDs))
-	}
-
-	snapshots := s.client.SnapshotService(snapshotter)
-
-	for i, diffID := range diffIDs {
-		// Annotations are left out, because some of them are instructions for containerd.
-		blob := ocispec.Descriptor{MediaType: layers[i].MediaType, Digest: layers[i].Digest, Size: layers[i].Size}
-		layer := rootfs.Layer{Blob: blob, Diff: ocispec.Descriptor{Digest: diffID}}
-
-		isApplied, err := rootfs.ApplyLayer(ctx, layer, slices.Clone(diffIDs[:i]), snapshots, s.client.DiffService())
-		if err != nil {
-			return err
-		}
-
-		if err := s.verifyDiffID(ctx, layer, isApplied); err != nil {
-			return err
-		}
-
-		if i == 0 {
-			if err := s.verifyBottomLayer(ctx, layer); err != nil {
-				return err
-			}
-		}
-	}
-
-	return image.Unpack(ctx, snapshotter) // ties the snapshots to the image
-}
-
-// verifyDiffID checks that a layer has its diff ID. Applying it has checked that, so it is only recorded then.
-func (s *imageStore) verifyDiffID(ctx context.Context, layer rootfs.Layer, isApplied bool) error {
-	store := s.client.ContentStore()
-	if isApplied {
-		uncompressed := map[string]string{labels.LabelUncompressed: layer.Diff.Digest.String()}
-		return addLabels(ctx, store, layer.Blob, uncompressed)
-	}
-
-	layer.Blob.MediaType = "" // the content shows the compression
-
-	diffID, err := images.GetDiffID(ctx, store, layer.Blob)
-	if err == nil && diffID != layer.Diff.Digest {
-		err = fmt.Errorf("layer %s does not have the diff ID that the image's config claims", layer.Blob.Digest)
-	}
-
-	return err
-}
-
-// verifyBottomLayer checks that the snapshot of an image's first layer is a single layer. Its name is the diff ID.
-// That of a stack of layers is the digest of a short text, which a registry can send as a layer.
-func (s *imageStore) verifyBottomLayer(ctx context.Context, layer rootfs.Layer) error {
-	snapshot, err := s.client.SnapshotService(snapshotter).Stat(ctx, layer.Diff.Digest.String())
-	if err == nil && snapshot.Parent != "" {
-		err = fmt.Errorf("layer %s is not a tar archive", layer.Blob.Digest)
-	}
-
-	return err
-}
-
 // Resolve returns the digest of an image in its registry.
 func (s *imageStore) Resolve(ctx context.Context, f runtime.Fetch) (string, error) {
 	digest, err := s.registries.ResolveDigest(ctx, f.Reference, registry.Credentials(f.Credentials))
 	if err != nil {
 		return "", fmt.Errorf("resolve %s: %w", f.Reference, registryError(err))
 	}
+
+	s.checked.Delete(digest) // this replaces the pull of an image that the node has
 
 	return digest, nil
 }

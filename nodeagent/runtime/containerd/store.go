@@ -7,12 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/core/content"
-	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/mount"
 	"github.com/containerd/containerd/v2/core/snapshots"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
@@ -107,7 +105,7 @@ func (r *Runtime) findFiles(ctx context.Context, id string, image client.Image) 
 	makeSnapshot := func() error {
 		return client.WithNewSnapshot(id, image)(ctx, r.client, &containers.Container{Snapshotter: snapshotter})
 	}
-	if err := retryUnpacked(ctx, image, makeSnapshot); err != nil {
+	if err := r.retryUnpacked(ctx, image, makeSnapshot); err != nil {
 		return files, err
 	}
 
@@ -185,7 +183,7 @@ func (s *imageStore) ListLayers(ctx context.Context, name string) ([]ocispec.Des
 		return nil, files, err
 	}
 
-	manifest, err := images.Manifest(ctx, s.client.ContentStore(), image.Target(), image.Platform())
+	layers, err := listLayerBlobs(ctx, image)
 	if err == nil {
 		files.DiffIDs, err = image.RootFS(ctx)
 	}
@@ -194,9 +192,7 @@ func (s *imageStore) ListLayers(ctx context.Context, name string) ([]ocispec.Des
 		return nil, files, fmt.Errorf("image %s: %w", name, err)
 	}
 
-	isArtifact := func(blob ocispec.Descriptor) bool { return !images.IsLayerType(blob.MediaType) }
-
-	return slices.DeleteFunc(manifest.Layers, isArtifact), files, nil
+	return layers, files, nil
 }
 
 // OpenLayer returns the content of a layer as it is stored.

@@ -96,6 +96,7 @@ type Runtime struct {
 	verified atomic.Pointer[string] // version of the runtime that has passed Verify
 
 	layersDir atomic.Pointer[string] // see ReadLayersDisk
+	imagesDir atomic.Pointer[string] // on the file system with the copies of images
 }
 
 var _ runtime.Runtime = (*Runtime)(nil)

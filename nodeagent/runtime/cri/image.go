@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	criapi "k8s.io/cri-api/pkg/apis/runtime/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -57,14 +59,52 @@ func (r *Runtime) hasImage(ctx context.Context, name string) (bool, error) {
 	return reply.GetImage() != nil, nil
 }
 
-// pull makes the runtime pull an image, unless it has it.
+// pull makes the runtime pull an image durably, unless it has it. Runtimes record an image before its files are on
+// the disk, so a marker exists until they are synced. A copy with a marker is replaced.
 func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer, error)) error {
 	defer r.pulls.Lock(name)()
 
-	if isPresent, err := r.hasImage(ctx, name); err != nil || isPresent {
+	isPresent, err := r.hasImage(ctx, name)
+	if err != nil {
 		return err
 	}
 
+	marker := filepath.Join(r.config.DataDir, "unsynced", digest.FromString(name).Encoded())
+
+	if isPresent {
+		if _, err := os.Stat(marker); errors.Is(err, os.ErrNotExist) {
+			return nil
+		}
+
+		// CRI-O refuses if a container uses the same files under another name. They were synced for that one.
+		if _, err := r.images.RemoveImage(ctx, &criapi.RemoveImageRequest{Image: newImageSpec(name)}); err != nil {
+			r.config.Log.Warn("unsynced copy of an image not removed", "image", name, "error", err)
+		}
+	}
+
+	if err := atomicfile.Write(marker, nil); err != nil {
+		return err
+	}
+
+	if err := r.pullOffer(ctx, name, newOffer); err != nil {
+		return err
+	}
+
+	if r.imagesDir.Load() == nil {
+		if err := r.findLayersDisk(ctx); err != nil {
+			return fmt.Errorf("sync the images of the CRI runtime: %w", err)
+		}
+	}
+
+	if err := atomicfile.SyncFileSystem(*r.imagesDir.Load()); err != nil {
+		return err
+	}
+
+	return atomicfile.Remove(marker)
+}
+
+// pullOffer makes the runtime pull an image from the node's registry.
+func (r *Runtime) pullOffer(ctx context.Context, name string, newOffer func() (*offer, error)) error {
 	image, err := newOffer()
 	if err != nil {
 		return err

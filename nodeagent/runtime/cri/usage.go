@@ -76,6 +76,7 @@ func (r *Runtime) findLayersDisk(ctx context.Context) error {
 		return errors.New("it does not report its disk, which containers could then fill: use containerd or CRI-O")
 	}
 
+	r.imagesDir.Store(new(disks[len(disks)-1].GetFsId().GetMountpoint()))
 	r.layersDir.Store(new(disks[0].GetFsId().GetMountpoint()))
 
 	return nil

@@ -1,0 +1,143 @@
+//go:build linux
+
+// Package layerdir finds and repairs damage in the directory of an unpacked image layer. Layers may be hostile, so
+// it follows no links, and opens only regular files and directories.
+package layerdir
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// Depth is how much of a file a checksum covers.
+type Depth string
+
+// The depths of a checksum.
+const (
+	Metadata Depth = "metadata" // name, type, mode, owner, size, and target of a link
+	Content  Depth = "content"  // also the bytes
+)
+
+// ComputeChecksum returns a checksum of all files below dir. It finds accidents, not attacks.
+func ComputeChecksum(ctx context.Context, dir string, depth Depth) (string, error) {
+	sum := crc32.NewIEEE()
+
+	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if err := errors.Join(err, ctx.Err()); err != nil || path == dir {
+			return err
+		}
+
+		f, err := inspect(path, depth)
+		fmt.Fprintf(sum, "%q %d %d %d %d %q %d\n", path[len(dir):], f.mode, f.uid, f.gid, f.size, f.link, f.checksum)
+
+		return err
+	})
+
+	return fmt.Sprintf("%08x", sum.Sum32()), err
+}
+
+// file has the properties that are equal whenever a layer is unpacked.
+type file struct {
+	mode     fs.FileMode
+	uid, gid uint32
+	size     int64
+	link     string
+	checksum uint32
+}
+
+func inspect(path string, depth Depth) (file, error) {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return file{}, err
+	}
+
+	owner := info.Sys().(*syscall.Stat_t)
+	f := file{mode: info.Mode(), uid: owner.Uid, gid: owner.Gid}
+
+	switch {
+	case f.mode.Type() == fs.ModeSymlink:
+		f.link, err = os.Readlink(path)
+	case f.mode.IsRegular():
+		f.size = info.Size()
+		if depth == Content {
+			f.checksum, err = readChecksum(path)
+		}
+	}
+
+	return f, err
+}
+
+func readChecksum(path string) (uint32, error) {
+	content, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer content.Close()
+
+	sum := crc32.NewIEEE()
+	_, err = io.Copy(sum, content)
+
+	return sum.Sum32(), err
+}
+
+// Repair makes the directory damaged equal to intact, from which it moves the files that differ. The other files
+// stay in place, because running containers may use them. Both must be on the same file system.
+func Repair(damaged, intact string) error {
+	present, presentErr := os.ReadDir(damaged)
+	wanted, wantedErr := os.ReadDir(intact)
+
+	if err := errors.Join(presentErr, wantedErr); err != nil {
+		return err
+	}
+
+	for _, entry := range present {
+		_, err := os.Lstat(filepath.Join(intact, entry.Name()))
+		if errors.Is(err, fs.ErrNotExist) {
+			err = os.RemoveAll(filepath.Join(damaged, entry.Name()))
+		}
+
+		if err != nil {
+			return err
+		}
+	}
+
+	for _, entry := range wanted {
+		if err := repairEntry(filepath.Join(damaged, entry.Name()), filepath.Join(intact, entry.Name())); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func repairEntry(damaged, intact string) error {
+	want, err := inspect(intact, Content)
+	if err != nil {
+		return err
+	}
+
+	got, err := inspect(damaged, Content) // a file that cannot be read is replaced, too
+
+	switch {
+	case err == nil && got.mode.IsDir() && want.mode.IsDir():
+		ownerErr := os.Lchown(damaged, int(want.uid), int(want.gid))
+		modeErr := os.Chmod(damaged, want.mode)
+
+		return errors.Join(ownerErr, modeErr, Repair(damaged, intact))
+	case err == nil && got == want:
+		return nil
+	}
+
+	if err := os.RemoveAll(damaged); err != nil {
+		return err
+	}
+
+	return os.Rename(intact, damaged)
+}

@@ -1,0 +1,172 @@
+//go:build linux
+
+package containerd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/core/diff"
+	"github.com/containerd/containerd/v2/core/images"
+	"github.com/containerd/containerd/v2/core/mount"
+	"github.com/containerd/containerd/v2/core/snapshots"
+	"github.com/containerd/containerd/v2/pkg/labels"
+	"github.com/containerd/containerd/v2/pkg/rootfs"
+	"github.com/opencontainers/image-spec/identity"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
+)
+
+// unpack unpacks an image durably. It checks the layers that are unpacked already to a depth, and repairs them.
+//
+// containerd finds unpacked layers by the diff IDs in the config, which could be those of a private image. So such
+// a layer must match its diff ID, too.
+func (s *imageStore) unpack(ctx context.Context, image client.Image, depth layerdir.Depth) error {
+	ctx, release, err := s.client.WithLease(ctx)
+	if err != nil {
+		return err
+	}
+
+	defer func() { _ = release(context.WithoutCancel(ctx)) }() // otherwise it expires
+
+	blobs, err := listLayerBlobs(ctx, image)
+	if err != nil {
+		return err
+	}
+
+	diffIDs, err := image.RootFS(ctx)
+	if err != nil {
+		return err
+	}
+
+	if len(diffIDs) != len(blobs) {
+		return fmt.Errorf("the image has %d layers, but %d diff IDs", len(blobs), len(diffIDs))
+	}
+
+	service := s.client.SnapshotService(snapshotter)
+
+	var reused []unpackedLayer
+
+	for i, diffID := range diffIDs {
+		// Annotations are left out, because some of them are instructions for containerd.
+		blob := ocispec.Descriptor{MediaType: blobs[i].MediaType, Digest: blobs[i].Digest, Size: blobs[i].Size}
+		layer := rootfs.Layer{Blob: blob, Diff: ocispec.Descriptor{Digest: diffID}}
+		applier := &durableApplier{next: s.client.DiffService()}
+
+		isApplied, err := rootfs.ApplyLayer(ctx, layer, slices.Clone(diffIDs[:i]), service, applier, applier.setLabels)
+		if err != nil {
+			return err
+		}
+
+		if err := s.verifyDiffID(ctx, layer, isApplied); err != nil {
+			return err
+		}
+
+		if i == 0 {
+			if err := s.verifyBottomLayer(ctx, layer); err != nil {
+				return err
+			}
+		}
+
+		if !isApplied {
+			snapshot := identity.ChainID(diffIDs[:i+1]).String()
+			reused = append(reused, unpackedLayer{Layer: layer, snapshot: snapshot, position: i})
+		}
+	}
+
+	if err := s.checkLayers(ctx, reused, depth); err != nil {
+		return err
+	}
+
+	s.checked.Store(image.Target().Digest.String(), true)
+
+	return image.Unpack(ctx, snapshotter) // ties the snapshots to the image
+}
+
+// listLayerBlobs returns the layers of an image for the platform of this node, the bottom one first.
+func listLayerBlobs(ctx context.Context, image client.Image) ([]ocispec.Descriptor, error) {
+	manifest, err := images.Manifest(ctx, image.ContentStore(), image.Target(), image.Platform())
+	isArtifact := func(blob ocispec.Descriptor) bool { return !images.IsLayerType(blob.MediaType) }
+
+	return slices.DeleteFunc(manifest.Layers, isArtifact), err
+}
+
+// durableApplier syncs the files of one layer before containerd records it as complete, and computes their
+// checksums. It does not use diff.WithSyncFs, which older versions of an installed containerd ignore.
+type durableApplier struct {
+	next      diff.Applier
+	checksums map[string]string // by checksumLabel; set by Apply
+}
+
+// checksumLabel returns the name of the snapshot label with a checksum of its files.
+func checksumLabel(depth layerdir.Depth) string { return "clusterd.io/checksum." + string(depth) }
+
+func (a *durableApplier) Apply(
+	ctx context.Context, blob ocispec.Descriptor, snapshot []mount.Mount, opts ...diff.ApplyOpt,
+) (ocispec.Descriptor, error) {
+	applied, err := a.next.Apply(ctx, blob, snapshot, opts...)
+	if err != nil {
+		return applied, err
+	}
+
+	dir := findUpperDir(snapshot)
+	a.checksums = map[string]string{}
+
+	for _, depth := range []layerdir.Depth{layerdir.Metadata, layerdir.Content} {
+		if a.checksums[checksumLabel(depth)], err = layerdir.ComputeChecksum(ctx, dir, depth); err != nil {
+			return applied, err
+		}
+	}
+
+	return applied, atomicfile.SyncFileSystem(dir)
+}
+
+// setLabels is a snapshots.Opt for the commit that follows Apply.
+func (a *durableApplier) setLabels(info *snapshots.Info) error {
+	return snapshots.WithLabels(a.checksums)(info)
+}
+
+// findUpperDir returns the directory that gets the files of a new snapshot.
+func findUpperDir(snapshot []mount.Mount) string {
+	for _, option := range snapshot[0].Options {
+		if dir, ok := strings.CutPrefix(option, "upperdir="); ok {
+			return dir
+		}
+	}
+
+	return snapshot[0].Source // a snapshot without a parent is a bind mount
+}
+
+// verifyDiffID checks that a layer has its diff ID. Applying it has checked that, so it is only recorded then.
+func (s *imageStore) verifyDiffID(ctx context.Context, layer rootfs.Layer, isApplied bool) error {
+	store := s.client.ContentStore()
+	if isApplied {
+		uncompressed := map[string]string{labels.LabelUncompressed: layer.Diff.Digest.String()}
+		return addLabels(ctx, store, layer.Blob, uncompressed)
+	}
+
+	layer.Blob.MediaType = "" // the content shows the compression
+
+	diffID, err := images.GetDiffID(ctx, store, layer.Blob)
+	if err == nil && diffID != layer.Diff.Digest {
+		err = fmt.Errorf("layer %s does not have the diff ID that the image's config claims", layer.Blob.Digest)
+	}
+
+	return err
+}
+
+// verifyBottomLayer checks that the snapshot of an image's first layer is a single layer. Its name is the diff ID.
+// That of a stack of layers is the digest of a short text, which a registry can send as a layer.
+func (s *imageStore) verifyBottomLayer(ctx context.Context, layer rootfs.Layer) error {
+	snapshot, err := s.client.SnapshotService(snapshotter).Stat(ctx, layer.Diff.Digest.String())
+	if err == nil && snapshot.Parent != "" {
+		err = fmt.Errorf("layer %s is not a tar archive", layer.Blob.Digest)
+	}
+
+	return err
+}
