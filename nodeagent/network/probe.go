@@ -49,6 +49,17 @@ func (n *Network) openProbe() error {
 // Probe returns which addresses pods of this node can reach. Each is the ProbeAddress of
 // another node.
 func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error) {
+	return n.probeWithin(ctx, addresses, probePortTimeout)
+}
+
+// ProbeBriefly is Probe with half the timeout, to confirm other evidence while clients wait.
+func (n *Network) ProbeBriefly(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error) {
+	return n.probeWithin(ctx, addresses, probePortTimeout/2)
+}
+
+func (n *Network) probeWithin(
+	ctx context.Context, addresses []netip.Addr, portTimeout time.Duration,
+) (map[netip.Addr]bool, error) {
 	ns, err := netns.GetFromPath(filepath.Join(n.dir(ProbeUID), "net"))
 	if err != nil {
 		return nil, fmt.Errorf("network namespace for probes: %w", err)
@@ -67,7 +78,7 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 			r := result{address: address}
 			r.err = runInNamespace(ns, func() error {
 				r.reached = slices.ContainsFunc(api.ProbePorts, func(port int) bool {
-					ctx, cancel := stall.WithTimeout(ctx, probePortTimeout)
+					ctx, cancel := stall.WithTimeout(ctx, portTimeout)
 					defer cancel()
 
 					return isReachable(ctx, address, port)

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/internal/checksum"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
 )
 
@@ -164,7 +165,7 @@ func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
 	binary.BigEndian.PutUint16(ip[2:], uint16(len(packet)))
 	copy(ip[12:], from.AsSlice())
 	copy(ip[16:], to.AsSlice())
-	binary.BigEndian.PutUint16(ip[10:], computeChecksum(ip))
+	binary.BigEndian.PutUint16(ip[10:], checksum.Compute(ip))
 	putUDPHeader(packet[ipSize:], port)
 
 	return packet
@@ -178,7 +179,7 @@ func newUDPPacketIPv6(from, to netip.Addr, port uint16) []byte {
 	putUDPHeader(udp, port)
 
 	pseudoHeader := slices.Concat(addresses, []byte{3: udpSize, 7: unix.IPPROTO_UDP})
-	binary.BigEndian.PutUint16(udp[6:], computeChecksum(slices.Concat(pseudoHeader, udp)))
+	binary.BigEndian.PutUint16(udp[6:], checksum.Compute(slices.Concat(pseudoHeader, udp)))
 
 	return slices.Concat([]byte{0: 6 << 4, 5: udpSize, 6: unix.IPPROTO_UDP, 7: ttl}, addresses, udp)
 }
@@ -188,14 +189,4 @@ func putUDPHeader(udp []byte, port uint16) {
 	binary.BigEndian.PutUint16(udp[0:], probeSourcePort)
 	binary.BigEndian.PutUint16(udp[2:], port)
 	binary.BigEndian.PutUint16(udp[4:], uint16(len(udp)))
-}
-
-// computeChecksum returns the checksum of RFC 1071 for an even number of bytes.
-func computeChecksum(data []byte) uint16 {
-	sum := 0
-	for word := range slices.Chunk(data, 2) {
-		sum += int(binary.BigEndian.Uint16(word))
-	}
-
-	return ^uint16(sum % 0xffff)
 }

@@ -64,7 +64,7 @@ func unshare(dir string, spec SandboxSpec, network netns.NsHandle) (err error) {
 	}
 
 	if !network.IsOpen() { // otherwise the namespace belongs to the node
-		if err := setSysctls(unprivilegedNetworking, ids); err != nil {
+		if err := setSysctls(networkDefaults, ids); err != nil {
 			return err
 		}
 	}
@@ -105,11 +105,50 @@ func pinNamespace(from, dir, kind string) error {
 	return nil
 }
 
-// unprivilegedNetworking has the sysctls that let containers ping and listen on port 80 without CAP_NET_RAW and
-// CAP_NET_BIND_SERVICE.
-var unprivilegedNetworking = map[string]string{
+// networkDefaults has the sysctls of a pod with its own network, unless it declares others.
+var networkDefaults = map[string]string{
+	// Containers can ping and listen on port 80 without CAP_NET_RAW and CAP_NET_BIND_SERVICE.
 	pingGroups:                            "0 2147483647",
 	"net.ipv4.ip_unprivileged_port_start": "0",
+
+	// Sockets with keepalive give up on a silent peer after 195 s instead of two hours. That needs no server.
+	"net.ipv4.tcp_keepalive_time":  "60",
+	"net.ipv4.tcp_keepalive_intvl": "15",
+}
+
+// RunInNode calls f on a thread in the node's network namespace.
+func (n *Network) RunInNode(f func() error) error { return runInNamespace(n.ns, f) }
+
+// RunInPods calls f on a thread in the network namespace of each pod that has its own. It continues after an
+// error, and returns the first one.
+func (n *Network) RunInPods(f func() error) error {
+	uids, err := listPinned(n.sandboxes())
+
+	for _, uid := range uids {
+		if uid == ProbeUID || !isPinned(n.dir(uid)) {
+			continue
+		}
+
+		if podErr := n.runInPod(uid, f); err == nil && isPinned(n.dir(uid)) { // the pod may have ended meanwhile
+			err = podErr
+		}
+	}
+
+	return err
+}
+
+func (n *Network) runInPod(uid string, f func() error) error {
+	ns, err := netns.GetFromPath(filepath.Join(n.dir(uid), "net"))
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+
+	if ns.Equal(n.ns) {
+		return nil
+	}
+
+	return runInNamespace(ns, f)
 }
 
 // runInNamespace calls f on a thread in a network namespace.

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/connections"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
@@ -170,6 +171,25 @@ func (n *Node) openProxy() (err error) {
 	return nil
 }
 
+// openReaper creates the reaper of connections to dead nodes.
+func (n *Node) openReaper() error {
+	table := connections.NewTable(n.network)
+
+	n.reaper = connections.NewReaper(connections.ReaperConfig{
+		Node:   n.cfg.Name,
+		Pods:   n.membership.Pods,
+		End:    table.End,
+		Verify: table.Verify,
+		Probe:  n.network.ProbeBriefly,
+		Log:    n.log.Named("connections"),
+	})
+	n.networks.Subscribe(func(settings networkSettings) {
+		n.reaper.SetIPv6(mirror.NetworkOf(settings).Effective.IPv6Prefix())
+	})
+
+	return nil
+}
+
 // firstInheritedFile is the descriptor of the first file that a process gets after its standard streams.
 const firstInheritedFile = 3
 
@@ -245,6 +265,7 @@ func (n *Node) setNodes(all []*api.Node) {
 	n.firewall.SetNodes(all)
 	n.network.SetNodes(all)
 	n.edge.SetNodes(all)
+	n.reaper.SetNodes(all)
 	n.nodes.Save(all)
 	n.addresses.setNodes(all)
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/connections"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
@@ -75,6 +76,7 @@ type Node struct {
 	edge       *process.Manager
 	firewall   *access.Firewall
 	proxy      *proxy.Proxy
+	reaper     *connections.Reaper
 	resolver   *dns.Server
 	announcer  *announce.Announcer
 	agent      *agent.Agent
@@ -111,6 +113,7 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 		{"the firewall", n.openFirewall},
 		{"the firewalls of the machine", n.openHostFirewalls},
 		{"the service proxy", n.openProxy},
+		{"the reaper of dead connections", n.openReaper},
 		{"the DNS resolver", n.openResolver},
 		{"the external addresses", n.openAnnouncer},
 		{"the agent", n.openAgent},
@@ -135,6 +138,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("network settings", n.networks),
 		daemon.WithName("network", n.network),
 		daemon.WithName("proxy", n.proxy),
+		daemon.WithName("dead connections", n.reaper),
 		daemon.WithName("external addresses", n.announcer),
 		daemon.WithName("access groups", n.accessGroups),
 		daemon.WithName("access", n.firewall),
