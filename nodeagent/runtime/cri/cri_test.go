@@ -211,12 +211,40 @@ func (m *mirroredImages) RemoveImage(
 }
 
 func TestImageOfAMirrorIsRefused(t *testing.T) {
-	r := &Runtime{images: &mirroredImages{}, registry: &registry{}}
+	r := &Runtime{config: Config{DataDir: t.TempDir()}, images: &mirroredImages{}, registry: &registry{}}
 
 	for attempt := range 2 {
 		err := r.pull(t.Context(), "pause:1", func() (*offer, error) { return &offer{}, nil })
 		if err == nil || !strings.Contains(err.Error(), "from a mirror") {
 			t.Errorf("attempt %d: got %v, want an error that names the mirror", attempt, err)
+		}
+	}
+}
+
+func TestCopyOfAnInterruptedPullIsReplaced(t *testing.T) {
+	images := &mirroredImages{}
+	r := &Runtime{config: Config{DataDir: t.TempDir()}, images: images, registry: &registry{}}
+	pulls := 0
+
+	newOffer := func() (*offer, error) {
+		pulls++
+		image := &offer{}
+		image.isResolved.Store(true)
+
+		return image, nil
+	}
+
+	r.imagesDir.Store(new(t.TempDir() + "/missing"))
+
+	if err := r.pull(t.Context(), "web:1", newOffer); err == nil || images.image == nil {
+		t.Fatalf("got the copy %v and the error %v, want a copy whose sync has failed", images.image, err)
+	}
+
+	r.imagesDir.Store(new(t.TempDir()))
+
+	for range 2 {
+		if err := r.pull(t.Context(), "web:1", newOffer); err != nil || pulls != 2 {
+			t.Fatalf("got %d pulls (%v), want 2", pulls, err)
 		}
 	}
 }
