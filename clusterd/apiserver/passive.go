@@ -47,6 +47,10 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 		return api.Errorf(api.Denied, "%s may not activate the cluster: only users may", r.By.Identity)
 	}
 
+	if err := s.recheckBackups(r); err != nil {
+		return err
+	}
+
 	revision, err := s.admission.Commit(r.Context(), r.By, kinds.Activate)
 	if err != nil {
 		return err
@@ -55,4 +59,22 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(s.authenticator.cluster))
 
 	return nil
+}
+
+// recheckBackups calls kinds.RecheckBackups for the volumes that users have restored.
+func (s *Server) recheckBackups(r *request) error {
+	var volumes []*api.Volume
+
+	_, err := s.admission.DryRun(r.Context(), r.By, func(t *kinds.Txn) (err error) {
+		volumes, err = state.ViewAll(t.Snapshot(), api.Volumes)
+		return err
+	})
+
+	for _, v := range volumes {
+		if err == nil && v.Status.RestoreFrom != nil {
+			_, err = s.admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error { return kinds.RecheckBackups(t, v.Ref()) })
+		}
+	}
+
+	return err
 }

@@ -70,3 +70,42 @@ func TestPassiveClusterGivesNodesNoAuthority(t *testing.T) {
 		wantResponses(200, "")
 	})
 }
+
+// TestOlderDataIsCheckedAgainstBackups takes the ways on which a volume can get data without its newest backup.
+func TestOlderDataIsCheckedAgainstBackups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Store: NewMemoryStore(), Keys: must(keys.New("test"))(t)}
+		defer cfg.Store.Close()
+
+		s, stop := run(t, cfg)
+		bindToFirstNode(t, client.InProcess(s.InProcess(system)), api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
+		stop()
+
+		cfg.PassiveSince = new(api.Now())
+
+		s, stop = run(t, cfg)
+		defer stop()
+
+		post := func(path string, wantsCheck bool) *api.Volume {
+			t.Helper()
+			wantResponse(t, s, system, "POST", path, "", 200, "")
+
+			v := must(client.Of(client.InProcess(s.InProcess(system)), api.Volumes).Get(t.Context(), "default", "data"))(t)
+			if got := api.NeedsBackupCheck(v, v.Status.Backup.Check); got != wantsCheck {
+				t.Errorf("after %s, the volume needs a check: got %t, want %t", path, got, wantsCheck)
+			}
+
+			return v
+		}
+
+		id := post(backedUpPath+"/restore", false).Status.DataID
+		wantResponse(t, s, nodeW1, "PUT", backedUpPath+"/data",
+			`{"status":{"data":{"id":"`+id+`","size":"1Gi","new":true,"restored":{"id":"1"}}}}`, 200, "")
+
+		post(api.ActivatePath, true)
+		post(backedUpPath+"/keep", true)
+
+		reportVolumes(t, s, "w1", api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}})
+		post(backedUpPath+"/adopt", true)
+	})
+}

@@ -153,7 +153,7 @@ type PodStatus struct {
 	AwaitsCapacity bool                       `json:"awaits_capacity,omitempty" doc:"The pod is unschedulable because nodes are full. It fits when other pods leave."`
 	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
 	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume or host directory."`
-	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous or nodes_unreported."`
+	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous, nodes_unreported or backups_unchecked."`
 	Lacks          NodeCapability             `json:"lacks,omitempty" doc:"The pod is unschedulable because the nodes that it could use lack this capability."`
 	Fatal          *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
 	StartedAt      time.Time                  `json:"started_at,omitzero"`

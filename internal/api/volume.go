@@ -110,7 +110,7 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error or still_attached."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error or still_attached."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
@@ -124,7 +124,7 @@ type VolumeStatus struct {
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
 
-	CheckRequest string `json:"check_request,omitempty" doc:"Set by a restore of the cluster. No pod starts until the node has looked for newer backups, and backup.check repeats the value."`
+	CheckRequest string `json:"check_request,omitempty" doc:"Set when the cluster is restored or activated, and when data is adopted. No pod starts until the node has looked for newer backups, and backup.check repeats the value."`
 
 	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`

@@ -12,7 +12,7 @@ type BackupCheck struct {
 	EndedAt    time.Time  `json:"ended_at,omitzero" doc:"When it ended."`
 	Newer      BackupInfo `json:"newer,omitzero" doc:"The newest backup, if it is newer than the data."`
 	Error      string     `json:"error,omitempty" doc:"Why the repository could not be read."`
-	HasHeld    bool       `json:"held,omitempty" doc:"This check or an earlier one has made pods wait."`
+	HasHeld    bool       `json:"has_held,omitempty" doc:"This check or an earlier one has found a newer backup."`
 }
 
 // HasPassed reports whether the repository is known to have no newer backup.
@@ -44,21 +44,24 @@ func FindBackupHold(v *Volume) *Cause {
 		return nil
 	}
 
-	message := fmt.Sprintf("its repository has the backup %s of %s, which its pods would not get: %s",
-		check.Newer.ID, check.Newer.Time.Format(time.RFC3339), SuggestRestore(v))
-	if check.Error != "" {
-		message = "it may have newer data in its backups, which its node keeps trying to list: " + check.Error + "; "
-	}
+	reason := ReasonDataUnclaimed
+	wayOut := "to start with an empty volume, run " + VolumeCommand("accept-empty", v)
 
 	switch {
 	case v.Status.Data.HasExisted():
-		message += "to keep the data on its node, run " + VolumeCommand("keep", v)
-		return &Cause{Reason: ReasonDataAmbiguous, Message: message}
+		reason = ReasonDataAmbiguous
+		wayOut = "to keep the data on its node, run " + VolumeCommand("keep", v)
 	case FindPendingRestore(v) != nil:
-		message += "to start with the backup that from names, run " + VolumeCommand("keep", v)
-	default:
-		message += "to start with an empty volume, run " + VolumeCommand("accept-empty", v)
+		wayOut = "to start with the backup that from names, run " + VolumeCommand("keep", v)
 	}
 
-	return &Cause{Reason: ReasonDataUnclaimed, Message: message}
+	if check.Error != "" {
+		message := "it may have newer data in its backups, which its node keeps trying to list: " + check.Error
+		return &Cause{Reason: ReasonBackupsUnchecked, Message: message + "; " + wayOut}
+	}
+
+	message := fmt.Sprintf("its repository has the backup %s of %s, which its pods would not get: to restore that, run %s",
+		check.Newer.ID, check.Newer.Time.Format(time.RFC3339), VolumeCommand("restore", v))
+
+	return &Cause{Reason: reason, Message: message + "; " + wayOut}
 }

@@ -13,6 +13,8 @@ const (
 	ReasonDataUnclaimed   Reason = "data_unclaimed"   // it has no data, but a node or its repository may have some
 	ReasonDataAmbiguous   Reason = "data_ambiguous"   // it was restored, and other data with its name may be newer
 	ReasonNodesUnreported Reason = "nodes_unreported" // after a restore, a node may have data with its name
+
+	ReasonBackupsUnchecked Reason = "backups_unchecked" // its repository cannot be read, and may have newer data
 )
 
 // Reasons of volumes that need attention.
@@ -27,8 +29,13 @@ const ReasonVolumeInUse Reason = "volume_in_use"
 
 // IsHeld reports whether pods must wait, because they could get an empty volume or other data in place of its own.
 func (s VolumeStatus) IsHeld() bool {
-	holds := []Reason{ReasonDataMissing, ReasonDataUnclaimed, ReasonDataAmbiguous, ReasonNodesUnreported}
-	return slices.Contains(holds, s.Reason)
+	holds := []Reason{ReasonDataMissing, ReasonDataUnclaimed, ReasonDataAmbiguous}
+	return slices.Contains(holds, s.Reason) || s.Reason.IsTemporaryHold()
+}
+
+// IsTemporaryHold reports whether pods wait for a volume only until a node or a store answers. It is not lost then.
+func (r Reason) IsTemporaryHold() bool {
+	return r == ReasonNodesUnreported || r == ReasonBackupsUnchecked
 }
 
 // HasWarning reports whether the volume is damaged or nearly full, has a twin, or has a problem with backups.

@@ -177,7 +177,7 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 		}
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
-	case problem != nil && problem.Reason != api.ReasonNodesUnreported:
+	case problem != nil && !problem.Reason.IsTemporaryHold():
 		p.status.Phase = api.VolumeLost
 	}
 

@@ -35,7 +35,7 @@ func (w *worker) checkBackups(ctx context.Context, v *api.Volume) {
 	}
 
 	w.update(func(st *api.BackupStatus) {
-		check.HasHeld = st.Check.HasHeld || !check.HasPassed()
+		check.HasHeld = st.Check.HasHeld || newer.ID != ""
 		st.Check = check
 	})
 }

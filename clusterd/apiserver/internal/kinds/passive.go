@@ -45,6 +45,34 @@ func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error 
 	)
 }
 
+// RecheckBackups makes the node of a volume look for newer backups, if it has restored the latest one for a passive
+// cluster. The original may have made more since, which the first backup after the activation would hide.
+func RecheckBackups(t *Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil || !t.Snapshot().IsPassive() {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	from := v.Status.RestoreFrom
+	if from == nil || cmp.Or(from.At, api.AtLatest) != api.AtLatest || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	v.Status.CheckRequest = api.NewUID()
+	v.Status.AcceptsEmpty = false
+
+	o := old.Copy()
+	o.Status = state.Marshal(v.Status)
+	t.Put(o)
+
+	return nil
+}
+
 // Activate ends the passive state of a cluster. It does not change an active one.
 func Activate(t *Txn) error {
 	old := t.Read(state.Namespaces.Key("", api.DefaultNamespace))

@@ -202,20 +202,20 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	hasData := v.Status.Data.HasExisted() && v.Status.Data.Reason != api.ReasonDataMissing
-	hasHeldSource := api.FindPendingRestore(v) != nil && api.FindBackupHold(v) != nil
+	knowsOfBackups := api.FindBackupHold(v) != nil // a check that has yet to run is not waived
+	hasHeldSource := api.FindPendingRestore(v) != nil && knowsOfBackups
 
 	if !hasData && !hasHeldSource {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"has no data to keep: clusterd get volumes -o wide says what it waits for")
 	}
 
-	needsCheck := api.NeedsBackupCheck(v, v.Status.Backup.Check)
-	if v.Status.Unconfirmed == "" && !needsCheck {
+	if v.Status.Unconfirmed == "" && !knowsOfBackups {
 		return old, nil
 	}
 
 	o := old.Copy()
-	if o.Status, err = setField(o.Status, needsCheck || v.Status.AcceptsEmpty, "accepts_empty"); err != nil {
+	if o.Status, err = setField(o.Status, knowsOfBackups || v.Status.AcceptsEmpty, "accepts_empty"); err != nil {
 		return nil, err
 	}
 
@@ -274,12 +274,19 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		return nil, err
 	}
 
-	return replaceVolumeData(t, old, v, api.VolumeStatus{
+	status := api.VolumeStatus{
 		Phase:  api.VolumeBound,
 		Node:   twin.Node,
 		DataID: twin.ID,
 		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
-	})
+	}
+
+	if v.Effective.Backup.IsEnabled() { // its successor on another node may have left newer backups
+		status.CheckRequest = api.NewUID()
+		status.Backup = api.BackupStatus{ID: twin.ID, Kept: v.Status.Backup.Kept}
+	}
+
+	return replaceVolumeData(t, old, v, status)
 }
 
 // chooseTwin returns the only unknown data with the name of a volume that matches node and id.

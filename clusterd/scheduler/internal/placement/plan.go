@@ -162,7 +162,7 @@ func (s *State) chooseNode(c *class) int {
 
 	if reason, problem := s.findVolumeProblem(c.request); reason != "" {
 		c.volumeProblem = reason
-		c.awaitsNode = reason == api.ReasonNodesUnreported || reason == api.ReasonVolumeMoving
+		c.awaitsNode = reason.IsTemporaryHold() || reason == api.ReasonVolumeMoving
 		c.isFull = true
 		c.waitsFor = NodeChanged | PodsChanged
 		c.refusals = []Refusal{{Nodes: len(c.candidates), Message: problem}}
