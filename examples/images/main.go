@@ -1,5 +1,5 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
-// different pages, PostgreSQL, apt, gunicorn with uWSGI, and the JavaScript runtime Bun from
+// different pages, PostgreSQL, etcd, apt, gunicorn with uWSGI, and the JavaScript runtime Bun from
 // its npm package.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
@@ -33,7 +33,9 @@ type recipe struct {
 	config      v1.Config
 }
 
-var recipes = map[string]recipe{"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi}
+var recipes = map[string]recipe{
+	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
+}
 
 func main() {
 	out := flag.String("out", ".cache/images", "directory for the images and the downloaded packages")
@@ -42,7 +44,7 @@ func main() {
 	for _, name := range flag.Args() {
 		program, ok := recipes[name]
 		if !ok {
-			fmt.Fprintf(os.Stderr, "images: unknown image %s: use nginx, postgres, bun, apt or wsgi\n", name)
+			fmt.Fprintf(os.Stderr, "images: unknown image %s: use nginx, postgres, bun, apt, wsgi or etcd\n", name)
 			os.Exit(2)
 		}
 
