@@ -62,13 +62,12 @@ func (r *kindResource[O]) checkWrite(ctx context.Context, plan, prior, config hc
 	}
 }
 
-// standIns are valid values for required attributes that are unknown. The image has a digest, so
-// that no registry is asked for it.
+// standIns are valid values for required attributes that are unknown.
 var standIns = map[string]string{
 	"name":    "known-after-apply",
 	"app":     "known-after-apply",
 	"service": "known-after-apply",
-	"image":   "known-after-apply@sha256:" + strings.Repeat("0", 64),
+	"image":   api.UnknownImage,
 	"size":    "1Gi",
 }
 

@@ -105,6 +105,18 @@ func TestPlanWarnsOfOtherData(t *testing.T) {
 		makeNode(t, c, "w2", "1", "1Gi")
 		wantWarning(t, c, "apps/wiki", formatWriter(`"host":"/srv"`, ""), api.WarnOtherData, "any of 2 nodes")
 		wantWarning(t, c, "apps/logs", formatWriter(`"host":"/srv"`, `,"per_node":true`), api.WarnOtherData, "")
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{"/srv"}}})
+		put(t, s, inDefault+"apps/wiki", formatWriter(`"host":"/srv"`, ""), 201)
+		wantWarning(
+			t,
+			c,
+			"apps/wiki",
+			formatWriter(`"host":"/srv"`, `,"replicas":2`),
+			api.WarnSecondWriter,
+			"Several pods",
+		)
+		wantWarning(t, c, "apps/blog", formatWriter(`"host":"/srv"`, ""), api.WarnSecondWriter, "App wiki")
 	})
 }
 

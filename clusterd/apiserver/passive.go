@@ -72,7 +72,11 @@ func (s *Server) recheckBackups(r *request) error {
 
 	for _, v := range volumes {
 		if err == nil && v.Status.RestoreFrom != nil {
-			_, err = s.admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error { return kinds.RecheckBackups(t, v.Ref()) })
+			_, err = s.admission.Commit(
+				r.Context(),
+				r.By,
+				func(t *kinds.Txn) error { return kinds.RecheckBackups(t, v.Ref()) },
+			)
 		}
 	}
 

@@ -90,7 +90,11 @@ func TestOlderDataIsCheckedAgainstBackups(t *testing.T) {
 			t.Helper()
 			wantResponse(t, s, system, "POST", path, "", 200, "")
 
-			v := must(client.Of(client.InProcess(s.InProcess(system)), api.Volumes).Get(t.Context(), "default", "data"))(t)
+			v := must(
+				client.Of(client.InProcess(s.InProcess(system)), api.Volumes).Get(t.Context(), "default", "data"),
+			)(
+				t,
+			)
 			if got := api.NeedsBackupCheck(v, v.Status.Backup.Check); got != wantsCheck {
 				t.Errorf("after %s, the volume needs a check: got %t, want %t", path, got, wantsCheck)
 			}
@@ -105,7 +109,12 @@ func TestOlderDataIsCheckedAgainstBackups(t *testing.T) {
 		post(api.ActivatePath, true)
 		post(backedUpPath+"/keep", true)
 
-		reportVolumes(t, s, "w1", api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}})
+		reportVolumes(
+			t,
+			s,
+			"w1",
+			api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}},
+		)
 		post(backedUpPath+"/adopt", true)
 	})
 }

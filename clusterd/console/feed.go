@@ -87,7 +87,7 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
 	f.setConnected(startup)
 
-	f.checkMajority(ctx) // also if the user may read none of these objects: other pages work
+	f.pollCluster(ctx) // also if the user may read none of these objects: other pages work
 	wg.Wait()
 
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
@@ -97,12 +97,12 @@ func (f *feed) run(ctx context.Context) error {
 	return nil
 }
 
-// majorityInterval is the time between two reads of checkMajority.
+// majorityInterval is the time between two reads of pollCluster.
 const majorityInterval = 5 * time.Second
 
-// checkMajority reads from the cluster until ctx ends, so that setStale is called. The watches of a
+// pollCluster reads from the cluster until ctx ends, so that setStale is called. The watches of a
 // server that has lost its majority stay open, and only fall silent. It also notices an activation.
-func (f *feed) checkMajority(ctx context.Context) {
+func (f *feed) pollCluster(ctx context.Context) {
 	for wait.Sleep(ctx, majorityInterval) == nil {
 		var me api.Me
 		if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {

@@ -64,7 +64,10 @@ func TestDrainWaitsForMissingMember(t *testing.T) {
 				s.drain(node, &api.Drain{Deadline: "5s", Volumes: volumes})
 				time.Sleep(30 * time.Second)
 
-				if st := s.getDrain(node); st.Phase != api.DrainBlocked || !strings.HasSuffix(st.BlockedBy, "missing db-0") {
+				if st := s.getDrain(
+					node,
+				); st.Phase != api.DrainBlocked ||
+					!strings.HasSuffix(st.BlockedBy, "missing db-0") {
 					s.t.Fatalf("got the drain %+v, want one that is blocked by db-0", st)
 				}
 
@@ -103,7 +106,11 @@ func TestMembersAreNotRestartedWithoutQuorum(t *testing.T) {
 
 		s.excuse()
 		s.applyApp("db", quorumSpec("good:repaired"))
-		s.waitFor("all members have the repair", 10*time.Second, func() bool { return s.getApp("db").Status.Updated == 3 })
+		s.waitFor(
+			"all members have the repair",
+			10*time.Second,
+			func() bool { return s.getApp("db").Status.Updated == 3 },
+		)
 	})
 }
 
@@ -113,13 +120,18 @@ func TestUpgradedMembersAreNotRolledBack(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		tc.rollOut("db", quorumSpec("good:1"), time.Minute)
 		tc.requirePhase(tc.rollOut("db", quorumSpec("absent:1"), time.Minute), api.RolloutRolledBack)
-		tc.waitFor("the rollback ends", time.Minute, func() bool { return tc.getApp("db").Status.Rollout.Phase.Terminal() })
+		tc.waitFor(
+			"the rollback ends",
+			time.Minute,
+			func() bool { return tc.getApp("db").Status.Rollout.Phase.Terminal() },
+		)
 
 		tc.machine[tc.listPodsOf("db")[0].Spec.Node].breakImage("good")
 		tc.requirePhase(tc.rollOut("db", quorumSpec("good:2"), 2*time.Minute), api.RolloutPaused)
 		tc.requirePhase(tc.rollOut("db", quorumSpec("absent:2"), 2*time.Minute), api.RolloutPaused)
 
-		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, tc.listPodsOf("db")[2].Meta.Name, ""); err != nil {
+		if err := client.Of(tc.client, api.Pods).
+			Delete(tc.ctx, tc.ns, tc.listPodsOf("db")[2].Meta.Name, ""); err != nil {
 			t.Fatal(err)
 		}
 
@@ -210,8 +222,11 @@ func hostSpec(image, settings string) string {
 
 // quorumSpec declares three members with default settings.
 func quorumSpec(image string) string {
-	return fmt.Sprintf(`{"image":%q,"replicas":3,"stateful":{},"cpu":"1500m","ports":{"db":"80"},"health":{"tcp":true},`+
-		`"mounts":{"/data":{"volume":"data","size":"1Gi"}}}`, image)
+	return fmt.Sprintf(
+		`{"image":%q,"replicas":3,"stateful":{},"cpu":"1500m","ports":{"db":"80"},"health":{"tcp":true},`+
+			`"mounts":{"/data":{"volume":"data","size":"1Gi"}}}`,
+		image,
+	)
 }
 
 // listPodsOf returns the pods of an app in the order of their names.

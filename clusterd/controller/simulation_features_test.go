@@ -123,7 +123,8 @@ func (s *sim) checkFeatures(p app.Plan) {
 	hasFailed := p.Status.Rollout.Cause != nil || ro.IsRollback()
 
 	justFailed := hasFailed && (ro.EndedAt.Equal(s.now) || ro.StartedAt.Equal(s.now)) // the next plan stops pods
-	needsMembers := s.app.Spec.Stateful != nil && p.Status.Desired > 1                // TestQuorumAccidents checks those
+	needsMembers := s.app.Spec.Stateful != nil &&
+		p.Status.Desired > 1 // TestQuorumAccidents checks those
 
 	if !isOverdue || justFailed || needsMembers {
 		return

@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 )
 
 // WritePlan is the response to POST …/{name}/plan: the effects of writing the object in the
@@ -17,6 +18,9 @@ type WritePlan struct {
 	Images    map[string]string `json:"images,omitempty" doc:"Digests of the images, by declared reference. To deploy them wherever the tags point by then, pass them to the write in the parameter digest."`
 	Placement *PlanPlacement    `json:"placement,omitempty" doc:"Whether the pods would fit on nodes."`
 }
+
+// UnknownImage stands for an image in a plan that is known only after the apply. No registry is asked for it.
+var UnknownImage = "known-after-apply@sha256:" + strings.Repeat("0", 64)
 
 // FindRejection returns the first warning that the write would be rejected now, or nil.
 func (p WritePlan) FindRejection() *PlanWarning {
@@ -57,7 +61,7 @@ const (
 	WarnVolumeMove    WarningReason = "volume_move"    // the data of a volume would be copied to another node
 	WarnUnprotected   WarningReason = "unprotected"    // a rule of a route or a login may admit strangers
 	WarnUnserved      WarningReason = "unserved"       // a login or a delegation of a route lacks something
-	WarnSecondWriter  WarningReason = "second_writer"  // another app writes to the same volume
+	WarnSecondWriter  WarningReason = "second_writer"  // other pods write to the same volume or host directory
 	WarnLongFreeze    WarningReason = "long_freeze"    // a node would freeze a volume while it compares all of it
 	WarnFewerBackups  WarningReason = "fewer_backups"  // the next backup would remove some that are kept now
 	WarnBackupKeys    WarningReason = "backup_keys"    // a team could read the keys of its namespace's backups

@@ -110,7 +110,7 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error or still_attached."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error, still_attached or cluster_passive."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
@@ -119,7 +119,7 @@ type VolumeStatus struct {
 	Consent MoveConsent `json:"consent,omitzero" doc:"Written when a user accepts the downtime of the move."`
 
 	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
-	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has accepted that the data with this ID starts empty, whatever other data nodes and backups have."`
+	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has chosen the data with this ID, which may start empty, whatever other data nodes and backups have."`
 	Unconfirmed  Reason `json:"unconfirmed,omitempty" doc:"Why no pod starts on the data after a restore, which may have undone a user's choice of other data. nodes_unreported ends when all nodes have reported. data_ambiguous ends when a user chooses."`
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`

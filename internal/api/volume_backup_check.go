@@ -60,8 +60,12 @@ func FindBackupHold(v *Volume) *Cause {
 		return &Cause{Reason: ReasonBackupsUnchecked, Message: message + "; " + wayOut}
 	}
 
-	message := fmt.Sprintf("its repository has the backup %s of %s, which its pods would not get: to restore that, run %s",
-		check.Newer.ID, check.Newer.Time.Format(time.RFC3339), VolumeCommand("restore", v))
+	message := fmt.Sprintf(
+		"its repository has the backup %s of %s, which its pods would not get: to restore that, run %s",
+		check.Newer.ID,
+		check.Newer.Time.Format(time.RFC3339),
+		VolumeCommand("restore", v),
+	)
 
 	return &Cause{Reason: reason, Message: message + "; " + wayOut}
 }

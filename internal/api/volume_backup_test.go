@@ -58,7 +58,12 @@ func TestHoldForBackupsEndsWithItsCause(t *testing.T) {
 			t.Errorf("size %q: got %+v while the store is down, want a temporary hold", size, hold)
 		}
 
-		v.Status.Backup.Check = BackupCheck{Request: "restored", EndedAt: Now(), Newer: BackupInfo{ID: "1"}, HasHeld: true}
+		v.Status.Backup.Check = BackupCheck{
+			Request: "restored",
+			EndedAt: Now(),
+			Newer:   BackupInfo{ID: "1"},
+			HasHeld: true,
+		}
 
 		v.Status.Reason = Deref(FindVolumeHold(v, nil)).Reason
 		if v.Status.Reason != want {

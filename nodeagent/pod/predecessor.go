@@ -12,7 +12,7 @@ import (
 // forget pods that still run, so the node keeps that order itself until it has stopped those. No lock protects a host
 // directory, so its pods also wait for any that stops: that of a renamed app, or of a node that was cut off.
 
-// predecessor is a forgotten pod that must be gone before another one starts.
+// predecessor is a forgotten or stopping pod that must be gone before another one starts.
 type predecessor struct {
 	name    string
 	removed <-chan struct{} // closed when the pod has left nothing on the node

@@ -119,7 +119,7 @@ func (p *stateful) isOrdered() bool {
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal.
 func (p *stateful) updatePods(parallel int) {
 	minReady := p.minAvailable
-	if slices.ContainsFunc(p.pods.running(), p.isMissed) {
+	if slices.ContainsFunc(p.pods.running(), p.isUnreadyMember) {
 		minReady = p.desired // a surplus member stands in for it
 	}
 
@@ -164,9 +164,9 @@ func (p *stateful) needsRepair() bool {
 
 func (p *stateful) isSurplus(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
 
-// isMissed reports whether a pod is a member that stays, and has a node but is not ready. While an app becomes
-// stateful, there is no quorum to keep.
-func (p *stateful) isMissed(pod *api.Pod) bool {
+// isUnreadyMember reports whether a pod is a member that stays, and has a node but is not ready. While an app
+// becomes stateful, there is no quorum to keep.
+func (p *stateful) isUnreadyMember(pod *api.Pod) bool {
 	return !p.isSurplus(pod) && !pod.Status.Ready && pod.Spec.Node != "" && p.podOf[api.MaxReplicas] == nil
 }
 

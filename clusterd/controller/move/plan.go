@@ -364,7 +364,10 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 
 	target, problem = p.findTargetAmong(g, isAllowed)
 	if len(members) > 0 {
-		problem += ", apart from those of other members (" + strings.Join(slices.Sorted(maps.Values(members)), ", ") + ")"
+		problem += ", apart from those of other members (" + strings.Join(
+			slices.Sorted(maps.Values(members)),
+			", ",
+		) + ")"
 	}
 
 	return target, problem + "; add a node, or drain with --volumes wait"

@@ -106,7 +106,7 @@ func planStep(s state, now time.Time) plan {
 	case restore != nil:
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
-	case p.status.Snapshot != v.Status.RestoreTest.Snapshot:
+	case p.status.Snapshot != v.Status.RestoreTest.Snapshot: // the status must name it before the job starts
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:

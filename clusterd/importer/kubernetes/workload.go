@@ -124,7 +124,8 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 	if w.kind == kindStatefulSet {
 		app.Stateful = &api.Stateful{}
 
-		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") != "Parallel" && app.MostReplicas() > 1 {
+		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") != "Parallel" &&
+			app.MostReplicas() > 1 {
 			app.Stateful.Order = api.OrderOrdered
 		}
 

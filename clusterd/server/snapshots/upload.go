@@ -53,7 +53,7 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	s.update(func() { s.uploadedAt = newest.time })
 
 	err = repository.Forget(ctx, host, restic.Retention{Last: max(s.cfg.Keep.Last, 1), Daily: s.cfg.Keep.Daily})
-	if errors.Is(err, restic.ErrDenied) {
+	if errors.Is(err, restic.ErrDenied) && !api.IsDirectoryRepository(s.cfg.To) {
 		s.cfg.Log.Info("old snapshots stay in an append-only store", "repository", s.cfg.To)
 	} else if err != nil {
 		return fmt.Errorf("the snapshot is uploaded, but old ones are not removed from %s: %w", s.cfg.To, err)

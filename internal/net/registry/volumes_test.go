@@ -51,15 +51,19 @@ func FuzzReadVolumes(f *testing.F) {
 	f.Add(`{"config":{"Volumes":{"../a":{}}}}`)
 
 	f.Fuzz(func(t *testing.T, document string) {
-		paths, _ := ReadVolumes(v1.Descriptor{Digest: "sha256:" + hex}, func(part v1.Descriptor) (io.ReadCloser, error) {
-			if err := part.Digest.Validate(); err != nil {
-				t.Errorf("got the digest %q, want a valid one", part.Digest)
-			}
+		paths, _ := ReadVolumes(
+			v1.Descriptor{Digest: "sha256:" + hex},
+			func(part v1.Descriptor) (io.ReadCloser, error) {
+				if err := part.Digest.Validate(); err != nil {
+					t.Errorf("got the digest %q, want a valid one", part.Digest)
+				}
 
-			return io.NopCloser(strings.NewReader(document)), nil
-		})
+				return io.NopCloser(strings.NewReader(document)), nil
+			},
+		)
 
-		if len(paths) > maxVolumes || slices.ContainsFunc(paths, func(p string) bool { return p != path.Join("/", p) }) {
+		if len(paths) > maxVolumes ||
+			slices.ContainsFunc(paths, func(p string) bool { return p != path.Join("/", p) }) {
 			t.Errorf("got %q, want at most %d clean paths", paths, maxVolumes)
 		}
 	})

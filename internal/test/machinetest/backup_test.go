@@ -44,6 +44,7 @@ func TestBackups(t *testing.T) {
 
 	if testkit.IsLong {
 		t.Run("restic killed", b.testResticKilled)
+		t.Run("append-only store", b.testAppendOnly)
 		t.Run("agent killed", b.testAgentKilled)
 		t.Run("move", b.testMove)
 	}
@@ -235,6 +236,27 @@ func (b *backupTest) testResticKilled(t *testing.T) {
 	}
 
 	b.backUp(t)
+}
+
+func (b *backupTest) testAppendOnly(t *testing.T) {
+	b.s3.SetFault(func(w http.ResponseWriter, r *http.Request) (isDenied bool) {
+		isDenied = r.Method == http.MethodDelete && !strings.Contains(r.URL.Path, "/locks/")
+		if isDenied {
+			w.WriteHeader(http.StatusForbidden)
+		}
+
+		return isDenied
+	})
+	defer b.s3.SetFault(nil)
+
+	for _, want := range []bool{true, false} {
+		b.backUp(t)
+		b.s3.SetFault(nil)
+
+		if got := b.getVolume(t).Status.Backup.AppendOnly; got != want {
+			t.Errorf("append_only: got %t, want %t", got, want)
+		}
+	}
 }
 
 // testAgentKilled kills the agent when it freezes the volume.

@@ -187,7 +187,7 @@ func (r *Reaper) endConnections(ctx context.Context, dead []*watchedNode) error 
 		networks = append(networks, r.listFamilies(node.subnet)...)
 
 		if slices.Contains(targets, node.address) && !isReachable[node.address] {
-			networks = append(networks, node.getMachine())
+			networks = append(networks, node.getMachinePrefix())
 		}
 	}
 
@@ -229,7 +229,7 @@ func (r *Reaper) verifyConnections(alive []*watchedNode) error {
 
 	for _, node := range alive {
 		node.roundsLeft--
-		networks = append(networks, node.getMachine())
+		networks = append(networks, node.getMachinePrefix())
 		networks = append(networks, r.listFamilies(node.subnet)...)
 	}
 
@@ -240,8 +240,8 @@ func (r *Reaper) verifyConnections(alive []*watchedNode) error {
 	return r.cfg.Verify(selectNetworks(networks))
 }
 
-// getMachine returns a network with only the address of the machine. It is empty if that is unknown.
-func (n *watchedNode) getMachine() netip.Prefix {
+// getMachinePrefix returns a network with only the address of the machine. It is empty if that is unknown.
+func (n *watchedNode) getMachinePrefix() netip.Prefix {
 	return netip.PrefixFrom(n.address, n.address.BitLen())
 }
 

@@ -254,7 +254,7 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository, cou
 		err = repo.Forget(ctx, a.id, keep)
 
 		// The same key has just written a backup, so the denial is a protection, and no fault.
-		if errors.Is(err, restic.ErrDenied) {
+		if errors.Is(err, restic.ErrDenied) && !api.IsDirectoryRepository(repo.name) {
 			err = nil
 
 			a.update(func(st *api.BackupStatus) { st.AppendOnly = true })

@@ -63,7 +63,8 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 	lister, canList := t.admission.Registry.(VolumeLister)
 	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
 
-	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever || digest == standInDigest {
+	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever ||
+		image == api.UnknownImage {
 		return nil
 	}
 
@@ -91,6 +92,3 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 
 	return paths
 }
-
-// standInDigest is what the provider sends for an image that is known only after the apply.
-var standInDigest = "sha256:" + strings.Repeat("0", 64)

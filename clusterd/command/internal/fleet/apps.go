@@ -47,11 +47,25 @@ func (o operator) checkQuorums(ctx context.Context, node string) error {
 		return err
 	}
 
-	for _, pod := range pods {
-		if pod.Spec.Ordinal == nil || pod.Status.Phase.HasEnded() {
-			continue
-		}
+	pods = slices.DeleteFunc(
+		pods,
+		func(pod *api.Pod) bool { return pod.Spec.Ordinal == nil || pod.Status.Phase.HasEnded() },
+	)
+	if len(pods) == 0 {
+		return nil
+	}
 
+	all, _, err := client.Of(o.client, api.Nodes).List(ctx, "", nil)
+	if err != nil {
+		return err
+	}
+
+	nodes := map[string]*api.Node{}
+	for _, n := range all {
+		nodes[n.Meta.Name] = n
+	}
+
+	for _, pod := range pods {
 		app, err := client.Of(o.client, api.Apps).Get(ctx, pod.Meta.Namespace, pod.Spec.App)
 		if api.Is(err, api.NotFound) {
 			continue
@@ -66,7 +80,7 @@ func (o operator) checkQuorums(ctx context.Context, node string) error {
 			return err
 		}
 
-		if risk := api.DescribeQuorumRisk(app, pod, members, nil); risk != "" {
+		if risk := api.DescribeQuorumRisk(app, pod, members, nodes); risk != "" {
 			return fmt.Errorf("%s: %s", risk, forceAdvice)
 		}
 	}

@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -91,16 +90,21 @@ const maxMemberPreconditions = 16
 // RequireMembers returns the preconditions that the ready members of stateful apps are unchanged, if others stop.
 // Otherwise a rollout and the move of a volume could each stop the one member that the app can spare.
 func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api.BatchPrecondition) {
-	i := slices.IndexFunc(stops, func(s Stop) bool { return s.Pod.Spec.Ordinal != nil })
-	if i < 0 {
-		return nil
+	apps := map[api.Ref]bool{}
+	isStopped := map[string]bool{} // by UID
+
+	for _, s := range stops {
+		if s.Pod.Spec.Ordinal != nil {
+			apps[api.Apps.Ref(s.Pod.Meta.Namespace, s.Pod.Spec.App)] = true
+			isStopped[s.Pod.Meta.UID] = true
+		}
 	}
 
-	member := stops[i].Pod
-	for _, pod := range Ready(reconcile.By(snap, api.Pods, "app", member.Meta.Namespace, member.Spec.App)) {
-		isStopped := slices.ContainsFunc(stops, func(s Stop) bool { return s.Pod.Meta.UID == pod.Meta.UID })
-		if !isStopped && len(preconditions) < maxMemberPreconditions {
-			preconditions = append(preconditions, snap.RequireUnchanged(batch.RefOf(api.Pods, pod)))
+	for app := range apps {
+		for _, pod := range Ready(reconcile.By(snap, api.Pods, "app", app.Namespace, app.Name)) {
+			if pod.Spec.Ordinal != nil && !isStopped[pod.Meta.UID] && len(preconditions) < maxMemberPreconditions {
+				preconditions = append(preconditions, snap.RequireUnchanged(batch.RefOf(api.Pods, pod)))
+			}
 		}
 	}
 

@@ -33,7 +33,9 @@ func TestOrdinalKeepsItsRoom(t *testing.T) {
 
 			s := NewState()
 			s.SetNode(placementtest.NewNode("w1", "1", "4Gi"))
-			s.SetVolume(&api.Volume{Meta: api.Meta{Namespace: "default", Name: "data-0"}, Status: api.VolumeStatus{Node: "w1"}})
+			s.SetVolume(
+				&api.Volume{Meta: api.Meta{Namespace: "default", Name: "data-0"}, Status: api.VolumeStatus{Node: "w1"}},
+			)
 			s.SetApp(nil, app)
 
 			rival := placementtest.NewPod("report", "report", "600m", "64Mi", &api.Placement{Priority: new(80)})
