@@ -8,8 +8,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A pod with local data can run on only one node. Its room there belongs to its ordinal, so no other pod gets it between
-// a stop and the next start. The only pod of an app that is not stateful counts as ordinal 0.
+// A pod with local data can run on only one node. Its room there belongs to its ordinal, so no other pod gets it
+// between a stop and the next start. The only pod of an app that is not stateful counts as ordinal 0.
 
 // ordinal identifies the successive pods that have the same data.
 type ordinal struct {
@@ -186,7 +186,7 @@ func (s *State) reserveRooms() reservations {
 	return reserved
 }
 
-// hold reserves the room of an ordinal if it is free. Two ordinals that do not fit together would else block each other.
+// hold reserves the room of an ordinal if it is free. Two ordinals that do not both fit must not block each other.
 func (r reservations) hold(o ordinal) {
 	i, hasNode := r.index[r.findRoomNode(r.rooms[o])]
 	if !hasNode {
