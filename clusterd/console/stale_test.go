@@ -60,7 +60,7 @@ func TestPassiveClusterIsShownUntilItsActivation(t *testing.T) {
 			fmt.Fprintf(w, `{"cluster":{"passive":%t}}`, isPassive.Load())
 		})), hclog.NewNullLogger())
 
-		go f.checkMajority(t.Context())
+		go f.pollCluster(t.Context())
 
 		for _, want := range []string{api.PassiveWarning, ""} {
 			isPassive.Store(want != "")
