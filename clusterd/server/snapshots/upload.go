@@ -38,6 +38,7 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	if err := os.RemoveAll(s.cfg.StagingDir); err != nil {
 		return err
 	}
+
 	defer os.RemoveAll(s.cfg.StagingDir)
 
 	repository.CacheDir, err = filepath.Abs(filepath.Join(s.cfg.StagingDir, "cache"))

@@ -173,32 +173,46 @@ func (s *State) reserveRooms() reservations {
 
 	reserved := reservations{State: s, held: map[ordinal]placement{}}
 
-	for _, vacant := range [][]ordinal{used, unused} {
-		slices.SortFunc(vacant, func(a, b ordinal) int {
-			return cmp.Or(strings.Compare(a.app, b.app), a.number-b.number)
-		})
+	compare := func(a, b ordinal) int { return cmp.Or(strings.Compare(a.app, b.app), a.number-b.number) }
+	slices.SortFunc(used, compare)
+	slices.SortFunc(unused, compare)
 
-		for _, o := range vacant {
+	// Rooms that do not fit get what is left. Two ordinals that each held a part would block each other.
+	var tooLarge []ordinal
+
+	for _, o := range append(used, unused...) {
+		i, hasNode := s.index[s.findRoomNode(s.rooms[o])]
+
+		switch {
+		case !hasNode:
+		case s.loads[i].free.covers(&s.rooms[o].request.resources):
 			reserved.hold(o)
+		default:
+			tooLarge = append(tooLarge, o)
 		}
+	}
+
+	for _, o := range tooLarge {
+		reserved.hold(o)
 	}
 
 	return reserved
 }
 
-// hold reserves the room of an ordinal if it is free. Two ordinals that do not both fit must not block each other.
+// hold reserves as much of an ordinal's room as is free. The room must have a node.
 func (r reservations) hold(o ordinal) {
-	i, hasNode := r.index[r.findRoomNode(r.rooms[o])]
-	if !hasNode {
-		return
-	}
+	i := r.index[r.findRoomNode(r.rooms[o])]
 
 	needs := *r.rooms[o].request
 	needs.mounts = nil
 	needs.affinity = nil
 	needs.maxSkew = 0
 
-	if r.loads[i].free.covers(&needs.resources) && allowsAll(r.updateConstraints(&class{request: &needs}), i) {
+	for k, free := range r.loads[i].free {
+		needs.resources[k] = min(needs.resources[k], max(free, 0))
+	}
+
+	if allowsAll(r.updateConstraints(&class{request: &needs}), i) {
 		r.held[o] = placement{node: i, request: &needs}
 		r.count(r.held[o], +1)
 	}

@@ -60,6 +60,10 @@ func TestOrdinalKeepsItsRoom(t *testing.T) {
 			s.RemovePod(member.Meta.UID)
 			check("during a change that does not fit", rival, "")
 
+			s.SetApp(&huge, nil)
+			s.SetApp(nil, &huge)
+			check("under a new leader during that change", rival, "")
+
 			if assigned := s.AssignNodes([]*api.Pod{rival}); len(assigned) > 0 {
 				t.Fatal("a new pod has got the room, want none")
 			}
