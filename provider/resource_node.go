@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
 // nodeTimeouts are the timeouts of a node.
@@ -38,12 +39,39 @@ func newNode() resource.Resource {
 				"such as `10m`. It then fails with the cause, and taints nothing. Default: `timeouts.create`.",
 		}},
 		checkOptions:    checkNodeWait,
-		awaitObject:     awaitNode,
+		awaitObject:     prepareNode,
 		follow:          awaitDrained,
 		findProblem:     findDrainProblem,
 		prepareDeletion: evacuateNode,
 		checkHandover:   checkNodeHandover,
 	}
+}
+
+// prepareNode waits for the machine of a new resource, and drains it if that is declared. A drain that fails later
+// could only be a warning, because an error would taint the node.
+func prepareNode(
+	ctx context.Context, r *kindResource[*api.Node], declared *api.Node, plan hcl.Attributes,
+) (*api.Node, error) {
+	n, err := awaitNode(ctx, r, declared, plan)
+	if err != nil || declared.Spec.Drain == nil || !isUnmanaged(r, n) {
+		return n, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationCreate, rolloutTimeout))
+	defer cancel()
+
+	n.Spec.Drain = declared.Spec.Drain
+
+	n, err = r.objects.Replace(ctx, n, n.Meta.Generation)
+	if err != nil {
+		return nil, fmt.Errorf("request the drain: %w", err)
+	}
+
+	if f := awaitDrained(ctx, r, n); f != nil {
+		return nil, fmt.Errorf("%s: %s", f.summary, f.detail)
+	}
+
+	return n, nil
 }
 
 // findDrainProblem returns that the drain of a node has not ended, or nil.

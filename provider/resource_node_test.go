@@ -86,6 +86,44 @@ func TestNode(t *testing.T) {
 	}
 }
 
+// TestBlockedDrainFailsTheApply drains the only member that has found a node.
+func TestBlockedDrainFailsTheApply(t *testing.T) {
+	requireTerraform(t)
+
+	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
+	c.AddNode("w9")
+
+	apps := client.Of(c.Client(), api.Apps)
+	db := &api.App{Meta: api.Meta{Namespace: "default", Name: "db"}}
+	db.Spec = api.AppSpec{Replicas: new(2), Stateful: &api.Stateful{}}
+	db.Spec.Image = "nginx:1"
+	db.Spec.Placement = &api.Placement{OnePer: api.DomainNode}
+
+	if _, err := apps.Create(t.Context(), db); err != nil {
+		t.Fatal(err)
+	}
+
+	testkit.Eventually(t, "a member is ready", func() bool {
+		now, err := apps.Get(t.Context(), "default", "db")
+		return err == nil && now.Status.Ready == 1
+	})
+
+	config := func(drain string) string {
+		return c.buildConfig(
+			"default",
+			"resource \"clusterd_node\" \"w9\" {\n  name = \"w9\"\n  drain = { %s }\n}\n",
+			drain,
+		)
+	}
+	apply(t,
+		resource.TestStep{Config: config(`deadline = "1s"`), ExpectError: regexp.MustCompile(`missing\s+db-`)},
+		resource.TestStep{
+			Config:           config(`force = true`),
+			ConfigPlanChecks: expectPlan("clusterd_node.w9", plancheck.ResourceActionCreate),
+		},
+	)
+}
+
 // TestNodeAttributes runs the attribute tests for nodes. The machine must join before the node is
 // created, and again after it was deleted.
 func TestNodeAttributes(t *testing.T) {
@@ -108,6 +146,7 @@ func TestNodeAttributes(t *testing.T) {
 			`{"taints": {"dedicated": "shop:no_schedule"}}`,
 			`{"drain": {"deadline": "1m"}}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait"}}`,
+			`{"drain": {"deadline": "1m", "volumes": "wait", "force": true}}`,
 			`{"subnet": "` + n.Effective.Subnet + `"}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait", "reboot": "boot-1"}}`,
 			`{"wait": "2m"}`,

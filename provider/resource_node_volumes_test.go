@@ -204,8 +204,12 @@ func TestNodeIsNotTaintedByItsDrain(t *testing.T) {
 	})
 
 	got := formatDiagnostics(resp.Diagnostics)
-	if len(resp.Diagnostics) != 1 || isError(resp.Diagnostics[0]) || !strings.Contains(got, "has not ended in time") {
-		t.Errorf("got %q, want only a warning that the drain has not ended", got)
+	if len(resp.Diagnostics) != 1 || !isError(resp.Diagnostics[0]) || !strings.Contains(got, "has not ended in time") {
+		t.Errorf("got %q, want only an error that the drain has not ended", got)
+	}
+
+	if isNull, err := resp.NewState.IsNull(); err != nil || !isNull {
+		t.Errorf("got a state (%v), want none that Terraform could taint", err)
 	}
 }
 

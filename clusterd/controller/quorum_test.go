@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
@@ -59,8 +60,7 @@ func TestDrainWaitsForMissingMember(t *testing.T) {
 				members := s.listPodsOf("db")
 				node := members[1].Spec.Node
 
-				s.cutPower(s.findNode(members[0].Spec.Node))
-				time.Sleep(detectionTime)
+				s.powerOff(s.findNode(members[0].Spec.Node))
 				s.drain(node, &api.Drain{Deadline: "5s", Volumes: volumes})
 				time.Sleep(30 * time.Second)
 
@@ -206,11 +206,11 @@ func TestSuccessorWaitsForHostDirectory(t *testing.T) {
 		s.powerOn(node)
 		s.requirePhase(s.waitForRollout("wiki", 2, 3*time.Minute), api.RolloutComplete)
 
+		s.applyApp("wiki-renamed", hostSpec("good:2", ""))
+		time.Sleep(time.Second)
 		s.check(client.Of(s.client, api.Apps).Delete(s.ctx, s.ns, "wiki", ""))
-		synctest.Wait()
-
-		renamed := hostSpec("good:2", `,"placement":{"affinity":{"wiki":"node"}}`)
-		s.requirePhase(s.rollOut("wiki-renamed", renamed, 3*time.Minute), api.RolloutComplete)
+		s.requirePhase(s.waitForRollout("wiki-renamed", 1, 3*time.Minute), api.RolloutComplete)
+		s.requireOnlyOn("wiki-renamed", node.name)
 	})
 }
 
@@ -233,9 +233,6 @@ func quorumSpec(image string) string {
 func (tc *testCluster) listPodsOf(app string) []*api.Pod {
 	return slices.DeleteFunc(tc.listPods(), func(pod *api.Pod) bool { return pod.Spec.App != app })
 }
-
-// detectionTime is how long the cluster may take a member for ready after its node has lost power.
-const detectionTime = 10 * time.Second
 
 // quorumSim has the app db, whose members are ready only while two of them run.
 type quorumSim struct {
@@ -321,7 +318,9 @@ func (s *quorumSim) observe(ctx context.Context) {
 }
 
 // excuse allows the loss of the quorum in the next seconds.
-func (s *quorumSim) excuse() { s.update(func() { s.excusedUntil = time.Now().Add(detectionTime) }) }
+func (s *quorumSim) excuse() {
+	s.update(func() { s.excusedUntil = time.Now().Add(workload.DetectionTime) })
+}
 
 func (s *quorumSim) cutPower(node *diskNode) {
 	s.excuse()

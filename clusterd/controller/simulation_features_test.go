@@ -132,7 +132,9 @@ func (s *sim) checkFeatures(p app.Plan) {
 
 	for _, pod := range s.pods {
 		isStopped := slices.ContainsFunc(p.Stop, func(stop workload.Stop) bool { return stop.Pod == pod })
-		if pod.Spec.Node == n.Meta.Name && !workload.HasEnded(pod) && !pod.Meta.IsDeleting() && !isStopped {
+		mayStay := workload.HasEnded(pod) || pod.Meta.IsDeleting() || workload.UntilPeersKnown(pod, n, s.now) > 0
+
+		if pod.Spec.Node == n.Meta.Name && !mayStay && !isStopped {
 			s.fail("%s stays on %s after the deadline of its drain", pod.Meta.Name, n.Meta.Name)
 		}
 	}

@@ -150,6 +150,7 @@ func (m *Manager) DeletePod(uid string) {
 // withdraw makes a worker stop and remove its pod. That is final for the worker, but a restore can bring the pod back.
 func withdraw(w *worker, reason string) {
 	w.isWithdrawn = true
+	w.isLeaving.Store(true)
 	w.returned = nil
 	w.enqueue(func() { w.orphan(reason) })
 }
@@ -173,7 +174,7 @@ func (m *Manager) enqueueForAll(task func(*worker)) {
 func (m *Manager) setPod(p api.Pod, asOf int64) {
 	p.Kind = api.Pods.Name
 	if w := m.pods[p.Meta.UID]; w != nil {
-		w.isStopping = p.Meta.IsDeleting()
+		w.isLeaving.Store(w.isWithdrawn || p.Meta.IsDeleting())
 
 		if w.isWithdrawn {
 			w.returned = &p

@@ -1,9 +1,12 @@
 package pod
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -12,10 +15,15 @@ import (
 // forget pods that still run, so the node keeps that order itself until it has stopped those. No lock protects a host
 // directory, so its pods also wait for any that stops: that of a renamed app, or of a node that was cut off.
 
-// predecessor is a forgotten or stopping pod that must be gone before another one starts.
+// renameTime is how long a pod waits whether another one with its host directory is about to stop. Terraform deletes a
+// renamed app at about the same time as it creates the new one.
+const renameTime = 5 * time.Second
+
+// predecessor is a pod that must be gone before another one starts, if it is leaving.
 type predecessor struct {
-	name    string
-	removed <-chan struct{} // closed when the pod has left nothing on the node
+	name      string
+	isLeaving *atomic.Bool
+	removed   <-chan struct{} // closed when the pod has left nothing on the node
 }
 
 // hostClaim starts the claim of a host directory.
@@ -40,33 +48,39 @@ func listClaims(p *api.Pod) (claims []string) {
 	return claims
 }
 
-// findPredecessors returns the pods with one of the claims that must be gone first.
+// findPredecessors returns the forgotten pods with one of the claims, and all pods with one of the host directories.
 func (m *Manager) findPredecessors(claims []string) (found []predecessor) {
 	for _, w := range m.pods {
+		isForgotten := w.isWithdrawn && !w.deleted
 		isClaimed := func(claim string) bool {
-			isLeaving := w.isWithdrawn && !w.deleted
-			if strings.HasPrefix(claim, hostClaim) {
-				isLeaving = w.isWithdrawn || w.isStopping
-			}
-
-			return isLeaving && slices.Contains(claims, claim)
+			return slices.Contains(claims, claim) && (isForgotten || strings.HasPrefix(claim, hostClaim))
 		}
 
 		if slices.ContainsFunc(w.claims, isClaimed) {
-			found = append(found, predecessor{name: w.name, removed: w.removed})
+			found = append(found, predecessor{name: w.name, isLeaving: &w.isLeaving, removed: w.removed})
 		}
 	}
 
 	return found
 }
 
-// checkPredecessors returns an error while a predecessor of the pod is on the node.
-func (w *worker) checkPredecessors() error {
+// awaitPredecessors returns an error if a predecessor of the pod is leaving, and still on the node after renameTime.
+func (w *worker) awaitPredecessors(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, renameTime)
+	defer cancel()
+
 	for _, other := range w.predecessors {
 		select {
 		case <-other.removed:
+		case <-ctx.Done():
+		}
+
+		select {
+		case <-other.removed:
 		default:
-			return fmt.Errorf("waits until pod %s has stopped, which has the same ordinal or data", other.name)
+			if other.isLeaving.Load() {
+				return fmt.Errorf("waits until pod %s has stopped, which has the same ordinal or data", other.name)
+			}
 		}
 	}
 

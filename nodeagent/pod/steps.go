@@ -116,7 +116,7 @@ func (w *worker) createSandbox(ctx context.Context) error {
 
 // setUpSandbox prepares the mounts and the network of the pod.
 func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
-	if err := w.checkPredecessors(); err != nil {
+	if err := w.awaitPredecessors(ctx); err != nil {
 		return Sandbox{}, err
 	}
 

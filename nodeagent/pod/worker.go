@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -60,10 +61,10 @@ type worker struct {
 	removed      chan struct{} // closed by Manager
 
 	// These fields belong to Manager.
-	deleted     bool     // the API server has deleted the pod
-	isWithdrawn bool     // the API server has deleted the pod, or has not listed it for this node
-	isStopping  bool     // the pod is being deleted
-	returned    *api.Pod // the pod as reported after that; it gets a new worker when this one has finished
+	deleted     bool        // the API server has deleted the pod
+	isWithdrawn bool        // the API server has deleted the pod, or has not listed it for this node
+	isLeaving   atomic.Bool // the pod is withdrawn or being deleted; its successors read it
+	returned    *api.Pod    // the pod as reported after that; it gets a new worker when this one has finished
 	needsLease  bool
 	isPerNode   bool
 }

@@ -10,9 +10,9 @@ import (
 // evictions has the running pods that have to leave their nodes.
 type evictions map[*api.Pod]workload.Eviction
 
-// findEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
-// eviction.
-func findEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
+// planEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
+// eviction. It requeues the app for those of which that is not known yet.
+func (p *Plan) planEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
 	found := evictions{}
 	for _, pod := range pods {
 		e, isEvicted := s.EvictionOf(pod)
@@ -22,6 +22,11 @@ func findEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
 
 		if !e.IsForced && app.Effective.StaysWithHost() {
 			continue // its replacement would get the same node
+		}
+
+		if left := workload.UntilPeersKnown(pod, s.Nodes[pod.Spec.Node], s.Now); left > 0 {
+			p.requeue(left)
+			continue
 		}
 
 		isNeeded := false

@@ -123,7 +123,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 
 	sized := *app
 	sized.Status.Desired = p.Status.Desired
-	p.evictions = findEvictions(&sized, s, p.pods.running())
+	p.evictions = p.planEvictions(&sized, s, p.pods.running())
 	p.limits = computeLimits(&sized, p.revisions, p.pods, p.evictions, s)
 
 	p.allowedSurge = p.surge

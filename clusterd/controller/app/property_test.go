@@ -111,7 +111,7 @@ func (m *model) applyPlan() bool {
 	}
 
 	writes := p.Writes(m.app.Ref(), m.app)
-	hasEvictions := len(findEvictions(m.app, state, m.listRunning())) > 0
+	hasEvictions := len(new(Plan).planEvictions(m.app, state, m.listRunning())) > 0
 	m.checkSpread(p)
 	m.checkStopOrder(p)
 	m.checkPromotion(p)

@@ -389,10 +389,7 @@ func (p *planner) stopWhenReady(g group) {
 		return
 	}
 
-	if !slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return v.Status.HasConsent() }) {
-		move.Reason, move.Message = p.findObjection(g)
-	}
-
+	move.Reason, move.Message = p.findObjection(g)
 	if move.Reason != "" {
 		p.setAll(g, move)
 		return
@@ -412,20 +409,36 @@ func (p *planner) stopWhenReady(g group) {
 }
 
 // findObjection returns why the pods of a group may not stop now. The reason is "" if they may. After the
-// deadline of a drain, only quorums count.
+// deadline of a drain, or with the consent of a user, only quorums count.
 func (p *planner) findObjection(g group) (api.Reason, string) {
 	running := workload.Filter(g.listBound(), func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() })
 	wayOut := "; to stop its pods anyway, run " + api.VolumeCommand("move", g.volumes[0]) + " --now"
 	source := p.nodes[g.move().From]
-	isForced := api.IsDrainForced(source)
+	hasConsent := slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return v.Status.HasConsent() })
+
+	isForced := hasConsent
+	force := api.VolumeCommand("move", g.volumes[0]) + " --now"
+
+	if source.Effective.Drain != nil {
+		isForced = api.IsDrainForced(source)
+		force = "clusterd node drain " + source.Meta.Name + " --force"
+	}
 
 	for _, pod := range running {
 		if risk := p.describeQuorumRisk(pod); risk != "" && !isForced {
-			return api.ReasonMoveAwaitsPods, "waits, because " + risk + wayOut
+			return api.ReasonMoveAwaitsPods, "waits, because " + risk + "; to risk the quorum, run " + force
+		}
+
+		if left := workload.UntilPeersKnown(pod, source, p.now); left > 0 {
+			p.requeue(left)
+			return api.ReasonMoveAwaitsPods, "waits until the other members of app " + pod.Spec.App + " have stayed ready"
 		}
 	}
 
-	if phase := api.Deref(source.Status.Drain).Phase; phase == api.DrainDeadline || phase == api.DrainBlocked {
+	if phase := api.Deref(
+		source.Status.Drain,
+	).Phase; hasConsent || phase == api.DrainDeadline ||
+		phase == api.DrainBlocked {
 		return "", ""
 	}
 

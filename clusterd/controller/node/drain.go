@@ -213,6 +213,8 @@ func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFin
 		return "stops after the other pods of the node: it belongs to per_node app " + pod.Spec.App
 	case api.StaysForMove(n, mounted):
 		return "runs until its volume moves, or until the deadline if that cannot start"
+	case pod.Spec.HasPeers:
+		return "stops when the other members of its app have stayed ready"
 	}
 
 	app, pods := appOf(pod)

@@ -23,7 +23,8 @@ func (c commands) newMoveCommand() *cobra.Command {
 Terraform starts a move, and so does a drain.
 
 A move waits before it stops the pods if they would be down for long, if their app
-would fall below its min_available, or if a job has the volume. --now ends that wait.`,
+would fall below its min_available, or if a job has the volume. --now ends that wait. In a
+drain, only its --force takes a stateful app below min_available.`,
 		Example:           "  clusterd volume move data --now",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),

@@ -39,15 +39,10 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	if d := n.Effective.Drain; d != nil {
-		startedAt := n.Meta.WrittenAt
-		if st := n.Status.Drain; st != nil {
-			startedAt = st.StartedAt // later writes of the node do not restart the drain
-		}
-
 		return Eviction{
 			Reason:   NodeDrained,
 			Message:  "node " + n.Meta.Name + " is drained",
-			Deadline: startedAt.Add(d.Deadline.D()),
+			Deadline: findDrainStart(n).Add(d.Deadline.D()),
 			IsForced: true,
 		}, true
 	}
@@ -78,6 +73,27 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	return Eviction{}, false
+}
+
+func findDrainStart(n *api.Node) time.Time {
+	if st := n.Status.Drain; st != nil {
+		return st.StartedAt // later writes of the node do not restart the drain
+	}
+
+	return n.Meta.WrittenAt
+}
+
+// DetectionTime is how long a pod may count as ready after its node has lost power.
+const DetectionTime = 10 * time.Second
+
+// UntilPeersKnown returns how long the drain of a node must still wait before it stops a member of a stateful app, so
+// that all failures from before the drain are known. It is not positive if it need not wait. The node may be nil.
+func UntilPeersKnown(pod *api.Pod, n *api.Node, now time.Time) time.Duration {
+	if !pod.Spec.HasPeers || n == nil || n.Effective.Drain == nil || api.IsDrainForced(n) {
+		return 0
+	}
+
+	return DetectionTime - now.Sub(findDrainStart(n))
 }
 
 // StaysForMove reports whether a pod of the namespace runs on its drained node until its volumes move. The move

@@ -124,7 +124,8 @@ func (s *State) newClass(r *request) *class {
 	c := &class{request: r, boundTo: s.findDataNode(r)}
 	q := &query{State: s, request: r}
 	followers := s.sumFollowers(r)
-	hasScores := len(r.prefer) > 0 || r.lastNode != "" || s.failures[r.revision] != nil || followers != nil
+	hasScores := len(r.prefer)+len(r.hostDirs) > 0 || r.lastNode != "" || s.failures[r.revision] != nil ||
+		followers != nil
 
 	for i := range s.nodes {
 		if !r.isAllowed(s.nodes[i].name) || !q.mayFit(i) {

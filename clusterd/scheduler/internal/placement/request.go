@@ -39,6 +39,7 @@ type request struct {
 
 	isMember   bool // of a stateful app
 	writesData bool
+	hostDirs   []string // writable ones as namespace/path, if the pod should join their other writers
 
 	needs []api.NodeCapability
 
@@ -95,6 +96,15 @@ func newRequest(pod *api.Pod) *request {
 	r.isMember = pod.Spec.Ordinal != nil
 	if r.isMember {
 		r.key += " member"
+	}
+
+	if r.writesData && !pod.Spec.HasPeers && r.target == "" && r.spread == "" {
+		pod.Spec.EachMount(func(_, _ string, m api.Mount) {
+			if m.Host != "" && !api.Deref(m.ReadOnly) {
+				r.hostDirs = append(r.hostDirs, r.namespace+m.Host)
+				r.key += " writes " + m.Host
+			}
+		})
 	}
 
 	r.lastNode = api.Deref(pod.Spec.Wake).Node

@@ -118,6 +118,10 @@ func (s *State) countOccupant(p placement, sign int) {
 		return
 	}
 
+	for _, dir := range p.hostDirs {
+		s.hostDirs[dir] = s.nodes[p.node].name
+	}
+
 	o := ordinalOf(p.pod)
 
 	s.occupants[o] += sign

@@ -15,7 +15,8 @@ import (
 // other revisions count little, because they disappear after a rollout. Failures of other revisions do not
 // count, because a bad image says nothing about a node. The node on which an app fell asleep outweighs only the
 // free resources: requests would wait while another one pulls the images. Room for all apps that share a new
-// volume outweighs everything but preferred labels and what weighs more.
+// volume outweighs everything but preferred labels and what weighs more. The node on which a host directory was last
+// written counts like a preferred label.
 const (
 	bonusLastNode      = 250
 	penaltyPodOnNode   = 300
@@ -74,6 +75,12 @@ func (s *State) ExpireFailures(now time.Time) {
 func (s *State) scoreStatic(r *request, i int) (score float32) {
 	for label, value := range r.prefer {
 		if have, ok := s.nodes[i].labels[label]; api.Selects(value, have, ok) {
+			score += bonusPreferred
+		}
+	}
+
+	for _, dir := range r.hostDirs {
+		if s.hostDirs[dir] == s.nodes[i].name {
 			score += bonusPreferred
 		}
 	}

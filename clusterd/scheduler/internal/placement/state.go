@@ -43,6 +43,8 @@ type State struct {
 	rooms        map[ordinal]*room
 	occupants    map[ordinal]int   // placed pods that write data
 	volumeOwners map[string]string // the app whose ordinal has a volume, by namespace/name
+	// hostDirs has the node on which a host directory was last written, for renamed apps and others that share it.
+	hostDirs map[string]string
 }
 
 // node is what decisions depend on, apart from the load.
@@ -128,6 +130,7 @@ func NewStateWithoutVolumes() *State {
 		rooms:        map[ordinal]*room{},
 		occupants:    map[ordinal]int{},
 		volumeOwners: map[string]string{},
+		hostDirs:     map[string]string{},
 	}
 }
 
