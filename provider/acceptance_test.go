@@ -61,6 +61,7 @@ func TestAcceptance(t *testing.T) {
 		"GuideExamples":            testGuideExamples,
 		"Binary":                   testBinary,
 		"PipelinesGuide":           testPipelinesGuide,
+		"TeamGuide":                testTeamGuide,
 		"PlannerSecret":            testPlannerSecret,
 		"KeepRun":                  testKeepRun,
 		"EphemeralToken":           testEphemeralToken,

@@ -101,15 +101,17 @@ func checkExisting[O api.Any](
 ) {
 	m := now.GetMeta()
 	summary := capitalize(r.formatObject(m)) + " already exists"
-	advice := "\n\n" + r.formatMovedAdvice() + "\n\nIf the resource is tainted, terraform untaint keeps the object. " +
-		describeImport(
-			r.kind,
-			m,
-		) + "\n\nIf this is terraform destroy, add -refresh=false: it then plans no create first."
+
+	// The ways out that keep the object come first. Those that delete it are last.
+	advice := describeOwner(m) + " Nothing was changed.\n\n" +
+		r.formatMovedAdvice() + "\n\n" +
+		describeImport(r.kind, m) + "\n\n" +
+		"If the resource is tainted, terraform untaint keeps the object. " +
+		"If this is terraform destroy, add -refresh=false: it then plans no create first.\n\n"
 
 	if isLocked {
 		diags.AddAttributeError(path.Root("name"), summary+", and is protected from deletion",
-			describeLastWrite(m)+" Nothing was changed. To replace it, first run "+r.formatUnprotect(m)+"."+advice)
+			advice+"Only if the object is no longer needed, run "+r.formatUnprotect(m)+" to replace it.")
 
 		return
 	}
@@ -120,7 +122,7 @@ func checkExisting[O api.Any](
 	if loss := describeLoss(ctx, r.cluster, now); loss != "" && !r.isNode() {
 		if isNoted, _ := hasNote(ctx, r, o, now); !isNoted {
 			diags.AddAttributeError(path.Root("name"), summary+", and has "+loss,
-				describeLastWrite(m)+" Nothing was changed. To start empty, delete it first, or use -replace."+advice)
+				advice+"Only if the object is no longer needed, delete it or use -replace to start empty.")
 
 			return
 		}
@@ -135,7 +137,7 @@ func checkExisting[O api.Any](
 		effect += ": it generates new values, and loses those of clusterd secret set"
 	}
 
-	diags.AddAttributeWarning(path.Root("name"), summary, describeLastWrite(m)+"\n"+
+	diags.AddAttributeWarning(path.Root("name"), summary, describeOwner(m)+"\n"+
 		"- If this resource is tainted, apply replaces the object. terraform untaint keeps it.\n"+
 		"- If it was renamed, add a moved block. Without one, apply "+effect+".\n"+
 		"- If another configuration or a user has the object, apply fails. Import it, or set adopt = true.")
@@ -286,8 +288,18 @@ func (r *kindResource[O]) formatMovedAdvice() string {
   }`, r.getResourceType())
 }
 
+// describeOwner returns the likely cause why the object of a new resource exists, and its last write.
+func describeOwner(m *api.Meta) string {
+	if m.Claim == "" {
+		return "This object was probably created without Terraform. " + describeLastWrite(m)
+	}
+
+	return "Another Terraform state may manage this object. To work with others, use the same backend: " +
+		`see the guide "A teammate and CI". ` + describeLastWrite(m)
+}
+
 func describeLastWrite(m *api.Meta) string {
-	return fmt.Sprintf("It was last written by %s at %s.", m.WrittenBy, formatTime(m.WrittenAt))
+	return fmt.Sprintf("The object was last written by %s at %s.", m.WrittenBy, formatTime(m.WrittenAt))
 }
 
 // describeImport returns how to manage an object of somebody else here.

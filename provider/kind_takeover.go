@@ -167,7 +167,7 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 	switch {
 	case getErr == nil && errors.Is(err, errExists):
 		diags.AddAttributeError(path.Root("name"), capitalize(object)+" already exists",
-			describeLastWrite(now.GetMeta())+" It was not touched, and was not deleted while apply waited. "+
+			describeOwner(now.GetMeta())+" It was not touched, and was not deleted while apply waited. "+
 				describeImport(r.kind, now.GetMeta())+"\n\n"+r.formatMovedAdvice()+"\n\n"+replacementAdvice)
 	case volume != nil && hasData(volume) && api.Is(err, api.Conflict) && api.BlockerOf(err) == nil:
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+object+" while it exists",

@@ -82,20 +82,23 @@ func writeGuidePrograms(t *testing.T) (dir string) {
 
 	dir = t.TempDir()
 
-	for name, script := range map[string]string{
-		"clusterd":  fmt.Sprintf(`%s="$*" exec '%s'`, clusterdArgs, self),
-		"terraform": fmt.Sprintf(`[ "$1" = init ] || exec '%s' "$@"`, terraform),
-	} {
-		// A child of this process could inherit a file that is open for writing here, and then nobody can run it.
-		install := exec.CommandContext(t.Context(), "sh", "-c", `cat >"$0" && chmod +x "$0"`, filepath.Join(dir, name))
-		install.Stdin = strings.NewReader("#!/bin/sh\n" + script + "\n")
-
-		if out, err := install.CombinedOutput(); err != nil {
-			t.Fatalf("write %s: %v\n%s", name, err, out)
-		}
-	}
+	writeScript(t, filepath.Join(dir, "clusterd"), fmt.Sprintf(`%s="$*" exec '%s'`, clusterdArgs, self))
+	writeScript(t, filepath.Join(dir, "terraform"), fmt.Sprintf(`[ "$1" = init ] || exec '%s' "$@"`, terraform))
 
 	return dir
+}
+
+// writeScript writes an executable shell script.
+func writeScript(t *testing.T, path, script string) {
+	t.Helper()
+
+	// A child of this process could inherit a file that is open for writing here, and then nobody can run it.
+	install := exec.CommandContext(t.Context(), "sh", "-c", `cat >"$0" && chmod +x "$0"`, path)
+	install.Stdin = strings.NewReader("#!/bin/sh\n" + script + "\n")
+
+	if out, err := install.CombinedOutput(); err != nil {
+		t.Fatalf("write %s: %v\n%s", path, err, out)
+	}
 }
 
 // testPlannerSecret checks that a planner's plan is empty whatever the values of a secret are, and says so.

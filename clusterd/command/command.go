@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -105,10 +106,28 @@ is enough where only one kind is possible.`,
 	root.AddCommand(newVersionCommand(env))
 
 	for _, cmd := range root.Commands() {
+		addListCommand(env, cmd)
 		reportUsageErrors(cmd)
 	}
 
 	return root
+}
+
+// addListCommand gives a group of commands that is named after a kind, such as node, the subcommand list if it
+// has none. Each list can also be called ls.
+func addListCommand(env *cli.Env, group *cobra.Command) {
+	isList := func(cmd *cobra.Command) bool { return cmd.Name() == "list" }
+
+	kind, err := api.Lookup(group.Name())
+	if err == nil && group.HasSubCommands() && !slices.ContainsFunc(group.Commands(), isList) {
+		group.AddCommand(inspect.ListCommand(env, kind.Info()))
+	}
+
+	for _, cmd := range group.Commands() {
+		if isList(cmd) {
+			cmd.Aliases = []string{"ls"}
+		}
+	}
 }
 
 // reportUsageErrors makes cmd and its subcommands fail, with the correct usage, on wrong

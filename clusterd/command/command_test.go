@@ -184,6 +184,7 @@ func TestCluster(t *testing.T) {
 		return err == nil && a.Status.Ready == 2 && a.Status.Rollout.Phase == api.RolloutComplete, err
 	})
 	t.Run("get", testGet)
+	t.Run("habits", testHabits)
 	t.Run("watch", testWatch)
 	t.Run("describe", testDescribe)
 	t.Run("export", testExport)

@@ -3,6 +3,7 @@ package command
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -52,6 +53,14 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 	})
 	eventuallyPrints(t, []string{"[" + old + "] listening\n"}, "logs", "pair", "--previous", "--since", "1h")
 	checkEndOfLog(t, c, uid)
+
+	for since, want := range map[string]int{"0": 2, "1h": 3} {
+		args := []string{"logs", "pair", "--since", since}
+		eventuallyReturns(t, fmt.Sprintf("the logs of %d pods", want), args, func(r result) bool {
+			isReplacedFirst := since == "0" || strings.HasPrefix(r.out, "["+old+"] ")
+			return isReplacedFirst && strings.Count(r.out, "listening\n") == want
+		})
+	}
 
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
 	refused(t, "app/default/nope: not found", "logs", "app/nope", "--previous")

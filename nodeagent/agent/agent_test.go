@@ -216,6 +216,10 @@ func TestLogsFollowRestarts(t *testing.T) {
 		t.Errorf("log of the previous run: %d %q, want 200 and the line begin", code, got)
 	}
 
+	if got, code := n.get("/logs?since=1h"); code != 200 || got != "begin\nbegin\n" {
+		t.Errorf("log of the last hour: %d %q, want 200 and the lines of both runs", code, got)
+	}
+
 	if err := client.Of(n.client, api.Pods).Delete(t.Context(), "default", "web-1", ""); err != nil {
 		t.Fatal(err)
 	}

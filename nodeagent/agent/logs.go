@@ -22,7 +22,8 @@ func (a *Agent) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
 }
 
 // serveLogs streams the log of a container as text. With follow, it continues with the
-// next runs of the container until the pod has ended.
+// next runs of the container until the pod has ended. With since and without tail, it begins
+// with the earlier runs that the node has kept.
 func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	options, err := logstream.ParseOptions(r.URL.Query())
 	if err != nil {
@@ -70,6 +71,13 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	if previous {
 		attempt = attempts[len(attempts)-2]
 		query.Follow = false
+	}
+
+	if !previous && !query.Since.IsZero() && query.Tail == 0 {
+		for _, earlier := range attempts[:max(len(attempts)-1, 0)] {
+			// The next restart may remove this log. If the client is gone, the next copy fails, too.
+			_ = out.Copy(r.Context(), pod.LogPath(dir, container, earlier), logfile.Query{Since: query.Since})
+		}
 	}
 
 	for {

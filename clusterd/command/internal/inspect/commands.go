@@ -26,5 +26,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 		c.newPlanCommand(),
 		c.newDiffCommand(),
 		c.newExportCommand(),
+		c.newPsCommand(),
+		c.newLsCommand(),
 	)
 }

@@ -50,9 +50,14 @@ With --selector, print the logs of all apps that have the labels.
 With --follow, the command ends when the app is deleted, or when the run of the job
 ends; its exit code is then that of the run.
 
+With --since, also print the logs of pods that were replaced in that time, and of
+earlier runs of a job, oldest first.
+
 With --previous, print the logs of what ran before: of the same container if it was
-restarted, or else of the pod that was replaced. Nodes keep the logs of a pod for
-%dh after it was deleted, and less if these logs use too much of the disk.
+restarted, or else of the pod that was replaced.
+
+Nodes keep the logs of a container's last two runs, until %dh after its pod was
+deleted, and less if these logs use too much of the disk.
 
 On a terminal, only text and colours are shown. A pipe or a file gets the log unchanged.`, int(api.LogRetention.Hours())),
 		Example: `  clusterd logs web --tail 20
@@ -83,7 +88,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.StringVarP(&opts.container, "container", "c", "", "container whose log to print (default: the main container)")
 	f.BoolVarP(&opts.follow, "follow", "f", false, "print new lines as they are written")
 	f.IntVar(&opts.tail, "tail", -1, "print only this many last lines of each log; -1 for all")
-	f.DurationVar(&opts.since, "since", 0, "print only lines that are newer than this, such as 10m")
+	f.DurationVar(&opts.since, "since", 0, "print the lines that are newer than this, such as 10m, also of replaced pods")
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
 	f.StringSliceVarP(&labels, "selector", "l", nil,
@@ -230,6 +235,8 @@ func (l *logPrinter) printJob(ctx context.Context, name string) error {
 type podSelection struct {
 	filter     client.Filter
 	isIncluded func(*api.Pod) bool
+	// isAppIncluded narrows the filter for the logs of replaced pods. Nil includes all.
+	isAppIncluded func(app string) bool
 	// awaitEnd blocks as long as further pods can start. Only --follow calls it.
 	awaitEnd func(context.Context) error
 }
@@ -240,12 +247,19 @@ var errNoLog = errors.New("could not read the log of any pod")
 // printPods prints the logs of the selected pods. With --follow, it includes new pods until
 // awaitEnd returns, and returns the error of awaitEnd.
 func (l *logPrinter) printPods(ctx context.Context, selection podSelection) error {
+	// The logs are listed before the pods, so that a new pod is not taken for a replaced one.
+	recentLogs, err := l.listRecentLogs(ctx, selection)
+	if err != nil {
+		return err
+	}
+
 	pods, revision, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, selection.filter)
 	if err != nil {
 		return err
 	}
 
 	pods = slices.DeleteFunc(pods, func(pod *api.Pod) bool { return !selection.isIncluded(pod) })
+	l.printReplaced(ctx, recentLogs, pods)
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

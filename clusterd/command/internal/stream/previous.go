@@ -94,6 +94,16 @@ func (l *logPrinter) listPreviousLogs(ctx context.Context, ownerKind, owner stri
 		return nil, err
 	}
 
+	logs, err := l.listLogs(ctx, filter)
+	if err != nil {
+		return nil, err
+	}
+
+	return findPreviousLogs(pods, logs, l.hasRestarted), nil
+}
+
+// listLogs returns the logs that the nodes have, newest first. It prints a note about unreachable nodes.
+func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) ([]api.PodLog, error) {
 	var logs api.PodLogs
 
 	path := client.Path(api.Namespaces.Info(), "", l.namespace) + "/logs"
@@ -106,8 +116,43 @@ func (l *logPrinter) listPreviousLogs(ctx context.Context, ownerKind, owner stri
 		l.printNotef("Logs on these nodes are missing, because they are not reachable: %s", nodes)
 	}
 
-	return findPreviousLogs(pods, logs.Items, l.hasRestarted), nil
+	return logs.Items, nil
 }
+
+// listRecentLogs returns the selected logs that can have lines for --since, newest first. Without that
+// flag it returns none.
+func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection) ([]api.PodLog, error) {
+	if l.opts.since <= 0 {
+		return nil, nil
+	}
+
+	logs, err := l.listLogs(ctx, selection.filter)
+
+	return slices.DeleteFunc(logs, func(log api.PodLog) bool {
+		isTooOld := !log.EndedAt.IsZero() && time.Since(log.EndedAt) > l.opts.since
+		isOfOtherApp := selection.isAppIncluded != nil && !selection.isAppIncluded(log.App)
+
+		return isTooOld || isOfOtherApp
+	}), err
+}
+
+// printReplaced prints the logs that belong to none of the current pods, one after the other from the last to the
+// first. It prints errors, and continues.
+func (l *logPrinter) printReplaced(ctx context.Context, logs []api.PodLog, current []*api.Pod) {
+	for _, log := range slices.Backward(logs) {
+		if slices.ContainsFunc(current, func(pod *api.Pod) bool { return pod.Meta.UID == log.UID }) {
+			continue
+		}
+
+		// An earlier pod may not have had the container, or never have started it.
+		err := l.printLog(ctx, newLogSource(log), "["+log.Pod+"] ")
+		if err != nil && !api.Is(err, api.NotFound) {
+			l.printError(err)
+		}
+	}
+}
+
+func newLogSource(l api.PodLog) logSource { return logSource{pod: l.Pod, uid: l.UID, node: l.Node} }
 
 // hasRestarted reports whether the container whose log is printed was restarted in the pod.
 func (l *logPrinter) hasRestarted(p *api.Pod) bool {
@@ -128,7 +173,6 @@ func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api
 		used[p.Meta.UID] = true
 	}
 
-	newSource := func(l api.PodLog) logSource { return logSource{pod: l.Pod, uid: l.UID, node: l.Node} }
 	logs = sortByEnd(logs, pods)
 
 	for _, p := range current {
@@ -142,20 +186,20 @@ func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api
 		})
 		if i >= 0 {
 			used[logs[i].UID] = true
-			out[p.Meta.UID] = newSource(logs[i])
+			out[p.Meta.UID] = newLogSource(logs[i])
 		}
 	}
 
 	for _, l := range logs {
 		if len(current) > 0 && l.App != "" && !used[l.UID] && l.CreatedAt.After(current[0].Meta.CreatedAt) {
-			out[l.UID] = newSource(l)
+			out[l.UID] = newLogSource(l)
 		}
 	}
 
 	if len(current) == 0 {
 		for _, l := range logs {
 			if l.Revision == logs[0].Revision && l.Run == logs[0].Run {
-				out[l.UID] = newSource(l)
+				out[l.UID] = newLogSource(l)
 			}
 		}
 	}

@@ -61,6 +61,7 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 			// Pods have the labels that their app had when it created them. That decides only for new apps.
 			return pod.Spec.App != "" && hasLabels(pod.Meta.Labels, required)
 		},
+		isAppIncluded: func(app string) bool { return isSelected[app] },
 		awaitEnd: func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()

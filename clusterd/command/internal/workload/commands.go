@@ -27,6 +27,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 	return cli.InGroup(cli.GroupChange,
 		c.newRunCommand(),
 		c.newRolloutCommand(),
+		c.newRollbackCommand(),
 		c.newRestartCommand(),
 		c.newScaleCommand(),
 		c.newSetCommand(),

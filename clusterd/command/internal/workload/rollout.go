@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,6 +25,15 @@ func (c commands) newRolloutCommand() *cobra.Command {
 		c.newRolloutAbortCommand(),
 		c.newRolloutUndoCommand(),
 	)
+
+	return cmd
+}
+
+// newRollbackCommand returns `rollout undo` under the name that Kamal and Helm use. The help does not list it.
+func (c commands) newRollbackCommand() *cobra.Command {
+	cmd := c.newRolloutUndoCommand()
+	cmd.Use = strings.Replace(cmd.Use, cmd.Name(), "rollback", 1)
+	cmd.Hidden = true
 
 	return cmd
 }
