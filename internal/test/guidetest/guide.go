@@ -153,7 +153,7 @@ func parseCommands(line int, text string) (all []Command) {
 		switch {
 		case word == "|" || word == "&&":
 			endCommand()
-		case strings.HasPrefix(word, "#") || word == ">": // a comment, or the file for the output
+		case strings.HasPrefix(word, "#") || word == ">" || word == "<": // a comment, or a redirection
 			endCommand()
 			return all
 		default:
