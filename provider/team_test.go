@@ -91,7 +91,7 @@ func testTeamGuide(t *testing.T, shared *cluster) {
 
 	run(teammate, "mkdir unshared\ncp main.tf unshared\ncd unshared\nterraform init\nterraform plan",
 		"… Error: Volume default/uploads already exists, and is protected from deletion … "+
-			"Another Terraform state may manage this object. … moved block … import it: … clusterd unprotect …")
+			"Another Terraform state may manage this object. … moved block: … import it: … clusterd unprotect …")
 }
 
 // installProvider returns an environment with clusterd and terraform, in which terraform init finds the provider.
