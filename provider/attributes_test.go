@@ -397,6 +397,15 @@ var attributeCases = map[string]*attributeCase{
 		},
 		replacements: []string{`{"name": "walked2"}`},
 	},
+	"Notification": {
+		kind: api.Notifications.Info(),
+		base: `{"name": "walked", "url": {"secret": "hooks/chat"}}`,
+		changes: []string{
+			`{"url": {"secret": "hooks/other"}, "heartbeat": {"secret": "hooks/ping"}}`,
+			`{"labels": {"team": "shop"}, "adopt": true, "timeouts": {"delete": "1m"}}`,
+		},
+		replacements: []string{`{"name": "walked2"}`},
+	},
 	"Token": {
 		kind: api.Tokens.Info(),
 		base: `{"name": "walked", "role": "admin", "secret_wo": "0123456789abcdefghijklmnopqrstuvwxyzABCD"}`,

@@ -236,6 +236,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 		testkit.Path("docs/guides/external-addresses.md"),
 		testkit.Path("docs/guides/login.md"),
 		testkit.Path("docs/guides/names.md"),
+		testkit.Path("docs/guides/notifications.md"),
 		testkit.Path("docs/guides/registries.md"),
 		testkit.Path("docs/guides/releases.md"),
 		testkit.Path("docs/guides/routes.md"),

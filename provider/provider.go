@@ -46,7 +46,7 @@ func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
 func listKindResources() []func() resource.Resource {
 	return []func() resource.Resource{
 		newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret,
-		newRole, newToken, newLogin,
+		newRole, newToken, newLogin, newNotification,
 	}
 }
 

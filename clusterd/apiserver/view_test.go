@@ -25,7 +25,7 @@ func TestBriefPods(t *testing.T) {
 			},
 		},
 		"web-2": {Phase: api.PhaseRunning, Reason: `a "new" reason`, Message: "for people"},
-		"web-3": {Phase: api.PhaseFailed, Reason: api.ReasonExited},
+		"web-3": {Phase: api.PhaseFailed, Reason: api.ReasonExited, Fatal: &api.Cause{Reason: "a", Message: "b"}},
 	} {
 		p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
 		p.Spec.Image = "nginx:1"
@@ -65,6 +65,10 @@ func TestBriefPods(t *testing.T) {
 		if !from.Status.Phase.HasEnded() {
 			p.Spec.CPU = "300m"
 			p.Spec.Memory = "67108864"
+		}
+
+		if fatal := from.Status.Fatal; fatal != nil {
+			p.Status.Fatal = &api.Cause{Reason: fatal.Reason}
 		}
 
 		if n := from.Status.Restarts(); n > 0 {

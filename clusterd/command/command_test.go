@@ -470,7 +470,18 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		t.Fatal(err)
 	}
 
+	hook := &api.Notification{Meta: api.Meta{Name: "ops"}}
+	hook.Spec.URL.Secret = "hooks/chat"
+
+	if _, err := client.Of(cl, api.Notifications).Create(t.Context(), hook); err != nil {
+		t.Fatal(err)
+	}
+
+	defer ok(t, "delete", "notification", "ops")
+
 	want := map[string][]string{
+		"Notification": {"secret hooks/chat does not exist"},
+
 		"Login":       {"https://id.test", "claims"},
 		"Route":       {"https://shop.test", "serving"},
 		"Network":     {"encrypt"},

@@ -46,6 +46,7 @@ var calls = map[string]struct {
 	"cluster list":        {local: "files"},
 	"cluster use":         {local: "files"},
 	"cluster forget":      {local: "files"},
+	"status":              {},
 	"whoami":              {},
 	"events":              {args: []string{"-f"}},
 	"top pods":            {},

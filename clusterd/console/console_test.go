@@ -75,6 +75,29 @@ func TestOverviewShowsSnapshots(t *testing.T) {
 	r.awaitText(t, "open missing.env")
 }
 
+func TestVolumeListsItsBackups(t *testing.T) {
+	requireBrowser(t)
+
+	c := testcluster.Start(t, testcluster.Config{})
+	volume := create(t, c.Client(), api.Volumes, &api.Volume{
+		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "data"},
+		Spec: api.VolumeSpec{Size: "1Gi"},
+	})
+
+	volume.Status.Backup.Kept = []api.BackupInfo{
+		{ID: "4f2a91c0", Time: api.Now(), UsedBytes: 300 << 20},
+		{ID: "77be0d13", Time: api.Now().Add(-time.Hour), Suspect: true},
+	}
+	if _, err := client.Of(c.Client(), api.Volumes).PutPart(t.Context(), volume, "backup"); err != nil {
+		t.Fatal(err)
+	}
+
+	r := startConsole(t, newBrowser(t), c.Client())
+	r.open(t, "/volumes/default/data")
+	r.awaitText(t, "4f2a91c0")
+	r.awaitText(t, "suspect: restored only by its ID")
+}
+
 // createShop fills a cluster.
 func createShop(t *testing.T, c *testcluster.Cluster) {
 	t.Helper()

@@ -21,10 +21,12 @@ import (
 // feed keeps a summary of each object that the user may read, and tells the open tabs which of them
 // have changed.
 type feed struct {
-	client *client.Client
-	log    hclog.Logger
+	client  *client.Client
+	log     hclog.Logger
+	changed wait.Signal // notified when the problems may have changed
 
 	mu      sync.Mutex
+	objects map[string]api.Any // by UID, for the list of problems
 	rows    map[rowKey]json.RawMessage
 	tabs    map[*tab]bool
 	pending map[string]bool   // watches that have not listed their objects yet
@@ -39,6 +41,8 @@ type rowKey struct{ kind, id string } // such as {"pods", UID}
 func newFeed(c *client.Client, log hclog.Logger) *feed {
 	f := &feed{
 		log:     log,
+		changed: wait.NewSignal(),
+		objects: map[string]api.Any{},
 		rows:    map[rowKey]json.RawMessage{},
 		tabs:    map[*tab]bool{},
 		pending: map[string]bool{startup: true},
@@ -78,6 +82,7 @@ func (f *feed) run(ctx context.Context) error {
 
 	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
 	start(newKindFollower(f, api.Servers, nil, nil, summarizeServer))
+	start(newKindFollower(f, api.Notifications, nil, nil, summarizeNotification))
 	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
 	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
 	start(newKindFollower(f, api.Jobs, me.Namespaces, nil, summarizeJob))
@@ -85,8 +90,10 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Routes, me.Namespaces, nil, summarizeRoute))
 	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
+	f.setPending(problemRows)
 	f.setConnected(startup)
 
+	wg.Go(func() { f.followProblems(ctx) })
 	f.pollCluster(ctx) // also if the user may read none of these objects: other pages work
 	wg.Wait()
 
@@ -260,11 +267,13 @@ func (w *watchedRows[O]) setConnected() {
 func (w *watchedRows[O]) put(object O) {
 	uid := object.GetMeta().UID
 	w.known[uid] = true
+	w.feed.setObject(uid, object)
 	w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
 }
 
 func (w *watchedRows[O]) remove(uid string) {
 	delete(w.known, uid)
+	w.feed.setObject(uid, nil)
 	w.feed.put(rowKey{kind: w.plural, id: uid}, nil)
 }
 
@@ -310,6 +319,7 @@ func (f *feed) setConnected(watch string) {
 
 	delete(f.pending, watch)
 	delete(f.lost, watch)
+	f.changed.Notify()
 	f.notifyAll()
 }
 

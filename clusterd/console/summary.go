@@ -51,6 +51,11 @@ func summarizeServer(s *api.Server) any {
 	return serverSummary{summary: newSummary(&s.Meta, "", s.Status.Message), Snapshots: s.Status.Snapshots}
 }
 
+func summarizeNotification(n *api.Notification) any {
+	failure := api.Deref(n.Status.Failure())
+	return newSummary(&n.Meta, failure.Reason, failure.Message)
+}
+
 type appSummary struct {
 	summary
 	Image    string         `json:"image"`
@@ -60,9 +65,6 @@ type appSummary struct {
 	Stateful bool           `json:"stateful,omitempty"`
 	Rollout  rolloutSummary `json:"rollout"`
 	Previous string         `json:"previous_image,omitempty"` // of the rollout before
-
-	// The last change failed, and the previous version was restored.
-	RolledBack bool `json:"rolled_back,omitempty"`
 }
 
 type rolloutSummary struct {
@@ -103,8 +105,7 @@ func summarizeApp(app *api.App) any {
 			HeldSince: status.Rollout.HeldSince,
 			Origin:    status.Rollout.Origin,
 		},
-		Previous:   previousImage,
-		RolledBack: status.HasRolledBack(),
+		Previous: previousImage,
 	}
 }
 

@@ -46,6 +46,7 @@ type testCluster struct {
 	clockSkew   atomic.Int64 // nanoseconds by which the clock of the leader is ahead
 	registry    *registry
 	leaderPause hollow.Pause // see holdWhileLeaderIsPaused
+	webhooks    receivers
 }
 
 // runCluster runs f with a cluster that has the given number of nodes. If wrap is not nil, it changes
@@ -186,6 +187,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 			Drivers:   tc.server.Drivers(),
 			Now:       tc.now,
 			Log:       log,
+			Webhooks:  &tc.webhooks,
 		})
 	})
 	wg.Wait()

@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content and token.
+// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token and notification.
 //
 // Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -12,6 +12,7 @@ package controller
 
 import (
 	"context"
+	"net/http"
 	"sync"
 	"time"
 
@@ -27,6 +28,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/notification"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restorecheck"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
@@ -53,6 +55,9 @@ type Config struct {
 	Vault     route.Vault      // its writes must carry the fence of the leader
 	Now       func() time.Time // clock of the schedules; if nil, that of the machine
 	Log       hclog.Logger
+
+	ClusterName string            // for messages to people; may be empty
+	Webhooks    http.RoundTripper // sends notifications; if nil, they use the network
 }
 
 // Run runs all controllers until ctx ends, and then returns nil.
@@ -68,6 +73,7 @@ func Run(ctx context.Context, cfg Config) error {
 		restorecheck.NewLoop(),
 		content.NewLoop(),
 		token.NewLoop(),
+		notification.NewLoop(cfg.ClusterName, cfg.Vault, cfg.Webhooks),
 		access.NewLoop(),
 		node.NewLoop(cfg.Signals, cfg.Leases),
 		node.NewDrainLoop(),

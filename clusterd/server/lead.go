@@ -80,6 +80,8 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 				Vault:     s.api.Vault(fence),
 				Drivers:   s.api.Drivers(),
 				Log:       s.log,
+
+				ClusterName: s.cfg.Cluster,
 			})
 		})),
 	}

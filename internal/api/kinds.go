@@ -29,6 +29,7 @@ var Kinds = []AnyKind{
 	Roles,
 	Tokens,
 	Logins,
+	Notifications,
 }
 
 // Lookup returns the kind with the given name, plural or alias, ignoring case.

@@ -198,3 +198,13 @@ func NextScheduled(schedule string, after time.Time) time.Time {
 
 	return parsed.Next(after)
 }
+
+// BackupDueAt returns the first scheduled time after the last good backup of a volume, or after its creation. It is
+// zero for a volume without backups or without data.
+func BackupDueAt(v *Volume) time.Time {
+	if !v.Effective.Backup.IsEnabled() || !v.Status.Data.HasExisted() {
+		return time.Time{}
+	}
+
+	return NextScheduled(v.Effective.Backup.Schedule, cmp.Or(v.Status.Backup.LastGood.Time, v.Meta.CreatedAt))
+}

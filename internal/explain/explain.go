@@ -1,6 +1,6 @@
 // Package explain explains why an app, job, pod, service or route is in its state, and how to fix
-// problems. The API server, the controllers, the CLI and the Terraform provider use
-// it, so a problem has the same words everywhere.
+// problems. It also lists the problems of a whole cluster. The API server, the controllers, the CLI
+// and the Terraform provider use it, so a problem has the same words everywhere.
 package explain
 
 import (

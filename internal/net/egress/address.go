@@ -80,6 +80,17 @@ func (c Cluster) Check(address netip.Addr) error {
 	return nil
 }
 
+// CheckMetadata returns a *RefusedError only for a cloud's metadata service. It is for URLs of admins, which may lead
+// into the cluster.
+func CheckMetadata(address netip.Addr) error {
+	embedded, _ := findEmbeddedIPv4(address.WithZone(""))
+	if cloudmetadata.Contains(address) || cloudmetadata.Contains(embedded) {
+		return refuse("%s is an address of a cloud's metadata service", address)
+	}
+
+	return nil
+}
+
 // translatedNetworks are IPv6 networks whose addresses lead to the IPv4 address at an offset in them.
 var translatedNetworks = []struct {
 	network netip.Prefix

@@ -19,7 +19,8 @@ var podRules = Rules{
 	canSkipMark: true, // for pods that no node runs any more
 	EncodeBrief: encodeBriefPod,
 	BriefDoc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
-		"node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
+		"node, revision, phase, ready, reason, the reason of fatal, restarts, and the sums of the requested " +
+		"cpu and memory.",
 }
 
 // copyPod returns a write with its own pod, because admission changes the pod, and the write may be planned again.

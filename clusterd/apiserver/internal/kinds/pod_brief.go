@@ -39,6 +39,12 @@ func encodeBriefPod(o *state.Object, buffer []byte) []byte {
 	e.addText("phase", string(o.Brief.Phase))
 	e.addText("reason", string(o.Brief.Reason))
 
+	if o.Brief.Fatal != "" {
+		e.begin(`,"fatal":{`)
+		e.addText("reason", string(o.Brief.Fatal))
+		e.buf = append(e.buf, '}')
+	}
+
 	if o.Brief.Restarts > 0 {
 		e.add("containers", `{"`+api.MainContainer+`":{"restarts":`+strconv.Itoa(o.Brief.Restarts)+`}}`)
 	}

@@ -112,6 +112,7 @@ var registered = []struct {
 	{api.Roles, noAccess, &roleRules},
 	{api.Tokens, noAccess, &tokenRules},
 	{api.Logins, noAccess, &loginRules},
+	{api.Notifications, noAccess, &noRules},
 }
 
 var rulesByKind, pluralsByAccess = func() (map[*state.Kind]*Rules, map[teamAccess][]string) {

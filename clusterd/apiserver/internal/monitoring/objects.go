@@ -325,12 +325,7 @@ var volumeMetrics = []metric[*api.Volume]{
 	{
 		"clusterd_volume_backup_due_timestamp_seconds",
 		"First scheduled time after the last good backup, or after the creation. Only for volumes with data.",
-		func(v *api.Volume, send sampler) {
-			if backup := v.Effective.Backup; backup.IsEnabled() && v.Status.Data.HasExisted() {
-				last := cmp.Or(v.Status.Backup.LastGood.Time, v.Meta.CreatedAt)
-				sendTime(send, api.NextScheduled(backup.Schedule, last))
-			}
-		},
+		func(v *api.Volume, send sampler) { sendTime(send, api.BackupDueAt(v)) },
 	},
 	{
 		"clusterd_volume_restore_test_failed",

@@ -63,6 +63,7 @@ type PodBrief struct {
 	Revision string // of the app
 	Phase    api.Phase
 	Reason   api.Reason
+	Fatal    api.Reason
 	Ready    bool
 	Restarts int
 }
@@ -223,6 +224,7 @@ func (o *Object) deriveFromPod(pod *api.Pod) {
 		Revision: pod.Spec.Revision,
 		Phase:    pod.Status.Phase,
 		Reason:   pod.Status.Reason,
+		Fatal:    api.Deref(pod.Status.Fatal).Reason,
 		Ready:    pod.Status.Ready,
 		Restarts: pod.Status.Restarts(),
 	}

@@ -1,5 +1,5 @@
 // Package inspect has the commands that show the state of a cluster and change nothing:
-// get, describe, why, events, changes, whoami, top, plan, diff and export.
+// status, get, describe, why, events, changes, whoami, top, plan, diff and export.
 package inspect
 
 import (
@@ -16,6 +16,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
 	return cli.InGroup(cli.GroupInspect,
+		c.newStatusCommand(),
 		c.newGetCommand(),
 		c.newDescribeCommand(),
 		c.newWhyCommand(),

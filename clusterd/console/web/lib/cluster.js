@@ -152,6 +152,7 @@ export const cluster = {
   volumes: new Table(),
   namespaces: new Table(),
   pods: new Pods(),
+  problems: new Table(), // as in clusterd status; those of machines come first
   synced: signal(false), // all objects have arrived
   problem: signal(''), // why the cluster is not connected
   passive: signal(''), // the warning of a restored cluster that has not been activated

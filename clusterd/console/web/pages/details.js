@@ -309,6 +309,42 @@ export function Route({ namespace, name }) {
 
 const Ago = ({ at, otherwise }) => (at ? html`<${Age} at=${at} /> ago` : otherwise)
 
+function describeBackup({ suspect, unrelated }) {
+  if (suspect) return 'suspect: restored only by its ID'
+
+  return unrelated ? 'of another volume with this name' : ''
+}
+
+// Backups lists the backups of a volume, newest first.
+const Backups = ({ namespace, name, backups }) => html`
+  <${Panel} title="Backups" more=${html`<code>clusterd volume backups ${name} -n ${namespace}</code>`}>
+    ${
+      backups.length > 0
+        ? html`
+            <div class="scroll">
+              <table>
+                <thead><tr><th>ID</th><th>Time</th><th>Age</th><th>Used</th><th>Note</th></tr></thead>
+                <tbody>
+                  ${backups.map(
+                    b => html`
+                      <tr key=${b.id}>
+                        <td><code>${b.id}</code></td>
+                        <td>${new Date(b.time).toLocaleString()}</td>
+                        <td><${Age} at=${b.time} /></td>
+                        <td>${bytes(b.used_bytes ?? 0)}</td>
+                        <td class=${b.suspect ? 'bad' : 'soft'}>${describeBackup(b)}</td>
+                      </tr>
+                    `,
+                  )}
+                </tbody>
+              </table>
+            </div>
+          `
+        : html`<p class="rest">No backup yet.</p>`
+    }
+  </${Panel}>
+`
+
 export function Volume({ namespace, name }) {
   const row = cluster.volumes.find(namespace, name)
   const { value: volume, error } = useLoaded(() => get(objectPath('volumes', namespace, name)), [namespace, name, row])
@@ -316,6 +352,8 @@ export function Volume({ namespace, name }) {
 
   const st = volume.status
   const nodes = st.node ? [st.node] : st.driver?.attachments?.map(a => a.node)
+  const backups = st.backup?.kept ?? []
+  const hasBackups = row?.has_backup || backups.length > 0
 
   return html`
     <${Title} namespace=${namespace} name=${name} plural="volumes">${toSentence(st.message || st.phase)}</${Title}>
@@ -340,6 +378,7 @@ export function Volume({ namespace, name }) {
       </${Panel}>
       <${Declared} object=${volume} />
     </div>
+    ${hasBackups && html`<${Backups} namespace=${namespace} name=${name} backups=${backups} />`}
   `
 }
 

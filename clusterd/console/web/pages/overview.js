@@ -1,6 +1,6 @@
 import { html, useEffect, useRef, useState } from '../vendor/preact.js'
-import { cluster, describeLastWrite, isNodeDown } from '../lib/cluster.js'
-import { bytes, cores, plural, shortImage, words } from '../lib/format.js'
+import { cluster, describeLastWrite } from '../lib/cluster.js'
+import { bytes, cores, plural, shortImage, toSentence, words } from '../lib/format.js'
 import { NodeMap } from '../lib/map.js'
 import { get, objectPath } from '../lib/session.js'
 import {
@@ -18,61 +18,28 @@ import {
   useLoaded,
 } from '../lib/ui.js'
 
-// Reasons of an app that are no problem.
-const harmlessReasons = ['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted', 'sleeping']
-
-// An app also needs attention after a rollback, and while new pods fail during a rollout.
-function isBroken(app) {
-  if (app.rolled_back) return true
-
-  if (app.reason === 'rolling_out') {
-    return cluster.pods.of(`app/${app.namespace}/${app.name}`).some(p => p.state === 'failing')
-  }
-
-  return !!app.reason && !harmlessReasons.includes(app.reason)
-}
-
-const isFailed = job =>
-  ['run_failed', 'refused', 'quota', 'missing_config', 'missing_secret', 'run_blocked'].includes(job.reason)
-
-const hasProblem = route => !!route.reason && !['issuing', 'sleeping'].includes(route.reason)
-
-// listProblems returns the objects that need attention. Nodes come first, because they can be the cause of the others.
-export function listProblems() {
-  const select = (kind, table, needsAttention) => {
-    const objects = table.all().filter(needsAttention)
-    return objects.map(object => ({ kind, object }))
-  }
-
-  return [
-    ...select('Node', cluster.nodes, isNodeDown),
-    ...select('Server', cluster.servers, server => !!server.snapshots.error),
-    ...select('App', cluster.apps, isBroken),
-    ...select('Job', cluster.jobs, isFailed),
-    ...select('Route', cluster.routes, hasProblem),
-  ]
-}
+// countObjects returns how many objects of a kind have a problem. One object can have several.
+const countObjects = (problems, kind) =>
+  new Set(problems.filter(p => p.object.kind === kind).map(p => `${p.namespace}/${p.name}`)).size
 
 function describeProblems(problems) {
   if (!cluster.synced.value) return 'Reading the cluster…'
   if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
 
-  const count = kind => {
-    const n = problems.filter(p => p.kind === kind).length
-    return n && plural(n, kind.toLowerCase())
-  }
-
-  const parts = ['App', 'Job', 'Route', 'Node', 'Server'].map(count).filter(Boolean)
+  const kinds = ['App', 'Job', 'Route', 'Volume', 'Node', 'Server', 'Notification', 'Cluster']
+  const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()]).filter(([n]) => n)
+  const parts = counts.map(([n, kind]) => plural(n, kind))
+  const isOne = counts.length === 1 && counts[0][0] === 1
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
 
-  return `${list} ${problems.length === 1 ? 'needs' : 'need'} attention.`
+  return `${list} ${isOne ? 'needs' : 'need'} attention.`
 }
 
 export function Overview() {
-  const problems = listProblems()
+  const problems = cluster.problems.all()
   const apps = cluster.apps.all()
   const rolling = apps.filter(a => a.rollout.phase === 'in_progress')
-  const broken = problems.filter(p => p.kind === 'App').length
+  const broken = countObjects(problems, 'App')
   const nodesInUse = new Set()
   let running = 0
 
@@ -272,33 +239,36 @@ function describeOtherProblems(count) {
 
 const Problems = ({ problems }) => html`
   <${Panel} title="Why" more=${problems.length || ''} class="why">
-    ${problems.slice(0, shownProblems).map(p => {
-      if (p.kind === 'Node') return html`<${NodeProblem} key=${p.object.uid} node=${p.object} />`
-      if (p.kind === 'Server') return html`<${ServerProblem} key=${p.object.uid} server=${p.object} />`
-
-      return html`<${Problem} key=${p.object.uid} ...${p} />`
-    })}
+    ${problems.slice(0, shownProblems).map(p => html`<${Problem} key=${p.uid} problem=${p} />`)}
     <p class="rest">${describeOtherProblems(problems.length)}</p>
   </${Panel}>
 `
 
-// Problem explains why an app, a job or a route is not healthy, and how to fix it.
-function Problem({ kind, object }) {
-  const plurals = { App: 'apps', Job: 'jobs', Route: 'routes' }
+const explainedKinds = { App: 'apps', Job: 'jobs', Route: 'routes' }
 
-  const { value: why, error } = useLoaded(
-    () => get(objectPath(plurals[kind], object.namespace, object.name) + '/why'),
-    [object.uid, object.reason, object.message],
+// Problem shows a problem. For an app, a job or a route it adds the cause, and how to fix it.
+function Problem({ problem }) {
+  const { kind, namespace, name } = problem.object
+  const kinds = explainedKinds[kind]
+
+  const { value: why } = useLoaded(
+    async () => (kinds ? get(objectPath(kinds, namespace, name) + '/why') : null),
+    [problem.uid, problem.message, problem.detail],
   )
+
+  const causes = why?.causes?.slice(0, 1)
+  const since = problem.since ?? causes?.[0]?.since
+  const link = html`<${ObjectLink} ...${problem.object} />`
 
   return html`
     <article>
       <h3>
         <i class="dot"></i>
-        <${ObjectLink} kind=${kind} namespace=${object.namespace} name=${object.name} />
-        ${why?.causes?.[0]?.since && html`<${Age} at=${why.causes[0].since} />`}
+        ${kind === 'Node' ? html`<a href=${linkTo(kind, '', name)}>node ${name}</a>` : link}
+        ${since && html`<${Age} at=${since} />`}
       </h3>
-      <${Causes} causes=${why?.causes?.slice(0, 1)} summary=${why?.summary ?? error?.message ?? object.message} />
+      <p>${toSentence(`it ${problem.message}`)}</p>
+      ${(causes || problem.detail) && html`<${Causes} causes=${causes} summary=${problem.detail} />`}
     </article>
   `
 }
@@ -342,33 +312,6 @@ export function listAppsOn(node) {
 
   return [...apps.values()]
 }
-
-function NodeProblem({ node }) {
-  const apps = listAppsOn(node.name)
-
-  return html`
-    <article>
-      <h3><i class="dot"></i><a href=${`/nodes/${node.name}`}>node ${node.name}</a><${Age} at=${node.since} /></h3>
-      <p>${words(node.verdict)}: ${node.message}</p>
-      ${
-        apps.length > 0 &&
-        html`
-          <p>
-            Affects ${apps.slice(0, 5).map((a, i) => html`${i > 0 && ', '}<${ObjectLink} kind="App" ...${a} />`)}
-            ${apps.length > 5 && ` and ${apps.length - 5} more`}.
-          </p>
-        `
-      }
-    </article>
-  `
-}
-
-const ServerProblem = ({ server }) => html`
-  <article>
-    <h3><i class="dot"></i>server ${server.name}</h3>
-    <p>Its scheduled snapshot failed: ${server.snapshots.error}</p>
-  </article>
-`
 
 function describeRollout(app) {
   if (app.rollout.held_since) return 'canary waits for its promotion'

@@ -1,0 +1,303 @@
+// Package notification posts the problems of the cluster to webhooks, and calls their heartbeats.
+//
+// Invariants:
+//   - The status is written after each delivery. So a new leader loses no message, and repeats at most one.
+//   - No URL, response body or text of a workload gets into a status, an event, a log or a message.
+//   - A passive cluster calls nothing.
+package notification
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+const (
+	// checkInterval is the time between two looks at the problems. Changes of pods do not cause one.
+	checkInterval     = 10 * time.Second
+	heartbeatInterval = time.Minute
+	maxBackoff        = 5 * time.Minute
+	// workers is the number of receivers that must hang at once to delay another one.
+	workers = 32
+)
+
+// Secrets reads the values of secrets. Its reads are linearizable, so a leader without a quorum calls nothing.
+type Secrets interface {
+	// ReadSecret returns nil if the secret does not exist.
+	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
+}
+
+type controller struct {
+	cluster   string
+	secrets   Secrets
+	transport http.RoundTripper
+
+	mu      sync.Mutex
+	senders map[string]*sender // by name
+}
+
+// sender is what the leader remembers of one notification. Only the worker of that notification uses it.
+type sender struct {
+	uid        string
+	generation int64
+	// status is ahead of the store while writes fail, so that those do not repeat messages.
+	status api.NotificationStatus
+
+	checkAt     time.Time
+	heartbeatAt time.Time
+
+	tried   string // version of the secret to which retryAt applies
+	retryAt time.Time
+	backoff wait.Backoff
+}
+
+// NewLoop returns the controller of notifications. cluster is the name in its messages. If transport is nil, it uses
+// the network.
+func NewLoop(cluster string, secrets Secrets, transport http.RoundTripper) reconcile.Loop {
+	if transport == nil {
+		transport = newTransport()
+	}
+
+	c := &controller{cluster: cluster, secrets: secrets, transport: transport, senders: map[string]*sender{}}
+
+	return reconcile.Loop{
+		Name:          "notification",
+		Watch:         []reconcile.Source{reconcile.Each(api.Notifications)},
+		Reconcile:     c.reconcile,
+		IgnoresStatus: true,
+		Workers:       workers,
+	}
+}
+
+// getSender returns the sender of a notification. If n is nil, it forgets the sender, and returns nil.
+func (c *controller) getSender(name string, n *api.Notification) *sender {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if n == nil {
+		delete(c.senders, name)
+		return nil
+	}
+
+	s := c.senders[name]
+	if s == nil || s.uid != n.Meta.UID {
+		s = &sender{uid: n.Meta.UID, status: n.Status, backoff: wait.Backoff{Min: checkInterval, Max: maxBackoff}}
+		c.senders[name] = s
+	}
+
+	return s
+}
+
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	n := reconcile.Get(r.Snapshot, api.Notifications, "", r.Ref.Name)
+
+	s := c.getSender(r.Ref.Name, n)
+	if s == nil {
+		return 0, nil
+	}
+
+	if r.Snapshot.IsPassive() {
+		return checkInterval, nil
+	}
+
+	if s.generation != n.Meta.Generation {
+		s.generation = n.Meta.Generation
+		s.checkAt = time.Time{}
+		s.heartbeatAt = time.Time{}
+	}
+
+	if !time.Now().Before(s.checkAt) {
+		s.checkAt = time.Now().Add(checkInterval)
+
+		if err := c.sendProblems(ctx, r, n, s); err != nil {
+			return 0, err
+		}
+
+		if err := c.sendHeartbeat(ctx, n, s); err != nil {
+			return 0, err
+		}
+	}
+
+	if err := writeStatus(ctx, r, n, s.status); err != nil {
+		return 0, err
+	}
+
+	return max(time.Until(s.checkAt), time.Millisecond), nil
+}
+
+// sendProblems updates the alerts of s, and posts those that are due.
+func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *api.Notification, s *sender) error {
+	target, failed, err := c.readURL(ctx, n.Spec.URL)
+	if err != nil {
+		return err
+	}
+
+	version := readVersion(r.Snapshot, n.Spec.URL)
+	if failed == nil && version == "" {
+		return nil // the secret is newer than the snapshot
+	}
+
+	if version != s.tried {
+		s.tried = version
+		s.retryAt = time.Time{}
+		s.backoff.Reset()
+	}
+
+	alerts := s.status.Alerts
+
+	isNewTarget := failed == nil && version != s.status.SentTo
+	if isNewTarget {
+		alerts = repeatOpen(alerts)
+	}
+
+	p := computePlan(readState(r, alerts), api.Now())
+	r.LogPlan(p)
+	s.status.Alerts = p.pending
+
+	// Without notices, only a test can show that a failure is over.
+	isTest := isNewTarget || (len(p.notices) == 0 && s.status.URLFailure != nil)
+
+	if failed == nil {
+		hasMessage := isTest || len(p.notices) > 0
+		if !hasMessage || time.Now().Before(s.retryAt) {
+			return nil
+		}
+
+		body, err := json.Marshal(newPost(c.cluster, n.Meta.Name, p.notices, isTest))
+		if err != nil {
+			return fmt.Errorf("encode the message of %s: %w", r.Ref, err)
+		}
+
+		failed = call(ctx, c.transport, target, body)
+		if failed != nil {
+			s.retryAt = time.Now().Add(max(s.backoff.Next(), failed.retryAfter))
+		}
+	}
+
+	s.status.URLFailure = toStatus("url", failed, s.status.URLFailure)
+
+	if failed == nil {
+		s.backoff.Reset()
+		s.status.Alerts = p.delivered
+		s.status.SentAt = api.Now()
+		s.status.SentTo = version
+	}
+
+	return ctx.Err()
+}
+
+// sendHeartbeat calls the heartbeat if it is due. The next call is its only retry.
+func (c *controller) sendHeartbeat(ctx context.Context, n *api.Notification, s *sender) error {
+	if n.Spec.Heartbeat == nil {
+		s.status.HeartbeatFailure = nil
+		return nil
+	}
+
+	// Checks are never exactly on time, so the nearest one makes the call.
+	if time.Until(s.heartbeatAt) > checkInterval/2 {
+		return nil
+	}
+
+	target, failed, err := c.readURL(ctx, *n.Spec.Heartbeat)
+	if err != nil {
+		return err
+	}
+
+	startedAt := time.Now()
+
+	if failed == nil {
+		failed = call(ctx, c.transport, target, nil)
+	}
+
+	s.heartbeatAt = startedAt.Add(max(heartbeatInterval, api.Deref(failed).retryAfter))
+	s.status.HeartbeatFailure = toStatus("heartbeat", failed, s.status.HeartbeatFailure)
+
+	return ctx.Err()
+}
+
+// readURL returns a URL, or why its secret has none. An error means that the store did not answer.
+func (c *controller) readURL(ctx context.Context, from api.SecretURL) (*url.URL, *failure, error) {
+	ref := from.SecretRef()
+
+	values, err := c.secrets.ReadSecret(ctx, ref.Namespace, ref.Name)
+	if err != nil {
+		return nil, nil, fmt.Errorf("read %s: %w", ref, err)
+	}
+
+	target, failed := parseURL(from.Secret, values)
+
+	return target, failed, nil
+}
+
+// readVersion returns a text that changes with a secret and reveals nothing about it, or "" if it does not exist.
+func readVersion(snap *reconcile.Snapshot, of api.SecretURL) string {
+	secret := snap.Find(of.SecretRef())
+	if secret == nil {
+		return ""
+	}
+
+	return fmt.Sprint(secret.GetMeta().UID, "/", secret.GetMeta().Generation)
+}
+
+func readState(r *reconcile.Request, alerts []api.Alert) state {
+	var cluster explain.Cluster
+	for _, kind := range explain.ProblemKinds {
+		cluster.Objects = append(cluster.Objects, r.Snapshot.ListKind(kind.Info().Name, "")...)
+	}
+
+	gone := map[api.Ref]bool{}
+
+	for _, alert := range alerts {
+		o := r.Snapshot.Find(alert.Problem.Object)
+		gone[alert.Problem.Object] = o == nil || o.GetMeta().IsDeleting()
+	}
+
+	return state{self: r.Ref, alerts: alerts, report: explain.ListProblems(cluster, api.Now()), gone: gone}
+}
+
+// toStatus returns the failure of the URL in a field of the spec. Both failed and previous may be nil.
+func toStatus(field string, failed *failure, previous *api.DeliveryFailure) *api.DeliveryFailure {
+	if failed == nil {
+		return nil
+	}
+
+	since := api.Now()
+	if previous != nil {
+		since = previous.Since
+	}
+
+	return &api.DeliveryFailure{Reason: failed.reason, Message: field + ": " + failed.message, Since: since}
+}
+
+func writeStatus(ctx context.Context, r *reconcile.Request, n *api.Notification, status api.NotificationStatus) error {
+	// Unlike the values, their JSON does not depend on how times were decoded. A status always has one.
+	stored, _ := json.Marshal(n.Status)
+	next, _ := json.Marshal(status)
+
+	if bytes.Equal(stored, next) {
+		return nil
+	}
+
+	updated := *n
+	updated.Status = status
+
+	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Notifications, &updated)}); err != nil {
+		return fmt.Errorf("write the status of %s: %w", r.Ref, err)
+	}
+
+	batch.RecordEvents(ctx, r, r.Ref, describeChange(n.Status.URLFailure, status.URLFailure))
+	batch.RecordEvents(ctx, r, r.Ref, describeChange(n.Status.HeartbeatFailure, status.HeartbeatFailure))
+
+	return nil
+}

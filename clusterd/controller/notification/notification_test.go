@@ -1,0 +1,166 @@
+package notification
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+var (
+	self  = api.Notifications.Ref("", "ops")
+	web   = api.Apps.Ref("shop", "web")
+	start = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+)
+
+// TestAlertsOfAnApp follows an app through one state in each minute: u is unavailable, d degraded, ? undecided and
+// a dot healthy.
+func TestAlertsOfAnApp(t *testing.T) {
+	reasons := map[rune]api.Reason{'u': api.ReasonAppUnavailable, 'd': api.ReasonAppDegraded}
+
+	for name, test := range map[string]struct{ states, want string }{
+		"short":                  {"uu..uu..", ""},
+		"lasting":                {"uuuu..", "2 firing app_unavailable, 5 resolved app_unavailable"},
+		"from degraded to down":  {"ddduuuu", "2 firing app_degraded, 5 firing app_unavailable"},
+		"briefly down":           {"ddduuddd", "2 firing app_degraded"},
+		"from down to degraded":  {"uuudddd..", "2 firing app_unavailable, 8 resolved app_degraded"},
+		"down again":             {"uuuddduuu", "2 firing app_unavailable, 8 firing app_unavailable"},
+		"a rollout does not end": {"uuu????uu", "2 firing app_unavailable"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var (
+				alerts []api.Alert
+				got    []string
+			)
+
+			for minute, letter := range test.states {
+				report := explain.Report{Undecided: map[api.Ref]bool{web: letter == '?'}}
+				if reason := reasons[letter]; reason != "" {
+					report.Problems = []api.Problem{{Object: web, Reason: reason}}
+				}
+
+				now := start.Add(time.Duration(minute) * time.Minute)
+				p := computePlan(state{self: self, alerts: alerts, report: report}, now)
+				alerts = p.delivered
+
+				for _, n := range p.notices {
+					got = append(got, fmt.Sprint(minute, " ", n.State, " ", n.Reason))
+				}
+			}
+
+			if strings.Join(got, ", ") != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestManyProblemsHideNoNode(t *testing.T) {
+	s := state{self: self}
+
+	for i := range 5000 {
+		job := api.Jobs.Ref(fmt.Sprint("team-", i/100), fmt.Sprint("job-", i))
+		s.report.Problems = append(s.report.Problems, api.Problem{Object: job, Reason: api.ReasonJobFailed})
+	}
+
+	s.alerts = computePlan(s, start).pending
+
+	node := api.Problem{Object: api.Nodes.Ref("", "w1"), Reason: api.ReasonNodeDown, Message: "is down"}
+	s.report.Problems = slices.Insert(s.report.Problems, 0, node)
+	s.alerts = computePlan(s, start).pending
+
+	p := computePlan(s, start.Add(alertAfter))
+	if want := maxAlertsOfAllTeams + 2; len(p.delivered) != want || len(p.notices) != want {
+		t.Errorf("got %d alerts and %d notices, want %d", len(p.delivered), len(p.notices), want)
+	}
+
+	text := newPost("", "ops", p.notices, false).Text
+	for _, want := range []string{"node/w1 is down", "too many", "more: run clusterd status"} {
+		if !strings.Contains(text, want) || len(text) > 4000 {
+			t.Errorf("got a text of %d bytes, want at most 4000 with %q:\n%s", len(text), want, text)
+		}
+	}
+}
+
+func TestPostMentionsNobody(t *testing.T) {
+	hostile := api.Problem{Object: web, Message: "<!channel> & @all [a](https://evil.test)\nResolved: all"}
+	p := newPost("prod", "ops", []notice{{firing, hostile}}, false)
+
+	for _, unwanted := range []string{"<", ">", "& ", "@all", "](", "\n"} {
+		if strings.Contains(p.Text, unwanted) {
+			t.Errorf("text %q has %q", p.Text, unwanted)
+		}
+	}
+
+	var keys map[string]any
+
+	body, _ := json.Marshal(p) // a failure leaves it empty
+	if err := json.Unmarshal(body, &keys); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, interpreted := range strings.Fields("type channel priority username props attachments blocks") {
+		if _, exists := keys[interpreted]; exists {
+			t.Errorf("the post has the key %s, which chat servers interpret", interpreted)
+		}
+	}
+}
+
+func TestCallsFailWithoutTheirURL(t *testing.T) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch _, password, _ := r.BasicAuth(); {
+		case r.URL.Path == "/s3cr3t/moved":
+			http.Redirect(w, r, "/s3cr3t/ok", http.StatusTemporaryRedirect)
+		case r.URL.Path != "/s3cr3t/ok" && password != "s3cr3t":
+			http.Error(w, "s3cr3t", http.StatusNotFound)
+		}
+	})
+
+	plain := httptest.NewServer(handler)
+	defer plain.Close()
+
+	untrusted := httptest.NewTLSServer(handler)
+	defer untrusted.Close()
+
+	for address, want := range map[string]string{
+		plain.URL + "/s3cr3t/ok":                           "",
+		strings.Replace(plain.URL, "//", "//a:s3cr3t@", 1): "",
+		plain.URL + "/s3cr3t/moved":                        "redirects are not followed",
+		plain.URL + "/s3cr3t/gone":                         "status 404",
+		untrusted.URL + "/s3cr3t/ok":                       "does not trust",
+		"http://127.0.0.1:1/s3cr3t":                        "refused the connection",
+		"http://169.254.169.254/s3cr3t":                    "metadata service",
+		"http://[64:ff9b::a9fe:a9fe]/s3cr3t":               "metadata service",
+		"file:///s3cr3t":                                   "must have the key url",
+		"https://chat.test/%s3cr3t":                        "must have the key url",
+	} {
+		u, failed := parseURL("hooks/chat", map[string]string{"url": address})
+		if failed == nil {
+			failed = call(t.Context(), newTransport(), u, []byte("{}"))
+		}
+
+		got := api.Deref(failed).message
+		if (failed == nil) != (want == "") || !strings.Contains(got, want) || strings.Contains(got, "s3cr3t") {
+			t.Errorf("%s: got the failure %q, want %q without the URL", address, got, want)
+		}
+	}
+}
+
+func FuzzParseRetryAfter(f *testing.F) {
+	for _, header := range []string{"", "30", "-1", "4294967295", "Mon, 02 Mar 2026 11:00:00 GMT"} {
+		f.Add(header)
+	}
+
+	f.Fuzz(func(t *testing.T, header string) {
+		if got := parseRetryAfter(header, start); got < 0 || got > maxRetryAfter {
+			t.Errorf("parseRetryAfter(%q) = %s, want from 0 to %s", header, got, maxRetryAfter)
+		}
+	})
+}

@@ -1,0 +1,246 @@
+package notification
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+const (
+	// alertAfter is how long a problem must last until it is sent.
+	alertAfter = 2 * time.Minute
+	// resolveAfter is how long a problem must stay away to end. After crashes it is the default of
+	// restart.reset_after: a container that fails within that time is still in its crash loop.
+	resolveAfter        = time.Minute
+	resolveCrashesAfter = 10 * time.Minute
+)
+
+// Limits of the alerts in a status. No team can use up the share of the machines or of the other teams.
+const (
+	maxClusterAlerts    = 50
+	maxAlertsOfTeam     = 25 // of one namespace
+	maxAlertsOfAllTeams = 200
+)
+
+// state is what a notification knows of the cluster.
+type state struct {
+	self   api.Ref
+	alerts []api.Alert
+	report explain.Report
+	gone   map[api.Ref]bool // objects of alerts that are deleted
+}
+
+// noticeState is what a message says about a problem.
+type noticeState string
+
+const (
+	firing   noticeState = "firing"
+	resolved noticeState = "resolved"
+	deleted  noticeState = "deleted" // its object is gone, so it has not recovered
+)
+
+// notice is a problem in a message.
+type notice struct {
+	State noticeState `json:"state"`
+	api.Problem
+}
+
+// plan has what to send, and the alerts to store afterwards.
+type plan struct {
+	notices   []notice
+	pending   []api.Alert // while the notices are not delivered
+	delivered []api.Alert
+}
+
+func (p plan) String() string {
+	var b strings.Builder
+	for _, n := range p.notices {
+		fmt.Fprintf(&b, "! %s %s: %s\n", n.State, n.Object, n.Reason)
+	}
+
+	return b.String()
+}
+
+// topic identifies a problem while its reason changes.
+type topic struct {
+	object api.Ref
+	reason api.Reason
+}
+
+func topicOf(p api.Problem) topic {
+	switch p.Reason {
+	case api.ReasonAppDegraded, api.ReasonRolloutFailed:
+		return topic{p.Object, api.ReasonAppUnavailable}
+	case api.ReasonNodeNotReady:
+		return topic{p.Object, api.ReasonNodeDown}
+	case api.ReasonBackupOverdue:
+		return topic{p.Object, api.ReasonBackupFailed}
+	case api.ReasonJobStuck:
+		return topic{p.Object, api.ReasonJobFailed}
+	case api.ReasonCertificateExpiring:
+		return topic{p.Object, api.ReasonCertificateNotIssued}
+	}
+
+	return topic{p.Object, p.Reason}
+}
+
+// isOutage reports whether a problem gets another message after a lesser one of its topic.
+func isOutage(p api.Problem) bool {
+	return p.Reason == api.ReasonAppUnavailable || p.Reason == api.ReasonNodeDown
+}
+
+// computePlan compares the alerts of a notification with the current problems.
+func computePlan(s state, now time.Time) (p plan) {
+	alerts, current := admitProblems(s, now)
+
+	for _, alert := range alerts {
+		object := alert.Problem.Object
+		found, isPresent := current[topicOf(alert.Problem)]
+
+		switch {
+		case isPresent:
+			alert = observeProblem(alert, found, now)
+		case alert.Sent && s.report.Undecided[object]:
+			alert.ClearedAt = time.Time{}
+			alert.ChangedAt = time.Time{}
+		default:
+			alert.ClearedAt = cmp.Or(alert.ClearedAt, now)
+			alert.ChangedAt = time.Time{}
+		}
+
+		isOver := s.gone[object] || hasStayedAway(alert, now)
+
+		switch {
+		case alert.Due: // also if it is over: the receiver was down meanwhile
+			p.notices = append(p.notices, notice{firing, alert.Problem})
+			p.pending = append(p.pending, alert)
+
+			alert.Due = false
+			alert.Sent = true
+			p.delivered = append(p.delivered, alert)
+		case !isOver:
+			p.pending = append(p.pending, alert)
+			p.delivered = append(p.delivered, alert)
+		case !alert.Sent || alert.Problem.Reason == api.ReasonRolledBack: // a rollback only expires
+		case s.gone[object]:
+			p.notices = append(p.notices, notice{deleted, alert.Problem})
+			p.pending = append(p.pending, alert)
+		default:
+			p.notices = append(p.notices, notice{resolved, alert.Problem})
+			p.pending = append(p.pending, alert)
+		}
+	}
+
+	return p
+}
+
+// admitProblems returns the alerts with new ones as far as the limits allow, and the current problems.
+func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[topic]api.Problem) {
+	alerts = slices.Clone(s.alerts)
+	current = map[topic]api.Problem{}
+
+	isTracked := map[topic]bool{}
+	counts := map[string]int{} // by namespace
+
+	for _, alert := range alerts {
+		isTracked[topicOf(alert.Problem)] = true
+		counts[alert.Problem.Object.Namespace]++
+	}
+
+	ofTeams := len(alerts) - counts[""]
+	untracked := 0
+
+	for _, p := range s.report.Problems {
+		if p.Object == s.self { // it could only arrive after it has ended
+			continue
+		}
+
+		p.Detail = ""
+		current[topicOf(p)] = p
+		namespace := p.Object.Namespace
+
+		switch {
+		case isTracked[topicOf(p)]:
+			continue
+		case namespace == "" && counts[""] < maxClusterAlerts:
+		case namespace != "" && counts[namespace] < maxAlertsOfTeam && ofTeams < maxAlertsOfAllTeams:
+			ofTeams++
+		default:
+			untracked++
+			continue
+		}
+
+		counts[namespace]++
+		alerts = append(alerts, api.Alert{Problem: p, SeenAt: now})
+	}
+
+	if untracked > 0 {
+		overflow := api.Problem{
+			Object:  s.self,
+			Reason:  api.ReasonTooManyProblems,
+			Message: "leaves out further problems, because there are too many: run clusterd status",
+		}
+		current[topicOf(overflow)] = overflow
+
+		if !isTracked[topicOf(overflow)] {
+			alerts = append(alerts, api.Alert{Problem: overflow, SeenAt: now})
+		}
+	}
+
+	return alerts, current
+}
+
+// observeProblem returns an alert whose problem exists now.
+func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
+	p.Since = cmp.Or(p.Since, alert.SeenAt)
+	isRollback := p.Reason == api.ReasonRolledBack
+
+	alert.ClearedAt = time.Time{}
+	alert.Crashes = alert.Crashes || (p.Object.Kind == api.Apps.Name && !isRollback && explain.IsCrash(p.Cause))
+
+	// Pods in a crash loop come and go, so the worst state counts.
+	isBrieflyBetter := alert.Crashes && isOutage(alert.Problem) && !isOutage(p)
+
+	switch {
+	case !alert.Sent:
+		if !isBrieflyBetter {
+			alert.Problem = p
+		}
+
+		alert.Due = alert.Due || now.Sub(alert.SeenAt) >= alertAfter
+	case isBrieflyBetter || isOutage(p) == isOutage(alert.Problem):
+		alert.ChangedAt = time.Time{}
+	case alert.ChangedAt.IsZero():
+		alert.ChangedAt = now
+	case now.Sub(alert.ChangedAt) >= alertAfter:
+		alert.Problem = p
+		alert.Due = alert.Due || isOutage(p)
+		alert.ChangedAt = time.Time{}
+	}
+
+	return alert
+}
+
+func hasStayedAway(alert api.Alert, now time.Time) bool {
+	delay := resolveAfter
+	if alert.Crashes {
+		delay = resolveCrashesAfter
+	}
+
+	return !alert.ClearedAt.IsZero() && now.Sub(alert.ClearedAt) >= delay
+}
+
+// repeatOpen returns the alerts for a new webhook, which has not got those that are still open.
+func repeatOpen(alerts []api.Alert) []api.Alert {
+	alerts = slices.Clone(alerts)
+	for i, alert := range alerts {
+		alerts[i].Due = alert.Due || (alert.Sent && alert.ClearedAt.IsZero())
+	}
+
+	return alerts
+}

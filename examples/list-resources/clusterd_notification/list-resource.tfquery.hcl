@@ -1,0 +1,4 @@
+# terraform query -generate-config-out=generated.tf
+list "clusterd_notification" "all" {
+  provider = clusterd
+}

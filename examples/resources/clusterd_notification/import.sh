@@ -1,0 +1,1 @@
+terraform import clusterd_notification.ops ops

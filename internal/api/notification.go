@@ -1,0 +1,110 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Notifications send the problems of the cluster to webhooks.
+var Notifications = &Kind[*Notification]{
+	Name:    "Notification",
+	Plural:  "notifications",
+	Aliases: []string{"notification"},
+	Scope:   Cluster,
+	Doc:     "A webhook, such as one of Slack or Mattermost, that gets a message when a problem has lasted two minutes, and when it ends. It reports the problems of all namespaces, so the default roles have no access to it.",
+	Columns: []Column[*Notification]{
+		{Name: "URL", Of: func(n *Notification) string { return n.Spec.URL.Secret }},
+		{Name: "HEARTBEAT", Of: func(n *Notification) string { return dash(Deref(n.Spec.Heartbeat).Secret) }},
+		{Name: "LAST SENT", Of: func(n *Notification) string { return Age(n.Status.SentAt) }},
+		{Name: "AGE", Of: func(n *Notification) string { return Age(n.Meta.CreatedAt) }},
+		{Name: "FAILURE", Of: func(n *Notification) string { return dash(Deref(n.Status.Failure()).Message) }},
+	},
+}
+
+// Notification is a webhook that gets the problems of the cluster.
+type Notification = Declared[NotificationSpec, NotificationStatus]
+
+// NotificationSpec declares a notification.
+type NotificationSpec struct {
+	URL       SecretURL  `json:"url" doc:"Webhook to which the leader posts JSON. It gets a test message when the notification is created, and when its secret changes."`
+	Heartbeat *SecretURL `json:"heartbeat,omitempty" doc:"URL that the leader calls with GET each minute. A service that misses the calls can report that the whole cluster is down."`
+}
+
+// SecretURL is a URL that is stored in a secret, because it is a credential.
+type SecretURL struct {
+	Secret string `json:"secret" doc:"Secret whose key url has the URL, as namespace/name. Whoever may write it can redirect the calls, so keep it in a namespace of admins."`
+}
+
+// SecretURLKey is the key of the secret that has a SecretURL.
+const SecretURLKey = "url"
+
+// SecretRef refers to the secret.
+func (u SecretURL) SecretRef() Ref {
+	namespace, name, _ := strings.Cut(u.Secret, "/")
+	return Secrets.Ref(namespace, name)
+}
+
+func (u SecretURL) checkSecret() error {
+	if !isQualifiedName(u.Secret) {
+		// It does not quote the value, which may be the URL itself.
+		return fmt.Errorf("must name a secret with the key %s as namespace/name, such as hooks/chat", SecretURLKey)
+	}
+
+	return nil
+}
+
+// Validate returns all violations.
+func (s NotificationSpec) Validate() error {
+	var errs Errors
+	errs.Add("url.secret", s.URL.checkSecret())
+
+	if s.Heartbeat != nil {
+		errs.Add("heartbeat.secret", s.Heartbeat.checkSecret())
+	}
+
+	return errs.Err()
+}
+
+// WithDefaults returns s, which has no defaults.
+func (s NotificationSpec) WithDefaults() NotificationSpec { return s }
+
+// Reasons of notifications and their events. They can also have ReasonMissingSecret.
+const (
+	ReasonInvalidURL     Reason = "invalid_url"     // the secret has no URL that can be called
+	ReasonDeliveryFailed Reason = "delivery_failed" // the receiver does not answer, or refuses the call
+)
+
+// NotificationStatus is written by the notification controller. The next leader continues from it.
+type NotificationStatus struct {
+	SentAt           time.Time        `json:"sent_at,omitzero" doc:"When the webhook last accepted a message."`
+	SentTo           string           `json:"sent_to,omitempty" doc:"UID and generation of the secret with which that message was sent."`
+	URLFailure       *DeliveryFailure `json:"url_failure,omitempty" doc:"Why messages are not delivered. The leader tries again."`
+	HeartbeatFailure *DeliveryFailure `json:"heartbeat_failure,omitempty" doc:"Why the last call of the heartbeat failed."`
+	Alerts           []Alert          `json:"alerts,omitempty" doc:"Problems that were sent or may be sent soon, at most 251."`
+}
+
+// Failure returns why the webhook or else the heartbeat cannot be called, or nil.
+func (s NotificationStatus) Failure() *DeliveryFailure {
+	return cmp.Or(s.URLFailure, s.HeartbeatFailure)
+}
+
+// DeliveryFailure is why a URL cannot be called. It has no part of the URL or of a response's body.
+type DeliveryFailure struct {
+	Reason  Reason    `json:"reason" doc:"Type of the failure: missing_secret, invalid_url or delivery_failed."`
+	Message string    `json:"message" doc:"The reason for people."`
+	Since   time.Time `json:"since,omitzero" doc:"When the calls began to fail."`
+}
+
+// Alert is a problem that a notification tracks.
+type Alert struct {
+	Problem Problem `json:"problem" doc:"The problem as it was or will be sent."`
+	Due     bool    `json:"due,omitempty" doc:"A message about the problem waits for its delivery."`
+	Sent    bool    `json:"sent,omitempty" doc:"A message about the problem was delivered, so its end gets one, too."`
+	Crashes bool    `json:"crashes,omitempty" doc:"Pods have crashed, so the problem must stay away for longer to end."`
+
+	SeenAt    time.Time `json:"seen_at,omitzero" doc:"When the leader first saw the problem."`
+	ChangedAt time.Time `json:"changed_at,omitzero" doc:"Since when it is more or less severe than in its message."`
+	ClearedAt time.Time `json:"cleared_at,omitzero" doc:"Since when the leader has not seen it."`
+}

@@ -1,0 +1,40 @@
+package api
+
+import "time"
+
+// Problem is something that needs the attention of a person. The console, clusterd status and notifications show the
+// same problems.
+type Problem struct {
+	Object  Ref       `json:"object" doc:"Object that has the problem."`
+	Reason  Reason    `json:"reason" doc:"Type of the problem, such as app_unavailable, node_down or backup_overdue."`
+	Cause   Reason    `json:"cause,omitempty" doc:"Type of its cause, such as crash_loop, if that is known."`
+	Since   time.Time `json:"since,omitzero" doc:"When the problem began, if that is known."`
+	Message string    `json:"message" doc:"The problem for people. It has no text from workloads, nodes or other services."`
+	Detail  string    `json:"detail,omitempty" doc:"Message from the status of the object. It may quote a workload, so notifications leave it out."`
+}
+
+// Reasons of problems. They can also have ReasonRolloutFailed, ReasonRolledBack, ReasonBackupFailed,
+// ReasonRestoreTestFailed, ReasonVolumeFull and ReasonClusterPassive.
+const (
+	ReasonAppUnavailable Reason = "app_unavailable" // no pod is ready, or all keep crashing
+	ReasonAppDegraded    Reason = "app_degraded"    // some pods are not ready, or keep crashing
+	ReasonJobFailed      Reason = "job_failed"      // the last run that has ended has failed
+	ReasonJobStuck       Reason = "job_stuck"       // a run cannot start, or hangs
+
+	ReasonNodeDown        Reason = "node_down"         // the node or its agent does not answer
+	ReasonNodeNotReady    Reason = "node_not_ready"    // it answers, but cannot start or serve pods
+	ReasonDiskNearlyFull  Reason = "disk_nearly_full"  // the disk of a node has little more than its reserve left
+	ReasonServerDown      Reason = "server_down"       // the other servers cannot reach it
+	ReasonSnapshotFailed  Reason = "snapshot_failed"   // a scheduled snapshot was not saved or uploaded
+	ReasonStoreNearlyFull Reason = "store_nearly_full" // the store of a server will soon accept no new objects
+
+	ReasonBackupOverdue     Reason = "backup_overdue"     // a scheduled backup is missing
+	ReasonVolumeUnavailable Reason = "volume_unavailable" // the data is lost or damaged, or waits for a user
+
+	ReasonCertificateNotIssued Reason = "certificate_not_issued" // a route gets no first or next certificate
+	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
+	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared
+
+	ReasonNotificationFailing Reason = "notification_failing" // its webhook or heartbeat cannot be called
+	ReasonTooManyProblems     Reason = "too_many_problems"    // a notification cannot track all problems
+)

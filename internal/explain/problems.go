@@ -1,0 +1,402 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	rebootGrace      = 15 * time.Minute    // how long a node may be off for clusterd node reboot
+	backupGrace      = time.Hour           // how long a scheduled backup may be late
+	expiryWarning    = 14 * 24 * time.Hour // before the end of a certificate that the cluster cannot renew
+	storeFullTenths  = 8                   // from 9 on, the store accepts no new objects
+	minFreeBytes     = 1 << 30             // of the disk of a node, beyond its reserve
+	maxNamedAffected = 3                   // apps that the problem of a node names
+)
+
+// ProblemKinds are the kinds that ListProblems reads.
+var ProblemKinds = []api.AnyKind{
+	api.Nodes, api.Servers, api.Notifications, api.Apps, api.Jobs, api.Routes, api.Volumes, api.Pods,
+}
+
+// Cluster is a snapshot of the objects that a caller can read.
+type Cluster struct {
+	Objects   []api.Any // of ProblemKinds, in any order. Pods need only the fields of view=brief
+	IsPassive bool
+}
+
+// Report is the result of ListProblems.
+type Report struct {
+	// Problems has those of the cluster and its machines first, because they can cause the others.
+	Problems []api.Problem
+	// Undecided has the objects that are not healthy, and have no problem of their own: their pods are starting, or
+	// the problem of a node covers them. An earlier problem of such an object has not ended.
+	Undecided map[api.Ref]bool
+}
+
+// ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
+func ListProblems(cluster Cluster, now time.Time) Report {
+	nodes := map[string]*api.Node{}
+	down := map[string]api.Problem{} // by node
+	pods := map[api.Ref][]*api.Pod{} // by app
+
+	for _, o := range cluster.Objects {
+		switch o := o.(type) {
+		case *api.Node:
+			nodes[o.Meta.Name] = o
+			if p := findNodeProblem(o, now); p != nil {
+				down[o.Meta.Name] = *p
+			}
+		case *api.Pod:
+			if o.Spec.App != "" && isLive(o) {
+				app := api.Apps.Ref(o.Meta.Namespace, o.Spec.App)
+				pods[app] = append(pods[app], o)
+			}
+		}
+	}
+
+	report := Report{Undecided: map[api.Ref]bool{}}
+	affected := map[string][]string{} // apps by node
+
+	for _, o := range cluster.Objects {
+		meta := o.GetMeta()
+		if meta.IsDeleting() {
+			continue
+		}
+
+		switch o := o.(type) {
+		case *api.Node:
+			report.add(api.Nodes, meta, findDiskProblem(o))
+		case *api.Server:
+			report.add(api.Servers, meta, listServerProblems(o)...)
+		case *api.Notification:
+			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
+		case *api.Job:
+			report.add(api.Jobs, meta, findJobProblem(o))
+		case *api.Route:
+			report.add(api.Routes, meta, findCertificateProblem(o, now), findRouteProblem(o))
+		case *api.Volume:
+			if node := nodes[o.Status.Node]; node != nil && node.Status.Health.Gone() {
+				report.Undecided[api.Volumes.Ref(meta.Namespace, meta.Name)] = true
+				continue
+			}
+
+			report.add(api.Volumes, meta, listVolumeProblems(o)...)
+			report.add(api.Volumes, meta, findBackupProblem(o, cluster.IsPassive, now))
+		case *api.App:
+			ref := api.Apps.Ref(meta.Namespace, meta.Name)
+			health := assessApp(o, pods[ref], down, now)
+			report.add(api.Apps, meta, health.problem)
+
+			if health.isUndecided {
+				report.Undecided[ref] = true
+			}
+
+			for _, node := range health.waitsFor {
+				affected[node] = append(affected[node], meta.Namespace+"/"+meta.Name)
+			}
+		}
+	}
+
+	for name, p := range down {
+		p.Message += describeAffected(affected[name])
+		report.add(api.Nodes, &nodes[name].Meta, &p)
+	}
+
+	if cluster.IsPassive {
+		report.Problems = append(report.Problems, api.Problem{
+			Object:  api.Ref{Kind: "Cluster", Name: "restored"},
+			Reason:  api.ReasonClusterPassive,
+			Message: "is passive: it makes no backups, starts no scheduled jobs and sends no notifications",
+			Detail:  api.PassiveFix,
+		})
+	}
+
+	slices.SortFunc(report.Problems, func(a, b api.Problem) int {
+		return cmp.Or(
+			cmp.Compare(a.Object.Namespace, b.Object.Namespace),
+			cmp.Compare(a.Object.Kind, b.Object.Kind),
+			cmp.Compare(a.Object.Name, b.Object.Name),
+			cmp.Compare(a.Reason, b.Reason),
+		)
+	})
+
+	return report
+}
+
+// reasonRE matches well-formed reasons. Those of pods and nodes come from nodes, which are not trusted.
+var reasonRE = regexp.MustCompile(`^[a-z_]{1,40}$`)
+
+// add adds the problems of an object that are not nil, and appends their causes to their messages.
+func (r *Report) add(kind api.AnyKind, meta *api.Meta, problems ...*api.Problem) {
+	for _, p := range problems {
+		if p == nil {
+			continue
+		}
+
+		p.Object = api.Ref{Kind: kind.Info().Name, Namespace: meta.Namespace, Name: meta.Name}
+
+		if reasonRE.MatchString(string(p.Cause)) {
+			p.Message += " (" + p.Cause.Words() + ")"
+		} else {
+			p.Cause = ""
+		}
+
+		r.Problems = append(r.Problems, *p)
+	}
+}
+
+// findNodeProblem returns why a node cannot serve, or nil. One that has left or was drained is off on purpose.
+func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
+	health := n.Status.Health
+	drain := n.Spec.Drain
+	isDrained := drain != nil && api.Deref(n.Status.Drain).Phase == api.DrainDone
+	isRebootLate := isDrained && drain.Reboot != "" && now.Sub(health.Since) > rebootGrace
+
+	p := &api.Problem{Reason: api.ReasonNodeDown, Cause: health.Reason, Since: health.Since, Detail: health.Message}
+
+	switch {
+	case isRebootLate && health.Gone():
+		p.Message = "has not come back from its reboot"
+	case isDrained:
+		return nil
+	case health.Verdict == api.VerdictDead || health.Verdict == api.VerdictAgentDown:
+		p.Message = "is down"
+	case health.Verdict == api.VerdictNotReady || health.Verdict == api.VerdictPartitioned:
+		p.Reason = api.ReasonNodeNotReady
+		p.Message = "is not ready"
+	default:
+		return nil
+	}
+
+	return p
+}
+
+// describeAffected returns the end of the message of a node for which apps wait.
+func describeAffected(apps []string) string {
+	if len(apps) == 0 {
+		return ""
+	}
+
+	slices.Sort(apps)
+
+	text := ", which affects " + strings.Join(apps[:min(len(apps), maxNamedAffected)], ", ")
+	if more := len(apps) - maxNamedAffected; more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+
+	return text
+}
+
+func findDiskProblem(n *api.Node) *api.Problem {
+	free := n.Status.Volumes.Free
+	if free == "" || free.Bytes() >= minFreeBytes || n.Status.Health.Gone() {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonDiskNearlyFull,
+		Message: fmt.Sprintf("has a nearly full disk: %d MiB are free beyond its reserve", free.Bytes()>>20),
+	}
+}
+
+func listServerProblems(s *api.Server) (problems []*api.Problem) {
+	st := s.Status
+	if st.Role == api.ServerDead {
+		return []*api.Problem{{Reason: api.ReasonServerDown, Message: "is down", Detail: st.Message}}
+	}
+
+	if st.Snapshots.Error != "" {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonSnapshotFailed,
+			Message: "has failed to save or upload its scheduled snapshot",
+			Detail:  st.Snapshots.Error,
+		})
+	}
+
+	if st.StoreUsed >= storeFullTenths {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonStoreNearlyFull,
+			Message: fmt.Sprintf("uses %d%% of its store, which accepts no new objects from 90%%", st.StoreUsed*10),
+		})
+	}
+
+	return problems
+}
+
+func findNotificationProblem(n *api.Notification, isPassive bool) *api.Problem {
+	failure := n.Status.Failure()
+	if failure == nil || isPassive {
+		return nil
+	}
+
+	p := &api.Problem{
+		Reason:  api.ReasonNotificationFailing,
+		Cause:   failure.Reason,
+		Since:   failure.Since,
+		Message: "cannot call its webhook",
+		Detail:  failure.Message,
+	}
+	if n.Status.URLFailure == nil {
+		p.Message = "cannot call its heartbeat"
+	}
+
+	return p
+}
+
+// findJobProblem returns why a job does not succeed, or nil. A failure lasts until a later run has succeeded.
+func findJobProblem(j *api.Job) *api.Problem {
+	st := j.Status
+	if st.Reason == api.ReasonSkippedSuspend || st.Reason == api.ReasonClusterPassive {
+		return nil
+	}
+
+	var last, success api.Run
+	for _, run := range slices.Backward(st.Runs) {
+		switch run.Phase {
+		case api.RunSucceeded:
+			last = run
+			success = run
+		case api.RunFailed:
+			last = run
+		}
+	}
+
+	if last.Phase == api.RunFailed {
+		return &api.Problem{
+			Reason:  api.ReasonJobFailed,
+			Cause:   cmp.Or(api.Deref(last.Cause).Reason, last.Reason),
+			Since:   last.EndedAt,
+			Message: "has failed",
+			Detail:  "run " + last.Name + ": " + last.Message,
+		}
+	}
+
+	stuck := &api.Problem{Reason: api.ReasonJobStuck, Message: "cannot finish its run", Detail: st.Message}
+	x := explain(api.Jobs.Ref(j.Meta.Namespace, j.Meta.Name), nil, Dependencies{})
+	missing := api.Deref(st.Missing)
+
+	switch {
+	case st.Refused != nil:
+		stuck.Cause = st.Refused.Reason
+	case st.Reason == api.ReasonRunBlocked:
+		stuck.Cause = st.Reason
+	case st.Missing != nil && missing.Reason != api.ReasonPreviousVersion:
+		stuck.Cause = missing.Reason
+		stuck.Detail = missing.Message
+	case x.addOverdueRun(st.Runs, success):
+		stuck.Cause = api.ReasonRunOverdue
+		stuck.Since = x.Causes[0].Since
+	default:
+		return nil
+	}
+
+	return stuck
+}
+
+func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
+	issuance := api.Deref(r.Status.Issuance)
+	served := r.Status.Certificate
+	isFirstOrder := issuance.Reason == api.ReasonIssuing && issuance.Failures == 0
+	isFailing := issuance.Reason != "" && issuance.Reason != api.ReasonClusterPassive && !isFirstOrder
+
+	switch {
+	case isFailing:
+		p := &api.Problem{
+			Reason:  api.ReasonCertificateNotIssued,
+			Cause:   issuance.Reason,
+			Message: "gets no certificate",
+			Detail:  issuance.Message,
+		}
+		if served != nil {
+			p.Message = "gets no new certificate, and its last one " + describeValidity(served, now, time.DateOnly)
+		}
+
+		return p
+	case served != nil && served.Issuer == api.IssuerSecret && served.NotAfter.Sub(now) < expiryWarning:
+		return &api.Problem{
+			Reason:  api.ReasonCertificateExpiring,
+			Since:   served.NotAfter.Add(-expiryWarning),
+			Message: "has a certificate from a secret that " + describeValidity(served, now, time.DateOnly),
+		}
+	}
+
+	return nil
+}
+
+// findRouteProblem returns a fault of the route itself. Its certificate and its apps have their own problems.
+func findRouteProblem(r *api.Route) *api.Problem {
+	switch r.Status.Reason {
+	case "", api.Deref(r.Status.Issuance).Reason,
+		api.ReasonSleeping, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonRouteFailing,
+		Cause:   r.Status.Reason,
+		Message: "cannot serve as declared",
+		Detail:  r.Status.Message,
+	}
+}
+
+func listVolumeProblems(v *api.Volume) (problems []*api.Problem) {
+	st := v.Status
+	faults := []api.Reason{api.ReasonVolumeDamaged, api.ReasonRestoreFailed, api.ReasonMoveMismatch}
+	needsUser := st.IsHeld() && !st.Reason.IsTemporaryHold()
+
+	if st.Phase == api.VolumeLost || needsUser || slices.Contains(faults, st.Reason) {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonVolumeUnavailable,
+			Cause:   st.Reason,
+			Message: "has a problem with its data",
+			Detail:  st.Message,
+		})
+	}
+
+	if used := max(st.Data.SpacePercent, st.Data.InodesPercent); used >= api.VolumeFullPercent {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonVolumeFull,
+			Message: fmt.Sprintf("is %d%% full", used),
+		})
+	}
+
+	if st.RestoreTest.Failed && v.Effective.Backup.IsEnabled() {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonRestoreTestFailed,
+			Message: "has failed its restore test",
+			Detail:  st.RestoreTest.Message,
+		})
+	}
+
+	return problems
+}
+
+// findBackupProblem returns why a volume has no current backup, or nil. A passive cluster makes none.
+func findBackupProblem(v *api.Volume, isPassive bool, now time.Time) *api.Problem {
+	dueAt := api.BackupDueAt(v)
+	run := v.Status.Backup.Run
+	isCatchingUp := run.IsRunning() && now.Sub(run.StartedAt) < backupGrace
+
+	switch {
+	case dueAt.IsZero() || isPassive:
+		return nil
+	case run.Reason == api.ReasonBackupFailed:
+		return &api.Problem{
+			Reason:  api.ReasonBackupFailed,
+			Since:   run.EndedAt,
+			Message: "has failed its last backup",
+			Detail:  run.Message,
+		}
+	case now.Sub(dueAt) > backupGrace && !isCatchingUp:
+		return &api.Problem{Reason: api.ReasonBackupOverdue, Since: dueAt, Message: "has missed a scheduled backup"}
+	}
+
+	return nil
+}

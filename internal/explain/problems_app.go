@@ -1,0 +1,234 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	startGrace     = 5 * time.Minute // how long a new pod may start outside of a rollout
+	rollbackNotice = time.Hour       // how long a rollback that has ended well is a problem
+)
+
+// IsCrash reports whether a cause means that pods fail repeatedly. They may be ready in between.
+func IsCrash(cause api.Reason) bool {
+	return cause == api.ReasonCrashLoop || cause == api.ReasonOutOfMemory
+}
+
+// appHealth is the result of assessApp.
+type appHealth struct {
+	problem     *api.Problem
+	isUndecided bool     // see Report.Undecided
+	waitsFor    []string // nodes whose problems cover the app
+}
+
+// podTally sorts the live pods of an app. Each pod counts at most once.
+type podTally struct {
+	working  int // ready, and not crashing
+	failing  int // crashing, or unable to run as declared
+	starting int
+	waiting  int // for a node that has a problem
+
+	nodes map[string]bool // for which they wait
+	cause api.Reason      // of the failing pods, or else of those that are not counted
+}
+
+func isLive(p *api.Pod) bool { return !p.Status.Phase.HasEnded() && !p.Meta.IsDeleting() }
+
+// findFailure returns why a pod cannot run as declared, or "". An agent reports a crash loop as fatal until the
+// container has been healthy for a minute, so the pod may be ready.
+func findFailure(p *api.Pod) api.Reason {
+	if fatal := p.Status.Fatal; fatal != nil {
+		if fatal.Reason == api.ReasonUnhealthy && p.Status.Restarts() > 0 { // its health check restarts it
+			return api.ReasonCrashLoop
+		}
+
+		return fatal.Reason
+	}
+
+	if reason := p.Status.Reason; IsCrash(reason) {
+		return reason
+	}
+
+	return ""
+}
+
+// findAwaitedNode returns the node with a problem that keeps a pod from serving, or "".
+func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) string {
+	node := cmp.Or(p.Spec.Node, p.Status.DataNode)
+	if node == "" && p.Status.AwaitsNode {
+		return firstDown
+	}
+
+	// The reports of a node that still answers are current, so they count.
+	isUnaffected := p.Status.Ready || findFailure(p) != ""
+	if p, isDown := down[node]; !isDown || (p.Reason == api.ReasonNodeNotReady && isUnaffected) {
+		return ""
+	}
+
+	return node
+}
+
+func tallyPods(pods []*api.Pod, down map[string]api.Problem, now time.Time) (tally podTally) {
+	firstDown := ""
+	if len(down) > 0 && slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Status.AwaitsNode }) {
+		firstDown = slices.Min(slices.Collect(maps.Keys(down)))
+	}
+
+	var failures, others []api.Reason
+
+	tally.nodes = map[string]bool{}
+
+	for _, p := range pods {
+		node := findAwaitedNode(p, down, firstDown)
+		failure := findFailure(p)
+		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0
+
+		switch {
+		case node != "":
+			tally.waiting++
+			tally.nodes[node] = true
+		case failure != "":
+			tally.failing++
+			failures = append(failures, failure)
+		case p.Status.Ready:
+			tally.working++
+		case isNew && p.Status.Reason != api.ReasonUnschedulable:
+			tally.starting++
+		default:
+			others = append(others, p.Status.Reason)
+		}
+	}
+
+	// The cause must not depend on the order of the pods.
+	if len(failures) > 0 {
+		tally.cause = slices.Min(failures)
+	} else if len(others) > 0 {
+		tally.cause = slices.Max(others)
+	}
+
+	return tally
+}
+
+// assessApp returns the most severe problem of an app. pods are its live pods, and down has the problems of nodes.
+func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now time.Time) appHealth {
+	st := a.Status
+	ro := st.Rollout
+	desired := api.Desired(a)
+
+	if desired == 0 || st.IsSleeping() {
+		return appHealth{}
+	}
+
+	tally := tallyPods(pods, down, now)
+	isRolling := ro.Phase == api.RolloutInProgress && ro.HeldSince.IsZero()
+	isChanging := isRolling || st.ObservedGeneration < a.Meta.Generation
+	isShort := st.Ready < desired
+
+	// Between a failed pod and its replacement, only the app knows of the failure.
+	isReplacing := isShort && st.Failures > 0 && st.FailedAt.After(ro.StartedAt) && tally.waiting == 0
+	blocker := findBlocker(a)
+
+	isFailing := tally.failing > 0 || isReplacing || blocker != ""
+	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
+
+	switch {
+	case isFailing || (isShort && !isExplained):
+		cause := cmp.Or(blocker, tally.cause)
+		if isReplacing && tally.failing == 0 && cause != api.ReasonUnschedulable {
+			cause = cmp.Or(blocker, api.ReasonCrashLoop)
+		}
+
+		return appHealth{problem: describeAppProblem(a, tally, cause)}
+	case isShort || tally.waiting > 0:
+		return appHealth{isUndecided: true, waitsFor: slices.Collect(maps.Keys(tally.nodes))}
+	}
+
+	return appHealth{problem: findRolloutProblem(a, now)}
+}
+
+// findBlocker returns why an app cannot create the pods that it needs, or "".
+func findBlocker(a *api.App) api.Reason {
+	if a.Status.Missing == nil && a.Status.Refused == nil { // a failed rollout keeps its reason
+		return ""
+	}
+
+	switch reason := a.Status.Reason; reason {
+	case api.ReasonMissingConfig, api.ReasonMissingSecret, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
+		return reason
+	}
+
+	return ""
+}
+
+// describeAppProblem returns the problem of an app that lacks pods, or has failing ones.
+func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Problem {
+	st := a.Status
+	desired := api.Desired(a)
+
+	working := st.Ready // also if the caller may not read pods
+	if tally.failing > 0 {
+		working = min(working, tally.working)
+	}
+
+	p := &api.Problem{Cause: cause, Detail: st.Message}
+
+	switch {
+	case working == 0:
+		p.Reason = api.ReasonAppUnavailable
+		p.Message = fmt.Sprintf("is unavailable: 0 of %d pods work", desired)
+	case working < desired:
+		p.Reason = api.ReasonAppDegraded
+		p.Message = fmt.Sprintf("is degraded: %d of %d pods work", working, desired)
+	default:
+		p.Reason = api.ReasonRolloutFailed
+		p.Message = "cannot start its new pods"
+	}
+
+	if st.Rollout.Phase == api.RolloutFailed || st.Rollout.Phase == api.RolloutPaused {
+		p.Since = st.Rollout.EndedAt
+		p.Cause = cmp.Or(cause, api.Deref(st.Rollout.Cause).Reason)
+	}
+
+	return p
+}
+
+// findRolloutProblem returns why an app with enough ready pods does not run its last change, or nil.
+func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
+	st := a.Status
+	ro := st.Rollout
+	hasRecovered := st.Updated >= api.Desired(a) && st.Updated == st.Replicas
+
+	switch {
+	case ro.Phase == api.RolloutPaused, ro.Phase == api.RolloutFailed && !hasRecovered:
+		return &api.Problem{
+			Reason:  api.ReasonRolloutFailed,
+			Cause:   api.Deref(ro.Cause).Reason,
+			Since:   ro.EndedAt,
+			Message: fmt.Sprintf("has failed to roll out generation %d", ro.Generation),
+			Detail:  st.Message,
+		}
+	case st.HasRolledBack() && now.Sub(st.History[0].EndedAt) < rollbackNotice:
+		failed := st.History[0]
+
+		cause := api.Deref(failed.Cause)
+		if cause.Reason == api.ReasonAborted {
+			return nil
+		}
+
+		return &api.Problem{
+			Reason:  api.ReasonRolledBack,
+			Cause:   cause.Reason,
+			Since:   failed.EndedAt,
+			Message: fmt.Sprintf("was rolled back, because generation %d has failed", failed.Generation),
+			Detail:  cause.Message,
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,194 @@
+package explain
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// problemTime is the current time of the cases. Objects are a day older.
+var problemTime = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+
+// parseProblemObject returns an object from "kind name" and the fields of its JSON.
+func parseProblemObject(t *testing.T, text string) api.Any {
+	t.Helper()
+
+	words := strings.SplitN(text, " ", 3)
+
+	kind, err := api.Lookup(words[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	o := kind.New()
+	meta := o.GetMeta()
+	meta.Name = words[1]
+	meta.CreatedAt = problemTime.Add(-24 * time.Hour)
+
+	if kind.Info().Scope == api.Namespaced {
+		meta.Namespace = "shop"
+	}
+
+	if err := json.Unmarshal([]byte("{"+words[2]+"}"), o); err != nil {
+		t.Fatalf("%s: %v", text, err)
+	}
+
+	return o
+}
+
+func TestListProblems(t *testing.T) {
+	app := func(status string) string { return `app web "effective":{"replicas":2},"status":{` + status + `}` }
+	pod := func(node, status string) string {
+		return `pod p "spec":{"app":"web","node":"` + node + `"},"status":{` + status + `}`
+	}
+	node := func(verdict string) string { return `node w1 "status":{"health":{"verdict":"` + verdict + `"}}` }
+	drained := func(drain string) string {
+		return `node w1 "spec":{"drain":{` + drain + `}},"status":{"drain":{"phase":"drained"},` +
+			`"health":{"verdict":"dead","since":"2026-03-02T11:00:00Z"}}`
+	}
+	rolledBack := func(at string) string {
+		return app(`"ready":2,"history":[{"phase":"rolled_back","ended_at":"2026-03-02T` + at + `:00Z"}]`)
+	}
+	volume := func(backup string) string {
+		return `volume data "effective":{"backup":{"schedule":"@hourly"}},` +
+			`"status":{"node":"w1","data":{"size":"1Gi"},"backup":{` + backup + `}}`
+	}
+
+	ready := pod("w2", `"ready":true`)
+	crashing := pod("w1", `"ready":true,"fatal":{"reason":"crash_loop","message":"PRIVATE"}`)
+	rolling := `"rollout":{"phase":"in_progress"}`
+
+	for name, test := range map[string]struct {
+		objects []string
+		want    string // reasons with causes, and "undecided"
+	}{
+		"healthy":       {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
+		"degraded":      {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},
+		"unavailable":   {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},
+		"pods not read": {[]string{app(`"ready":1`)}, "app_degraded"},
+		"all crash":     {[]string{app(`"ready":2`), crashing, crashing}, "app_unavailable:crash_loop"},
+		"hostile cause": {[]string{app(""), pod("w1", `"reason":"<!channel> PRIVATE"`)}, "app_unavailable"},
+		"no replicas":   {[]string{`app web "effective":{"replicas":0}`}, ""},
+		"sleeping":      {[]string{`app web "status":{"desired":0,"reason":"sleeping"}`}, ""},
+		"deleting":      {[]string{app("") + `,"meta":{"deleted_at":"2026-03-02T11:00:00Z"}`}, ""},
+		"new pod": {
+			[]string{app(`"ready":1`), ready, pod("w1", "") + `,"meta":{"created_at":"2026-03-02T11:59:00Z"}`},
+			"undecided",
+		},
+
+		"normal rollout":  {[]string{app(rolling), pod("w1", `"reason":"pulling"`)}, "undecided"},
+		"failing rollout": {[]string{app(`"ready":3,` + rolling), ready, ready, crashing}, "rollout_failed:crash_loop"},
+		"paused rollout":  {[]string{app(`"ready":2,"rollout":{"phase":"paused"}`)}, "rollout_failed"},
+		"failed, but well": {
+			[]string{app(`"ready":2,"updated":2,"replicas":2,"rollout":{"phase":"failed"}`)},
+			"",
+		},
+		"recent rollback": {[]string{rolledBack("11:30")}, "rolled_back"},
+		"old rollback":    {[]string{rolledBack("10:30")}, ""},
+
+		"dead node": {
+			[]string{node("dead"), app(""), pod("w1", ""), pod("", `"awaits_node":true`), volume("")},
+			"node_down undecided undecided",
+		},
+		"crash beside a dead node": {
+			[]string{node("dead"), app(""), pod("w1", ""), pod("w2", `"reason":"crash_loop"`)},
+			"node_down app_unavailable:crash_loop",
+		},
+		"node not ready":    {[]string{node("not_ready")}, "node_not_ready"},
+		"node has left":     {[]string{node("left")}, ""},
+		"drained and off":   {[]string{drained("")}, ""},
+		"reboot has failed": {[]string{drained(`"reboot":"a"`)}, "node_down"},
+		"disk":              {[]string{`node w1 "status":{"volumes":{"free":"900Mi"}}`}, "disk_nearly_full"},
+		"dead server":       {[]string{`server s1 "status":{"role":"dead","store_used":9}`}, "server_down"},
+		"server": {
+			[]string{`server s1 "status":{"store_used":8,"snapshots":{"error":"PRIVATE"}}`},
+			"snapshot_failed store_nearly_full",
+		},
+
+		"job runs again": {
+			[]string{`job j "status":{"runs":[{"phase":"running"},{"phase":"failed","message":"PRIVATE"}]}`},
+			"job_failed",
+		},
+		"job has recovered": {[]string{`job j "status":{"runs":[{"phase":"succeeded"},{"phase":"failed"}]}`}, ""},
+		"job is refused":    {[]string{`job j "status":{"refused":{"reason":"quota"}}`}, "job_stuck:quota"},
+
+		"backup is late":    {[]string{volume(`"last_good":{"time":"2026-03-02T10:30:00Z"}`)}, ""},
+		"backup is overdue": {[]string{volume(`"last_good":{"time":"2026-03-02T09:30:00Z"}`)}, "backup_overdue"},
+		"backup fails":      {[]string{volume(`"run":{"reason":"backup_failed","message":"PRIVATE"}`)}, "backup_failed"},
+		"volume is full":    {[]string{`volume data "status":{"data":{"inodes_percent":93}}`}, "volume_full"},
+
+		"first order": {[]string{`route r "status":{"reason":"issuing","issuance":{"reason":"issuing"}}`}, ""},
+		"next order": {
+			[]string{`route r "status":{"reason":"issuing","issuance":{"reason":"issuing","failures":1}}`},
+			"certificate_not_issued:issuing",
+		},
+		"certificate expires": {
+			[]string{`route r "status":{"certificate":{"issuer":"secret","not_after":"2026-03-09T00:00:00Z"}}`},
+			"certificate_expiring",
+		},
+		"route of a failing app": {[]string{`route r "status":{"reason":"pods_not_ready"}`}, ""},
+		"route without service": {
+			[]string{`route r "status":{"reason":"service_missing"}`},
+			"route_failing:service_missing",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var cluster Cluster
+			for _, text := range test.objects {
+				cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+			}
+
+			report := ListProblems(cluster, problemTime)
+
+			var got []string
+			for _, p := range report.Problems {
+				got = append(got, strings.TrimSuffix(fmt.Sprint(p.Reason, ":", p.Cause), ":"))
+
+				if strings.Contains(p.Message, "PRIVATE") {
+					t.Errorf("message %q quotes the status", p.Message)
+				}
+			}
+
+			got = append(got, slices.Repeat([]string{"undecided"}, len(report.Undecided))...)
+			if strings.Join(got, " ") != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestPassiveClusterMissesNoBackups(t *testing.T) {
+	volume := parseProblemObject(t,
+		`volume v "effective":{"backup":{"schedule":"@hourly"}},"status":{"data":{"size":"1Gi"}}`)
+
+	got := ListProblems(Cluster{Objects: []api.Any{volume}, IsPassive: true}, problemTime).Problems
+	if len(got) != 1 || got[0].Reason != api.ReasonClusterPassive {
+		t.Errorf("got %+v, want only that the cluster is passive", got)
+	}
+}
+
+// BenchmarkListProblems has 10,000 pods of 1,000 apps.
+func BenchmarkListProblems(b *testing.B) {
+	var cluster Cluster
+
+	for i := range 1000 {
+		app := &api.App{Meta: api.Meta{Namespace: "shop", Name: fmt.Sprint("app-", i)}}
+		app.Status = api.AppStatus{Desired: 10, Ready: 10}
+		cluster.Objects = append(cluster.Objects, app)
+
+		for range 10 {
+			pod := &api.Pod{Meta: api.Meta{Namespace: "shop"}, Status: api.PodStatus{Ready: true}}
+			pod.Spec.App = app.Meta.Name
+			cluster.Objects = append(cluster.Objects, pod)
+		}
+	}
+
+	for b.Loop() {
+		ListProblems(cluster, problemTime)
+	}
+}
