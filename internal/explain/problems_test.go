@@ -119,8 +119,11 @@ func TestListProblems(t *testing.T) {
 
 		"backup is late":    {[]string{volume(`"last_good":{"time":"2026-03-02T10:30:00Z"}`)}, ""},
 		"backup is overdue": {[]string{volume(`"last_good":{"time":"2026-03-02T09:30:00Z"}`)}, "backup_overdue"},
-		"backup fails":      {[]string{volume(`"run":{"reason":"backup_failed","message":"PRIVATE"}`)}, "backup_failed"},
-		"volume is full":    {[]string{`volume data "status":{"data":{"inodes_percent":93}}`}, "volume_full"},
+		"backup fails": {
+			[]string{volume(`"run":{"reason":"backup_failed","message":"PRIVATE"}`)},
+			"backup_failed",
+		},
+		"volume is full": {[]string{`volume data "status":{"data":{"inodes_percent":93}}`}, "volume_full"},
 
 		"first order": {[]string{`route r "status":{"reason":"issuing","issuance":{"reason":"issuing"}}`}, ""},
 		"next order": {
