@@ -54,7 +54,7 @@ func TestStatusExitsWithOneWhileThereIsAProblem(t *testing.T) {
 
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "shop/deployer")))
 	wantProblem("nodes, servers, notifications; apps, jobs, routes, volumes, pods outside of shop.", "status")
-	refused(t, "blog", "status", "-n", "blog")
+	refused(t, "has rights only in namespace shop", "status", "-n", "blog")
 
 	var st struct{ Problems []api.Problem }
 

@@ -67,7 +67,7 @@ func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) 
 
 	// The reports of a node that still answers are current, so they count.
 	isUnaffected := p.Status.Ready || findFailure(p) != ""
-	if p, isDown := down[node]; !isDown || (p.Reason == api.ReasonNodeNotReady && isUnaffected) {
+	if ofNode, isDown := down[node]; !isDown || (ofNode.Reason == api.ReasonNodeNotReady && isUnaffected) {
 		return ""
 	}
 
