@@ -50,6 +50,7 @@ func TestStatusExitsWithOneWhileThereIsAProblem(t *testing.T) {
 	}
 
 	wantProblem("More: clusterd why app/web -n shop", "status", "-n", "shop")
+	wantProblem("More: clusterd why app/web -n shop", "why")
 	eventuallyBegins(t, "No problems.\n", "status", "-n", "default")
 
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "shop/deployer")))

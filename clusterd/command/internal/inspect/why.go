@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,9 +20,35 @@ import (
 func (c commands) newWhyCommand() *cobra.Command {
 	var connection connectionFlags
 
+	explainObject := c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
+		ref := q.Ref()
+		if connection != (connectionFlags{}) {
+			text, err := connection.explain(ctx, cl, ref)
+			fmt.Fprint(output.EscapeControls(c.Out), text)
+
+			return err
+		}
+
+		x, err := getExplanation(ctx, cl, ref)
+		if err != nil {
+			return err
+		}
+
+		printExplanation(output.EscapeControls(c.Out), x)
+
+		return nil
+	})
+
+	listProblems := c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+		return c.printStatus(ctx, cl, false)
+	})
+
 	return connection.addTo(&cobra.Command{
-		Use:   "why [kind] <name>",
+		Use:   "why [[kind] <name>]",
 		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
+		Long: `Explain the state of an app, job, pod, service or route, and how to fix it.
+
+Without a name, list the problems of the cluster, like clusterd status.`,
 		Example: `  clusterd why web
   clusterd why app/web
   clusterd why job/report
@@ -29,27 +56,19 @@ func (c commands) newWhyCommand() *cobra.Command {
   clusterd why pod/web-x7k2pa-1
   clusterd why app/db --from app/web --port 5432
   clusterd why app/web --to api.example.com`,
-		Args:              cobra.RangeArgs(1, 2),
+		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: c.CompleteObjects(),
-		PreRun:            func(*cobra.Command, []string) { c.AllowStaleReads() },
-		RunE: c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
-			ref := q.Ref()
-			if connection != (connectionFlags{}) {
-				text, err := connection.explain(ctx, cl, ref)
-				fmt.Fprint(output.EscapeControls(c.Out), text)
-
-				return err
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case len(args) > 0:
+				c.AllowStaleReads()
+				return explainObject(cmd, args)
+			case connection != (connectionFlags{}):
+				return errors.New("--from, --to and --port need an object, such as clusterd why app/db --from app/web")
 			}
 
-			x, err := getExplanation(ctx, cl, ref)
-			if err != nil {
-				return err
-			}
-
-			printExplanation(output.EscapeControls(c.Out), x)
-
-			return nil
-		}),
+			return listProblems(cmd, args)
+		},
 	})
 }
 
