@@ -84,6 +84,7 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Services, me.Namespaces, nil, summarizeService))
 	start(newKindFollower(f, api.Routes, me.Namespaces, nil, summarizeRoute))
 	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
+	start(newKindFollower(f, api.Images, me.Namespaces, nil, summarizeImage))
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
 	f.setConnected(startup)
 

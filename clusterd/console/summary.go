@@ -229,6 +229,34 @@ func summarizeVolume(v *api.Volume) any {
 	}
 }
 
+type imageSummary struct {
+	summary
+	Image    string    `json:"image"` // without tag and digest
+	Digest   string    `json:"digest"`
+	Tags     []string  `json:"tags,omitempty"`
+	Shared   bool      `json:"shared,omitempty"`
+	Size     int64     `json:"size"` // bytes
+	State    string    `json:"state"`
+	Nodes    []string  `json:"nodes,omitempty"`
+	UsedBy   []string  `json:"used_by,omitempty"`
+	LoadedAt time.Time `json:"loaded_at"`
+}
+
+func summarizeImage(i *api.Image) any {
+	return imageSummary{
+		summary:  newSummary(&i.Meta, "", ""),
+		Image:    i.Spec.Name(),
+		Digest:   api.ShortDigest(i.Spec.Digest),
+		Tags:     i.Spec.Tags,
+		Shared:   i.Spec.Shared,
+		Size:     i.Spec.Size,
+		State:    i.Status.Describe(),
+		Nodes:    i.Status.Nodes,
+		UsedBy:   i.Status.UsedBy,
+		LoadedAt: i.Spec.LoadedAt,
+	}
+}
+
 type namespaceSummary struct {
 	summary
 	Description string `json:"description,omitempty"`

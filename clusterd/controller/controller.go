@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content and token.
+// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token and image.
 //
 // Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/csi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/image"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/job"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/move"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
@@ -68,6 +69,7 @@ func Run(ctx context.Context, cfg Config) error {
 		restorecheck.NewLoop(),
 		content.NewLoop(),
 		token.NewLoop(),
+		image.NewLoop(),
 		access.NewLoop(),
 		node.NewLoop(cfg.Signals, cfg.Leases),
 		node.NewDrainLoop(),

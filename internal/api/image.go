@@ -1,39 +1,74 @@
 package api
 
-import "fmt"
+import (
+	"crypto/sha256"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
 
-// Images are images that were loaded onto nodes without a registry.
+// Images are images that were loaded without a registry.
 var Images = &Kind[*Image]{
 	Name:    "Image",
 	Plural:  "images",
 	Aliases: []string{"image"},
-	Scope:   Cluster,
+	Scope:   Namespaced,
 	Derived: true,
-	Doc:     "A container image that was loaded onto nodes with clusterd image load, without a registry.",
+	Doc:     "One digest of a container image that was loaded with clusterd image load, without a registry.",
 	Columns: []Column[*Image]{
-		{Name: "REFERENCE", Of: func(i *Image) string { return i.Spec.Reference }},
-		{Name: "DIGEST", Of: func(i *Image) string { return shortDigest(i.Spec.Digest) }},
-		{Name: "NODES", Of: func(i *Image) string { return fmt.Sprint(len(i.Spec.Nodes)) }},
+		{Name: "IMAGE", Of: func(i *Image) string { return ShortImage(i.Spec.Reference()) }},
+		{Name: "TAGS", Of: func(i *Image) string { return dash(strings.Join(i.Spec.Tags, ",")) }},
+		{Name: "SIZE", Of: func(i *Image) string { return ImageSize(i.Spec.Size) }},
+		{Name: "NODES", Of: func(i *Image) string { return dash(strings.Join(i.Status.Nodes, ",")) }},
+		{Name: "STATE", Of: func(i *Image) string { return i.Status.Describe() }},
 		{Name: "AGE", Of: func(i *Image) string { return Age(i.Meta.CreatedAt) }},
 	},
 }
 
-// Image is a loaded image. Its name is derived from the reference.
+const (
+	// ImageCopies is on how many nodes of each architecture the cluster keeps a loaded image.
+	ImageCopies = 3
+	// ImageRetention is how long a loaded image stays after nothing needs it any more.
+	ImageRetention = 24 * time.Hour
+	// SharedImageNamespace is the namespace that stores the images which were loaded for all namespaces.
+	SharedImageNamespace = DefaultNamespace
+	// loadedImagePrefix starts the names that loaded images have on nodes. No registry can have its host, so
+	// a loaded image never replaces a pulled one.
+	loadedImagePrefix = "loaded.invalid/"
+)
+
+// Image is a loaded image. NewImageName returns its name.
 type Image = Derived[ImageSpec, ImageStatus]
 
 // ImageSpec is written by the API server.
 type ImageSpec struct {
-	Reference string   `json:"reference" doc:"Full reference, such as docker.io/library/nginx:1.27."`
-	Digest    string   `json:"digest" doc:"Digest, such as sha256:…."`
-	Size      int64    `json:"size,omitempty" doc:"Size in bytes."`
-	Volumes   []string `json:"volumes,omitempty" doc:"Paths that the image declares with VOLUME."`
-	Nodes     []string `json:"nodes,omitempty" doc:"Nodes that have the image."`
+	Repository    string    `json:"repository" doc:"Full name without a tag, such as docker.io/library/web."`
+	Digest        string    `json:"digest" doc:"Digest, such as sha256:…."`
+	Tags          []string  `json:"tags,omitempty" doc:"Tags whose current digest this is."`
+	Shared        bool      `json:"shared,omitempty" doc:"Pods of all namespaces may use the image. It is stored in the namespace default."`
+	Size          int64     `json:"size,omitempty" doc:"Size in bytes."`
+	Architectures []string  `json:"architectures,omitempty" doc:"CPU architectures on which it runs, such as amd64."`
+	Layers        []string  `json:"layers,omitempty" doc:"Digests of its layers. A later load need not send them again."`
+	Volumes       []string  `json:"volumes,omitempty" doc:"Paths that the image declares with VOLUME."`
+	LoadedAt      time.Time `json:"loaded_at,omitzero" doc:"When it was last loaded."`
 }
+
+var digestRE = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
+
+// IsDigest reports whether text is a digest that an image reference can have.
+func IsDigest(text string) bool { return digestRE.MatchString(text) }
 
 // Validate returns all violations.
 func (s ImageSpec) Validate() error {
 	var errs Errors
-	errs.Add("reference", checkImage(s.Reference))
+	errs.Add("repository", checkImage(s.Repository))
+
+	if !IsDigest(s.Digest) {
+		errs.Addf("digest", "must be sha256: and 64 hexadecimal digits, got %.80q", s.Digest)
+	}
 
 	return errs.Err()
 }
@@ -41,11 +76,156 @@ func (s ImageSpec) Validate() error {
 // WithDefaults returns s, which has no defaults.
 func (s ImageSpec) WithDefaults() ImageSpec { return s }
 
-// ImageStatus is empty: images have only a spec.
-type ImageStatus struct{}
+// Name returns the repository as people write it: web for docker.io/library/web.
+func (s ImageSpec) Name() string {
+	name := strings.TrimPrefix(s.Repository, DefaultRegistry+"/")
+	name = strings.TrimPrefix(name, "library/")
 
-// shortDigest returns sha256: and the first 12 digits.
-func shortDigest(digest string) string {
+	if r, err := ParseImage(name); err != nil || r.Name() != s.Repository {
+		return s.Repository
+	}
+
+	return name
+}
+
+// Reference returns the value for the attribute image that selects this digest, such as web@sha256:….
+func (s ImageSpec) Reference() string { return s.Name() + "@" + s.Digest }
+
+// ImageUse is what needs a loaded image.
+type ImageUse string
+
+// The uses of an image. An unused image has none.
+const (
+	ImageInUse     ImageUse = "in_use"     // an app, a job or a pod
+	ImageInHistory ImageUse = "in_history" // only a rollout to which an app can be rolled back
+)
+
+// ImageStatus is written by the image controller. The API server records in it which nodes have the image.
+type ImageStatus struct {
+	Nodes       []string  `json:"nodes,omitempty" doc:"Live nodes that keep the image. Other nodes may have a copy for their pods."`
+	Targets     []string  `json:"targets,omitempty" doc:"Nodes that have yet to get a copy."`
+	Use         ImageUse  `json:"use,omitempty" doc:"in_use: an app, a job or a pod needs it. in_history: only an earlier rollout does." enum:"in_use,in_history"`
+	UsedBy      []string  `json:"used_by,omitempty" doc:"At most ten objects that need it, such as app/web. Empty for a shared image."`
+	UnusedSince time.Time `json:"unused_since,omitzero" doc:"Since when neither a use nor a recent tag keeps it. It is removed a day later."`
+}
+
+// IsLost reports whether the image is in use, and on no live node. It must then be loaded again.
+func (s ImageStatus) IsLost() bool { return s.Use == ImageInUse && len(s.Nodes) == 0 }
+
+// WantsCopyOn reports whether a node that has the image should be added to Nodes. The list stays short, however many
+// nodes run the image.
+func (s ImageStatus) WantsCopyOn(node string) bool {
+	hasRoom := len(s.Nodes) < ImageCopies || slices.Contains(s.Targets, node)
+	return hasRoom && !slices.Contains(s.Nodes, node)
+}
+
+// Describe returns the state of the image for tables.
+func (s ImageStatus) Describe() string {
+	switch {
+	case s.IsLost():
+		return "lost"
+	case s.Use == "":
+		return "unused"
+	}
+
+	return string(s.Use)
+}
+
+// NewImageName returns the name of the object of an image. It is readable, and unique in its namespace.
+func NewImageName(s ImageSpec) string {
+	base := path.Base(s.Repository)
+	base = strings.Map(func(r rune) rune {
+		switch {
+		case 'a' <= r && r <= 'z', '0' <= r && r <= '9':
+			return r
+		default:
+			return '-'
+		}
+	}, base[:min(len(base), 32)])
+
+	return strings.Trim(base, "-") + "-" + hashImage(s.Shared, s.Repository, s.Digest)
+}
+
+// NameOnNodes returns the reference that a loaded image has in the container runtimes. It differs between namespaces.
+func NameOnNodes(i *Image) string {
+	id := hashImage(i.Meta.Namespace, i.Spec.Shared, i.Spec.Repository)
+	return loadedImagePrefix + id + "/" + path.Base(i.Spec.Repository) + "@" + i.Spec.Digest
+}
+
+// IsNameOnNodes reports whether a reference is one of NameOnNodes. Pods must not declare those.
+func IsNameOnNodes(reference string) bool { return strings.HasPrefix(reference, loadedImagePrefix) }
+
+func hashImage(parts ...any) string {
+	sum := sha256.Sum256(fmt.Appendln(nil, parts...))
+	return fmt.Sprintf("%x", sum[:12])
+}
+
+// CanUseImage reports whether the pods of a namespace may use a loaded image. The namespace "" may use only
+// shared images.
+func CanUseImage(namespace string, i *Image) bool {
+	return i.Spec.Shared || i.Meta.Namespace == namespace
+}
+
+// FindLoadedImage returns the image that a reference means in a namespace, or nil. An image of the namespace wins
+// over a shared one. isLoaded is also true if only other tags or digests of the name were loaded: no registry
+// may be asked for such a name, because anybody could publish an image under it.
+func FindLoadedImage(images []*Image, namespace, reference string) (found *Image, isLoaded bool) {
+	if len(images) == 0 {
+		return nil, false
+	}
+
+	ref, err := ParseImage(reference)
+	if err != nil {
+		return nil, false
+	}
+
+	repository := ref.Name()
+
+	for _, i := range images {
+		if i.Spec.Repository != repository || !CanUseImage(namespace, i) {
+			continue
+		}
+
+		isLoaded = true
+
+		if i.Spec.Matches(ref) && (found == nil || found.Spec.Shared) {
+			found = i
+		}
+	}
+
+	return found, isLoaded
+}
+
+// Matches reports whether a reference has the image's name and its digest, or no digest and one of its tags.
+func (s ImageSpec) Matches(ref ImageRef) bool {
+	if ref.Digest != "" {
+		return ref.Digest == s.Digest && ref.Name() == s.Repository
+	}
+
+	return slices.Contains(s.Tags, ref.Tag) && ref.Name() == s.Repository
+}
+
+// PullGrant identifies the version of the pull secret of a pod, and is "" without one. A node gives a private image
+// to another node only for a grant with which its registry has accepted a pull.
+func PullGrant(p *Pod) string {
+	if p.Spec.PullAuth == "" {
+		return ""
+	}
+
+	return p.Meta.Namespace + "/" + p.Spec.PullAuth + "/" + p.Spec.Contents["secret/"+p.Spec.PullAuth]
+}
+
+// ImageSize formats the size of an image or upload, rounded up.
+func ImageSize(bytes int64) string {
+	if bytes < 1<<20 {
+		return fmt.Sprintf("%dKi", (bytes+1<<10-1)>>10)
+	}
+
+	return fmt.Sprintf("%dMi", (bytes+1<<20-1)>>20)
+}
+
+// ShortDigest returns sha256: and the first 12 digits.
+func ShortDigest(digest string) string {
 	const length = len("sha256:") + 12
 	return digest[:min(len(digest), length)]
 }
@@ -62,20 +242,40 @@ type NodeImage struct {
 	Size      int64  `json:"size" doc:"Size in bytes."`
 }
 
-// ImageProgress is one line of the response to POST and DELETE /v1/images. The last line has
-// no node, and the status done or failed.
-type ImageProgress struct {
-	Node    string   `json:"node,omitempty" doc:"Node that the line is about. Empty in the last line."`
-	Status  string   `json:"status" doc:"Progress on the node. The last line has done or failed." enum:"received,loading,removing,done,failed"`
-	Message string   `json:"message,omitempty" doc:"What went wrong."`
-	Images  []string `json:"images,omitempty" doc:"References of the images in the upload."`
+// UsableImages has the loaded images that the pods of a namespace may use.
+type UsableImages struct {
+	Items []*Image `json:"items" doc:"Images of the namespace, and shared ones."`
 }
 
-// Progress of loading or removing an image.
+// ImageOffer describes an image before it is uploaded.
+type ImageOffer struct {
+	Architectures []string `json:"architectures" doc:"CPU architectures on which it runs, such as amd64."`
+	Layers        []string `json:"layers,omitempty" doc:"Digests of its layers."`
+}
+
+// ImageOfferAnswer is the response to an ImageOffer.
+type ImageOfferAnswer struct {
+	Present []string `json:"present,omitempty" doc:"Layers that the upload may leave out, because the namespace has them."`
+}
+
+// ImageCopyReport is what a node reports about a loaded image.
+type ImageCopyReport struct {
+	Present bool `json:"present,omitempty" doc:"The node has the image."`
+}
+
+// ImageProgress is one line of the response to the upload of an image. The last line has no node, and the status
+// done or failed.
+type ImageProgress struct {
+	Node     string   `json:"node,omitempty" doc:"Node that the line is about. Empty in the last line."`
+	Status   string   `json:"status" doc:"Progress on the node. The last line has done or failed." enum:"loading,done,failed"`
+	Message  string   `json:"message,omitempty" doc:"What went wrong."`
+	Image    string   `json:"image,omitempty" doc:"In the last line: name and digest of the image, such as web@sha256:…."`
+	Outdated []string `json:"outdated,omitempty" doc:"In the last line: apps and jobs that keep an older digest of a loaded tag."`
+}
+
+// Progress of loading an image.
 const (
-	ImageReceived = "received"
-	ImageLoading  = "loading"
-	ImageRemoving = "removing"
-	ImageDone     = "done"
-	ImageFailed   = "failed"
+	ImageLoading = "loading"
+	ImageDone    = "done"
+	ImageFailed  = "failed"
 )

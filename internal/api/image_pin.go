@@ -143,11 +143,11 @@ func ShortImage(ref string) string {
 		return ref
 	}
 
-	return name + "@" + shortDigest(digest)
+	return name + "@" + ShortDigest(digest)
 }
 
 // digestColumn returns the shortened digest of an effective image.
 func digestColumn(image string) string {
 	_, digest, _ := strings.Cut(image, "@")
-	return dash(shortDigest(digest))
+	return dash(ShortDigest(digest))
 }

@@ -1,10 +1,6 @@
 package api
 
-import (
-	"fmt"
-	"hash/fnv"
-	"strings"
-)
+import "strings"
 
 // ImageRef is an image reference in parts. Missing parts have the defaults that all registry
 // clients use: nginx is library/nginx:latest of docker.io.
@@ -56,9 +52,12 @@ func ParseImage(ref string) (ImageRef, error) {
 // isRegistryHost reports whether the first element of a reference is a registry, and not a part of the repository.
 func isRegistryHost(s string) bool { return strings.ContainsAny(s, ".:") || s == "localhost" }
 
+// Name returns the full name without tag and digest, such as docker.io/library/nginx.
+func (r ImageRef) Name() string { return r.Registry + "/" + r.Repository }
+
 // String returns the full reference, such as docker.io/library/nginx:latest.
 func (r ImageRef) String() string {
-	s := r.Registry + "/" + r.Repository
+	s := r.Name()
 	if r.Tag != "" {
 		s += ":" + r.Tag
 	}
@@ -68,24 +67,4 @@ func (r ImageRef) String() string {
 	}
 
 	return s
-}
-
-// ImageName returns the name of the Image object for a full reference. It is readable and
-// unique.
-func ImageName(ref string) string {
-	hash := fnv.New32a()
-	hash.Write([]byte(ref))
-
-	base := ref[strings.LastIndex(ref, "/")+1:]
-	base = strings.ToLower(base[:min(len(base), 48)])
-	base = strings.Map(func(r rune) rune {
-		switch {
-		case 'a' <= r && r <= 'z', '0' <= r && r <= '9':
-			return r
-		default:
-			return '-'
-		}
-	}, base)
-
-	return fmt.Sprintf("i-%s-%08x", strings.Trim(base, "-"), hash.Sum32())
 }

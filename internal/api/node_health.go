@@ -36,5 +36,8 @@ func (h NodeHealth) Gone() bool {
 	return h.Verdict == VerdictDead || h.Verdict == VerdictLeft || h.Verdict == VerdictAgentDown
 }
 
+// IsLive reports whether the node's machine has neither died nor left the cluster.
+func (h NodeHealth) IsLive() bool { return h.Verdict != VerdictDead && h.Verdict != VerdictLeft }
+
 // Schedulable reports whether new pods may be placed on the node.
 func (h *NodeHealth) Schedulable() bool { return h.Verdict == VerdictReady }

@@ -22,7 +22,7 @@ const (
 	VerbConnect  Verb = "connect"  // connect to ports of pods
 	VerbMove     Verb = "move"     // move pods to other nodes
 	VerbBind     Verb = "bind"     // assign pods to nodes
-	VerbLoad     Verb = "load"     // load images onto nodes, and remove them
+	VerbLoad     Verb = "load"     // load images into a namespace, and remove them
 	VerbJoin     Verb = "join"     // join machines as nodes or servers
 	VerbRotate   Verb = "rotate"   // rotate the keys that members share
 	VerbSnapshot Verb = "snapshot" // download a snapshot of the whole cluster

@@ -27,9 +27,8 @@
 //	GET    /v1/demand                                             open requests at the edge
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
 //	GET    /v1/images
-//	GET    /v1/images/archive?reference=nginx:1&digest=sha256:…   returns an OCI layout tar
-//	PUT    /v1/images                                             takes an OCI layout tar
-//	DELETE /v1/images?reference=nginx:1
+//	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar
+//	PUT    /v1/images?reference=…&omitted=sha256:…                takes an OCI layout tar
 //
 // An exec session consists of frames (internal/net/tunnel): the caller sends stdin, close
 // stdin and resize. The agent sends stdout, stderr and finally exit. A connection to a
@@ -198,13 +197,14 @@ func New(cfg Config) *Agent {
 
 	// Images, lease and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
-		Runtime:     cfg.Runtime,
-		Path:        cfg.ImageRecords,
-		Disk:        cfg.ImageDisk,
-		Log:         cfg.Log.Named("image"),
-		ImageAdded:  func() { a.pods.RetryImages() },
-		InUse:       func() []string { return a.pods.ImagesInUse() },
-		FetchLoaded: server.fetchLoadedImage,
+		Runtime:    cfg.Runtime,
+		Path:       cfg.ImageRecords,
+		Disk:       cfg.ImageDisk,
+		Log:        cfg.Log.Named("image"),
+		ImageAdded: func() { a.pods.RetryImages() },
+		InUse:      func() []string { return a.pods.ImagesInUse() },
+		Node:       cfg.Name,
+		Cluster:    server,
 	})
 	a.lease = newLeaseKeeper(cfg.Lease, leader.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
 	a.drivers = plugins.New(plugins.Config{
@@ -268,6 +268,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 	if !a.cfg.Idle {
 		wg.Go(func() { a.followPods(ctx) })
+		wg.Go(func() { a.followImages(ctx) })
 	}
 
 	wg.Go(func() { a.lease.run(ctx) })

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strings"
@@ -11,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // control sends requests to the control plane.
@@ -95,61 +96,39 @@ func (c control) fetchVersion(ctx context.Context, namespace, object, hash strin
 	return content.NewValues(out)
 }
 
-// fetchLoadedImage returns an image that was loaded into other nodes by hand, or nil if
-// there is none.
-func (c control) fetchLoadedImage(ctx context.Context, reference string) (*image.Archive, error) {
-	all, err := c.listImages(ctx)
+func (c control) ListUsableImages(ctx context.Context, namespace string) ([]*api.Image, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	return c.client.ListUsableImages(ctx, namespace)
+}
+
+func (c control) OpenLoaded(ctx context.Context, image *api.Image) (io.ReadCloser, error) {
+	return c.download(ctx, client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name)+"/archive", nil)
+}
+
+func (c control) OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error) {
+	path := client.Path(api.Namespaces.Info(), "", f.Namespace) + "/pulled-image"
+	return c.download(ctx, path, url.Values{"reference": {f.Reference}, "grant": {f.Grant}})
+}
+
+// download returns the body of a response. The server ends one that stalls.
+func (c control) download(ctx context.Context, path string, query url.Values) (io.ReadCloser, error) {
+	resp, err := c.client.Do(ctx, client.Request{Method: http.MethodGet, Path: path, Query: query})
 	if err != nil {
 		return nil, err
 	}
 
-	for _, i := range all {
-		if !matchesImage(reference, i.Spec) {
-			continue
-		}
-
-		resp, err := c.client.Do(ctx, client.Request{
-			Method: http.MethodGet,
-			Path:   client.Path(api.Images.Info(), "", i.Meta.Name) + "/archive",
-		})
-		if err != nil {
-			return nil, err
-		}
-
-		return &image.Archive{
-			Reference: i.Spec.Reference,
-			Digest:    i.Spec.Digest,
-			Size:      i.Spec.Size,
-			Body:      resp.Body,
-		}, nil
-	}
-
-	return nil, nil
+	return resp.Body, nil
 }
 
-func (c control) listImages(ctx context.Context) ([]*api.Image, error) {
+func (c control) ReportCopy(ctx context.Context, image *api.Image, isPresent bool) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	all, _, err := client.Of(c.client, api.Images).List(ctx, "", nil)
+	path := client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name) + "/copy"
 
-	return all, err
-}
-
-// matchesImage reports whether a pod's image reference refers to an image.
-func matchesImage(reference string, i api.ImageSpec) bool {
-	want, err := api.ParseImage(reference)
-	if err != nil {
-		return false
-	}
-
-	if want.Digest == "" {
-		return want.String() == i.Reference
-	}
-
-	have, err := api.ParseImage(i.Reference)
-
-	return err == nil && want.Digest == i.Digest && want.Registry == have.Registry && want.Repository == have.Repository
+	return c.client.Call(ctx, http.MethodPut, path, nil, api.ImageCopyReport{Present: isPresent}, nil)
 }
 
 func (c control) Record(ctx context.Context, subject api.Ref, e api.Event) {

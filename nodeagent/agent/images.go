@@ -1,17 +1,25 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
-	"errors"
 	"io"
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
-func writeImages(w http.ResponseWriter, imgs []runtime.Image) error {
+func (a *Agent) followImages(ctx context.Context) {
+	setAll := func(all []*api.Image, _ int64) { a.images.SetLoaded(all) }
+	follow(ctx, a.cfg.Client, api.Images, nil, a.log, setAll, a.images.UpdateLoaded)
+}
+
+func (a *Agent) serveImages(w http.ResponseWriter, r *http.Request) error {
+	imgs, err := a.images.List(r.Context())
+	if err != nil {
+		return err
+	}
+
 	out := api.NodeImages{Items: []api.NodeImage{}}
 	for _, i := range imgs {
 		out.Items = append(out.Items, api.NodeImage{Reference: i.Reference, Digest: i.Digest, Size: i.Size})
@@ -22,31 +30,17 @@ func writeImages(w http.ResponseWriter, imgs []runtime.Image) error {
 	return json.NewEncoder(w).Encode(out)
 }
 
-func (a *Agent) serveImages(w http.ResponseWriter, r *http.Request) error {
-	imgs, err := a.images.List(r.Context())
-	if err != nil {
-		return err
+// serveLoad takes an image that a user loads.
+func (a *Agent) serveLoad(w http.ResponseWriter, r *http.Request) error {
+	q := r.URL.Query()
+
+	if _, err := a.images.Receive(r.Context(), q.Get("reference"), q["omitted"], r.Body); err != nil {
+		return api.Errorf(api.Invalid, "%s", err)
 	}
 
-	return writeImages(w, imgs)
-}
+	w.WriteHeader(http.StatusNoContent)
 
-func (a *Agent) serveImport(w http.ResponseWriter, r *http.Request) error {
-	imgs, err := a.images.Import(r.Context(), r.Body)
-	if err != nil {
-		return api.Errorf(api.Invalid, "node %s: %s", a.cfg.Name, err)
-	}
-
-	if len(imgs) == 0 {
-		const advice = "its index.json needs the annotation io.containerd.image.name"
-		return api.Errorf(api.Invalid, "node %s: the archive contains no named image: %s", a.cfg.Name, advice)
-	}
-
-	for _, i := range imgs {
-		a.log.Info("image loaded", "image", i.Reference, "digest", i.Digest)
-	}
-
-	return writeImages(w, imgs)
+	return nil
 }
 
 // serveArchive sends an image to a server, which passes it on to a node that lacks the
@@ -54,7 +48,7 @@ func (a *Agent) serveImport(w http.ResponseWriter, r *http.Request) error {
 func (a *Agent) serveArchive(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 	started := false
-	err := a.images.Export(r.Context(), q.Get("reference"), q.Get("digest"), func() io.Writer {
+	err := a.images.Export(r.Context(), q.Get("reference"), q.Get("grant"), func() io.Writer {
 		started = true
 		w.Header().Set("Content-Type", "application/x-tar")
 
@@ -66,21 +60,4 @@ func (a *Agent) serveArchive(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	return err
-}
-
-func (a *Agent) serveRemoveImage(w http.ResponseWriter, r *http.Request) error {
-	ref := r.URL.Query().Get("reference")
-
-	err := a.images.Remove(r.Context(), ref)
-	switch {
-	case errors.Is(err, image.ErrInUse):
-		return api.Errorf(api.Conflict, "node %s: %s", a.cfg.Name, err)
-	case err != nil:
-		return err
-	}
-
-	a.log.Info("image removed", "image", ref)
-	w.WriteHeader(http.StatusNoContent)
-
-	return nil
 }

@@ -56,6 +56,7 @@ func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images [
 			images = append(images, move.Image{
 				Reference: fetch.Reference,
 				Policy:    p.Spec.Pull,
+				Grant:     fetch.Grant,
 				Username:  fetch.Credentials.Username,
 				Password:  fetch.Credentials.Password,
 			})
@@ -82,6 +83,7 @@ func (a *Agent) pullForMove(ctx context.Context, namespace string, image move.Im
 		Reference:   image.Reference,
 		Credentials: runtime.Credentials{Username: image.Username, Password: image.Password},
 		Namespace:   namespace,
+		Grant:       image.Grant,
 	}, image.Policy)
 
 	return err

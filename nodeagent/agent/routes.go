@@ -42,8 +42,7 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/series", a.series.serve)
 	handle("GET /v1/images", a.serveImages)
 	handle("GET /v1/images/archive", a.serveArchive)
-	handle("PUT /v1/images", a.serveImport)
-	handle("DELETE /v1/images", a.serveRemoveImage)
+	handle("PUT /v1/images", a.serveLoad)
 
 	if a.cfg.Identity != nil {
 		handle("POST /v1/renewal", a.serveRenewal)

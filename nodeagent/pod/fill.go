@@ -44,6 +44,12 @@ func (w *worker) fillVolumes(ctx context.Context) {
 	}
 
 	pod := w.pod
+
+	names := map[string]string{} // of the images in the runtime
+	for _, c := range pod.Spec.ListImageCopies() {
+		names[c.Image] = w.findImageName(c.Image)
+	}
+
 	w.async.Go(func() {
 		defer close(ended)
 		defer cancel()
@@ -51,7 +57,7 @@ func (w *worker) fillVolumes(ctx context.Context) {
 		var err error
 
 		for _, c := range pod.Spec.ListImageCopies() {
-			if err = w.fillWithRetries(copyCtx, &pod, c); err != nil {
+			if err = w.fillWithRetries(copyCtx, &pod, c, names[c.Image]); err != nil {
 				break
 			}
 		}
@@ -68,7 +74,7 @@ func (w *worker) finishFill(err error) {
 
 // fillWithRetries repeats a copy until it succeeds, or cannot as the pod and its images are. It runs in its own
 // goroutine and uses no state of the worker.
-func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCopy) error {
+func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCopy, image string) error {
 	delay := wait.Backoff{Min: time.Second, Max: maxFillBackoff}
 	activity := fmt.Sprintf("copying %s from the image to volume %s", c.Target, c.Mount.Volume)
 
@@ -77,7 +83,7 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 	}
 
 	reportedAt := time.Now()
-	order := runtime.FileCopy{ID: p.Meta.UID + ".files", Image: c.Image, Dir: c.Target}
+	order := runtime.FileCopy{ID: p.Meta.UID + ".files", Image: image, Dir: c.Target}
 	order.Progress = func(copied runtime.DiskUsage) {
 		if time.Since(reportedAt) >= fillReportInterval {
 			reportedAt = time.Now()

@@ -35,6 +35,15 @@ func (w *worker) observeImages(ctx context.Context) {
 	}
 }
 
+// findImageName returns the name that an image of the pod has in the runtime. Only that of a loaded image differs.
+func (w *worker) findImageName(ref string) string {
+	if name := w.observed.Images[ref].Image.Reference; api.IsNameOnNodes(name) {
+		return name
+	}
+
+	return ref
+}
+
 // retryImages makes the next plan pull missing images without delay.
 func (w *worker) retryImages() {
 	for ref, img := range w.observed.Images {
@@ -125,7 +134,7 @@ var errSecretUnused = errors.New("no credentials were sent")
 
 // NewFetch returns the request for an image, with the credentials of the pod's pull_auth.
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
-	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace}
+	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Grant: api.PullGrant(p)}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
 		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]

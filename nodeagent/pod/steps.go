@@ -268,7 +268,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		w.setStartError(s, err)
 		return nil
 	case errors.Is(err, runtime.ErrNotFound):
-		delete(w.observed.Images, c.Image) // the image was removed meanwhile
+		delete(w.observed.Images, w.pod.Spec.All()[s.Container].Image) // the image was removed meanwhile
 		return err
 	case err != nil:
 		return err
@@ -294,7 +294,7 @@ func (w *worker) newContainer(
 	c := runtime.Container{
 		ID:             w.runID(s),
 		Pod:            w.pod.Meta.UID,
-		Image:          spec.Image,
+		Image:          w.findImageName(spec.Image),
 		Command:        env.expandAll(spec.Command),
 		Args:           env.expandAll(spec.Args),
 		Env:            env.list(),

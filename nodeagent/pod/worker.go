@@ -292,7 +292,7 @@ func (w *worker) updateView() {
 		Containers: map[string]Run{},
 	}
 	for name, c := range w.pod.Spec.All() {
-		v.Images = append(v.Images, c.Image)
+		v.Images = append(v.Images, w.findImageName(c.Image))
 		record := w.record.Containers[name]
 		id := plan.RunID(v.UID, name, record.Attempt)
 		v.Containers[name] = Run{

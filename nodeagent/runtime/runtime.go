@@ -249,7 +249,8 @@ type Fetch struct {
 	Credentials Credentials
 	Progress    func(done, total int64) // called with the known numbers of bytes; may be nil
 
-	Namespace string               // whose pull slots it uses
+	Namespace string               // whose loaded images and pull slots it uses
+	Grant     string               // identifies the credentials to other nodes; see api.PullGrant
 	Waiting   func(isWaiting bool) // called when the wait for a pull slot starts and ends; may be nil
 }
 
@@ -358,13 +359,19 @@ type Images interface {
 	// extended attributes, and makes separate files of hard links. It returns ErrNotFound if the image is absent,
 	// ErrNoDirectory if that has nothing at the path, and ErrCannotStart if it has something else than a directory.
 	CopyFiles(ctx context.Context, order FileCopy) error
-	// Import adds the named images of an OCI layout tar. An image that loses its name to
-	// an imported one can still be found by its digest. That also applies to Receive.
-	Import(ctx context.Context, tar io.Reader) ([]Image, error)
 	// Export writes an image as an archive for Receive, or returns ErrNotFound.
 	Export(ctx context.Context, reference string, tar io.Writer) error
-	// Receive adds the image with this full reference and digest from an archive that
-	// another node has exported. It ignores everything else in the archive. It returns
-	// ErrUnavailable if the image is not in the archive.
-	Receive(ctx context.Context, reference, digest string, tar io.Reader) (Image, error)
+	// Receive adds one image of an archive in OCI layout, and ignores everything else in it. It repairs the layers
+	// that the node has. It returns ErrUnavailable if the archive lacks the image, or a part that is not in Omitted.
+	Receive(ctx context.Context, t Transfer, tar io.Reader) (Image, error)
+}
+
+// Transfer is an image that a server or another node sends.
+type Transfer struct {
+	Reference string // that it gets on this node
+	Digest    string // that it must have
+	IsPulled  bool   // the sender has it from a registry
+	// Omitted has the layers that may be taken from the node. No others are, because a digest would then be enough
+	// to read the layer of another team.
+	Omitted []string
 }

@@ -6,7 +6,7 @@ import { go, route } from './lib/ui.js'
 import { App } from './pages/app.js'
 import { Changes } from './pages/changes.js'
 import { Job, Node, Pod, Route, Service, Volume } from './pages/details.js'
-import { AppList, JobList, NodeList, RouteList, ServiceList, VolumeList } from './pages/lists.js'
+import { AppList, ImageList, JobList, NodeList, RouteList, ServiceList, VolumeList } from './pages/lists.js'
 import { Overview } from './pages/overview.js'
 import { PlanFile } from './pages/plan.js'
 import { Keys, Search, menu } from './pages/search.js'
@@ -20,6 +20,7 @@ const pages = {
   services: ServiceList,
   routes: RouteList,
   volumes: VolumeList,
+  images: ImageList,
   changes: Changes,
   plan: PlanFile,
   'apps/': App,

@@ -272,7 +272,7 @@ func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) 
 			objects = append(objects, object{
 				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: meta.Name},
 				uid:         meta.UID,
-				isDerived:   kind.Derived,
+				isDerived:   kind.Derived && kind.Name != api.Images.Name, // no other object owns an image
 				isDeleting:  meta.IsDeleting(),
 				isProtected: api.HasDeletionProtection(o) && !meta.IsUnprotected(time.Now()),
 				isLost:      isOnDeadNode(snap, o),

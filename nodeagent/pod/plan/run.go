@@ -194,7 +194,7 @@ func (p *planner) isPullPlanned(ref string) bool {
 // describeFailure returns why an image cannot be pulled, and what the user can do.
 func (i ImageState) describeFailure(ref string) (reason api.Reason, message string) {
 	if !i.Denied {
-		const advice = "check its name, or load it with: clusterd image load <oci-tar>"
+		const advice = "check its name, or load it with: clusterd image load"
 		message = fmt.Sprintf("image %s is not on the node and cannot be pulled: %s; %s", ref, i.Error, advice)
 
 		return api.ReasonImageUnavailable, message

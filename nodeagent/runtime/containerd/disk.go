@@ -99,17 +99,10 @@ func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, err
 	return keepReserve(ctx, r, func(ctx context.Context) (runtime.Image, error) { return r.imageStore.Pull(ctx, f) })
 }
 
-// Import adds the images of an archive, unless that takes the daemons' reserve of the disk.
-func (r *Runtime) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, error) {
-	return keepReserve(ctx, r, func(ctx context.Context) ([]runtime.Image, error) {
-		return r.imageStore.Import(ctx, tar)
-	})
-}
-
-// Receive adds an image of another node, unless that takes the daemons' reserve of the disk.
-func (r *Runtime) Receive(ctx context.Context, reference, digest string, tar io.Reader) (runtime.Image, error) {
+// Receive adds an image from an archive, unless that takes the daemons' reserve of the disk.
+func (r *Runtime) Receive(ctx context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
 	return keepReserve(ctx, r, func(ctx context.Context) (runtime.Image, error) {
-		return r.imageStore.Receive(ctx, reference, digest, tar)
+		return r.imageStore.Receive(ctx, t, tar)
 	})
 }
 

@@ -6,22 +6,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"strings"
 	"sync"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/errdefs"
-	"github.com/containerd/platforms"
 	"github.com/distribution/reference"
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
 )
 
@@ -186,134 +182,4 @@ func (s *imageStore) RemoveImage(ctx context.Context, name string) error {
 	}
 
 	return nil
-}
-
-// Import adds the named images of an OCI layout tar and unpacks them.
-func (s *imageStore) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, error) {
-	if err := s.removeTruncatedBlobs(ctx); err != nil {
-		return nil, fmt.Errorf("import images: %w", err)
-	}
-
-	removeUnused, err := s.nameByDigest(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("import images: %w", err)
-	}
-	defer removeUnused()
-
-	// An index may name platforms that the archive lacks, but this node could run, such as 386 on amd64.
-	records, err := s.client.Import(ctx, tar, client.WithImageRefTranslator(fullName), client.WithSkipMissing())
-	if err != nil {
-		return nil, fmt.Errorf("import images: %w", err)
-	}
-
-	if len(records) == 0 {
-		return nil, errors.New("import images: the archive has no named image: " +
-			"add the annotation io.containerd.image.name to the manifests in its index.json")
-	}
-
-	var out []runtime.Image
-	for _, record := range records {
-		described, err := s.finishImport(ctx, record)
-		if err != nil {
-			return nil, err
-		}
-
-		out = append(out, described)
-	}
-
-	return out, nil
-}
-
-// finishImport normalizes the name of an imported image, and unpacks it.
-func (s *imageStore) finishImport(ctx context.Context, record images.Image) (runtime.Image, error) {
-	record, err := s.normalizeName(ctx, record)
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("import image %s: %w", record.Name, err)
-	}
-
-	image := client.NewImageWithPlatform(s.client, record, platforms.Default())
-	if err := s.unpack(ctx, image, layerdir.Content); err != nil {
-		return runtime.Image{}, fmt.Errorf("import image %s: %w", record.Name, err)
-	}
-
-	described, err := s.describe(ctx, image)
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("import %w", err)
-	}
-
-	return described, nil
-}
-
-// nameByDigest adds a name with the digest to each image. An import may take the original
-// name, but pods that were created with the old image may have to restart. removeUnused
-// removes the names of images that have kept their original name.
-func (s *imageStore) nameByDigest(ctx context.Context) (removeUnused func(), err error) {
-	store := s.client.ImageService()
-
-	all, err := store.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	created := map[string]images.Image{}
-	for _, image := range all {
-		ref, err := registry.Normalize(image.Name)
-		if err != nil {
-			continue // not created by clusterd
-		}
-
-		byDigest, err := reference.WithDigest(reference.TrimNamed(ref), image.Target.Digest)
-		if err != nil {
-			return nil, err
-		}
-
-		_, err = store.Create(ctx, images.Image{Name: byDigest.String(), Target: image.Target, Labels: image.Labels})
-		switch {
-		case err == nil:
-			created[byDigest.String()] = image
-		case !errdefs.IsAlreadyExists(err):
-			return nil, err
-		}
-	}
-
-	return func() {
-		ctx := context.WithoutCancel(ctx)
-		for name, image := range created {
-			if current, err := store.Get(ctx, image.Name); err == nil && current.Target.Digest == image.Target.Digest {
-				_ = store.Delete(ctx, name) // an unused name does no harm
-			}
-		}
-	}, nil
-}
-
-// fullName returns the name of an image in an archive, or "" if it is only a tag.
-func fullName(name string) string {
-	if !strings.ContainsAny(name, "/:") {
-		return ""
-	}
-
-	return name
-}
-
-// normalizeName changes the name of an imported image to its normalized reference.
-func (s *imageStore) normalizeName(ctx context.Context, image images.Image) (images.Image, error) {
-	ref, err := registry.Normalize(image.Name)
-	if err != nil || ref.String() == image.Name {
-		return image, err
-	}
-
-	old := image.Name
-	image.Name = ref.String()
-	store := s.client.ImageService()
-
-	renamed, err := store.Create(ctx, image)
-	if errdefs.IsAlreadyExists(err) {
-		renamed, err = store.Update(ctx, image, "target")
-	}
-
-	if err != nil {
-		return image, err
-	}
-
-	return renamed, store.Delete(ctx, old)
 }

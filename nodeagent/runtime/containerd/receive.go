@@ -12,11 +12,13 @@ import (
 	"io"
 	"path"
 	"regexp"
+	"slices"
 
 	client "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/images/archive"
 	"github.com/containerd/platforms"
+	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
@@ -43,60 +45,102 @@ func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error
 	return nil
 }
 
-// Receive adds one image of an OCI layout tar. Its parts are addressed by their digests,
-// so an archive cannot contain another image under this digest.
-func (s *imageStore) Receive(ctx context.Context, name, digest string, from io.Reader) (runtime.Image, error) {
-	ref, err := registry.Normalize(name)
+// Receive adds one image of an OCI layout tar. Its parts are addressed by their digests, so an archive cannot
+// contain another image under this digest. ctx must have a lease.
+func (s *imageStore) Receive(ctx context.Context, t runtime.Transfer, from io.Reader) (runtime.Image, error) {
+	image, err := s.receive(ctx, t, from)
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("receive image: %w", err)
+	}
+
+	return image, nil
+}
+
+func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Reader) (runtime.Image, error) {
+	ref, err := registry.Normalize(t.Reference)
 	if err != nil {
 		return runtime.Image{}, err
 	}
 
-	removeUnused, err := s.nameByDigest(ctx)
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("receive image %s: %w", name, err)
+	if err := s.removeTruncatedBlobs(ctx); err != nil {
+		return runtime.Image{}, err
 	}
-	defer removeUnused()
 
+	sent, err := s.importBlobs(ctx, from, t.Digest)
+	if err != nil {
+		return runtime.Image{}, err
+	}
+
+	// containerd would use any blob that the node has.
+	manifest, err := images.Manifest(ctx, s.client.ContentStore(), sent.root, platforms.Default())
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, err)
+	}
+
+	for _, part := range append(manifest.Layers, manifest.Config) {
+		if id := part.Digest.String(); !sent.blobs[id] && !slices.Contains(t.Omitted, id) {
+			return runtime.Image{}, fmt.Errorf("%w: the archive lacks its part %.80s", runtime.ErrUnavailable, id)
+		}
+	}
+
+	record := images.Image{Name: ref.String(), Target: sent.root}
+	if t.IsPulled {
+		record.Labels = map[string]string{pulledLabel: "true"}
+	}
+
+	return s.addImage(ctx, record, layerdir.Content)
+}
+
+// importBlobs stores the blobs of an archive, and creates no image.
+func (s *imageStore) importBlobs(ctx context.Context, from io.Reader, root string) (sentImage, error) {
 	filtered, w := io.Pipe()
 	defer filtered.Close()
 
-	go func() { w.CloseWithError(filterArchive(w, from, ref.String(), digest)) }()
+	result := make(chan sentImage, 1)
 
-	records, err := s.client.Import(ctx, filtered, client.WithSkipMissing()) // see Import
-	if err == nil && len(records) != 1 {
-		err = fmt.Errorf("%w: the image is not in the archive", runtime.ErrUnavailable)
+	go func() {
+		sent, err := filterArchive(w, from, root)
+		result <- sent
+		w.CloseWithError(err)
+	}()
+
+	// An index may name platforms that the archive lacks, but this node could run, such as 386 on amd64.
+	if _, err := s.client.Import(ctx, filtered, client.WithSkipMissing()); err != nil {
+		return sentImage{}, err
 	}
 
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("receive image %s: %w", name, err)
+	if _, err := io.Copy(io.Discard, filtered); err != nil {
+		return sentImage{}, err
 	}
 
-	image := client.NewImageWithPlatform(s.client, records[0], platforms.Default())
-	if err := s.unpack(ctx, image, layerdir.Metadata); err != nil {
-		removeErr := s.RemoveImage(context.WithoutCancel(ctx), name)
-		return runtime.Image{}, errors.Join(fmt.Errorf("receive image %s: %w", name, err), removeErr)
-	}
+	return <-result, nil
+}
 
-	return s.describe(ctx, image)
+// sentImage is what an archive has of an image.
+type sentImage struct {
+	root  ocispec.Descriptor
+	blobs map[string]bool // by the digest of their content
 }
 
 // layoutFileRE matches the files of an OCI layout.
 var layoutFileRE = regexp.MustCompile(`^(oci-layout|index\.json|blobs/[a-z0-9]{1,16}/[a-f0-9]{1,128})$`)
 
-// filterArchive copies the OCI layout in an archive, but with only one image in its index.
-func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
+// filterArchive copies the OCI layout in an archive, but with only one image in its index, and without its name.
+func filterArchive(to io.Writer, from io.Reader, root string) (sent sentImage, err error) {
+	const maxBlobs = 10_000
+
 	in := tar.NewReader(from)
 	out := tar.NewWriter(to)
-	hasIndex := false
+	sent.blobs = map[string]bool{}
 
-	for {
+	for len(sent.blobs) < maxBlobs {
 		header, err := in.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
 
 		if err != nil {
-			return fmt.Errorf("read the archive: %w", err)
+			return sent, fmt.Errorf("read the archive: %w", err)
 		}
 
 		file := path.Clean(header.Name)
@@ -108,57 +152,53 @@ func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
 		size := header.Size
 
 		if file == ocispec.ImageIndexFile {
-			data, err := filterIndex(in, name, digest)
-			if err != nil {
-				return err
+			if sent.root, err = findRoot(in, root); err != nil {
+				return sent, err
 			}
 
-			hasIndex = true
+			index := ocispec.Index{Manifests: []ocispec.Descriptor{sent.root}}
+			index.SchemaVersion = 2
+
+			data, err := json.Marshal(index)
+			if err != nil {
+				return sent, err
+			}
+
 			body = bytes.NewReader(data)
 			size = int64(len(data))
 		}
 
 		if err := out.WriteHeader(&tar.Header{Name: file, Mode: 0o444, Size: size}); err != nil {
-			return err
+			return sent, err
 		}
 
-		if _, err := io.Copy(out, body); err != nil {
-			return fmt.Errorf("read the archive: %w", err)
+		id, err := digest.FromReader(io.TeeReader(body, out))
+		if err != nil {
+			return sent, fmt.Errorf("read the archive: %w", err)
 		}
+
+		sent.blobs[id.String()] = true
 	}
 
-	if !hasIndex {
-		return fmt.Errorf("%w: the archive has no index", runtime.ErrUnavailable)
+	if !sent.blobs[root] || sent.root.Digest == "" {
+		return sent, fmt.Errorf("%w: the archive has no image with digest %s", runtime.ErrUnavailable, root)
 	}
 
-	return out.Close()
+	return sent, out.Close()
 }
 
-// filterIndex returns an index with only one of the images, under the given name.
-func filterIndex(from io.Reader, name, digest string) ([]byte, error) {
-	data, err := io.ReadAll(io.LimitReader(from, maxIndexSize))
-	if err != nil {
-		return nil, fmt.Errorf("read the archive's index: %w", err)
-	}
-
+// findRoot returns the image with a digest from the index of an archive.
+func findRoot(from io.Reader, root string) (none ocispec.Descriptor, err error) {
 	var index ocispec.Index
-	if err := json.Unmarshal(data, &index); err != nil {
-		return nil, fmt.Errorf("read the archive's index: %w", err)
+	if err := json.NewDecoder(io.LimitReader(from, maxIndexSize)).Decode(&index); err != nil {
+		return none, fmt.Errorf("read the archive's index: %w", err)
 	}
 
 	for _, manifest := range index.Manifests {
-		if manifest.Digest.String() == digest {
-			return json.Marshal(ocispec.Index{
-				Versioned: index.Versioned,
-				Manifests: []ocispec.Descriptor{{
-					MediaType:   manifest.MediaType,
-					Digest:      manifest.Digest,
-					Size:        manifest.Size,
-					Annotations: map[string]string{images.AnnotationImageName: name},
-				}},
-			})
+		if manifest.Digest.String() == root {
+			return ocispec.Descriptor{MediaType: manifest.MediaType, Digest: manifest.Digest, Size: manifest.Size}, nil
 		}
 	}
 
-	return nil, fmt.Errorf("%w: the archive has no image with digest %s", runtime.ErrUnavailable, digest)
+	return none, fmt.Errorf("%w: the archive has no image with digest %s", runtime.ErrUnavailable, root)
 }

@@ -44,7 +44,7 @@ func (s *imageStore) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, 
 	return image, nil
 }
 
-// pull downloads and unpacks an image. It gets its name last, so no container can use one that fails a check.
+// pull downloads and unpacks an image.
 func (s *imageStore) pull(
 	ctx context.Context, resolver *registry.Resolver, ref reference.Named, f runtime.Fetch,
 ) (runtime.Image, error) {
@@ -81,13 +81,20 @@ func (s *imageStore) pull(
 	}
 
 	record := images.Image{Name: name, Target: root, Labels: map[string]string{pulledLabel: "true"}}
+
+	return s.addImage(ctx, record, layerdir.Metadata)
+}
+
+// addImage unpacks an image whose blobs are stored. It gets its name last, so no container can use one that fails a
+// check.
+func (s *imageStore) addImage(ctx context.Context, record images.Image, depth layerdir.Depth) (runtime.Image, error) {
 	image := client.NewImageWithPlatform(s.client, record, platforms.Default())
 
 	if err := checkSettingsSize(ctx, image); err != nil {
 		return runtime.Image{}, err
 	}
 
-	if err := s.unpack(ctx, image, layerdir.Metadata); err != nil {
+	if err := s.unpack(ctx, image, depth); err != nil {
 		return runtime.Image{}, err
 	}
 

@@ -136,7 +136,7 @@ func (s *imageStore) withSnapshot(ctx context.Context, parent string, use func([
 	return errors.Join(err, service.Remove(ctx, key)) // after a failure, it ends with the lease
 }
 
-// removeTruncatedBlobs prepares an import, whose blobs are not known in advance. See removeIfTruncated.
+// removeTruncatedBlobs prepares the import of an archive, whose blobs are not known in advance. See removeIfTruncated.
 func (s *imageStore) removeTruncatedBlobs(ctx context.Context) error {
 	store := s.client.ContentStore()
 

@@ -34,9 +34,11 @@
 package fake
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -48,6 +50,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
@@ -63,8 +66,7 @@ type Image struct {
 	Size        int64
 	CopyTime    time.Duration // of CopyFiles
 	Password    string        // that the registry requires
-
-	digest string // of an image that has lost its tag to another one
+	Digest      string        // empty: derived from its name and script
 }
 
 // Serve returns an image that starts immediately, answers probes and stops on request.
@@ -206,7 +208,7 @@ func (r *Runtime) SetClock(clock lease.Clock) {
 	r.clock = clock
 }
 
-// AddImage adds an image to the node, as if it had been loaded.
+// AddImage adds an image to the node, as if it had been pulled without credentials.
 func (r *Runtime) AddImage(reference string, image Image) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -339,7 +341,7 @@ func (image Image) describe(reference string) runtime.Image {
 
 	return runtime.Image{
 		Reference:  reference,
-		Digest:     cmp.Or(image.digest, fmt.Sprintf("sha256:%x", sum)),
+		Digest:     cmp.Or(image.Digest, fmt.Sprintf("sha256:%x", sum)),
 		Size:       cmp.Or(image.Size, 1<<20),
 		StopSignal: image.StopSignal,
 		Check:      image.Check,
@@ -391,17 +393,6 @@ func (r *Runtime) find(reference string) (string, Image, bool) {
 	}
 
 	return "", Image{}, false
-}
-
-// setName gives an image its name. An image that loses the name can be found by its
-// digest.
-func (r *Runtime) setName(ref string, image Image) {
-	if old, ok := r.images[ref]; ok && old.describe(ref).Digest != image.describe(ref).Digest {
-		old.digest = old.describe(ref).Digest
-		r.images[repository(ref)+"@"+old.digest] = old
-	}
-
-	r.images[ref] = image
 }
 
 // repository returns a reference without its tag and digest.
@@ -484,36 +475,6 @@ func (r *Runtime) RemoveImage(_ context.Context, reference string) error {
 	return r.failure
 }
 
-// Import reads lines "reference step;step;…" instead of a tar. A line with only a
-// reference gets the image from the registry.
-func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, error) {
-	b, err := io.ReadAll(tar)
-	if err != nil {
-		return nil, err
-	}
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	if r.failure != nil {
-		return nil, r.failure
-	}
-
-	var got []runtime.Image
-	for line := range strings.Lines(string(b)) {
-		ref, script, scripted := strings.Cut(strings.TrimSpace(line), " ")
-		image := Image{Script: strings.Split(script, ";")}
-		if !scripted {
-			image, _ = r.registry(normalize(ref))
-		}
-
-		r.setName(normalize(ref), image)
-		got = append(got, image.describe(normalize(ref)))
-	}
-
-	return got, nil
-}
-
 // CopyFiles copies nothing, but takes as long as the image's CopyTime. No image has the directory /missing.
 func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
 	r.mu.Lock()
@@ -543,7 +504,7 @@ func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
 	return nil
 }
 
-// Export writes an image in the format of Import.
+// Export writes an image as JSON.
 func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) error {
 	r.mu.Lock()
 	ref, image, ok := r.find(reference)
@@ -557,16 +518,35 @@ func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) err
 		return fmt.Errorf("image %s: %w", reference, runtime.ErrNotFound)
 	}
 
-	_, err = fmt.Fprintln(tar, ref, strings.Join(image.Script, ";"))
+	image.Digest = image.describe(ref).Digest
 
-	return err
+	return json.NewEncoder(tar).Encode(image)
 }
 
-// Receive adds one image from the output of Export.
-func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Reader) (runtime.Image, error) {
+// Receive adds an image from the output of Export, or from a real archive. For that, Named selects the behaviour.
+func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
 	b, err := io.ReadAll(tar)
 	if err != nil {
 		return runtime.Image{}, err
+	}
+
+	var image Image
+
+	if found, err := imagearchive.Read(bytes.NewReader(b), int64(len(b)), t.Omitted); err == nil {
+		var isNamed bool
+		if image, isNamed = Named(t.Reference); !isNamed {
+			image = Serve()
+		}
+
+		image.Digest = found[0].Spec.Digest
+		image.Size = found[0].Spec.Size
+	} else {
+		_ = json.Unmarshal(b, &image) // otherwise it has no digest
+	}
+
+	if image.Digest != t.Digest {
+		return runtime.Image{}, fmt.Errorf("image %s: %w: the archive has no image with digest %s",
+			t.Reference, runtime.ErrUnavailable, t.Digest)
 	}
 
 	r.mu.Lock()
@@ -576,17 +556,9 @@ func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Re
 		return runtime.Image{}, r.failure
 	}
 
-	for line := range strings.Lines(string(b)) {
-		ref, script, _ := strings.Cut(strings.TrimSpace(line), " ")
-		image := Image{Script: strings.Split(script, ";")}
-		if ref == reference && image.describe(ref).Digest == digest {
-			r.setName(ref, image)
-			return image.describe(ref), nil
-		}
-	}
+	r.images[normalize(t.Reference)] = image
 
-	return runtime.Image{}, fmt.Errorf("image %s: %w: the archive has no image with digest %s",
-		reference, runtime.ErrUnavailable, digest)
+	return image.describe(normalize(t.Reference)), nil
 }
 
 // Close ends the subscriptions. Containers keep running, and another agent can use the

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -22,8 +24,15 @@ const (
 	minUnusedTime = 2 * time.Minute
 )
 
-// Run removes images while the disk is too full, until ctx ends.
+// Run keeps the loaded images up to date, and removes others while the disk is too full, until ctx ends.
 func (s *Store) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
+	if s.cfg.Cluster != nil {
+		wg.Go(func() { s.followLoaded(ctx) })
+	}
+
 	if s.cfg.Disk == nil {
 		<-ctx.Done()
 		return nil
@@ -92,7 +101,7 @@ func (p collectPlan) String() string {
 }
 
 // planCollect chooses images to free a number of bytes, those that were unused for
-// longest first. It skips images that a pod needs, that were loaded by hand, or that were
+// longest first. It skips images that a pod needs, that were loaded, or that were
 // used within minUnusedTime.
 func planCollect(all []runtime.Image, known records, inUse map[string]bool, free int64, now time.Time) collectPlan {
 	all = slices.Clone(all)
@@ -109,7 +118,7 @@ func planCollect(all []runtime.Image, known records, inUse map[string]bool, free
 		}
 
 		r, isKnown := known[img.Reference]
-		if inUse[img.Digest] || r.Loaded || !isKnown || now.Sub(r.UsedAt) < minUnusedTime {
+		if inUse[img.Digest] || api.IsNameOnNodes(img.Reference) || !isKnown || now.Sub(r.UsedAt) < minUnusedTime {
 			continue
 		}
 

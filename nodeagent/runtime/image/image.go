@@ -1,5 +1,5 @@
-// Package image provides the images of a node. It pulls them from registries, imports
-// those that are loaded by hand, and gets those from the nodes that have them. It removes
+// Package image provides the images of a node. It pulls them from registries, and gets them
+// from other nodes if they were loaded or their registry is unavailable. It removes
 // unused images when the disk fills up.
 //
 // Invariants:
@@ -9,23 +9,28 @@
 //     policy requires that. So pods start without a registry.
 //   - An image that was pulled with credentials is only available to pods whose
 //     credentials the registry has accepted for it.
-//   - An image that was loaded by hand is never removed automatically, because it could
-//     not be pulled again.
+//   - A loaded image is only available to pods whose namespace may use its object. No
+//     registry is asked for a name that was loaded.
+//   - A loaded image stays while a pod needs it, or the cluster counts on this copy.
 package image
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -46,15 +51,14 @@ type Config struct {
 	Path    string       // file with data about the images; empty: kept in memory
 	Log     hclog.Logger // may be nil
 
-	// ImageAdded is called after images were loaded by hand. May be nil.
+	// ImageAdded is called after a loaded image has arrived. May be nil.
 	ImageAdded func()
 
 	Disk  func() (used, size int64, err error) // usage of the images' disk in bytes; nil: images are never removed
 	InUse func() []string                      // references of the images that pods of the node need
 
-	// FetchLoaded returns an image that was loaded into other nodes by hand, or nil if
-	// there is none. May be nil.
-	FetchLoaded func(ctx context.Context, reference string) (*Archive, error)
+	Node    string  // name of this node
+	Cluster Cluster // nil: images come only from registries
 }
 
 // Store has the images of the node. Use New.
@@ -63,9 +67,13 @@ type Store struct {
 	rt    runtime.Runtime
 	slots slots.Pool
 
+	changes locks.Set   // by name of a loaded image
+	wake    wait.Signal // for syncLoaded
+
 	mu      sync.Mutex
 	pulls   map[string]*pull // by pullKey
 	records records
+	catalog catalog
 }
 
 // pull is a pull in progress. All callers that need the same image wait for it.
@@ -77,33 +85,64 @@ type pull struct {
 	isWaiting bool // for a slot
 }
 
+// getFunc brings an image onto the node.
+type getFunc func(runtime.Fetch) (runtime.Image, error)
+
 // New returns a Store for the images of a runtime.
 func New(cfg Config) *Store {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
+	saved := loadRecords(cfg.Path, cfg.Log)
+
 	return &Store{
 		cfg:     cfg,
 		rt:      cfg.Runtime,
 		slots:   slots.Pool{Size: maxParallelPulls, PerNamespace: maxParallelPulls},
 		pulls:   map[string]*pull{},
-		records: loadRecords(cfg.Path, cfg.Log),
+		wake:    wait.NewSignal(),
+		records: saved,
+		catalog: newCatalog(saved),
 	}
 }
 
 // Ensure returns an image. It pulls the image if the node does not have it, or if the
 // policy requires that.
 func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
-	for {
-		img, isUsable, err := s.findLocal(ctx, f, policy)
-		if err != nil || isUsable {
-			return img, err
+	if img, err := s.Lookup(ctx, f, policy); !errors.Is(err, runtime.ErrNotFound) {
+		return img, err
+	}
+
+	switch loaded, isLoaded := s.askForLoaded(ctx, f); {
+	case loaded != nil:
+		return s.ensureLoaded(ctx, f, loaded)
+	case isLoaded: // the pod may be of a release that was pulled before the name was first loaded
+		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
+		if errors.Is(err, runtime.ErrNotFound) {
+			err = errNotLoaded
 		}
 
+		return img, err
+	}
+
+	img, isUsable, err := s.findLocal(ctx, f, policy)
+	if err != nil || isUsable {
+		return img, err
+	}
+
+	return s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.pull(ctx, f, policy) })
+}
+
+var errNotLoaded = fmt.Errorf("%w: other tags or digests of this name were loaded, so no registry is asked for it",
+	runtime.ErrUnavailable)
+
+// pullOnce calls get when a slot is free, or waits for the result of another caller that needs the same image.
+func (s *Store) pullOnce(ctx context.Context, f runtime.Fetch, get getFunc) (runtime.Image, error) {
+	for {
 		p, isNew := s.joinPull(f)
 		if isNew {
-			p.img, p.err = s.pull(ctx, f, policy, p)
+			p.img, p.err = s.runPull(ctx, f, p, get)
 			s.finishPull(f, p)
 
 			return p.img, p.err
@@ -145,7 +184,7 @@ func (s *Store) findLocal(ctx context.Context, f runtime.Fetch, policy string) (
 		return runtime.Image{}, false, err
 	}
 
-	s.recordUse(img.Reference)
+	s.recordUse(img, f)
 
 	return img, true, nil
 }
@@ -153,33 +192,46 @@ func (s *Store) findLocal(ctx context.Context, f runtime.Fetch, policy string) (
 // Lookup returns an image that is on the node and may be used without asking a registry.
 // Otherwise it returns runtime.ErrNotFound.
 func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
+	if api.IsNameOnNodes(f.Reference) {
+		return runtime.Image{}, fmt.Errorf("%w: its registry is reserved for loaded images", runtime.ErrUnavailable)
+	}
+
+	loaded, isLoaded := s.findLoaded(f)
+	if loaded != nil && policy != Always {
+		return s.rt.Image(ctx, api.NameOnNodes(loaded))
+	}
+
+	if isLoaded && !strings.Contains(f.Reference, "@") {
+		return runtime.Image{}, fmt.Errorf("image %s: %w among the loaded images", f.Reference, runtime.ErrNotFound)
+	}
+
 	img, err := s.rt.Image(ctx, f.Reference)
 	if err != nil {
 		return img, err
 	}
 
-	if policy == Always || !s.allows(img, f.Credentials) {
+	if policy == Always || !s.allows(img, keyOf(f.Credentials)) {
 		return img, fmt.Errorf("image %s: %w, or needs to be confirmed by its registry",
 			f.Reference, runtime.ErrNotFound)
 	}
 
-	s.recordUse(img.Reference)
+	s.recordUse(img, f)
 
 	return img, nil
 }
 
-func (s *Store) allows(img runtime.Image, c runtime.Credentials) bool {
+func (s *Store) allows(img runtime.Image, key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return s.records.allows(img, keyOf(c))
+	return s.records.allows(img, key)
 }
 
 // revalidate reports whether an image on the node can be used. It asks the registry if the
 // policy requires that, or if the registry has not accepted these credentials for the
 // image yet.
 func (s *Store) revalidate(ctx context.Context, img runtime.Image, f runtime.Fetch, policy string) (bool, error) {
-	if policy != Always && s.allows(img, f.Credentials) {
+	if policy != Always && s.allows(img, keyOf(f.Credentials)) {
 		return true, nil
 	}
 
@@ -189,7 +241,7 @@ func (s *Store) revalidate(ctx context.Context, img runtime.Image, f runtime.Fet
 	}
 
 	if digest == img.Digest {
-		s.recordAccess(img, f.Credentials)
+		s.recordAccess(img, f)
 	}
 
 	// With another digest the tag has moved. Pulling the new image shows whether these
@@ -261,9 +313,8 @@ func (s *Store) finishPull(f runtime.Fetch, p *pull) {
 	close(p.done)
 }
 
-// pull waits for a free slot, and gets an image. Unless the policy is Always, it first asks the nodes into which
-// the image was loaded by hand.
-func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pull) (runtime.Image, error) {
+// runPull waits for a free slot, and calls get. That reports its progress to all callers of the pull.
+func (s *Store) runPull(ctx context.Context, f runtime.Fetch, p *pull, get getFunc) (runtime.Image, error) {
 	release, err := s.slots.Acquire(ctx, f.Namespace, func() { s.setWaiting(p, true) })
 	if err != nil {
 		return runtime.Image{}, err
@@ -284,75 +335,35 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pul
 		}
 	}
 
-	var loadedErr error
-	if policy != Always {
-		img, err := s.receive(ctx, f)
-		if err == nil || ctx.Err() != nil {
-			return img, err
-		}
+	return get(f)
+}
 
-		if !errors.Is(err, runtime.ErrNotFound) {
-			loadedErr = err
-		}
-	}
-
+// pull gets an image from its registry. If that is unavailable, it asks the other nodes, unless the policy is Always.
+func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
 	img, err := s.rt.Pull(ctx, f)
-	if err != nil && loadedErr != nil {
-		return img, fmt.Errorf("%w; other nodes have it loaded by hand, but %w", err, loadedErr)
+	if err == nil {
+		s.recordAccess(img, f)
+		return img, nil
 	}
 
-	if err != nil {
+	if policy == Always || !errors.Is(err, runtime.ErrUnavailable) {
 		return img, err
 	}
 
-	s.recordAccess(img, f.Credentials)
+	img, copyErr := s.copyPulled(ctx, f)
 
-	return img, nil
+	switch {
+	case copyErr == nil:
+		return img, nil
+	case errors.Is(copyErr, runtime.ErrNotFound):
+		return img, cmp.Or(ctx.Err(), err)
+	}
+
+	return img, fmt.Errorf("%w; the copy from another node failed, too: %w", err, copyErr)
 }
 
 // List returns the images of the node.
 func (s *Store) List(ctx context.Context) ([]runtime.Image, error) { return s.rt.Images(ctx) }
-
-// Import adds the images of an OCI layout tar and returns them.
-func (s *Store) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, error) {
-	imgs, err := s.rt.Import(ctx, tar)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, img := range imgs {
-		s.recordLoaded(img)
-	}
-
-	if s.cfg.ImageAdded != nil {
-		s.cfg.ImageAdded()
-	}
-
-	return imgs, nil
-}
-
-// ErrInUse is the error for an image that a pod of the node needs.
-var ErrInUse = errors.New("in use")
-
-// Remove removes an image from the node, unless a pod needs it.
-func (s *Store) Remove(ctx context.Context, reference string) error {
-	img, err := s.rt.Image(ctx, reference)
-	if err != nil {
-		return err
-	}
-
-	if s.inUse(ctx)[img.Digest] {
-		return fmt.Errorf("image %s: %w by a pod of the node", reference, ErrInUse)
-	}
-
-	if err := s.rt.RemoveImage(ctx, img.Reference); err != nil {
-		return err
-	}
-
-	s.removeRecord(img.Reference)
-
-	return nil
-}
 
 // inUse returns the digests of the images that pods of the node need.
 func (s *Store) inUse(ctx context.Context) map[string]bool {
@@ -362,6 +373,10 @@ func (s *Store) inUse(ctx context.Context) map[string]bool {
 	}
 
 	for _, ref := range s.cfg.InUse() {
+		if _, digest, isPinned := strings.Cut(ref, "@"); isPinned {
+			used[digest] = true // also while the node cannot tell which loaded image it means
+		}
+
 		if img, err := s.rt.Image(ctx, ref); err == nil {
 			used[img.Digest] = true
 		}

@@ -2,6 +2,7 @@ package image
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -14,21 +15,25 @@ import (
 
 // record has what the node stores about one of its images.
 type record struct {
-	Digest      string    `json:"digest,omitempty"`
-	Loaded      bool      `json:"loaded,omitempty"`      // by hand, so it cannot be pulled again
-	Credentials []string  `json:"credentials,omitempty"` // keys of those that may use it; empty: all may
+	Digest string `json:"digest,omitempty"`
+	// Loaded is the object of a loaded image, as far as it decides which references mean it.
+	Loaded *api.Image `json:"object,omitempty"`
+	// Credentials has the keys of the credentials and grants that may use a pulled image. Empty: all may.
+	Credentials []string  `json:"credentials,omitempty"`
 	UsedAt      time.Time `json:"used_at,omitzero"`
 }
 
 // anonymous is the key of a pull without credentials.
 const anonymous = "anonymous"
 
+// grantKey returns the key of a grant, which equals that of no credentials.
+func grantKey(grant string) string { return "grant " + grant }
+
 // allow records that the registry has accepted the credentials with the key.
 func (r *record) allow(key string) {
 	r.UsedAt = time.Now()
 
 	switch {
-	case r.Loaded: // all may use it
 	case key == anonymous:
 		r.Credentials = []string{anonymous}
 	case !slices.Contains(r.Credentials, key) && !slices.Contains(r.Credentials, anonymous):
@@ -81,53 +86,67 @@ func (s *Store) updateRecord(reference string, change func(*record)) {
 }
 
 // recordAccess records that the registry has accepted the credentials for an image.
-func (s *Store) recordAccess(img runtime.Image, c runtime.Credentials) {
+func (s *Store) recordAccess(img runtime.Image, f runtime.Fetch) {
 	s.updateRecord(img.Reference, func(r *record) {
 		if r.Digest != img.Digest {
 			*r = record{Digest: img.Digest}
 		}
 
-		r.allow(keyOf(c))
+		r.allow(keyOf(f.Credentials))
+		r.allowGrant(f)
 	})
 }
 
-// recordLoaded records an image that was loaded by hand. If its tag belonged to another
-// image, that one keeps a record under its digest, and is removed like any other once no
-// pod needs it.
-func (s *Store) recordLoaded(img runtime.Image) {
-	now := time.Now()
-
-	s.mu.Lock()
-	old := s.records[img.Reference]
-	s.mu.Unlock()
-
-	hasTagMoved := old.Digest != "" && old.Digest != img.Digest
-	if ref, err := api.ParseImage(img.Reference); err == nil && hasTagMoved {
-		ref.Tag = ""
-		ref.Digest = old.Digest
-		s.updateRecord(ref.String(), func(r *record) {
-			*r = record{Digest: old.Digest, Credentials: old.Credentials, UsedAt: now}
-		})
+// allowGrant lets other nodes get a private image for the grant of credentials that may use it.
+func (r *record) allowGrant(f runtime.Fetch) (isNew bool) {
+	count := len(r.Credentials)
+	if f.Grant != "" && slices.Contains(r.Credentials, keyOf(f.Credentials)) {
+		r.allow(grantKey(f.Grant))
 	}
 
-	s.updateRecord(img.Reference, func(r *record) { *r = record{Digest: img.Digest, Loaded: true, UsedAt: now} })
+	return len(r.Credentials) > count
+}
+
+// recordLoaded saves the object of a loaded image that the node has, or that it has none.
+func (s *Store) recordLoaded(img runtime.Image, object *api.Image) {
+	if object != nil {
+		object = &api.Image{
+			Meta: api.Meta{Namespace: object.Meta.Namespace, Name: object.Meta.Name},
+			Spec: api.ImageSpec{
+				Repository: object.Spec.Repository,
+				Digest:     object.Spec.Digest,
+				Tags:       object.Spec.Tags,
+				Shared:     object.Spec.Shared,
+			},
+		}
+	}
+
+	s.mu.Lock()
+	isSaved := reflect.DeepEqual(s.records[img.Reference].Loaded, object)
+	s.mu.Unlock()
+
+	if !isSaved {
+		s.updateRecord(img.Reference, func(r *record) { *r = record{Digest: img.Digest, Loaded: object} })
+	}
 }
 
 // useResolution is the precision of the time of last use. It limits how often records are
 // written.
 const useResolution = time.Minute
 
-func (s *Store) recordUse(reference string) {
+func (s *Store) recordUse(img runtime.Image, f runtime.Fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	r := s.records[reference]
-	if time.Since(r.UsedAt) < useResolution {
+	r := s.records[img.Reference]
+
+	hasNewGrant := r.allowGrant(f)
+	if !hasNewGrant && time.Since(s.records[img.Reference].UsedAt) < useResolution {
 		return
 	}
 
 	r.UsedAt = time.Now()
-	s.records[reference] = r
+	s.records[img.Reference] = r
 	s.saveRecords()
 }
 
@@ -136,6 +155,7 @@ func (s *Store) removeRecord(reference string) {
 	defer s.mu.Unlock()
 
 	delete(s.records, reference)
+	delete(s.catalog.neededAt, reference)
 	s.saveRecords()
 }
 

@@ -37,6 +37,7 @@ type Storage interface {
 type Image struct {
 	Reference string `json:"reference"`
 	Policy    string `json:"policy,omitempty"`
+	Grant     string `json:"grant,omitempty"`
 	Username  string `json:"username,omitempty"`
 	Password  string `json:"password,omitempty"`
 }

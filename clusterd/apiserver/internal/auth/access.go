@@ -65,6 +65,8 @@ func checkReservedWrite(by state.Caller, a Action) error {
 		return nil
 	case a.canSetPodAddresses():
 		return requireAllNamespaces(by, a, "nodes trust the addresses in them; change the app or service instead")
+	case a.Kind == state.Images && slices.Contains([]api.Verb{api.VerbWrite, api.VerbStatus, api.VerbDelete}, a.Verb):
+		return requireAllNamespaces(by, a, "they give access to layers; use clusterd image load and rm instead")
 	case a.Verb == api.VerbStatus && a.Kind == state.Volumes:
 		// With a forged data_id, a volume would mount or delete the data of another namespace.
 		return requireAllNamespaces(by, a, "it tells nodes which data a volume has; use clusterd volume adopt instead")

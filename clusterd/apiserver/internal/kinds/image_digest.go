@@ -1,7 +1,6 @@
 package kinds
 
 import (
-	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
@@ -15,8 +14,8 @@ import (
 // A reference gets its digest from the first of these sources:
 //  1. the write, which carries the digests that its plan showed
 //  2. the object, if it has the reference already, so that a tag that moved does not start a rollout
-//  3. the image that a user loaded on nodes
-//  4. the registry
+//  3. the image that a user loaded into the namespace, or for all namespaces
+//  4. the registry, unless an image with this name was loaded
 //
 // ResolveImages skips the first two. A digest of the write has the same effect as one in the spec, so it
 // gives no other access: nodes ask for credentials in both cases.
@@ -38,6 +37,8 @@ type ImageDigests struct {
 
 // errDigestsMissing ends the planning of a transaction until registries have been queried.
 var errDigestsMissing = errors.New("image digests must be queried first")
+
+var errTagNotLoaded = errors.New("only other tags of this name were loaded: load it with clusterd image load")
 
 // resolveDigests returns the digests of a template's images by reference.
 func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
@@ -176,7 +177,7 @@ func addMissingDigests(t *Txn, namespace string, template api.PodTemplate, diges
 func newUnresolvedError(ref api.Ref, image string, result DigestResult) error {
 	cause := result.Err
 	if cause == nil {
-		cause = errors.New("no node has it loaded, and the cluster does not query its registry")
+		cause = errors.New("it is not loaded, and the cluster does not query its registry")
 	}
 
 	return state.Conflict(api.Precondition, ref, "cannot resolve the digest of image %s: %v", image, cause)
@@ -200,11 +201,16 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 	return nil, state.Conflict(api.Precondition, in.Ref(), "has no rollout %d in its history", in.RestoreRollout)
 }
 
-// lookUpDigest returns the digest of an image that is loaded on nodes, or the result of its
+// lookUpDigest returns the digest of an image that was loaded, or the result of its
 // registry. If the registry has not been queried yet, it adds q to the missing queries.
 func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
-	if loaded := findLoadedImage(t, q.reference); loaded != nil {
-		return DigestResult{digest: loaded.Digest}
+	switch loaded, isLoaded, err := findLoadedImage(t, q.namespace, q.reference); {
+	case err != nil:
+		return DigestResult{Err: err}
+	case loaded != nil:
+		return DigestResult{digest: loaded.Spec.Digest}
+	case isLoaded:
+		return DigestResult{Err: errTagNotLoaded}
 	}
 
 	if t.admission.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
@@ -217,28 +223,6 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	}
 
 	return result
-}
-
-// findLoadedImage returns the image with a reference if it is loaded on a node, or nil.
-func findLoadedImage(t *Txn, reference string) *api.ImageSpec {
-	parsed, err := api.ParseImage(reference)
-	if err != nil {
-		return nil
-	}
-
-	o := t.Peek(state.Images.Key("", api.ImageName(parsed.String())))
-	if o == nil {
-		return nil
-	}
-
-	var image api.ImageSpec
-
-	err = json.Unmarshal(o.Spec, &image)
-	if err != nil || image.Reference != parsed.String() || len(image.Nodes) == 0 {
-		return nil
-	}
-
-	return &image
 }
 
 // readPodTemplates returns the pod templates of the spec and of the effective spec of an app or

@@ -55,11 +55,11 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 	t := run.txn
 	namespace := run.next.Meta.Namespace
 
-	tag, digest, _ := strings.Cut(image, "@")
-	if loaded := findLoadedImage(t, tag); loaded != nil {
-		return loaded.Volumes
+	if loaded, isLoaded, err := findLoadedImage(t, namespace, image); isLoaded || err != nil {
+		return api.Deref(loaded).Spec.Volumes
 	}
 
+	_, digest, _ := strings.Cut(image, "@")
 	lister, canList := t.admission.Registry.(VolumeLister)
 	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
 

@@ -131,6 +131,7 @@ func newDeployerRole() api.RoleSpec {
 			"deploy":   allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbWrite, api.VerbDelete),
 			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
 			"logs":     allowEverywhere([]string{api.Pods.Plural}, api.VerbLogs),
+			"images":   allowEverywhere([]string{api.Images.Plural}, api.VerbLoad),
 			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPreview),
 		},
 	}

@@ -104,6 +104,7 @@ var registered = []struct {
 	{api.Namespaces, teamsRead, &namespaceRules},
 	{api.Pods, teamsRead, &podRules},
 	{api.EndpointSlices, teamsRead, &noRules},
+	{api.Images, teamsRead, &imageRules},
 	{api.Contents, teamsRead, &contentRules},
 	{api.EventRings, teamsRead, &Rules{hasNoEvents: true}},
 	{api.Networks, noAccess, &networkRules},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -37,6 +38,10 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 
 	digests, err = resolveDigests(t, old, in, effective)
 	if err != nil {
+		return nil, err
+	}
+
+	if err := retainImages(t, o.Meta.Namespace, effective.Pinned(digests)); err != nil {
 		return nil, err
 	}
 
@@ -311,6 +316,14 @@ func (p *Plan) warnImages(declared api.PodTemplate, images ImageDigests) {
 	for _, image := range declared.ImagePaths() {
 		path := "spec." + image.Path
 		switch unresolved := images.Unresolved[image.Reference]; {
+		case errors.Is(unresolved.Err, errTagNotLoaded):
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnMissingImage,
+				Path:    path,
+				Summary: "Image " + image.Reference + " is not loaded",
+				Message: "Other tags of this name were loaded, so no registry is asked for it. " +
+					"Pods cannot start until it is loaded: clusterd image load --from-docker " + image.Reference,
+			})
 		case api.Is(unresolved.Err, api.NotFound):
 			p.warn(api.PlanWarning{
 				Reason:  api.WarnMissingImage,

@@ -14,5 +14,10 @@ func (m *Manager) RequestRenewal(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, renewalRequestTimeout)
 	defer cancel()
 
-	return m.callAgent(ctx, node, http.MethodPost, "/v1/renewal", nil, 0)
+	resp, err := m.callAgent(ctx, node, http.MethodPost, "/v1/renewal", nil)
+	if err != nil {
+		return err
+	}
+
+	return resp.Body.Close()
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -57,12 +58,18 @@ type Manager struct {
 	Config
 	applied   *proxyReports
 	usages    usageCache
-	transfers chan struct{} // has an element for each image that is copied between nodes
+	transfers slots.Pool // of images between nodes
+	uploads   slots.Pool // of images
 }
 
 // New returns a Manager.
 func New(c Config) *Manager {
-	return &Manager{Config: c, applied: newProxyReports(), transfers: make(chan struct{}, maxTransfers)}
+	return &Manager{
+		Config:    c,
+		applied:   newProxyReports(),
+		transfers: slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers},
+		uploads:   slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers},
+	}
 }
 
 // Connected returns the nodes whose agents are connected to this server.
@@ -264,4 +271,36 @@ func readProblem(resp *http.Response) string {
 	}
 
 	return resp.Status
+}
+
+// newForwarder returns a handler below /v1/nodes/{name} that forwards the request to path of the node's
+// agent.
+func (m *Manager) newForwarder(path string) func(http.ResponseWriter, *httpapi.Request) error {
+	return func(w http.ResponseWriter, r *httpapi.Request) error { return m.forwardToNode(w, r, path) }
+}
+
+func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path string) error {
+	ref := r.Kind.Ref("", r.PathValue("name"))
+	action := auth.Action{Verb: api.VerbRead, Kind: r.Kind, Name: ref.Name, Part: path}
+	if err := auth.Authorize(r.By, action); err != nil {
+		return err
+	}
+
+	o, _, err := r.FindLatest(m.Cache)
+	if err != nil {
+		return err
+	}
+
+	if o == nil {
+		return state.NotFound(ref)
+	}
+
+	client, err := m.getAgentClient(ref, ref.Name)
+	if err != nil {
+		return err
+	}
+
+	m.forward(w, r, agentRequest{action: action, subject: ref, node: ref.Name, client: client, path: path})
+
+	return nil
 }

@@ -212,8 +212,11 @@ func View[O api.Any](o *Object) (none O, err error) {
 }
 
 // ViewAll returns the objects of a kind in all namespaces. Callers must not change them.
-func ViewAll[O api.Any](s *Snapshot, k *api.Kind[O]) (all []O, err error) {
-	s.Each(Kinds[k.Plural].Prefix(""), "", func(o *Object) bool {
+func ViewAll[O api.Any](s *Snapshot, k *api.Kind[O]) ([]O, error) { return ViewIn(s, k, "") }
+
+// ViewIn is ViewAll for one namespace, or for all if it is "".
+func ViewIn[O api.Any](s *Snapshot, k *api.Kind[O], namespace string) (all []O, err error) {
+	s.Each(Kinds[k.Plural].Prefix(namespace), "", func(o *Object) bool {
 		var typed O
 		typed, err = View[O](o)
 		all = append(all, typed)

@@ -3,16 +3,11 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
-	"os/exec"
-	"path"
 	"slices"
 	"strings"
 
@@ -25,25 +20,80 @@ import (
 )
 
 func (c commands) newImageCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "image", Short: "List, load and remove container images on the nodes"}
+	cmd := &cobra.Command{Use: "image", Short: "List, load and remove container images"}
 	cmd.AddCommand(c.newImageListCommand(), c.newImageLoadCommand(), c.newImageRemoveCommand())
 
 	return cmd
 }
 
 func (c commands) newImageListCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "list",
-		Short: "List the images on the connected nodes",
-		Args:  cobra.NoArgs,
-		RunE:  c.RunWithClient(c.listImages),
+	var allNamespaces, onNodes bool
+
+	cmd := &cobra.Command{
+		Use:     "ls",
+		Aliases: []string{"list"},
+		Short:   "List the loaded images that a namespace can use",
+		Long: `List the loaded images of a namespace, and those for all namespaces, whose NAMESPACE is *.
+An image in the state lost is in use and on no live node: load it again.`,
+		Args: cobra.NoArgs,
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			if onNodes {
+				return c.listNodeImages(ctx, cl)
+			}
+
+			return c.listLoadedImages(ctx, cl, allNamespaces)
+		}),
 	}
+
+	f := cmd.Flags()
+	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the loaded images of all namespaces")
+	f.BoolVar(&onNodes, "nodes", false, "list what the connected nodes have instead, with the images of registries")
+
+	return cmd
 }
 
-// shortDigestLength is the length of "sha256:" and 12 digits.
-const shortDigestLength = 19
+func (c commands) listLoadedImages(ctx context.Context, cl *client.Client, allNamespaces bool) (err error) {
+	var images []*api.Image
 
-func (c commands) listImages(ctx context.Context, cl *client.Client, _ []string) error {
+	if allNamespaces {
+		images, _, err = client.Of(cl, api.Images).List(ctx, "", nil)
+	} else {
+		images, err = cl.ListUsableImages(ctx, c.Cluster.Namespace())
+	}
+
+	if err != nil {
+		return err
+	}
+
+	if len(images) == 0 {
+		fmt.Fprintln(c.Err, "No images are loaded. To see those that nodes have pulled, add --nodes.")
+		return nil
+	}
+
+	slices.SortFunc(images, func(a, b *api.Image) int {
+		return cmp.Or(strings.Compare(a.Spec.Name(), b.Spec.Name()), b.Spec.LoadedAt.Compare(a.Spec.LoadedAt))
+	})
+
+	table := output.Table{Header: slices.Concat([]string{"NAMESPACE"}, api.Images.Header(false), []string{"USED BY"})}
+
+	for _, image := range images {
+		namespace := image.Meta.Namespace
+		if image.Spec.Shared {
+			namespace = api.Every
+		}
+
+		usedBy := cmp.Or(strings.Join(image.Status.UsedBy, ","), "-")
+		table.AddRow(slices.Concat([]string{namespace}, api.Images.Row(image, false), []string{usedBy})...)
+	}
+
+	if slices.ContainsFunc(images, func(i *api.Image) bool { return i.Status.IsLost() }) {
+		fmt.Fprintln(c.Err, "Warning: lost images are in use and on no live node. Load them again: clusterd image load")
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
+}
+
+func (c commands) listNodeImages(ctx context.Context, cl *client.Client) error {
 	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
 	if err != nil {
 		return err
@@ -68,9 +118,8 @@ func (c commands) listImages(ctx context.Context, cl *client.Client, _ []string)
 	table := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
 
 	for _, image := range slices.SortedFunc(maps.Keys(nodesByImage), compareImages) {
-		digest := image.Digest[:min(len(image.Digest), shortDigestLength)]
-		size := fmt.Sprintf("%dMi", (image.Size+1<<20-1)>>20) // rounded up
-		table.AddRow(image.Reference, digest, size, strings.Join(nodesByImage[image], ","))
+		nodes := strings.Join(nodesByImage[image], ",")
+		table.AddRow(api.ShortImage(image.Reference), api.ShortDigest(image.Digest), api.ImageSize(image.Size), nodes)
 	}
 
 	return table.Print(output.EscapeControls(c.Out))
@@ -80,168 +129,61 @@ func compareImages(a, b api.NodeImage) int {
 	return cmp.Or(strings.Compare(a.Reference, b.Reference), strings.Compare(a.Digest, b.Digest))
 }
 
-func (c commands) newImageLoadCommand() *cobra.Command {
-	var isFromDocker bool
+func (c commands) newImageRemoveCommand() *cobra.Command {
+	var isForAll bool
 
 	cmd := &cobra.Command{
-		Use:   "load <file>…",
-		Short: "Load images from archives onto all connected nodes",
-		Long: `Load images from archives onto all connected nodes, without a registry. An archive is
-a tar file from docker save or podman save, or an OCI image layout. It may be compressed
-with gzip.
-
-With --from-docker, the arguments are names of images that the program docker has here.
-Nodes do not see the images of Docker, even if they run their pods in its containerd.`,
-		Example: `  clusterd image load web.tar
-  clusterd image load --from-docker web:1.0`,
+		Use:   "rm <image>…",
+		Short: "Remove loaded images that nothing uses",
+		Long: `Remove a tag of a loaded image, and with its last tag the image. An image that an app or
+job needs, also for a rollback, is not removed. Nodes delete their copies within minutes.`,
+		Example: `  clusterd image rm web:1.0
+  clusterd image rm nginx:1.27 --all-namespaces`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			load := c.loadFile
-			if isFromDocker {
-				load = c.loadFromDocker
+			scopes, err := c.chooseImageScopes(isForAll, false)
+			if err != nil {
+				return err
 			}
 
-			for _, name := range args {
-				if err := load(ctx, cl, name); err != nil {
-					return fmt.Errorf("load %s: %w", name, err)
+			for _, ref := range args {
+				query := url.Values{"reference": {ref}}
+				if err := cl.Call(ctx, http.MethodDelete, imagesPath(scopes[0]), query, nil, nil); err != nil {
+					return fmt.Errorf("remove %s: %w", ref, err)
 				}
+
+				fmt.Fprintf(c.Out, "%s: removed\n", ref)
 			}
 
 			return nil
 		}),
 	}
-	cmd.Flags().
-		BoolVar(&isFromDocker, "from-docker", false, "load images of the local Docker by name, instead of files")
+	cmd.Flags().BoolVarP(&isForAll, "all-namespaces", "A", false, "remove images that were loaded for all namespaces")
 
 	return cmd
 }
 
-// loadFromDocker loads an image of Docker. It is saved to a file first, so that a failure of docker does not
-// look like a damaged upload.
-func (c commands) loadFromDocker(ctx context.Context, cl *client.Client, image string) error {
-	archive, err := os.CreateTemp("", "clusterd-image")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(archive.Name())
-	defer archive.Close()
-
-	c.SetWaiting("docker save")
-	err = saveDockerImage(ctx, image, archive)
-	c.SetWaiting("")
-
-	if err != nil {
-		return err
+// chooseImageScopes returns the namespaces whose images a command tries to change, in order. "" stands for the images
+// of all namespaces. With prefersAll, those come first unless the user has selected a namespace.
+func (c commands) chooseImageScopes(isForAll, prefersAll bool) ([]string, error) {
+	switch {
+	case isForAll && c.Cluster.NamespaceFlag() != "":
+		return nil, errors.New("--all-namespaces and --namespace exclude each other: leave out one")
+	case isForAll:
+		return []string{""}, nil
+	case prefersAll && !c.Cluster.HasNamespace():
+		return []string{"", c.Cluster.Namespace()}, nil
 	}
 
-	return c.loadFile(ctx, cl, archive.Name())
+	return []string{c.Cluster.Namespace()}, nil
 }
 
-// saveDockerImage writes an archive with the program docker, which knows the user's daemon and credentials.
-func saveDockerImage(ctx context.Context, image string, archive io.Writer) error {
-	var complaint strings.Builder
+func imagesPath(scope string) string { return client.Path(api.Images.Info(), scope, "") }
 
-	docker := exec.CommandContext(ctx, "docker", "save", "--", addDefaultTag(image))
-	docker.Stdout = archive
-	docker.Stderr = &complaint
-
-	err := docker.Run()
-	if errors.Is(err, exec.ErrNotFound) {
-		return errors.New("--from-docker needs the program docker in PATH: " +
-			"install it, or load a file that docker save has written elsewhere")
+func describeScope(scope string) string {
+	if scope == "" {
+		return "all namespaces"
 	}
 
-	if err != nil {
-		return fmt.Errorf("docker save: %s", cmp.Or(strings.TrimSpace(complaint.String()), err.Error()))
-	}
-
-	return nil
-}
-
-// addDefaultTag completes a name without a tag or digest, for which docker save would write all tags.
-func addDefaultTag(image string) string {
-	if strings.Contains(path.Base(image), ":") {
-		return image
-	}
-
-	return image + ":" + api.DefaultTag
-}
-
-func (c commands) loadFile(ctx context.Context, cl *client.Client, path string) error {
-	f, err := os.Open(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return errors.New("no such file: for an image of the local Docker, add --from-docker")
-	}
-
-	if err != nil {
-		return err
-	}
-
-	defer f.Close()
-
-	return c.changeImages(ctx, cl, client.Request{
-		Method: http.MethodPost,
-		Path:   "/v1/images",
-		Stream: f,
-		Header: http.Header{"Content-Type": {"application/x-tar"}},
-	})
-}
-
-func (c commands) newImageRemoveCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:     "rm <image>…",
-		Short:   "Remove images from all connected nodes, except where a pod uses them",
-		Example: `  clusterd image rm nginx:1.0`,
-		Args:    cobra.MinimumNArgs(1),
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			for _, ref := range args {
-				err := c.changeImages(ctx, cl, client.Request{
-					Method: http.MethodDelete,
-					Path:   "/v1/images",
-					Query:  url.Values{"reference": {ref}},
-				})
-				if err != nil {
-					return fmt.Errorf("remove %s: %w", ref, err)
-				}
-			}
-
-			return nil
-		}),
-	}
-}
-
-// changeImages sends a request that loads or removes images on the nodes, and prints the progress
-// that the server reports.
-func (c commands) changeImages(ctx context.Context, cl *client.Client, request client.Request) error {
-	resp, err := cl.Do(ctx, request)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-
-	c.SetWaiting("the nodes to finish")
-	defer c.SetWaiting("")
-
-	decoder := json.NewDecoder(resp.Body)
-
-	for {
-		var line api.ImageProgress
-		if err := decoder.Decode(&line); err != nil {
-			return fmt.Errorf("connection lost before the server reported the result: %w", err)
-		}
-
-		switch {
-		case line.Node == "" && line.Status == api.ImageFailed:
-			return errors.New(line.Message)
-		case line.Node == "" && line.Status == api.ImageDone:
-			fmt.Fprintf(c.Out, "%s: %s\n", strings.Join(line.Images, ", "), line.Message)
-			return nil
-		case line.Node == "":
-			fmt.Fprintf(c.Err, "%s %s: %s\n", line.Status, strings.Join(line.Images, ", "), line.Message)
-		case line.Message != "":
-			fmt.Fprintf(c.Err, "  %s: %s: %s\n", line.Node, line.Status, line.Message)
-		default:
-			fmt.Fprintf(c.Err, "  %s: %s\n", line.Node, line.Status)
-		}
-	}
+	return "namespace " + scope
 }

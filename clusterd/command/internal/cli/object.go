@@ -44,12 +44,6 @@ func ParseObject(args []string) (kind api.AnyKind, name string, err error) {
 		return nil, "", fmt.Errorf("%q has no name: use %s/<name>", args[0], word)
 	}
 
-	if kind.Info().Name == api.Images.Name && api.CheckName(name) != nil {
-		if ref, err := api.ParseImage(name); err == nil {
-			name = api.ImageName(ref.String())
-		}
-	}
-
 	return kind, name, nil
 }
 

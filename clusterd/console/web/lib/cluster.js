@@ -150,6 +150,7 @@ export const cluster = {
   services: new Table(),
   routes: new Table(),
   volumes: new Table(),
+  images: new Table(),
   namespaces: new Table(),
   pods: new Pods(),
   synced: signal(false), // all objects have arrived

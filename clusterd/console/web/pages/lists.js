@@ -178,3 +178,23 @@ export const VolumeList = () =>
     ],
     v => `/volumes/${v.namespace}/${v.name}`,
   )
+
+const imageScope = i => (i.shared ? 'all' : i.namespace)
+
+export const ImageList = () =>
+  page(
+    plural(cluster.images.size, 'loaded image'),
+    cluster.images.all(),
+    'No loaded images yet. Load one with clusterd image load.',
+    [
+      ['Image', i => i.image, i => i.image],
+      ['Namespace', imageScope, imageScope],
+      ['Tags', i => i.tags?.join(', ')],
+      ['Digest', i => html`<code>${i.digest}</code>`],
+      ['State', i => html`<span class=${i.state === 'lost' ? 'bad' : 'soft'}>${words(i.state)}</span>`, i => i.state],
+      ['Size', i => bytes(i.size), i => i.size],
+      ['Nodes', i => i.nodes?.join(', ')],
+      ['Used by', i => i.used_by?.join(', ')],
+      ['Loaded', i => html`<${Age} at=${i.loaded_at} />`, i => -Date.parse(i.loaded_at)],
+    ],
+  )

@@ -12,6 +12,7 @@ export const menu = [
   ['services', 'Services', 's'],
   ['routes', 'Routes', 'r'],
   ['volumes', 'Volumes', 'v'],
+  ['images', 'Images', 'i'],
   ['changes', 'Changes', 'c'],
   ['plan', 'Plan file', 'f'],
 ]

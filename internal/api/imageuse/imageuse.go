@@ -1,0 +1,125 @@
+// Package imageuse finds the apps, jobs and pods that need loaded images.
+package imageuse
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Workloads are the objects that can need an image.
+type Workloads struct {
+	Apps []*api.App
+	Jobs []*api.Job
+	Pods []*api.Pod
+}
+
+// User is an object that needs an image.
+type User struct {
+	Ref       api.Ref // of a pod only if it has no app or job
+	Reference string  // as the object has it, with the digest to which its tag was resolved
+	Use       api.ImageUse
+}
+
+// Find returns the users of each image, without duplicates. An app or job needs its images also while it has no
+// pods, and an app those of the rollouts to which it can go back.
+func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
+	users := map[*api.Image][]User{}
+	if len(images) == 0 {
+		return users
+	}
+
+	seen := map[User]bool{}
+
+	add := func(ref api.Ref, use api.ImageUse, references map[string]string) {
+		for _, container := range slices.Sorted(maps.Keys(references)) {
+			user := User{Ref: ref, Reference: references[container], Use: use}
+			if seen[user] {
+				continue
+			}
+
+			seen[user] = true
+
+			if image, _ := api.FindLoadedImage(images, ref.Namespace, user.Reference); image != nil {
+				users[image] = append(users[image], user)
+			}
+		}
+	}
+
+	for _, app := range w.Apps {
+		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
+		add(ref, api.ImageInUse, app.Effective.Images())
+		add(ref, api.ImageInHistory, listRolloutImages(app.Status.Rollout))
+
+		for _, rollout := range app.Status.History {
+			add(ref, api.ImageInHistory, listRolloutImages(rollout))
+		}
+	}
+
+	for _, job := range w.Jobs {
+		add(api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), api.ImageInUse, job.Effective.Images())
+	}
+
+	for _, pod := range w.Pods {
+		if !pod.Status.Phase.HasEnded() {
+			add(findOwner(pod), api.ImageInUse, pod.Spec.Images())
+		}
+	}
+
+	return users
+}
+
+// listRolloutImages returns the images of a rollout by container.
+func listRolloutImages(r api.Rollout) map[string]string {
+	// Most of a spec is of no interest, and this runs for all rollouts of the cluster.
+	var spec struct {
+		Init     map[string]struct{ Image string }
+		Sidecars map[string]struct{ Image string }
+	}
+
+	_ = json.Unmarshal(r.Spec, &spec) // a rollout without a spec has only its main image
+
+	images := map[string]string{api.MainContainer: r.Image}
+	for name, c := range spec.Init {
+		images[name] = c.Image
+	}
+
+	for name, c := range spec.Sidecars {
+		images[name] = c.Image
+	}
+
+	for name, declared := range images {
+		if digest := r.Images[declared]; digest != "" {
+			images[name] = declared + "@" + digest
+		}
+	}
+
+	return images
+}
+
+func findOwner(pod *api.Pod) api.Ref {
+	switch {
+	case pod.Spec.App != "":
+		return api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App)
+	case pod.Spec.Job != "":
+		return api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job)
+	}
+
+	return api.Pods.Ref(pod.Meta.Namespace, pod.Meta.Name)
+}
+
+// ListRefs returns the objects of users, in their order and without duplicates.
+func ListRefs(users []User) (refs []api.Ref) {
+	seen := map[api.Ref]bool{}
+
+	for _, user := range users {
+		if !seen[user.Ref] {
+			seen[user.Ref] = true
+			refs = append(refs, user.Ref)
+		}
+	}
+
+	return refs
+}

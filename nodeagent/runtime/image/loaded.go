@@ -1,0 +1,246 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// Cluster is the API server, through which a node reaches the images of other nodes.
+type Cluster interface {
+	// ListUsableImages returns the loaded images that a namespace may use now.
+	ListUsableImages(ctx context.Context, namespace string) ([]*api.Image, error)
+	// OpenLoaded returns the archive of a loaded image.
+	OpenLoaded(ctx context.Context, image *api.Image) (io.ReadCloser, error)
+	// OpenPulled returns the archive of an image that another node has pulled.
+	OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error)
+	// ReportCopy reports whether this node has a loaded image.
+	ReportCopy(ctx context.Context, image *api.Image, isPresent bool) error
+}
+
+// syncInterval is the time after which failed copies and reports are repeated.
+const syncInterval = 30 * time.Second
+
+// catalog has what a node knows about the loaded images of the cluster. Its maps are by api.NameOnNodes.
+type catalog struct {
+	images   map[string]*api.Image // until isListed, those of the records
+	isListed bool
+	deleted  map[string]bool      // the node has seen the deletion of the object
+	neededAt map[string]time.Time // when the node's copy was last needed
+}
+
+// newCatalog returns the images that the node had before, so that pods start without a server.
+func newCatalog(saved records) catalog {
+	c := catalog{images: map[string]*api.Image{}, deleted: map[string]bool{}, neededAt: map[string]time.Time{}}
+
+	for name, r := range saved {
+		if r.Loaded != nil {
+			c.images[name] = r.Loaded
+		}
+	}
+
+	return c
+}
+
+// SetLoaded sets all loaded images of the cluster.
+func (s *Store) SetLoaded(images []*api.Image) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	clear(s.catalog.images)
+	s.catalog.isListed = true
+
+	for _, image := range images {
+		s.catalog.images[api.NameOnNodes(image)] = image
+	}
+
+	s.wake.Notify()
+}
+
+// UpdateLoaded takes in the change of one loaded image.
+func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	switch event.Type {
+	case api.EventPut:
+		s.catalog.images[api.NameOnNodes(event.Object)] = event.Object
+	case api.EventDelete:
+		delete(s.catalog.images, api.NameOnNodes(event.Object))
+		s.catalog.deleted[api.NameOnNodes(event.Object)] = true
+	default:
+		return
+	}
+
+	s.wake.Notify()
+}
+
+// findLoaded is api.FindLoadedImage for the images that the node knows.
+func (s *Store) findLoaded(f runtime.Fetch) (found *api.Image, isLoaded bool) {
+	s.mu.Lock()
+	images := slices.Collect(maps.Values(s.catalog.images))
+	s.mu.Unlock()
+
+	return api.FindLoadedImage(images, f.Namespace, f.Reference)
+}
+
+// askForLoaded is like findLoaded, but asks a server if it can: a pod may arrive before the object of its image.
+func (s *Store) askForLoaded(ctx context.Context, f runtime.Fetch) (found *api.Image, isLoaded bool) {
+	if s.cfg.Cluster == nil {
+		return nil, false
+	}
+
+	images, err := s.cfg.Cluster.ListUsableImages(ctx, f.Namespace)
+	if err != nil {
+		return s.findLoaded(f)
+	}
+
+	return api.FindLoadedImage(images, f.Namespace, f.Reference)
+}
+
+// ensureLoaded returns a loaded image. It copies it from another node if this one does not have it.
+func (s *Store) ensureLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Image) (runtime.Image, error) {
+	f.Reference = api.NameOnNodes(loaded)
+	f.Credentials = runtime.Credentials{}
+
+	img, err := s.rt.Image(ctx, f.Reference)
+	if !errors.Is(err, runtime.ErrNotFound) {
+		return img, err
+	}
+
+	return s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyLoaded(ctx, f, loaded) })
+}
+
+func (s *Store) markNeeded(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.catalog.neededAt[name] = time.Now()
+}
+
+// followLoaded calls syncLoaded after each change, until ctx ends.
+func (s *Store) followLoaded(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.wake:
+		case <-time.After(syncInterval):
+		}
+
+		if err := s.syncLoaded(ctx); err != nil && ctx.Err() == nil {
+			s.cfg.Log.Warn("loaded images not up to date", "error", err)
+		}
+	}
+}
+
+// syncLoaded reports which loaded images the node has, removes those that it no longer needs, and copies those that
+// it must keep.
+func (s *Store) syncLoaded(ctx context.Context) error {
+	// The objects are read first. An object that names this node is then older than the list of its images.
+	s.mu.Lock()
+	objects, deleted := maps.Clone(s.catalog.images), maps.Clone(s.catalog.deleted)
+	isListed := s.catalog.isListed
+	s.mu.Unlock()
+
+	if !isListed {
+		return nil
+	}
+
+	local, err := s.rt.Images(ctx)
+	if err != nil {
+		return err
+	}
+
+	local = slices.DeleteFunc(local, func(img runtime.Image) bool { return !api.IsNameOnNodes(img.Reference) })
+	has := map[string]bool{}
+	inUse := map[string]bool{}
+
+	if len(local) > 0 {
+		inUse = s.inUse(ctx)
+	}
+
+	var errs []error
+
+	for _, img := range local {
+		has[img.Reference] = true
+		s.recordLoaded(img, objects[img.Reference])
+
+		if object := objects[img.Reference]; inUse[img.Digest] || s.mustKeep(object) {
+			s.markNeeded(img.Reference)
+		} else {
+			errs = append(errs, s.removeIfExpired(ctx, img.Reference, object == nil && deleted[img.Reference]))
+		}
+	}
+
+	s.mu.Lock()
+	maps.DeleteFunc(s.catalog.deleted, func(name string, _ bool) bool {
+		return deleted[name] && (!has[name] || objects[name] != nil)
+	})
+	s.mu.Unlock()
+
+	var missing []*api.Image
+
+	for name, object := range objects {
+		isNew := has[name] && object.Status.WantsCopyOn(s.cfg.Node)
+		isLost := !has[name] && slices.Contains(object.Status.Nodes, s.cfg.Node)
+
+		switch {
+		case isNew || isLost:
+			errs = append(errs, s.cfg.Cluster.ReportCopy(ctx, object, has[name]))
+		case !has[name] && len(object.Status.Nodes) > 0 && slices.Contains(object.Status.Targets, s.cfg.Node):
+			missing = append(missing, object)
+		}
+	}
+
+	for _, object := range missing {
+		_, err := s.ensureLoaded(ctx, runtime.Fetch{Namespace: object.Meta.Namespace}, object)
+		errs = append(errs, err)
+	}
+
+	return errors.Join(errs...)
+}
+
+// mustKeep reports whether the cluster relies on this node's copy of an image, or is about to. object may be nil.
+func (s *Store) mustKeep(object *api.Image) bool {
+	return object != nil && (slices.Contains(object.Status.Nodes, s.cfg.Node) || object.Status.WantsCopyOn(s.cfg.Node))
+}
+
+// removeIfExpired removes the copy of a loaded image some time after it was last needed. An image without an object
+// stays for a day, unless the node has seen its deletion: the store may have been restored from an older snapshot.
+func (s *Store) removeIfExpired(ctx context.Context, name string, isDeleted bool) error {
+	defer s.changes.Lock(name)()
+
+	retention := api.ImageRetention
+	if isDeleted {
+		retention = minUnusedTime // a load of the same image may be about to create the object again
+	}
+
+	s.mu.Lock()
+	neededAt, isKnown := s.catalog.neededAt[name]
+	s.mu.Unlock()
+
+	if !isKnown {
+		s.markNeeded(name)
+		return nil
+	}
+
+	if time.Since(neededAt) < retention {
+		return nil
+	}
+
+	if err := s.rt.RemoveImage(ctx, name); err != nil {
+		return err
+	}
+
+	s.removeRecord(name)
+	s.cfg.Log.Info("removed a loaded image that the node no longer needs", "image", name)
+
+	return nil
+}
