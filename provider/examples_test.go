@@ -97,7 +97,7 @@ func testExamples(t *testing.T, c *cluster) {
 
 // dataSourceExamples applies the examples of data sources and functions, with the app and the
 // service of dataLists.
-func dataSourceExamples(t *testing.T, _ *cluster, _ string) scenario {
+func dataSourceExamples(t *testing.T, c *cluster, ns string) scenario {
 	dirs, err := filepath.Glob(testkit.Path("examples/data-sources/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
@@ -117,7 +117,9 @@ func dataSourceExamples(t *testing.T, _ *cluster, _ string) scenario {
 		data += readFile(t, filepath.Join(dir, "function.tf"))
 	}
 
-	return scenario{steps: []resource.TestStep{{}, {Config: data}}}
+	load := func() { c.loadImage(t, ns, "api", "code") }
+
+	return scenario{steps: []resource.TestStep{{}, {PreConfig: load, Config: data}}}
 }
 
 // example is the example of a resource type, with the namespace of its objects.

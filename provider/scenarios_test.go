@@ -46,7 +46,7 @@ func testFailedUpdates(t *testing.T, c *cluster) {
 func testDataSources(t *testing.T, shared *cluster) {
 	lacks := map[string]api.MissingCapabilities{"w3": {api.CapabilityExitCodes: "old kernel"}}
 	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3, Lacks: lacks}), shared.provider}
-	runScenarios(t, c, dataLists, dataApp, functions, dataSourceExamples)
+	runScenarios(t, c, dataLists, dataApp, dataImage, functions, dataSourceExamples)
 }
 
 // runScenarios runs scenarios in parallel: each step applies the next configuration of all of them. A

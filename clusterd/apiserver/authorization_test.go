@@ -145,8 +145,10 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRotate, "GET", "/v1/keys", "")
 				try(api.VerbRotate, "POST", "/v1/keys/none", "")
 			case api.Images.Name:
-				try(api.VerbLoad, "POST", "/v1/images", "")
-				try(api.VerbLoad, "DELETE", "/v1/images", "")
+				try(api.VerbRead, "GET", "/v1/namespaces/"+ns+"/usable-images", "")
+				try(api.VerbLoad, "POST", "/v1/namespaces/"+ns+"/images", "")
+				try(api.VerbLoad, "POST", "/v1/namespaces/"+ns+"/images/offer", "{}")
+				try(api.VerbLoad, "DELETE", "/v1/namespaces/"+ns+"/images", "")
 			case api.Namespaces.Name:
 				for _, in := range []string{"shop", "other"} {
 					all = append(all, attempt{k.Info.Plural, in, api.VerbRead, "GET", "/v1/namespaces/" + in, ""})
@@ -209,7 +211,10 @@ func expandRules(rules []api.Rule) map[string]bool {
 		}
 	}
 
-	onlyInAllNamespaces := []string{"write endpoints ", "write accessgroups ", "status pods ", "status volumes "}
+	onlyInAllNamespaces := []string{
+		"write endpoints ", "write accessgroups ", "status pods ", "status volumes ",
+		"write images ", "status images ", "delete images ",
+	}
 	for _, v := range onlyInAllNamespaces {
 		if !granted[v+allNamespaces] {
 			delete(granted, v+"shop")
@@ -308,7 +313,7 @@ func TestAuthorizationTable(t *testing.T) {
 		"pod logs":    {rule("*", "pods", "logs")},
 		"backup":      {rule("", "servers", "snapshot")},
 		"shell":       {rule("shop", "pods", "exec connect")},
-		"loader":      {rule("", "images", "load")},
+		"loader":      {rule("shop", "images", "load")},
 		"mover":       {rule("shop", "pods", "move")},
 		"agentlike":   {rule("*", "pods", "bind status finalize report")},
 		"rotator":     {rule("", "servers", "rotate")},

@@ -256,14 +256,19 @@ func TestLoadedImageHasPriority(t *testing.T) {
 		r := useFakeRegistry(s, map[string]string{"team/web:2": fakeDigest(8)})
 
 		img := &api.Image{
-			Meta: api.Meta{Name: api.ImageName("docker.io/team/web:2")},
-			Spec: api.ImageSpec{Reference: "docker.io/team/web:2", Digest: fakeDigest(7), Nodes: []string{"w1"}},
+			Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
+			Spec: api.ImageSpec{Repository: "docker.io/team/web", Digest: fakeDigest(7), Tags: []string{"2"}},
 		}
 		must(client.Of(c, api.Images).Create(t.Context(), img))(t)
 
 		a := writeApp(t, c, `{"image":"team/web:2"}`)
 		if a.Effective.Image != "team/web:2@"+fakeDigest(7) || r.takeQueries() != "" {
 			t.Errorf("got the image %s, want the loaded digest and no query", a.Effective.Image)
+		}
+
+		a = writeApp(t, c, `{"image":"team/web:3"}`)
+		if a.Effective.Image != "team/web:3" || r.takeQueries() != "" {
+			t.Errorf("another tag: got the image %s, want no digest and no query", a.Effective.Image)
 		}
 
 		a = writeApp(t, c, `{"image":"other","pull":"never"}`)

@@ -205,8 +205,6 @@ func (p *twoNodes) buildRequest(rt httpapi.Route, node string) (path, body strin
 		path += "?node=" + node
 	case strings.HasSuffix(rt.Path(), "/drained"):
 		path += "?timeout=0s"
-	case rt.Path() == "/v1/images" && rt.Method() == "DELETE":
-		path += "?reference=nginx:1"
 	}
 
 	switch {
@@ -233,8 +231,10 @@ var allowedForNodes = []string{
 	"GET /v1/servers",
 	"GET /v1/servers/{name}",
 	"GET /v1/images",
-	"GET /v1/images/{name}",
-	"GET /v1/images/{name}/archive",
+	"GET /v1/namespaces/{namespace}/images",
+	"GET /v1/namespaces/{namespace}/images/{name}",
+	"GET /v1/namespaces/{namespace}/usable-images",
+	"PUT /v1/namespaces/{namespace}/images/{name}/copy", // it changes only the caller's entry
 	"GET /v1/namespaces",
 	"GET /v1/namespaces/{name}",
 	"GET /v1/services",
@@ -296,8 +296,8 @@ var expectedFailures = map[string]int{
 	"POST /v1/join": 422, "POST /v1/renew": 422, // the request has no CSR
 	"POST /v1/login": 400, // nor a login
 	"GET /v1/namespaces/{namespace}/volumes/{name}/repository": 409, // the volume has no backups
-	// no leader, no metrics, no archive
-	"POST /v1/nodes/{name}/lease": 503, "GET /metrics": 404, "GET /v1/images/{name}/archive": 409,
+	// no leader, no metrics
+	"POST /v1/nodes/{name}/lease": 503, "GET /metrics": 404,
 }
 
 // TestNodePermissionsOnAllRoutes checks every route with the certificate of a node. The node can use its

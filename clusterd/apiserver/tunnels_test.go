@@ -1,15 +1,11 @@
 package apiserver
 
 import (
-	"archive/tar"
 	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -228,115 +224,6 @@ func TestTunnelRequiresNode(t *testing.T) {
 			t.Errorf("tunnel of a node: got %d %s, want 200 and the tunnel of w1", code, got)
 		}
 	})
-}
-
-// ociTar returns a minimal OCI archive that contains images with these names.
-func ociTar(names ...string) []byte {
-	index := map[string]any{"schemaVersion": 2}
-
-	var ms []map[string]any
-	for i, n := range names {
-		ms = append(ms, map[string]any{
-			"digest":      fmt.Sprintf("sha256:%064d", i),
-			"size":        1,
-			"annotations": map[string]string{"org.opencontainers.image.ref.name": n},
-		})
-	}
-
-	index["manifests"] = ms
-	b, _ := json.Marshal(index)
-	var out bytes.Buffer
-	archive := tar.NewWriter(&out)
-	addFile := func(name string, content []byte) { // writes to a buffer cannot fail
-		_ = archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(content)), Mode: 0o644})
-		_, _ = archive.Write(content)
-	}
-
-	addFile("oci-layout", []byte("{}"))
-	addFile("index.json", b)
-	_ = archive.Close()
-
-	return out.Bytes()
-}
-
-// TestLoadImage checks that an uploaded image is sent to all connected nodes, and that the response and
-// the Image object show which nodes have it.
-func TestLoadImage(t *testing.T) {
-	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
-	c := startTLS(t, Config{Tunnels: tunnels, SpoolDir: t.TempDir()})
-
-	upload := ociTar("nginx:1.27")
-	var mu sync.Mutex
-	got := map[string]int{}
-	for _, n := range []string{"w1", "w2", "w3"} {
-		tunnels.connect(t, n, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			b, _ := io.ReadAll(r.Body)
-			if r.Method != "PUT" || r.URL.Path != "/v1/images" || !bytes.Equal(b, upload) {
-				t.Errorf("%s received %s %s with %d bytes, want PUT /v1/images with the archive",
-					n, r.Method, r.URL.Path, len(b))
-			}
-
-			mu.Lock()
-			got[n] = len(b)
-			mu.Unlock()
-
-			if n == "w3" {
-				w.WriteHeader(500)
-				fmt.Fprint(w, `{"detail":"no space left on device"}`)
-			}
-		}))
-	}
-
-	user := c.client(t, c.newUserToken(t), nil)
-	load := func(body []byte) (lines []api.ImageProgress, err error) {
-		resp, err := user.Do(t.Context(), client.Request{
-			Method: "POST",
-			Path:   "/v1/images",
-			Stream: bytes.NewReader(body),
-		})
-		if err != nil {
-			return nil, err
-		}
-		defer resp.Body.Close()
-
-		for d := json.NewDecoder(resp.Body); ; {
-			var l api.ImageProgress
-			if err := d.Decode(&l); err != nil {
-				return lines, nil
-			}
-
-			lines = append(lines, l)
-		}
-	}
-
-	lines := must(load(upload))(t)
-	end := lines[len(lines)-1]
-	if len(got) != 3 || end.Status != api.ImageFailed || end.Message != "on 2 of 3 connected nodes" {
-		t.Errorf("got bytes by node %v and last line %+v, want 3 nodes, of which one failed", got, end)
-	}
-
-	if !slices.ContainsFunc(lines, func(l api.ImageProgress) bool {
-		return l.Node == "w3" && l.Status == api.ImageFailed && l.Message == "no space left on device"
-	}) {
-		t.Errorf("progress does not contain the failure of w3: %+v", lines)
-	}
-
-	images, _, err := client.Of(c.system, api.Images).List(t.Context(), "", nil)
-	if err != nil || len(images) != 1 || images[0].Spec.Reference != "docker.io/library/nginx:1.27" ||
-		!slices.Equal(images[0].Spec.Nodes, []string{"w1", "w2"}) {
-		t.Errorf("got the images %+v (error %v), want nginx:1.27 on w1 and w2", images, err)
-	}
-
-	for want, archive := range map[string][]byte{
-		"it is not a tar archive":  []byte("<html>"),
-		"has no image with a name": ociTar("1.27"),
-		"it has no index.json":     {},
-	} {
-		t.Run(want, func(t *testing.T) {
-			_, err := load(archive)
-			wantError(t, err, api.BadRequest, want)
-		})
-	}
 }
 
 func TestWaitUntilAnswered(t *testing.T) {

@@ -407,8 +407,8 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	image := &api.Image{
-		Meta: api.Meta{Name: api.ImageName("docker.io/library/web:1")},
-		Spec: api.ImageSpec{Reference: "docker.io/library/web:1", Nodes: []string{"w1"}},
+		Meta: api.Meta{Name: "loaded", Namespace: api.DefaultNamespace},
+		Spec: api.ImageSpec{Repository: "docker.io/library/loaded", Digest: "sha256:" + strings.Repeat("0", 64)},
 	}
 
 	if _, err := client.Of(cl, api.Images).Create(ctx, image); err != nil {
@@ -435,12 +435,6 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		s, err := client.Of(cl, api.EndpointSlices).Get(ctx, api.DefaultNamespace, "web-0")
 		return err == nil && len(s.Spec.Addresses) == 2, nil
 	})
-
-	for _, args := range [][]string{{"describe", "image", "web:1"}, {"get", "image/docker.io/library/web:1"}} {
-		if out := ok(t, args...); !strings.Contains(out, "library/web:1") {
-			t.Errorf("%v: got\n%swant the reference of the image", args, out)
-		}
-	}
 
 	for path, spec := range map[string]string{
 		"/v1/networks/cluster":               `{"encrypt":false}`,

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
@@ -203,25 +206,39 @@ func testEvents(t *testing.T) {
 	t.Errorf("no rollout_complete: %v", lines.Err())
 }
 
-// testImages checks that images are listed, and that an image in use is not removed.
+// testImages checks that a load prints only the digest, sends only new layers, and can be undone.
 func testImages(t *testing.T) {
-	const nginx = "docker.io/library/nginx:1.27"
+	eventuallyPrints(t, []string{"docker.io/library/nginx:1.27", "w1,w2"}, "image", "list", "--nodes")
 
-	eventuallyPrints(t, []string{nginx, "w1,w2"}, "image", "list")
+	load := func(code string, flags ...string) (stdout, stderr string) {
+		t.Helper()
 
-	r := clusterd("", "image", "rm", "nginx:1.27")
-	if r.code != 1 || !strings.Contains(r.err, "in use by a pod") || !strings.Contains(r.err, "removed from 0 of 2") {
-		t.Errorf("image rm of an image in use: got %+v, want exit code 1 and the reason", r)
+		path := t.TempDir() + "/own.tar"
+		if err := os.WriteFile(path, archivetest.Build("own:1", "base", code), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		r := clusterd("", append([]string{"image", "load", path}, flags...)...)
+		if r.code != 0 || !regexp.MustCompile(`^own@sha256:[0-9a-f]{64}\n$`).MatchString(r.out) {
+			t.Fatalf("image load: got %+v, want only the name and digest", r)
+		}
+
+		return strings.TrimSpace(r.out), r.err
 	}
 
-	if out := ok(t, "image", "rm", "nobody:1"); !strings.Contains(out, "no connected node has it") {
-		t.Errorf("image rm of an unknown image: got %q, want that no node has it", out)
+	shared, progress := load("one")
+	if !strings.Contains(progress, "for all namespaces: 0 of 2 layers") {
+		t.Errorf("first load: got %q, want all layers for all namespaces", progress)
 	}
 
-	if r := clusterd("", "image", "rm", "nobody:1"); strings.Contains(r.err, "loading") ||
-		!strings.Contains(r.err, "removing") {
-		t.Errorf("image rm: got %q, want the progress of the removal", r.err)
+	if _, progress := load("two", "-n", "default"); !strings.Contains(progress, "namespace default: 1 of 2 layers") {
+		t.Errorf("second load: got %q, want one layer for the namespace", progress)
 	}
 
+	eventuallyPrints(t, []string{api.ShortImage(shared), "w1,w2", "unused"}, "image", "list")
+	ok(t, "image", "rm", "own:1")
+	refused(t, "--all-namespaces", "image", "rm", "own:1")
+	ok(t, "image", "rm", shared, "--all-namespaces")
+	refused(t, "no loaded image has this name", "image", "rm", "own:1")
 	refused(t, "not an image reference", "image", "rm", "No!")
 }

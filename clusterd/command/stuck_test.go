@@ -167,7 +167,6 @@ func TestWaitReportsStuckObject(t *testing.T) {
 		{"exec pod/web-1 -- true", stuck{"pods": running}, "waiting for node w1 to answer for pod/web-1"},
 		{"cp pod/web-1:/etc/hosts /tmp", stuck{"pods": running}, "waiting for node w1 to answer for pod/web-1"},
 		{"rebalance", stuck{"pods": running}, "waiting for default/web-1 to leave w1"},
-		{"image rm nginx:1.0", stuck{}, "waiting for the nodes to finish"},
 		{"events -f", stuck{}, "waiting for events in namespace default: there are none yet"},
 		{"get pods --watch", stuck{}, "waiting for pods in namespace default: there are none yet"},
 	} {

@@ -143,6 +143,15 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Namespace: "shop", Name: "shop"},
 		Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"},
 	})
+	create(t, admin, api.Images, &api.Image{
+		Meta: api.Meta{Namespace: "shop", Name: "tool"},
+		Spec: api.ImageSpec{
+			Repository: "docker.io/shop/tool",
+			Digest:     "sha256:" + strings.Repeat("5e", 32),
+			Tags:       []string{"latest"},
+			LoadedAt:   api.Now(),
+		},
+	})
 	create(t, admin, api.Volumes, &api.Volume{
 		Meta: api.Meta{Namespace: "data", Name: "archive"},
 		Spec: api.VolumeSpec{Size: "1Gi"},
@@ -213,6 +222,7 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"route", "/routes/shop/shop", "from the cluster's authority"},
 		{"volumes", "/volumes", "data/archive"},
 		{"volume", "/volumes/data/archive", "1.0Gi"},
+		{"images", "/images", "shop/tool"},
 		{"changes", "/changes", "checkout"},
 		{"plan", "/plan", "terraform show -json"},
 	} {

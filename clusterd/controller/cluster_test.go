@@ -45,6 +45,7 @@ type testCluster struct {
 	ns          string
 	clockSkew   atomic.Int64 // nanoseconds by which the clock of the leader is ahead
 	registry    *registry
+	tunnels     *agentTunnels
 	leaderPause hollow.Pause // see holdWhileLeaderIsPaused
 }
 
@@ -66,11 +67,13 @@ func runFaultyCluster(
 		ctx, cancel := context.WithCancel(t.Context())
 		s.deaths = wait.NewSignal() // belongs to the bubble of this test
 		images := new(registry)
+		tunnels := &agentTunnels{agents: map[string]http.Handler{}}
 
 		server, err := apiserver.Open(ctx, apiserver.Config{
 			PodsCIDR: "10.128.0.0/9",
 			Log:      hclog.NewNullLogger(),
 			Registry: images,
+			Tunnels:  tunnels,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -101,6 +104,7 @@ func runFaultyCluster(
 			machine:  map[string]*machine{},
 			ns:       api.DefaultNamespace,
 			registry: images,
+			tunnels:  tunnels,
 		}
 		for i := range nodes {
 			tc.addNode(fmt.Sprintf("w%d", i+1), "2", "2Gi")

@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,6 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
@@ -359,7 +362,7 @@ func (n *node) post(path string) (string, int) {
 }
 
 // Pods that wait for an image start immediately when it is loaded.
-func TestImagesLoadedByHand(t *testing.T) {
+func TestLoadedImageStartsWaitingPods(t *testing.T) {
 	n := start(t, "forever")
 	must(client.Of(n.client, api.Pods).Create(t.Context(), &api.Pod{
 		Meta: api.Meta{Name: "web-2", Namespace: "default"},
@@ -371,22 +374,26 @@ func TestImagesLoadedByHand(t *testing.T) {
 	}))
 	n.awaitPod(func(st api.PodStatus) bool { return st.Reason == "image_unavailable" })
 
-	archive := strings.NewReader("missing:1 listen;forever")
-	req := must(http.NewRequest(http.MethodPut, "http://"+n.addr+"/v1/images", archive))
-	resp := must(http.DefaultClient.Do(req))
-	body := string(must(io.ReadAll(resp.Body)))
+	archive := archivetest.Build("missing:1")
+	image := must(client.Of(n.client, api.Images).Create(t.Context(), &api.Image{
+		Meta: api.Meta{Name: "missing", Namespace: "default"},
+		Spec: must(imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil))[0].Spec,
+	}))
+
+	target := "http://" + n.addr + "/v1/images?reference=" + api.NameOnNodes(image)
+	resp := must(http.DefaultClient.Do(must(http.NewRequest(http.MethodPut, target, bytes.NewReader(archive)))))
 	resp.Body.Close()
 
-	if resp.StatusCode != 200 || !strings.Contains(body, `"reference":"docker.io/library/missing:1"`) {
-		t.Fatalf("loading = %d %s, want 200 and the image", resp.StatusCode, body)
+	if resp.StatusCode != http.StatusNoContent {
+		t.Fatalf("loading = %s, want 204", resp.Status)
 	}
 
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
 	resp = must(http.Get("http://" + n.addr + "/v1/images"))
 	defer resp.Body.Close()
 
-	if body := string(must(io.ReadAll(resp.Body))); !strings.Contains(body, "missing:1") ||
+	if body := string(must(io.ReadAll(resp.Body))); !strings.Contains(body, api.NameOnNodes(image)) ||
 		!strings.Contains(body, "script:1") {
-		t.Errorf("images = %s, want missing:1 and script:1", body)
+		t.Errorf("images = %s, want the loaded one and script:1", body)
 	}
 }

@@ -327,7 +327,7 @@ func TestNode(t *testing.T) {
 	})
 
 	load := client.Request{Method: http.MethodPost, Path: "/v1/images", Body: archive}
-	h.waitForResponse("the node has loaded the image", load, "on 1 of 1")
+	h.waitForResponse("the node has loaded the image", load, `{"status":"done"`)
 
 	two := 2
 

@@ -246,7 +246,7 @@ func TestImageUnavailable(t *testing.T) {
 			t.Fatalf("after 10.5s: %+v, want the cause image_unavailable with advice", st)
 		}
 
-		c.rt.AddImage("missing:1", fake.Serve()) // loaded by hand
+		c.rt.AddImage("missing:1", fake.Serve())
 		c.after(11 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil {

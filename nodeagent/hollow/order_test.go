@@ -331,7 +331,7 @@ func TestJobPodFails(t *testing.T) {
 		},
 		"missing": {
 			Reason:  "image_unavailable",
-			Message: "image missing is not on the node and cannot be pulled: not found; check its name, or load it with: clusterd image load <oci-tar>",
+			Message: "image missing is not on the node and cannot be pulled: not found; check its name, or load it with: clusterd image load",
 		},
 	} {
 		t.Run(image, func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// loadImages loads example images on all nodes.
+// loadImages loads example images for all namespaces.
 func (c *cluster) loadImages(t testing.TB, names ...string) {
 	t.Helper()
 	testkit.Require(t, testkit.Image(names...))
@@ -35,10 +35,12 @@ func testImageFromDocker(t *testing.T, c *cluster) {
 	user := &cluster{name: c.name, bin: c.bin}
 	user.env = slices.Concat(installed.Env(), c.env, []string{"DOCKER_HOST=unix://" + docker.Address})
 
-	user.must(t, "image", "load", "--from-docker", "shop/license:1")
+	for range 2 {
+		user.must(t, "image", "load", "--from-docker", "shop/license:1")
+	}
 
-	if got := c.must(t, "image", "list"); !strings.Contains(got, "docker.io/shop/license:1") {
-		t.Errorf("got the images\n%s\nwant shop/license:1", got)
+	if got := c.must(t, "image", "list"); strings.Count(got, "shop/license@sha256:") != 1 {
+		t.Errorf("got the images\n%s\nwant one digest of shop/license", got)
 	}
 
 	if got := user.try("image", "load", "--from-docker", "absent:1"); !strings.Contains(got, "docker save: Error") {
@@ -47,19 +49,19 @@ func testImageFromDocker(t *testing.T, c *cluster) {
 }
 
 // testLateImage checks that nodes which were down when an image was loaded get it from
-// another node when a pod needs it.
+// another node.
 func testLateImage(t *testing.T, c *cluster, late ...string) {
 	loaded := func() []string {
 		images := get(t, c, api.Images)
 
 		i := slices.IndexFunc(images, func(i *api.Image) bool {
-			return i.Spec.Reference == "docker.io/library/nginx:2.0"
+			return i.Spec.Name() == "nginx" && slices.Contains(i.Spec.Tags, "2.0")
 		})
 		if i < 0 {
 			return nil
 		}
 
-		return images[i].Spec.Nodes
+		return images[i].Status.Nodes
 	}
 
 	for _, node := range late {

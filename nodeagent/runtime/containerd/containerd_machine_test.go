@@ -57,16 +57,8 @@ func (m *machine) newNode() *runtimetest.Node {
 		m.runtime = next
 		n.Runtime = next
 	}
-	n.Archive = func(t *testing.T) ([]byte, string) {
+	n.Archive = func(t *testing.T) []byte {
 		b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		return b, "docker.io/library/loaded:2"
-	}
-	n.Reloaded = func(t *testing.T) []byte {
-		b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGINT" })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,7 +3,6 @@
 package containerd_test
 
 import (
-	"bytes"
 	"errors"
 	"net"
 	"net/http"
@@ -19,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
 
 // Tests with an installed daemon do not run in parallel. They open a runtime, which sets the directory for
@@ -105,7 +105,7 @@ func newInstalledMachine(tb testing.TB, daemon *installedDaemon) *machine {
 		tb.Fatal(err)
 	}
 
-	if _, err := m.runtime.Import(tb.Context(), bytes.NewReader(archive)); err != nil {
+	if _, err := runtimetest.Load(tb.Context(), m.runtime, archive); err != nil {
 		tb.Fatal(err)
 	}
 

@@ -153,7 +153,7 @@ func (p *machinePool) start(ctx context.Context) (err error) {
 			return err
 		}
 
-		if _, err := m.runtime.Import(ctx, bytes.NewReader(archive)); err != nil {
+		if _, err := runtimetest.Load(ctx, m.runtime, archive); err != nil {
 			return err
 		}
 

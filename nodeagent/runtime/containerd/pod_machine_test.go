@@ -25,6 +25,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
 
 // pod is a sandbox with containers that are removed when the test ends.
@@ -637,7 +638,7 @@ func TestUserOfImage(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if _, err := p.m.runtime.Import(t.Context(), bytes.NewReader(archive)); err != nil {
+		if _, err := runtimetest.Load(t.Context(), p.m.runtime, archive); err != nil {
 			t.Fatal(err)
 		}
 

@@ -8,24 +8,22 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"maps"
 	"path"
 	"strings"
 	"testing"
 
-	"github.com/containerd/containerd/v2/core/images"
+	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
 // FuzzReceivedArchive checks that whatever another node sends, containerd gets only the plain files of
-// an OCI layout, in which each index names the requested image and nothing else.
+// an OCI layout, in which each index has the requested image, without a name, and nothing else.
 func FuzzReceivedArchive(f *testing.F) {
-	const (
-		name   = "docker.io/library/web:1"
-		digest = "sha256:01"
-		index  = `{"manifests":[{"digest":"sha256:02","annotations":{"io.containerd.image.name":"other:1"}},` +
-			`{"digest":"sha256:01","urls":["http://a"],"annotations":{"org.opencontainers.image.ref.name":"b:1"}}]}`
-	)
+	const manifest = "{}"
+
+	root := digest.FromString(manifest)
+	index := `{"manifests":[{"digest":"sha256:02","annotations":{"io.containerd.image.name":"other:1"}},{"digest":"` +
+		root.String() + `","urls":["http://a"],"annotations":{"org.opencontainers.image.ref.name":"b:1"}}]}`
 
 	f.Add("index.json", []byte(index), byte(tar.TypeReg), []byte{})
 	f.Add("./a/../manifest.json", []byte(`[{"RepoTags":["other:1"]}]`), byte(tar.TypeReg), []byte{})
@@ -33,18 +31,20 @@ func FuzzReceivedArchive(f *testing.F) {
 	f.Add("blobs/sha256/01", []byte("blob"), byte(tar.TypeReg), make([]byte, 1024))
 
 	f.Fuzz(func(t *testing.T, file string, content []byte, kind byte, rest []byte) {
-		// A mutated archive rarely has valid checksums, so two entries are written properly.
+		// A mutated archive rarely has valid checksums, so three entries are written properly.
 		var sent, filtered bytes.Buffer
 
 		w := tar.NewWriter(&sent)
 		_ = w.WriteHeader(&tar.Header{Name: "index.json", Size: int64(len(index))})
 		_, _ = io.WriteString(w, index)
+		_ = w.WriteHeader(&tar.Header{Name: "blobs/sha256/" + root.Encoded(), Size: int64(len(manifest))})
+		_, _ = io.WriteString(w, manifest)
 		_ = w.WriteHeader(&tar.Header{Name: file, Size: int64(len(content)), Typeflag: kind, Linkname: "a"})
 		_, _ = w.Write(content)
 		_ = w.Flush()
 		sent.Write(rest)
 
-		if filterArchive(&filtered, &sent, name, digest) != nil {
+		if _, err := filterArchive(&filtered, &sent, root.String()); err != nil {
 			return
 		}
 
@@ -68,10 +68,8 @@ func FuzzReceivedArchive(f *testing.F) {
 			}
 
 			only := got.Manifests[0]
-			hasName := maps.Equal(only.Annotations, map[string]string{images.AnnotationImageName: name})
-
-			if len(got.Manifests) != 1 || only.Digest != digest || !hasName || only.URLs != nil {
-				t.Fatalf("got the index %+v, want only %s with the digest %s", got, name, digest)
+			if len(got.Manifests) != 1 || only.Digest != root || only.Annotations != nil || only.URLs != nil {
+				t.Fatalf("got the index %+v, want only the digest %s", got, root)
 			}
 		}
 	})

@@ -24,6 +24,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
 
 // entry is a file of a layer.
@@ -79,7 +80,7 @@ func (p *pod) importImage(user string, entries ...entry) string {
 	archive, err := archiveImage(name, image)
 	must(err)
 
-	_, err = p.m.runtime.Import(p.t.Context(), bytes.NewReader(archive))
+	_, err = runtimetest.Load(p.t.Context(), p.m.runtime, archive)
 	must(err)
 	p.t.Cleanup(func() { must(p.m.runtime.RemoveImage(context.Background(), name)) })
 
@@ -111,14 +112,14 @@ func TestArchiveMayLackOtherPlatforms(t *testing.T) {
 	})
 	must(t, err)
 
-	imported, err := store.Import(t.Context(), bytes.NewReader(archive))
+	imported, err := runtimetest.Load(t.Context(), store, archive)
 	must(t, err)
 
 	var sent bytes.Buffer
 
 	must(t, errors.Join(store.Export(t.Context(), name, &sent), store.RemoveImage(t.Context(), name)))
 
-	_, err = store.Receive(t.Context(), name, imported[0].Digest, &sent)
+	_, err = store.Receive(t.Context(), runtime.Transfer{Reference: name, Digest: imported.Digest}, &sent)
 	must(t, errors.Join(err, store.RemoveImage(t.Context(), name)))
 }
 

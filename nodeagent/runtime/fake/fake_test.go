@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
@@ -36,10 +37,7 @@ func TestConformance(t *testing.T) {
 					t.Error(err)
 				}
 			},
-			Archive: func(t *testing.T) ([]byte, string) {
-				return []byte("loaded:2 print=hi;forever\n"), "docker.io/library/loaded:2"
-			},
-			Reloaded: func(t *testing.T) []byte { return []byte("loaded:2 print=ho;forever\n") },
+			Archive: func(*testing.T) []byte { return archivetest.Build("loaded:2", "layer") },
 		}
 	}, runtimetest.Simulated()...)
 }

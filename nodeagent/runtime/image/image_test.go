@@ -3,6 +3,8 @@ package image_test
 import (
 	"context"
 	"errors"
+	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -125,20 +127,6 @@ func TestMissingImageIsUnavailable(t *testing.T) {
 	}
 }
 
-func TestImportCallsImageAdded(t *testing.T) {
-	calls := 0
-	s := image.New(image.Config{Runtime: fake.New(), ImageAdded: func() { calls++ }})
-
-	imgs, err := s.Import(t.Context(), strings.NewReader("web:2 forever"))
-	if err != nil || len(imgs) != 1 || calls != 1 {
-		t.Errorf("got %v (%v) and %d calls, want one image and one call", imgs, err, calls)
-	}
-
-	if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, ""); err != nil || img.Digest == "" {
-		t.Errorf("got %+v (%v), want the imported image", img, err)
-	}
-}
-
 // An image that was pulled with credentials is not available to pods without valid ones.
 // Credentials that were accepted once need no registry again.
 func TestPrivateStaysPrivate(t *testing.T) {
@@ -244,9 +232,7 @@ func TestCollect(t *testing.T) {
 			}
 		}
 
-		if _, err := s.Import(t.Context(), strings.NewReader("loaded:1 forever")); err != nil {
-			t.Fatal(err)
-		}
+		load(t, s, "loaded:1")
 
 		time.Sleep(time.Hour)
 
@@ -272,9 +258,11 @@ func TestCollect(t *testing.T) {
 
 			var names []string
 			for _, i := range all {
-				name, _, _ := strings.Cut(strings.TrimPrefix(i.Reference, "docker.io/library/"), ":")
-				names = append(names, name)
+				name, _, _ := strings.Cut(path.Base(i.Reference), ":")
+				names = append(names, strings.TrimSuffix(name, "@sha256"))
 			}
+
+			slices.Sort(names)
 
 			return strings.Join(names, " ")
 		}
@@ -286,83 +274,6 @@ func TestCollect(t *testing.T) {
 
 		if got := left(); got != "loaded needed" {
 			t.Errorf("nearly full: got %q, want %q", got, "loaded needed")
-		}
-
-		if err := s.Remove(t.Context(), "needed:1"); !errors.Is(err, image.ErrInUse) {
-			t.Errorf("remove what is needed: got %v, want %v", err, image.ErrInUse)
-		}
-
-		if err := s.Remove(t.Context(), "loaded:1"); err != nil {
-			t.Errorf("remove: %v", err)
-		}
-
-		needed = nil
-
-		if err := s.Remove(t.Context(), "needed:1"); err != nil {
-			t.Errorf("remove: %v", err)
-		}
-	})
-}
-
-// An image whose name was given to another one stays available for its pods without a
-// registry. When no pod needs it, it is removed if the disk is nearly full, and the new
-// image stays.
-func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		rt := newCounting()
-		used := int64(50 << 20)
-		needed := []string(nil)
-		s := image.New(image.Config{
-			Runtime: rt,
-			InUse:   func() []string { return needed },
-			Disk:    func() (int64, int64, error) { return used, 100 << 20, nil },
-		})
-		load := func(archive string) runtime.Image {
-			t.Helper()
-
-			imgs, err := s.Import(t.Context(), strings.NewReader(archive))
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			return imgs[0]
-		}
-		old := load("web:2 print=old;forever")
-		pinned := runtime.Fetch{Reference: "web:2@" + old.Digest}
-		needed = []string{pinned.Reference}
-		load("web:2 print=new;forever")
-		collect := func() error {
-			t.Helper()
-
-			used = 90 << 20
-			time.Sleep(time.Hour)
-
-			if err := s.Collect(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-
-			_, err := s.Lookup(t.Context(), pinned, image.IfAbsent)
-
-			return err
-		}
-
-		if img, err := s.Ensure(t.Context(), pinned, image.Never); err != nil || img.Digest != old.Digest {
-			t.Errorf("got %+v (%v), want the old image", img, err)
-		}
-
-		if err := collect(); err != nil {
-			t.Errorf("image in use: got %v, want no error", err)
-		}
-
-		needed = nil
-
-		if err := collect(); !errors.Is(err, runtime.ErrNotFound) {
-			t.Errorf("nobody needs it: got %v, want %v", err, runtime.ErrNotFound)
-		}
-
-		img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, image.Never)
-		if err != nil || img.Digest == old.Digest || rt.pulls.Load() != 0 {
-			t.Errorf("got %+v after %d pulls (%v), want the new image without a pull", img, rt.pulls.Load(), err)
 		}
 	})
 }

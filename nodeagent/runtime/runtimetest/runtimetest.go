@@ -4,6 +4,7 @@
 package runtimetest
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -32,10 +34,8 @@ type Node struct {
 	Crash func(t *testing.T, during func())
 	// Reopen replaces Runtime, like a restart of the agent does.
 	Reopen func(t *testing.T)
-	// Archive is an image in the format of Import, and its reference.
-	Archive func(t *testing.T) (archive []byte, reference string)
-	// Reloaded is another image with the same reference.
-	Reloaded func(t *testing.T) []byte
+	// Archive returns an image in OCI layout with at least one layer.
+	Archive func(t *testing.T) []byte
 	// Leaks returns the remains of removed containers. Optional.
 	Leaks func() []string
 }
@@ -78,7 +78,7 @@ var commonParts = []part{
 	{"Images", (*suite).images},
 	{"ImageCheck", (*suite).imageCheck},
 	{"Handover", (*suite).handover},
-	{"Renamed", (*suite).renamed},
+	{"OmittedLayers", (*suite).omittedLayers},
 	{"RuntimeCrash", (*suite).runtimeCrash},
 	{"Lease", (*suite).lease},
 	{"Info", (*suite).describesItself},
@@ -596,14 +596,14 @@ func (s *suite) images() {
 	_, err = s.Runtime.Pull(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
 	s.wantError("pull", err, runtime.ErrUnavailable)
 
-	archive, reference := s.Archive(s.T)
-	got, err := s.Runtime.Import(ctx, strings.NewReader(string(archive)))
-	if err != nil || len(got) != 1 || got[0].Reference != reference {
-		s.Errorf("import: got %+v (%v), want the image %s", got, err, reference)
+	loaded, err := Load(ctx, s.Runtime, s.Archive(s.T))
+	if err != nil {
+		s.Fatal(err)
 	}
 
-	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
-		s.Errorf("imported: got %+v (%v), want %+v", i, err, got[0])
+	reference := loaded.Reference
+	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, loaded) {
+		s.Errorf("loaded: got %+v (%v), want %+v", i, err, loaded)
 	}
 
 	_, err = s.Runtime.Resolve(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
@@ -622,72 +622,50 @@ func (s *suite) images() {
 	}
 }
 
-// renamed requires that an image which loses its name to another one, by import or from
-// another node, can be found by its digest and run.
-func (s *suite) renamed() {
-	ctx := s.Context()
-	archive, reference := s.Archive(s.T)
-	load := func(archive string) runtime.Image {
-		got, err := s.Runtime.Import(ctx, strings.NewReader(archive))
-		if err != nil || len(got) != 1 {
-			s.Fatalf("import: got %+v (%v), want the image %s", got, err, reference)
-		}
-
-		return got[0]
-	}
-	first := load(string(archive))
-
-	before, err := s.Runtime.Images(ctx)
+// Load adds the first image of an archive to a runtime, under its own name and tag.
+func Load(ctx context.Context, rt runtime.Images, archive []byte) (runtime.Image, error) {
+	found, err := imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil)
 	if err != nil {
+		return runtime.Image{}, err
+	}
+
+	spec := found[0].Spec
+	transfer := runtime.Transfer{Reference: spec.Repository + ":" + spec.Tags[0], Digest: spec.Digest}
+
+	return rt.Receive(ctx, transfer, bytes.NewReader(archive))
+}
+
+// omittedLayers requires that an archive gets a layer of the node only with the sender's permission.
+func (s *suite) omittedLayers() {
+	ctx := s.Context()
+	archive := s.Archive(s.T)
+
+	owner, loadErr := Load(ctx, s.Runtime, archive)
+	found, readErr := imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil)
+
+	if err := errors.Join(loadErr, readErr); err != nil {
 		s.Fatal(err)
 	}
 
-	load(string(archive))
-
-	if after, err := s.Runtime.Images(ctx); err != nil || len(after) != len(before) {
-		s.Errorf("loading the same image again changes %[2]v to %[1]v (%[3]v)", after, before, err)
-	}
-
-	check := func(named, other runtime.Image) {
-		s.Helper()
-
-		if i, err := s.Runtime.Image(ctx, reference); err != nil || i.Digest != named.Digest {
-			s.Errorf("%s is %+v, want %s: %v", reference, i, named.Digest, err)
-		}
-
-		if i, err := s.Runtime.Image(ctx, reference+"@"+other.Digest); err != nil || i.Digest != other.Digest {
-			s.Errorf("the new image is %+v, want %s: %v", i, other.Digest, err)
-		}
-	}
-	second := load(string(s.Reloaded(s.T)))
-	check(second, first)
-
-	c := s.container(s.Name())
-	c.Image = reference + "@" + first.Digest
-	if err := s.Runtime.Create(ctx, c); err != nil {
-		s.Errorf("run the image that has lost its name: %v", err)
-	}
-
-	var tar strings.Builder
-	if err := s.Runtime.Export(ctx, reference, &tar); err != nil {
+	var thin bytes.Buffer
+	if err := found[0].Write(&thin, found[0].Spec.Layers); err != nil {
 		s.Fatal(err)
 	}
 
-	load(string(archive))
-	check(first, second)
+	transfer := runtime.Transfer{Reference: "other.test/thin@" + owner.Digest, Digest: owner.Digest}
 
-	if _, err := s.Runtime.Receive(ctx, reference, second.Digest, strings.NewReader(tar.String())); err != nil {
-		s.Fatal(err)
+	_, err := s.Runtime.Receive(ctx, transfer, bytes.NewReader(thin.Bytes()))
+	s.wantError("layers of another image", err, runtime.ErrUnavailable)
+
+	_, err = s.Runtime.Image(ctx, transfer.Reference)
+	s.wantError("a refused image", err, runtime.ErrNotFound)
+
+	transfer.Omitted = found[0].Spec.Layers
+	if _, err := s.Runtime.Receive(ctx, transfer, &thin); err != nil {
+		s.Errorf("with permission: %v", err)
 	}
 
-	check(second, first)
-
-	err = errors.Join(
-		s.Runtime.Remove(ctx, c.ID),
-		s.Runtime.RemoveImage(ctx, reference),
-		s.Runtime.RemoveImage(ctx, reference+"@"+first.Digest),
-		s.Runtime.RemoveImage(ctx, reference+"@"+second.Digest),
-	)
+	err = errors.Join(s.Runtime.RemoveImage(ctx, transfer.Reference), s.Runtime.RemoveImage(ctx, owner.Reference))
 	if err != nil {
 		s.Error(err)
 	}
@@ -697,11 +675,14 @@ func (s *suite) renamed() {
 // another node.
 func (s *suite) handover() {
 	ctx := s.Context()
-	archive, reference := s.Archive(s.T)
-	got, err := s.Runtime.Import(ctx, strings.NewReader(string(archive)))
-	if err != nil || len(got) != 1 {
-		s.Fatalf("import: got %+v (%v), want the image %s", got, err, reference)
+
+	loaded, err := Load(ctx, s.Runtime, s.Archive(s.T))
+	if err != nil {
+		s.Fatal(err)
 	}
+
+	reference := loaded.Reference
+	transfer := runtime.Transfer{Reference: reference, Digest: loaded.Digest}
 
 	var tar strings.Builder
 	if err := s.Runtime.Export(ctx, reference, &tar); err != nil {
@@ -716,15 +697,15 @@ func (s *suite) handover() {
 		s.Fatal(err)
 	}
 
-	other := "sha256:" + strings.Repeat("0", 64)
+	other := runtime.Transfer{Reference: reference, Digest: "sha256:" + strings.Repeat("0", 64)}
 
-	i, err := s.Runtime.Receive(ctx, reference, other, strings.NewReader(tar.String()))
+	i, err := s.Runtime.Receive(ctx, other, strings.NewReader(tar.String()))
 	if !errors.Is(err, runtime.ErrUnavailable) {
 		s.Errorf("another digest: %+v: got %v, want %v", i, err, runtime.ErrUnavailable)
 	}
 
 	half := strings.NewReader(tar.String()[:tar.Len()/2])
-	if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, half); err == nil {
+	if i, err := s.Runtime.Receive(ctx, transfer, half); err == nil {
 		s.Errorf("half an archive: got %+v, want an error", i)
 	}
 
@@ -733,14 +714,14 @@ func (s *suite) handover() {
 	}
 
 	for range 2 {
-		i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, strings.NewReader(tar.String()))
-		if err != nil || !reflect.DeepEqual(i, got[0]) {
-			s.Errorf("received %+v, want %+v: %v", i, got[0], err)
+		i, err := s.Runtime.Receive(ctx, transfer, strings.NewReader(tar.String()))
+		if err != nil || !reflect.DeepEqual(i, loaded) {
+			s.Errorf("received %+v, want %+v: %v", i, loaded, err)
 		}
 	}
 
-	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
-		s.Errorf("received: got %+v (%v), want %+v", i, err, got[0])
+	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, loaded) {
+		s.Errorf("received: got %+v (%v), want %+v", i, err, loaded)
 	}
 
 	c := s.container(s.Name())

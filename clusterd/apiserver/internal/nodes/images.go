@@ -30,7 +30,7 @@ func authorizeLoad(r *httpapi.Request) (namespace string, err error) {
 	return "", auth.Authorize(r.By, action)
 }
 
-// listUsableImages returns the images that a namespace may use, from the newest state.
+// listUsableImages returns the images that the namespace of a load may use, from the newest state.
 func (m *Manager) listUsableImages(r *httpapi.Request, namespace string) ([]*api.Image, *state.Snapshot, error) {
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
@@ -55,7 +55,13 @@ func (m *Manager) serveUsableImages(w http.ResponseWriter, r *httpapi.Request) e
 		return err
 	}
 
-	images, snap, err := m.listUsableImages(r, namespace)
+	// A plan may read the shared images for a namespace that its apply creates.
+	snap, err := r.Latest(m.Cache)
+	if err != nil {
+		return err
+	}
+
+	images, err := kinds.ListUsableImages(snap, namespace)
 	if err != nil {
 		return err
 	}

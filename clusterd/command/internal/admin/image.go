@@ -30,9 +30,8 @@ func (c commands) newImageListCommand() *cobra.Command {
 	var allNamespaces, onNodes bool
 
 	cmd := &cobra.Command{
-		Use:     "ls",
-		Aliases: []string{"list"},
-		Short:   "List the loaded images that a namespace can use",
+		Use:   "list",
+		Short: "List the loaded images that a namespace can use",
 		Long: `List the loaded images of a namespace, and those for all namespaces, whose NAMESPACE is *.
 An image in the state lost is in use and on no live node: load it again.`,
 		Args: cobra.NoArgs,

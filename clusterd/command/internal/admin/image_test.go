@@ -19,7 +19,7 @@ func TestOneNameLoadsOneImageOfDocker(t *testing.T) {
 }
 
 func TestNameInPlaceOfFilePointsToDocker(t *testing.T) {
-	err := commands{}.loadFile(t.Context(), nil, "web:1")
+	_, err := openArchive(t.Context(), "web:1")
 	if err == nil || !strings.Contains(err.Error(), "add --from-docker") {
 		t.Errorf("got %v, want the way out", err)
 	}

@@ -1,0 +1,246 @@
+package controller
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
+)
+
+// agentTunnels lets the API server call the agents of simulated nodes.
+type agentTunnels struct {
+	mu     sync.Mutex
+	agents map[string]http.Handler
+}
+
+func (*agentTunnels) ServeUpgrade(http.ResponseWriter, *http.Request, string) {}
+
+func (a *agentTunnels) Client(node string) (*http.Client, error) {
+	if !slices.Contains(a.Connected(), node) {
+		return nil, errors.New("not connected")
+	}
+
+	return &http.Client{Transport: a}, nil
+}
+
+func (a *agentTunnels) Connected() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	return slices.Collect(maps.Keys(a.agents))
+}
+
+func (a *agentTunnels) RoundTrip(r *http.Request) (*http.Response, error) {
+	a.mu.Lock()
+	agent := a.agents[r.Host]
+	a.mu.Unlock()
+
+	if agent == nil {
+		return nil, errors.New("disconnected")
+	}
+
+	w := httptest.NewRecorder()
+	agent.ServeHTTP(w, r)
+
+	return w.Result(), nil
+}
+
+// imageNode is a simulated node that the API server can reach.
+type imageNode struct {
+	*hollow.Node
+	powerOff func()
+}
+
+func (tc *testCluster) startImageNode(name string) imageNode {
+	tc.t.Helper()
+
+	if _, err := client.Of(tc.client, api.Nodes).Create(tc.ctx, &api.Node{Meta: api.Meta{Name: name}}); err != nil {
+		tc.t.Fatal(err)
+	}
+
+	own := client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: name}))
+	node := hollow.New(hollow.Config{Name: name, Client: own})
+	agent := node.Agent()
+	ctx, cancel := context.WithCancel(tc.ctx)
+
+	var running sync.WaitGroup
+
+	running.Go(func() { _ = agent.Run(ctx) }) // it ends only with its context
+
+	tc.tunnels.mu.Lock()
+	tc.tunnels.agents[name] = agent.Handler()
+	tc.tunnels.mu.Unlock()
+
+	tc.signals.set(name, health.GossipAlive, agentConnected)
+	tc.waitFor(name+" is ready", time.Minute, func() bool { return tc.getVerdict(name) == api.VerdictReady })
+
+	return imageNode{node, func() {
+		cancel()
+		running.Wait()
+		tc.signals.set(name, health.GossipDead, agentDisconnected)
+
+		tc.tunnels.mu.Lock()
+		defer tc.tunnels.mu.Unlock()
+
+		delete(tc.tunnels.agents, name)
+	}}
+}
+
+func (tc *testCluster) loadImage(name, code string) {
+	tc.t.Helper()
+
+	resp, err := tc.client.Do(tc.ctx, client.Request{
+		Method: http.MethodPost,
+		Path:   client.Path(api.Images.Info(), tc.ns, ""),
+		Stream: bytes.NewReader(archivetest.Build(name, "base", code)),
+	})
+	if err != nil {
+		tc.t.Fatal(err)
+	}
+	defer resp.Body.Close()
+
+	if got, err := io.ReadAll(resp.Body); !strings.Contains(string(got), `{"status":"done"`) {
+		tc.t.Fatalf("load %s: got %s (%v), want success", name, got, err)
+	}
+}
+
+func (tc *testCluster) listImages() []*api.Image {
+	tc.t.Helper()
+
+	images, _, err := client.Of(tc.client, api.Images).List(tc.ctx, "", nil)
+	if err != nil {
+		tc.t.Fatal(err)
+	}
+
+	return images
+}
+
+func (n imageNode) countImages(t *testing.T) int {
+	images, err := n.Runtime.Images(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return len(images)
+}
+
+func TestFiftyReleasesLeaveFewImages(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		node := tc.startImageNode("w1")
+		defer node.powerOff()
+
+		for n := range 50 {
+			name := fmt.Sprint("web:commit-", n)
+			tc.loadImage(name, name)
+
+			spec := `{"image":"` + name + `","update":{"healthy_for":"0s"}}`
+			tc.requirePhase(tc.rollOut("web", spec, time.Minute), api.RolloutComplete)
+		}
+
+		time.Sleep(10 * time.Second)
+
+		// A day of virtual time would take too long.
+		for _, image := range tc.listImages() {
+			if !image.Status.UnusedSince.IsZero() {
+				image.Status.UnusedSince = image.Status.UnusedSince.Add(-api.ImageRetention)
+
+				if _, err := client.Of(tc.client, api.Images).PutStatus(tc.ctx, image); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+
+		app := tc.getApp("web")
+		kept := max(len(app.Status.History)+1, 10) // by the history, or by their tags
+
+		tc.waitFor("the node has only the images that are kept", 5*time.Minute, func() bool {
+			return node.countImages(t) == kept && len(tc.listImages()) == kept && kept < 20
+		})
+
+		oldest := app.Status.History[len(app.Status.History)-1]
+		declared := &client.Declared{Meta: app.Meta, Spec: oldest.Spec}
+
+		app, err := client.Of(tc.client, api.Apps).RestoreRollout(tc.ctx, declared, app.Meta.Generation, oldest.Number)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		tc.requirePhase(tc.waitForRollout("web", app.Meta.Generation, time.Minute), api.RolloutComplete)
+	})
+}
+
+func TestImageOutlivesItsNodes(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		tc.ns = "shop"
+		tc.setNamespace(api.NamespaceSpec{})
+
+		status := func() api.ImageStatus { return tc.listImages()[0].Status }
+		isReadyOn := func(node string) func() bool {
+			return func() bool {
+				return slices.ContainsFunc(tc.listPods(), func(p *api.Pod) bool {
+					return p.Spec.Node == node && p.Status.Ready
+				})
+			}
+		}
+
+		first := tc.startImageNode("w1")
+		defer first.powerOff()
+
+		tc.loadImage("web", "code")
+		tc.rollOut("web", `{"image":"web"}`, time.Minute)
+
+		second := tc.startImageNode("w2")
+		defer second.powerOff()
+
+		tc.waitFor("the new node has a copy", time.Minute, func() bool { return len(status().Nodes) == 2 })
+		first.powerOff()
+		tc.waitFor("the pod runs there", time.Minute, isReadyOn("w2"))
+		second.powerOff()
+
+		third := tc.startImageNode("w3")
+		defer third.powerOff()
+
+		tc.waitFor("the image is lost, and the pod says so", 10*time.Minute, func() bool {
+			return status().IsLost() && slices.ContainsFunc(tc.listPods(), func(p *api.Pod) bool {
+				return strings.Contains(p.Status.Message, "no live node has it")
+			})
+		})
+
+		tc.loadImage("web", "code")
+		tc.waitFor("the pod runs again", time.Minute, isReadyOn("w3"))
+
+		for _, name := range []string{"w1", "w2"} {
+			if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", name, ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		if err := tc.client.Call(tc.ctx, http.MethodDelete, "/v1/namespaces/shop?force=true", nil, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		tc.waitFor("the images of the namespace are gone", 10*time.Minute, func() bool {
+			return len(tc.listImages()) == 0 && third.countImages(t) == 0
+		})
+	})
+}

@@ -1,0 +1,164 @@
+package image_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
+)
+
+// peer is a cluster with one other node.
+type peer struct {
+	*image.Store
+	images []*api.Image
+}
+
+func (p peer) ListUsableImages(context.Context, string) ([]*api.Image, error) { return p.images, nil }
+func (p peer) ReportCopy(context.Context, *api.Image, bool) error             { return nil }
+
+func (p peer) OpenLoaded(ctx context.Context, i *api.Image) (io.ReadCloser, error) {
+	return p.OpenPulled(ctx, runtime.Fetch{Reference: api.NameOnNodes(i)})
+}
+
+func (p peer) OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error) {
+	var archive bytes.Buffer
+
+	err := p.Export(ctx, f.Reference, f.Grant, func() io.Writer { return &archive })
+
+	return io.NopCloser(&archive), err
+}
+
+// load gives a store an image of the namespace shop, and returns its object.
+func load(t *testing.T, s *image.Store, name string) *api.Image {
+	t.Helper()
+
+	archive := archivetest.Build(name, "layer of "+name)
+
+	found, err := imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	object := &api.Image{Meta: api.Meta{Namespace: "shop"}, Spec: found[0].Spec}
+	if _, err := s.Receive(t.Context(), api.NameOnNodes(object), nil, bytes.NewReader(archive)); err != nil {
+		t.Fatal(err)
+	}
+
+	return object
+}
+
+func TestLoadedNameNeverReachesARegistry(t *testing.T) {
+	other := image.New(image.Config{Runtime: fake.New()})
+	web := load(t, other, "web:1")
+
+	rt := newCounting()
+	rt.SetDelays(0, 0)
+
+	s := image.New(image.Config{Runtime: rt, Cluster: peer{other, []*api.Image{web}}})
+
+	for _, policy := range []string{image.Never, image.IfAbsent, image.Always} {
+		img, err := s.Ensure(t.Context(), runtime.Fetch{Namespace: "shop", Reference: "web:1"}, policy)
+		if err != nil || img.Digest != web.Spec.Digest {
+			t.Errorf("pull = %s: got %+v (%v), want the loaded image", policy, img, err)
+		}
+	}
+
+	unknown := "web@" + fake.Digest("web", fake.Serve())
+	for _, reference := range []string{"web:2", unknown, api.NameOnNodes(web)} {
+		_, err := s.Ensure(t.Context(), runtime.Fetch{Namespace: "shop", Reference: reference}, image.IfAbsent)
+		if !errors.Is(err, runtime.ErrUnavailable) || rt.pulls.Load() > 0 {
+			t.Errorf("%s: got %v after %d pulls, want it unavailable without any", reference, err, rt.pulls.Load())
+		}
+	}
+
+	for _, reference := range []string{web.Spec.Reference(), api.NameOnNodes(web)} {
+		if img, err := s.Ensure(t.Context(), runtime.Fetch{Namespace: "other", Reference: reference}, ""); err == nil {
+			t.Errorf("another namespace gets %+v as %s", img, reference)
+		}
+	}
+}
+
+func TestPrivateImageIsCopiedOnlyForItsGrant(t *testing.T) {
+	private, _ := fake.Named("private:1")
+	owner := runtime.Fetch{
+		Reference:   "private:1@" + fake.Digest("private:1", private),
+		Credentials: runtime.Credentials{Username: "shop", Password: "sesame"},
+		Grant:       "shop/pull/1",
+	}
+
+	other := image.New(image.Config{Runtime: fake.New()})
+	if _, err := other.Ensure(t.Context(), owner, ""); err != nil {
+		t.Fatal(err)
+	}
+
+	rt := fake.New()
+	rt.SetRegistry(func(string) (fake.Image, bool) { return fake.Image{}, false })
+
+	s := image.New(image.Config{Runtime: rt, Cluster: peer{Store: other}})
+
+	for range 2 { // without and with a copy on the node
+		for _, grant := range []string{"", "other/pull/1"} {
+			if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: owner.Reference, Grant: grant}, ""); err == nil {
+				t.Errorf("the grant %q gets %+v", grant, img)
+			}
+		}
+
+		if _, err := s.Ensure(t.Context(), owner, ""); err != nil {
+			t.Errorf("with the credentials: %v", err)
+		}
+	}
+}
+
+// After the restore of an older store, the node has images without an object.
+func TestUnknownImagesStayForADayOrWhilePodsUseThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var inUse []string
+
+		rt := fake.New()
+		s := image.New(image.Config{Runtime: rt, Cluster: peer{}, InUse: func() []string { return inUse }})
+
+		inUse = []string{load(t, s, "used:1").Spec.Reference()}
+		load(t, s, "unknown:1")
+		s.SetLoaded(nil)
+		s.UpdateLoaded(api.WatchEvent[*api.Image]{Type: api.EventDelete, Object: load(t, s, "deleted:1")})
+
+		go func() { _ = s.Run(t.Context()) }() // it ends with the test
+
+		for _, want := range []int{2, 1, 1} {
+			time.Sleep(api.ImageRetention - time.Hour)
+
+			if got, err := rt.Images(t.Context()); len(got) != want {
+				t.Errorf("got the images %+v (%v), want %d", got, err, want)
+			}
+		}
+	})
+}
+
+func TestLoadedImageIsFoundWithoutAServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := image.Config{Runtime: fake.New(), Cluster: peer{}, Path: t.TempDir() + "/images.json"}
+
+		s := image.New(cfg)
+		web := load(t, s, "web:1")
+		s.SetLoaded([]*api.Image{web})
+
+		go func() { _ = s.Run(t.Context()) }() // it ends with the test
+
+		synctest.Wait()
+
+		img, err := image.New(cfg).Lookup(t.Context(), runtime.Fetch{Namespace: "shop", Reference: "web:1"}, "")
+		if err != nil || img.Digest != web.Spec.Digest {
+			t.Errorf("after a restart: got %+v (%v), want the loaded image", img, err)
+		}
+	})
+}
