@@ -171,7 +171,7 @@ var samples = map[string]string{
 	"Config":      `{"data":{"a":"1"}}`,
 	"Secret":      `{"data":{"a":"1"}}`,
 	"Server":      `{"address":"127.0.0.1:7443"}`,
-	"Image":       `{"repository":"docker.io/library/loaded","digest":"sha256:` + strings.Repeat("0", 64) + `"}`,
+	"Image":       `{"repository":"docker.io/shop/web","digest":"sha256:` + strings.Repeat("0", 64) + `"}`,
 	"Role":        `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
 	"Login":       `{"issuer":"https://id.test","client_id":"a","rules":{"a":{"claims":{"sub":"a"},"roles":["admin"]}}}`,
 	"Token":       `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,

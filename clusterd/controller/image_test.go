@@ -235,7 +235,8 @@ func TestImageOutlivesItsNodes(t *testing.T) {
 			}
 		}
 
-		if err := tc.client.Call(tc.ctx, http.MethodDelete, "/v1/namespaces/shop?force=true", nil, nil, nil); err != nil {
+		err := tc.client.Call(tc.ctx, http.MethodDelete, "/v1/namespaces/shop?force=true", nil, nil, nil)
+		if err != nil {
 			t.Fatal(err)
 		}
 

@@ -91,7 +91,8 @@ func TestCopiesReplaceThoseOnDeadAndDrainedNodes(t *testing.T) {
 	nodes := map[string]*api.Node{}
 
 	for _, name := range strings.Fields("holder drained dead arm failing free1 free2") {
-		nodes[name] = &api.Node{Status: api.NodeStatus{Arch: "amd64", Health: api.NodeHealth{Verdict: api.VerdictReady}}}
+		nodes[name] = &api.Node{Status: api.NodeStatus{Arch: "amd64"}}
+		nodes[name].Status.Health.Verdict = api.VerdictReady
 	}
 
 	nodes["drained"].Effective.Drain = &api.Drain{}

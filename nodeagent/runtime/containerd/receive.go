@@ -15,6 +15,7 @@ import (
 	"slices"
 
 	client "github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/images/archive"
 	"github.com/containerd/platforms"
@@ -72,7 +73,9 @@ func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Re
 	}
 
 	// containerd would use any blob that the node has.
-	manifest, err := images.Manifest(ctx, s.client.ContentStore(), sent.root, platforms.Default())
+	provider := sentBlobs{store: s.client.ContentStore(), isSent: sent.blobs}
+
+	manifest, err := images.Manifest(ctx, provider, sent.root, platforms.Default())
 	if err != nil {
 		return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, err)
 	}
@@ -120,6 +123,20 @@ func (s *imageStore) importBlobs(ctx context.Context, from io.Reader, root strin
 type sentImage struct {
 	root  ocispec.Descriptor
 	blobs map[string]bool // by the digest of their content
+}
+
+// sentBlobs provides only the blobs of an archive, so that no error tells which others the node has.
+type sentBlobs struct {
+	store  content.Provider
+	isSent map[string]bool
+}
+
+func (s sentBlobs) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (content.ReaderAt, error) {
+	if !s.isSent[blob.Digest.String()] {
+		return nil, fmt.Errorf("the archive lacks its part %.80s", blob.Digest)
+	}
+
+	return s.store.ReaderAt(ctx, blob)
 }
 
 // layoutFileRE matches the files of an OCI layout.

@@ -108,7 +108,8 @@ func TestPrivateImageIsCopiedOnlyForItsGrant(t *testing.T) {
 
 	for range 2 { // without and with a copy on the node
 		for _, grant := range []string{"", "other/pull/1"} {
-			if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: owner.Reference, Grant: grant}, ""); err == nil {
+			stranger := runtime.Fetch{Reference: owner.Reference, Grant: grant}
+			if img, err := s.Ensure(t.Context(), stranger, ""); err == nil {
 				t.Errorf("the grant %q gets %+v", grant, img)
 			}
 		}
