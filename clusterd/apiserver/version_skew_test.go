@@ -104,6 +104,14 @@ func TestNewerMachines(t *testing.T) {
 			{"POST", "/v1/nodes/{name}/wake", "/v1/nodes/w1/wake", addUnknownFields(t, `{"services":[]}`), 204, 422},
 			{
 				"PUT",
+				"/v1/namespaces/{namespace}/images/{name}/copy",
+				"/v1/namespaces/default/images/web/copy",
+				addUnknownFields(t, `{"present":true}`),
+				204,
+				403,
+			},
+			{
+				"PUT",
 				"/v1/nodes/{name}/status",
 				"/v1/nodes/w1/status",
 				addUnknownFields(t,

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -70,12 +71,13 @@ type imageNode struct {
 func (tc *testCluster) startImageNode(name string) imageNode {
 	tc.t.Helper()
 
-	if _, err := client.Of(tc.client, api.Nodes).Create(tc.ctx, &api.Node{Meta: api.Meta{Name: name}}); err != nil {
+	created, err := client.Of(tc.client, api.Nodes).Create(tc.ctx, &api.Node{Meta: api.Meta{Name: name}})
+	if err != nil {
 		tc.t.Fatal(err)
 	}
 
 	own := client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: name}))
-	node := hollow.New(hollow.Config{Name: name, Client: own})
+	node := hollow.New(hollow.Config{Name: name, Client: own, Subnet: netip.MustParsePrefix(created.Effective.Subnet)})
 	agent := node.Agent()
 	ctx, cancel := context.WithCancel(tc.ctx)
 
