@@ -58,7 +58,7 @@ var calls = map[string]struct {
 	"undelete":            {args: []string{"namespace/web"}},
 	"unprotect":           {args: []string{"app/web"}},
 	"image list":          {},
-	"image load":          {args: []string{appFile}},
+	"image load":          {args: []string{"testdata/image.tar"}},
 	"image rm":            {args: []string{"nginx:1.0"}},
 	"job cancel":          {args: []string{"web"}},
 	"job run":             {args: []string{"web", "--wait"}},

@@ -226,7 +226,7 @@ func (m *Manager) serveRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 
 		switch {
 		case image == nil:
-			return api.Errorf(api.NotFound, "no loaded image has this name: see clusterd image ls")
+			return api.Errorf(api.NotFound, "no loaded image has this name: see clusterd image list")
 		case image.Spec.Shared && namespace != "":
 			return api.Errorf(api.Conflict,
 				"it was loaded for all namespaces: an admin can remove it with --all-namespaces")
