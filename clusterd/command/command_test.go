@@ -478,7 +478,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		"Node":        {"allocatable"},
 		"Namespace":   {"Spec"},
 		"Server":      {"leader", "version"},
-		"Image":       {"docker.io/library/web:1", `["w1"]`},
+		"Image":       {"docker.io/library/loaded", "unused_since"},
 		"Token":       {"role", "hash"},
 		"Role":        {"verbs", "read"},
 		"Event":       {"MESSAGE"},

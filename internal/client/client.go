@@ -235,7 +235,7 @@ func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, 
 	failed := &failedAttempts{start: time.Now()}
 	delays := wait.Backoff{Min: firstBackoff, Max: maxBackoff}
 
-	if c.waiting != nil {
+	if c.waiting != nil && r.Stream == nil { // an upload takes its time, and its caller reports the progress
 		timer := time.AfterFunc(waitingAfter, func() { c.waiting(c.Address(), failed.lastError()) })
 		defer timer.Stop()
 	}
