@@ -7,7 +7,10 @@ endif
 MAKEFLAGS += --no-print-directory
 
 MODULE  := github.com/clusterd/terraform-provider-clusterd
-VERSION ?= $(patsubst v%,%,$(shell git describe --tags --always --dirty 2>/dev/null || echo dev))
+
+# Before the first tag, a version counts the commits as if from v0.0.0, so that a later build is an upgrade.
+UNTAGGED = commits=$$(git rev-list --count HEAD) && echo 0.0.0-$$commits-g$$(git describe --always --dirty --exclude '*')
+VERSION ?= $(patsubst v%,%,$(shell { git describe --tags --dirty || { $(UNTAGGED); }; } 2>/dev/null || echo dev))
 LDFLAGS := -s -w -X $(MODULE)/internal/daemon.version=$(VERSION)
 
 # All targets compile with the same flags, so that programs, tests and linters share the build cache.
@@ -177,7 +180,7 @@ check: ## Check the generated documentation, build for one platform of each syst
 	provider/generate-docs.sh --check
 	@$(MAKE) cross PLATFORMS='linux/arm64 darwin/arm64 windows/amd64'
 	GOOS=darwin GOARCH=arm64 go list -export -test -deps ./... >/dev/null
-	set -e; for tags in long long,chaos long,upgrade; do go list -export -test -tags $$tags ./internal/test/machinetest >/dev/null; done
+	set -e; for tags in long long,chaos long,upgrade; do go list -export -test -tags $$tags ./internal/test/machinetest ./internal/test/vmtest >/dev/null; done
 
 .PHONY: fuzz
 fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)
@@ -237,7 +240,17 @@ test-upgrade: deps build images ## Test upgrades and downgrades under load, from
 VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
 .PHONY: test-vm
-test-vm: deps build images-test $(NFPM) $(VM_TOFU) ## Test a release in a virtual machine with Debian 12; needs no KVM (STEPS='install|first app')
+test-vm: $(addprefix test-vm-,$(or $(PART),install release)) ## Test clusterd install and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
+
+.PHONY: test-vm-install
+test-vm-install: deps build images $(NFPM)
+	@.ci/deps vm
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
+	$(LONG_TEST) -v ./internal/test/vmtest
+
+.PHONY: test-vm-release
+test-vm-release: deps build images-test $(NFPM) $(VM_TOFU)
 	@.ci/deps vm
 	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(VM_TOFU)' -run '$(value STEPS)'
 
@@ -280,14 +293,16 @@ sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000
 
 PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64 windows/arm64
 
+DIST := dist
+
 .PHONY: cross
 cross: ## Build our programs for all PLATFORMS, into dist/; `make packages` adds runc
 	@set -e; for platform in $(PLATFORMS); do \
 		echo $$platform; os=$${platform%/*} arch=$${platform#*/}; \
 		programs='$(addprefix ./,$(PROGRAMS))'; \
 		test $$os != linux || programs="$$programs $(addprefix ./,$(NODE_PROGRAMS))"; \
-		GOOS=$$os GOARCH=$$arch $(GOBUILD) -o dist/$${os}_$$arch/ $$programs; \
-		test $$os != linux || GOOS=$$os GOARCH=$$arch $(GOBUILD) -o dist/$${os}_$$arch/ $(SHIM); \
+		GOOS=$$os GOARCH=$$arch $(GOBUILD) -o $(DIST)/$${os}_$$arch/ $$programs; \
+		test $$os != linux || GOOS=$$os GOARCH=$$arch $(GOBUILD) -o $(DIST)/$${os}_$$arch/ $(SHIM); \
 	done
 
 # packaging/build asks for the path of its tool.
@@ -295,11 +310,19 @@ cross: ## Build our programs for all PLATFORMS, into dist/; `make packages` adds
 nfpm: $(NFPM)
 	@echo $(CURDIR)/$<
 
+# The computer that runs clusterd install and Terraform.
+CLIENT := $(shell go env GOHOSTOS)/$(shell go env GOHOSTARCH)
+
 .PHONY: packages
-packages: $(NFPM) ## Build the Debian packages clusterd and nodeagent, into dist/ (ARCH=amd64 or arm64)
-	@packaging/runc/build dist/linux_$(ARCH) $(ARCH)
-	@$(MAKE) cross PLATFORMS=linux/$(ARCH)
-	packaging/build dist/linux_$(ARCH) '$(VERSION)' $(ARCH) dist
+packages: $(NFPM) ## Build the Debian packages, CLI and provider for clusterd install, into dist/ (ARCH=arm64 CLIENT=darwin/arm64)
+	@test "$$(uname)" = Linux || { echo 'runc builds only on Linux: see "On a Mac" in docs/guides/quick-start.md' >&2; exit 1; }
+	@.ci/deps containers $(ARCH)
+	@packaging/runc/build $(DIST)/linux_$(ARCH) $(ARCH)
+	@$(MAKE) cross PLATFORMS='$(sort linux/$(ARCH) $(CLIENT))'
+	packaging/build $(DIST)/linux_$(ARCH) '$(VERSION)' $(ARCH) $(DIST)
+	@ln -sfn $(subst /,_,$(CLIENT)) $(DIST)/bin
+	@echo '$(VERSION)' >$(DIST)/clusterd.version
+	@echo 'Built $(VERSION). Next: $(DIST)/bin/clusterd install root@MACHINE'
 
 LINUX_ARCHS := $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
 

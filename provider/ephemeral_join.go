@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/types"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -143,17 +143,13 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 
 	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
 
-	_, err := client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
-		Meta: api.Meta{Name: token.ID},
-		Spec: api.TokenSpec{
-			Role:        cmp.Or(m.Role.ValueString(), api.RoleNode),
-			Hash:        token.Hash(),
-			MaxUses:     uses,
-			Name:        m.Machine.ValueString(),
-			NodeLabels:  labels,
-			Description: m.Description.ValueString(),
-			ExpiresAt:   api.Now().Add(ttl.D()),
-		},
+	_, err := jointoken.Register(ctx, e.cluster.client, token, api.TokenSpec{
+		Role:        cmp.Or(m.Role.ValueString(), api.RoleNode),
+		MaxUses:     uses,
+		Name:        m.Machine.ValueString(),
+		NodeLabels:  labels,
+		Description: m.Description.ValueString(),
+		ExpiresAt:   api.Now().Add(ttl.D()),
 	})
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot create a join token", toSentence(err.Error()))
@@ -185,11 +181,10 @@ func (c *cluster) generateJoinToken(diags *diag.Diagnostics) pki.JoinToken {
 		return pki.JoinToken{}
 	}
 
-	pin, err := pki.ReadPin(c.ca)
+	token, err := jointoken.Generate(c.ca)
 	if err != nil {
 		diags.AddError("Invalid CA certificate", toSentence(err.Error()))
-		return pki.JoinToken{}
 	}
 
-	return pki.NewJoinToken(pin)
+	return token
 }

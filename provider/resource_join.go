@@ -18,6 +18,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/cloudinit"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
@@ -142,14 +144,14 @@ func (*joinResource) ValidateConfig(
 	}
 
 	labels, servers := readLabelsAndServers(config)
-	_, keyErr := cloudinit.DecodeKey(m.RepositoryKey.ValueString())
+	_, keyErr := provision.DecodeKey(m.RepositoryKey.ValueString())
 
 	report("machine", api.CheckName(m.Machine.ValueString()))
 	report("labels", checkNodeLabels(labels))
 	report("servers", checkJoinServers(servers))
-	report("repository_url", cloudinit.CheckRepositoryURL(m.RepositoryURL.ValueString()))
+	report("repository_url", provision.CheckRepositoryURL(m.RepositoryURL.ValueString()))
 	report("repository_key", keyErr)
-	report("version", cloudinit.CheckVersion(m.Version.ValueString()))
+	report("version", provision.CheckVersion(m.Version.ValueString()))
 }
 
 // readLabelsAndServers returns the collections of a clusterd_join. Unknown values are empty.
@@ -215,7 +217,6 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
 	spec := api.TokenSpec{
 		Role:       api.RoleNode,
-		Hash:       token.Hash(),
 		MaxUses:    joinUses,
 		Name:       config.Machine,
 		NodeLabels: labels,
@@ -223,8 +224,7 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 	}
 
 	_, err = completeWrite(ctx, func(ctx context.Context) (*api.Token, error) {
-		return client.Of(r.cluster.client, api.Tokens).
-			Create(ctx, &api.Token{Meta: api.Meta{Name: token.ID}, Spec: spec})
+		return jointoken.Register(ctx, r.cluster.client, token, spec)
 	})
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot create the join token of "+config.Machine, toSentence(err.Error()))

@@ -93,7 +93,7 @@ func TestJoin(t *testing.T) {
 			Config:           c.buildConfig("default", "%s", withoutLabels),
 			ConfigPlanChecks: expectPlan(join, plancheck.ResourceActionDestroyBeforeCreate),
 			Check: resource.ComposeTestCheckFunc(save,
-				resource.TestMatchResourceAttr(join, "user_data", regexp.MustCompile(`nodeagent=0\.2\.0~rc1;`))),
+				resource.TestMatchResourceAttr(join, "user_data", regexp.MustCompile(`nodeagent=0\.2\.0~rc1\n`))),
 		},
 		resource.TestStep{ // the cluster now has another version than the state, like after an upgrade
 			Config:   c.buildConfig("default", "%s", mustReplace(t, withoutLabels, `version = "0.2.0-rc1"`, "")),
@@ -156,7 +156,7 @@ func (c *cluster) bootMachine(t *testing.T, userData string) {
 func findWrittenFile(t *testing.T, userData, name string) string {
 	t.Helper()
 
-	entry := regexp.MustCompile(`path: /etc/clusterd/` + name + `\n.*\n +content: \|\n((?: {6}.*\n)+)`)
+	entry := regexp.MustCompile(`(?s) /etc/clusterd/` + name + ` <<'END'\n(.*?) *END\n`)
 
 	match := entry.FindStringSubmatch(userData)
 	if match == nil {

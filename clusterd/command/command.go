@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/deletion"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/importing"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/inspect"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/install"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/login"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/stream"
@@ -100,6 +101,7 @@ is enough where only one kind is possible.`,
 	root.AddCommand(workload.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupChange, importing.Command(env))...)
 	root.AddCommand(deletion.Commands(env)...)
+	root.AddCommand(cli.InGroup(cli.GroupOperate, install.Command(env))...)
 	root.AddCommand(admin.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupOperate, newDevCommand(env))...)
 	root.AddCommand(newVersionCommand(env))

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -80,18 +81,15 @@ func (a access) createJoinToken(ctx context.Context, spec api.TokenSpec) (secret
 		return secret, err
 	}
 
-	pin, err := pki.ReadPin(ca)
+	secret, err = jointoken.Generate(ca)
 	if err != nil {
 		return secret, err
 	}
 
-	secret = pki.NewJoinToken(pin)
-	spec.Hash = secret.Hash()
 	spec.Description = "clusterd dev"
 	spec.ExpiresAt = time.Now().Add(joinTokenTTL).UTC().Truncate(time.Second)
 
-	token := &api.Token{Meta: api.Meta{Name: secret.ID}, Spec: spec}
-	if _, err := client.Of(admin, api.Tokens).Create(ctx, token); err != nil {
+	if _, err := jointoken.Register(ctx, admin, secret, spec); err != nil {
 		return secret, fmt.Errorf("create a join token: %w", err)
 	}
 

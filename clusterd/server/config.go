@@ -133,12 +133,8 @@ func (c Config) withDefaults() (Config, error) {
 		return c, err
 	}
 
-	if c.Pods.Overlaps(c.Services) {
-		return c, fmt.Errorf("--pods %s and --services %s must not overlap", c.Pods, c.Services)
-	}
-
-	if err := apiserver.CheckNetworks(c.Pods.String(), c.Services.String()); err != nil {
-		return c, fmt.Errorf("--pods or --services: %w", err)
+	if err := checkNetworks(c.Pods, c.Services); err != nil {
+		return c, err
 	}
 
 	c.Lease = cmp.Or(c.Lease, apiserver.LeaseDefault)
@@ -165,6 +161,35 @@ func (c Config) withDefaults() (Config, error) {
 	}
 
 	return c, nil
+}
+
+// ParseNetworks returns the networks of the flags --pods and --services, if a cluster can have them.
+func ParseNetworks(podsFlag, servicesFlag string) (pods, services netip.Prefix, err error) {
+	pods, podsErr := parseNetwork("--pods", podsFlag)
+	services, servicesErr := parseNetwork("--services", servicesFlag)
+
+	return pods, services, cmp.Or(podsErr, servicesErr, checkNetworks(pods, services))
+}
+
+func parseNetwork(flag, s string) (netip.Prefix, error) {
+	p, err := netip.ParsePrefix(s)
+	if err != nil || !p.Addr().Is4() || p != p.Masked() {
+		return p, fmt.Errorf("%s must be an IPv4 network such as 10.244.0.0/16, got %q", flag, s)
+	}
+
+	return p, nil
+}
+
+func checkNetworks(pods, services netip.Prefix) error {
+	if pods.Overlaps(services) {
+		return fmt.Errorf("--pods %s and --services %s must not overlap", pods, services)
+	}
+
+	if err := apiserver.CheckNetworks(pods.String(), services.String()); err != nil {
+		return fmt.Errorf("--pods or --services: %w", err)
+	}
+
+	return nil
 }
 
 var namePattern = regexp.MustCompile(`^[a-z][a-z0-9-]{0,62}$`)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
@@ -21,18 +22,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
 )
 
-// Default directories.
-const (
-	defaultDataDir = "/var/lib/clusterd/agent"
-	defaultRunDir  = "/run/clusterd/agent"
-)
+const defaultRunDir = "/run/clusterd/agent"
 
 // defaultLayersSize is the share of the disk for the writable layers of containers.
 const defaultLayersSize = "25%"
-
-// defaultGossipPort differs from the servers' port 7946, so that one machine can be a
-// server and a node.
-const defaultGossipPort = 7947
 
 // registerFlags adds the settings of a node to a command.
 func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
@@ -58,7 +51,7 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"on a machine with Docker, add rules to the iptables chain FORWARD that accept packets from and to pods")
 	f.StringToStringVar(&cfg.Join.Labels, "labels", nil,
 		"labels that the node gets when it joins, such as zone=a,disk=ssd")
-	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir,
+	f.StringVar(&cfg.DataDir, "data-dir", provision.NodeDataDir,
 		"directory for data that survives a reboot: identity, images, volumes, checkpoints, logs")
 	f.StringVar(&cfg.RunDir, "run-dir", defaultRunDir,
 		"directory for data until the next reboot: sockets, namespaces, secrets")
@@ -82,7 +75,7 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		defaultLayersSize,
 		"space for the root file systems of all containers: an amount such as 20Gi, or a percentage of the disk",
 	)
-	f.IntVar(&cfg.GossipPort, "gossip-port", defaultGossipPort, "UDP and TCP port for gossip")
+	f.IntVar(&cfg.GossipPort, "gossip-port", provision.NodeGossipPort, "UDP and TCP port for gossip")
 	f.BoolVar(&cfg.LeaveOnExit, "leave", false,
 		"leave the cluster when stopped, so that the node's pods are replaced immediately")
 

@@ -8,6 +8,7 @@ import (
 // The causes of a failed call, for errors.Is. An error has at most one.
 var (
 	ErrNotInstalled  = errors.New("restic is not installed")
+	ErrTooOld        = errors.New("restic is too old")
 	ErrNoRepository  = errors.New("the repository does not exist")
 	ErrWrongPassword = errors.New("the password of the repository is wrong")
 	ErrDenied        = errors.New("access to the repository is denied")

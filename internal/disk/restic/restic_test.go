@@ -237,6 +237,29 @@ func TestMissingProgram(t *testing.T) {
 	}
 }
 
+func TestOldProgramIsRefusedUntilItsUpgrade(t *testing.T) {
+	testkit.Require(t, testkit.Program("sh"))
+
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+
+	repository := Repository{Location: "/backups", Secret: s3test.Secret(password)}
+
+	for _, test := range []struct {
+		version string
+		want    error
+	}{{"0.12.1", ErrTooOld}, {"0.14.0", nil}} {
+		script := "#!/bin/sh\necho restic " + test.version + " compiled with go1.19.8\n"
+		if err := os.WriteFile(filepath.Join(dir, "restic"), []byte(script), 0o755); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := repository.Unlock(t.Context()); !errors.Is(err, test.want) {
+			t.Errorf("%s: got %v, want %v", test.version, err, test.want)
+		}
+	}
+}
+
 func TestLocationsThatRunProgramsAreRefused(t *testing.T) {
 	for _, location := range []string{"", "backups", "rclone:x:y", "sftp:host:/b", "s3:https://id:key@host/b"} {
 		repository := runScript(t, "true")

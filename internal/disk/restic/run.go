@@ -65,6 +65,10 @@ func (r *Repository) runOnce(parent context.Context, c command) error {
 		return fmt.Errorf("%w: %s is not set", ErrWrongPassword, PasswordKey)
 	}
 
+	if err := checkVersion(parent); err != nil {
+		return err
+	}
+
 	ctx, stop := context.WithCancelCause(parent)
 	defer stop(nil)
 
@@ -106,7 +110,7 @@ func (r *Repository) runOnce(parent context.Context, c command) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case errors.Is(err, exec.ErrNotFound):
-		return fmt.Errorf("%w: install the package restic", ErrNotInstalled)
+		return fmt.Errorf("%w: install the package restic, version 0.%d or later", ErrNotInstalled, minMinorVersion)
 	}
 
 	detail := cmp.Or(messages.String(), err.Error())

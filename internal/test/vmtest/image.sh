@@ -1,20 +1,19 @@
 #!/bin/bash
-# Builds the disk image, kernel and initrd of a Debian 12 machine with systemd.
-# Usage: image.sh DIRECTORY. It does nothing if they are newer than this script.
+# Builds the disk image, kernel and initrd of a Debian machine with systemd.
+# Usage: image.sh DIRECTORY SUITE, such as bookworm. It does nothing if they are newer than this script.
 #
 # It needs root, debootstrap, mkfs.ext4, modprobe and a Debian mirror. The default mirror
 # is that of apt on this machine; set MIRROR to use another one.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
-out=$1
+out=$1 suite=$2
 [[ ! $out/disk.img -nt $0 ]] || exit 0
 mkdir -p "$out"
 tree=$out/tree
 
-# Packages that Debian's installer installs, and dependencies of clusterd's packages,
-# because the machine has no network.
+# Packages that Debian's installer installs.
 packages=systemd-sysv,dbus,udev,kmod,procps,iproute2,netbase,nftables,apparmor,ca-certificates,curl,openssl,sudo
-packages+=,openssh-server,busybox-static,libseccomp2,e2fsprogs,restic,linux-image-cloud-amd64
+packages+=,openssh-server,busybox-static,linux-image-cloud-amd64
 
 # print_mirror prints the mirror that apt uses on this machine.
 print_mirror() {
@@ -26,7 +25,7 @@ print_mirror() {
 install_debian() {
 	local mirror=${MIRROR:-$(print_mirror)}
 	rm -rf "$tree"
-	if ! INITRD=No debootstrap --variant=minbase --include="$packages" bookworm "$tree" "${mirror:-http://deb.debian.org/debian}" >"$out/debootstrap.log"; then
+	if ! INITRD=No debootstrap --variant=minbase --include="$packages" "$suite" "$tree" "${mirror:-http://deb.debian.org/debian}" >"$out/debootstrap.log"; then
 		tail "$out/debootstrap.log" >&2
 		return 1
 	fi
@@ -42,16 +41,37 @@ download_packages() {
 	chroot "$tree" apt-get -qq install --download-only --no-install-recommends -o "Dir::Cache::Archives=$dir" "$@"
 }
 
+# replace_mirror makes a directory with the dependencies of clusterd's packages the only source of apt,
+# because the machine has no network.
+replace_mirror() {
+	local package
+	download_packages mirror e2fsprogs libseccomp2 restic
+	for package in "$tree"/opt/mirror/*.deb; do
+		dpkg-deb --field "$package"
+		printf 'Filename: ./%s\nSize: %s\n' "${package##*/}" "$(stat -c %s "$package")"
+		printf 'SHA256: %s\n\n' "$(sha256sum <"$package" | cut -c1-64)"
+	done >"$tree/opt/mirror/Packages"
+	echo 'deb [trusted=yes] file:/opt/mirror ./' >"$tree/etc/apt/sources.list"
+}
+
 # configure_machine configures the host name, the address from the operator's guide, and an
-# ssh key.
+# ssh key for root and for admin, who may use sudo. Machines that boot as m1 or m2 are on a bridge.
 configure_machine() {
 	[[ -e $out/key ]] || ssh-keygen -q -t ed25519 -N '' -C vmtest -f "$out/key"
 	install -D -m 600 "$out/key.pub" "$tree/root/.ssh/authorized_keys"
+	chroot "$tree" useradd --create-home --password '*' admin
+	install -D -m 644 "$out/key.pub" "$tree/home/admin/.ssh/authorized_keys"
+	echo 'admin ALL=(ALL) NOPASSWD: ALL' >"$tree/etc/sudoers.d/admin"
 	printf 'UseDNS no\nUsePAM no\nMaxSessions 100\n' >"$tree/etc/ssh/sshd_config.d/vmtest.conf"
 	printf '/dev/vda / ext4 defaults 0 1\n/dev/vdb /mnt ext4 ro,nofail,x-systemd.device-timeout=15min 0 0\n' >"$tree/etc/fstab"
 	echo s1 >"$tree/etc/hostname"
 	echo '10.0.0.1 s1' >>"$tree/etc/hosts"
 	printf '[Match]\nName=eth0\n[Network]\nAddress=10.0.2.15/24\nAddress=10.0.0.1/24\nGateway=10.0.2.2\n' >"$tree/etc/systemd/network/eth0.network"
+	for number in 1 2; do
+		echo "10.0.1.$number m$number" >>"$tree/etc/hosts"
+		printf '[Match]\nName=eth0\nKernelCommandLine=systemd.hostname=m%s\n[Network]\nAddress=10.0.1.%s/24\nGateway=10.0.1.254\n' \
+			$number $number >"$tree/etc/systemd/network/bridged-$number.network"
+	done
 	chroot "$tree" systemctl -q enable systemd-networkd systemd-networkd-wait-online ssh
 	# Disable services that no check needs, because an emulated machine is slow.
 	chroot "$tree" systemctl -q mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_reap.service e2scrub_all.timer fstrim.timer getty@tty1.service
@@ -68,8 +88,9 @@ build_initrd() {
 		echo 'busybox mount -t devtmpfs dev /dev'
 		modprobe -d "$tree" -S "$(ls "$tree/lib/modules")" -a --show-depends virtio_pci virtio_blk ext4 |
 			awk '$1 == "insmod" && !seen[$2]++ { print $2 }' | while read -r module; do
-				cp "$module" "$work/lib/"
-				echo "busybox insmod /lib/${module##*/}"
+				name=$(basename "$module" .xz)
+				xz --decompress --force --stdout "$module" >"$work/lib/$name"
+				echo "busybox insmod /lib/$name"
 			done
 		echo 'until busybox mount -t ext4 /dev/vda /disk; do busybox sleep 0.1; done'
 		echo 'busybox mount -o move /dev /disk/dev'
@@ -81,9 +102,12 @@ build_initrd() {
 }
 
 install_debian
-download_packages containerd containerd
-download_packages docker docker.io ufw
-download_packages cloud-init cloud-init
+if [[ $suite == bookworm ]]; then
+	download_packages containerd containerd
+	download_packages docker docker.io ufw
+	download_packages cloud-init cloud-init
+fi
+replace_mirror
 configure_machine
 cp "$tree"/boot/vmlinuz-* "$out/vmlinuz"
 build_initrd

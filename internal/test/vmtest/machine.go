@@ -28,12 +28,27 @@ const bootLimit = 10 * time.Minute
 // the short sleeps of Go programs take much of the CPU.
 const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off cryptomgr.notests"
 
-// machine is a virtual machine with Debian 12. The host can reach its ssh and API ports.
-// The machine has no access to any network.
+// machine is a virtual machine with Debian. The host can reach its ssh and API ports. Unless it is bridged, the
+// machine has no access to any network.
 type machine struct {
 	image string // directory with the files from image.sh
 	dir   string // directory of this machine
 	tofu  string // the program OpenTofu on the host
+
+	// bridged is 1 or 2 for the machine m1 or m2, whose link is the tap device of that name. It has no media.
+	bridged int
+}
+
+// name returns the host name of a bridged machine.
+func (m *machine) name() string { return fmt.Sprint("m", m.bridged) }
+
+// address returns the IP address at which the host reaches the machine.
+func (m *machine) address() string {
+	if m.bridged == 0 {
+		return "127.0.0.1"
+	}
+
+	return fmt.Sprint("10.0.1.", m.bridged)
 }
 
 // path returns the path of a file in the machine's directory on the host.
@@ -41,26 +56,19 @@ func (m *machine) path(name string) string { return filepath.Join(m.dir, name) }
 
 // create creates the machine and boots it.
 func (m *machine) create(ctx context.Context) error {
-	m.remove()
-
-	build := exec.CommandContext(ctx, "internal/test/vmtest/image.sh", m.image)
+	build := exec.CommandContext(ctx, "internal/test/vmtest/image.sh", m.image, "bookworm")
 	build.Stdout = os.Stderr
 	build.Stderr = os.Stderr
 	if err := build.Run(); err != nil {
 		return fmt.Errorf("build the disk image: %w", err)
 	}
 
-	if err := os.MkdirAll(m.dir, 0o755); err != nil {
+	if err := m.resetDisk(); err != nil {
 		return err
 	}
 
 	if err := m.makeMedia(ctx); err != nil {
 		return err
-	}
-
-	copyDisk := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), m.path("disk.img"))
-	if out, err := copyDisk.CombinedOutput(); err != nil {
-		return fmt.Errorf("copy the disk image: %w: %s", err, out)
 	}
 
 	for _, service := range []string{"ssh", "api"} {
@@ -79,6 +87,22 @@ func (m *machine) create(ctx context.Context) error {
 	return m.boot(ctx)
 }
 
+// resetDisk deletes the machine, and gives it a new copy of the disk image.
+func (m *machine) resetDisk() error {
+	m.remove()
+
+	if err := os.MkdirAll(m.dir, 0o755); err != nil {
+		return err
+	}
+
+	copyDisk := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), m.path("disk.img"))
+	if out, err := copyDisk.CombinedOutput(); err != nil {
+		return fmt.Errorf("copy the disk image: %w: %s", err, out)
+	}
+
+	return nil
+}
+
 // port returns the port on the host that is forwarded to the machine's ssh or API port.
 func (m *machine) port(service string) string {
 	b, _ := os.ReadFile(m.path(service + ".port"))
@@ -93,14 +117,24 @@ func (m *machine) boot(ctx context.Context) error {
 		m.port("ssh"), m.port("api"),
 	)
 
+	options := kernelOptions
+	media := "file=" + m.path("media.img")
+
+	if m.bridged > 0 {
+		network = fmt.Sprintf("tap,model=virtio-net-pci,ifname=%s,script=no,downscript=no,mac=52:54:00:00:01:%02d",
+			m.name(), m.bridged)
+		options += " systemd.mask=mnt.mount systemd.hostname=" + m.name()
+		media = "file=null-co://"
+	}
+
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
 		"-daemonize", "-display", "none", "-pidfile", m.path("pid"), "-serial", "file:"+m.path("console.log"),
 		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
 		"-kernel", filepath.Join(m.image, "vmlinuz"),
 		"-initrd", filepath.Join(m.image, "initrd"),
-		"-append", kernelOptions,
+		"-append", options,
 		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+m.path("disk.img"),
-		"-drive", "format=raw,if=virtio,readonly=on,file="+m.path("media.img"),
+		"-drive", "format=raw,if=virtio,readonly=on,"+media,
 		"-device", "virtio-rng-pci",
 		"-nic", network)
 
@@ -183,14 +217,14 @@ func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
 	args := []string{
 		"-q",
 		"-i", filepath.Join(m.image, "key"),
-		"-p", m.port("ssh"),
+		"-p", cmp.Or(m.port("ssh"), "22"),
 		"-o", "StrictHostKeyChecking=no",
 		"-o", "UserKnownHostsFile=/dev/null",
 		"-o", "ConnectTimeout=60",
 		"-o", "ControlMaster=auto",
 		"-o", "ControlPersist=yes",
 		"-o", "ControlPath=" + m.controlPath(),
-		"root@127.0.0.1",
+		"root@" + m.address(),
 	}
 
 	return exec.CommandContext(ctx, "ssh", append(args, command...)...)
@@ -198,7 +232,9 @@ func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
 
 // controlPath returns the path of the socket for the ssh connection that all commands share. It
 // must be short.
-func (m *machine) controlPath() string { return filepath.Join(os.TempDir(), "vmtest-"+m.port("ssh")) }
+func (m *machine) controlPath() string {
+	return filepath.Join(os.TempDir(), "vmtest-"+cmp.Or(m.port("ssh"), m.name()))
+}
 
 // disconnect closes the shared ssh connection, which would hang after a reboot.
 func (m *machine) disconnect() {

@@ -1,7 +1,7 @@
 // Command vmtest tests clusterd's packages on the platform of the operator's guide: Debian
 // 12 with systemd, cgroup v2, AppArmor and shared mounts. It boots an emulated virtual
 // machine, follows the guide there, and prints a line for each check. Run it with `make
-// test-vm`, which builds what it needs.
+// test-vm PART=release`, which builds what it needs. The test of this package covers clusterd install.
 //
 // To work on a check, keep the machine and repeat single steps:
 //

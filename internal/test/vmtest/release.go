@@ -74,11 +74,9 @@ func serveSite(ctx context.Context) error {
 }
 
 // startSite starts the web server for the site, also at each boot, and makes the machine trust its certificate.
-// It removes Debian's repository, which the machine cannot reach. The emulated clock may fall behind that of the
-// host, so apt has to accept an index from the future.
+// The emulated clock may fall behind that of the host, so apt has to accept an index from the future.
 func (s *suite) startSite() error {
 	_, err := s.run(`set -e
-: >/etc/apt/sources.list
 echo 'Acquire::Max-FutureTime 3600;' >/etc/apt/apt.conf.d/clock
 cp -r /mnt/site ` + machineSite + `
 cp /mnt/vmtest /usr/local/bin/

@@ -4,8 +4,8 @@ description: |
   makes a machine a node of a clusterd cluster
   The node agent with embedded containerd, its shim and runc. Configure it in
   /etc/clusterd/nodeagent.hcl, then: systemctl enable --now nodeagent
-depends: [systemd, libc6 (>= 2.34), libseccomp2 (>= 2.5), e2fsprogs, restic (>= 0.14)]
-recommends: [ca-certificates, apparmor]
+depends: [systemd, libc6 (>= 2.34), libseccomp2 (>= 2.5), e2fsprogs]
+recommends: [ca-certificates, apparmor, restic (>= 0.14)]
 
 contents:
   - src: ${PROGRAMS}/nodeagent

@@ -1,25 +1,19 @@
 // Package cloudinit writes the user data with which a new machine installs nodeagent and joins a cluster.
-//
-// Invariant: no value can change the structure of the YAML, the HCL or the shell script that contains it.
-// Render accepts only values without quotes, spaces, line breaks and dollar signs, so it needs no escapes.
+// Its only command is the script of package provision, whose values cannot change the structure of the YAML.
 package cloudinit
 
 import (
-	_ "embed"
-	"encoding/base64"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"text/template"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -32,52 +26,53 @@ type Config struct {
 	Machine       string // name of the node
 	Token         pki.JoinToken
 	Servers       []string // see NormalizeServers
-	RepositoryURL string   // see CheckRepositoryURL
-	RepositoryKey string   // see DecodeKey
-	Version       string   // see CheckVersion
+	RepositoryURL string   // see provision.CheckRepositoryURL
+	RepositoryKey string   // see provision.DecodeKey
+	Version       string   // see provision.CheckVersion
 }
-
-//go:embed user-data.yaml
-var userData string
 
 // Render returns the cloud-config of a machine. It returns an error if a value is invalid, or if the text has
 // MaxSize bytes or more.
 func Render(c Config) (string, error) {
 	servers, serversErr := NormalizeServers(c.Servers)
-	key, keyErr := DecodeKey(c.RepositoryKey)
+	key, keyErr := provision.DecodeKey(c.RepositoryKey)
 
 	var errs api.Errors
 	errs.Add("machine", api.CheckName(c.Machine))
 	errs.Add("servers", serversErr)
-	errs.Add("repository_url", CheckRepositoryURL(c.RepositoryURL))
+	errs.Add("repository_url", provision.CheckRepositoryURL(c.RepositoryURL))
 	errs.Add("repository_key", keyErr)
-	errs.Add("version", CheckVersion(c.Version))
+	errs.Add("version", provision.CheckVersion(c.Version))
 
 	if err := errs.Err(); err != nil {
 		return "", err
 	}
 
-	var text strings.Builder
-
-	err := template.Must(template.New("user data").Parse(userData)).Execute(&text, map[string]string{
-		"Machine": c.Machine,
-		"Token":   c.Token.Reveal(),
-		"Servers": strings.Join(servers, ","),
-		"URL":     c.RepositoryURL,
-		"Key":     base64.StdEncoding.EncodeToString(key),
-		"Version": debversion.Convert(c.Version),
-	})
+	script, err := provision.Script{
+		Repository: &provision.Repository{URL: c.RepositoryURL, Key: key},
+		Packages:   []maintenance.Daemon{maintenance.Node},
+		Version:    c.Version,
+		Services: []provision.Service{{
+			Daemon:   maintenance.Node,
+			Settings: []provision.Setting{provision.Text("name", c.Machine), provision.Text("server", servers...)},
+			Token:    c.Token,
+		}},
+	}.Render()
 	if err != nil {
-		return "", fmt.Errorf("write the user data: %w", err)
+		return "", err
 	}
 
-	if text.Len() >= MaxSize {
+	// cloud-init puts a command that is a string into a file that only root can read.
+	text := "#cloud-config\nruncmd:\n  - |\n" + lineStart.ReplaceAllString(script, "    $0")
+	if len(text) >= MaxSize {
 		return "", fmt.Errorf("the user data must have less than %d bytes, got %d: "+
-			"export repository_key with gpg --export-options export-minimal", MaxSize, text.Len())
+			"export repository_key with gpg --export-options export-minimal", MaxSize, len(text))
 	}
 
-	return text.String(), nil
+	return text, nil
 }
+
+var lineStart = regexp.MustCompile(`(?m)^.`)
 
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
 
@@ -120,67 +115,4 @@ func isServerAddress(address string) bool {
 	}
 
 	return hostPattern.MatchString(host)
-}
-
-var urlPattern = regexp.MustCompile(`^https?://[A-Za-z0-9._~:/%+\[\]-]+$`)
-
-// CheckRepositoryURL returns an error unless text is an HTTP or HTTPS URL without credentials and query.
-// The error does not quote text, which may have a password.
-func CheckRepositoryURL(text string) error {
-	parsed, err := url.Parse(text)
-	if err != nil || parsed.Hostname() == "" || !urlPattern.MatchString(text) {
-		return errors.New("must be an HTTP or HTTPS URL without credentials, query and spaces, " +
-			"such as https://releases.example.com/apt")
-	}
-
-	return nil
-}
-
-// DecodeKey returns the binary keyring of an OpenPGP public key, which is ASCII-armored or in base64. It checks
-// only the type of the first packet: apt judges the rest. The error does not quote text, which may be a private key.
-func DecodeKey(text string) ([]byte, error) {
-	keyring, err := base64.StdEncoding.DecodeString(removeArmor(strings.TrimSpace(text)))
-	if err != nil || len(keyring) == 0 || !isPublicKeyHeader(keyring[0]) {
-		return nil, errors.New(`must be an OpenPGP public key: filebase64("clusterd.gpg") for a binary keyring, ` +
-			`or file("clusterd.asc") for one armored block`)
-	}
-
-	return keyring, nil
-}
-
-// armorPattern matches an armored public key, and captures its base64 without headers and checksum: RFC 9580,
-// section 6.2.
-var armorPattern = regexp.MustCompile(`^-----BEGIN PGP PUBLIC KEY BLOCK-----\s+(?:.+: .*\n)*` +
-	`([A-Za-z0-9+/\s]+=*)\s+(?:=\S{4}\s+)?-----END PGP PUBLIC KEY BLOCK-----$`)
-
-// removeArmor returns the base64 of an armored public key. It returns any other text unchanged.
-func removeArmor(text string) string {
-	match := armorPattern.FindStringSubmatch(text)
-	if match == nil {
-		return text
-	}
-
-	return strings.Join(strings.Fields(match[1]), "")
-}
-
-// isPublicKeyHeader reports whether a packet that starts with this byte is a public key: RFC 9580, section 4.2.
-func isPublicKeyHeader(first byte) bool {
-	const (
-		header       = 0xc6
-		legacyHeader = 0x98
-		legacyLength = 0x03 // bits with the type of the length
-	)
-
-	return first == header || first&^legacyLength == legacyHeader
-}
-
-var versionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.+~-]*$`)
-
-// CheckVersion returns an error unless version can be that of clusterd, or of its Debian package.
-func CheckVersion(version string) error {
-	if !versionPattern.MatchString(version) {
-		return fmt.Errorf("must be a version of nodeagent, such as 0.1.0 or 0.1.0-rc1, got %q", version)
-	}
-
-	return nil
 }

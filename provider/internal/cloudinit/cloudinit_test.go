@@ -90,21 +90,3 @@ func TestRenderRejectsWhatCannotWork(t *testing.T) {
 		})
 	}
 }
-
-func TestDecodeKeyRemovesArmor(t *testing.T) {
-	armor := func(body string) string {
-		return "-----BEGIN PGP PUBLIC KEY BLOCK-----\n" + body + "\n-----END PGP PUBLIC KEY BLOCK-----\n"
-	}
-
-	for name, text := range map[string]string{
-		"checksum":    armor("\nmDME\nAA==\n=ab+/"),
-		"no checksum": armor("\nmDMEAA=="),
-		"headers":     armor("Comment: a key\nVersion: 1\n\nmDMEAA==\n=abcd"),
-		"CRLF":        strings.ReplaceAll(armor("Comment: a key\n\nmDME\nAA==\n=abcd"), "\n", "\r\n"),
-	} {
-		got, err := DecodeKey(text)
-		if want := []byte{0x98, 0x33, 0x04, 0x00}; err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: got %x, %v, want %x", name, got, err, want)
-		}
-	}
-}

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -113,14 +114,13 @@ func (c commands) createToken(ctx context.Context, opts tokenOptions) error {
 		return err
 	}
 
-	token := &api.Token{Spec: spec}
-
-	secret, err := c.generateSecret(token, opts.name)
-	if err != nil {
-		return err
+	create := createUserToken
+	if spec.Joins() {
+		create = c.createJoinToken
 	}
 
-	if _, err := client.Of(cl, api.Tokens).Create(ctx, token); err != nil {
+	secret, err := create(ctx, cl, opts.name, spec)
+	if err != nil {
 		return err
 	}
 
@@ -168,36 +168,23 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 	return spec, nil
 }
 
-// generateSecret returns the secret of a new token. It sets the hash of the token, and its
-// name, which is generated if name is empty.
-func (c commands) generateSecret(token *api.Token, name string) (string, error) {
-	if token.Spec.Joins() {
-		pin, err := c.getCAPin()
-		if err != nil {
-			return "", err
-		}
+// createUserToken returns the secret of a new token. An empty name is generated.
+func createUserToken(ctx context.Context, cl *client.Client, name string, spec api.TokenSpec) (string, error) {
+	_, role := api.SplitRole(spec.Named()[0])
 
-		t := pki.NewJoinToken(pin)
-		t.ID = cmp.Or(name, t.ID)
-		token.Meta.Name = t.ID
-		token.Spec.Hash = t.Hash()
+	token := pki.NewUserTokenFor(role)
+	token.ID = cmp.Or(name, token.ID)
+	spec.Hash = token.Hash()
 
-		return t.Reveal(), nil
-	}
+	_, err := client.Of(cl, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: token.ID}, Spec: spec})
 
-	_, role := api.SplitRole(token.Spec.Named()[0])
-
-	t := pki.NewUserTokenFor(role)
-	t.ID = cmp.Or(name, t.ID)
-	token.Meta.Name = t.ID
-	token.Spec.Hash = t.Hash()
-
-	return t.Reveal(), nil
+	return token.Reveal(), err
 }
 
-// getCAPin returns the hash of the cluster's CA. A machine that joins verifies the server
-// with it.
-func (c commands) getCAPin() (string, error) {
+// createJoinToken is createUserToken for a machine, which verifies the server with the hash of the CA in the token.
+func (c commands) createJoinToken(
+	ctx context.Context, cl *client.Client, name string, spec api.TokenSpec,
+) (string, error) {
 	ca, err := c.Cluster.CACert()
 	if err != nil {
 		return "", err
@@ -208,12 +195,15 @@ func (c commands) getCAPin() (string, error) {
 			"set it to the ca.crt in a server's data directory")
 	}
 
-	pin, err := pki.ReadPin(ca)
+	token, err := jointoken.Generate(ca)
 	if err != nil {
 		return "", fmt.Errorf("CLUSTERD_CACERT: %w", err)
 	}
 
-	return pin, nil
+	token.ID = cmp.Or(name, token.ID)
+	_, err = jointoken.Register(ctx, cl, token, spec)
+
+	return token.Reveal(), err
 }
 
 func (c commands) newRoleCommand() *cobra.Command {

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/fleet"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/helper"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 )
 
 // commands creates the commands of this package, which share the environment.
@@ -37,7 +38,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 			c.newSnapshotCommand(),
 			c.newActivateCommand(),
 			c.newRecoverCommand(),
-			helper.NewCommand(maintenance.Server, defaultDataDir),
+			helper.NewCommand(maintenance.Server, provision.ServerDataDir),
 		),
 	)
 }

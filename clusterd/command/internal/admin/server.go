@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/netip"
 	"os"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
@@ -110,12 +110,7 @@ func (o *serverOptions) newConfig(logOutput io.Writer) (cfg server.Config, err e
 		return cfg, err
 	}
 
-	cfg.Pods, err = parseNetwork("--pods", o.pods)
-	if err != nil {
-		return cfg, err
-	}
-
-	cfg.Services, err = parseNetwork("--services", o.services)
+	cfg.Pods, cfg.Services, err = server.ParseNetworks(o.pods, o.services)
 	if err != nil {
 		return cfg, err
 	}
@@ -131,7 +126,7 @@ func (o *serverOptions) addFlags(cmd *cobra.Command) {
 	cfg := &o.config
 	f := cmd.Flags()
 
-	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir, "directory for the state of the server")
+	f.StringVar(&cfg.DataDir, "data-dir", provision.ServerDataDir, "directory for the state of the server")
 	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
 	f.StringVar(&cfg.Cluster, "cluster", "",
 		"name of the cluster that users see, such as prod; set the same on all servers")
@@ -207,13 +202,4 @@ func readJoinToken(file string) (string, error) {
 	}
 
 	return string(b), nil
-}
-
-func parseNetwork(flag, s string) (netip.Prefix, error) {
-	p, err := netip.ParsePrefix(s)
-	if err != nil || !p.Addr().Is4() || p != p.Masked() {
-		return p, fmt.Errorf("%s must be an IPv4 network such as 10.244.0.0/16, got %q", flag, s)
-	}
-
-	return p, nil
 }

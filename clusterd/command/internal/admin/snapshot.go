@@ -20,11 +20,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
-
-// defaultDataDir is the data directory of the packaged server.
-const defaultDataDir = "/var/lib/clusterd/server"
 
 func (c commands) newSnapshotCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshot", Short: "Save, list, inspect and restore snapshots of the cluster's state"}
@@ -351,7 +349,7 @@ let them join.`,
 // server.
 func addOfflineFlags(cmd *cobra.Command, cfg *server.Config, log *daemon.LogConfig) {
 	f := cmd.Flags()
-	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir, "data directory of the server")
+	f.StringVar(&cfg.DataDir, "data-dir", provision.ServerDataDir, "data directory of the server")
 	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"address at which others reach the server (default: the machine's first address)")
@@ -371,7 +369,7 @@ func formatStartHint(cfg server.Config) string {
 		}
 	}
 
-	if os.Geteuid() != 0 || cfg.DataDir != defaultDataDir {
+	if os.Geteuid() != 0 || cfg.DataDir != provision.ServerDataDir {
 		return "To start the server: " + command
 	}
 

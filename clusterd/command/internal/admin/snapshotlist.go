@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
@@ -113,7 +114,7 @@ The command needs no running cluster.`,
 	}
 
 	repository.add(cmd)
-	cmd.Flags().StringVar(&dataDir, "data-dir", defaultDataDir, "data directory of the server")
+	cmd.Flags().StringVar(&dataDir, "data-dir", provision.ServerDataDir, "data directory of the server")
 	cmd.MarkFlagsMutuallyExclusive("from", "data-dir")
 
 	return cmd

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
@@ -80,6 +81,15 @@ func (e *Env) AllowStaleReads() {
 	e.Cluster.onStale = func(stale *api.Stale) {
 		if stale != nil {
 			warn.Do(func() { fmt.Fprintln(output.EscapeControls(e.Err), "Warning:", stale) })
+		}
+	}
+}
+
+// WarnIfLoginIsOverridden warns about environment variables that take precedence over the selected cluster.
+func (e *Env) WarnIfLoginIsOverridden() {
+	for _, name := range []string{credentials.EnvAddress, credentials.EnvToken, credentials.EnvCluster} {
+		if os.Getenv(name) != "" {
+			fmt.Fprintf(e.Err, "Warning: %s is set, and takes precedence except with --cluster\n", name)
 		}
 	}
 }

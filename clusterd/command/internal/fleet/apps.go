@@ -91,7 +91,7 @@ func (o operator) checkQuorums(ctx context.Context, node string) error {
 // awaitApps waits until each app has as many ready pods as before, or as it needs now.
 func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 	for _, previous := range before {
-		err := o.await(ctx, func(ctx context.Context) (string, error) {
+		err := o.Await(ctx, func(ctx context.Context) (string, error) {
 			app, err := client.Of(o.client, api.Apps).Get(ctx, previous.Meta.Namespace, previous.Meta.Name)
 			if api.Is(err, api.NotFound) {
 				return "", nil

@@ -13,16 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-const (
-	pollInterval = time.Second
-	// callTimeout limits one request, so that a machine that hangs does not hold up the command in silence.
-	callTimeout = 30 * time.Second
-	// conflictTimeout is how long a machine may refuse a request because it or another server is busy or down.
-	conflictTimeout = time.Minute
-)
+// conflictTimeout is how long a machine may refuse a request because it or another server is busy or down.
+const conflictTimeout = time.Minute
 
 // machine is a server or a node.
 type machine struct {
@@ -56,60 +50,9 @@ type operator struct {
 	client *client.Client
 }
 
-// condition returns what is still awaited, such as "node/w1 to be ready", or "" once it holds.
-type condition func(ctx context.Context) (waitingFor string, err error)
-
-// await polls until a condition holds, and shows what it waits for. It retries the transient errors of the API,
-// because servers and nodes restart meanwhile. At the deadline of ctx, its error names what was awaited.
-func (o operator) await(ctx context.Context, check condition) error {
-	defer o.SetWaiting("")
-
-	last := "the cluster"
-
-	for {
-		call, cancel := context.WithTimeout(ctx, callTimeout)
-		waitingFor, err := check(call)
-
-		cancel()
-
-		switch {
-		case err == nil && waitingFor == "":
-			return nil
-		case ctx.Err() != nil:
-		case err == nil:
-			last = waitingFor
-		case isTransient(err):
-			last = "the cluster: " + err.Error()
-		default:
-			return err
-		}
-
-		o.SetWaiting(last)
-
-		err = wait.Sleep(ctx, pollInterval)
-		if errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("--timeout has passed while waiting for %s", last)
-		}
-
-		if err != nil {
-			return err
-		}
-	}
-}
-
 // retry calls do until it succeeds or fails for good.
 func (o operator) retry(ctx context.Context, do func(context.Context) error) error {
-	return o.await(ctx, func(ctx context.Context) (string, error) { return "", do(ctx) })
-}
-
-// isTransient reports whether err is a call of the API that may succeed later.
-func isTransient(err error) bool {
-	_, isOfAPI := errors.AsType[*api.Error](err)
-	if isOfAPI {
-		return api.IsTransient(err)
-	}
-
-	return errors.Is(err, context.DeadlineExceeded)
+	return o.Await(ctx, func(ctx context.Context) (string, error) { return "", do(ctx) })
 }
 
 func (o operator) fetchStatus(ctx context.Context, m machine) (status api.MaintenanceStatus, err error) {
@@ -119,7 +62,7 @@ func (o operator) fetchStatus(ctx context.Context, m machine) (status api.Mainte
 
 // peekStatus is fetchStatus for a machine that need not answer. It then returns the zero value.
 func (o operator) peekStatus(ctx context.Context, m machine) api.MaintenanceStatus {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout/3)
+	ctx, cancel := context.WithTimeout(ctx, cli.CallTimeout/3)
 	defer cancel()
 
 	status, err := o.fetchStatus(ctx, m)
@@ -157,9 +100,9 @@ func (t *task) advance(ctx context.Context) (string, error) {
 	status, err := t.fetchStatus(ctx, t.machine)
 
 	switch {
-	case isTransient(err) && t.lastStep != "":
+	case cli.IsTransient(err) && t.lastStep != "":
 		return fmt.Sprintf("%s to answer again; its last step was: %s", t.machine, t.lastStep), nil
-	case isTransient(err):
+	case cli.IsTransient(err):
 		return fmt.Sprintf("%s to answer: %s", t.machine, err), nil
 	case err != nil:
 		return "", err
@@ -232,7 +175,7 @@ func (o operator) checkServer(ctx context.Context, server *api.Server) (string, 
 	status, err := o.fetchStatus(ctx, m)
 
 	switch {
-	case isTransient(err):
+	case cli.IsTransient(err):
 		return fmt.Sprintf("%s to answer: %s", m, err), nil
 	case err == nil && status.IsBusy():
 		return describeBusy(m, status), nil

@@ -145,7 +145,7 @@ func (r *reboot) prepare(ctx context.Context, node *api.Node) error {
 		return fmt.Errorf("the machine is also a server, so it has to wait for %s", waitingFor)
 	}
 
-	return r.await(ctx, r.newTask(r.node, api.MaintenanceRequest{Action: api.MaintenanceCheck}).advance)
+	return r.Await(ctx, r.newTask(r.node, api.MaintenanceRequest{Action: api.MaintenanceCheck}).advance)
 }
 
 func (r *reboot) drainAndReboot(ctx context.Context) error {
@@ -155,13 +155,13 @@ func (r *reboot) drainAndReboot(ctx context.Context) error {
 		return err
 	}
 
-	if err := r.await(ctx, r.checkDrained); err != nil {
+	if err := r.Await(ctx, r.checkDrained); err != nil {
 		return err
 	}
 
 	fmt.Fprintf(r.Err, "rebooting %s\n", r.node)
 
-	if err := r.await(ctx, r.checkRebooted); err != nil {
+	if err := r.Await(ctx, r.checkRebooted); err != nil {
 		return err
 	}
 
@@ -414,7 +414,7 @@ func (r *reboot) checkRebooted(ctx context.Context) (string, error) {
 
 // cleanUp cancels the drain of a reboot that will not happen, and says in which state the node is left.
 func (r *reboot) cleanUp(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cli.CallTimeout)
 	defer cancel()
 
 	if r.hasDrained && !r.task.mayHaveSent && r.updateNode(ctx, r.endDrain) == nil {

@@ -42,7 +42,7 @@ func NewUpgradeCommand(env *cli.Env) *cobra.Command {
 		Long: `Install a version on all servers and nodes, one at a time: first the servers, with the
 leader last, and then the nodes. Containers keep running.
 
-Each machine installs the package from its signed repository, and goes back to its
+Each machine installs the package from its repository, and goes back to its
 previous version if the new one does not keep running. The command checks each
 machine, and stops at the first problem. Run it again to resume. A failed upgrade can take
 its node down, so it also stops at a node whose member a stateful app cannot spare.
@@ -184,11 +184,11 @@ func (u *upgrade) fetchStatuses(ctx context.Context, machines []machine) (map[st
 
 	for _, m := range machines {
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, callTimeout)
+			ctx, cancel := context.WithTimeout(ctx, cli.CallTimeout)
 			defer cancel()
 
 			status, err := u.fetchStatus(ctx, m)
-			if isTransient(err) {
+			if cli.IsTransient(err) {
 				return nil
 			}
 
@@ -237,7 +237,7 @@ func (u *upgrade) awaitLastNode(ctx context.Context, name string) error {
 	fmt.Fprintf(u.Err, "checking %s, which was upgraded last; to go on without it, use --skip %s\n",
 		nodeNamed(name), name)
 
-	return u.await(ctx, func(ctx context.Context) (string, error) {
+	return u.Await(ctx, func(ctx context.Context) (string, error) {
 		node, err := client.Of(u.client, api.Nodes).Get(ctx, "", name)
 		if err != nil {
 			return "", err
@@ -265,7 +265,7 @@ func (u *upgrade) upgradeMachine(ctx context.Context, m machine) error {
 
 // upgradeServer relies on the server to refuse the request while another one is down or restarts.
 func (u *upgrade) upgradeServer(ctx context.Context, m machine) error {
-	if err := u.await(ctx, u.checkNoServerReboots); err != nil {
+	if err := u.Await(ctx, u.checkNoServerReboots); err != nil {
 		return err
 	}
 
@@ -273,7 +273,7 @@ func (u *upgrade) upgradeServer(ctx context.Context, m machine) error {
 		return err
 	}
 
-	return u.await(ctx, func(ctx context.Context) (string, error) {
+	return u.Await(ctx, func(ctx context.Context) (string, error) {
 		server, err := client.Of(u.client, api.Servers).Get(ctx, "", m.name)
 		if err != nil {
 			return "", err
@@ -333,7 +333,7 @@ func (u *upgrade) upgradeNode(ctx context.Context, m machine) error {
 		return err
 	}
 
-	err = u.await(ctx, func(ctx context.Context) (string, error) {
+	err = u.Await(ctx, func(ctx context.Context) (string, error) {
 		node, err := nodes.Get(ctx, "", m.name)
 
 		switch {
@@ -361,7 +361,7 @@ func hasSameProblem(before, now api.NodeHealth) bool {
 
 func (u *upgrade) install(ctx context.Context, m machine) error {
 	request := api.MaintenanceRequest{Action: api.MaintenanceInstall, Version: u.version, NoRollback: u.noRollback}
-	return u.await(ctx, u.newTask(m, request).advance)
+	return u.Await(ctx, u.newTask(m, request).advance)
 }
 
 func (u *upgrade) describeOtherVersion(m machine, version string) string {

@@ -179,7 +179,7 @@ func (c commands) useCluster(name string) error {
 	}
 
 	fmt.Fprintln(c.Out, "selected", name)
-	c.warnIfOverridden()
+	c.WarnIfLoginIsOverridden()
 
 	return nil
 }

@@ -116,7 +116,7 @@ func (c commands) logIn(ctx context.Context, opts options) error {
 	}
 
 	fmt.Fprintf(output.EscapeControls(c.Out), "logged in to %s as %s, expires %s\n", name, next.User, formatEnd(next))
-	c.warnIfOverridden()
+	c.WarnIfLoginIsOverridden()
 
 	return nil
 }
@@ -341,13 +341,4 @@ func (c commands) buildRequest(
 
 	return req, errors.New(
 		"the cluster has no login for people: declare one with clusterd_login, or store a token with --token-stdin")
-}
-
-// warnIfOverridden warns about environment variables that take precedence over the selected cluster.
-func (c commands) warnIfOverridden() {
-	for _, name := range []string{credentials.EnvAddress, credentials.EnvToken, credentials.EnvCluster} {
-		if os.Getenv(name) != "" {
-			fmt.Fprintf(c.Err, "Warning: %s is set, and takes precedence except with --cluster\n", name)
-		}
-	}
 }

@@ -16,7 +16,7 @@ const downloadTimeout = 15 * time.Minute
 var levelField = regexp.MustCompile(`(?mi)^Clusterd-Level: *([0-9]+) *$`)
 
 // runApt runs apt-get or apt-cache. They see only clusterd's source list, and keep its index apart from that of the
-// machine. No setting of the machine can make them accept an unsigned package.
+// machine. No other setting of the machine can make them accept an unsigned package.
 func (j *job) runApt(ctx context.Context, program string, args ...string) (string, error) {
 	settings := []string{
 		"Dir::Etc::SourceList=" + j.sources,

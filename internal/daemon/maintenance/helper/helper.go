@@ -1,7 +1,8 @@
 // Package helper installs a version of a daemon, or reboots its machine, when the daemon asks for it. It runs as
 // root in a separate systemd service, so it outlives the daemon's restart, and can undo a failed installation.
 //
-// The daemon may be compromised. All that it can choose is a version from the machine's signed repository.
+// The daemon may be compromised. All that it can choose is a version from the machine's repository, which is
+// signed, or a directory that only root can write.
 package helper
 
 import (
@@ -19,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 )
 
 // config has the settings of the helper. None of them comes from the daemon.
@@ -46,7 +48,7 @@ func NewCommand(daemon maintenance.Daemon, defaultDir string) *cobra.Command {
 
 	flags := cmd.Flags()
 	flags.StringVar(&cfg.dir, "dir", defaultDir, "directory with the request")
-	flags.StringVar(&cfg.sources, "sources", "/etc/apt/sources.list.d/clusterd.sources", "the only source list of apt")
+	flags.StringVar(&cfg.sources, "sources", provision.SourceList, "the only source list of apt")
 	flags.StringVar(
 		&cfg.cache,
 		"cache-dir",

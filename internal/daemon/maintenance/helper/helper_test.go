@@ -138,7 +138,10 @@ func newRequest(action api.MaintenanceAction, version string) maintenance.Reques
 func TestInstall(t *testing.T) {
 	m := newServer(t)
 
-	const removeInstalled = "rm repository/clusterd_1.0.0_all.deb"
+	const (
+		removeInstalled = "rm repository/clusterd_1.0.0_all.deb"
+		unsigned        = "rm repository/InRelease; sed -i 's/^Signed-By.*/Trusted: yes/' clusterd.sources; "
+	)
 
 	for _, c := range []struct {
 		name       string
@@ -166,6 +169,10 @@ func TestInstall(t *testing.T) {
 		{"other key", "cp other.gpg clusterd.gpg", "0.9.0", false, api.MaintenanceRefused, "cannot read", "1.0.0"},
 		{"no signature", "rm repository/InRelease", "0.9.0", false, api.MaintenanceRefused, "cannot read", "1.0.0"},
 		{"trusted", "echo Trusted: yes >>clusterd.sources", "0.9.0", false, api.MaintenanceRefused, "Trusted", "1.0.0"},
+		{"directory of root", unsigned, "0.9.0", false, api.MaintenanceDone, "", "0.9.0"},
+		{"open directory", unsigned + "chmod 1777 repository", "0.9.0", false, api.MaintenanceRefused, "root", "1.0.0"},
+		{"open parent", unsigned + "chmod g+w .", "0.9.0", false, api.MaintenanceRefused, "only root", "1.0.0"},
+		{"index of a user", unsigned + "chown 1 repository/P*", "0.9.0", false, api.MaintenanceRefused, "root", "1.0.0"},
 		{
 			"changed package", "cp repository/clusterd_4.0.0_all.deb repository/clusterd_0.9.0_all.deb",
 			"0.9.0", false, api.MaintenanceRefused, "cannot download", "1.0.0",
@@ -173,7 +180,7 @@ func TestInstall(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m.t = t
-			m.shell("cp -a original/* .; " + c.prepare)
+			m.shell("chmod 755 .; cp -a original/* .; " + c.prepare)
 
 			request := newRequest(api.MaintenanceInstall, c.version)
 			request.NoRollback = c.noRollback
@@ -332,6 +339,8 @@ func TestSourcesMustBePinned(t *testing.T) {
 		"second has no key":  {pinned + "\r\n" + unpinned, "not pinned"},
 		"trusted":            {pinned + "trusted : TRUE\n", "Trusted: TRUE"},
 		"trusted, next line": {pinned + "Trusted:\n yes\n", "Trusted: yes"},
+		"directory and site": {"URIs: copy:/usr http://example.com\nSuites: ./\n", "one directory"},
+		"other directory":    {"URIs: copy:/usr\nSuites: ../tmp/\n", "one directory"},
 		"insecure":           {pinned + "Allow-Insecure: yes\n", "Allow-Insecure"},
 	} {
 		path := filepath.Join(t.TempDir(), "clusterd.sources")

@@ -1,0 +1,254 @@
+package install
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+)
+
+const (
+	// maxSkew is well below the time by which certificates are backdated.
+	maxSkew = time.Minute
+	// minLibc is the minor version of glibc 2 that the package nodeagent depends on.
+	minLibc = 34
+	// maxServers is the largest number of servers that is worth its slower writes.
+	maxServers = 5
+)
+
+// findProblems returns all that would keep the plan from working, each with the way out.
+func (p *plan) findProblems() (problems []string) {
+	if !p.cluster.exists && !p.members[0].has(maintenance.Server) {
+		problems = append(problems, "a new cluster needs a server: leave out --role node, "+
+			"or select a cluster with clusterd login")
+	}
+
+	if n := p.cluster.network; n != nil && p.acmeEmail != "" && api.Deref(n.Spec.ACME).Email != p.acmeEmail {
+		problems = append(problems, "the cluster has network settings, which --acme-email does not change: "+
+			"leave it out, and set acme in the resource clusterd_network")
+	}
+
+	for i := range p.members {
+		m := &p.members[i]
+
+		found := checkSystem(m)
+		if len(m.missing) == 0 { // otherwise its other facts are incomplete
+			found = slices.Concat(found, checkDuplicates(m, p.members[:i]), p.checkPackages(m), p.checkNetwork(m))
+			for _, daemon := range m.daemons {
+				found = append(found, p.checkDaemon(m, daemon)...)
+			}
+		}
+
+		for _, script := range p.listScripts(m) {
+			if _, err := script.Render(); err != nil && len(found) == 0 && m.address.IsValid() {
+				found = append(found, "cannot write its settings: "+err.Error())
+			}
+		}
+
+		for _, problem := range found {
+			problems = append(problems, m.target+": "+problem)
+		}
+	}
+
+	return problems
+}
+
+// findings collects the problems of one machine.
+type findings []string
+
+func (f *findings) addf(format string, args ...any) { *f = append(*f, fmt.Sprintf(format, args...)) }
+
+func checkSystem(m *member) (f findings) {
+	if len(m.missing) > 0 {
+		f.addf("%s lacks %s: use Debian 12 or newer, with systemd and iproute2", m.system, strings.Join(m.missing, ", "))
+	}
+
+	if m.mustStart(maintenance.Node) && m.libc < minLibc {
+		f.addf("%s lacks glibc 2.%d, which a node needs: use Debian 12 or newer", m.system, minLibc)
+	}
+
+	if m.mustStart(maintenance.Node) && !m.hasCgroup2 {
+		f.addf("a node needs cgroup v2: boot with systemd.unified_cgroup_hierarchy=1")
+	}
+
+	if len(m.starts) > 0 && m.skew.Abs() > maxSkew {
+		f.addf("its clock differs by %s from that of this computer, so certificates would not be valid: "+
+			"correct the wrong one, such as with timedatectl set-ntp true", m.skew.Abs().Round(time.Second))
+	}
+
+	if err := api.CheckName(m.name); err != nil {
+		f.addf("its host name %s: change it with hostnamectl set-hostname", err)
+	}
+
+	return f
+}
+
+func checkDuplicates(m *member, earlier []member) (f findings) {
+	for _, other := range earlier {
+		switch {
+		case other.bootID == m.bootID:
+			f.addf("it is the same machine as %s: name it once", other.target)
+		case other.name == m.name:
+			f.addf("its name %s is also that of %s: change it with hostnamectl set-hostname", m.name, other.target)
+		case other.address == m.address && m.address.IsValid():
+			f.addf("its address %s is also that of %s: choose another with --address", m.address, other.target)
+		}
+	}
+
+	return f
+}
+
+func (p *plan) checkPackages(m *member) (f findings) {
+	s := p.source
+	if !s.repository.IsLocal() || m.keepsSource(s) {
+		return nil
+	}
+
+	for _, daemon := range m.daemons {
+		if file := namePackage(daemon, s.version, m.arch); s.hashes[file] == "" {
+			f.addf("its architecture is %s, and %s has no %s: run make packages ARCH=%[1]s", m.arch, s.dir, file)
+			return f
+		}
+	}
+
+	for _, daemon := range m.packages.Packages {
+		if file := namePackage(daemon, p.version, m.arch); s.hashes[file] == "" && m.indexed[file] == "" {
+			f.addf("the cluster runs version %s, and %s has no %s: build that version, "+
+				"or first upgrade the cluster with clusterd install for its members", p.version, s.dir, file)
+
+			return f
+		}
+	}
+
+	return nil
+}
+
+func (p *plan) checkNetwork(m *member) (f findings) {
+	switch {
+	case len(m.starts) == 0:
+		return nil
+	case !m.address.IsValid():
+		f.addf("it has no IPv4 address with a default route: choose one with --address %s=IP", m.target)
+	case !m.hasAddress(m.address):
+		f.addf("it does not have the address %s: choose one of its own with --address %s=IP", m.address, m.target)
+	}
+
+	if m.node.hasData || m.node.isRunning || !p.knowsNetworks() { // a node adds routes to these networks
+		return f
+	}
+
+	for _, n := range []struct {
+		flag   string
+		prefix netip.Prefix
+	}{{"pods", p.pods}, {"services", p.services}} {
+		// A wider route through a gateway, such as the default route, says nothing about the addresses in use.
+		i := slices.IndexFunc(m.routes, func(r route) bool {
+			isWider := r.hasGateway && r.to.Bits() < n.prefix.Bits()
+			return r.to.Overlaps(n.prefix) && r.to.Bits() > 0 && !isWider
+		})
+		if i >= 0 {
+			f.addf("its network %s on %s overlaps that of the %s, %s: change it, or create the cluster with other --%[3]s",
+				m.routes[i].to, m.routes[i].device, n.flag, n.prefix)
+		}
+	}
+
+	return f
+}
+
+// knowsNetworks reports whether --pods fits the cluster. The API does not tell its networks.
+func (p *plan) knowsNetworks() bool {
+	return !slices.ContainsFunc(p.cluster.nodes, func(node *api.Node) bool {
+		subnet, err := netip.ParsePrefix(node.Effective.Subnet)
+		return err == nil && !p.pods.Overlaps(subnet)
+	})
+}
+
+func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
+	d := m.getDaemon(daemon)
+	role := nameRole(daemon)
+	isListed, isTaken := p.cluster.findMember(daemon, m.name)
+	isJoining := d.isRunning && d.hasHeader
+	hasOwnSettings := len(d.settings) > 0 && (!d.hasHeader || d.settings["data_dir"] != "")
+
+	switch {
+	case d.hasData && !d.isRunning:
+		f.addf("its %s has data, and does not run: start it with systemctl start %s, "+
+			"or delete its data with apt-get purge %[2]s", role, daemon)
+	case d.hasData && daemon == maintenance.Node && !isListed:
+		f.addf("its node %s was deleted from the cluster: to add it again, first run apt-get purge %s", m.name, daemon)
+	case d.hasData:
+	case hasOwnSettings:
+		f.addf("%s has your own settings, which may belong to data elsewhere: "+
+			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)
+	case isTaken && !isJoining:
+		f.addf("the cluster has a %s %s: change the host name with hostnamectl set-hostname, "+
+			"or if this machine replaces it, first run clusterd delete %[1]s %[2]s", role, m.name)
+	}
+
+	if d.hasData || isJoining {
+		return f
+	}
+
+	for _, needed := range listPorts(daemon) {
+		if program, ok := m.listeners[needed.port]; ok {
+			f.addf("port %s is taken by %s, and the %s needs it for %s: stop that program",
+				needed.port, cmp.Or(program, "the kernel"), role, needed.purpose)
+		}
+	}
+
+	return f
+}
+
+// findMember reports whether the cluster has a server or node with a name, and whether a machine has started it.
+// Terraform may declare a node before that.
+func (c cluster) findMember(daemon maintenance.Daemon, name string) (exists, hasStarted bool) {
+	if daemon == maintenance.Server {
+		exists = slices.ContainsFunc(c.servers, func(s *api.Server) bool { return s.Meta.Name == name })
+		return exists, exists
+	}
+
+	i := slices.IndexFunc(c.nodes, func(node *api.Node) bool { return node.Meta.Name == name })
+
+	return i >= 0, i >= 0 && c.nodes[i].Status.Address != ""
+}
+
+// listNotes returns what the user should know about a plan that works.
+func (p *plan) listNotes() (f findings) {
+	has := func(matches func(m *member) bool) bool {
+		return slices.ContainsFunc(p.members, func(m member) bool { return matches(&m) })
+	}
+
+	addsServer := has(func(m *member) bool { return m.mustStart(maintenance.Server) })
+
+	switch servers := len(p.listServers("")); {
+	case addsServer && servers == 2:
+		f.addf("two servers tolerate no failure, and either one stops the control plane: add a third, or use --role node")
+	case addsServer && servers > maxServers:
+		f.addf("%d servers make writes slower, and %d are enough: use --role node for the others", servers, maxServers)
+	}
+
+	addsPublicNode := has(func(m *member) bool { return m.mustStart(maintenance.Node) && !m.address.IsPrivate() })
+	isEncrypted := api.Deref(api.Deref(p.cluster.network).Spec.Encrypt)
+
+	if addsPublicNode && len(p.members)+len(p.cluster.nodes) > 1 && !isEncrypted {
+		f.addf("pods will talk through public addresses without encryption: set encrypt = true in clusterd_network")
+	}
+
+	if !p.knowsNetworks() && has(func(m *member) bool { return len(m.starts) > 0 }) {
+		f.addf("the cluster has other networks than %s: to check them for overlaps, set --pods and --services", p.pods)
+	}
+
+	for _, m := range p.members {
+		if m.source == signedSource && m.keepsSource(p.source) && p.source.repository.IsLocal() {
+			f.addf("%s keeps the signed repository in %s, and gets no packages", m.target, provision.SourceList)
+		}
+	}
+
+	return f
+}

@@ -1,0 +1,265 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// defaultName is that of the login to a new cluster without --cluster.
+const defaultName = "default"
+
+// login is the access to the cluster.
+type login struct {
+	name   string // of the named cluster; empty if the environment selects it
+	ca     []byte
+	client *client.Client // nil until the cluster exists
+
+	unsaved *credentials.Cluster // from the admin token of a server
+}
+
+func (l *login) close() {
+	if l.client != nil {
+		l.client.Close()
+	}
+}
+
+// findCluster returns the cluster that the machines are to be in: the selected one, that of a server among them, or
+// a new one. It connects to one that exists.
+func (in *installer) findCluster(ctx context.Context, machines []machine) (c cluster, err error) {
+	settings := in.Cluster.Settings()
+	asked := cmp.Or(settings.Cluster, os.Getenv(credentials.EnvCluster))
+
+	file, err := credentials.Load()
+	if err != nil {
+		return c, err
+	}
+
+	name, stored, err := settings.FindCluster()
+	_, isKnown := file.Clusters[cmp.Or(asked, defaultName)]
+	isNewName := asked != "" && !isKnown && settings.Address == ""
+
+	switch {
+	case err == nil:
+		in.login.name = name
+		c.label = cmp.Or(name, stored.Address)
+		err = in.connectToSelected()
+	case errors.Is(err, credentials.ErrNoAddress) && isKnown:
+		err = errors.New("no cluster is selected: set --cluster to one of clusterd cluster list, or to a new name")
+	case errors.Is(err, credentials.ErrNoAddress) || isNewName:
+		in.login.name = cmp.Or(asked, defaultName)
+		c.label = in.login.name
+		c.name = asked
+		err = in.connectToMember(ctx, machines)
+	}
+
+	if err != nil {
+		return c, err
+	}
+
+	if err := checkMembership(machines, in.login.ca, c.label); err != nil || in.login.client == nil {
+		return c, err
+	}
+
+	if err := in.readCluster(ctx, &c); err != nil {
+		return c, fmt.Errorf("read the cluster %s: %s\nTo create a new cluster instead, set --cluster to a new name.",
+			c.label, cli.Message(err))
+	}
+
+	return c, nil
+}
+
+func (in *installer) connectToSelected() (err error) {
+	if in.login.ca, err = in.Cluster.CACert(); err != nil {
+		return err
+	}
+
+	if len(in.login.ca) == 0 {
+		return errors.New("join tokens need the CA of the selected cluster: set --cacert to the ca.crt of a server")
+	}
+
+	in.login.client, err = in.Cluster.NewClient()
+
+	return err
+}
+
+// connectToMember connects to the first server of an installation that has ended before it has stored the login.
+func (in *installer) connectToMember(ctx context.Context, machines []machine) error {
+	i := slices.IndexFunc(machines, func(m machine) bool { return m.server.hasAdminToken && m.server.isRunning })
+	if i < 0 {
+		return nil
+	}
+
+	m := machines[i]
+
+	return in.do(ctx, "reading the admin token of "+m.target, func(ctx context.Context) error {
+		return in.connectAsAdmin(ctx, m, m.server.settings["advertise"])
+	})
+}
+
+// connectAsAdmin waits for the admin token of a machine's server, and connects with it.
+func (in *installer) connectAsAdmin(ctx context.Context, m machine, address string) error {
+	in.SetWaiting("the server to create the cluster; its log is journalctl -u clusterd on " + m.target)
+	defer in.SetWaiting("")
+
+	// The loop ends with the connection, because it writes to it.
+	script := fmt.Sprintf("until [ -s %s ]; do echo && sleep 1 || exit; done; echo token && cat %[1]s %s",
+		adminTokenFile, serverCAFile)
+
+	out, err := in.ssh.runScript(ctx, m.target, script)
+	if err != nil {
+		return err
+	}
+
+	_, files, _ := strings.Cut(out, "token\n")
+	line, ca, _ := strings.Cut(files, "\n")
+
+	token, err := pki.ParseUserToken(line)
+	if err != nil {
+		return fmt.Errorf("%s: %w", adminTokenFile, err)
+	}
+
+	named := credentials.Cluster{
+		Address:       in.findAPI(ctx, m, address),
+		CACertificate: ca,
+		Token:         token.Reveal(),
+		User:          token.ID,
+	}
+	if named.Address == "" {
+		return errors.New(describeBlockedAPI(m))
+	}
+
+	conn, err := credentials.Settings{Cluster: in.login.name}.Connect(named, in.Cluster.BaseConfig())
+	if err != nil {
+		return err
+	}
+
+	conn.Config.Token = named.Token
+	in.login.ca = conn.CA
+	in.login.unsaved = &named
+	in.login.client, err = client.New(conn.Config)
+
+	return err
+}
+
+// checkMembership returns an error if a machine has data of a cluster with another CA. A new cluster has none.
+func checkMembership(machines []machine, ca []byte, label string) error {
+	pin, _ := pki.ReadPin(ca)
+
+	var errs []error
+
+	for _, m := range machines {
+		for _, daemon := range roles["both"] {
+			d := m.getDaemon(daemon)
+			if !d.hasData || (pin != "" && d.pin == pin) {
+				continue
+			}
+
+			errs = append(errs, fmt.Errorf("%s: its %s has the data of another cluster than %s: "+
+				"select that one with clusterd login or --cluster, or delete the data with apt-get purge %s",
+				m.target, nameRole(daemon), label, daemon))
+		}
+	}
+
+	return errors.Join(errs...)
+}
+
+// readTimeout limits the first requests, because the selected cluster may be gone for good.
+const readTimeout = time.Minute
+
+func (in *installer) readCluster(ctx context.Context, c *cluster) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+
+	cl := in.login.client
+
+	var me api.Me
+	if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
+		return err
+	}
+
+	if !me.Admin {
+		return fmt.Errorf("the installation needs an admin token, and %s is no admin", me.Name)
+	}
+
+	c.exists = true
+	c.name = me.Cluster.Name
+	c.version = me.Cluster.Version
+
+	if c.servers, _, err = client.Of(cl, api.Servers).List(ctx, "", nil); err != nil {
+		return err
+	}
+
+	c.servers = slices.DeleteFunc(c.servers, func(s *api.Server) bool { return s.Status.Role == api.ServerDead })
+
+	if c.nodes, _, err = client.Of(cl, api.Nodes).List(ctx, "", nil); err != nil {
+		return err
+	}
+
+	c.network, err = client.Of(cl, api.Networks).Get(ctx, "", api.NetworkName)
+	if api.Is(err, api.NotFound) {
+		return nil
+	}
+
+	return err
+}
+
+// saveLogin stores the admin token under the cluster's name, and selects it. It replaces no login.
+func (in *installer) saveLogin() error {
+	if in.login.unsaved == nil {
+		return nil
+	}
+
+	name := in.login.name
+
+	err := credentials.Update(func(f *credentials.File) error {
+		if _, isTaken := f.Clusters[name]; isTaken {
+			return fmt.Errorf("another login has taken the name %s: set --cluster to a new name", name)
+		}
+
+		f.Clusters[name] = *in.login.unsaved
+		f.Current = name
+
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("store the login: %w", err)
+	}
+
+	in.WarnIfLoginIsOverridden()
+
+	return nil
+}
+
+// addToLogin adds a server to the addresses of the named cluster, so that clients can fail over to it.
+func (in *installer) addToLogin(url string) error {
+	file, err := credentials.Load()
+	if err != nil {
+		return err
+	}
+
+	stored := file.Clusters[in.login.name]
+	if url == "" || stored.CACertificate != string(in.login.ca) || stored.HasAddress(url) {
+		return nil
+	}
+
+	return credentials.Update(func(f *credentials.File) error {
+		named, err := f.Get(in.login.name)
+		named.Address += "," + url
+		f.Clusters[in.login.name] = named
+
+		return err
+	})
+}

@@ -1,0 +1,285 @@
+package install
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+)
+
+type port struct{ number, protocol string }
+
+func (p port) String() string { return p.number + "/" + p.protocol }
+
+// neededPort is a port of a daemon.
+type neededPort struct {
+	port
+
+	purpose string
+	from    []maintenance.Daemon // that connect to it from other machines
+}
+
+// listPorts returns the default ports of a daemon.
+func listPorts(daemon maintenance.Daemon) []neededPort {
+	if daemon == maintenance.Server {
+		return []neededPort{
+			{port{server.DefaultPort, "tcp"}, "the API", roles["both"]},
+			{port{server.DefaultPeerPort, "tcp"}, "etcd", roles["server"]},
+			{port{server.DefaultGossipPort, "tcp"}, "gossip", roles["both"]},
+			{port{server.DefaultGossipPort, "udp"}, "gossip", roles["both"]},
+		}
+	}
+
+	return []neededPort{
+		{port{strconv.Itoa(provision.NodeGossipPort), "tcp"}, "gossip", roles["both"]},
+		{port{strconv.Itoa(provision.NodeGossipPort), "udp"}, "gossip", roles["both"]},
+		{port{strconv.Itoa(api.WireGuardPort), "udp"}, "WireGuard", roles["node"]},
+		{port{strconv.Itoa(api.VXLANPort), "udp"}, "VXLAN", roles["node"]},
+		{port{"80", "tcp"}, "routes", nil},
+		{port{"443", "tcp"}, "routes", nil},
+		{port{"443", "udp"}, "routes", nil},
+	}
+}
+
+// endpoint is a port at which a machine must be reachable.
+type endpoint struct {
+	neededPort
+
+	owner string // name of the machine
+	host  string
+	isNew bool // its daemon does not run yet, so probe.pl answers
+}
+
+// String returns the endpoint as probe.pl names it.
+func (e endpoint) String() string { return e.host + ":" + e.port.String() }
+
+// listEndpoints returns the ports of new daemons, and the TCP ports of the cluster's servers. Daemons that run do not
+// answer a probe by UDP.
+func (p *plan) listEndpoints() (all []endpoint) {
+	for _, m := range p.members {
+		for _, daemon := range m.starts {
+			for _, needed := range listPorts(daemon) {
+				if needed.from != nil && !m.getDaemon(daemon).isRunning {
+					all = append(all, endpoint{needed, m.name, m.address.String(), true})
+				}
+			}
+		}
+	}
+
+	for _, s := range p.cluster.servers {
+		addresses := map[string]string{
+			server.DefaultPort:       s.Spec.Address,
+			server.DefaultPeerPort:   s.Spec.Peer,
+			server.DefaultGossipPort: s.Spec.Gossip,
+		}
+
+		for _, needed := range listPorts(maintenance.Server) {
+			host, number, err := net.SplitHostPort(addresses[needed.number])
+			if err == nil && needed.protocol == "tcp" && s.Status.Role != api.ServerJoining {
+				needed.number = number
+				all = append(all, endpoint{needed, s.Meta.Name, host, false})
+			}
+		}
+	}
+
+	return all
+}
+
+// mustReach reports whether the installation makes a member connect to an endpoint.
+func (m *member) mustReach(e endpoint) bool {
+	daemons := m.starts
+	if e.isNew {
+		daemons = m.daemons
+	}
+
+	return e.owner != m.name && slices.ContainsFunc(daemons, func(d maintenance.Daemon) bool {
+		return slices.Contains(e.from, d)
+	})
+}
+
+//go:embed probe.pl
+var probeProgram string
+
+// checkPorts adds a problem to the plan for each pair of machines with blocked ports, and if this computer cannot
+// reach the first server.
+func (in *installer) checkPorts(ctx context.Context, p *plan) error {
+	endpoints := p.listEndpoints()
+
+	for _, m := range p.members {
+		stop, err := in.listen(ctx, &m, endpoints)
+		if err != nil {
+			return fmt.Errorf("%s: %w", m.target, err)
+		}
+		defer stop()
+	}
+
+	var group errgroup.Group
+
+	problems := make([][]string, len(p.members))
+	for i, m := range p.members {
+		group.Go(func() (err error) {
+			problems[i], err = in.findBlockedPorts(ctx, &m, endpoints)
+			return err
+		})
+	}
+
+	for _, m := range p.members {
+		isServer := m.mustStart(maintenance.Server) || (m.server.hasData && m.server.hasHeader)
+		if !isServer || in.findAPI(ctx, m.machine, m.address.String()) != "" {
+			continue
+		}
+
+		if p.isFirst(&m) {
+			p.problems = append(p.problems, describeBlockedAPI(m.machine))
+		} else {
+			p.notes = append(p.notes, describeBlockedAPI(m.machine))
+		}
+	}
+
+	if err := group.Wait(); err != nil {
+		return err
+	}
+
+	p.problems = append(p.problems, slices.Concat(problems...)...)
+
+	return nil
+}
+
+// listen makes a member answer at its new endpoints until stop is called, or this program ends.
+func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint) (stop func(), err error) {
+	var own []string
+
+	for _, e := range endpoints {
+		if e.protocol == "tcp" {
+			e.host = "0.0.0.0" // this computer may use another address
+		}
+
+		if e.isNew && e.owner == m.name {
+			own = append(own, e.String())
+		}
+	}
+
+	if len(own) == 0 {
+		return func() {}, nil
+	}
+
+	var stderr tail
+
+	cmd := in.ssh.newCommand(ctx, m.target, append([]string{"perl", "-e", probeProgram, "listen"}, own...)...)
+	cmd.Stderr = &stderr
+
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+
+	if err := cmp.Or(inErr, outErr, cmd.Start()); err != nil {
+		return nil, err
+	}
+
+	// A shared connection keeps the output open when its client is killed.
+	defer context.AfterFunc(ctx, func() { stdout.Close() })()
+
+	for scanner := bufio.NewScanner(stdout); scanner.Scan(); {
+		if scanner.Text() == "listening" {
+			return func() {
+				stdin.Close()
+				_ = cmd.Wait() // the ports are free, however it has ended
+			}, nil
+		}
+	}
+
+	stdin.Close()
+
+	err = cmd.Wait()
+
+	return nil, explainExit(ctx, m.target, cmp.Or(err, errors.New("the probe has ended")), stderr)
+}
+
+// findBlockedPorts returns a problem for each machine that a member cannot reach at all its ports.
+func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints []endpoint) ([]string, error) {
+	endpoints = slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !m.mustReach(e) })
+	if len(endpoints) == 0 {
+		return nil, nil
+	}
+
+	args := []string{"perl", "-e", probeProgram, "connect"}
+	for _, e := range endpoints {
+		args = append(args, e.String())
+	}
+
+	out, err := in.ssh.run(ctx, m.target, nil, args...)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", m.target, err)
+	}
+
+	var peers []string
+
+	blocked := map[string][]string{}
+
+	for _, e := range endpoints {
+		if !slices.Contains(strings.Fields(out), e.String()) {
+			continue
+		}
+
+		peer := e.owner + " at " + e.host
+		if blocked[peer] == nil {
+			peers = append(peers, peer)
+		}
+
+		blocked[peer] = append(blocked[peer], fmt.Sprintf("%s (%s)", e.port, e.purpose))
+	}
+
+	var f findings
+	for _, peer := range peers {
+		f.addf("%s: it cannot reach %s on port %s: allow that in the firewalls, or choose other addresses with --address",
+			m.target, peer, strings.Join(blocked[peer], ", "))
+	}
+
+	return f, nil
+}
+
+// dialTimeout limits one attempt to reach the API.
+const dialTimeout = 10 * time.Second
+
+// findAPI returns the URL at which this computer reaches the server of a machine, or "". It tries the host of ssh,
+// and then the machine's address in the cluster, once for each run.
+func (in *installer) findAPI(ctx context.Context, m machine, address string) string {
+	if url, isKnown := in.apiURLs[m.target]; isKnown {
+		return url
+	}
+
+	in.apiURLs[m.target] = ""
+	dialer := net.Dialer{Timeout: dialTimeout}
+
+	for _, host := range slices.Compact([]string{m.host, cmp.Or(address, m.host)}) {
+		hostPort := net.JoinHostPort(host, server.DefaultPort)
+
+		if conn, err := dialer.DialContext(ctx, "tcp", hostPort); err == nil {
+			conn.Close()
+
+			in.apiURLs[m.target] = "https://" + hostPort
+
+			break
+		}
+	}
+
+	return in.apiURLs[m.target]
+}
+
+func describeBlockedAPI(m machine) string {
+	return fmt.Sprintf("%s: this computer cannot reach %s on port %s/tcp (the API): allow that in the firewalls",
+		m.target, m.host, server.DefaultPort)
+}

@@ -1,0 +1,474 @@
+//go:build long && linux
+
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+var keep = flag.Bool("keep", false, "keep the machines and builds of TestInstall, and use them again if they exist")
+
+// The versions of two commits before the first tag. As text, the later one would sort first.
+const (
+	firstBuild  = "0.0.0-9-gfffffff"
+	secondBuild = "0.0.0-10-g1111111"
+)
+
+// The machines as clusterd install names them.
+const (
+	first  = "root@10.0.1.1"
+	second = "admin@10.0.1.2"
+)
+
+func TestMain(m *testing.M) {
+	testkit.Isolate()
+	os.Exit(m.Run())
+}
+
+// TestInstall follows the guide Quick start with Debian 12 and Debian 13. Each subtest depends on the previous ones.
+//
+// To repeat single subtests, use -keep, and run the test in a network namespace that lasts, with
+// CLUSTERD_TEST_ISOLATED=yes.
+func TestInstall(t *testing.T) {
+	testkit.Require(t, testkit.Root, testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl"))
+
+	l := newLab(t)
+
+	for _, step := range []struct {
+		name string
+		do   func(*testing.T)
+	}{
+		{"problems are named before any change", l.testProblems},
+		{"five commands", l.testFiveCommands},
+		{"second run", l.testSecondRun},
+		{"resume", l.testResume},
+		{"join", l.testJoin},
+		{"upgrade", l.testUpgrade},
+		{"node is killed", l.testFailover},
+	} {
+		if !t.Run(step.name, step.do) {
+			return
+		}
+	}
+}
+
+// lab is a user's computer on a bridge with two machines.
+type lab struct {
+	dir    string
+	m1, m2 *machine
+	docker *installed.Docker
+}
+
+func (l *lab) path(name string) string { return filepath.Join(l.dir, name) }
+
+func newLab(t *testing.T) *lab {
+	l := &lab{dir: testkit.Path(".cache/vm/install")}
+	l.m1 = &machine{image: testkit.Path(".cache/vm"), dir: l.path("m1"), bridged: 1}
+	l.m2 = &machine{image: testkit.Path(".cache/vm/trixie"), dir: l.path("m2"), bridged: 2}
+
+	remove := func() {
+		l.m1.remove()
+		l.m2.remove()
+		os.RemoveAll(l.dir)
+	}
+
+	if !*keep {
+		t.Cleanup(remove)
+	}
+
+	l.docker = installed.StartDocker(t, installed.DockerConfig{Flags: installed.NoDockerNetwork})
+
+	if *keep && l.m1.isRunning() {
+		return l
+	}
+
+	remove()
+
+	// ssh reads its settings from the home of the account, whatever HOME is. The wrapper also logs its arguments.
+	l.write(t, "tools/ssh", fmt.Sprintf(`#!/bin/sh
+echo "$*" >>%s
+PATH=${PATH#*/tools:} exec ssh -F /dev/null -o LogLevel=ERROR -o StrictHostKeyChecking=no \
+	-o UserKnownHostsFile=/dev/null -i %s/key -i %s/key "$@"
+`, l.path("ssh.log"), l.m1.image, l.m2.image))
+	l.write(t, "home/Dockerfile", "FROM nginx:1.0\nCOPY index.html /srv/www/\n")
+	l.write(t, "home/index.html", page)
+
+	l.must(t, `ip link show lab || { ip link add lab up type bridge && ip address add 10.0.1.254/24 dev lab; }
+for tap in m1 m2; do ip link show $tap || ip tuntap add $tap mode tap; ip link set $tap master lab up; done`)
+
+	var boots errgroup.Group
+	for _, m := range []*machine{l.m1, l.m2} {
+		boots.Go(func() error { return cmp.Or(m.resetDisk(), m.boot(t.Context())) })
+	}
+	defer func() { _ = boots.Wait() }() // before the cleanup after a failed build
+
+	l.build(t, firstBuild)
+
+	if err := boots.Wait(); err != nil {
+		t.Fatal(err)
+	}
+
+	return l
+}
+
+// page is what the user's image serves.
+const page = "our own code"
+
+func (l *lab) write(t *testing.T, name, content string) {
+	t.Helper()
+
+	path := l.path(name)
+	if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(content), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (l *lab) build(t *testing.T, version string) {
+	t.Helper()
+
+	cmd := exec.CommandContext(t.Context(), "make", "packages", "GZIP_LEVEL=1", "VERSION="+version, "DIST="+l.path("dist"))
+	cmd.Dir = testkit.Path(".")
+
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("make packages: %v\n%s", err, out)
+	}
+}
+
+// command returns a script that runs in the user's project, with none of the developer's settings.
+func (l *lab) command(t *testing.T, script string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", `PATH="$0/tools:$0/dist/bin:$PATH"; exec 2>&1; `+script, l.dir)
+	cmd.Dir = l.path("home")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Env = []string{
+		"HOME=" + cmd.Dir,
+		"DOCKER_HOST=unix://" + l.docker.Address,
+		"TF_CLI_ARGS_apply=-auto-approve -no-color",
+		"CHECKPOINT_DISABLE=1",
+	}
+
+	for _, variable := range installed.Env() {
+		if strings.HasPrefix(variable, "PATH=") || strings.HasPrefix(variable, "LD_LIBRARY_PATH=") {
+			cmd.Env = append(cmd.Env, variable)
+		}
+	}
+
+	return cmd
+}
+
+var tokenPattern = regexp.MustCompile(`CJ1\.\w+\.\w+\.\w+|ct_[\w.-]{20,}`)
+
+// try runs a script of the user, and logs its output as it comes.
+func (l *lab) try(t *testing.T, script string) (string, error) {
+	t.Helper()
+	t.Log("$", script)
+
+	var out strings.Builder
+
+	cmd := l.command(t, script)
+	cmd.Stdout = io.MultiWriter(&out, t.Output())
+	err := cmd.Run()
+
+	if arguments, _ := os.ReadFile(l.path("ssh.log")); tokenPattern.MatchString(out.String() + string(arguments)) {
+		t.Error("a token is in the output, or in the arguments of ssh")
+	}
+
+	return out.String(), err
+}
+
+// must runs a script that succeeds, and prints all texts.
+func (l *lab) must(t *testing.T, script string, texts ...string) string {
+	t.Helper()
+
+	out, err := l.try(t, script)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, text := range texts {
+		if !strings.Contains(out, text) {
+			t.Fatalf("the output lacks %q", text)
+		}
+	}
+
+	return out
+}
+
+// await repeats a script of the user until it succeeds.
+func (l *lab) await(t *testing.T, script string) {
+	t.Helper()
+
+	for began := time.Now(); ; time.Sleep(time.Second) {
+		out, err := l.command(t, script).Output()
+		if err == nil {
+			return
+		}
+
+		if time.Since(began) > defaultTimeout {
+			t.Fatalf("%s: %v\n%s", script, err, out)
+		}
+	}
+}
+
+// runOn runs a script on a machine as root.
+func runOn(t *testing.T, m *machine, script string) string {
+	t.Helper()
+
+	out, err := m.run(t.Context(), "set -e\n"+script)
+	if err != nil {
+		t.Fatalf("%s on %s: %v", script, m.name(), err)
+	}
+
+	return out
+}
+
+// listState is a script that prints what an installation changes.
+const listState = `find /etc /var/lib/dpkg/status /var/lib/clusterd/packages -type f -printf '%p %i %T@\n' || true
+ls /var/lib/clusterd || true
+`
+
+// listProcesses is a script whose output changes when a daemon restarts.
+const listProcesses = "systemctl show --property InvocationID clusterd nodeagent"
+
+// checkUnchanged fails the test if do changes the output of a script on a machine.
+func checkUnchanged(t *testing.T, m *machine, script string, do func()) {
+	t.Helper()
+
+	before := runOn(t, m, script)
+
+	do()
+
+	for line := range strings.Lines(runOn(t, m, script)) {
+		if !strings.Contains(before, line) {
+			t.Errorf("%s has changed: %s", m.name(), line)
+		}
+	}
+}
+
+func (l *lab) testProblems(t *testing.T) {
+	refuses := func(flags string, texts ...string) {
+		t.Helper()
+		l.must(t, "! clusterd install "+first+" "+second+flags, append(texts, "Nothing has changed")...)
+	}
+
+	checkUnchanged(t, l.m1, listState, func() {
+		checkUnchanged(t, l.m2, listState, func() {
+			runOn(t, l.m2, "systemd-run --unit web busybox httpd -f -p 443; until ss -ltn | grep :443; do sleep 1; done")
+			refuses("", second+": port 443/tcp is taken by busybox")
+			runOn(t, l.m2, "systemctl stop web")
+
+			runOn(t, l.m2, `nft 'table inet test { chain in { type filter hook input priority 0
+				tcp dport 7444 drop; udp dport 7949 drop; }; }'`)
+			refuses("", first+": it cannot reach m2 at 10.0.1.2 on port 7444/tcp (etcd), 7949/udp (VXLAN): allow")
+			runOn(t, l.m2, "nft delete table inet test")
+
+			l.must(t, `mkdir -p arm; cp ../dist/clusterd.version arm
+for file in ../dist/*.deb; do ln -f $file arm/$(basename $file amd64.deb)arm64.deb; done`)
+			refuses(" --packages arm", "its architecture is amd64", "make packages ARCH=amd64")
+			l.must(t, "rm -r arm")
+
+			l.must(t, "clusterd install --dry-run "+first+" "+second, "10.0.1.2", "two servers tolerate no failure")
+		})
+	})
+
+	l.must(t, "test ! -e .config/clusterd && test ! -e .terraform.d")
+}
+
+// readGuide returns the first block in a section of the guide, for the machines of the lab.
+func readGuide(t *testing.T, section string) string {
+	t.Helper()
+
+	for _, block := range guidetest.Blocks(t, testkit.Path("docs/guides/quick-start.md")) {
+		if block.Section == section {
+			return strings.NewReplacer(
+				"root@203.0.113.1 root@203.0.113.2 root@203.0.113.3", first,
+				"admin@203.0.113.4", second,
+				"shop.example.com", "shop.test", // the cluster's own authority signs it
+			).Replace(block.Text)
+		}
+	}
+
+	t.Fatalf("the guide has no section %q", section)
+
+	return ""
+}
+
+// fetchPage is a script that succeeds if the first machine serves the user's page with a valid certificate.
+const fetchPage = "clusterd route ca >ca.crt; curl -sS -m 30 --cacert ca.crt --resolve shop.test:443:10.0.1.1 " +
+	"https://shop.test/ | grep '" + page + "'"
+
+func (l *lab) testFiveCommands(t *testing.T) {
+	l.docker.Run(t, "load", "--input", testkit.ImagePath("nginx-1.0")) // in place of a registry
+	l.write(t, "home/main.tf", readGuide(t, "Describe your app"))
+
+	commands := strings.Split(strings.TrimSpace(readGuide(t, "Five commands")), "\n")
+	if len(commands) != 5 {
+		t.Fatalf("got %d commands in the guide, want 5", len(commands))
+	}
+
+	began := time.Now()
+
+	for _, command := range commands {
+		l.must(t, command)
+		t.Logf("after %s", time.Since(began).Round(time.Second))
+	}
+
+	l.must(t, fetchPage)
+	t.Logf("from the bare machine to an HTTPS answer: %s", time.Since(began).Round(time.Second))
+
+	runOn(t, l.m1, "restic version") // the packages recommend it
+
+	l.write(t, "home/network.tf", readGuide(t, "Network settings"))
+	l.must(t, "terraform plan -no-color; rm network.tf", "1 to import, 0 to add, 1 to change", "ops@example.com")
+}
+
+func (l *lab) testSecondRun(t *testing.T) {
+	const listOwnState = `clusterd get tokens | cut -d ' ' -f 1; find .config .terraform.d -type f -printf '%p %i %T@\n'`
+
+	before := l.must(t, listOwnState)
+	install, _, _ := strings.Cut(readGuide(t, "Five commands"), "\n")
+
+	checkUnchanged(t, l.m1, listState+listProcesses, func() { l.must(t, install, "none", "is ready") })
+
+	if after := l.must(t, listOwnState); after != before {
+		t.Errorf("the tokens or the user's files have changed")
+	}
+}
+
+// killAt starts a script of the user, and kills it when it has printed a text, and then when before has returned.
+func (l *lab) killAt(t *testing.T, script, text string, before func()) {
+	t.Helper()
+
+	cmd := l.command(t, script)
+
+	out, err := cmd.StdoutPipe()
+	if err := cmp.Or(err, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+
+	defer func() {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		_ = cmd.Wait() // it was killed
+	}()
+
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		t.Log(lines.Text())
+
+		if strings.Contains(lines.Text(), text) {
+			before()
+			return
+		}
+	}
+
+	t.Fatalf("the command has ended before it printed %q", text)
+}
+
+// testResume makes the second machine a cluster of its own, with a kill in each step. It then makes it bare again.
+func (l *lab) testResume(t *testing.T) {
+	const install = "clusterd install --cluster other " + second
+
+	l.killAt(t, install, "copying nodeagent", func() {
+		runOn(t, l.m2, "until ls /var/lib/clusterd/packages/nodeagent*; do sleep 0.1; done")
+	})
+
+	// The script and dpkg end as in a power cut, while a package is half configured.
+	runOn(t, l.m2, `printf '#!/bin/sh\ntouch /run/configuring; sleep 999\n' >/usr/local/bin/systemd-sysusers
+chmod +x /usr/local/bin/systemd-sysusers`)
+	l.killAt(t, install, "installing the packages", func() {
+		runOn(t, l.m2, `until [ -e /run/configuring ]; do sleep 1; done
+kill -KILL -- -$(ps -o pgid= -C apt-get | tr -d ' ') $(pgrep -x 'dpkg|sleep')
+rm /usr/local/bin/systemd-sysusers`)
+	})
+
+	if got := runOn(t, l.m2, "dpkg-query --show --showformat='${Status}' clusterd"); !strings.Contains(got, "half") {
+		t.Fatalf("got the package %q, want it half configured", got)
+	}
+
+	// Another program holds the lock of apt, like unattended-upgrades.
+	runOn(t, l.m2, `systemd-run --unit updates perl -MFcntl -e 'open my $f, ">", "/var/lib/dpkg/lock-frontend" or die;
+	my $lock = pack "ssx28", F_WRLCK, 0; fcntl $f, F_SETLKW, $lock or die; sleep'`)
+	l.killAt(t, install, "Could not get lock", func() { runOn(t, l.m2, "systemctl stop updates") })
+
+	// The server creates its cluster, and this computer does not get the admin token.
+	l.killAt(t, install, "waiting for the server to create the cluster", func() {})
+	runOn(t, l.m2, "until [ -s /var/lib/clusterd/server/admin.token ]; do sleep 1; done")
+	l.must(t, "! clusterd cluster list | grep other")
+
+	checkUnchanged(t, l.m2, "sha256sum /var/lib/clusterd/server/ca.crt", func() {
+		l.killAt(t, install, "waiting for node/m2", func() {})
+		l.must(t, install, "is ready")
+	})
+
+	l.must(t, "clusterd get nodes --cluster other | grep -w m2 | grep -w ready")
+	l.must(t, "clusterd cluster use default; ! clusterd install "+second, "the data of another cluster than default")
+
+	if err := cmp.Or(l.m2.resetDisk(), l.m2.boot(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (l *lab) testJoin(t *testing.T) {
+	began := time.Now()
+
+	l.must(t, readGuide(t, "Add a machine"), "debian 13", "is ready")
+	t.Logf("a node has joined after %s", time.Since(began).Round(time.Second))
+
+	l.must(t, "clusterd get nodes | grep -w m2 | grep -w ready; ! clusterd get servers | grep -w m2")
+
+	// sudo logs each command line.
+	if log := runOn(t, l.m2, "journalctl --boot"); tokenPattern.MatchString(log) || !strings.Contains(log, "COMMAND=") {
+		t.Error("the journal has a token, or lacks the commands of sudo")
+	}
+
+	runOn(t, l.m2, "echo 'admin ALL=(ALL) ALL' >/etc/sudoers.d/admin")
+	l.must(t, "! clusterd install "+second, "cannot use sudo without a password")
+	runOn(t, l.m2, "echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")
+}
+
+func (l *lab) testUpgrade(t *testing.T) {
+	const upgrade = "clusterd upgrade " + secondBuild
+
+	l.build(t, secondBuild)
+
+	began := time.Now()
+
+	checkUnchanged(t, l.m1, listProcesses, func() { l.must(t, "clusterd install "+first+" "+second, upgrade) })
+	runOn(t, l.m2, "apt-get update; apt-get --simulate upgrade | grep 'Inst nodeagent'") // apt takes it for newer
+
+	l.must(t, upgrade+" --yes", "Upgrade complete: 3 at "+secondBuild)
+	t.Logf("both machines are upgraded after %s", time.Since(began).Round(time.Second))
+
+	l.must(t, "terraform plan -no-color", "No changes") // the lock file fits the new provider
+	l.await(t, fetchPage)
+}
+
+func (l *lab) testFailover(t *testing.T) {
+	runsOn := func(node string) string { return "clusterd get pods -o wide | grep -w running | grep -w " + node }
+
+	l.must(t, "clusterd node drain m1; clusterd node undrain m1")
+	l.must(t, runsOn("m2")+"; ! "+runsOn("m1"))
+	l.await(t, fetchPage)
+
+	began := time.Now()
+
+	l.m2.cutPower()
+	l.await(t, runsOn("m1")+"; "+fetchPage)
+	t.Logf("the pod answers from the first machine %s after the kill", time.Since(began).Round(time.Second))
+}
