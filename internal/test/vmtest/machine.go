@@ -123,8 +123,10 @@ func (m *machine) boot(ctx context.Context) error {
 	if m.bridged > 0 {
 		network = fmt.Sprintf("tap,model=virtio-net-pci,ifname=%s,script=no,downscript=no,mac=52:54:00:00:01:%02d",
 			m.name(), m.bridged)
-		options += " systemd.mask=mnt.mount systemd.hostname=" + m.name()
 		media = "file=null-co://"
+
+		// Debian 13 would compile its AppArmor profiles for minutes. Nodes load their own.
+		options += " systemd.mask=apparmor.service systemd.mask=mnt.mount systemd.hostname=" + m.name()
 	}
 
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
