@@ -5,6 +5,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"flag"
 	"fmt"
 	"io"
@@ -17,6 +18,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/partial"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
@@ -231,7 +237,10 @@ func (l *lab) await(t *testing.T, script string) {
 func runOn(t *testing.T, m *machine, script string) string {
 	t.Helper()
 
-	out, err := m.run(t.Context(), "set -e\n"+script)
+	ctx, cancel := context.WithTimeout(t.Context(), defaultTimeout)
+	defer cancel()
+
+	out, err := m.run(ctx, "set -e\n"+script)
 	if err != nil {
 		t.Fatalf("%s on %s: %v", script, m.name(), err)
 	}
@@ -300,7 +309,7 @@ func readGuide(t *testing.T, section string) string {
 			return strings.NewReplacer(
 				"root@203.0.113.1 root@203.0.113.2 root@203.0.113.3", first,
 				"admin@203.0.113.4", second,
-				"shop.example.com", "shop.test", // the cluster's own authority signs it
+				`["shop.example.com"]`, `["shop.test"]`+"\ntls = { issuer = \"cluster\" }", // Let's Encrypt is out of reach
 			).Replace(block.Text)
 		}
 	}
@@ -314,8 +323,30 @@ func readGuide(t *testing.T, section string) string {
 const fetchPage = "clusterd route ca >ca.crt; curl -sS -m 30 --cacert ca.crt --resolve shop.test:443:10.0.1.1 " +
 	"https://shop.test/ | grep '" + page + "'"
 
+// loadBaseImage gives Docker the image nginx:1.0 in place of a registry. Debian 12's Docker reads no OCI archive.
+func (l *lab) loadBaseImage(t *testing.T) {
+	dir := t.TempDir()
+	installed.Run(t, "", "tar", "-xf", testkit.ImagePath("nginx-1.0"), "-C", dir)
+
+	index, err := layout.ImageIndexFromPath(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	images, err := partial.FindImages(index, func(v1.Descriptor) bool { return true })
+	if err != nil || len(images) != 1 {
+		t.Fatalf("got %d images, %v, want one", len(images), err)
+	}
+
+	if err := tarball.WriteToFile(dir+"/docker.tar", name.MustParseReference("nginx:1.0"), images[0]); err != nil {
+		t.Fatal(err)
+	}
+
+	l.docker.Run(t, "load", "--input", dir+"/docker.tar")
+}
+
 func (l *lab) testFiveCommands(t *testing.T) {
-	l.docker.Run(t, "load", "--input", testkit.ImagePath("nginx-1.0")) // in place of a registry
+	l.loadBaseImage(t)
 	l.write(t, "home/main.tf", readGuide(t, "Describe your app"))
 
 	commands := strings.Split(strings.TrimSpace(readGuide(t, "Five commands")), "\n")
@@ -389,12 +420,12 @@ func (l *lab) testResume(t *testing.T) {
 	})
 
 	// The script and dpkg end as in a power cut, while a package is half configured.
-	runOn(t, l.m2, `printf '#!/bin/sh\ntouch /run/configuring; sleep 999\n' >/usr/local/bin/systemd-sysusers
-chmod +x /usr/local/bin/systemd-sysusers`)
+	runOn(t, l.m2, `printf '#!/bin/sh\ntouch /run/configuring; sleep 999\n' >/usr/sbin/systemd-sysusers
+chmod +x /usr/sbin/systemd-sysusers`)
 	l.killAt(t, install, "installing the packages", func() {
 		runOn(t, l.m2, `until [ -e /run/configuring ]; do sleep 1; done
 kill -KILL -- -$(ps -o pgid= -C apt-get | tr -d ' ') $(pgrep -x 'dpkg|sleep')
-rm /usr/local/bin/systemd-sysusers`)
+rm /usr/sbin/systemd-sysusers`)
 	})
 
 	if got := runOn(t, l.m2, "dpkg-query --show --showformat='${Status}' clusterd"); !strings.Contains(got, "half") {
@@ -402,17 +433,33 @@ rm /usr/local/bin/systemd-sysusers`)
 	}
 
 	// Another program holds the lock of apt, like unattended-upgrades.
-	runOn(t, l.m2, `systemd-run --unit updates perl -MFcntl -e 'open my $f, ">", "/var/lib/dpkg/lock-frontend" or die;
-	my $lock = pack "ssx28", F_WRLCK, 0; fcntl $f, F_SETLKW, $lock or die; sleep'`)
+	runOn(t, l.m2, `cat >lock.pl <<'END'
+use Fcntl;
+open my $file, ">", "/var/lib/dpkg/lock-frontend" or die;
+fcntl $file, F_SETLKW, my $lock = pack("sx30", F_WRLCK) or die;
+sleep;
+END
+systemd-run --unit updates perl /root/lock.pl
+until grep -q POSIX.*$(stat -c :%i /var/lib/dpkg/lock-frontend) /proc/locks; do sleep 1; done`)
 	l.killAt(t, install, "Could not get lock", func() { runOn(t, l.m2, "systemctl stop updates") })
 
 	// The server creates its cluster, and this computer does not get the admin token.
-	l.killAt(t, install, "waiting for the server to create the cluster", func() {})
-	runOn(t, l.m2, "until [ -s /var/lib/clusterd/server/admin.token ]; do sleep 1; done")
+	runOn(t, l.m2, `mkdir /etc/systemd/system/clusterd.service.d; cat >/etc/systemd/system/clusterd.service.d/slow.conf <<END
+[Service]
+TimeoutStartSec=infinity
+ExecStartPost=sh -c 'until [ -e /run/killed ]; do sleep 1; done'
+END
+systemctl daemon-reload`)
+	l.killAt(t, install, "starting server/m2", func() {
+		runOn(t, l.m2, "until [ -s /var/lib/clusterd/server/admin.token ]; do sleep 1; done")
+	})
+	runOn(t, l.m2, "touch /run/killed")
 	l.must(t, "! clusterd cluster list | grep other")
 
 	checkUnchanged(t, l.m2, "sha256sum /var/lib/clusterd/server/ca.crt", func() {
-		l.killAt(t, install, "waiting for node/m2", func() {})
+		l.killAt(t, install, "starting node/m2", func() {
+			runOn(t, l.m2, "until systemctl is-active nodeagent; do sleep 1; done")
+		})
 		l.must(t, install, "is ready")
 	})
 
