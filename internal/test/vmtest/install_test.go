@@ -150,7 +150,8 @@ func (l *lab) write(t *testing.T, name, content string) {
 func (l *lab) build(t *testing.T, version string) {
 	t.Helper()
 
-	cmd := exec.CommandContext(t.Context(), "make", "packages", "GZIP_LEVEL=1", "VERSION="+version, "DIST="+l.path("dist"))
+	cmd := exec.CommandContext(t.Context(), "make", "packages",
+		"GZIP_LEVEL=1", "VERSION="+version, "DIST="+l.path("dist"))
 	cmd.Dir = testkit.Path(".")
 
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -279,7 +280,8 @@ func (l *lab) testProblems(t *testing.T) {
 
 	checkUnchanged(t, l.m1, listState, func() {
 		checkUnchanged(t, l.m2, listState, func() {
-			runOn(t, l.m2, "systemd-run --unit web busybox httpd -f -p 443; until ss -ltn | grep :443; do sleep 1; done")
+			runOn(t, l.m2, "systemd-run --unit web busybox httpd -f -p 443")
+			runOn(t, l.m2, "until ss -ltn | grep :443; do sleep 1; done")
 			refuses("", second+": port 443/tcp is taken by busybox")
 			runOn(t, l.m2, "systemctl stop web")
 
@@ -309,7 +311,8 @@ func readGuide(t *testing.T, section string) string {
 			return strings.NewReplacer(
 				"root@203.0.113.1 root@203.0.113.2 root@203.0.113.3", first,
 				"admin@203.0.113.4", second,
-				`["shop.example.com"]`, `["shop.test"]`+"\ntls = { issuer = \"cluster\" }", // Let's Encrypt is out of reach
+				// Let's Encrypt is out of reach.
+				`["shop.example.com"]`, `["shop.test"]`+"\ntls = { issuer = \"cluster\" }",
 			).Replace(block.Text)
 		}
 	}
@@ -371,7 +374,8 @@ func (l *lab) testFiveCommands(t *testing.T) {
 }
 
 func (l *lab) testSecondRun(t *testing.T) {
-	const listOwnState = `clusterd get tokens | cut -d ' ' -f 1; find .config .terraform.d -type f -printf '%p %i %T@\n'`
+	const listOwnState = `clusterd get tokens | cut -d ' ' -f 1
+find .config .terraform.d -type f -printf '%p %i %T@\n'`
 
 	before := l.must(t, listOwnState)
 	install, _, _ := strings.Cut(readGuide(t, "Five commands"), "\n")
@@ -444,7 +448,8 @@ until grep -q POSIX.*$(stat -c :%i /var/lib/dpkg/lock-frontend) /proc/locks; do 
 	l.killAt(t, install, "Could not get lock", func() { runOn(t, l.m2, "systemctl stop updates") })
 
 	// The server creates its cluster, and this computer does not get the admin token.
-	runOn(t, l.m2, `mkdir /etc/systemd/system/clusterd.service.d; cat >/etc/systemd/system/clusterd.service.d/slow.conf <<END
+	runOn(t, l.m2, `mkdir /etc/systemd/system/clusterd.service.d
+cat >/etc/systemd/system/clusterd.service.d/slow.conf <<END
 [Service]
 TimeoutStartSec=infinity
 ExecStartPost=sh -c 'until [ -e /run/killed ]; do sleep 1; done'

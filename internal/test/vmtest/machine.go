@@ -28,8 +28,8 @@ const bootLimit = 10 * time.Minute
 // the short sleeps of Go programs take much of the CPU.
 const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off cryptomgr.notests"
 
-// machine is a virtual machine with Debian. The host can reach its ssh and API ports. Unless it is bridged, the
-// machine has no access to any network.
+// machine is a virtual machine with Debian. The host can reach its ssh and API ports. Unless it is bridged,
+// the machine has no access to any network.
 type machine struct {
 	image string // directory with the files from image.sh
 	dir   string // directory of this machine

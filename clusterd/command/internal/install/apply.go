@@ -68,7 +68,7 @@ func (in *installer) apply(ctx context.Context, p plan) error {
 	fmt.Fprintf(out, "The cluster %s is ready, and this computer is logged in.\n%s\n", p.cluster.label, provider)
 
 	if p.source.repository.IsLocal() && p.runsOtherVersion() {
-		fmt.Fprintf(out, "Once this command has run for all machines, install the new build with: clusterd upgrade %s\n",
+		fmt.Fprintf(out, "When all machines have the new build, install it with: clusterd upgrade %s\n",
 			p.source.version)
 	}
 
@@ -156,7 +156,8 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 			return in.Await(ctx, func(ctx context.Context) (string, error) { return in.checkNode(ctx, m) })
 		}
 
-		if err := in.Await(ctx, func(ctx context.Context) (string, error) { return in.checkServer(ctx, m) }); err != nil {
+		err := in.Await(ctx, func(ctx context.Context) (string, error) { return in.checkServer(ctx, m) })
+		if err != nil {
 			return err
 		}
 

@@ -66,7 +66,8 @@ func (f *findings) addf(format string, args ...any) { *f = append(*f, fmt.Sprint
 
 func checkSystem(m *member) (f findings) {
 	if len(m.missing) > 0 {
-		f.addf("%s lacks %s: use Debian 12 or newer, with systemd and iproute2", m.system, strings.Join(m.missing, ", "))
+		f.addf("%s lacks %s: use Debian 12 or newer, with systemd and iproute2",
+			m.system, strings.Join(m.missing, ", "))
 	}
 
 	if m.mustStart(maintenance.Node) && m.libc < minLibc {
@@ -153,8 +154,8 @@ func (p *plan) checkNetwork(m *member) (f findings) {
 			return r.to.Overlaps(n.prefix) && r.to.Bits() > 0 && !isWider
 		})
 		if i >= 0 {
-			f.addf("its network %s on %s overlaps that of the %s, %s: change it, or create the cluster with other --%[3]s",
-				m.routes[i].to, m.routes[i].device, n.flag, n.prefix)
+			f.addf("its network %s on %s overlaps that of the %s, %s: "+
+				"change it, or create the cluster with other --%[3]s", m.routes[i].to, m.routes[i].device, n.flag, n.prefix)
 		}
 	}
 
@@ -228,7 +229,8 @@ func (p *plan) listNotes() (f findings) {
 
 	switch servers := len(p.listServers("")); {
 	case addsServer && servers == 2:
-		f.addf("two servers tolerate no failure, and either one stops the control plane: add a third, or use --role node")
+		f.addf("two servers tolerate no failure, and either one stops the control plane: " +
+			"add a third, or use --role node")
 	case addsServer && servers > maxServers:
 		f.addf("%d servers make writes slower, and %d are enough: use --role node for the others", servers, maxServers)
 	}

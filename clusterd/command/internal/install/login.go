@@ -62,7 +62,7 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 		in.login.name = cmp.Or(asked, defaultName)
 		c.label = in.login.name
 		c.name = asked
-		err = in.connectToMember(ctx, machines)
+		err = in.connectToMember(ctx, machines, file)
 	}
 
 	if err != nil {
@@ -96,8 +96,19 @@ func (in *installer) connectToSelected() (err error) {
 }
 
 // connectToMember connects to the first server of an installation that has ended before it has stored the login.
-func (in *installer) connectToMember(ctx context.Context, machines []machine) error {
-	i := slices.IndexFunc(machines, func(m machine) bool { return m.server.hasAdminToken && m.server.isRunning })
+// A cluster that has a name on this computer gets no second one: the user has asked for another cluster.
+func (in *installer) connectToMember(ctx context.Context, machines []machine, file *credentials.File) error {
+	isNamed := map[string]bool{}
+
+	for _, named := range file.Clusters {
+		if pin, err := pki.ReadPin([]byte(named.CACertificate)); err == nil {
+			isNamed[pin] = true
+		}
+	}
+
+	i := slices.IndexFunc(machines, func(m machine) bool {
+		return m.server.hasAdminToken && m.server.isRunning && !isNamed[m.server.pin]
+	})
 	if i < 0 {
 		return nil
 	}

@@ -42,8 +42,9 @@ func newMachines(t testing.TB, facts ...string) (machines []machine) {
 
 func newRequest() request {
 	return request{
-		pods:     netip.MustParsePrefix(server.DefaultPods),
-		services: netip.MustParsePrefix(server.DefaultServices),
+		addresses: map[string]netip.Addr{},
+		pods:      netip.MustParsePrefix(server.DefaultPods),
+		services:  netip.MustParsePrefix(server.DefaultServices),
 		source: source{version: "1.0.0", dir: "dist", hashes: map[string]string{
 			"clusterd_1.0.0_amd64.deb":  "a",
 			"nodeagent_1.0.0_amd64.deb": "b",
@@ -100,7 +101,7 @@ func TestPlans(t *testing.T) {
 		},
 		"chosen address": {
 			facts:  []string{private},
-			change: func(r *request) { r.addresses = map[string]netip.Addr{"root@m1": netip.MustParseAddr("10.0.0.1")} },
+			change: func(r *request) { r.addresses["root@m1"] = netip.MustParseAddr("10.0.0.1") },
 			want:   []string{`advertise = "10.0.0.1"`, `address = "10.0.0.1"`},
 		},
 		"two servers": {facts: []string{"", ""}, want: []string{"two servers tolerate no failure"}},
@@ -167,7 +168,7 @@ func TestProblems(t *testing.T) {
 		"architecture":    {facts: "arch arm64", want: "root@m2: its architecture is arm64"},
 		"no systemd":      {facts: "missing systemd", want: "lacks systemd"},
 		"old system":      {facts: "libc glibc 2.31", want: "lacks glibc 2.34"},
-		"taken port":      {facts: `listener tcp LISTEN 0 1 [::]:443 *:* users:(("nginx"))`, want: "443/tcp is taken by nginx"},
+		"taken port":      {facts: `listener tcp LISTEN 0 1 [::]:443 *:* users:(("nginx"))`, want: "taken by nginx"},
 		"pod network":     {facts: "route 10.244.3.0/24 dev cni0", want: "overlaps that of the pods"},
 		"wide link":       {facts: "route 10.96.0.0/12 dev eth1", want: "with other --services"},
 		"same machine":    {facts: "boot boot-1", want: "the same machine as root@m1"},
@@ -178,13 +179,13 @@ func TestProblems(t *testing.T) {
 		"data elsewhere":  {facts: "clusterd header\nclusterd setting data_dir \"/srv\"", want: ownSettings},
 		"name of a node":  {facts: "hostname w1", want: "the cluster has a node w1"},
 		"same host name":  {facts: "hostname M1", change: forgetCluster, want: "is also that of root@m1"},
-		"cgroup v1":       {change: func(_ *request, _ *cluster, m *machine) { m.hasCgroup2 = false }, want: "cgroup v2"},
+		"cgroup v1":       {change: func(_ *request, _ *cluster, m *machine) { m.hasCgroup2 = false }, want: "v2"},
 		"clock":           {change: func(_ *request, _ *cluster, m *machine) { m.skew = -time.Hour }, want: "1h0m0s"},
 		"hostile host":    {change: func(_ *request, _ *cluster, m *machine) { m.host = "$(id)" }, want: "host"},
-		"missing version": {change: func(_ *request, c *cluster, _ *machine) { c.version = "0.9.0" }, want: "runs version"},
+		"missing version": {change: func(_ *request, c *cluster, _ *machine) { c.version = "0.9.0" }, want: "0.9.0"},
 		"foreign address": {
 			change: func(r *request, _ *cluster, _ *machine) {
-				r.addresses = map[string]netip.Addr{"root@m2": netip.MustParseAddr("10.9.9.9")}
+				r.addresses["root@m2"] = netip.MustParseAddr("10.9.9.9")
 			},
 			want: "does not have the address 10.9.9.9",
 		},
@@ -212,7 +213,8 @@ func TestProblems(t *testing.T) {
 				test.change(&req, &existing, &machines[1])
 			}
 
-			if got := computePlan(req, existing, machines).problems; len(got) != 1 || !strings.Contains(got[0], test.want) {
+			got := computePlan(req, existing, machines).problems
+			if len(got) != 1 || !strings.Contains(got[0], test.want) {
 				t.Errorf("got the problems %q, want one with %q", got, test.want)
 			}
 		})

@@ -244,7 +244,8 @@ func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints 
 
 	var f findings
 	for _, peer := range peers {
-		f.addf("%s: it cannot reach %s on port %s: allow that in the firewalls, or choose other addresses with --address",
+		f.addf("%s: it cannot reach %s on port %s: "+
+			"allow that in the firewalls, or choose other addresses with --address",
 			m.target, peer, strings.Join(blocked[peer], ", "))
 	}
 

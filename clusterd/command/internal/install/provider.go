@@ -51,7 +51,9 @@ func installProvider(s source) (string, error) {
 
 	for _, registry := range []string{"registry.terraform.io", "registry.opentofu.org"} {
 		dir := filepath.Join(plugins, registry, "clusterd", "clusterd", providerVersion, platform)
-		if err := writeProgram(filepath.Join(dir, providerName+"_v"+providerVersion), packaging.LocalProvider); err != nil {
+		path := filepath.Join(dir, providerName+"_v"+providerVersion)
+
+		if err := writeProgram(path, packaging.LocalProvider); err != nil {
 			return "", err
 		}
 	}

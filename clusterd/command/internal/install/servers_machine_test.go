@@ -42,7 +42,9 @@ func TestServersJoinOneAtATime(t *testing.T) {
 	t.Setenv("MACHINES", dir)
 	t.Setenv(credentials.EnvFile, filepath.Join(dir, "credentials.json"))
 
-	for _, name := range []string{credentials.EnvAddress, credentials.EnvToken, credentials.EnvCA, credentials.EnvCluster} {
+	for _, name := range []string{
+		credentials.EnvAddress, credentials.EnvToken, credentials.EnvCA, credentials.EnvCluster,
+	} {
 		t.Setenv(name, "")
 	}
 
@@ -55,7 +57,7 @@ func TestServersJoinOneAtATime(t *testing.T) {
 	}
 
 	const (
-		install = "clusterd install --role server --repository-url https://example.com --repository-key $MACHINES/key.gpg"
+		install = "clusterd install --role server --repository-url https://a.test --repository-key $MACHINES/key.gpg"
 		three   = " --cluster prod 10.0.1.1 10.0.1.2 10.0.1.3"
 		count   = "clusterd get servers | grep -cE 'leader|voter'"
 	)
@@ -76,7 +78,7 @@ func TestServersJoinOneAtATime(t *testing.T) {
 	runShell(t, "clusterd cluster list", addresses)
 
 	// A second cluster leaves the login of the first alone, and takes none of its machines.
-	runShell(t, "! "+install+" --cluster test 10.0.1.2", "the data of another cluster than test")
+	runShell(t, "! "+install+" --cluster test 10.0.1.1", "the data of another cluster than test")
 	runShell(t, install+" --cluster test 10.0.1.4", "New cluster test")
 	runShell(t, "! "+install+" 10.0.1.1", "the data of another cluster than test")
 	runShell(t, "clusterd cluster use prod >/dev/null; "+count, "3")

@@ -40,7 +40,8 @@ func newSSHClient(progress io.Writer) (c *sshClient, err error) {
 func (c *sshClient) close() {
 	sockets, _ := os.ReadDir(c.sockets)
 	for _, socket := range sockets {
-		_ = exec.Command("ssh", "-S", filepath.Join(c.sockets, socket.Name()), "-O", "exit", "host").Run() // or it expires
+		path := filepath.Join(c.sockets, socket.Name())
+		_ = exec.Command("ssh", "-S", path, "-O", "exit", "host").Run() // or it expires
 	}
 
 	os.RemoveAll(c.sockets)

@@ -172,7 +172,7 @@ func TestInstall(t *testing.T) {
 		{"directory of root", unsigned, "0.9.0", false, api.MaintenanceDone, "", "0.9.0"},
 		{"open directory", unsigned + "chmod 1777 repository", "0.9.0", false, api.MaintenanceRefused, "root", "1.0.0"},
 		{"open parent", unsigned + "chmod g+w .", "0.9.0", false, api.MaintenanceRefused, "only root", "1.0.0"},
-		{"index of a user", unsigned + "chown 1 repository/P*", "0.9.0", false, api.MaintenanceRefused, "root", "1.0.0"},
+		{"other owner", unsigned + "chown 1 repository/P*", "0.9.0", false, api.MaintenanceRefused, "root", "1.0.0"},
 		{
 			"changed package", "cp repository/clusterd_4.0.0_all.deb repository/clusterd_0.9.0_all.deb",
 			"0.9.0", false, api.MaintenanceRefused, "cannot download", "1.0.0",
