@@ -31,6 +31,8 @@ const (
 	ReasonBackupOverdue     Reason = "backup_overdue"     // a scheduled backup is missing
 	ReasonVolumeUnavailable Reason = "volume_unavailable" // the data is lost or damaged, or waits for a user
 
+	ReasonImageLost Reason = "image_lost" // a loaded image is in use, and on no live node
+
 	ReasonCertificateNotIssued Reason = "certificate_not_issued" // a route gets no first or next certificate
 	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
 	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared

@@ -22,7 +22,7 @@ const (
 
 // ProblemKinds are the kinds that ListProblems reads.
 var ProblemKinds = []api.AnyKind{
-	api.Nodes, api.Servers, api.Notifications, api.Apps, api.Jobs, api.Routes, api.Volumes, api.Pods,
+	api.Nodes, api.Servers, api.Notifications, api.Apps, api.Jobs, api.Routes, api.Volumes, api.Images, api.Pods,
 }
 
 // Cluster is a snapshot of the objects that a caller can read.
@@ -89,6 +89,13 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 			report.add(api.Volumes, meta, listVolumeProblems(o)...)
 			report.add(api.Volumes, meta, findBackupProblem(o, cluster.IsPassive, now))
+		case *api.Image:
+			if len(down) > 0 { // the image may come back with the node
+				report.Undecided[o.Ref()] = o.Status.IsLost()
+				continue
+			}
+
+			report.add(api.Images, meta, findImageProblem(o))
 		case *api.App:
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
 			health := assessApp(o, pods[ref], down, now)
@@ -376,6 +383,18 @@ func listVolumeProblems(v *api.Volume) (problems []*api.Problem) {
 	}
 
 	return problems
+}
+
+func findImageProblem(i *api.Image) *api.Problem {
+	if !i.Status.IsLost() {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonImageLost,
+		Message: "is in use, and on no live node",
+		Detail:  "load " + api.ShortImage(i.Spec.Reference()) + " again with clusterd image load",
+	}
 }
 
 // findBackupProblem returns why a volume has no current backup, or nil. A passive cluster makes none.

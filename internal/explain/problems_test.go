@@ -81,6 +81,10 @@ func TestListProblems(t *testing.T) {
 			"undecided",
 		},
 
+		"lost image":           {[]string{`image web "status":{"use":"in_use"}`}, "image_lost"},
+		"image of a dead node": {[]string{`image web "status":{"use":"in_use"}`, node("dead")}, "node_down undecided"},
+		"kept image":           {[]string{`image web "status":{"use":"in_use","nodes":["w1"]}`}, ""},
+
 		"normal rollout":  {[]string{app(rolling), pod("w1", `"reason":"pulling"`)}, "undecided"},
 		"failing rollout": {[]string{app(`"ready":3,` + rolling), ready, ready, crashing}, "rollout_failed:crash_loop"},
 		"paused rollout":  {[]string{app(`"ready":2,"rollout":{"phase":"paused"}`)}, "rollout_failed"},
