@@ -124,6 +124,7 @@ for tap in m1 m2; do ip link show $tap || ip tuntap add $tap mode tap; ip link s
 	for _, m := range []*machine{l.m1, l.m2} {
 		boots.Go(func() error { return cmp.Or(m.resetDisk(), m.boot(t.Context())) })
 	}
+
 	defer func() { _ = boots.Wait() }() // before the cleanup after a failed build
 
 	l.build(t, firstBuild)

@@ -277,6 +277,7 @@ func (c commands) uploadImage(
 	if err != nil {
 		return result, err
 	}
+
 	defer resp.Body.Close()
 
 	stderr := output.EscapeControls(c.Err)

@@ -186,6 +186,7 @@ func parseFacts(text string) machine {
 			if r := parseRoute(words); r.to.IsValid() {
 				m.routes = append(m.routes, r)
 			}
+
 		case "listener": // tcp LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:(("sshd",pid=1,fd=3))
 			number := words[4][strings.LastIndex(words[4], ":")+1:]
 			m.listeners[port{number, words[0]}] = strings.Trim(quotedPattern.FindString(value), `"`)

@@ -88,7 +88,12 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.StringVarP(&opts.container, "container", "c", "", "container whose log to print (default: the main container)")
 	f.BoolVarP(&opts.follow, "follow", "f", false, "print new lines as they are written")
 	f.IntVar(&opts.tail, "tail", -1, "print only this many last lines of each log; -1 for all")
-	f.DurationVar(&opts.since, "since", 0, "print the lines that are newer than this, such as 10m, also of replaced pods")
+	f.DurationVar(
+		&opts.since,
+		"since",
+		0,
+		"print the lines that are newer than this, such as 10m, also of replaced pods",
+	)
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
 	f.StringSliceVarP(&labels, "selector", "l", nil,
