@@ -108,6 +108,7 @@ var calls = map[string]struct {
 	"server":              {local: "it is the server"},
 	"upgrade":             {args: []string{"1.0.0"}},
 	"maintain":            {local: "it works on its own machine"},
+	"install":             {local: "it needs ssh, and names each step"},
 	"recover":             {local: "files"},
 	"dev up":              {local: "it names each machine that it waits for"},
 	"dev down":            {local: "processes and files"},
