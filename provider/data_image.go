@@ -54,9 +54,13 @@ func readImage(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 
 	image, _ := api.FindLoadedImage(images, namespace, name)
 	if image == nil {
-		diags.AddAttributeError(path.Root("name"), "Image "+name+" is not loaded",
-			fmt.Sprintf("Namespace %s has no such image. Build it, and load it:\n\n"+
-				"  clusterd image load --from-docker %s -n %[1]s", namespace, name))
+		detail := fmt.Sprintf("Namespace %s has no such image. Build it, and load it:\n\n"+
+			"  clusterd image load --from-docker %s -n %[1]s", namespace, name)
+		if ofPodman, _ := api.FindLoadedImage(images, namespace, "localhost/"+name); ofPodman != nil {
+			detail = fmt.Sprintf("Namespace %s has localhost/%s, as Podman calls it. Use that name.", namespace, name)
+		}
+
+		diags.AddAttributeError(path.Root("name"), "Image "+name+" is not loaded", detail)
 
 		return nil
 	}

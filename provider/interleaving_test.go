@@ -353,7 +353,7 @@ func listSummaries(diagnostics string) string {
 
 	for line := range strings.Lines(diagnostics) {
 		if strings.HasPrefix(line, "error ") || strings.HasPrefix(line, "warning ") {
-			summary, _, _ := strings.Cut(line, "It was last written")
+			summary, _, _ := strings.Cut(line, "was last written")
 			summaries = append(summaries, strings.TrimSpace(summary))
 		}
 	}

@@ -3,6 +3,7 @@ package command
 import (
 	"bufio"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"net"
@@ -210,11 +211,14 @@ func testEvents(t *testing.T) {
 func testImages(t *testing.T) {
 	eventuallyPrints(t, []string{"docker.io/library/nginx:1.27", "w1,w2"}, "image", "list", "--nodes")
 
+	base := make([]byte, 3<<20)
+	_, _ = rand.Read(base) // it never fails
+
 	load := func(code string, flags ...string) (stdout, stderr string) {
 		t.Helper()
 
 		path := t.TempDir() + "/own.tar"
-		if err := os.WriteFile(path, archivetest.Build("own:1", "base", code), 0o600); err != nil {
+		if err := os.WriteFile(path, archivetest.Build("own:1", string(base), code), 0o600); err != nil {
 			t.Fatal(err)
 		}
 
@@ -231,8 +235,9 @@ func testImages(t *testing.T) {
 		t.Errorf("first load: got %q, want all layers for all namespaces", progress)
 	}
 
-	if _, progress := load("two", "-n", "default"); !strings.Contains(progress, "namespace default: 1 of 2 layers") {
-		t.Errorf("second load: got %q, want one layer for the namespace", progress)
+	_, progress = load("two", "-n", "default")
+	if !regexp.MustCompile(`(?s)namespace default: 1 of 2 layers.*sent \dKi\n`).MatchString(progress) {
+		t.Errorf("second load: got %q, want one small layer for the namespace", progress)
 	}
 
 	eventuallyPrints(t, []string{api.ShortImage(shared), "w1,w2", "unused"}, "image", "list")

@@ -82,7 +82,7 @@ func (f *feed) run(ctx context.Context) error {
 
 	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
 	start(newKindFollower(f, api.Servers, nil, nil, summarizeServer))
-	start(newKindFollower(f, api.Notifications, nil, nil, summarizeNotification))
+	start(newKindFollower(f, api.Notifications, nil, nil, nil)) // only for the problems
 	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
 	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
 	start(newKindFollower(f, api.Jobs, me.Namespaces, nil, summarizeJob))
@@ -269,7 +269,10 @@ func (w *watchedRows[O]) put(object O) {
 	uid := object.GetMeta().UID
 	w.known[uid] = true
 	w.feed.setObject(uid, object)
-	w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
+
+	if w.summarize != nil {
+		w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
+	}
 }
 
 func (w *watchedRows[O]) remove(uid string) {

@@ -51,11 +51,6 @@ func summarizeServer(s *api.Server) any {
 	return serverSummary{summary: newSummary(&s.Meta, "", s.Status.Message), Snapshots: s.Status.Snapshots}
 }
 
-func summarizeNotification(n *api.Notification) any {
-	failure := api.Deref(n.Status.Failure())
-	return newSummary(&n.Meta, failure.Reason, failure.Message)
-}
-
 type appSummary struct {
 	summary
 	Image    string         `json:"image"`

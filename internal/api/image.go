@@ -33,6 +33,9 @@ const (
 	ImageCopies = 3
 	// ImageRetention is how long a loaded image stays after nothing needs it any more.
 	ImageRetention = 24 * time.Hour
+	// MaxImageLayers limits the layers of all platforms of a loaded image, and with maxImageTags its object.
+	MaxImageLayers = 512
+	maxImageTags   = 500
 	// SharedImageNamespace is the namespace that stores the images which were loaded for all namespaces.
 	SharedImageNamespace = DefaultNamespace
 	// loadedImagePrefix starts the names that loaded images have on nodes. No registry can have its host, so
@@ -68,6 +71,14 @@ func (s ImageSpec) Validate() error {
 
 	if !IsDigest(s.Digest) {
 		errs.Addf("digest", "must be sha256: and 64 hexadecimal digits, got %.80q", s.Digest)
+	}
+
+	if len(s.Layers) > MaxImageLayers {
+		errs.Addf("layers", "must have at most %d entries, got %d", MaxImageLayers, len(s.Layers))
+	}
+
+	if len(s.Tags) > maxImageTags {
+		errs.Addf("tags", "must have at most %d entries: remove some with clusterd image rm", maxImageTags)
 	}
 
 	return errs.Err()

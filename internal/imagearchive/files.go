@@ -13,12 +13,14 @@ import (
 
 // Limits of an archive. A small upload must not take much memory, or cause much work.
 const (
-	maxEntries      = 50_000
-	maxNameLength   = 255     // of an entry, and of the target of a link
-	maxDocumentSize = 4 << 20 // of an index, a manifest or a config
-	maxNames        = 100
-	maxManifests    = 64 // of one image, with its indexes
-	maxLayers       = 256
+	maxEntries       = 50_000
+	maxNameLength    = 255      // of an entry, and of the target of a link
+	maxDocumentSize  = 4 << 20  // of an index, a manifest or a config
+	maxDocumentsSize = 32 << 20 // of all of them, each time that they are read
+	maxListCommas    = 10_000   // in a list of manifests or layers
+	maxNames         = 100
+	maxManifests     = 64 // of one image, with its indexes
+	maxLayers        = 256
 )
 
 // First bytes of compressed data.
@@ -49,11 +51,13 @@ func Decompress(archive io.Reader) (content io.Reader, isCompressed bool, err er
 type files struct {
 	regular map[string]*io.SectionReader
 	links   map[string]string // Docker stores a layer once, and links to it
+
+	documentsSize *int64 // bytes of the documents that were read
 }
 
 // listFiles finds the entries of a tar archive.
 func listFiles(archive *io.SectionReader) (files, error) {
-	found := files{regular: map[string]*io.SectionReader{}, links: map[string]string{}}
+	found := files{regular: map[string]*io.SectionReader{}, links: map[string]string{}, documentsSize: new(int64)}
 	entries := tar.NewReader(archive)
 	end := int64(0) // of the previous file
 

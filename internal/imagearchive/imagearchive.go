@@ -6,6 +6,7 @@ package imagearchive
 
 import (
 	"archive/tar"
+	"bytes"
 	_ "crypto/sha256" // the algorithm of digests
 	"encoding/json"
 	"errors"
@@ -102,6 +103,8 @@ func Read(archive io.ReaderAt, size int64, present []string) ([]*Image, error) {
 }
 
 func readIndex(archive files) (index ocispec.Index, err error) {
+	var doc document
+
 	file := archive.find(ocispec.ImageIndexFile)
 
 	switch {
@@ -110,11 +113,13 @@ func readIndex(archive files) (index ocispec.Index, err error) {
 	case file == nil:
 		return index, errors.New(
 			"it has no index.json and no manifest.json: create it with docker save or podman save, not with export")
-	case decodeFile(file, &index) != nil:
+	case decodeFile(file, &doc) != nil:
 		return index, errors.New("its index.json is not valid")
-	case len(index.Manifests) > maxNames:
+	case len(doc.Manifests) > maxNames:
 		return index, fmt.Errorf("it has more than %d names", maxNames)
 	}
+
+	index.Manifests = doc.Manifests
 
 	return index, nil
 }
@@ -142,9 +147,21 @@ func blobPath(id digest.Digest) string { return "blobs/" + strings.Replace(id.St
 type document struct {
 	ocispec.Platform
 
-	Manifests []ocispec.Descriptor
+	Manifests descriptors
 	Config    struct{ ocispec.Descriptor }
-	Layers    []ocispec.Descriptor
+	Layers    descriptors
+}
+
+// descriptors is a list of bounded length. An empty element takes 3 bytes as JSON, and 120 in memory.
+type descriptors []ocispec.Descriptor
+
+// UnmarshalJSON refuses a long list before it allocates it.
+func (d *descriptors) UnmarshalJSON(text []byte) error {
+	if bytes.Count(text, []byte(",")) > maxListCommas {
+		return errors.New("the list is too long")
+	}
+
+	return json.Unmarshal(text, (*[]ocispec.Descriptor)(d))
 }
 
 // errAbsent means that an archive lacks a manifest or config, such as that of a platform which Docker has not pulled.
@@ -163,6 +180,11 @@ func readDocument(archive files, part ocispec.Descriptor) (doc document, file *i
 
 	if file.Size() > maxDocumentSize {
 		return doc, nil, fmt.Errorf("it has a manifest or config of more than %d bytes", maxDocumentSize)
+	}
+
+	*archive.documentsSize += file.Size()
+	if *archive.documentsSize > maxDocumentsSize {
+		return doc, nil, fmt.Errorf("its manifests and configs have more than %d MiB", maxDocumentsSize>>20)
 	}
 
 	if err := verifyBlob(part.Digest, file); err != nil {
@@ -272,6 +294,10 @@ func (i *Image) addPlatform(archive files, manifest document, isPresent map[stri
 			i.Spec.Layers = append(i.Spec.Layers, id)
 			i.Spec.Size += min(max(layer.Size, 0), 1<<40)
 		}
+	}
+
+	if len(i.Spec.Layers) > api.MaxImageLayers {
+		return fmt.Errorf("its platforms have more than %d layers: save only those of the nodes", api.MaxImageLayers)
 	}
 
 	i.byArchitecture[config.Architecture] = layers

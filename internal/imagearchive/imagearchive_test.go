@@ -7,10 +7,13 @@ import (
 	"io"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
@@ -117,6 +120,31 @@ func TestUnusableArchives(t *testing.T) {
 	windows := archivetest.Files{}
 	windows.SetIndex("web:1", windows.AddImage("windows", "amd64"))
 
+	repeat := func(manifest string, count int) []byte {
+		files := archivetest.Files{}
+		part := files.AddBlob(ocispec.MediaTypeImageManifest, manifest)
+		files.SetIndex("web:1", files.AddIndex(slices.Repeat([]ocispec.Descriptor{part}, count)...))
+
+		return files.Tar()
+	}
+
+	absentConfig := `{"config":{"digest":"sha256:` + strings.Repeat("0", 64) + `"}}`
+
+	wide := archivetest.Files{}
+
+	var platforms []ocispec.Descriptor
+
+	for _, architecture := range []string{"a", "b", "c"} {
+		layers := make([]string, maxLayers)
+		for i := range layers {
+			layers[i] = architecture + strconv.Itoa(i)
+		}
+
+		platforms = append(platforms, wide.AddImage("linux", architecture, layers...))
+	}
+
+	wide.SetIndex("web:1", wide.AddIndex(platforms...))
+
 	build := func(header tar.Header, count int) []byte {
 		var out bytes.Buffer
 
@@ -144,6 +172,9 @@ func TestUnusableArchives(t *testing.T) {
 		"invalid name":        newDockerArchive(`[{"Config":"web.json","RepoTags":["a b"]}]`),
 		"does not contain":    newDockerArchive(`[{"Config":"web.json","RepoTags":["db:1"],"Layers":["out.tar"]}]`),
 		"more than 256":       archivetest.Build("web:1", make([]string, maxLayers+1)...),
+		"more than 512":       wide.Tar(),
+		"more than 32 MiB":    repeat(absentConfig+strings.Repeat(" ", 1<<20), 40),
+		"not valid":           repeat(`{"layers":[`+strings.Repeat("{},", maxListCommas+1)+"{}]}", 1),
 		"files or more":       build(tar.Header{Name: "empty"}, maxEntries),
 		"a name of more than": build(tar.Header{Name: strings.Repeat("x", 5000)}, 1),
 		"sparse":              build(tar.Header{Name: "holes", Size: 1, PAXRecords: holes}, 1),

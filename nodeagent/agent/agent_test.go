@@ -379,10 +379,10 @@ func TestLoadedImageStartsWaitingPods(t *testing.T) {
 	n.awaitPod(func(st api.PodStatus) bool { return st.Reason == "image_unavailable" })
 
 	archive := archivetest.Build("missing:1")
-	image := must(client.Of(n.client, api.Images).Create(t.Context(), &api.Image{
+	image := &api.Image{
 		Meta: api.Meta{Name: "missing", Namespace: "default"},
 		Spec: must(imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil))[0].Spec,
-	}))
+	}
 
 	target := "http://" + n.addr + "/v1/images?reference=" + api.NameOnNodes(image)
 	resp := must(http.DefaultClient.Do(must(http.NewRequest(http.MethodPut, target, bytes.NewReader(archive)))))
@@ -392,6 +392,7 @@ func TestLoadedImageStartsWaitingPods(t *testing.T) {
 		t.Fatalf("loading = %s, want 204", resp.Status)
 	}
 
+	must(client.Of(n.client, api.Images).Create(t.Context(), image)) // last, as in a load
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
 	resp = must(http.Get("http://" + n.addr + "/v1/images"))
 	defer resp.Body.Close()

@@ -221,7 +221,7 @@ func (c mixed) testDockerd(t *testing.T) {
 		t.Errorf("processes and restarts are %v, were %v", after, before)
 	}
 
-	const images = "docker.io/library/nginx:1.0"
+	const images = "/nginx@sha256:"
 	if got := c.runCtr(t, dockerNode, "clusterd", "images", "list", "--quiet"); !strings.Contains(got, images) {
 		t.Errorf("after the prune, the node has the images %q, want %s", got, images)
 	}

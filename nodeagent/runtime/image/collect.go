@@ -67,7 +67,11 @@ func (s *Store) Collect(ctx context.Context) error {
 	excess := used - int64(targetDiskUsage*float64(size))
 
 	s.mu.Lock()
-	p := planCollect(all, s.records, inUse, excess, time.Now())
+	now := time.Now()
+	all = slices.DeleteFunc(all, func(img runtime.Image) bool {
+		return api.IsNameOnNodes(img.Reference) && !s.isSpare(img.Reference, now)
+	})
+	p := planCollect(all, s.records, inUse, excess, now)
 	s.mu.Unlock()
 
 	if len(p.remove) == 0 {
@@ -81,6 +85,7 @@ func (s *Store) Collect(ctx context.Context) error {
 		}
 
 		s.removeRecord(img.Reference)
+		s.wake.Notify() // the cluster learns of a missing copy
 		s.cfg.Log.Info("removed an unused image because the disk is nearly full",
 			"image", img.Reference, "size_mib", img.Size>>20)
 	}
@@ -101,8 +106,8 @@ func (p collectPlan) String() string {
 }
 
 // planCollect chooses images to free a number of bytes, those that were unused for
-// longest first. It skips images that a pod needs, that were loaded, or that were
-// used within minUnusedTime.
+// longest first. It skips images that a pod needs, or that were used within
+// minUnusedTime. Loaded images have no time of use, so they go first.
 func planCollect(all []runtime.Image, known records, inUse map[string]bool, free int64, now time.Time) collectPlan {
 	all = slices.Clone(all)
 	slices.SortFunc(all, func(a, b runtime.Image) int {
@@ -118,7 +123,9 @@ func planCollect(all []runtime.Image, known records, inUse map[string]bool, free
 		}
 
 		r, isKnown := known[img.Reference]
-		if inUse[img.Digest] || api.IsNameOnNodes(img.Reference) || !isKnown || now.Sub(r.UsedAt) < minUnusedTime {
+		isOurs := isKnown || api.IsNameOnNodes(img.Reference)
+
+		if inUse[img.Digest] || !isOurs || now.Sub(r.UsedAt) < minUnusedTime {
 			continue
 		}
 

@@ -10,8 +10,8 @@
 //   - An image that was pulled with credentials is only available to pods whose
 //     credentials the registry has accepted for it.
 //   - A loaded image is only available to pods whose namespace may use its object. No
-//     registry is asked for a name that was loaded.
-//   - A loaded image stays while a pod needs it, or the cluster counts on this copy.
+//     registry is asked for a name that was loaded, except for a tag that has its digest already.
+//   - A loaded image stays while a pod needs it, or the cluster needs it and counts on this copy.
 package image
 
 import (
@@ -51,7 +51,7 @@ type Config struct {
 	Path    string       // file with data about the images; empty: kept in memory
 	Log     hclog.Logger // may be nil
 
-	// ImageAdded is called after a loaded image has arrived. May be nil.
+	// ImageAdded is called after each load of an image, when its object is known. May be nil.
 	ImageAdded func()
 
 	Disk  func() (used, size int64, err error) // usage of the images' disk in bytes; nil: images are never removed
@@ -117,7 +117,7 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	switch loaded, isLoaded := s.askForLoaded(ctx, f); {
 	case loaded != nil:
 		return s.ensureLoaded(ctx, f, loaded)
-	case isLoaded: // the pod may be of a release that was pulled before the name was first loaded
+	case isLoaded && !isResolvedTag(f.Reference):
 		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
 		if errors.Is(err, runtime.ErrNotFound) {
 			err = errNotLoaded
@@ -132,6 +132,13 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	}
 
 	return s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.pull(ctx, f, policy) })
+}
+
+// isResolvedTag reports whether a reference has a tag and a digest, like those of the releases that were pulled before
+// their name was first loaded. Their pods must still start, and no registry can substitute another image.
+func isResolvedTag(reference string) bool {
+	ref, err := api.ParseImage(reference)
+	return err == nil && ref.Tag != "" && ref.Digest != ""
 }
 
 var errNotLoaded = fmt.Errorf("%w: other tags or digests of this name were loaded, so no registry is asked for it",

@@ -65,20 +65,30 @@ func (s *Store) SetLoaded(images []*api.Image) {
 
 // UpdateLoaded takes in the change of one loaded image.
 func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	switch event.Type {
-	case api.EventPut:
-		s.catalog.images[api.NameOnNodes(event.Object)] = event.Object
-	case api.EventDelete:
-		delete(s.catalog.images, api.NameOnNodes(event.Object))
-		s.catalog.deleted[api.NameOnNodes(event.Object)] = true
-	default:
+	if event.Type != api.EventPut && event.Type != api.EventDelete {
 		return
 	}
 
+	name := api.NameOnNodes(event.Object)
+	isAdded := false
+
+	s.mu.Lock()
+
+	if event.Type == api.EventDelete {
+		delete(s.catalog.images, name)
+		s.catalog.deleted[name] = true
+	} else {
+		previous := s.catalog.images[name]
+		isAdded = previous == nil || !previous.Spec.LoadedAt.Equal(event.Object.Spec.LoadedAt)
+		s.catalog.images[name] = event.Object
+	}
+
+	s.mu.Unlock()
 	s.wake.Notify()
+
+	if isAdded && s.cfg.ImageAdded != nil {
+		s.cfg.ImageAdded()
+	}
 }
 
 // findLoaded is api.FindLoadedImage for the images that the node knows.
@@ -210,6 +220,19 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 // mustKeep reports whether the cluster relies on this node's copy of an image, or is about to. object may be nil.
 func (s *Store) mustKeep(object *api.Image) bool {
 	return object != nil && (slices.Contains(object.Status.Nodes, s.cfg.Node) || object.Status.WantsCopyOn(s.cfg.Node))
+}
+
+// isSpare reports whether the node's copy of a loaded image may go before its time, because the disk is too full:
+// nothing needs the image, or the cluster counts on other copies. The caller holds s.mu.
+func (s *Store) isSpare(name string, now time.Time) bool {
+	object := s.catalog.images[name]
+	if object != nil && !object.Status.UnusedSince.IsZero() {
+		return now.Sub(object.Status.UnusedSince) >= minUnusedTime
+	}
+
+	neededAt, isKnown := s.catalog.neededAt[name]
+
+	return s.catalog.isListed && isKnown && !s.mustKeep(object) && now.Sub(neededAt) >= minUnusedTime
 }
 
 // removeIfExpired removes the copy of a loaded image some time after it was last needed. An image without an object

@@ -28,10 +28,6 @@ func (s *Store) Receive(ctx context.Context, reference string, omitted []string,
 	s.cfg.Log.Info("loaded image received", "image", reference)
 	s.wake.Notify()
 
-	if s.cfg.ImageAdded != nil {
-		s.cfg.ImageAdded()
-	}
-
 	return img, nil
 }
 

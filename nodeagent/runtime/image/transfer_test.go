@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,6 +88,62 @@ func TestLoadedNameNeverReachesARegistry(t *testing.T) {
 			t.Errorf("another namespace gets %+v as %s", img, reference)
 		}
 	}
+}
+
+func TestLoadKeepsTheRegistryOfEarlierReleases(t *testing.T) {
+	other := image.New(image.Config{Runtime: fake.New()})
+	s := image.New(image.Config{Runtime: fake.New(), Cluster: peer{other, []*api.Image{load(t, other, "web:2")}}})
+
+	earlier := runtime.Fetch{Namespace: "shop", Reference: "web:1@" + fake.Digest("web:1", fake.Serve())}
+	if _, err := s.Ensure(t.Context(), earlier, image.IfAbsent); err != nil {
+		t.Errorf("got %v, want the image from its registry", err)
+	}
+}
+
+func TestFullDiskTakesOnlySpareLoadedImages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var inUse []string
+
+		s := image.New(image.Config{
+			Runtime: fake.New(),
+			Node:    "w1",
+			InUse:   func() []string { return inUse },
+			Disk:    func() (int64, int64, error) { return 1 << 40, 1 << 40, nil },
+		})
+
+		here, elsewhere := []string{"w1"}, []string{"w2", "w3", "w4"}
+
+		var objects []*api.Image
+
+		for name, status := range map[string]api.ImageStatus{
+			"kept-for-rollback": {Use: api.ImageInHistory, Nodes: here},
+			"kept-for-pod":      {Use: api.ImageInUse, Nodes: elsewhere},
+			"surplus":           {Use: api.ImageInUse, Nodes: elsewhere},
+			"unused":            {UnusedSince: time.Now(), Nodes: here},
+		} {
+			object := load(t, s, name+":1")
+			object.Status = status
+			objects = append(objects, object)
+
+			if name == "kept-for-pod" {
+				inUse = []string{object.Spec.Reference()}
+			}
+		}
+
+		s.SetLoaded(objects)
+		time.Sleep(time.Hour)
+
+		if err := s.Collect(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		left, err := s.List(t.Context())
+		isSpare := func(img runtime.Image) bool { return !strings.Contains(img.Reference, "/kept-") }
+
+		if len(left) != 2 || slices.ContainsFunc(left, isSpare) {
+			t.Errorf("got the images %+v (%v), want the two to keep", left, err)
+		}
+	})
 }
 
 func TestPrivateImageIsCopiedOnlyForItsGrant(t *testing.T) {

@@ -193,12 +193,16 @@ func RemoveImage(t *Txn, ref api.Ref) error {
 	return err
 }
 
-// CheckImageLimit refuses another load into a namespace that has too many images.
-func CheckImageLimit(usable []*api.Image, namespace string) error {
+// CheckImageLimit refuses a new image if its namespace has too many. usable has those that the namespace may use.
+func CheckImageLimit(usable []*api.Image, added *api.Image) error {
 	count := 0
 
 	for _, image := range usable {
-		if image.Spec.Shared == (namespace == "") {
+		if image.Ref() == added.Ref() {
+			return nil
+		}
+
+		if image.Spec.Shared == added.Spec.Shared {
 			count++
 		}
 	}

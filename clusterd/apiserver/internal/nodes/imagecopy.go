@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -86,14 +87,24 @@ func (m *Manager) serveLoadedArchive(w http.ResponseWriter, r *httpapi.Request) 
 		return errNotNeeded(r.By)
 	}
 
+	if architecture := findNode(snap, r.By.Name).Status.Arch; !slices.Contains(image.Spec.Architectures, architecture) {
+		return api.Errorf(api.Conflict, "it was loaded for %s, and node %s is %s: build it for both, or set placement",
+			strings.Join(image.Spec.Architectures, ", "), r.By.Name, architecture)
+	}
+
 	query := url.Values{"reference": {api.NameOnNodes(image)}}
 
 	isSent, err := m.copyImage(w, r, snap, shuffle(image.Status.Nodes), query)
-	if err == nil && !isSent {
-		err = api.Errorf(api.Conflict, "it was loaded, and no live node has it: load it again")
+
+	switch {
+	case err != nil || isSent:
+		return err
+	case len(image.Status.Nodes) > 0:
+		return api.Errorf(api.Conflict, "it was loaded, and its nodes (%s) have not sent it: check them, or load it again",
+			strings.Join(image.Status.Nodes, ", "))
 	}
 
-	return err
+	return api.Errorf(api.Conflict, "it was loaded, and no live node has it: load it again")
 }
 
 // servePulledArchive answers GET …/pulled-image for a node whose pod needs an image of an unavailable registry. The

@@ -67,10 +67,6 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if err := kinds.CheckImageLimit(usable, namespace); err != nil {
-		return err
-	}
-
 	upload, err := readUpload(file, size, usable)
 	if err != nil {
 		return err
@@ -84,6 +80,10 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	image := newImageObject(namespace, upload)
+	if err := kinds.CheckImageLimit(usable, image); err != nil {
+		return err
+	}
+
 	r.AddAuditedAction(api.VerbLoad, image.Ref())
 
 	w.Header().Set("Content-Type", "application/x-ndjson")

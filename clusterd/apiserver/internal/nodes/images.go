@@ -92,10 +92,6 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
-	if err := kinds.CheckImageLimit(images, namespace); err != nil {
-		return err
-	}
-
 	candidates, err := m.rankNodes(snap, images, offer)
 	if err != nil {
 		return err
@@ -108,6 +104,7 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 	}
 
 	slices.Sort(answer.Present)
+	answer.Present = slices.Compact(answer.Present)
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
 
 	return nil

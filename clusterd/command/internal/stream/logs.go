@@ -421,6 +421,7 @@ type logSource struct {
 	uid      string // of the pod; if it is empty, the name selects the newest one
 	node     string // of the route, or where the log stays after the pod is deleted
 	previous bool   // the run before the last restart of the container
+	replaced bool   // the log is not followed
 }
 
 // printSources prints several logs at the same time, each line after the name of its pod, or for a
@@ -456,7 +457,7 @@ func (o logOptions) newLogQuery(source logSource) url.Values {
 	}
 
 	setIf(o.container != "", "container", o.container)
-	setIf(o.follow, "follow", "true")
+	setIf(o.follow && !source.replaced, "follow", "true")
 	setIf(o.tail >= 0, "tail", strconv.Itoa(o.tail))
 	setIf(o.since > 0, "since", o.since.String())
 	setIf(source.previous, "previous", "true")
@@ -499,7 +500,7 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 			return nil
 		}
 
-		if !l.opts.follow || !hasConnected || l.ended.Load() {
+		if !params.Has("follow") || !hasConnected || l.ended.Load() {
 			return err
 		}
 

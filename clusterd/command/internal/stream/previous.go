@@ -152,7 +152,9 @@ func (l *logPrinter) printReplaced(ctx context.Context, logs []api.PodLog, curre
 	}
 }
 
-func newLogSource(l api.PodLog) logSource { return logSource{pod: l.Pod, uid: l.UID, node: l.Node} }
+func newLogSource(l api.PodLog) logSource {
+	return logSource{pod: l.Pod, uid: l.UID, node: l.Node, replaced: true}
+}
 
 // hasRestarted reports whether the container whose log is printed was restarted in the pod.
 func (l *logPrinter) hasRestarted(p *api.Pod) bool {
