@@ -55,7 +55,9 @@ func readImage(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 	image, _ := api.FindLoadedImage(images, namespace, name)
 	if image == nil {
 		detail := fmt.Sprintf("Namespace %s has no such image. Build it, and load it:\n\n"+
-			"  clusterd image load --from-docker %s -n %[1]s", namespace, name)
+			"  clusterd image load --from-docker %s -n %[1]s\n\n"+
+			"If this configuration creates the namespace, first apply that with -target. "+
+			"For terraform destroy, add -refresh=false.", namespace, name)
 		if ofPodman, _ := api.FindLoadedImage(images, namespace, "localhost/"+name); ofPodman != nil {
 			detail = fmt.Sprintf("Namespace %s has localhost/%s, as Podman calls it. Use that name.", namespace, name)
 		}

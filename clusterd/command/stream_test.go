@@ -240,6 +240,10 @@ func testImages(t *testing.T) {
 		t.Errorf("second load: got %q, want one small layer for the namespace", progress)
 	}
 
+	if _, progress := load("two"); !strings.Contains(progress, "for namespace default") {
+		t.Errorf("load of a name that the namespace has: got %q, want it for that namespace", progress)
+	}
+
 	eventuallyPrints(t, []string{api.ShortImage(shared), "w1,w2", "unused"}, "image", "list")
 	ok(t, "image", "rm", "own:1")
 	refused(t, "--all-namespaces", "image", "rm", "own:1")

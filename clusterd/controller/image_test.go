@@ -104,7 +104,7 @@ func (tc *testCluster) startImageNode(name string) imageNode {
 	}}
 }
 
-func (tc *testCluster) loadImage(name, code string) {
+func (tc *testCluster) loadImage(name, code string) (response string) {
 	tc.t.Helper()
 
 	resp, err := tc.client.Do(tc.ctx, client.Request{
@@ -117,9 +117,12 @@ func (tc *testCluster) loadImage(name, code string) {
 	}
 	defer resp.Body.Close()
 
-	if got, err := io.ReadAll(resp.Body); !strings.Contains(string(got), `{"status":"done"`) {
+	got, err := io.ReadAll(resp.Body)
+	if !strings.Contains(string(got), `{"status":"done"`) {
 		tc.t.Fatalf("load %s: got %s (%v), want success", name, got, err)
 	}
+
+	return string(got)
 }
 
 func (tc *testCluster) listImages() []*api.Image {
@@ -245,5 +248,24 @@ func TestImageOutlivesItsNodes(t *testing.T) {
 		tc.waitFor("the images of the namespace are gone", 10*time.Minute, func() bool {
 			return len(tc.listImages()) == 0 && third.countImages(t) == 0
 		})
+	})
+}
+
+func TestLoadNamesTheAppsThatKeepAnOlderDigest(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		node := tc.startImageNode("w1")
+		defer node.powerOff()
+
+		tc.loadImage("web", "first")
+		tc.rollOut("name", `{"image":"web"}`, time.Minute)
+		tc.rollOut("tag", `{"image":"web:latest"}`, time.Minute)
+		tc.rollOut("digest", `{"image":"`+tc.listImages()[0].Spec.Reference()+`"}`, time.Minute)
+
+		want := `["app/` + tc.ns + `/name","app/` + tc.ns + `/tag"]`
+		if got := tc.loadImage("web", "second"); !strings.Contains(got, want) {
+			t.Errorf("got %s, want the apps %s", got, want)
+		}
 	})
 }

@@ -90,11 +90,6 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.Volumes, meta, listVolumeProblems(o)...)
 			report.add(api.Volumes, meta, findBackupProblem(o, cluster.IsPassive, now))
 		case *api.Image:
-			if len(down) > 0 { // the image may come back with the node
-				report.Undecided[o.Ref()] = o.Status.IsLost()
-				continue
-			}
-
 			report.add(api.Images, meta, findImageProblem(o))
 		case *api.App:
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
@@ -393,7 +388,7 @@ func findImageProblem(i *api.Image) *api.Problem {
 	return &api.Problem{
 		Reason:  api.ReasonImageLost,
 		Message: "is in use, and on no live node",
-		Detail:  "load " + api.ShortImage(i.Spec.Reference()) + " again with clusterd image load",
+		Detail:  "start a node that had " + api.ShortImage(i.Spec.Reference()) + ", or run clusterd image load again",
 	}
 }
 

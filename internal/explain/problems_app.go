@@ -17,7 +17,7 @@ const (
 
 // IsCrash reports whether a cause means that pods fail repeatedly. They may be ready in between.
 func IsCrash(cause api.Reason) bool {
-	return cause == api.ReasonCrashLoop || cause == api.ReasonOutOfMemory
+	return cause == api.ReasonCrashLoop || cause == api.ReasonOutOfMemory || cause == api.ReasonPodFailed
 }
 
 // appHealth is the result of assessApp.
@@ -141,7 +141,7 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	case isFailing || (isShort && !isExplained):
 		cause := cmp.Or(blocker, tally.cause)
 		if isReplacing && tally.failing == 0 && cause != api.ReasonUnschedulable {
-			cause = cmp.Or(blocker, api.ReasonCrashLoop)
+			cause = cmp.Or(blocker, api.ReasonPodFailed)
 		}
 
 		return appHealth{problem: describeAppProblem(a, tally, cause)}

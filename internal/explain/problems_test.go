@@ -82,7 +82,7 @@ func TestListProblems(t *testing.T) {
 		},
 
 		"lost image":           {[]string{`image web "status":{"use":"in_use"}`}, "image_lost"},
-		"image of a dead node": {[]string{`image web "status":{"use":"in_use"}`, node("dead")}, "node_down undecided"},
+		"image of a dead node": {[]string{`image web "status":{"use":"in_use"}`, node("dead")}, "node_down image_lost"},
 		"kept image":           {[]string{`image web "status":{"use":"in_use","nodes":["w1"]}`}, ""},
 
 		"normal rollout":  {[]string{app(rolling), pod("w1", `"reason":"pulling"`)}, "undecided"},

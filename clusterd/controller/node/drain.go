@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -66,9 +67,10 @@ func (p drainPlan) String() string {
 type appFinder func(*api.Pod) (*api.App, []*api.Pod)
 
 // computeDrainPlan returns the next step for a node. pods are those on the node, and volumes those that it has or
-// moves. The status stores when the drain started, so that another leader can continue it.
+// moves. images are all loaded ones. The status stores when the drain started, so that another leader can continue it.
 func computeDrainPlan(
-	n *api.Node, pods []*api.Pod, volumes []*api.Volume, appOf appFinder, nodes map[string]*api.Node, now time.Time,
+	n *api.Node, pods []*api.Pod, volumes []*api.Volume, images []*api.Image,
+	appOf appFinder, nodes map[string]*api.Node, now time.Time,
 ) (p drainPlan) {
 	drain := n.Effective.Drain
 	if drain == nil {
@@ -95,8 +97,13 @@ func computeDrainPlan(
 		}
 	}
 
+	var copies []string
+	if left > 0 {
+		copies = describeLastCopies(n, images, nodes)
+	}
+
 	st.Remaining = len(remaining)
-	if st.Remaining+st.Volumes == 0 {
+	if st.Remaining+st.Volumes+len(copies) == 0 {
 		st.Phase = api.DrainDone
 		if st.EndedAt.IsZero() {
 			st.EndedAt = now
@@ -108,7 +115,7 @@ func computeDrainPlan(
 	st.Phase = api.DrainRunning
 	st.EndedAt = time.Time{}
 	st.StopsAt = stopsAt
-	st.WaitingFor = describeMoves(n, volumes)
+	st.WaitingFor = append(describeMoves(n, volumes), copies...)
 
 	if left <= 0 {
 		st.Phase = api.DrainDeadline
@@ -188,6 +195,32 @@ func describeMoves(n *api.Node, volumes []*api.Volume) (lines []string) {
 		if why != "" && len(lines) < maxDrainWaits {
 			lines = append(lines, fmt.Sprintf("volume %s/%s %s", v.Meta.Namespace, v.Meta.Name, why))
 		}
+	}
+
+	return lines
+}
+
+// describeLastCopies returns a line for each needed image that only drained nodes have, n among them. It returns none
+// if no other node can take a copy, so the drain of the only node ends with its pods.
+func describeLastCopies(n *api.Node, images []*api.Image, nodes map[string]*api.Node) (lines []string) {
+	keepsImages := func(name string) bool {
+		other := nodes[name]
+		return other != nil && other.Effective.Drain == nil && other.Status.Arch == n.Status.Arch
+	}
+	canTakeCopy := func(name string) bool { return keepsImages(name) && nodes[name].Status.Health.Schedulable() }
+
+	for _, image := range images {
+		holders := image.Status.Nodes
+		isLast := slices.Contains(holders, n.Meta.Name) && !slices.ContainsFunc(holders, keepsImages)
+
+		if isLast && image.Status.Use != "" && len(lines) < maxDrainWaits {
+			lines = append(lines, fmt.Sprintf("image %s/%s is copied to another node",
+				image.Meta.Namespace, api.ShortImage(image.Spec.Reference())))
+		}
+	}
+
+	if len(lines) == 0 || !slices.ContainsFunc(slices.Collect(maps.Keys(nodes)), canTakeCopy) {
+		return nil
 	}
 
 	return lines
@@ -307,7 +340,8 @@ func reconcileDrain(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 		return app, reconcile.By(r.Snapshot, api.Pods, "app", pod.Meta.Namespace, pod.Spec.App)
 	}
 	pods := reconcile.By(r.Snapshot, api.Pods, "node", "", r.Ref.Name)
-	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), findApp, r.Snapshot.Nodes(), api.Now())
+	images := reconcile.List(r.Snapshot, api.Images, "")
+	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), images, findApp, r.Snapshot.Nodes(), api.Now())
 
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
@@ -57,7 +58,7 @@ func TestDrainPlanGolden(t *testing.T) {
 			return nil, workload.Filter(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
 		}
 
-		return computeDrainPlan(n, onNode, nil, appOf, nil, plantest.Now)
+		return computeDrainPlan(n, onNode, nil, nil, appOf, nil, plantest.Now)
 	})
 }
 
@@ -178,9 +179,45 @@ func TestDrainWaitsForMoves(t *testing.T) {
 			n.Status.Drain = &api.DrainStatus{StartedAt: plantest.Ago(test.started)}
 			v := &api.Volume{Status: api.VolumeStatus{Node: "w1", Move: test.move, Data: api.VolumeData{Size: "1Gi"}}}
 
-			got := computeDrainPlan(n, nil, []*api.Volume{v}, nil, nil, plantest.Now).status
+			got := computeDrainPlan(n, nil, []*api.Volume{v}, nil, nil, nil, plantest.Now).status
 			if got.Phase != test.want || (len(got.WaitingFor) == 0) != (test.want == api.DrainDone) {
 				t.Errorf("got %+v, want %s, and what it waits for", got, test.want)
+			}
+		})
+	}
+}
+
+func TestDrainWaitsForTheLastCopyOfAnImage(t *testing.T) {
+	newNode := func(name string, drain *api.Drain) *api.Node {
+		n := &api.Node{Meta: api.Meta{Name: name}}
+		n.Effective.Drain = drain
+		n.Status.Health.Verdict = api.VerdictReady
+
+		return n
+	}
+
+	drain := &api.Drain{Deadline: "1h"}
+
+	for name, test := range map[string]struct {
+		image     api.ImageStatus
+		otherNode *api.Drain
+		elapsed   time.Duration
+		want      string
+	}{
+		"last copy":          {api.ImageStatus{Use: api.ImageInHistory, Nodes: []string{"w1"}}, nil, 0, api.DrainRunning},
+		"copied":             {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1", "w2"}}, nil, 0, api.DrainDone},
+		"unused":             {api.ImageStatus{Nodes: []string{"w1"}}, nil, 0, api.DrainDone},
+		"no node for a copy": {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1"}}, drain, 0, api.DrainDone},
+		"after the deadline": {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1"}}, nil, time.Hour, api.DrainDone},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNode("w1", drain)
+			n.Status.Drain = &api.DrainStatus{StartedAt: plantest.Now.Add(-test.elapsed)}
+			nodes := map[string]*api.Node{"w1": n, "w2": newNode("w2", test.otherNode)}
+
+			got := computeDrainPlan(n, nil, nil, []*api.Image{{Status: test.image}}, nil, nodes, plantest.Now).status
+			if got.Phase != test.want {
+				t.Errorf("got %+v, want the phase %s", got, test.want)
 			}
 		})
 	}

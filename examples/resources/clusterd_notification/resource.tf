@@ -1,18 +1,12 @@
-variable "chat_url" {
-  type      = string
-  ephemeral = true
-  default   = "https://chat.example.com/hooks/replace-this"
-}
-
 # Whoever may write the secret can redirect the messages, so only admins have a role here.
 resource "clusterd_namespace" "hooks" {
   name = "hooks"
 }
 
+# After the apply: clusterd secret set chat url -n hooks
 resource "clusterd_secret" "chat" {
   namespace = clusterd_namespace.hooks.name
   name      = "chat"
-  data_wo   = { url = var.chat_url }
 }
 
 resource "clusterd_notification" "ops" {

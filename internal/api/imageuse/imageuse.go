@@ -20,6 +20,7 @@ type Workloads struct {
 type User struct {
 	Ref       api.Ref // of a pod only if it has no app or job
 	Reference string  // as the object has it, with the digest to which its tag was resolved
+	Declared  string  // as the current spec of an app or job has it; empty for rollouts and pods
 	Use       api.ImageUse
 }
 
@@ -33,9 +34,9 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 
 	seen := map[User]bool{}
 
-	add := func(ref api.Ref, use api.ImageUse, references map[string]string) {
+	add := func(ref api.Ref, use api.ImageUse, references, declared map[string]string) {
 		for _, container := range slices.Sorted(maps.Keys(references)) {
-			user := User{Ref: ref, Reference: references[container], Use: use}
+			user := User{Ref: ref, Reference: references[container], Declared: declared[container], Use: use}
 			if seen[user] {
 				continue
 			}
@@ -50,21 +51,21 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 
 	for _, app := range w.Apps {
 		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
-		add(ref, api.ImageInUse, app.Effective.Images())
-		add(ref, api.ImageInHistory, listRolloutImages(app.Status.Rollout))
+		add(ref, api.ImageInUse, app.Effective.Images(), app.Spec.Images())
+		add(ref, api.ImageInHistory, listRolloutImages(app.Status.Rollout), nil)
 
 		for _, rollout := range app.Status.History {
-			add(ref, api.ImageInHistory, listRolloutImages(rollout))
+			add(ref, api.ImageInHistory, listRolloutImages(rollout), nil)
 		}
 	}
 
 	for _, job := range w.Jobs {
-		add(api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), api.ImageInUse, job.Effective.Images())
+		add(api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), api.ImageInUse, job.Effective.Images(), job.Spec.Images())
 	}
 
 	for _, pod := range w.Pods {
 		if !pod.Status.Phase.HasEnded() {
-			add(findOwner(pod), api.ImageInUse, pod.Spec.Images())
+			add(findOwner(pod), api.ImageInUse, pod.Spec.Images(), nil)
 		}
 	}
 

@@ -141,8 +141,8 @@ func isResolvedTag(reference string) bool {
 	return err == nil && ref.Tag != "" && ref.Digest != ""
 }
 
-var errNotLoaded = fmt.Errorf("%w: other tags or digests of this name were loaded, so no registry is asked for it",
-	runtime.ErrUnavailable)
+var errNotLoaded = fmt.Errorf("%w: other tags or digests of this name were loaded, so no registry is asked for it "+
+	"until they are removed", runtime.ErrUnavailable)
 
 // pullOnce calls get when a slot is free, or waits for the result of another caller that needs the same image.
 func (s *Store) pullOnce(ctx context.Context, f runtime.Fetch, get getFunc) (runtime.Image, error) {

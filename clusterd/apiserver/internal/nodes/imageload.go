@@ -295,11 +295,11 @@ func listOutdated(snap *state.Snapshot, by state.Caller, namespace string, loade
 		isReplaced := image.Spec.Digest != loaded.Digest && (image.Spec.Shared || !loaded.Shared)
 
 		for _, user := range users {
-			tag, _ := api.ParseImage(user.Reference) // it has matched an image
-			isPinned := tag.Digest != "" && user.Use == api.ImageInUse
-			tag.Digest = ""
+			declared, err := api.ParseImage(user.Declared)
+			namesTag := err == nil && declared.Digest == "" && loaded.Matches(declared)
+			isPinned := user.Reference != user.Declared
 
-			if isReplaced && isPinned && loaded.Matches(tag) && auth.CanRead(by, user.Ref) {
+			if isReplaced && namesTag && isPinned && auth.CanRead(by, user.Ref) {
 				outdated = append(outdated, user.Ref.String())
 			}
 		}

@@ -226,7 +226,7 @@ func (m *Manager) serveRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 			return api.Errorf(api.NotFound, "no loaded image has this name: see clusterd image list")
 		case image.Spec.Shared && namespace != "":
 			return api.Errorf(api.Conflict,
-				"it was loaded for all namespaces: an admin can remove it with --all-namespaces")
+				"it was loaded for all namespaces: add --all-namespaces, which needs an admin")
 		case ref.Digest == "" && len(image.Spec.Tags) > 1:
 			return kinds.RemoveImageTags(t, image, []string{ref.Tag})
 		}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,7 +38,8 @@ With --from-docker, the arguments are names of images that the program docker ha
 Otherwise they are tar files from docker save or podman save, or OCI image layouts. They
 may be compressed with gzip.
 
-If an admin loads a file and selects no namespace, the image is for all namespaces.`,
+If an admin loads a file and selects no namespace, the image is for all namespaces, unless
+the default namespace has its own image of that name.`,
 		Example: `  clusterd image load --from-docker web
   clusterd set image app/web "$(clusterd image load --from-docker web)"
   clusterd image load nginx.tar --all-namespaces`,
@@ -204,6 +206,18 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []str
 	var namespace string
 	var answer api.ImageOfferAnswer
 	var err error
+
+	if len(scopes) > 1 { // the namespace's own image would hide a shared one
+		usable, err := cl.ListUsableImages(ctx, scopes[1])
+		if err != nil && !api.Is(err, api.Denied) {
+			return err
+		}
+
+		isOwn := func(i *api.Image) bool { return !i.Spec.Shared && i.Spec.Repository == image.Spec.Repository }
+		if slices.ContainsFunc(usable, isOwn) {
+			scopes = scopes[1:]
+		}
+	}
 
 	offer := api.ImageOffer{Architectures: image.Spec.Architectures, Layers: image.Spec.Layers}
 
