@@ -11,11 +11,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-)
 
-// mirrorVersion is the version of the provider in each mirror. It must never change,
-// because the lock files of users contain it.
-const mirrorVersion = "0.1.0"
+	"github.com/clusterd/terraform-provider-clusterd/packaging"
+)
 
 // launcher is the provider package that Terraform installs: a script that runs the current
 // provider next to the mirror. Its text must never change, because the lock files of users
@@ -23,9 +21,6 @@ const mirrorVersion = "0.1.0"
 const launcher = `#!/bin/sh
 exec "$(dirname "$(readlink -f "$0")")/../../../../../terraform-provider-clusterd" "$@"
 `
-
-// registries are the hosts in the provider addresses of Terraform and OpenTofu.
-var registries = []string{"registry.terraform.io", "registry.opentofu.org"}
 
 // cliConfigFile is the CLI configuration of Terraform and OpenTofu, in the directory of the mirror.
 const cliConfigFile = "terraform.tfrc"
@@ -60,11 +55,7 @@ func writeMirror(dir, provider string) error {
 		return fmt.Errorf("the provider is not in the directory of clusterd: run make build (%w)", err)
 	}
 
-	platform := runtime.GOOS + "_" + runtime.GOARCH
-	program := "terraform-provider-clusterd_v" + mirrorVersion
-
-	for _, host := range registries {
-		path := filepath.Join(dir, host, "clusterd", "clusterd", mirrorVersion, platform, program)
+	for _, path := range packaging.ListProviderPaths(dir) {
 		if err := writePackage(path, provider); err != nil {
 			return fmt.Errorf("write the provider mirror: %w", err)
 		}
@@ -125,7 +116,7 @@ func removeFile(path string) error {
 // the mirror, and all others from their registries.
 func formatCLIConfig(mirror string) string {
 	var ours []string
-	for _, host := range registries {
+	for _, host := range packaging.Registries {
 		ours = append(ours, strconv.Quote(host+"/clusterd/*"))
 	}
 

@@ -26,8 +26,8 @@ import (
 const (
 	ServerDataDir = "/var/lib/clusterd/server"
 	NodeDataDir   = "/var/lib/clusterd/agent"
-	// NodeIdentityDir has the key and the CA of a node that has joined.
-	NodeIdentityDir = NodeDataDir + "/identity"
+	// NodeIdentityDir is the directory in a node's data that has its key and the CA, once it has joined.
+	NodeIdentityDir = "identity"
 
 	// NodeGossipPort differs from the servers' port, so that one machine can be a server and a node.
 	NodeGossipPort = 7947
@@ -156,7 +156,7 @@ var versionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.+~-]*$`)
 // CheckVersion returns an error unless version can be that of clusterd, or of its Debian package.
 func CheckVersion(version string) error {
 	if !versionPattern.MatchString(version) {
-		return fmt.Errorf("must be a version of nodeagent, such as 0.1.0 or 0.1.0-rc1, got %q", version)
+		return fmt.Errorf("must be a version of clusterd, such as 0.1.0 or 0.1.0-rc1, got %q", version)
 	}
 
 	return nil

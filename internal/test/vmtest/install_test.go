@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
@@ -266,10 +267,8 @@ func checkUnchanged(t *testing.T, m *machine, script string, do func()) {
 
 	do()
 
-	for line := range strings.Lines(runOn(t, m, script)) {
-		if !strings.Contains(before, line) {
-			t.Errorf("%s has changed: %s", m.name(), line)
-		}
+	if diff := gocmp.Diff(before, runOn(t, m, script)); diff != "" {
+		t.Errorf("%s has changed:\n%s", m.name(), diff)
 	}
 }
 
@@ -367,6 +366,10 @@ func (l *lab) testFiveCommands(t *testing.T) {
 
 	l.must(t, fetchPage)
 	t.Logf("from the bare machine to an HTTPS answer: %s", time.Since(began).Round(time.Second))
+
+	l.write(t, "home/index.html", page+", second release")
+	l.must(t, commands[1]+"; "+commands[2]+"; "+commands[4], "1 changed")
+	l.must(t, fetchPage, "second release")
 
 	runOn(t, l.m1, "restic version") // the packages recommend it
 

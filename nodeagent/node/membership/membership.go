@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
@@ -52,7 +53,7 @@ func (m Membership) AllServers() []string {
 func Path(dataDir string) string { return filepath.Join(dataDir, "cluster.json") }
 
 // IdentityDir returns the directory with the key and the certificates of the node.
-func IdentityDir(dataDir string) string { return filepath.Join(dataDir, "identity") }
+func IdentityDir(dataDir string) string { return filepath.Join(dataDir, provision.NodeIdentityDir) }
 
 // LoadIdentityFor returns the node's identity, preferably with a certificate for a machine. If the disk was
 // full when the machine was admitted, only the run directory has that one.

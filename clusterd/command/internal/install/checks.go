@@ -22,6 +22,9 @@ const (
 	maxServers = 5
 )
 
+// seeUninstall names no command, because the guide says which data each one deletes.
+const seeUninstall = "remove it as in the guide Operations, section Uninstall"
+
 // findProblems returns all that would keep the plan from working, each with the way out.
 func (p *plan) findProblems() (problems []string) {
 	if !p.cluster.exists && !p.members[0].has(maintenance.Server) {
@@ -179,10 +182,9 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 
 	switch {
 	case d.hasData && !d.isRunning:
-		f.addf("its %s has data, and does not run: start it with systemctl start %s, "+
-			"or delete its data with apt-get purge %[2]s", role, daemon)
+		f.addf("its %s has data, and does not run: start it with systemctl start %s", role, daemon)
 	case d.hasData && daemon == maintenance.Node && !isListed:
-		f.addf("its node %s was deleted from the cluster: to add it again, first run apt-get purge %s", m.name, daemon)
+		f.addf("its node %s was deleted from the cluster: to add it again, first %s", m.name, seeUninstall)
 	case d.hasData:
 	case hasOwnSettings:
 		f.addf("%s has your own settings, which may belong to data elsewhere: "+

@@ -115,7 +115,7 @@ func renderInspection() string {
 		serverFiles = append(serverFiles, path.Join(provision.ServerDataDir, name))
 	}
 
-	nodeKey, _, nodeCA := pki.FilePaths(provision.NodeIdentityDir)
+	nodeKey, _, nodeCA := pki.FilePaths(path.Join(provision.NodeDataDir, provision.NodeIdentityDir))
 
 	return inspectFunctions +
 		call("inspect_machine", provision.SourceList, provision.LocalURI, provision.LocalRepository) +
@@ -133,18 +133,22 @@ func (in *installer) inspect(ctx context.Context, target string) (machine, error
 	before := time.Now()
 
 	facts, err := in.ssh.runScript(ctx, target, renderInspection())
-	if err != nil {
-		return machine{}, err
+	m := parseFacts(facts)
+
+	// The images of some clouds refuse root with a message on the standard output.
+	isExplained := err != nil && strings.TrimSpace(facts) == ""
+	if answer := tail(facts); m.clock.IsZero() && !isExplained {
+		return m, fmt.Errorf("the machine did not run the script: check that ssh %s starts a shell%s",
+			target, answer.quote())
 	}
 
-	m := parseFacts(facts)
+	if err != nil {
+		return m, err
+	}
+
 	m.target = target
 	m.host = host
 	m.skew = max(0, time.Until(m.clock)) + min(0, m.clock.Sub(before))
-
-	if m.clock.IsZero() {
-		return m, fmt.Errorf("the machine did not run the script: check that ssh %s starts a shell", target)
-	}
 
 	return m, nil
 }

@@ -3,6 +3,7 @@ export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin"
 
 # inspect_machine SOURCE_LIST LOCAL_URI LOCAL_REPOSITORY
 inspect_machine() {
+	echo # the login shell may have printed half a line
 	echo "time $(date +%s)"
 	echo "hostname $(uname -n)"
 	echo "boot $(cat /proc/sys/kernel/random/boot_id)"

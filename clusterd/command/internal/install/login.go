@@ -116,7 +116,7 @@ func (in *installer) connectToMember(ctx context.Context, machines []machine, fi
 	m := machines[i]
 
 	return in.do(ctx, "reading the admin token of "+m.target, func(ctx context.Context) error {
-		return in.connectAsAdmin(ctx, m, m.server.settings["advertise"])
+		return in.connectAsAdmin(ctx, m, cmp.Or(m.server.settings["advertise"], m.findDefaultAddress().String()))
 	})
 }
 
@@ -179,8 +179,8 @@ func checkMembership(machines []machine, ca []byte, label string) error {
 			}
 
 			errs = append(errs, fmt.Errorf("%s: its %s has the data of another cluster than %s: "+
-				"select that one with clusterd login or --cluster, or delete the data with apt-get purge %s",
-				m.target, nameRole(daemon), label, daemon))
+				"select that one with clusterd login or --cluster. Only if that cluster is no longer needed, %s",
+				m.target, nameRole(daemon), label, seeUninstall))
 		}
 	}
 

@@ -79,9 +79,14 @@ func computePlan(req request, existing cluster, machines []machine) plan {
 		next := member{
 			machine: m,
 			name:    chooseName(m),
-			address: chooseAddress(m, req.addresses[m.target], listPeerAddresses(m, machines, existing)),
 			daemons: chooseDaemons(m, req.daemons),
 		}
+
+		next.address = cmp.Or(
+			existing.findAddress(m, next.name),
+			req.addresses[m.target],
+			chooseAddress(m, listPeerAddresses(m, machines, existing)),
+		)
 
 		for _, daemon := range next.daemons {
 			if !m.getDaemon(daemon).hasData {
@@ -154,24 +159,36 @@ func listPeerAddresses(m machine, machines []machine, existing cluster) (peers [
 	return peers
 }
 
-// chooseAddress returns the address at which the peers reach a machine: that which it has in the cluster, that of
-// --address, one in a private network with all peers, that of ssh, or that of its default route.
-func chooseAddress(m machine, asked netip.Addr, peers [][]netip.Addr) netip.Addr {
-	if ip, err := netip.ParseAddr(m.server.settings["advertise"]); err == nil && m.server.hasData {
-		return ip
+// findAddress returns the address that a machine has in the cluster. It is invalid for a new one.
+func (c cluster) findAddress(m machine, name string) netip.Addr {
+	for _, s := range c.servers {
+		address, err := netip.ParseAddrPort(s.Spec.Address)
+		if err == nil && s.Meta.Name == name && m.server.hasData {
+			return address.Addr()
+		}
 	}
 
-	if ip, err := netip.ParseAddr(m.node.settings["address"]); err == nil && m.node.hasData {
-		return ip
+	for _, node := range c.nodes {
+		ip, err := netip.ParseAddr(node.Status.Address)
+		if err == nil && node.Meta.Name == name && m.node.hasData {
+			return ip
+		}
 	}
 
-	if asked.IsValid() {
-		return asked
-	}
+	return netip.Addr{}
+}
 
+// chooseAddress returns the address at which the peers reach a machine: one in a private network with all of them,
+// that of ssh, or that of its default route.
+func chooseAddress(m machine, peers [][]netip.Addr) netip.Addr {
 	for _, a := range m.addresses {
+		// Beside a public address, a private one is the cloud's own, such as the anchor address of DigitalOcean.
+		isPublicLink := slices.ContainsFunc(m.addresses, func(other address) bool {
+			return other.device == a.device && !other.ip.IsPrivate()
+		})
+
 		isApart := func(peer []netip.Addr) bool { return !m.sharesNetwork(a.device, peer) }
-		if a.ip.IsPrivate() && len(peers) > 0 && !slices.ContainsFunc(peers, isApart) {
+		if !isPublicLink && len(peers) > 0 && !slices.ContainsFunc(peers, isApart) {
 			return a.ip
 		}
 	}
@@ -180,6 +197,11 @@ func chooseAddress(m machine, asked netip.Addr, peers [][]netip.Addr) netip.Addr
 		return ip
 	}
 
+	return m.findDefaultAddress()
+}
+
+// findDefaultAddress returns the first address on the link of the default route. It is invalid if there is none.
+func (m *machine) findDefaultAddress() netip.Addr {
 	for _, r := range m.routes {
 		i := slices.IndexFunc(m.addresses, func(a address) bool { return a.device == r.device })
 		if r.to.Bits() == 0 && i >= 0 {
@@ -270,8 +292,16 @@ func (p *plan) newStartScript(m *member, daemon maintenance.Daemon, token pki.Jo
 	settings := []provision.Setting{provision.Text("name", m.name)}
 	add := func(more ...provision.Setting) { settings = append(settings, more...) }
 
+	// A daemon without an address in its settings follows its machine to a new one.
+	isDefault := m.address.IsValid() && m.address == m.findDefaultAddress() && !p.addresses[m.target].IsValid()
+
 	if daemon == maintenance.Server {
-		add(provision.Text("advertise", m.address.String()), provision.List("host", m.host))
+		add(provision.List("host", m.host))
+
+		// By default, a server takes the first address of its machine.
+		if !isDefault || m.addresses[0].ip != m.address {
+			add(provision.Text("advertise", m.address.String()))
+		}
 
 		if p.cluster.name != "" {
 			add(provision.Text("cluster", p.cluster.name))
@@ -280,7 +310,11 @@ func (p *plan) newStartScript(m *member, daemon maintenance.Daemon, token pki.Jo
 
 	switch {
 	case daemon == maintenance.Node:
-		add(provision.Text("address", m.address.String()), provision.Text("server", p.listServers("")...))
+		add(provision.Text("server", p.listServers("")...))
+
+		if !isDefault {
+			add(provision.Text("address", m.address.String()))
+		}
 
 		if m.has(maintenance.Server) || m.server.hasData {
 			add(provision.Text("allocatable_memory", "70%")) // the rest is for the server

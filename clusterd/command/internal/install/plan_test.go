@@ -15,6 +15,7 @@ import (
 // Facts that tests add to those of a bare machine.
 const (
 	private = "address 4: eth1 inet 10.0.0.NUMBER/32\nroute 10.0.0.0/16 via 10.0.0.254 dev eth1\n"
+	anchor  = "address 2: eth0 inet 10.10.0.NUMBER/16\nroute 10.10.0.0/16 dev eth0\n"
 	copied  = "source local\npackage clusterd_1.0.0_amd64.deb a\npackage nodeagent_1.0.0_amd64.deb b\n"
 
 	isServer = "clusterd installed 1.0.0\nclusterd unit active\nclusterd header\nclusterd data\n"
@@ -83,10 +84,26 @@ func TestPlans(t *testing.T) {
 		facts   []string
 		change  func(*request)
 		want    []string // parts of the plan and its scripts
+		lacks   []string
 	}{
 		"one machine has its public address": {
 			facts: []string{private},
 			want:  []string{"m1 203.0.113.1 debian 12 " + all, `pods = "10.244.0.0/16"`, `host = ["m1.example.com"]`},
+		},
+		"daemons follow the default address": {facts: []string{""}, lacks: []string{"advertise =", "address ="}},
+		"a chosen default address is fixed": {
+			facts:  []string{""},
+			change: func(r *request) { r.addresses["root@m1"] = netip.MustParseAddr("203.0.113.1") },
+			want:   []string{`advertise = "203.0.113.1"`, `address = "203.0.113.1"`},
+		},
+		"an anchor address is no private network": {
+			facts: []string{anchor + private, anchor + private},
+			want:  []string{`advertise = "10.0.0.2"`, `address = "10.0.0.2"`},
+		},
+		"a member keeps its address": {
+			cluster: newCluster(),
+			facts:   []string{copied + isServer + private, private},
+			want:    []string{"m1 203.0.113.1 debian", "m2 203.0.113.2 debian"},
 		},
 		"a private network of all": {
 			facts: []string{private, private, private},
@@ -112,7 +129,7 @@ func TestPlans(t *testing.T) {
 		"members keep their roles": {
 			cluster: newCluster("m2"),
 			facts:   []string{copied + isServer, copied + isNode + "clusterd installed 1.0.0"},
-			want:    []string{"203.0.113.1 debian 12 none", "203.0.113.2 debian 12 none"},
+			want:    []string{"203.0.113.1 debian 12 none", "203.0.113.9 debian 12 none"},
 		},
 		"resume after the server": {
 			cluster: newCluster(),
@@ -145,6 +162,12 @@ func TestPlans(t *testing.T) {
 
 			if err := p.printScripts(&text); err != nil || len(p.problems) > 0 {
 				t.Fatalf("got %v and the problems %q, want none", err, p.problems)
+			}
+
+			for _, unwanted := range test.lacks {
+				if strings.Contains(text.String(), unwanted) {
+					t.Errorf("got\n%s\nwant no %q", &text, unwanted)
+				}
 			}
 
 			for _, want := range test.want {

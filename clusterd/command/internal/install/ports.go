@@ -265,7 +265,7 @@ func (in *installer) findAPI(ctx context.Context, m machine, address string) str
 	in.apiURLs[m.target] = ""
 	dialer := net.Dialer{Timeout: dialTimeout}
 
-	for _, host := range slices.Compact([]string{m.host, cmp.Or(address, m.host)}) {
+	for _, host := range slices.Compact([]string{m.host, address}) {
 		hostPort := net.JoinHostPort(host, server.DefaultPort)
 
 		if conn, err := dialer.DialContext(ctx, "tcp", hostPort); err == nil {

@@ -13,11 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/packaging"
 )
 
-const (
-	providerName = "terraform-provider-clusterd"
-	// providerVersion is that of each build for Terraform, as in make install-local.
-	providerVersion = "0.1.0"
-)
+const providerName = "terraform-provider-clusterd"
 
 // installProvider makes Terraform and OpenTofu find the provider of a build, in the same way as make install-local.
 // It changes none of their settings, and returns a sentence about the result.
@@ -49,10 +45,7 @@ func installProvider(s source) (string, error) {
 
 	plugins := filepath.Join(home, ".terraform.d", "plugins")
 
-	for _, registry := range []string{"registry.terraform.io", "registry.opentofu.org"} {
-		dir := filepath.Join(plugins, registry, "clusterd", "clusterd", providerVersion, platform)
-		path := filepath.Join(dir, providerName+"_v"+providerVersion)
-
+	for _, path := range packaging.ListProviderPaths(plugins) {
 		if err := writeProgram(path, packaging.LocalProvider); err != nil {
 			return "", err
 		}

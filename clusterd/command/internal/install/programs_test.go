@@ -11,6 +11,19 @@ import (
 	"testing"
 )
 
+func TestRefusalOfRootIsQuoted(t *testing.T) {
+	const refusal = "Please login as the user admin"
+
+	dir := t.TempDir()
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	writeFile(t, dir+"/ssh", "#!/bin/sh\n[ $1 != -G ] || exec echo hostname m1\necho "+refusal+"; exit 142")
+
+	in := installer{ssh: &sshClient{}}
+	if _, err := in.inspect(t.Context(), "root@m1"); err == nil || !strings.Contains(err.Error(), refusal) {
+		t.Errorf("got %v, want %q", err, refusal)
+	}
+}
+
 func writeFile(t *testing.T, path, content string) {
 	t.Helper()
 
