@@ -18,6 +18,7 @@ var commandsForKinds = map[string]struct{ args, kinds string }{
 	"rollout promote":  {"NAME", "app"},
 	"rollout abort":    {"NAME", "app"},
 	"rollout undo":     {"NAME", "app"},
+	"rollback":         {"NAME", "app"},
 	"restart":          {"NAME", "app"},
 	"scale":            {"NAME 2", "app"},
 	"set image":        {"NAME nginx:2", "app job"},

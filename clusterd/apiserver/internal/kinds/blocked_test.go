@@ -63,6 +63,10 @@ var finalRejections = map[string]int{
 	"checkHandleIsFree":      1,
 	"checkNamespaceDeletion": 1,
 
+	// Terraform neither loads nor removes images.
+	"CheckImageLimit":    1,
+	"checkImageDeletion": 1,
+
 	// Only controllers get these.
 	"bindVolumes":        5,
 	"checkDriverBinding": 3,

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
-var imageRules = Rules{checkDeletion: checkImageDeletion}
+var imageRules = Rules{checkDeletion: checkImageDeletion, hasOwnLimit: true}
 
 const (
 	// imageGuard orders loads, so that a tag never has two digests.
