@@ -71,7 +71,7 @@ func chargeLabels(t *Txn, old, o *state.Object) error {
 // checkDerivedWrite refuses that a user writes a pod or another derived object in a namespace with a quota.
 // Such objects are charged through the object for which a controller writes them.
 func checkDerivedWrite(t *Txn, o *state.Object) error {
-	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || RulesOf(o.Kind).hasOwnLimit {
+	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.rulesOf(o.Kind).hasOwnLimit {
 		return nil
 	}
 
