@@ -158,7 +158,8 @@ func (p *plan) checkNetwork(m *member) (f findings) {
 		})
 		if i >= 0 {
 			f.addf("its network %s on %s overlaps that of the %s, %s: "+
-				"change it, or create the cluster with other --%[3]s", m.routes[i].to, m.routes[i].device, n.flag, n.prefix)
+				"change it, or create the cluster with other --%[3]s",
+				m.routes[i].to, m.routes[i].device, n.flag, n.prefix)
 		}
 	}
 
