@@ -100,8 +100,11 @@ func (m *Manager) serveLoadedArchive(w http.ResponseWriter, r *httpapi.Request) 
 	case err != nil || isSent:
 		return err
 	case len(image.Status.Nodes) > 0:
-		return api.Errorf(api.Conflict, "it was loaded, and its nodes (%s) have not sent it: check them, or load it again",
-			strings.Join(image.Status.Nodes, ", "))
+		return api.Errorf(
+			api.Conflict,
+			"it was loaded, and its nodes (%s) have not sent it: check them, or load it again",
+			strings.Join(image.Status.Nodes, ", "),
+		)
 	}
 
 	return api.Errorf(api.Conflict, "it was loaded, and no live node has it: load it again")
