@@ -298,6 +298,21 @@ func TestPodsAreCreatedWithTheirNodes(t *testing.T) {
 
 // TestQuotaAllowsSomePods checks that as many pods start as the quota allows, and the others when it
 // is increased.
+func TestFirstObjectOfAQuotaIsReportedAtOnce(t *testing.T) {
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		tc.ns = "shop"
+		tc.setQuota(api.Quota{Replicas: new(2)})
+		time.Sleep(100 * time.Millisecond) // the controller sums the empty namespace
+		tc.putConfig("info")
+		time.Sleep(500 * time.Millisecond)
+
+		ns, err := client.Of(tc.client, api.Namespaces).Get(tc.ctx, "", tc.ns)
+		if err != nil || ns.Status.Used.Objects == 0 {
+			t.Errorf("got %+v (%v), want a usage with the config", ns, err)
+		}
+	})
+}
+
 func TestQuotaAllowsSomePods(t *testing.T) {
 	runCluster(t, 4, nil, func(tc *testCluster) {
 		tc.setQuota(api.Quota{Replicas: new(2)})

@@ -22,9 +22,14 @@ func (c *controller) measureUsage(
 		return ns.Status.Used, left
 	}
 
-	c.summedAt[ns.Meta.Name] = time.Now()
+	sum := sumCharges(snap, ns)
 
-	return sumCharges(snap, ns).Used(), 0
+	// An empty namespace costs nothing to sum, so its first objects are reported at once.
+	if isEmpty := ns.Effective.Quota != nil && sum[api.QuotaObjects] == 0; !isEmpty {
+		c.summedAt[ns.Meta.Name] = time.Now()
+	}
+
+	return sum.Used(), 0
 }
 
 // sumCharges returns what the objects of a namespace are charged, as the API calculates it. It has the size of
