@@ -22,6 +22,7 @@ type PodTemplate struct {
 	Placement   *Placement           `json:"placement,omitempty" doc:"On which nodes the pods run."`
 	Restart     *Restart             `json:"restart,omitempty" doc:"How containers are restarted after they exit. The main container of a job is never restarted."`
 	Stop        *Stop                `json:"stop,omitempty" doc:"How containers are stopped."`
+	Hostname    string               `json:"hostname,omitempty" doc:"Host name of all pods, such as broker or mail.example.com, for programs that file their data under it. Only the pod itself can resolve it. Defaults to the name of the pod, or that of its ordinal."`
 	HostNetwork *bool                `json:"host_network,omitempty" doc:"The pods use the network of their node instead of one of their own. The namespace must allow it. Default: false."`
 	HostUsers   *bool                `json:"host_users,omitempty" doc:"The pods have no user namespace, so root in a pod is root on its node. The namespace must allow it. Pods with other powers over their node, such as host_network, never have a user namespace. Default: false."`
 	Sysctls     map[string]string    `json:"sysctls,omitempty" doc:"Kernel parameters of the pod's own network and IPC namespaces, such as \"net.ipv4.ip_local_port_range\" = \"1024 65535\". The namespace must allow those that are not safe in Kubernetes either."`

@@ -45,6 +45,7 @@ type Service = Declared[ServiceSpec, ServiceStatus]
 type ServiceSpec struct {
 	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections."`
 	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service without ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
+	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. Default: false."`
 	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
 	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
 	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
