@@ -127,7 +127,8 @@ var fieldClasses = map[string]fieldClass{
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),
 	"Update.strategy auto_promote max_parallel healthy_for deadline failure_budget on_failure": bounded(
 		"old pods are charged until they end"),
-	"Update.min_available": bounded("at most replicas; it can delay a drain until its deadline, or until --force"),
+	"Update.initial_grace_period": bounded("failed pods are replaced with a backoff"),
+	"Update.min_available":        bounded("at most replicas; it can delay a drain until its deadline, or until --force"),
 
 	"JobSpec.parallelism": charged(api.QuotaReplicas, "job", `"completions": 5, "parallelism": 5`),
 	"JobSpec.completions": charged(api.QuotaObjectBytes, "job", `"completions": 100`),

@@ -21,10 +21,7 @@ func (r *Result) announce(o api.Any) {
 	if template := findTemplate(o); template != nil {
 		r.announceContents(at, namespace, *template)
 
-		if powers := listPowers(*template); len(powers) > 0 {
-			r.Report(at, "%s needs privileges, and the plan warns until its namespace allows them: "+
-				"remove them, or set powers = { %s } there", o.Ref(), strings.Join(powers, ", "))
-		}
+		r.announcePowers(o)
 	}
 
 	switch o := o.(type) {
@@ -41,6 +38,23 @@ func (r *Result) announce(o api.Any) {
 				"and its namespace has powers = { external = true }", o.Ref())
 		}
 	}
+}
+
+// announcePowers reports an object that needs privileges, with the powers for all objects of its namespace.
+func (r *Result) announcePowers(o api.Any) {
+	if len(listPowers(*findTemplate(o))) == 0 {
+		return
+	}
+
+	var templates []api.PodTemplate
+	for _, other := range r.module.Objects {
+		if template := findTemplate(other); template != nil && other.Ref().Namespace == o.Ref().Namespace {
+			templates = append(templates, *template)
+		}
+	}
+
+	r.Report(r.positions[o.Ref()], "the plan warns until the namespace allows the privileges of %s: "+
+		"remove them, or set powers = { %s } there", Subject(o.Ref().String()), strings.Join(listPowers(templates...), ", "))
 }
 
 // announceNamespace reports the namespace of an object, if it is the first one in it.
@@ -65,31 +79,39 @@ func (r *Result) announceContents(at Position, namespace string, template api.Po
 }
 
 // listPowers returns the powers that a namespace needs for the pods, as attributes in HCL.
-func listPowers(t api.PodTemplate) (powers []string) {
-	switches := map[string]bool{"host_network": api.Deref(t.HostNetwork), "host_users": api.Deref(t.HostUsers)}
-	lists := map[string][]string{"tolerate": slices.Clone(api.Deref(t.Placement).Tolerate)}
-
-	for name := range t.Sysctls {
-		if !(api.Powers{}).AllowsSysctl(name) {
-			lists["sysctls"] = append(lists["sysctls"], name)
-		}
-	}
-
-	t.EachMount(func(_, _ string, m api.Mount) {
-		if m.Host != "" {
-			lists["host_paths"] = append(lists["host_paths"], m.Host)
-		}
-	})
-
+func listPowers(templates ...api.PodTemplate) (powers []string) {
+	switches := map[string]bool{}
+	lists := map[string][]string{}
 	pids := 0
-	for _, c := range t.All() {
-		security := api.Deref(c.Security)
-		isUnconfined := security.Seccomp == api.ProfileUnconfined || security.AppArmor == api.ProfileUnconfined
+	priority := 0
 
-		switches["privileged"] = switches["privileged"] || api.Deref(security.Privileged) || isUnconfined
-		lists["devices"] = append(lists["devices"], security.Devices...)
-		lists["capabilities"] = append(lists["capabilities"], listExtraCapabilities(c)...)
-		pids = max(pids, api.Deref(api.Deref(c.Limits).PIDs))
+	for _, t := range templates {
+		switches["host_network"] = switches["host_network"] || api.Deref(t.HostNetwork)
+		switches["host_users"] = switches["host_users"] || api.Deref(t.HostUsers)
+		lists["tolerate"] = append(lists["tolerate"], api.Deref(t.Placement).Tolerate...)
+		priority = max(priority, api.Deref(api.Deref(t.Placement).Priority))
+
+		for name := range t.Sysctls {
+			if !(api.Powers{}).AllowsSysctl(name) {
+				lists["sysctls"] = append(lists["sysctls"], name)
+			}
+		}
+
+		t.EachMount(func(_, _ string, m api.Mount) {
+			if m.Host != "" {
+				lists["host_paths"] = append(lists["host_paths"], m.Host)
+			}
+		})
+
+		for _, c := range t.All() {
+			security := api.Deref(c.Security)
+			isUnconfined := security.Seccomp == api.ProfileUnconfined || security.AppArmor == api.ProfileUnconfined
+
+			switches["privileged"] = switches["privileged"] || api.Deref(security.Privileged) || isUnconfined
+			lists["devices"] = append(lists["devices"], security.Devices...)
+			lists["capabilities"] = append(lists["capabilities"], listExtraCapabilities(c)...)
+			pids = max(pids, api.Deref(api.Deref(c.Limits).PIDs))
+		}
 	}
 
 	for name, isNeeded := range switches {
@@ -109,7 +131,7 @@ func listPowers(t api.PodTemplate) (powers []string) {
 		powers = append(powers, fmt.Sprintf("max_pids = %d", pids))
 	}
 
-	if priority := api.Deref(api.Deref(t.Placement).Priority); priority > api.DefaultMaxPriority {
+	if priority > api.DefaultMaxPriority {
 		powers = append(powers, fmt.Sprintf("max_priority = %d", priority))
 	}
 

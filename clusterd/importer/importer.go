@@ -31,33 +31,9 @@ type File struct {
 	Data []byte
 }
 
-// Position is a place in the input.
-type Position struct {
-	File string
-	Line int    // from 1, or 0 for the whole file
-	Key  string // such as services.web.ports[0]
-}
-
-func (p Position) String() string {
-	text := p.File
-	if p.Line > 0 {
-		text += fmt.Sprintf(":%d", p.Line)
-	}
-
-	if p.Key != "" {
-		text += ": " + p.Key
-	}
-
-	return text
-}
-
-// Finding is something that the configuration does not have, or has in another way, and what to do.
-type Finding struct {
-	Position
-	Message string
-}
-
-func (f Finding) String() string { return f.Position.String() + ": " + f.Message }
+// InitialGracePeriod is update.initial_grace_period of imported apps. Docker and Kubernetes restart a program until
+// its database answers, and the first start of MySQL can take a minute.
+const InitialGracePeriod api.Duration = "2m"
 
 // Result collects the objects, variables, findings and errors of one import. Use NewResult.
 type Result struct {
@@ -124,46 +100,9 @@ func (r *Result) DependOn(object, other api.Ref) {
 // CreateEarly makes Terraform create a service without waiting for its app, which needs the name to start.
 func (r *Result) CreateEarly(service api.Ref) { r.module.EarlyServices[service] = true }
 
-// Report adds a finding. The message says what differs and what to do.
-func (r *Result) Report(at Position, format string, args ...any) {
-	r.findings = append(r.findings, r.newFinding(at, format, args))
-}
-
 // Fail records that the input is invalid. The import goes on, to find further errors.
 func (r *Result) Fail(at Position, format string, args ...any) {
 	r.failures = append(r.failures, r.newFinding(at, format, args))
-}
-
-func (r *Result) newFinding(at Position, format string, args []any) Finding {
-	message := r.module.ReplacePlaceholders(fmt.Sprintf(format, args...), func(placeholder string) string {
-		return "${" + r.module.Expression(placeholder) + "}"
-	})
-
-	return Finding{at, message}
-}
-
-// Findings returns the findings by file and line. A line that is used several times, such as
-// through an anchor, has each message once.
-func (r *Result) Findings() []Finding { return sortFindings(r.findings) }
-
-func sortFindings(findings []Finding) (unique []Finding) {
-	seen := map[Finding]bool{}
-	for _, f := range findings {
-		id := f
-		id.Key = f.Key[strings.LastIndex(f.Key, ".")+1:]
-
-		if !seen[id] {
-			unique = append(unique, f)
-		}
-
-		seen[id] = true
-	}
-
-	slices.SortStableFunc(unique, func(a, b Finding) int {
-		return cmp.Or(strings.Compare(a.File, b.File), a.Line-b.Line)
-	})
-
-	return unique
 }
 
 // maxErrors is the number of failures that Err lists.

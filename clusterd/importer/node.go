@@ -161,10 +161,13 @@ func (n *Node) Use() {
 }
 
 // Report adds a finding at the node, which covers all below it.
-func (n *Node) Report(format string, args ...any) {
+func (n *Node) Report(format string, args ...any) { n.ReportRisk(RiskBehavior, format, args...) }
+
+// ReportRisk is Report for a finding that must be read before the others.
+func (n *Node) ReportRisk(risk Risk, format string, args ...any) {
 	if n != nil {
 		n.isUsed = true
-		n.result.Report(n.Position, format, args...)
+		n.result.ReportRisk(risk, n.Position, format, args...)
 	}
 }
 

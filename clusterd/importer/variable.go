@@ -145,12 +145,9 @@ func (r *Result) declareVariables() {
 
 		r.module.Variables = append(r.module.Variables, v.Variable)
 
-		switch {
-		case v.Default != nil:
-		case v.IsSecret:
-			r.Report(v.at, "looks like a secret, so its value is not printed: set TF_VAR_%s", v.Name)
-		default:
-			r.Report(v.at, "needs a value: set the variable %s", v.Name)
+		if v.Default == nil {
+			r.Report(v.at, "set %s: the input has no value, or one that looks like a secret and is not printed",
+				Subject("TF_VAR_"+v.Name))
 		}
 	}
 

@@ -74,6 +74,7 @@ type Rollout struct {
 	ProgressAt   time.Time         `json:"progress_at,omitzero" doc:"When healthy last increased. The deadline counts from here."`
 	EndedAt      time.Time         `json:"ended_at,omitzero"`
 	Failed       int               `json:"failed,omitempty" doc:"Number of its pods that failed permanently and were replaced. If it exceeds failure_budget, the rollout has failed."`
+	CrashedAt    time.Time         `json:"crashed_at,omitzero" doc:"Only with initial_grace_period, which counts from here: when the first of its pods was in a crash loop."`
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`

@@ -19,12 +19,17 @@ type Update struct {
 	Deadline      Duration `json:"deadline,omitempty" doc:"Time without progress after which a rollout has failed." default:"5m"`
 	FailureBudget *int     `json:"failure_budget,omitempty" doc:"Number of new pods that may fail permanently and be replaced. With one more failure, the rollout has failed." default:"0"`
 	OnFailure     string   `json:"on_failure,omitempty" doc:"Reaction to a failed rollout. rollback: the last healthy version is restored. pause: all pods stay as they are. A change that only adds pods can also fail: when some of them have fitted on no node for 20s, and no capacity is being freed. Defaults to rollback. Stateful apps default to pause once a member has been ready with the change, because it may have upgraded its data." enum:"rollback,pause"`
+
+	InitialGracePeriod Duration `json:"initial_grace_period,omitempty" doc:"Time for which containers may keep exiting until the app has been healthy once, such as 2m for a program that exits until its database answers. It counts from the first crash loop, and deadline still applies. By default, the third exit fails the rollout."`
 }
 
 // FirstHealthyFor replaces the default of healthy_for in the first rollout of an app with a
 // health check, for pods in which no container has exited. No clients depend on the app yet,
 // and the check has shown that it works.
 const FirstHealthyFor = time.Second
+
+// DefaultDeadline is the default of Update.Deadline.
+const DefaultDeadline Duration = "5m"
 
 // Values of Update.Strategy.
 const (
@@ -55,6 +60,7 @@ func (u Update) validate(app AppSpec) error {
 	errs.Add("auto_promote", u.AutoPromote.Check(time.Second, 7*24*time.Hour))
 	errs.Add("healthy_for", u.HealthyFor.Check(0, 24*time.Hour))
 	errs.Add("deadline", u.Deadline.Check(time.Second, 24*time.Hour))
+	errs.Add("initial_grace_period", u.InitialGracePeriod.Check(0, 24*time.Hour))
 	errs.Add("failure_budget", checkMin(u.FailureBudget, 0))
 	errs.Add("on_failure", checkOneOf(u.OnFailure, OnFailureRollback, OnFailurePause))
 
@@ -131,7 +137,7 @@ func (u Update) withDefaults(surge Count) Update {
 	u.MaxParallel = cmp.Or(u.MaxParallel, wave)
 	u.Strategy = cmp.Or(u.Strategy, StrategyRolling)
 	u.HealthyFor = cmp.Or(u.HealthyFor, "5s")
-	u.Deadline = cmp.Or(u.Deadline, "5m")
+	u.Deadline = cmp.Or(u.Deadline, DefaultDeadline)
 	u.FailureBudget = or(u.FailureBudget, 0)
 	u.OnFailure = cmp.Or(u.OnFailure, OnFailureRollback)
 

@@ -46,7 +46,7 @@ func (p *planner) findFailure() *api.Cause {
 		return &c
 	}
 
-	failed := workload.Filter(p.pods.ended, p.isFailure)
+	failed := workload.Filter(p.pods.ended, func(pod *api.Pod) bool { return p.isFailure(pod) && !p.isTolerated(pod) })
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
 		message := fmt.Sprintf("%d pods of the revision have failed, the last one was %s: %s",
@@ -56,6 +56,23 @@ func (p *planner) findFailure() *api.Cause {
 	}
 
 	return p.mode.findFailure(budget)
+}
+
+// startInitialGrace starts initial_grace_period at the first crash loop, so that a slow pull does not use it up.
+func (p *planner) startInitialGrace() {
+	ro := &p.Status.Rollout
+	if p.initialGrace == 0 || !ro.CrashedAt.IsZero() {
+		return
+	}
+
+	for _, pod := range slices.Concat(p.pods.current, p.pods.ended) {
+		if at := findCrash(pod); !at.IsZero() && p.isFailure(pod) {
+			ro.CrashedAt = at
+			ro.ProgressAt = p.now
+
+			return
+		}
+	}
 }
 
 // renewDeadline starts the deadline of the rollout again if it has passed while the control plane was away. No

@@ -82,6 +82,11 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		message = ro.Reason + ": " + message
 	}
 
+	if !ro.CrashedAt.IsZero() && p.initialGrace > 0 {
+		end := ro.CrashedAt.Add(p.initialGrace).UTC().Format(time.RFC3339)
+		message += "; exits are tolerated until " + end + " (initial_grace_period)"
+	}
+
 	for _, pod := range p.pods.current {
 		hasProblem := pod.Status.Reason != "" || pod.Status.Fatal != nil
 		if !pod.Status.Ready && hasProblem {

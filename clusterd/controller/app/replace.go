@@ -119,7 +119,7 @@ func (p *planner) isEpochStored(pod *api.Pod) bool { return pod.Spec.Epoch <= p.
 func (p *planner) replaceFatalPod() {
 	isRollingOut := p.Status.Rollout.Phase == api.RolloutInProgress
 	isReplaceable := func(pod *api.Pod) bool {
-		if !cannotRun(pod) {
+		if !cannotRun(pod) || p.isTolerated(pod) {
 			return false
 		}
 

@@ -3,6 +3,7 @@ package app
 import (
 	"encoding/json"
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -53,6 +54,8 @@ type revisions struct {
 	healthy  revision // of the last complete rollout; its name is "" if there is none
 	isFirst  bool     // no rollout has completed
 	isResize bool     // target equals healthy, so the rollout only changes the number of pods
+
+	initialGrace time.Duration // update.initial_grace_period, or 0 if a rollout has completed
 }
 
 func newRevisions(app *api.App, status *api.AppStatus) revisions {
@@ -65,6 +68,10 @@ func newRevisions(app *api.App, status *api.AppStatus) revisions {
 		healthy:  readRevision(last),
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
+	}
+
+	if r.isFirst {
+		r.initialGrace = api.Deref(app.Effective.Update).InitialGracePeriod.D()
 	}
 
 	if r.isResize {
@@ -97,7 +104,29 @@ func (r revisions) isFailure(pod *api.Pod) bool {
 // revision was healthy before, only the failures of new pods count.
 func (r revisions) isRolloutFailure(pod *api.Pod) bool {
 	isRelevant := !r.isResize || r.isNew(pod)
-	return r.rollout.Phase == api.RolloutInProgress && r.isFailure(pod) && isRelevant
+	return r.rollout.Phase == api.RolloutInProgress && r.isFailure(pod) && isRelevant && !r.isTolerated(pod)
+}
+
+// isTolerated reports whether the last exit of a pod in a crash loop was within initial_grace_period. Only a later
+// exit fails the rollout, so that the program has tried once more after the period.
+func (r revisions) isTolerated(pod *api.Pod) bool {
+	exitedAt := findCrash(pod)
+	if r.initialGrace == 0 || r.rollout.Phase != api.RolloutInProgress || exitedAt.IsZero() {
+		return false
+	}
+
+	return exitedAt.Sub(r.rollout.CrashedAt) < r.initialGrace
+}
+
+// findCrash returns the time of the last exit of a pod in a crash loop, by the clock of its node. It is zero for
+// other pods, also for those that lack memory or cannot start, because waiting does not help them.
+func findCrash(pod *api.Pod) time.Time {
+	fatal := api.Deref(pod.Status.Fatal)
+	if fatal.Reason != api.ReasonCrashLoop {
+		return time.Time{}
+	}
+
+	return api.Deref(pod.Status.Containers[fatal.Container].LastExit).At
 }
 
 // isNew reports whether a pod was created by the current rollout.

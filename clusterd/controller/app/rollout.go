@@ -149,6 +149,7 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 // continueRollout plans the next step of the rollout in progress, or ends the rollout.
 func (p *planner) continueRollout() {
 	ro := &p.Status.Rollout
+	p.startInitialGrace()
 	p.requeueUntilHealthy(p.pods.current)
 
 	healthy := p.countHealthy(p.pods.current)

@@ -9,6 +9,7 @@
 package compose
 
 import (
+	"fmt"
 	"io/fs"
 	"slices"
 	"strings"
@@ -28,6 +29,7 @@ type Project struct {
 	EnvFile   *File    // defaults of variables; nil for .env in Dir
 	Profiles  []string // the profiles to import; * for all
 	Namespace string   // empty for that of the provider
+	Jobs      []string // services that are meant to end, as the files name them
 	Routes    []Route
 }
 
@@ -68,11 +70,11 @@ type converter struct {
 	declared  map[[2]string]string // placeholders by name and default
 
 	services []*service
-	byName   map[string]*service     // by name in the files
-	hosts    map[string]*service     // by DNS name
-	volumes  map[string]*volume      // by name in the files, or by path
-	contents map[string]*content     // by path, or by the key that declares it
-	mentions map[*service][]*service // services whose names each service has in its settings
+	byName   map[string]*service // by name in the files
+	hosts    map[string]*service // by DNS name
+	volumes  map[string]*volume  // by name in the files, or by the key of a data directory
+	contents map[string]*content // by path, or by the key that declares it
+	dataDirs map[string]string   // why a directory becomes a volume, by its key
 }
 
 // Import translates a project. The error has a line for each invalid part of the input.
@@ -88,7 +90,7 @@ func Import(project Project) (*importer.Result, error) {
 		hosts:     map[string]*service{},
 		volumes:   map[string]*volume{},
 		contents:  map[string]*content{},
-		mentions:  map[*service][]*service{},
+		dataDirs:  map[string]string{},
 	}
 
 	c.load()
@@ -153,21 +155,35 @@ func (c *converter) listServices() {
 	}
 
 	for _, route := range c.Routes {
-		if c.byName[route.Service] == nil {
-			c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: let --route name one of %s",
-				route.Service, strings.Join(importer.SortedKeys(c.byName), ", "))
+		c.findFlagged("--route", route.Service)
+	}
+
+	for _, name := range c.Jobs {
+		if s := c.findFlagged("--job", name); s != nil {
+			s.isJob = true
 		}
 	}
 }
 
+// findFlagged returns the service that a flag names, or nil after a failure.
+func (c *converter) findFlagged(flag, name string) *service {
+	if c.byName[name] == nil {
+		c.result.Fail(importer.Position{File: c.root.File}, "has no service %q: let %s name one of %s",
+			name, flag, strings.Join(importer.SortedKeys(c.byName), ", "))
+	}
+
+	return c.byName[name]
+}
+
+// convertServices runs each step for all services, because a step may need what an earlier one found in others.
 func (c *converter) convertServices() {
 	steps := []func(*service){
 		(*service).readDependencies,
 		(*service).readNames,
 		(*service).readLinks,
+		(*service).parseMounts,
 		(*service).readWorkload,
 		(*service).readPorts,
-		(*service).readMentions,
 		(*service).addObjects,
 		(*service).addDependencies,
 	}
@@ -179,6 +195,27 @@ func (c *converter) convertServices() {
 	}
 
 	c.checkCycles()
+	c.reportDefaults()
+}
+
+// reportDefaults reports what Docker gives each container without a key, and clusterd does not.
+func (c *converter) reportDefaults() {
+	var unlimited []string
+	for _, s := range c.services {
+		if s.hasDefaultMemory {
+			unlimited = append(unlimited, s.node.Name)
+		}
+	}
+
+	memory := ""
+	if len(unlimited) > 0 {
+		memory = fmt.Sprintf("the memory of %s is limited to %s: set memory to what each needs; ",
+			strings.Join(unlimited, ", "), defaultMemory)
+	}
+
+	c.result.Report(c.root.Get("services").Position, "unlike on Docker, %s"+
+		"containers have limits for processes and disk, lack NET_RAW, MKNOD and setuid, and all apps of the cluster "+
+		`can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`, memory)
 }
 
 // reportRest reports all keys that were not used.

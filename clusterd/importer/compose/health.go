@@ -2,9 +2,11 @@ package compose
 
 import (
 	"cmp"
-	"regexp"
+	"fmt"
+	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -21,7 +23,7 @@ func (s *service) readHealth() {
 	n := s.node.Get("healthcheck")
 	if !n.IsSet() {
 		if s.needsHealth {
-			s.spec.Health = &api.Health{FromImage: new(true)}
+			s.useImageCheck(s.node, api.Health{})
 		}
 
 		return
@@ -35,28 +37,61 @@ func (s *service) readHealth() {
 		return
 	}
 
-	health := api.Health{
-		Exec:        command,
-		Interval:    s.readDuration(n.Get("interval")),
-		Timeout:     s.readDuration(n.Get("timeout")),
-		GracePeriod: s.readDuration(n.Get("start_period")),
+	check := api.Check{
+		Exec:     command,
+		Interval: s.readDuration(n.Get("interval")),
+		Timeout:  s.readDuration(n.Get("timeout")),
 	}
 
 	if retries := s.fix(n.Get("retries")).Int(); retries > 0 {
-		health.Threshold = &retries
+		check.Threshold = &retries
 	}
+
+	startPeriod := s.readDuration(n.Get("start_period"))
+	s.extendDeadline(n, check, startPeriod)
 
 	if len(command) == 0 {
-		health.FromImage = new(true)
-	} else {
-		health.Interval = cmp.Or(health.Interval, defaultInterval)
-		health.Timeout = cmp.Or(health.Timeout, defaultTimeout)
+		s.useImageCheck(n, api.Health{
+			Interval:    check.Interval,
+			Timeout:     check.Timeout,
+			Threshold:   check.Threshold,
+			GracePeriod: startPeriod,
+		})
 
-		s.replaceOwnName(test, command)
-		s.result.Locate(s.ref(), "health", test.Position)
+		return
 	}
 
+	check.Interval = cmp.Or(check.Interval, defaultInterval)
+	check.Timeout = cmp.Or(check.Timeout, defaultTimeout)
+
+	// Docker restarts no unhealthy container, so the check only decides readiness.
+	s.result.Locate(s.ref(), "health", test.Position)
+	s.apply(n, func(spec *api.AppSpec) { spec.Health = &api.Health{Ready: &check} })
+}
+
+func (s *service) useImageCheck(n *node, health api.Health) {
+	health.FromImage = new(true)
+
 	s.apply(n, func(spec *api.AppSpec) { spec.Health = &health })
+	s.result.Report(n.Position, "unlike Docker, the cluster restarts %s if the HEALTHCHECK of the image keeps failing: "+
+		"to avoid that, copy its command to health.ready.exec", importer.Subject(s.node.Name))
+}
+
+// extendDeadline lets the first apply wait for a healthy container at least as long as Compose does.
+func (s *service) extendDeadline(n *node, check api.Check, startPeriod api.Duration) {
+	const (
+		composeInterval = 30 * time.Second
+		composeRetries  = 3
+	)
+
+	retries := min(cmp.Or(api.Deref(check.Threshold), composeRetries), 1000)
+	interval := min(cmp.Or(check.Interval.D(), composeInterval), time.Hour)
+	patience := min(startPeriod.D()+time.Duration(retries)*interval, time.Hour)
+
+	if patience > api.DefaultDeadline.D() {
+		deadline := api.Duration(fmt.Sprintf("%.0fm", math.Ceil(patience.Minutes())))
+		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Update).Deadline = deadline })
+	}
 }
 
 // readTest returns the command of a health check, or NONE.
@@ -81,32 +116,4 @@ func (s *service) readTest(n *node) []string {
 	n.Fail("must start with CMD or CMD-SHELL and have a command, or be NONE")
 
 	return nil
-}
-
-// replaceOwnName makes a check call localhost instead of its own service, which leads only to ready pods.
-func (s *service) replaceOwnName(test *node, command []string) {
-	names := append([]string{s.name}, s.aliases...) // they have no special characters
-	name := "(?i:" + strings.Join(names, "|") + ")"
-
-	// The same word can be a user or a program, as in pg_isready -U postgres.
-	patterns := []string{
-		`(://|@|/dev/tcp/|(?:^|\s)(?:-h|-H|--host|--hostname)[=\s]*["']?)` + name + `($|[^\w.-])`,
-		`(^|[\s"'=,])` + name + `(:\d)`,
-		`(\b(?:nc|ncat|curl|wget)\s(?:[^|;&]*\s)?)` + name + `($|[\s/])`,
-	}
-
-	const separator = "\f" // white space that commands do not have
-
-	before := strings.Join(command, separator)
-
-	after := before
-	for _, pattern := range patterns {
-		after = regexp.MustCompile(pattern).ReplaceAllString(after, "${1}localhost$2")
-	}
-
-	if words := strings.Split(after, separator); after != before && len(words) == len(command) {
-		copy(command, words)
-		test.Report("now calls localhost, because the name of the service leads only to healthy pods: " +
-			"check that the program listens there")
-	}
 }

@@ -17,17 +17,12 @@ import (
 
 // readNames finds the further names under which others reach the service.
 func (s *service) readNames() {
-	if s.name != s.node.Name {
-		const rule = "is named %s, because names have only lower-case letters, digits and dashes"
-
-		if s.isJob || s.addAlias(s.node.Name) {
-			s.result.Report(s.node.Position, rule+"; clients can still use the old name", s.name)
-		} else {
-			s.result.Report(s.node.Position, rule+": change the name in its clients", s.name)
-		}
+	if s.name != s.node.Name && !s.isJob && !s.addAlias(s.node.Name) {
+		s.result.Report(s.node.Position, "is named %s, because names have only lower-case letters, digits and dashes: "+
+			"change the name in its clients", s.name)
 	}
 
-	names := []*node{s.node.Get("container_name"), s.node.Get("hostname")}
+	names := []*node{s.node.Get("container_name")}
 
 	// The finding for the section networks covers the memberships.
 	for _, network := range s.node.Get("networks").Entries() {
@@ -38,17 +33,38 @@ func (s *service) readNames() {
 		s.readAlias(n, s.readFixed(n))
 	}
 
-	if n := s.node.Get("hostname"); n.IsSet() {
-		n.Report("is not the host name of the containers, which is the name of their pod: " +
-			"check whether the program needs it")
+	if hostname := s.node.Get("hostname"); hostname.IsSet() {
+		name, _ := s.result.Resolve(hostname.Value)
+		s.readAlias(hostname, name)
 	}
 }
 
 func (s *service) readAlias(n *node, name string) {
-	if name != "" && !s.isJob && !s.addAlias(name) {
-		n.Report("is no name of the service, because it is taken or not one DNS label: let clients use %s", s.name)
+	if name == "" || s.isJob {
+		return
+	}
+
+	if s.result.HasPlaceholder(name) || !s.addAlias(name) {
+		s.result.Report(n.Position, "other pods cannot resolve this name, because it is taken, a variable or not "+
+			"one DNS label: let them use %s", importer.Subject(s.name))
 	}
 }
+
+func (s *service) readHostname() {
+	if n := s.node.Get("hostname"); n.Text() != "" {
+		s.apply(n, func(spec *api.AppSpec) { spec.Hostname = n.Value })
+	}
+}
+
+// reportResolver reports a text that has the address of Docker's DNS server.
+func (c *converter) reportResolver(at importer.Position, text string) {
+	if dockerResolver.MatchString(text) {
+		c.result.Report(at, "has 127.0.0.11, the DNS server of Docker, which pods lack: use that of /etc/resolv.conf. "+
+			"In nginx, remove resolver and write proxy_pass without variables, because a service keeps its address")
+	}
+}
+
+var dockerResolver = regexp.MustCompile(`\b127\.0\.0\.11\b`)
 
 // addAlias makes a name lead to the service, and reports whether it does.
 func (s *service) addAlias(name string) bool {
@@ -70,7 +86,7 @@ func (s *service) readLinks() {
 		}
 
 		if other := s.findOther(n, name); other != nil {
-			s.dependencies = append(s.dependencies, other)
+			s.dependencies = append(s.dependencies, dependency{service: other})
 			other.readAlias(n, alias)
 		}
 	}
@@ -176,8 +192,8 @@ func (s *service) addPorts(n *node, ports []types.ServicePortConfig, isPublished
 	for _, config := range ports {
 		p := s.addPort(int(config.Target), config.Protocol)
 		if p == nil {
-			n.Report("is incomplete: the import takes %d ports of a service, with TCP or UDP; add others to ports",
-				maxPorts)
+			n.Report("is incomplete: the import declares %d ports of a service, with TCP or UDP; "+
+				"to publish others, add them to ports", maxPorts)
 
 			return
 		}
@@ -199,20 +215,12 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 
 	switch {
 	case s.isRouted(*p):
-	case address.IsLoopback(), s.isIsolated():
-		s.result.Report(n.Position, "is reachable only in the cluster: from your machine, use clusterd port-forward")
-	case isOnAllAddresses && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
+	case isOnAllAddresses && !s.isIsolated() && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
 		p.nodePort = published
-	case p.protocol == "tcp" && slices.Contains(webPorts, p.number):
-		s.result.Report(
-			n.Position,
-			"is reachable only in the cluster: to publish it with HTTPS, add --route %s:%d=HOST",
-			s.node.Name,
-			p.number,
-		)
 	default:
-		s.result.Report(n.Position, "is reachable only in the cluster: to publish it, "+
-			"set node_port or external in the service, or for HTTP add --route")
+		s.result.Report(n.Position, "only the cluster reaches %s: for HTTP add --route SERVICE:PORT=HOST, "+
+			"otherwise set node_port or external in the service, or use clusterd port-forward",
+			importer.Subject(fmt.Sprintf("%s:%d", s.node.Name, p.number)))
 	}
 }
 
@@ -254,42 +262,6 @@ func (s *service) isRouted(p port) bool {
 	})
 }
 
-var (
-	// address matches a host with a port, or in a URL.
-	address = regexp.MustCompile(`(?:(?://|@)([\w-]+)(?::(\d+)|[/?\s"']|$))|([\w-]+):(\d+)`)
-	// hostVariable matches the names of variables whose whole value can be a host.
-	hostVariable = regexp.MustCompile(`(?i)host|server|addr`)
-)
-
-// readMentions finds the services whose names are in the variables and arguments. The ports beside these names
-// are added, because Compose needs no declaration of them.
-func (s *service) readMentions() {
-	texts := slices.Concat(s.spec.Command, s.spec.Args)
-
-	for _, name := range importer.SortedKeys(s.spec.Env) {
-		texts = append(texts, s.spec.Env[name])
-
-		if hostVariable.MatchString(name) {
-			texts = append(texts, "//"+s.spec.Env[name])
-		}
-	}
-
-	text, _ := s.result.Resolve(strings.Join(texts, " "))
-
-	for _, match := range address.FindAllStringSubmatch(text, -1) {
-		other := s.hosts[strings.ToLower(match[1]+match[3])]
-		if other == nil {
-			continue
-		}
-
-		s.mentions[s] = append(s.mentions[s], other)
-
-		if number, err := strconv.Atoi(match[2] + match[4]); err == nil && len(other.ports) > 0 {
-			other.addPort(number, "tcp")
-		}
-	}
-}
-
 var portNames = map[int]string{443: "https", 3306: "mysql", 5432: "postgres", 6379: "redis", 27017: "mongodb"}
 
 // namePort returns the name of a port in the app and its service.
@@ -307,7 +279,7 @@ func (s *service) namePort(p port) string {
 	return fmt.Sprintf("%s-%d", p.protocol, p.number)
 }
 
-// addService adds the service of the app. Without ports, its name leads to all ports of the pods.
+// addService adds the service of the app. As in Compose, its name leads to all ports.
 func (s *service) addService() {
 	for _, route := range s.Routes {
 		if route.Service == s.node.Name && s.addPort(s.findRoutedPort(route), "tcp") == nil {
@@ -318,6 +290,7 @@ func (s *service) addService() {
 	service := api.Services.Make()
 	service.Meta = api.Meta{Namespace: s.Namespace, Name: s.name}
 	service.Spec.App = s.name
+	service.Spec.AllPorts = new(true)
 	service.Spec.Aliases = s.aliases
 
 	for _, p := range s.ports {

@@ -3,6 +3,7 @@ package compose
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"regexp"
 	"slices"
@@ -20,13 +21,22 @@ type service struct {
 	node *node
 	name string // of its objects
 
-	isJob        bool // another service waits for its end
-	needsHealth  bool // another service waits for its health
-	dependencies []*service
-	aliases      []string
-	ports        []port
+	isJob            bool // it is meant to end, or another service waits for that
+	needsHealth      bool // another service waits for its health
+	hasDefaultMemory bool
+	dependencies     []dependency
+	aliases          []string
+	ports            []port
+	mounts           map[string]mount // by target
 
-	spec api.AppSpec
+	spec    api.AppSpec
+	retries int // of a job
+}
+
+// dependency is an entry of depends_on or links.
+type dependency struct {
+	*service
+	awaitsHealth bool
 }
 
 // ref returns the reference of the app or job.
@@ -73,9 +83,11 @@ func (s *service) readWorkload() {
 	s.readCommand()
 	s.readEnvironment()
 	s.readNetworkMode()
+	s.readHostname()
 	s.readResources()
 	s.readSecurity()
 	s.readKernelSettings()
+	s.readRestart()
 	s.readLifecycle()
 
 	if !s.isJob {
@@ -83,7 +95,8 @@ func (s *service) readWorkload() {
 		s.readHealth()
 	}
 
-	s.readMounts()
+	s.addMounts()
+	s.reportResolver(s.node.Position, fmt.Sprint(s.spec.Env, s.spec.Command, s.spec.Args))
 }
 
 func (s *service) readImage() {
@@ -270,15 +283,13 @@ func (s *service) readDependencies() {
 			continue
 		}
 
-		s.dependencies = append(s.dependencies, other)
+		condition := s.readFixed(n.Get("condition"))
+		awaitsHealth := condition == "service_healthy"
 		n.Get("required").Use()
 
-		switch s.readFixed(n.Get("condition")) {
-		case "service_completed_successfully":
-			other.isJob = true
-		case "service_healthy":
-			other.needsHealth = true
-		}
+		s.dependencies = append(s.dependencies, dependency{other, awaitsHealth})
+		other.needsHealth = other.needsHealth || awaitsHealth
+		other.isJob = other.isJob || condition == "service_completed_successfully"
 
 		if restart := s.fix(n.Get("restart")); restart.Bool() {
 			restart.Report("left out: apps do not restart with their dependencies; use clusterd restart")
@@ -309,46 +320,93 @@ func (s *service) addObjects() {
 		job := api.Jobs.Make()
 		job.Meta = meta
 		job.Spec.PodTemplate = s.spec.PodTemplate
+		job.Spec.Retries = &s.retries
+
 		s.result.Add(s.node.Position, job)
+		s.result.Report(s.node.Position, "%s: a job runs again when it changes, not at each apply as with Compose: "+
+			"to run it more often, set triggers", importer.Subject(s.node.Name))
+
+		if slices.ContainsFunc(s.Routes, func(route Route) bool { return route.Service == s.node.Name }) {
+			s.result.Fail(s.node.Position, "is a job, which gets no requests: let --route name another service")
+		}
 
 		return
 	}
 
 	app := api.Apps.Make()
 	app.Meta = meta
-	s.result.Add(s.node.Position, app)
+
 	s.addService()
+	s.result.Add(s.node.Position, app)
 	s.addRoutes()
+	s.chooseUpdate()
 
 	app.Spec = s.spec
 }
 
-// addDependencies makes the app or job wait for what it depends on. A service waits for its app.
-func (s *service) addDependencies() {
-	for _, other := range s.dependencies {
-		if other.isJob || other.needsOwnName() {
-			s.result.DependOn(s.ref(), other.ref())
-		}
+// chooseUpdate makes changes of the app as safe as in Compose, which stops a container before it starts the next.
+func (s *service) chooseUpdate() {
+	isRouted := slices.ContainsFunc(s.ports, s.isRouted)
 
-		s.result.DependOn(s.ref(), api.Services.Ref(s.Namespace, other.name))
+	switch {
+	case s.hasReplicas() && s.spec.WritesData(): // the API already replaces these without a surge
+	case s.spec.WritesData():
+		s.spec.Stateful = &api.Stateful{}
+	case s.hasReplicas() || isRouted:
+		s.result.Report(s.node.Position, "during an update of %s, old and new pods run together: "+
+			`to stop the old ones first, set update.strategy = "recreate"`, importer.Subject(s.node.Name))
+	default:
+		ensure(&s.spec.Update).Strategy = api.StrategyRecreate
 	}
 
-	if s.needsOwnName() {
-		s.result.CreateEarly(api.Services.Ref(s.Namespace, s.name))
+	if len(s.services) > 1 {
+		ensure(&s.spec.Update).InitialGracePeriod = importer.InitialGracePeriod
 	}
 }
 
-// needsOwnName reports whether the app may wait for its own name, itself or through others. Its service
-// must then exist before it is healthy.
-func (s *service) needsOwnName() bool {
-	return importer.CanReach(s, s, func(from *service) []*service {
-		return slices.Concat(from.dependencies, s.mentions[from])
-	})
+// hasReplicas reports whether the service runs more than one container.
+func (s *service) hasReplicas() bool { return api.Deref(s.spec.Replicas) > 1 || api.Deref(s.spec.PerNode) }
+
+// addDependencies makes the app or job wait for what it depends on. Services exist before their apps, so that all
+// names resolve from the start.
+func (s *service) addDependencies() {
+	if !s.isJob {
+		service := api.Services.Ref(s.Namespace, s.name)
+		s.result.CreateEarly(service)
+		s.result.DependOn(s.ref(), service)
+	}
+
+	isVisited := map[dependency]bool{}
+
+	for next := slices.Clone(s.dependencies); len(next) > 0; next = next[1:] {
+		d := next[0]
+		if isVisited[d] {
+			continue
+		}
+
+		isVisited[d] = true
+
+		// Terraform can only wait for an app's health. That may need this app, as in a quorum, so unless Compose
+		// waits for it, too, both start together.
+		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob {
+			next = append(next, d.dependencies...)
+		} else {
+			s.result.DependOn(s.ref(), d.ref())
+		}
+	}
 }
 
 func (c *converter) checkCycles() {
+	listDependencies := func(s *service) (others []*service) {
+		for _, d := range s.dependencies {
+			others = append(others, d.service)
+		}
+
+		return others
+	}
+
 	for _, s := range c.services {
-		if importer.CanReach(s, s, func(from *service) []*service { return from.dependencies }) {
+		if importer.CanReach(s, s, listDependencies) {
 			s.node.Fail("depends on itself through depends_on or links: remove one of the dependencies")
 			return
 		}

@@ -123,7 +123,7 @@ func (s *service) readMemory(reservation, limit *node) {
 
 	if s.spec.Memory == "" {
 		s.spec.Memory = defaultMemory
-		s.result.Report(s.node.Position, "has no memory limit, and gets %s: set memory to what it needs", defaultMemory)
+		s.hasDefaultMemory = true
 	}
 }
 
@@ -134,7 +134,7 @@ func (s *service) readReplicas() {
 	}
 
 	if mode := s.node.Get("deploy", "mode"); mode.IsSet() && strings.HasSuffix(mode.Value, "-job") {
-		mode.Report("left out, so this is an app: for work that ends, use a clusterd_job")
+		mode.Report("left out, so this is an app: for work that ends, add --job %s", s.node.Name)
 	}
 
 	if n := s.fix(cmp.Or(s.node.Get("deploy", "replicas"), s.node.Get("scale"))); n != nil && n.Int() != 1 {
@@ -142,15 +142,37 @@ func (s *service) readReplicas() {
 	}
 }
 
-func (s *service) readLifecycle() {
-	restart := s.node.Get("restart")
-	policy := s.readFixed(restart)
+// unlimitedRetries stands for the restarts that Docker does not limit. With their backoff, they take five minutes.
+const unlimitedRetries = 10
 
-	mayEnd := policy != "" && policy != "always" && policy != "unless-stopped"
-	if mayEnd && !s.isJob {
-		restart.Report("left out: apps always restart; if the program ends, make it a clusterd_job")
+// readRestart reads the restart policy. Only the user knows whether a program is meant to end, so a service that
+// Docker would leave stopped is reported.
+func (s *service) readRestart() {
+	policy, attempts, _ := strings.Cut(s.readFixed(s.node.Get("restart")), ":")
+
+	if swarm := s.node.Get("deploy", "restart_policy"); swarm.IsSet() {
+		policy = cmp.Or(s.readFixed(swarm.Get("condition")), "any")
+
+		if s.isJob {
+			attempts = s.readFixed(swarm.Get("max_attempts"))
+		}
 	}
 
+	isAlways := slices.Contains([]string{"always", "unless-stopped", "any"}, policy)
+
+	switch limit, _ := strconv.Atoi(attempts); { // 0 for none
+	case s.isJob && limit > 0:
+		s.retries = min(limit, api.MaxRetries)
+	case s.isJob && (isAlways || policy == "on-failure"):
+		s.retries = unlimitedRetries
+	case !s.isJob && !isAlways:
+		s.result.Report(cmp.Or(s.node.Get("restart"), s.node).Position,
+			"unlike Docker, the cluster restarts %s after every exit: for a program that is meant to end, add --job NAME",
+			importer.Subject(s.node.Name))
+	}
+}
+
+func (s *service) readLifecycle() {
 	if n := s.fix(s.node.Get("stop_signal")); n != nil {
 		signal := "SIG" + strings.TrimPrefix(strings.ToUpper(n.Value), "SIG")
 		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Stop).Signal = signal })

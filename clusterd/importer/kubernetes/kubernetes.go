@@ -59,8 +59,6 @@ func Import(files []File, options Options) (*importer.Result, error) {
 			"pass manifests with objects such as a Deployment, a Service or a ConfigMap")
 	}
 
-	c.result.GroupFindings()
-
 	return c.result, nil
 }
 

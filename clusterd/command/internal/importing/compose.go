@@ -17,6 +17,7 @@ import (
 type composeOptions struct {
 	envFile  string
 	profiles []string
+	jobs     []string
 	routes   []string
 }
 
@@ -30,8 +31,8 @@ func newComposeCommand(env *cli.Env) *cobra.Command {
 ones. Save it beside the first file, because it reads mounted files from there.
 
 Each key without a counterpart is reported on standard error, with its line and what to
-do. Secrets become variables, and their values are not printed. The command needs no
-cluster, and ignores the variables of your shell.`,
+do. Those with DATA come first. Secrets become variables, and their values are not
+printed. The command needs no cluster, and ignores the variables of your shell.`,
 		Example: `  clusterd import compose compose.yaml > main.tf
   clusterd import compose compose.yaml compose.prod.yaml --route web=shop.example.com > main.tf`,
 		Args: cobra.MinimumNArgs(1),
@@ -62,6 +63,7 @@ cluster, and ignores the variables of your shell.`,
 	f := cmd.Flags()
 	f.StringVar(&opts.envFile, "env-file", "", "file with the defaults of variables (default: .env of the project)")
 	f.StringSliceVar(&opts.profiles, "profile", nil, "also import the services of this profile, or * for all")
+	f.StringSliceVar(&opts.jobs, "job", nil, "import this service as a job, because it is meant to end")
 	f.StringArrayVar(&opts.routes, "route", nil, "publish a service with HTTPS, as <service>[:<port>]=<host>")
 
 	return cmd
@@ -71,7 +73,7 @@ var routeFlag = regexp.MustCompile(`^([^:=]+)(?::(\d{1,5}))?=(.+)$`)
 
 // readProject returns the project with its files, but without its directory.
 func (o composeOptions) readProject(files []string) (compose.Project, error) {
-	project := compose.Project{DirName: filepath.Dir(files[0]), Profiles: o.profiles}
+	project := compose.Project{DirName: filepath.Dir(files[0]), Profiles: o.profiles, Jobs: o.jobs}
 
 	for _, text := range o.routes {
 		match := routeFlag.FindStringSubmatch(text)
