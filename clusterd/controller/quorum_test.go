@@ -283,7 +283,7 @@ func (s *quorumSim) checkOwner(p *api.Pod, name, id string, before hollow.Volume
 	s.checkMount(p, name, id, before)
 
 	s.update(func() {
-		user := p.Spec.Hostname(p.Meta.Name)
+		user := p.Spec.ChooseHostname(p.Meta.Name)
 
 		s.owners[id] = cmp.Or(s.owners[id], user)
 		if s.owners[id] != user {

@@ -89,10 +89,13 @@ func (s PodSpec) Validate() error {
 // WithDefaults returns s. The template of a pod already has its defaults.
 func (s PodSpec) WithDefaults() PodSpec { return s }
 
-// Hostname returns the hostname of the pod with the given name. Pods of a stateful app keep
-// the hostname of their ordinal when they are replaced.
-func (s PodSpec) Hostname(name string) string {
-	if s.Ordinal == nil {
+// ChooseHostname returns the host name of the pod with the given name. Without a declared one, pods of a stateful
+// app have the name of their ordinal, which stays when they are replaced.
+func (s PodSpec) ChooseHostname(name string) string {
+	switch {
+	case s.Hostname != "":
+		return s.Hostname
+	case s.Ordinal == nil:
 		return name
 	}
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 )
 
@@ -76,6 +77,10 @@ func (t PodTemplate) validateParts() error {
 	errs.Add("", t.validateIdentities())
 	errs.Add("driver", t.validateDriver())
 
+	if t.Hostname != "" {
+		errs.Add("hostname", CheckHostname(t.Hostname))
+	}
+
 	if t.Placement != nil {
 		errs.Add("placement", t.Placement.validate())
 	}
@@ -95,6 +100,19 @@ func (t PodTemplate) validateParts() error {
 	}
 
 	return errs.Err()
+}
+
+// hostnameRE is wider than DNS names, because Docker accepts any name. The length is the limit of Linux.
+var hostnameRE = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$`)
+
+// CheckHostname requires a host name for a pod.
+func CheckHostname(name string) error {
+	if !hostnameRE.MatchString(name) {
+		return fmt.Errorf("%q is not a valid host name: use at most 64 letters, digits, dots, dashes and underscores, "+
+			"and do not start with a dot or dash", name)
+	}
+
+	return nil
 }
 
 func (t PodTemplate) validateInit() error {

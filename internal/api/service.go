@@ -15,7 +15,7 @@ var Services = &Kind[*Service]{
 	Aliases: []string{"service", "svc"},
 	Scope:   Namespaced,
 	Parts:   []string{ExternalPart},
-	Doc:     "A virtual IP address and a DNS name for the ready pods of an app, or only the name if it has no ports. Node ports or an external address let clients outside the cluster connect.",
+	Doc:     "A virtual IP address and a DNS name for the ready pods of an app, or only the name if it has neither ports nor all_ports. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
 		"app": func(s *Service) string { return s.Spec.App },
 	},
@@ -44,8 +44,8 @@ type Service = Declared[ServiceSpec, ServiceStatus]
 // ServiceSpec declares a service.
 type ServiceSpec struct {
 	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections."`
-	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service without ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
-	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. Default: false."`
+	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service with neither ports nor all_ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
+	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. In the pods of the app, the name of the service resolves to the pod itself. The service may be created before its app. Default: false."`
 	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
 	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
 	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
@@ -76,7 +76,7 @@ func (s ServiceSpec) Validate() error {
 	var errs Errors
 	errs.Add("app", CheckName(s.App))
 	errs.Add("ports", s.validatePorts())
-	errs.Add("", s.validateHeadless())
+	errs.Add("", s.validateWithoutPorts())
 	errs.Add("aliases", s.validateAliases())
 	errs.Add("affinity", checkOneOf(s.Affinity, AffinityNone, AffinityClientIP))
 	errs.Add("", s.ExternalSpec.validate())
@@ -93,20 +93,21 @@ func (s ServiceSpec) Validate() error {
 	return errs.Err()
 }
 
-// IsHeadless reports whether the service has no ports, and so no virtual IP. Its name resolves to its pods.
-func (s ServiceSpec) IsHeadless() bool { return len(s.Ports) == 0 }
+// IsHeadless reports whether the service forwards no port, and so has no virtual IP. Its name resolves to its pods.
+func (s ServiceSpec) IsHeadless() bool { return len(s.Ports) == 0 && !Deref(s.AllPorts) }
 
-// validateHeadless rejects the settings that have no effect without ports.
-func (s ServiceSpec) validateHeadless() error {
+// validateWithoutPorts rejects the settings that have no effect without ports. Only listed ports are published outside
+// the cluster, so all_ports is enough only for the settings of the virtual IP.
+func (s ServiceSpec) validateWithoutPorts() error {
 	var errs Errors
 	reject := func(isSet bool, field string) {
-		if isSet && s.IsHeadless() {
+		if isSet && len(s.Ports) == 0 {
 			errs.Addf(field, "requires a port: add one to ports, such as http = { port = 80 }, or remove %s", field)
 		}
 	}
 
-	reject(s.IP != "", "ip")
-	reject(s.Affinity == AffinityClientIP, "affinity")
+	reject(s.IsHeadless() && s.IP != "", "ip")
+	reject(s.IsHeadless() && s.Affinity == AffinityClientIP, "affinity")
 	reject(Deref(s.External), "external")
 	reject(s.ExternalIP != "", "external_ip")
 	reject(s.ExternalIPv6 != "", "external_ipv6")
@@ -213,6 +214,10 @@ func (s ServiceSpec) portsColumn() string {
 		out = append(out, text)
 	}
 
+	if Deref(s.AllPorts) {
+		out = append(out, "all")
+	}
+
 	return dash(strings.Join(out, ","))
 }
 
@@ -247,6 +252,11 @@ const ClusterDomain = "cluster.local"
 // ServiceDNSName returns the DNS name of a service.
 func ServiceDNSName(namespace, name string) string {
 	return name + "." + namespace + ".svc." + ClusterDomain
+}
+
+// OrdinalDNSName returns the DNS name of a pod of a stateful app. host is its OrdinalName.
+func OrdinalDNSName(namespace, app, host string) string {
+	return host + "." + app + "." + namespace + ".app." + ClusterDomain
 }
 
 // EndpointSlices are the addresses behind services.
@@ -306,7 +316,20 @@ type Endpoint struct {
 	IP       string         `json:"ip"`
 	Ports    map[string]int `json:"ports" doc:"Port numbers of the pod, by name of the service port."`
 	Draining bool           `json:"draining,omitempty" doc:"The pod gets no new connections. Open connections continue."`
+	Fallback bool           `json:"fallback,omitempty" doc:"Only with draining, in a service with all_ports: the pod runs, but is not ready. It gets new connections while no pod is ready, except those of routes."`
 	Host     string         `json:"host,omitempty" doc:"Own DNS label of the pod below the app's name, for the ordinals of stateful apps. It resolves even if the pod is not ready."`
+}
+
+// State describes for people whether the pod gets connections.
+func (e Endpoint) State() string {
+	switch {
+	case e.Fallback:
+		return "not ready"
+	case e.Draining:
+		return "draining"
+	}
+
+	return "ready"
 }
 
 // EndpointsStatus is empty: endpoints have only a spec.
@@ -346,7 +369,7 @@ func (s EndpointsSpec) addressesColumn() string {
 	for _, a := range s.Addresses {
 		text := a.IP
 		if a.Draining {
-			text += " (draining)"
+			text += " (" + a.State() + ")"
 		}
 
 		out = append(out, text)

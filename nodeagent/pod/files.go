@@ -56,7 +56,7 @@ func (f *Files) writeEtc(p *api.Pod, ip string) ([]runtime.Mount, error) {
 		return nil, fmt.Errorf("write files of pod %s: %w", p.Meta.Name, err)
 	}
 
-	hostname := p.Spec.Hostname(p.Meta.Name)
+	hostname := p.Spec.ChooseHostname(p.Meta.Name)
 	var mounts []runtime.Mount
 	for _, file := range []struct{ name, text string }{
 		{"hostname", hostname + "\n"},

@@ -141,7 +141,7 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 	w.mounted = mounted
 
 	return w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
-		Hostname:     w.pod.Spec.Hostname(w.pod.Meta.Name),
+		Hostname:     w.pod.Spec.ChooseHostname(w.pod.Meta.Name),
 		HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
 		Sysctls:      w.pod.Spec.Sysctls,
 		Workload:     api.WorkloadOf(&w.pod),

@@ -33,7 +33,7 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 			Draining: !api.AcceptsConnections(pod),
 		}
 		if pod.Spec.Ordinal != nil {
-			e.Host = pod.Spec.Hostname(pod.Meta.Name)
+			e.Host = api.OrdinalName(app.Meta.Name, *pod.Spec.Ordinal)
 			e.Ports = listNamedPorts(pod)
 		}
 
