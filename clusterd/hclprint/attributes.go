@@ -175,6 +175,21 @@ func (p *printer) linkContent(kind, namespace, text string) any {
 	return p.linkKey(kind, namespace, text)
 }
 
+// linkMount is linkContent for a whole config or secret.
+func (p *printer) linkMount(kind, namespace, text string) any {
+	name, _, version := api.ContentKey(text)
+	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
+
+	switch {
+	case address == "":
+		return text
+	case p.module != nil || version != "":
+		return expression(address + ".ref")
+	}
+
+	return expression(address + ".name")
+}
+
 func (p *printer) linkContainer(namespace string, container object) {
 	secretKey := func(text string) any { return p.linkContent(api.Secrets.Name, namespace, text) }
 	configKey := func(text string) any { return p.linkContent(api.Configs.Name, namespace, text) }
@@ -187,7 +202,11 @@ func (p *printer) linkContainer(namespace string, container object) {
 	}
 
 	for _, mount := range container.get("mounts") {
-		if m := mount.value.(object); !m.has("size") { // otherwise it names the volumes of the ordinals
+		m := mount.value.(object)
+		m.replace("secret", func(text string) any { return p.linkMount(api.Secrets.Name, namespace, text) })
+		m.replace("config", func(text string) any { return p.linkMount(api.Configs.Name, namespace, text) })
+
+		if !m.has("size") { // otherwise it names the volumes of the ordinals
 			m.replace("volume", func(name string) any { return p.linkName(api.Volumes.Ref(namespace, name)) })
 		}
 	}

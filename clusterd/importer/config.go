@@ -1,7 +1,9 @@
 package importer
 
 import (
+	"cmp"
 	"encoding/base64"
+	"path"
 	"regexp"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -85,4 +87,32 @@ func followMovedKeys(c *api.Container, moved map[string]string) {
 		file.Config = ""
 		c.Files[path] = file
 	}
+
+	for target, m := range c.Mounts {
+		c.Mounts[target] = followMovedMount(c, target, m, moved)
+	}
+}
+
+// followMovedMount returns a mount of a config that also has the keys that moved to a secret. If it has another secret
+// already, the container gets those keys as files.
+func followMovedMount(c *api.Container, target string, m api.Mount, moved map[string]string) api.Mount {
+	for from, to := range moved {
+		config, key, _ := api.ContentKey(from)
+		secret, _, _ := api.ContentKey(to)
+		mode := cmp.Or(m.Mode, "0444") // as it had from the config
+
+		_, isFile := c.Files[path.Join(target, key)]
+		_, isMount := c.Mounts[path.Join(target, key)]
+
+		switch {
+		case config != m.Config:
+		case m.Secret == "" || m.Secret == secret:
+			m.Secret = secret
+			m.Mode = mode
+		case !isFile && !isMount:
+			Put(&c.Files, path.Join(target, key), api.File{Secret: to, Mode: mode})
+		}
+	}
+
+	return m
 }

@@ -6,7 +6,9 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 )
@@ -17,7 +19,7 @@ var Configs = &Kind[*Config]{
 	Plural:  "configs",
 	Aliases: []string{"config", "cfg"},
 	Scope:   Namespaced,
-	Doc:     "Texts for containers, by key. Containers get them as environment variables (configs) or files (files). A change rolls out the apps that use the config, unless they name a version. If that rollout fails, they get the previous texts back.",
+	Doc:     "Texts for containers, by key. Containers get them as environment variables (configs), files (files) or a directory (mounts). A change rolls out the apps that use the config, unless they name a version. If that rollout fails, they get the previous texts back.",
 	Columns: []Column[*Config]{
 		{Name: "KEYS", Of: func(c *Config) string { return dash(strings.Join(c.Effective.Keys(), ",")) }},
 		{Name: "HASH", Of: func(c *Config) string { return dash(c.Status.Hash) }},
@@ -32,7 +34,7 @@ type Config = Declared[ConfigSpec, VersionedStatus]
 
 // ConfigSpec declares a config.
 type ConfigSpec struct {
-	Data       map[string]string `json:"data,omitempty" doc:"Texts by key, such as log_level or nginx.conf. At most 512 KiB in total, including binary_data."`
+	Data       map[string]string `json:"data,omitempty" doc:"Texts by key, such as log_level, nginx.conf or sites/shop.conf. At most 512 KiB in total, including binary_data."`
 	BinaryData map[string]string `json:"binary_data,omitempty" doc:"Binary data by key, as base64 text, such as filebase64(\"trust.jks\"). Containers get the decoded bytes, and only as files."`
 }
 
@@ -107,7 +109,13 @@ const (
 )
 
 // Validate returns all violations.
-func (s ConfigSpec) Validate() error { return checkData(s.Data, s.BinaryData) }
+func (s ConfigSpec) Validate() error {
+	var errs Errors
+	errs.Add("", checkData(s.Data, s.BinaryData))
+	errs.Add("data", CheckKeyTree(s.Keys()))
+
+	return errs.Err()
+}
 
 // checkData checks the keys and sizes of the fields data and binary_data. Its errors do not contain
 // values, which may be secret.
@@ -155,8 +163,35 @@ func checkData(data, binary map[string]string) error {
 }
 
 func checkKey(k string) error {
-	if !contentRE.MatchString("x/"+k) || strings.Contains(k, "@") {
-		return errors.New("key must be 1 to 253 letters, digits, dots, dashes and underscores")
+	if !IsValidKey(k) {
+		return errors.New("key must be 1 to 253 letters, digits, dots, dashes and underscores, " +
+			"or a relative path of such names without . and .., such as sites/shop.conf")
+	}
+
+	return nil
+}
+
+// CheckKeyTree requires that sorted keys can be the files of one directory: no key is below another one. It also
+// bounds the directories that nodes create for them.
+func CheckKeyTree(keys []string) error {
+	dirs := map[string]bool{}
+
+	for _, key := range keys {
+		if !IsValidKey(key) {
+			continue // checkKey reports it
+		}
+
+		for dir := path.Dir(key); dir != "." && !dirs[dir]; dir = path.Dir(dir) {
+			if _, isKey := slices.BinarySearch(keys, dir); isKey {
+				return fmt.Errorf("key %s is a file, but key %s needs it as a directory: rename one of them", dir, key)
+			}
+
+			dirs[dir] = true
+		}
+
+		if len(dirs) > MaxContentKeys {
+			return fmt.Errorf("keys must have at most %d different directories", MaxContentKeys)
+		}
 	}
 
 	return nil

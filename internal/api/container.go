@@ -194,7 +194,7 @@ func (c Container) checkReference(field, variable, ref string) error {
 	var errs Errors
 	errs.Add("", checkVariableName(variable))
 
-	if !contentRE.MatchString(ref) {
+	if !isKeyReference(ref) {
 		errs.Addf("", "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url",
 			ref, field)
 	}

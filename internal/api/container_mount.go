@@ -21,7 +21,7 @@ type File struct {
 	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for files from secrets."`
 }
 
-// Mount is storage in a container. Exactly one of volume, scratch and host must be set.
+// Mount is a directory in a container: a volume, scratch space, a path of the host, or a config, a secret or both.
 type Mount struct {
 	Volume    string `json:"volume,omitempty" doc:"Name of a volume. If size is set, each ordinal of the stateful app gets a separate volume, named <volume>-<ordinal>."`
 	Size      Memory `json:"size,omitempty" doc:"Only for stateful apps: creates a volume of this size for each ordinal, such as 10Gi."`
@@ -30,22 +30,37 @@ type Mount struct {
 	Scratch   Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
 	Name      string `json:"name,omitempty" doc:"Only with scratch: mounts of a pod with the same name share one directory, whatever their paths. Default: mounts with the same path share it."`
 	Host      string `json:"host,omitempty" doc:"Absolute path of a directory or a regular file on the node. The namespace must allow it. Unless it is read-only, it counts as data: the app stays on its node, and an old pod stops before a new one starts. It must not lead through a symbolic link, except for a read-only mount of a link in /etc to a file in /usr, such as /etc/localtime."`
-	Config    string `json:"config,omitempty" doc:"Name of a config. The mount is a read-only directory with a file for each key, and hides what the image has there."`
-	Secret    string `json:"secret,omitempty" doc:"Name of a secret, which is mounted like config and kept in memory only. With both, the directory has the keys of both."`
+	Config    string `json:"config,omitempty" doc:"Name of a config, or its ref. The mount is a read-only directory with a file for each key, and hides what the image has there. An entry of files replaces the key with the same path."`
+	Secret    string `json:"secret,omitempty" doc:"Name of a secret, or its ref. It is mounted like config, and kept in memory only. With both, the directory has the keys of both, which must differ."`
 	Memory    *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
 	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
 	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`
-	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them."`
+	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them. With config or secret: permissions of the files, by default 0444, and 0400 for those of the secret."`
 }
 
-// contentRE matches <name>/<key> and <name>/<key>@<version>.
-var contentRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?/[A-Za-z0-9._-]{1,253}(@[0-9a-f]{16})?$`)
+// IsContent reports whether the mount has the keys of a config or secret, and is therefore no storage.
+func (m Mount) IsContent() bool { return m.Config != "" || m.Secret != "" }
+
+var (
+	// contentRE matches <name> and <name>@<version>.
+	contentRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?(@[0-9a-f]{16})?$`)
+	keyRE     = regexp.MustCompile(`^[A-Za-z0-9._/-]{1,253}$`)
+)
+
+// IsValidKey reports whether a config or secret can have the key. A key is also a path below a mount.
+func IsValidKey(key string) bool { return keyRE.MatchString(key) && fs.ValidPath(key) && key != "." }
+
+// isKeyReference reports whether ref is <name>/<key> or <name>/<key>@<version>.
+func isKeyReference(ref string) bool {
+	_, key, _ := ContentKey(ref)
+	return IsValidKey(key) && contentRE.MatchString(strings.Replace(ref, "/"+key, "", 1))
+}
 
 // ContentKey splits a reference to a key of a config or secret, such as db/url or
-// db/url@4f1c09a7d2e6b835. version is empty if the reference has none.
+// db/url@4f1c09a7d2e6b835, or to all its keys, such as db@4f1c09a7d2e6b835. The parts that it lacks are empty.
 func ContentKey(ref string) (name, key, version string) {
+	ref, version, _ = strings.Cut(ref, "@")
 	name, key, _ = strings.Cut(ref, "/")
-	key, version, _ = strings.Cut(key, "@")
 
 	return name, key, version
 }
@@ -81,7 +96,7 @@ func (c Container) validateFiles() error {
 func (f File) validate() error {
 	var errs Errors
 	for _, ref := range []string{f.Config, f.Secret} {
-		if ref != "" && !contentRE.MatchString(ref) {
+		if ref != "" && !isKeyReference(ref) {
 			errs.Addf("", "%q is not valid: use a name and a key, such as web/nginx.conf", ref)
 		}
 	}
@@ -90,11 +105,26 @@ func (f File) validate() error {
 		errs.Addf("", "set only one of content, config and secret")
 	}
 
-	if f.Mode != "" && !modeRE.MatchString(f.Mode) {
-		errs.Addf("mode", "%q is not valid: use three octal digits, such as 0644", f.Mode)
-	}
+	errs.Add("mode", checkFileMode(f.Mode))
 
 	return errs.Err()
+}
+
+func checkFileMode(mode string) error {
+	if mode != "" && !modeRE.MatchString(mode) {
+		return fmt.Errorf("%q is not valid: use three octal digits, such as 0644", mode)
+	}
+
+	return nil
+}
+
+// EffectiveMode returns the mode of the file, or its default.
+func (f File) EffectiveMode() string {
+	if f.Secret != "" {
+		return cmp.Or(f.Mode, "0400")
+	}
+
+	return cmp.Or(f.Mode, "0444")
 }
 
 // validateMounts returns the violations below the field mounts.
@@ -116,8 +146,8 @@ func (c Container) validateMounts() error {
 
 func (m Mount) validate() error {
 	var errs Errors
-	if countSet(m.Volume, string(m.Scratch), m.Host) != 1 {
-		errs.Addf("", "set exactly one of volume, scratch and host")
+	if countSet(m.Volume, string(m.Scratch), m.Host, m.Config+m.Secret) != 1 {
+		errs.Addf("", "set exactly one of volume, scratch, host, config and secret, or both config and secret")
 	}
 
 	if m.Volume != "" {
@@ -142,7 +172,35 @@ func (m Mount) validate() error {
 	errs.Add("name", m.checkScratchName())
 	errs.Add("path", m.checkPath())
 	errs.Add("from_image", m.checkFromImage())
-	errs.Add("", m.checkOwner())
+
+	if m.IsContent() {
+		errs.Add("", m.checkContent())
+	} else {
+		errs.Add("", m.checkOwner())
+	}
+
+	return errs.Err()
+}
+
+// checkContent checks the mount of a config or secret.
+func (m Mount) checkContent() error {
+	var errs Errors
+	for _, f := range []struct{ name, ref string }{{"config", m.Config}, {"secret", m.Secret}} {
+		if f.ref != "" && !contentRE.MatchString(f.ref) {
+			errs.Addf(f.name, "%q is not valid: use the name of a %s, or files for a single key", f.ref, f.name)
+		}
+	}
+
+	if m.ReadOnly != nil && !*m.ReadOnly {
+		errs.Addf("read_only", "cannot be false, because configs and secrets are read-only: remove it")
+	}
+
+	if m.Owner != "" {
+		errs.Addf("owner", "cannot be set for a config or secret, whose files belong to the user of the container: "+
+			"for other users, set mode")
+	}
+
+	errs.Add("mode", checkFileMode(m.Mode))
 
 	return errs.Err()
 }
@@ -285,12 +343,7 @@ func checkSize(m Memory) error {
 
 func defaultFiles(files map[string]File) map[string]File {
 	for p, f := range files {
-		mode := "0444"
-		if f.Secret != "" {
-			mode = "0400"
-		}
-
-		f.Mode = cmp.Or(f.Mode, mode)
+		f.Mode = f.EffectiveMode()
 		files[p] = f
 	}
 

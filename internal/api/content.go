@@ -129,7 +129,7 @@ func VersionOf(o Any) string {
 // ContentUse is a reference of a pod template to a key of a config or secret.
 type ContentUse struct {
 	Of     string // config/web or secret/db
-	Key    string
+	Key    string // empty for a mount, which has all keys
 	At     string // field with the reference, such as secrets.DATABASE_URL
 	IsFile bool   // otherwise it must be text
 	// Version is the hash of the version that the template names. Without one, pods follow the current version.
@@ -233,7 +233,12 @@ func (s ContentSpec) Candidate() ContentCandidate {
 
 // Satisfies reports whether pods with the use can use the version.
 func (c ContentCandidate) Satisfies(u ContentUse) bool {
+	if u.Key == "" {
+		return true
+	}
+
 	isUsable := u.IsFile || !slices.Contains(c.BinaryKeys, u.Key)
+
 	return isUsable && slices.Contains(c.Keys, u.Key)
 }
 
@@ -389,7 +394,7 @@ func (c Container) appendContentUses(uses []ContentUse, at string) []ContentUse 
 			Of:      prefix + name,
 			Key:     key,
 			At:      join(at, FieldPath(field, element)),
-			IsFile:  field == "files",
+			IsFile:  field == "files" || field == "mounts",
 			Version: version,
 		})
 	}
@@ -408,6 +413,17 @@ func (c Container) appendContentUses(uses []ContentUse, at string) []ContentUse 
 			add(secretPrefix, file.Secret, "files", target)
 		case file.Config != "":
 			add(configPrefix, file.Config, "files", target)
+		}
+	}
+
+	for _, target := range sortedKeys(c.Mounts) {
+		m := c.Mounts[target]
+		if m.Secret != "" {
+			add(secretPrefix, m.Secret, "mounts", target)
+		}
+
+		if m.Config != "" {
+			add(configPrefix, m.Config, "mounts", target)
 		}
 	}
 

@@ -48,7 +48,7 @@ func (s RouteSpec) TrustUses() (uses []TrustUse) {
 
 // checkTrustKey requires a key of a config or secret, without a version.
 func checkTrustKey(ref string) error {
-	if !contentRE.MatchString(ref) || strings.Contains(ref, "@") {
+	if !isKeyReference(ref) || strings.Contains(ref, "@") {
 		return fmt.Errorf("must be the key of a config or secret as name/key, without a version, "+
 			"such as trust/ca.crt, got %.80q", ref)
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 )
 
@@ -11,7 +12,7 @@ var Secrets = &Kind[*Secret]{
 	Plural:  "secrets",
 	Aliases: []string{"secret"},
 	Scope:   Namespaced,
-	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use the secret, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
+	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files, mounts). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use the secret, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
 	Columns: []Column[*Secret]{
 		{Name: "KEYS", Of: func(s *Secret) string { return dash(strings.Join(s.Status.Keys, ",")) }},
 		{Name: "HASH", Of: func(s *Secret) string { return dash(s.Spec.Hash) }},
@@ -62,6 +63,10 @@ func (s SecretSpec) Validate() error {
 	}
 
 	errs.Add("", checkData(s.Data, s.BinaryData))
+
+	keys := slices.Concat(sortedKeys(s.Data), sortedKeys(s.BinaryData), sortedKeys(s.Generate))
+	slices.Sort(keys)
+	errs.Add("data", CheckKeyTree(keys))
 
 	for _, k := range sortedKeys(s.Generate) {
 		at := FieldPath("generate", k)

@@ -272,12 +272,14 @@ func (t PodTemplate) AllMounts() iter.Seq2[string, map[string]Mount] {
 	}
 }
 
-// EachMount calls visit for each mount of each container, in a fixed order, with its field path,
-// such as sidecars.log.mounts["/data"], and its path in the container.
+// EachMount calls visit for each mount of storage in each container, in a fixed order, with its field path,
+// such as sidecars.log.mounts["/data"], and its path in the container. ContentUses has those of configs and secrets.
 func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 	for field, mounts := range t.AllMounts() {
 		for _, target := range sortedKeys(mounts) {
-			visit(join(field, FieldPath("mounts", target)), target, mounts[target])
+			if m := mounts[target]; !m.IsContent() {
+				visit(join(field, FieldPath("mounts", target)), target, m)
+			}
 		}
 	}
 }
@@ -287,8 +289,26 @@ func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 func (t PodTemplate) validateSharedMounts() error {
 	var errs Errors
 	first := map[string]Mount{}
+
+	// The field paths of the last containers that set owner and from_image, by source. One container may set them
+	// at several paths.
+	ownerSetBy := map[string]string{}
+	filledBy := map[string]string{}
+
 	t.EachMount(func(at, target string, m Mount) {
 		source := m.Source(target)
+		container := strings.TrimSuffix(at, FieldPath("mounts", target))
+		isOwnerOfOther := ownerSetBy[source] != container
+		isFilledByOther := filledBy[source] != container
+
+		if m.Owner != "" {
+			ownerSetBy[source] = container
+		}
+
+		if Deref(m.FromImage) {
+			filledBy[source] = container
+		}
+
 		seen, isShared := first[source]
 		if !isShared {
 			first[source] = m
@@ -312,7 +332,7 @@ func (t PodTemplate) validateSharedMounts() error {
 		case m.Owner != seen.Owner:
 			errs.Addf(at+".owner", "must be %s as in another container of the pod, which shares the storage",
 				seen.Owner)
-		case strings.Trim(m.Owner, "0123456789:") != "":
+		case isOwnerOfOther && strings.Trim(m.Owner, "0123456789:") != "":
 			errs.Addf(at+".owner",
 				"must be a number such as 999:999, because several containers of the pod set it, "+
 					"and their images can have different numbers for %s",
@@ -323,7 +343,7 @@ func (t PodTemplate) validateSharedMounts() error {
 			errs.Addf(at+".mode", "must be %s as in another container of the pod, which shares the storage", seen.Mode)
 		}
 
-		if Deref(m.FromImage) && Deref(seen.FromImage) {
+		if Deref(m.FromImage) && Deref(seen.FromImage) && isFilledByOther {
 			errs.Addf(at+".from_image", "another mount of the pod sets it for the same directory: remove one of them")
 		}
 
@@ -392,6 +412,8 @@ func (m Mount) Source(target string) string {
 		return "volume:" + path.Join(m.Volume, m.Path)
 	case m.Host != "":
 		return "host:" + m.Host
+	case m.IsContent():
+		return "content:" + target
 	}
 
 	return "scratch:" + cmp.Or(m.Name, target)

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -71,7 +72,10 @@ func (t PodTemplate) ListImageCopies() (copies []ImageCopy) {
 	}
 
 	slices.SortFunc(copies, func(a, b ImageCopy) int {
-		return strings.Compare(a.Mount.Source(a.Target), b.Mount.Source(b.Target))
+		return cmp.Or(
+			strings.Compare(a.Mount.Source(a.Target), b.Mount.Source(b.Target)),
+			strings.Compare(a.Target, b.Target),
+		)
 	})
 
 	return copies
