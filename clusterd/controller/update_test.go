@@ -351,3 +351,53 @@ func TestFailureBudget(t *testing.T) {
 		}
 	})
 }
+
+// crashFor ends each container of the node as soon as it runs, as a program does whose database is not up yet.
+func (node *simulatedNode) crashFor(duration time.Duration) {
+	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+		runs, _ := node.Runtime.List(node.tc.ctx) // the runtime is not broken
+		for _, run := range runs {
+			node.Runtime.Crash(run.ID, 1)
+		}
+	}
+}
+
+func TestInitialGracePeriodToleratesExitsOnlyUntilTheAppIsHealthy(t *testing.T) {
+	const grace = `"update":{"initial_grace_period":"2m"}`
+
+	for name, c := range map[string]struct {
+		before, spec string
+		pull, exits  time.Duration
+		want         api.RolloutPhase
+	}{
+		"by default":         {spec: `"replicas":1`, exits: 20 * time.Second, want: api.RolloutFailed},
+		"within the period":  {spec: grace, exits: 115 * time.Second, want: api.RolloutComplete},
+		"stateful":           {spec: grace + `,"stateful":{}`, exits: 115 * time.Second, want: api.RolloutComplete},
+		"after a slow pull":  {spec: grace, pull: 4 * time.Minute, exits: 350 * time.Second, want: api.RolloutComplete},
+		"beyond the period":  {spec: grace, exits: 3 * time.Minute, want: api.RolloutFailed},
+		"in a later rollout": {before: grace, spec: grace, exits: 20 * time.Second, want: api.RolloutRolledBack},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 0, nil, func(tc *testCluster) {
+				node := tc.startNode("w1", 1)
+				defer node.kill()
+
+				node.Runtime.SetDelays(c.pull, 0)
+
+				if c.before != "" {
+					tc.rollOut("web", `{"image":"app:1",`+c.before+`}`, time.Minute)
+				}
+
+				generation := tc.applyApp("web", `{"image":"app:2",`+c.spec+`}`)
+				node.crashFor(c.exits)
+
+				ro := tc.waitForRollout("web", generation, 2*time.Minute)
+				if c.want == api.RolloutComplete {
+					tc.requirePhase(ro, c.want)
+				} else {
+					tc.requireFailure(ro, c.want, api.ReasonCrashLoop)
+				}
+			})
+		})
+	}
+}

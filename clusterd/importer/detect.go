@@ -17,13 +17,22 @@ var (
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
 		`exp|expiry|expiration|lifetime|timeout|interval|enabled?|required|type|method|mode|algorithm|header|scheme|` +
-		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|label_key|proxy_pass|fastcgi_pass|uwsgi_pass|bypass|^pwd)$`)
+		`limit|ms|millis|milliseconds|secs|seconds|minutes|hours|days|expire|expires|expires_in|max_age|validity|` +
+		`duration|period|lifespan|window|count|rounds|attempts|threshold|region|realm|language|hostname|` +
+		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|label_key|proxy_pass|fastcgi_pass|` +
+		`uwsgi_pass|bypass|^pwd|max(_[a-z]+)?_tokens)$`)
+	// quantityName and quantityValue match a setting together, such as RATE_LIMIT_PER_TOKEN=100/min.
+	quantityName = regexp.MustCompile(`(^|_)(limits?|rate|ratelimit|ttl|max|min|maximum|minimum|age|time|timeout|` +
+		`interval|lifetime|expir[a-z]*|valid[a-z]*|duration|length|size|count|cost|tokens|rotation)(_|$)`)
+	passwordName  = regexp.MustCompile(`(pass|password|passwd|pwd|pin|secret)$`) // which can be a number
+	quantityValue = regexp.MustCompile(`^(\d{1,8}(\.\d+)?|(\d{1,8} ?(ms|s|m|h|d|w|y|min|minutes?|hours?|days?))+)` +
+		`(/\d*(s|sec|second|m|min|minute|h|hour|d|day))?$`)
 	switchValue = regexp.MustCompile(`(?i)^(|true|false|yes|no|on|off|none|null|0|1|/run/secrets/[\w.-]+)$`)
 )
 
 // IsSecretName reports whether the name of a variable, an option or a header suggests a secret value.
 func IsSecretName(name string) bool {
-	name = toVariableName(wordBoundary.ReplaceAllString(name, "${1}_$2"))
+	name = splitName(name)
 	isSetting := settingName.MatchString(name) && !strings.Contains(name, "webhook_url")
 
 	return secretName.MatchString(name) && !isSetting
@@ -31,7 +40,15 @@ func IsSecretName(name string) bool {
 
 // IsSecretValue reports whether a value is secret because of its name.
 func IsSecretValue(name, value string) bool {
-	return IsSecretName(name) && !switchValue.MatchString(value)
+	words := splitName(name)
+	isQuantity := quantityValue.MatchString(value) && quantityName.MatchString(words) && !passwordName.MatchString(words)
+
+	return IsSecretName(name) && !switchValue.MatchString(value) && !isQuantity
+}
+
+// splitName returns the words of a name in lower case, with underscores between them.
+func splitName(name string) string {
+	return toVariableName(wordBoundary.ReplaceAllString(name, "${1}_$2"))
 }
 
 // ContainsSecret reports whether a part of a text looks like a secret.

@@ -26,6 +26,47 @@ func TestUnusedKeysAreReportedWithTheLineOfTheirAnchor(t *testing.T) {
 	}
 }
 
+func TestFindingsAreJoinedAndThoseAboutDataComeFirst(t *testing.T) {
+	r := NewResult()
+	r.Report(Position{"a", 1, "web.tty"}, "left out")
+	r.Report(Position{"a", 2, "web.dns"}, "left out")
+	r.Report(Position{"b", 3, "db.tty"}, "left out")
+	r.ReportRisk(RiskSecurity, Position{"a", 4, "net"}, "open")
+	r.ReportRisk(RiskData, Position{"a", 5, "x"}, "copy %s", Subject("x"))
+	r.ReportRisk(RiskData, Position{"a", 6, "y"}, "copy %s", Subject("y"))
+	r.ReportRisk(RiskData, Position{"a", 7, "z"}, "copy %s", Subject("y"))
+
+	want := "[a:5: x: DATA: copy x, y (also at 6, 7) a:4: net: SECURITY: open " +
+		"a:1: web.tty: left out (also at b:3) a:2: web.dns: left out]"
+	if got := fmt.Sprint(r.Findings()); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestLimitsAndLifetimesAreNoSecrets(t *testing.T) {
+	for variable, isSecret := range map[string]bool{
+		"API_KEY_RATE_LIMIT=100":          false,
+		"RESET_TOKEN_TTL_SECONDS=900":     false,
+		"JWT_TOKEN_EXPIRES_IN=7d":         false,
+		"ACCESS_TOKEN_EXPIRE_MINUTES=30":  false,
+		"RATE_LIMIT_PER_TOKEN=100/min":    false,
+		"PASSWORD_MIN_CHARS=12":           false,
+		"tokenTimeToLive=1h30m":           false,
+		"LLM_MAX_TOKENS=4096":             false,
+		"DB_PASSWORD=12345678":            true,
+		"PASSWORD_MAX=hunter2":            true,
+		"RATE_LIMIT_REDIS_PASSWORD=hunt2": true,
+		"RATE_LIMIT_REDIS_PASSWORD=1234":  true,
+		"TIME_TRACKER_SECRET=123456":      true,
+		"REFRESH_TOKEN_SECRET=7d":         true,
+	} {
+		name, value, _ := strings.Cut(variable, "=")
+		if got := IsSecretValue(name, value); got != isSecret {
+			t.Errorf("%s: got secret: %t, want %t", variable, got, isSecret)
+		}
+	}
+}
+
 func TestInvalidYAMLFailsWithItsLineAndWithoutValues(t *testing.T) {
 	bomb := "a0: &a0 [x, x, x, x, x, x, x, x]\n"
 	for i := 1; i < 12; i++ {

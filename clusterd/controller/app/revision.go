@@ -126,7 +126,7 @@ func findCrash(pod *api.Pod) time.Time {
 		return time.Time{}
 	}
 
-	return api.Deref(pod.Status.Containers[fatal.Container].LastExit).At
+	return api.Deref(pod.Status.Containers[fatal.Container].Last).At
 }
 
 // isNew reports whether a pod was created by the current rollout.

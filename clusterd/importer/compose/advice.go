@@ -40,6 +40,7 @@ var advice = []struct {
 	{matchEnd(`memswap_limit|mem_swappiness|oom_\w+`), "set memory and limits.memory"},
 	{matchEnd(`start_interval`), "a starting container is checked often anyway"},
 	{matchEnd(`uid|gid`), "files belong to the user of the container"},
+	{matchEnd(`deploy\.(mode|replicas)|scale`), "a job runs one pod; for more, set completions and parallelism"},
 	{matchEnd(`healthcheck|ports|expose`), "jobs have no service and no health check"},
 }
 

@@ -69,12 +69,12 @@ type converter struct {
 	variables map[string]string    // first placeholder of each variable
 	declared  map[[2]string]string // placeholders by name and default
 
-	services []*service
-	byName   map[string]*service // by name in the files
-	hosts    map[string]*service // by DNS name
-	volumes  map[string]*volume  // by name in the files, or by the key of a data directory
-	contents map[string]*content // by path, or by the key that declares it
-	dataDirs map[string]string   // why a directory becomes a volume, by its key
+	services  []*service
+	byName    map[string]*service // by name in the files
+	hosts     map[string]*service // by DNS name
+	volumes   map[string]*volume  // by name in the files, or by the key of a data directory
+	contents  map[string]*content // by path, or by the key that declares it
+	isDataDir map[string]bool     // by the key of a bind mount's source
 }
 
 // Import translates a project. The error has a line for each invalid part of the input.
@@ -90,7 +90,7 @@ func Import(project Project) (*importer.Result, error) {
 		hosts:     map[string]*service{},
 		volumes:   map[string]*volume{},
 		contents:  map[string]*content{},
-		dataDirs:  map[string]string{},
+		isDataDir: map[string]bool{},
 	}
 
 	c.load()

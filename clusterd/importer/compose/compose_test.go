@@ -158,6 +158,8 @@ services:
 		return render(t, newProject(map[string]string{"compose.yaml": fmt.Sprintf(input, line)}))
 	}
 
+	onLine7 := regexp.MustCompile(`compose.yaml:7:|also at 7\)`)
+
 	plain, _, err := renderWith("")
 	if err != nil {
 		t.Fatal(err)
@@ -179,7 +181,7 @@ services:
 
 			isAccepted = true
 
-			isReported := strings.Contains(findings, "compose.yaml:7:") || key == "profiles"
+			isReported := onLine7.MatchString(findings) || key == "profiles"
 			if config == plain && !isReported {
 				t.Errorf("%s: %s has neither an effect nor a finding", key, value)
 			}
@@ -297,7 +299,7 @@ func TestOverridesAreAppliedOrReported(t *testing.T) {
 		{"environment: {B: null}", "from-base", false},
 		{"environment: {B: ''}", `B = ""`, true},
 		{"environment: null", "from-base", true},
-		{"depends_on: !reset []", "depends_on", false},
+		{"depends_on: !reset []", "clusterd_app.b", false},
 		{"stop_grace_period: 0s", `grace_period = "0s"`, true},
 		{`command: "run ${X:-'a b'}"`, `["run", "a b"]`, true},
 		{`command: "run ${X:-a}"`, `["run", var.x]`, true},
@@ -347,20 +349,155 @@ func TestTagsOfImagesAreNoSecrets(t *testing.T) {
 	}
 }
 
-func TestAServiceThatItsAppNeedsDoesNotWaitForTheApp(t *testing.T) {
-	config, _, err := render(t, newProject(map[string]string{"compose.yaml": `services:
-  a: {image: a, environment: {PEER_HOST: b}, expose: [80]}
-  b: {image: b, command: "join a:7000"}
-  c: {image: c, command: "call http://a"}
-`}))
+// importServices returns the configuration of some services in one line, and the findings.
+func importServices(t *testing.T, services string, files map[string]string, jobs ...string) (config, findings string) {
+	t.Helper()
+
+	given := map[string]string{"compose.yaml": "volumes: {data: {}}\nservices: {" + services + "}"}
+	maps.Copy(given, files)
+
+	project := newProject(given)
+	project.Jobs = jobs
+
+	config, findings, err := render(t, project)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	got := strings.Join(strings.Fields(config), " ")
-	for _, want := range []string{`app = "a"`, `app = "b"`, `app = clusterd_app.c.name`, `tcp-7000 = { port = 7000 }`} {
-		if !strings.Contains(got, want) {
-			t.Errorf("got\n%s\nwant it to contain %s", config, want)
+	return strings.Join(strings.Fields(config), " "), findings
+}
+
+func TestTwoVersionsOfAServiceNeverRunTogetherInSilence(t *testing.T) {
+	const (
+		stateful = "stateful = {}"
+		recreate = `strategy = "recreate" }`
+		together = "old and new pods run together"
+	)
+
+	for keys, want := range map[string]string{
+		"volumes: ['data:/d']":                     stateful,
+		"volumes: ['/srv:/d']":                     stateful,
+		"volumes: ['./missing:/d']":                stateful,
+		"volumes: ['../outside:/d']":               stateful,
+		"volumes: ['${DIR}:/d']":                   stateful,
+		"volumes: [/anonymous]":                    stateful,
+		"volumes: ['data:/d:ro']":                  recreate,
+		"volumes: ['/etc/timezone:/etc/timezone']": recreate,
+		"tmpfs: /d":                                recreate,
+		"scale: 2":                                 together,
+	} {
+		config, findings := importServices(t, "a: {image: a, "+keys+"}", nil)
+
+		for _, text := range []string{stateful, recreate, together} {
+			if strings.Contains(config+findings, text) != (text == want) {
+				t.Errorf("%s: got %s\n%s\nwant only %s", keys, config, findings, want)
+			}
+		}
+	}
+}
+
+func TestWritableMountsHaveTheFirstFinding(t *testing.T) {
+	files := map[string]string{"conf/a": "x", "big/a": strings.Repeat("x", maxBytes+1)}
+
+	for _, keys := range []string{
+		"volumes: ['data:/d']",
+		"volumes: ['/srv:/d']",
+		"volumes: ['./conf:/d']",
+		"volumes: ['./big:/d']",
+		"volumes: ['./missing.db:/d.db']",
+		"volumes: ['../outside.db:/d.db']",
+		"volumes: ['${DIR}/a.db:/d.db']",
+		"volumes: ['data:${TARGET}']",
+		"volumes: [{type: volume, source: data, target: '${TARGET}'}]",
+		"volumes: ['data:relative']",
+		"volumes: ['.:/src'], build: .",
+		"volumes: [/anonymous], scale: 2",
+		"volumes_from: [b]",
+	} {
+		_, findings := importServices(t, "b: {image: b, tty: true},\na: {image: a, "+keys+"}", files)
+
+		if first, _, _ := strings.Cut(findings, "\n"); !strings.Contains(first, ": DATA: ") {
+			t.Errorf("%s: got\n%s\nwant a finding about data first", keys, findings)
+		}
+	}
+}
+
+func TestServicesStillShareADataDirectory(t *testing.T) {
+	files := map[string]string{"big/a": strings.Repeat("x", maxBytes+1)}
+
+	for _, c := range []struct{ first, second, want string }{
+		{"./big:/a:ro", "./big:/b", `"/a" = { volume = clusterd_volume.big.name, read_only = true }`},
+		{"./new/in/it:/a", "./new:/b", `"/a" = { volume = clusterd_volume.new.name, path = "in/it" }`},
+		{"../up:/a:ro", "../up/:/b", `"/a" = { volume = clusterd_volume.up.name, read_only = true }`},
+	} {
+		services := fmt.Sprintf("a: {image: a, volumes: [%q]}, b: {image: b, volumes: [%q]}", c.first, c.second)
+
+		config, _ := importServices(t, services, files)
+		if !strings.Contains(config, c.want) || strings.Count(config, `resource "clusterd_volume"`) != 1 {
+			t.Errorf("got %s\nwant one volume, and %s", config, c.want)
+		}
+	}
+}
+
+func TestADirectoryWhoseFilesCannotBeKeysStillHidesTheImage(t *testing.T) {
+	config, _ := importServices(t, "a: {image: a, volumes: ['./conf:/c:ro']}", map[string]string{"conf/a b": "x"})
+
+	for _, want := range []string{`"/c" = { scratch = "1Mi", read_only = true }`, `"/c/a b" = {`} {
+		if !strings.Contains(config, want) {
+			t.Errorf("got %s\nwant it to contain %s", config, want)
+		}
+	}
+}
+
+func TestRestartPoliciesAreKeptOrReported(t *testing.T) {
+	for keys, c := range map[string]struct {
+		isReported bool // as an app
+		retries    int  // as a job
+	}{
+		"":                        {true, 0},
+		"ports: [80]":             {true, 0},
+		"restart: 'no'":           {true, 0},
+		"restart: on-failure":     {true, unlimitedRetries},
+		"restart: 'on-failure:3'": {true, 3},
+		"restart: unless-stopped": {false, unlimitedRetries},
+		"deploy: {restart_policy: {condition: on-failure, max_attempts: 4}}": {true, 4},
+		"deploy: {restart_policy: {condition: any}}":                         {false, unlimitedRetries},
+	} {
+		services := "seed: {image: a, " + keys + "}"
+
+		if _, findings := importServices(t, services, nil); strings.Contains(findings, "--job") != c.isReported {
+			t.Errorf("%s: got\n%s\nwant the finding about jobs: %t", keys, findings, c.isReported)
+		}
+
+		want := fmt.Sprintf("retries = %d ", c.retries)
+		if config, _ := importServices(t, services, nil, "seed"); !strings.Contains(config, want) {
+			t.Errorf("%s: got %s\nwant a job with %s", keys, config, want)
+		}
+	}
+}
+
+func TestAnAppWaitsForTheHealthOfAnotherOnlyIfComposeDoes(t *testing.T) {
+	const others = `migrate: {image: a}, plain: {image: a},
+peer: {image: a, healthcheck: {test: x}, depends_on: {migrate: {condition: service_completed_successfully}}},`
+
+	for dependencies, want := range map[string]string{
+		"[plain]":                              "clusterd_app.plain",
+		"[peer]":                               "clusterd_job.migrate",
+		"{peer: {condition: service_healthy}}": "clusterd_app.peer",
+	} {
+		config, _ := importServices(t, others+"web: {image: a, depends_on: "+dependencies+"}", nil)
+
+		if want := "depends_on = [clusterd_service.web, " + want + "]"; !strings.Contains(config, want) {
+			t.Errorf("%s: got %s\nwant it to contain %s", dependencies, config, want)
+		}
+	}
+}
+
+func TestTheResolverOfDockerIsReported(t *testing.T) {
+	for _, keys := range []string{"volumes: ['./a.conf:/a.conf:ro']", "environment: {RESOLVER: 127.0.0.11}"} {
+		_, findings := importServices(t, "a: {image: a, "+keys+"}", map[string]string{"a.conf": "resolver 127.0.0.11;"})
+		if !strings.Contains(findings, "DNS server of Docker") {
+			t.Errorf("%s: got\n%s\nwant a finding about the resolver", keys, findings)
 		}
 	}
 }

@@ -18,7 +18,15 @@ import (
 // content has the files of containers that stand for a file or directory of the project.
 type content struct {
 	byPath map[string]api.File // by path in the directory, or "" for a single file
+	config string              // name of the config with the files that are not secret, or ""
+	secret string              // name of the secret with the others, or ""
 }
+
+// Modes of files. As in Compose, all users can read secrets, because many programs change their user first.
+const (
+	readableMode   = "0444"
+	executableMode = "0555"
+)
 
 // projectFile is a regular file of the project.
 type projectFile struct {
@@ -26,6 +34,7 @@ type projectFile struct {
 	isBinary     bool
 	isSecret     bool
 	isExecutable bool
+	text         string
 }
 
 // Limits of a directory that becomes files of a container.
@@ -91,6 +100,7 @@ func (c *converter) classify(name string, data []byte) projectFile {
 		isBinary:     isBinary,
 		isSecret:     isBinary || hasSecretName || importer.ContainsSecret(string(data)),
 		isExecutable: err == nil && info.Mode()&0o111 != 0,
+		text:         string(data),
 	}
 }
 
@@ -122,6 +132,8 @@ func (c *converter) loadContent(at importer.Position, root string) (*content, er
 		loaded.byPath[relative] = store.addFile(cmp.Or(relative, path.Base(root)), file)
 	}
 
+	loaded.config = api.Deref(store.config).Meta.Name
+	loaded.secret = api.Deref(store.secret).Meta.Name
 	c.contents[root] = loaded
 
 	return loaded, nil
@@ -139,12 +151,18 @@ type contentStore struct {
 
 // addFile adds a file of the project, and returns the file of a container that has it.
 func (s *contentStore) addFile(name string, file projectFile) api.File {
-	key := importer.ToKey(name)
+	key := name
+	if !api.IsValidKey(key) {
+		key = importer.ToKey(name)
+	}
+
 	for s.keys[key] {
 		key += "_"
 	}
 
 	importer.Put(&s.keys, key, true)
+
+	s.reportResolver(importer.Position{File: s.formatPath(file.path)}, file.text)
 
 	var stored api.File
 
@@ -156,7 +174,7 @@ func (s *contentStore) addFile(name string, file projectFile) api.File {
 	}
 
 	if file.isExecutable {
-		stored.Mode = "0555"
+		stored.Mode = executableMode
 	}
 
 	return stored
@@ -187,8 +205,7 @@ func (s *contentStore) addSecret(key, value string, isBinary bool) api.File {
 		importer.Put(&s.secret.Spec.Data, key, value)
 	}
 
-	// As in Compose, because many programs read the file after they have changed their user.
-	return api.File{Secret: s.secret.Meta.Name + "/" + key, Mode: "0444"}
+	return api.File{Secret: s.secret.Meta.Name + "/" + key, Mode: readableMode}
 }
 
 // mountDeclared adds the file for an item of a service's configs or secrets.
@@ -278,6 +295,8 @@ func (c *converter) addDeclared(n *node, isSecret bool) api.File {
 	default:
 		text = c.result.Declare(n.Position, variable)
 	}
+
+	c.reportResolver(n.Position, text)
 
 	if isSecret {
 		return store.addSecret("value", text, false)

@@ -2,8 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"errors"
-	"io/fs"
 	"path"
 	"strings"
 
@@ -25,8 +23,9 @@ type mount struct {
 	isEmpty    bool // a new volume does not get the files of the image
 }
 
-func (s *service) readMounts() {
-	mounts := map[string]mount{} // by target; the last one wins, as in Compose
+// parseMounts finds the mounts of the service, and the directories among them that have data.
+func (s *service) parseMounts() {
+	mounts := map[string]mount{} // the last one of a target wins, as in Compose
 
 	for _, n := range s.node.Get("volumes").Items() {
 		if m, isKnown := s.parseMount(n); isKnown {
@@ -44,9 +43,22 @@ func (s *service) readMounts() {
 		mounts["/dev/shm"] = mount{node: n, kind: "tmpfs", target: "/dev/shm", size: s.readSize(n)}
 	}
 
-	// Outer paths come first, so that inner ones replace their files.
 	for _, target := range importer.SortedKeys(mounts) {
-		s.addMount(mounts[target])
+		if key, isData := s.findDataDir(mounts[target]); isData {
+			s.isDataDir[key] = true
+		}
+	}
+
+	s.mounts = mounts
+}
+
+func (s *service) addMounts() {
+	s.node.Get("volumes_from").ReportRisk(importer.RiskData,
+		"left out, so what the program writes there ends with its container: mount the same volumes by name")
+
+	// Outer paths come first, so that inner ones replace their files.
+	for _, target := range importer.SortedKeys(s.mounts) {
+		s.addMount(s.mounts[target])
 	}
 
 	for _, section := range []string{"configs", "secrets"} {
@@ -56,7 +68,10 @@ func (s *service) readMounts() {
 	}
 }
 
-const unknownMode = "is read-only, because a variable without a value decides that: set it in .env, and import again"
+const (
+	unknownMode   = "is read-only, because a variable without a value decides that: set it in .env, and import again"
+	unknownTarget = "left out, because its path has a variable without a value: set that in .env, and import again"
+)
 
 func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 	if n.Kind == importer.Mapping {
@@ -75,7 +90,7 @@ func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 	}
 
 	if s.result.HasPlaceholder(config.Target) {
-		s.resolve(n, config.Target)
+		n.ReportRisk(importer.RiskData, unknownTarget)
 		return m, false
 	}
 
@@ -101,6 +116,11 @@ func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 }
 
 func (s *service) parseLongMount(n *node) (m mount, isKnown bool) {
+	if _, isResolved := s.result.Resolve(n.Get("target").Text()); !isResolved {
+		n.ReportRisk(importer.RiskData, unknownTarget)
+		return m, false
+	}
+
 	n.Get("consistency").Use()
 	n.Get("bind", "selinux").Use()
 	n.Get("bind", "create_host_path").Use()
@@ -154,32 +174,40 @@ func (s *service) addMount(m mount) {
 	switch {
 	case m.kind == "tmpfs":
 		if m.size == "" {
-			s.result.Report(m.node.Position, "has no size, and gets %s of the container's memory: set scratch",
-				defaultScratch)
+			s.result.Report(m.node.Position, "the tmpfs at %s gets %s of the container's memory: set scratch",
+				importer.Subject(m.target), defaultScratch)
 		}
 
 		s.setMount(m, api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)})
 	case m.kind != "volume" && m.kind != "bind":
 		m.node.Report("left out: only volumes, binds and tmpfs have a counterpart")
-	case s.result.HasPlaceholder(m.source):
-		s.mountNewVolume(m, m.source, s.name+"-"+path.Base(m.target), "its source is a variable without a value")
-	case m.kind == "bind":
+	case m.kind == "bind" || s.result.HasPlaceholder(m.source):
 		s.addBind(m)
-	case m.source == "":
-		m.node.Report("left out, so the data ends with the container: to keep it, name a volume")
-	default:
+	case m.source != "":
 		s.mountVolume(m, s.findVolume(m))
+	case s.hasReplicas():
+		m.node.ReportRisk(importer.RiskData, "left out, so the data ends with its container: "+
+			"for a volume of each replica, set stateful, and size in the mount")
+	default:
+		s.mountVolume(m, s.addVolume(m.node.Position, s.name+":"+m.target, s.name+"-"+path.Base(m.target)))
 	}
 }
 
 // setMount adds a mount, and reports whether the API accepts it.
 func (s *service) setMount(m mount, value api.Mount) bool {
-	if m.isReadOnly {
+	if m.isReadOnly && !value.IsContent() {
 		value.ReadOnly = new(true)
 	}
 
-	return s.clearPath(m.node, m.target) &&
+	isSet := s.clearPath(m.node, m.target) &&
 		s.apply(m.node, func(spec *api.AppSpec) { importer.Put(&spec.Mounts, m.target, value) })
+
+	if isStorage := value.Volume != "" || value.Host != ""; isStorage && !isSet && !m.isReadOnly {
+		m.node.ReportRisk(importer.RiskData, "nothing keeps the data at %s: correct the mount, and import again",
+			importer.Subject(m.target))
+	}
+
+	return isSet
 }
 
 // clearPath removes what the container has at a path and below it. It reports n if the path is below a file.
@@ -213,6 +241,9 @@ func (c *converter) addVolume(at importer.Position, key, name string) *volume {
 
 	c.volumes[key] = v
 	c.result.Add(at, v.Volume)
+	c.result.ReportRisk(importer.RiskData, at,
+		"the new volumes (%s) have %s each and none of your data: set size, and copy the data with clusterd cp, "+
+			"or restore a dump", importer.Subject(v.Meta.Name), defaultSize)
 
 	return v
 }
@@ -229,38 +260,21 @@ func (s *service) findVolume(m mount) *volume {
 		return s.volumes[m.source]
 	}
 
-	v := s.addVolume(n.Position, m.source, n.Name)
 	n.Get("name").Use() // only Docker needs it
 	n.Get("external").Use()
 
 	if driver := n.Get("driver"); driver.IsSet() && driver.Value == "local" {
 		driver.Use()
+	} else {
+		driver.ReportRisk(importer.RiskData, otherStorage)
 	}
 
-	s.result.Report(n.Position, "becomes the new volume %s with %s: set size, and copy existing data with clusterd cp",
-		v.Meta.Name, defaultSize)
+	n.Get("driver_opts").ReportRisk(importer.RiskData, otherStorage)
 
-	return v
+	return s.addVolume(n.Position, m.source, n.Name)
 }
 
-// mountNewVolume mounts a volume in place of a directory. All mounts with the same key share it.
-func (s *service) mountNewVolume(m mount, key, name, cause string) {
-	v := s.volumes[key]
-	if v == nil {
-		if name == "." {
-			name = "project"
-		}
-
-		v = s.addVolume(m.node.Position, key, name)
-	}
-
-	s.result.Report(m.node.Position,
-		"becomes the new volume %s with %s, because %s: set size, and copy existing data with clusterd cp",
-		v.Meta.Name, defaultSize, cause)
-
-	m.isEmpty = true
-	s.mountVolume(m, v)
-}
+const otherStorage = "left out, so the data is on the disk of one node: for other storage, set driver of the volume"
 
 func (s *service) mountVolume(m mount, v *volume) {
 	if v == nil {
@@ -285,77 +299,6 @@ func (s *service) mountVolume(m mount, v *volume) {
 	if api.Deref(s.spec.PerNode) {
 		s.result.Report(m.node.Position, `pods on all nodes write to it: set a driver and writers = "cluster" `+
 			"for the volume, or mount a directory of each node with host")
-	}
-}
-
-// addBind adds a file or directory of the machine or of the project.
-func (s *service) addBind(m mount) {
-	name := s.findInProject(m.node, m.source)
-
-	switch {
-	case strings.HasSuffix(m.source, ".sock"), strings.HasSuffix(m.target, ".sock"):
-		m.node.Report("left out: pods get no sockets of their node, so programs that control Docker do not work")
-	case path.IsAbs(m.source):
-		if s.setMount(m, api.Mount{Host: path.Clean(m.source)}) {
-			s.result.Report(m.node.Position, "must exist on each node: for data of the app, use a volume")
-		}
-	case name == "":
-		m.node.Report("left out: %v, or use a volume", errOutside)
-	default:
-		s.addProjectBind(m, name)
-	}
-}
-
-func (s *service) addProjectBind(m mount, name string) {
-	info, err := fs.Stat(s.Dir, name)
-	isMissing := errors.Is(err, fs.ErrNotExist)
-	looksLikeFile := path.Ext(name) != "" && path.Ext(m.target) != "" && path.Ext(m.target) != ".d"
-
-	switch {
-	case isMissing && looksLikeFile:
-		m.node.Report("left out, because the file does not exist: create it, and import again")
-	case isMissing:
-		s.mountNewVolume(m, "./"+name, name, "the directory does not exist")
-	case err != nil:
-		m.node.Report("left out (%v): copy it into the project, and import again", removePath(err))
-	case info.IsDir() && s.isBuiltFrom(name):
-		m.node.Report("left out, because it is the source of the image: a change of the code is a new image")
-	default:
-		s.addProjectFiles(m, name, info.IsDir())
-	}
-}
-
-// isBuiltFrom reports whether a directory of the project has the source code of the service's image.
-func (s *service) isBuiltFrom(dir string) bool {
-	build := s.node.Peek("build")
-	if !build.IsSet() {
-		return false
-	}
-
-	context, _ := s.result.Resolve(api.Deref(build.Peek("context")).Value)
-	context = s.findInProject(build, cmp.Or(context, "."))
-
-	return dir == context || dir == "." || dir == path.Join(context, "src")
-}
-
-func (s *service) addProjectFiles(m mount, name string, isDir bool) {
-	files, err := s.loadContent(m.node.Position, name)
-
-	switch {
-	case isDir && err == nil && len(files.byPath) == 0:
-		s.mountNewVolume(m, "./"+name, name, "the directory is empty")
-	case isDir && err != nil && !m.isReadOnly:
-		s.mountNewVolume(m, "./"+name, name, err.Error())
-	case err != nil:
-		m.node.Report("left out, because %v: put it into the image, or into a volume", err)
-	default:
-		for _, relative := range importer.SortedKeys(files.byPath) {
-			s.setFile(m.node, path.Join(m.target, relative), files.byPath[relative])
-		}
-
-		if !m.isReadOnly {
-			s.result.Report(m.node.Position, "becomes read-only: if the program keeps data there, use a volume")
-		}
 	}
 }
 

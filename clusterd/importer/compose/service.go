@@ -230,9 +230,8 @@ func (s *service) readEnvironment() {
 			value = s.declare(shared, n.Name, &shared.Value)
 		case !n.IsSet():
 			delete(s.spec.Env, n.Name) // it also overrides env_file
-			n.Report(
-				"left out, because its value comes from the shell: set it in .env and import again, or add it to env",
-			)
+			n.Report("the import does not read %s from the shell: add a value to .env and import again, or set env",
+				importer.Subject(n.Name))
 
 			continue
 		}
@@ -365,7 +364,9 @@ func (s *service) chooseUpdate() {
 }
 
 // hasReplicas reports whether the service runs more than one container.
-func (s *service) hasReplicas() bool { return api.Deref(s.spec.Replicas) > 1 || api.Deref(s.spec.PerNode) }
+func (s *service) hasReplicas() bool {
+	return api.Deref(s.spec.Replicas) > 1 || api.Deref(s.spec.PerNode)
+}
 
 // addDependencies makes the app or job wait for what it depends on. Services exist before their apps, so that all
 // names resolve from the start.
