@@ -214,7 +214,8 @@ func (c *converter) reportDefaults() {
 	}
 
 	c.result.Report(c.root.Get("services").Position, "unlike on Docker, %s"+
-		"containers have limits for processes and disk, lack NET_RAW, MKNOD and setuid, and all apps of the cluster "+
+		"containers lose files outside of mounts at each restart, have limits for processes and disk, "+
+		"lack NET_RAW, MKNOD, setuid and names such as PROJECT-web-1, and all apps of the cluster "+
 		`can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`, memory)
 }
 

@@ -384,6 +384,7 @@ func TestTwoVersionsOfAServiceNeverRunTogetherInSilence(t *testing.T) {
 		"volumes: ['data:/d:ro']":                  recreate,
 		"volumes: ['/etc/timezone:/etc/timezone']": recreate,
 		"tmpfs: /d":                                recreate,
+		"scale: 2, volumes: ['data:/d']":           together,
 		"scale: 2":                                 together,
 	} {
 		config, findings := importServices(t, "a: {image: a, "+keys+"}", nil)

@@ -293,6 +293,11 @@ func (s *service) addService() {
 	service.Spec.AllPorts = new(true)
 	service.Spec.Aliases = s.aliases
 
+	if s.hasReplicas() {
+		s.result.Report(s.node.Position, "the name of %s resolves to one virtual IP, not to each replica: "+
+			"to find all of them, use tasks.NAME", importer.Subject(s.name))
+	}
+
 	for _, p := range s.ports {
 		own := strconv.Itoa(p.number)
 		servicePort := api.ServicePort{Port: p.number}

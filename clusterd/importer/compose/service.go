@@ -345,13 +345,10 @@ func (s *service) addObjects() {
 
 // chooseUpdate makes changes of the app as safe as in Compose, which stops a container before it starts the next.
 func (s *service) chooseUpdate() {
-	isRouted := slices.ContainsFunc(s.ports, s.isRouted)
-
 	switch {
-	case s.hasReplicas() && s.spec.WritesData(): // the API already replaces these without a surge
-	case s.spec.WritesData():
+	case s.spec.WritesData() && !s.hasReplicas():
 		s.spec.Stateful = &api.Stateful{}
-	case s.hasReplicas() || isRouted:
+	case s.hasReplicas() || slices.ContainsFunc(s.ports, s.isRouted):
 		s.result.Report(s.node.Position, "during an update of %s, old and new pods run together: "+
 			`to stop the old ones first, set update.strategy = "recreate"`, importer.Subject(s.node.Name))
 	default:
