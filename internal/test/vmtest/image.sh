@@ -25,7 +25,7 @@ print_mirror() {
 install_debian() {
 	local mirror=${MIRROR:-$(print_mirror)}
 	rm -rf "$tree"
-	if ! INITRD=No debootstrap --variant=minbase --include="$packages" "$suite" "$tree" "${mirror:-http://deb.debian.org/debian}" >"$out/debootstrap.log"; then
+	if ! INITRD=No debootstrap --variant=minbase --include="$packages" "$suite" "$tree" ${mirror:+"$mirror"} >"$out/debootstrap.log"; then
 		tail "$out/debootstrap.log" >&2
 		return 1
 	fi
