@@ -21,6 +21,17 @@ const (
 		"and it rolls out and back together with their image. A job without a `schedule` runs again."
 )
 
+// newRef returns the attribute ref of a config or secret, which is to mounts what refs is to files. Its value follows
+// from the given attributes.
+func newRef[O api.Any](derivedFrom ...string) map[string]computedAttribute[O] {
+	return map[string]computedAttribute[O]{"ref": {
+		doc: "Name with the version, for `mounts` of apps and jobs. " +
+			"As with `refs`, these then get a new version with their own update.",
+		value:       func(o O) string { return o.GetMeta().Name + "@" + api.VersionOf(o) },
+		derivedFrom: derivedFrom,
+	}}
+}
+
 // newConfigRefs returns the attribute refs of a config. The plan computes it from the data.
 func newConfigRefs() *computedMap[*api.Config] {
 	value := func(c *api.Config) tftypes.Value { return buildRefs(c, c.Spec.Keys()) }

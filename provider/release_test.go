@@ -270,11 +270,20 @@ func testConfigRefs(t *testing.T, c *cluster) {
 		t.Errorf("an unknown value has the refs %v, want an unknown one for its key", planned["refs"])
 	}
 
+	if planned["ref"].IsKnown() {
+		t.Errorf("an unknown value has the ref %v, want an unknown one", planned["ref"])
+	}
+
 	app := newReleasedResource(t, c, "clusterd_app", "flagged")
 
 	for _, value := range []string{"off", "on"} {
 		config := attrs{"data": newSingleMap("beta", newString(value))}
 		ref := hcl.GetAttributes(flags.planChange(config)["refs"])["beta"]
+
+		key, _ := hcl.GetAttributes(flags.planChange(config)["refs"]).GetString("beta")
+		if got, _ := flags.planChange(config).GetString("ref"); got != strings.Replace(key, "/beta", "", 1) {
+			t.Errorf("got the ref %q, want the name and the version of %q", got, key)
+		}
 
 		flags.converge(config)
 		app.converge(attrs{"image": newString("flagged:1"), "configs": newSingleMap("BETA", ref)})

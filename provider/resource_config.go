@@ -20,6 +20,7 @@ func newConfig() resource.Resource {
 	return &kindResource[*api.Config]{
 		kind:        api.Configs,
 		options:     map[string]schema.Attribute{"wait": waitForApps},
+		computed:    newRef[*api.Config]("name", "data", "binary_data"),
 		computedMap: newConfigRefs(),
 		follow:      followApps[*api.Config],
 	}
@@ -28,5 +29,6 @@ func newConfig() resource.Resource {
 var waitForApps = schema.BoolAttribute{
 	Optional: true,
 	MarkdownDescription: "Wait until all apps that use it have rolled out the change, " +
-		"and fail with the cause if a rollout fails. Apps that use `refs` wait in their own update. Default: `true`.",
+		"and fail with the cause if a rollout fails. Apps that use `ref` or `refs` wait in their own update. " +
+		"Default: `true`.",
 }

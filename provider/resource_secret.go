@@ -59,6 +59,7 @@ func newSecret() resource.Resource {
 			},
 		},
 		writeOnly:   secretData{},
+		computed:    newRef[*api.Secret]("name", "hash"),
 		computedMap: newSecretRefs(),
 		follow:      followApps[*api.Secret],
 	}

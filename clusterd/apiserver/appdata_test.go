@@ -151,7 +151,7 @@ func (*fakeRegistry) ListVolumes(_ context.Context, reference, _, _ string) ([]s
 
 func TestPlanWarnsOfUnmountedVolumes(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		useFakeRegistry(s, map[string]string{"store:1": fakeDigest(1)})
+		useFakeRegistry(s, map[string]string{"store:1": fakeDigest(1), "store:2": fakeDigest(2)})
 
 		for spec, want := range map[string]string{
 			`"image":"store:1"`: "/var/data",
@@ -159,6 +159,16 @@ func TestPlanWarnsOfUnmountedVolumes(t *testing.T) {
 			`"image":"store:1","mounts":{"/var/data/a":{"volume":"v"}}`:  "/var/data",
 			`"image":"store:1","mounts":{"/var":{"volume":"v"}}`:         "",
 			`"image":"store:1","mounts":{"/var/data":{"scratch":"1Gi"}}`: "",
+		} {
+			wantWarning(t, c, "apps/db", `{"spec":{`+spec+`}}`, api.WarnUnmountedData, want)
+		}
+
+		put(t, s, inDefault+"apps/db", `{"spec":{"image":"store:1"}}`, 201)
+
+		for spec, want := range map[string]string{
+			`"image":"store:1","replicas":2`:                        "",
+			`"image":"store:1","mounts":{"/tmp":{"scratch":"1Gi"}}`: "/var/data",
+			`"image":"store:2"`:                                     "/var/data",
 		} {
 			wantWarning(t, c, "apps/db", `{"spec":{`+spec+`}}`, api.WarnUnmountedData, want)
 		}

@@ -73,6 +73,7 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.size":                 charged(api.QuotaStorage, "app", `"stateful": {}, "replicas": 2, `+ordinalVolume),
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsPower("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
+	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 512Ki and 1000 keys"),
 	"Mount.name":                 harmless("it shares scratch space only within the pod"),
 	"Mount.memory":               bounded("its files count towards the pod's memory limit"),
 	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),

@@ -30,6 +30,18 @@ func TestMountValidation(t *testing.T) {
 			`"/x": {"volume": "v", "from_image": true}`,
 			`sidecars.s.mounts["/x"].from_image: another mount of the pod sets it`,
 		},
+		{
+			`"/d": {"volume": "v", "from_image": true, "owner": "www"},
+			"/x": {"volume": "v", "from_image": true, "owner": "www"}`,
+			``,
+			"",
+		},
+		{`"/d": {"config": "a", "secret": "b@0123456789abcdef", "mode": "0440"}`, `"/d": {"config": "c", "mode": "0555"}`, ""},
+		{`"/d": {"config": "a", "volume": "v"}`, ``, `mounts["/d"]: set exactly one of`},
+		{`"/d": {"config": "a/key"}`, ``, `mounts["/d"].config: "a/key" is not valid`},
+		{`"/d": {"secret": "a", "mode": "4755"}`, ``, `mounts["/d"].mode: "4755" is not valid`},
+		{`"/d": {"secret": "a", "owner": "1"}`, ``, `mounts["/d"].owner: cannot be set for a config or secret`},
+		{`"/d": {"secret": "a", "read_only": false}`, ``, `mounts["/d"].read_only: cannot be false`},
 		{`"/d": {"scratch": "8Mi", "name": "tmp"}`, `"/d": {"scratch": "16Mi"}`, ""},
 		{
 			`"/d": {"scratch": "8Mi", "name": "tmp"}`,

@@ -201,3 +201,50 @@ func TestNamedVersions(t *testing.T) {
 		t.Error("a key may look like a key with a version")
 	}
 }
+
+func TestKeysAreTheFilesOfOneDirectory(t *testing.T) {
+	for keys, isValid := range map[string]bool{
+		"sites/a.conf sites/b/c .env ..data a a.b": true,
+
+		".": false, "..": false, "a/../b": false, "/a": false, "a/": false, "a//b": false, "a@b": false,
+		"a a.b a/b/c": false,
+	} {
+		data := map[string]string{}
+		for key := range strings.FieldsSeq(keys) {
+			data[key] = ""
+
+			if err := (File{Config: "web/" + key + "@0123456789abcdef"}).validate(); isValid && err != nil {
+				t.Errorf("a reference to %s: got %v, want no error", key, err)
+			}
+		}
+
+		for _, err := range []error{ConfigSpec{Data: data}.Validate(), SecretSpec{BinaryData: data}.Validate()} {
+			if (err == nil) != isValid {
+				t.Errorf("%s: got %v, want valid: %t", keys, err, isValid)
+			}
+		}
+	}
+}
+
+func TestMountsSelectVersions(t *testing.T) {
+	const older = "0123456789abcdef"
+
+	var template PodTemplate
+	template.Mounts = map[string]Mount{"/a": {Config: "web", Secret: "db@" + older}, "/b": {Secret: "missing"}}
+
+	got := ResolveContents(template, func(of string) []ContentCandidate {
+		if of == "secret/missing" {
+			return nil
+		}
+
+		return []ContentCandidate{{Hash: "current", Declared: true}, {Hash: older}}
+	})
+
+	if got.Contents["config/web"] != "current" || got.Contents["secret/db"] != older {
+		t.Errorf("got the versions %v, want the current config and the named secret", got.Contents)
+	}
+
+	if want := `correct mounts["/b"]`; !strings.HasSuffix(Deref(got.Missing).Message, want) {
+		t.Errorf("got %+v, want a missing secret with %s", got.Missing, want)
+	}
+}

@@ -1,7 +1,6 @@
 package pod
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +30,8 @@ type Contents interface {
 }
 
 // errInvalidReference is the error of a container that refers to a key which its config or
-// secret does not have, uses binary data as text, or has references that insert too much text.
+// secret does not have, uses binary data as text, mounts keys that cannot be in one directory, or has references
+// that insert too much text.
 // Versions never change, so a retry cannot help.
 var errInvalidReference = errors.New("invalid reference")
 
@@ -82,12 +82,9 @@ func (f *Files) writeContent(uid, name string, file api.File, contents []byte) (
 		return "", nil
 	}
 
-	dir := filepath.Join(f.Dir, uid, "files")
-	if file.Secret != "" {
-		dir = filepath.Join(f.Memory, uid)
-	}
+	dir := f.findContentDir(uid, file.Secret != "")
 
-	mode, err := strconv.ParseUint(cmp.Or(file.Mode, "0444"), 8, 32)
+	mode, err := parseMode(file)
 	if err != nil {
 		return "", err
 	}
@@ -103,7 +100,21 @@ func (f *Files) writeContent(uid, name string, file api.File, contents []byte) (
 		return "", err
 	}
 
-	return path, os.Chmod(path, os.FileMode(mode))
+	return path, os.Chmod(path, mode)
+}
+
+// findContentDir returns the directory for the files of a pod's configs, or that in memory for those of its secrets.
+func (f *Files) findContentDir(uid string, isSecret bool) string {
+	if isSecret {
+		return filepath.Join(f.Memory, uid)
+	}
+
+	return filepath.Join(f.Dir, uid, "files")
+}
+
+func parseMode(file api.File) (os.FileMode, error) {
+	mode, err := strconv.ParseUint(file.EffectiveMode(), 8, 32)
+	return os.FileMode(mode), err
 }
 
 func (f *Files) remove(uid string) error {
@@ -119,18 +130,17 @@ func (f *Files) remove(uid string) error {
 	return err
 }
 
-// writeContents returns the environment variables that a container has from configs and
-// secrets. It writes the container's declared files and returns their mounts.
+// writeContents returns the environment variables that a container has from configs and secrets, and all its
+// mounts, for which it writes the files. others are the mounts that the container does not declare.
 func (w *worker) writeContents(
-	ctx context.Context, name string,
+	ctx context.Context, name string, others []runtime.Mount,
 ) (env map[string]string, mounts []runtime.Mount, err error) {
 	spec := w.pod.Spec.All()[name]
-	if len(spec.Secrets)+len(spec.Configs)+len(spec.Files) == 0 {
-		return nil, nil, nil
-	}
+	mountsContent := slices.ContainsFunc(slices.Collect(maps.Values(spec.Mounts)), api.Mount.IsContent)
+	needsValues := mountsContent || len(spec.Secrets)+len(spec.Configs)+len(spec.Files) > 0
 
 	var values content.Values
-	if w.cfg.Contents != nil {
+	if needsValues && w.cfg.Contents != nil {
 		values, err = w.cfg.Contents.Get(ctx, &w.pod)
 		if err != nil {
 			return nil, nil, err
@@ -146,9 +156,14 @@ func (w *worker) writeContents(
 		return nil, nil, err
 	}
 
-	mounts, err = w.writeDeclaredFiles(name, spec.Files, values)
+	files, err := w.writeDeclaredFiles(name, spec.Files, values)
+	if err != nil {
+		return nil, nil, err
+	}
 
-	return env, mounts, err
+	mounts = slices.Concat(w.mountsOf(name), others, files)
+
+	return env, mounts, w.prepareDirectories(name, values, mounts)
 }
 
 // addVariables adds the values of configs or secrets to env. refs has the references by variable.
@@ -219,7 +234,7 @@ func (w *worker) writeDeclaredFiles(
 	return mounts, nil
 }
 
-// mountsOf returns the volumes, scratch space and host directories of a container. Outer
+// mountsOf returns the declared mounts of a container. Those of configs and secrets have no source yet. Outer
 // directories come before those inside them.
 func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 	mounts := w.pod.Spec.All()[container].Mounts
@@ -229,9 +244,11 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 		mount := runtime.Mount{
 			Source:   w.mounted[source],
 			Target:   target,
-			ReadOnly: api.Deref(m.ReadOnly),
+			ReadOnly: api.Deref(m.ReadOnly) || m.IsContent(),
 			Follow:   m.Host != "",
 			KeepsIDs: w.keepsIDs(m.Volume),
+			Private:  m.IsContent() || isUnwrittenScratch(w.pod.Spec.PodTemplate, source),
+			Owned:    m.IsContent(),
 		}
 		if m.Host == "" && !mount.ReadOnly {
 			mount.Owner = m.Owner
@@ -246,6 +263,20 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 	}
 
 	return out
+}
+
+// isUnwrittenScratch reports whether a source is scratch space that all containers mount read-only.
+func isUnwrittenScratch(t api.PodTemplate, source string) bool {
+	isScratch, isWritten := false, false
+
+	t.EachMount(func(_, target string, m api.Mount) {
+		if m.Scratch != "" && m.Source(target) == source {
+			isScratch = true
+			isWritten = isWritten || !api.Deref(m.ReadOnly)
+		}
+	})
+
+	return isScratch && !isWritten
 }
 
 // fullMounts returns the mount points of a container that have no space left. It leaves out those of drivers, which

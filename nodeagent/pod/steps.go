@@ -234,7 +234,9 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	contents, files, err := w.writeContents(ctx, s.Container)
+	others := slices.Concat(w.listDriverMounts(s.Container), etc, identity)
+
+	contents, mounts, err := w.writeContents(ctx, s.Container, others)
 	if errors.Is(err, errInvalidReference) {
 		w.setStartError(s, err)
 		return nil
@@ -243,8 +245,6 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	if err != nil {
 		return err
 	}
-
-	mounts := slices.Concat(w.mountsOf(s.Container), w.listDriverMounts(s.Container), etc, files, identity)
 
 	c, err := w.newContainer(s, mounts, contents)
 	if err != nil {

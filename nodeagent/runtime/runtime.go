@@ -149,8 +149,10 @@ type Mount struct {
 	// KeepsIDs is for file systems without idmapped mounts. Their files have the IDs of the node, so containers see
 	// the same owners only with the same Sandbox.FirstID. The owner changes only if Owner or Owned ask for it.
 	KeepsIDs bool
+	// Private is for a directory to which only the agent writes, so that no container can put a link there.
+	Private bool
 	// Owned makes the container's user the owner of the source. A directory whose owner or
-	// mode has been changed keeps them.
+	// mode has been changed keeps them. With Private, the user also owns everything in it.
 	Owned bool
 	Owner string // owner of the source, like Security.User; empty: unchanged, or see Owned
 	Mode  uint32 // permissions of the source; 0: unchanged

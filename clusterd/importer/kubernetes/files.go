@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -15,37 +16,68 @@ func isFileVolume(volume *node) bool {
 	return volume.Get("configMap").IsSet() || volume.Get("secret").IsSet() || volume.Get("projected").IsSet()
 }
 
-// convertFiles adds the files of a mount to a container.
+// convertFiles adds the mount of a volume of keys to a container. That is a file if subPath names one. Otherwise it
+// is a directory: a config and a secret with all their keys, or else empty scratch space, with files for other keys.
 func (c *converter) convertFiles(w *workload, mount, volume *node, container *api.Container) {
 	mount.Get("readOnly").Use() // files always are
 
 	target := readMountPath(mount)
 	subPath := readSubPath(mount)
-	files := c.listFiles(w, volume, subPath)
+	directory, files := c.listFiles(w, volume, subPath)
 
 	for name, file := range files {
-		// A program that starts as root may read its files as another user.
-		if file.Secret != "" && file.Mode == "" && api.Deref(container.Security).User == "" {
-			file.Mode = "0444"
+		if file.Secret != "" {
+			file.Mode = chooseSecretMode(file.Mode, container)
 		}
 
 		importer.Put(&container.Files, path.Join(target, strings.TrimPrefix(name, subPath)), file)
 	}
 
+	if directory.Secret != "" {
+		directory.Mode = chooseSecretMode(directory.Mode, container)
+	}
+
+	_, isFile := files[subPath]
+
 	switch {
-	case len(files) == 0 && subPath == "":
-		name := w.nameScratch(mount.Get("name").Text(), "", mount)
-		importer.Put(&container.Mounts, target, api.Mount{Scratch: emptyScratch, Name: name, ReadOnly: new(true)})
-	case len(files) == 0:
+	case isFile:
+	case len(files) == 0 && subPath != "":
 		mount.Report("left out: the volume has no file at this subPath; add it to files")
-	case subPath == "":
-		mount.Get("mountPath").Report("files of the image in this directory stay visible: " +
-			"check that the program ignores them")
+	case directory.IsContent():
+		importer.Put(&container.Mounts, target, directory)
+	default:
+		name := strings.ReplaceAll(path.Join(mount.Get("name").Text(), subPath), "/", ".")
+
+		importer.Put(&container.Mounts, target, api.Mount{
+			Scratch:  emptyScratch,
+			Name:     w.nameScratch(name, "", mount),
+			Memory:   new(true),
+			ReadOnly: new(true),
+		})
 	}
 }
 
-// listFiles returns the files of a volume that are at or below subPath, by their path in the volume.
-func (c *converter) listFiles(w *workload, volume *node, subPath string) map[string]api.File {
+// chooseSecretMode returns the mode for files of a secret. They belong to root in Kubernetes, and here to the user of
+// the container.
+func chooseSecretMode(mode string, container *api.Container) string {
+	user, _, _ := strings.Cut(api.Deref(container.Security).User, ":")
+
+	switch {
+	case user == "" || user == "0":
+		return cmp.Or(mode, "0444") // a program that starts as root may read its files as another user
+	case strings.ContainsAny(mode, "1357"):
+		return "0500"
+	}
+
+	// The container has no other user. PostgreSQL and ssh refuse a key of their user that others can read.
+	return ""
+}
+
+// listFiles returns what a volume has at or below subPath: the config and the secret that it has as a whole, and the
+// other files by their path in the volume.
+func (c *converter) listFiles(
+	w *workload, volume *node, subPath string,
+) (directory api.Mount, files map[string]api.File) {
 	sources := []*node{volume}
 
 	projected := volume.Get("projected")
@@ -53,7 +85,8 @@ func (c *converter) listFiles(w *workload, volume *node, subPath string) map[str
 		sources = projected.Get("sources").Items()
 	}
 
-	files := map[string]api.File{}
+	files = map[string]api.File{}
+	isTaken := map[string]bool{} // by path
 
 	for _, source := range sources {
 		kind, reference := findReference(source, "configMap", "secret")
@@ -63,6 +96,27 @@ func (c *converter) listFiles(w *workload, volume *node, subPath string) map[str
 
 		from := c.findContent(w, kind, reference)
 		defaultMode := cmp.Or(reference.Get("defaultMode"), projected.Get("defaultMode"))
+
+		whole := &directory.Config
+		if kind == kindSecret {
+			whole = &directory.Secret
+		}
+
+		// A later source replaces the files of an earlier one, as files replace the keys of a mount.
+		replacesFiles := slices.ContainsFunc(from.keys, func(key string) bool { return isTaken[key] })
+		isWhole := subPath == "" && *whole == "" && !replacesFiles && from.isMountedWhole(reference)
+
+		if isWhole {
+			*whole = from.name
+			directory.Mode = formatMode(defaultMode)
+
+			for _, key := range from.keys {
+				from.useKey(w, key, reference)
+				isTaken[key] = true
+			}
+
+			continue
+		}
 
 		for _, item := range from.listItems(w, reference, subPath) {
 			mode := formatMode(cmp.Or(item.mode, defaultMode))
@@ -79,10 +133,25 @@ func (c *converter) listFiles(w *workload, volume *node, subPath string) map[str
 			default:
 				files[item.path] = api.File{Config: key, Mode: mode}
 			}
+
+			isTaken[item.path] = true
 		}
 	}
 
-	return files
+	return directory, files
+}
+
+// isMountedWhole reports whether a source of a volume has all keys of a config or secret that pods must wait for.
+func (s content) isMountedWhole(reference *node) bool {
+	if len(reference.Get("items").Items()) > 0 {
+		return false
+	}
+
+	if s.object == nil {
+		return !s.isOptional
+	}
+
+	return s.object.counterpart != nil
 }
 
 // item is a key with its path in a volume.

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"cmp"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -96,6 +97,11 @@ func (c *converter) convertMounts(w *workload, n *node, container *api.Container
 		name := require(mount, "name").Text()
 		target := readMountPath(mount)
 		volume := w.volumes[name]
+
+		// The mount hides what an outer one has there.
+		maps.DeleteFunc(container.Files, func(file string, _ api.File) bool {
+			return strings.HasPrefix(file+"/", target+"/")
+		})
 
 		switch {
 		case volume == nil:

@@ -25,6 +25,16 @@ resource "clusterd_volume" "queue" {
   deletion_protection = false
 }
 
+resource "clusterd_config" "queue" {
+  name = "queue"
+  data = { "sites/a.conf" = "a", "run.sh" = "replaced" }
+}
+
+resource "clusterd_secret" "queue" {
+  name    = "queue"
+  data_wo = { "tls/key" = "key" }
+}
+
 resource "clusterd_app" "pg" {
   name     = "pg"
   image    = "nginx:1.0"
@@ -47,6 +57,14 @@ resource "clusterd_app" "queue" {
     "/spool"   = { scratch = "8Mi", memory = true }
     "/dev/shm" = { scratch = "16Mi", memory = true }
     "/queue"   = { volume = clusterd_volume.queue.name, owner = "104:105", mode = "2750" }
+
+    "/etc/nginx"           = { config = clusterd_config.queue.ref, secret = clusterd_secret.queue.ref }
+    "/etc/nginx/cache/tmp" = { scratch = "1Mi", memory = true }
+    "/var/lib"             = { scratch = "1Mi", memory = true, read_only = true }
+  }
+  files = {
+    "/etc/nginx/run.sh" = { content = "run", mode = "0555" }
+    "/var/lib/a/b"      = { config = clusterd_config.queue.refs["sites/a.conf"] }
   }
   sidecars = {
     log = {
@@ -55,14 +73,18 @@ resource "clusterd_app" "queue" {
       memory   = "32Mi"
       command  = ["sh", "-c", "echo log > /spool/log && exec sleep infinity"]
       security = { user = "104:104" }
-      mounts   = { "/spool" = { scratch = "8Mi", memory = true } }
+      mounts = {
+        "/spool"     = { scratch = "8Mi", memory = true }
+        "/etc/nginx" = { config = clusterd_config.queue.ref, mode = "0400" }
+      }
     }
   }
   update = { healthy_for = "0s" }
 }
 `
 
-// testStorageOwner checks the owner and the mode of mounts, also after a restart.
+// testStorageOwner checks the owner and the mode of mounts, also after a restart, and mounts of configs and
+// secrets.
 func testStorageOwner(t *testing.T, c *cluster) {
 	m := c.terraform(t, storage)
 	m.apply(t)
@@ -88,7 +110,18 @@ func testStorageOwner(t *testing.T, c *cluster) {
 	check("queue", "/spool", "777 103 103")
 	check("queue", "/queue", "2750 104 105")
 
-	for _, path := range []string{"/spool", "/dev/shm"} {
+	check("queue", "/etc/nginx/sites/a.conf", "444 103 103")
+	check("queue", "/etc/nginx/tls/key", "400 103 103")
+
+	const listFiles = "touch /etc/nginx/cache/tmp/new; touch /etc/nginx/new /var/lib/new 2>/dev/null; " +
+		"for f in $(find /etc/nginx /var/lib -type f | sort); do echo $f=$(cat $f); done"
+
+	c.waitForOutput(t, "/etc/nginx/cache/tmp/new=\n/etc/nginx/run.sh=run\n/etc/nginx/sites/a.conf=a\n"+
+		"/etc/nginx/tls/key=key\n/var/lib/a/b=a\n", "exec", "app/queue", "--", "sh", "-c", listFiles)
+	c.waitForOutput(t, "areplaced",
+		"exec", "app/queue", "-c", "log", "--", "cat", "/etc/nginx/sites/a.conf", "/etc/nginx/run.sh")
+
+	for _, path := range []string{"/spool", "/dev/shm", "/etc/nginx"} {
 		got := strings.TrimSpace(c.must(t, "exec", "app/queue", "--", "stat", "-f", "-c", "%T", path))
 		if got != "tmpfs" {
 			t.Errorf("the file system of %s is %s, want tmpfs", path, got)

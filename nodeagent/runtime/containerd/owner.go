@@ -5,6 +5,8 @@ package containerd
 import (
 	"context"
 	"fmt"
+	"io/fs"
+	"os"
 
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/pkg/oci"
@@ -46,9 +48,14 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 				user = owner.Process.User
 			}
 
+			set := setOwner
+			if m.Private && m.Owned {
+				set = setTreeOwner
+			}
+
 			// Many network file systems refuse a change of the owner. That is no fault if nobody has asked for it.
 			isOptional := m.KeepsIDs && !isDeclared
-			if err := setOwner(m, user, sandbox); err != nil && !isOptional {
+			if err := set(m, user, sandbox); err != nil && !isOptional {
 				return fmt.Errorf("set owner and mode of %s: %w", m.Target, err)
 			}
 		}
@@ -109,6 +116,34 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 	}
 
 	return nil
+}
+
+// setTreeOwner sets the owner of the source of a mount, and of everything in it.
+func setTreeOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
+	if sandbox.User != "" {
+		if err := checkIDs("the owner of "+m.Target, user.UID, user.GID); err != nil {
+			return err
+		}
+	}
+
+	var offset uint32
+	if !isIDMapped(m, sandbox) {
+		offset = sandbox.FirstID
+	}
+
+	root, err := os.OpenRoot(m.Source)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	return fs.WalkDir(root.FS(), ".", func(name string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+
+		return root.Lchown(name, int(user.UID+offset), int(user.GID+offset))
+	})
 }
 
 // isCustomized reports whether somebody has changed the owner or the mode of a directory that

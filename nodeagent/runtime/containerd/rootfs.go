@@ -54,7 +54,7 @@ func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOp
 		}
 
 		for _, m := range declared.Mounts {
-			if err := view.Mount(m.Source, m.Target); err != nil {
+			if err := view.Mount(m); err != nil {
 				return err
 			}
 		}

@@ -208,6 +208,8 @@ func (s *suite) userNamespaces() {
 		unix.Mount("test", memory, "tmpfs", 0, "mode=0700"),
 		os.WriteFile(memory+"/secret", []byte("secret\n"), 0o400),
 		os.Mkdir(memory+"/scratch", 0o700),
+		os.MkdirAll(memory+"/keys/tls", 0o700),
+		os.WriteFile(memory+"/keys/tls/key", []byte("key\n"), 0o400),
 	)
 	if err != nil {
 		s.Fatal(err)
@@ -218,6 +220,7 @@ func (s *suite) userNamespaces() {
 	c := s.container(
 		"file=/disk/old",
 		"file=/secret",
+		"file=/keys/tls/key",
 		"write=/disk/new",
 		"write=/scratch/new",
 		"write=/dev/stdout",
@@ -227,6 +230,7 @@ func (s *suite) userNamespaces() {
 	c.Mounts = []runtime.Mount{
 		{Source: disk, Target: "/disk"},
 		{Source: memory + "/secret", Target: "/secret", ReadOnly: true, Owned: true},
+		{Source: memory + "/keys", Target: "/keys", ReadOnly: true, Owned: true, Private: true},
 		{Source: memory + "/scratch", Target: "/scratch", Owned: true, Mode: 0o700},
 	}
 	st := s.start(s.create(c))
@@ -238,7 +242,7 @@ func (s *suite) userNamespaces() {
 		s.Fatal(err)
 	}
 
-	if want := "old\nsecret\nx"; out.String() != want {
+	if want := "old\nsecret\nkey\nx"; out.String() != want {
 		s.Errorf("got %q, want %q", &out, want)
 	}
 

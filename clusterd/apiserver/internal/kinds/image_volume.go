@@ -18,15 +18,20 @@ type VolumeLister interface {
 }
 
 // warnUnmountedVolumes warns of each VOLUME of an image that has no mount. Docker keeps such a directory when the
-// container restarts, and pods do not.
+// container restarts, and pods do not. It leaves out the containers whose image and mounts stay the same.
 func (p *Plan) warnUnmountedVolumes(ctx context.Context, run *dryRun) {
 	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
 	defer cancel()
 
+	old, _ := state.View[*api.App](run.old) // planAppPods reports the error
+	previous := api.Deref(old).Effective.Containers()
 	containers := run.effective.Containers()
 
 	for _, name := range slices.Sorted(maps.Keys(containers)) {
 		c := containers[name]
+		if c.Image == previous[name].Image && slices.Equal(listTargets(c), listTargets(previous[name])) {
+			continue
+		}
 
 		field := "spec.image"
 		if name != api.MainContainer {
@@ -34,7 +39,7 @@ func (p *Plan) warnUnmountedVolumes(ctx context.Context, run *dryRun) {
 		}
 
 		for _, dir := range listImageVolumes(ctx, run, c.Image) {
-			if isWithin(dir, slices.Collect(maps.Keys(c.Mounts))) {
+			if isWithin(dir, listTargets(c)) {
 				continue
 			}
 
@@ -48,6 +53,8 @@ func (p *Plan) warnUnmountedVolumes(ctx context.Context, run *dryRun) {
 		}
 	}
 }
+
+func listTargets(c api.Container) []string { return slices.Sorted(maps.Keys(c.Mounts)) }
 
 // listImageVolumes returns the VOLUME paths of an effective image, or none if they are unknown. Other warnings report
 // the problems of registries.

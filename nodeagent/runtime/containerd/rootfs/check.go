@@ -24,7 +24,7 @@ const maxFileSize = 4 << 20
 // Open returns the view of an image whose layers are these directories, the top one first. It returns a
 // *runtime.SettingError if the kernel's file systems cannot be mounted at their paths.
 func Open(layers []string) (*View, error) {
-	v := &View{mounts: map[string][]place{}}
+	v := &View{mounts: map[string][]place{}, isPrivate: map[string]bool{}}
 	for _, dir := range layers {
 		v.layers = append(v.layers, place{root: dir})
 	}
@@ -51,7 +51,9 @@ func Open(layers []string) (*View, error) {
 
 // Mount adds a mount to the view. It returns a *runtime.SettingError if the mount would cover a path of the
 // kernel, also through links in the image or in an earlier mount.
-func (v *View) Mount(source, target string) error {
+func (v *View) Mount(m runtime.Mount) error {
+	target := m.Target
+
 	f, err := v.resolve(target)
 	if err != nil {
 		return explain(target, err)
@@ -66,7 +68,8 @@ func (v *View) Mount(source, target string) error {
 	}
 
 	maps.DeleteFunc(v.mounts, func(earlier string, _ []place) bool { return isBelow(earlier, f.path) })
-	v.mounts[f.path] = []place{{root: source}}
+	v.mounts[f.path] = []place{{root: m.Source}}
+	v.isPrivate[f.path] = m.Private
 
 	return nil
 }

@@ -127,7 +127,7 @@ func TestMountsStayOutOfKernelPaths(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				err = v.Mount(volume, target)
+				err = v.Mount(runtime.Mount{Source: volume, Target: target})
 			}
 
 			checkRefusal(t, err, test.want)
@@ -141,12 +141,16 @@ func TestFindsWhereOtherContainersCanPutLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := v.Mount(t.TempDir(), "/data"); err != nil {
+	if err := v.Mount(runtime.Mount{Source: t.TempDir(), Target: "/data"}); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := v.Mount(runtime.Mount{Source: t.TempDir(), Target: "/conf", Private: true}); err != nil {
 		t.Fatal(err)
 	}
 
 	for name, want := range map[string]string{
-		"/data": "", "/database/a": "", "/dev/log": "", "/run/shm": "",
+		"/conf/a": "", "/data": "", "/database/a": "", "/dev/log": "", "/run/shm": "",
 		"/data/a/b": "/data", "/link": "/data", "/back": "/data", "/run/shm/a": "/dev/shm",
 	} {
 		if got, err := v.FindSharedParent(name); err != nil || got != want {

@@ -26,6 +26,8 @@ const maxSteps = 255
 type View struct {
 	layers []place
 	mounts map[string][]place // by their resolved target; the kernel's file systems have no place
+
+	isPrivate map[string]bool // by the paths of mounts; see runtime.Mount.Private
 }
 
 // place is a file on the node.
@@ -70,7 +72,9 @@ func (v *View) resolve(name string) (file, error) {
 		}
 
 		dir := trail[len(trail)-1]
-		if isShared := len(v.mounts[dir.path]) > 0 || dir.path == "/dev/shm"; isShared {
+		isMount := len(v.mounts[dir.path]) > 0 || dir.path == "/dev/shm"
+
+		if isMount && !v.isPrivate[dir.path] {
 			via = dir.path
 		}
 
