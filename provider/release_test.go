@@ -278,11 +278,13 @@ func testConfigRefs(t *testing.T, c *cluster) {
 
 	for _, value := range []string{"off", "on"} {
 		config := attrs{"data": newSingleMap("beta", newString(value))}
-		ref := hcl.GetAttributes(flags.planChange(config)["refs"])["beta"]
+		planned = flags.planChange(config)
+		refs := hcl.GetAttributes(planned["refs"])
+		ref := refs["beta"]
 
-		key, _ := hcl.GetAttributes(flags.planChange(config)["refs"]).GetString("beta")
-		if got, _ := flags.planChange(config).GetString("ref"); got != strings.Replace(key, "/beta", "", 1) {
-			t.Errorf("got the ref %q, want the name and the version of %q", got, key)
+		key, _ := refs.GetString("beta")
+		if got := planned["ref"]; !got.Equal(newString(strings.Replace(key, "/beta", "", 1))) {
+			t.Errorf("got the ref %v, want the name and the version of %q", got, key)
 		}
 
 		flags.converge(config)
