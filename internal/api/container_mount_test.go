@@ -36,7 +36,11 @@ func TestMountValidation(t *testing.T) {
 			``,
 			"",
 		},
-		{`"/d": {"config": "a", "secret": "b@0123456789abcdef", "mode": "0440"}`, `"/d": {"config": "c", "mode": "0555"}`, ""},
+		{
+			`"/d": {"config": "a", "secret": "b@0123456789abcdef", "mode": "0440"}`,
+			`"/d": {"config": "c", "mode": "0555"}`,
+			"",
+		},
 		{`"/d": {"config": "a", "volume": "v"}`, ``, `mounts["/d"]: set exactly one of`},
 		{`"/d": {"config": "a/key"}`, ``, `mounts["/d"].config: "a/key" is not valid`},
 		{`"/d": {"secret": "a", "mode": "4755"}`, ``, `mounts["/d"].mode: "4755" is not valid`},
