@@ -92,9 +92,9 @@ type computedAttribute[O api.Any] struct {
 	derivedFrom []string // attributes that must be known before value can be planned
 
 	// isAbsent, which may be nil, reports whether the cluster leaves the value empty for an object. It depends on
-	// the attribute absentBy.
+	// the attributes absentBy.
 	isAbsent func(O) bool
-	absentBy string
+	absentBy []string
 }
 
 // writeOnlyHandler plans and reads the write-only attributes of a kind.

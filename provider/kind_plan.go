@@ -132,11 +132,11 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O
 
 	for name, attribute := range r.computed {
 		switch value := attribute.value(o); {
-		case !attribute.canBePlanned(plan):
+		case !areKnown(plan, attribute.derivedFrom):
 			plan[name] = hcl.UnknownString()
 		case value != "":
 			plan[name] = hcl.NewString(value)
-		case attribute.isAbsentFor(o) && plan[attribute.absentBy].IsFullyKnown():
+		case attribute.isAbsentFor(o) && areKnown(plan, attribute.absentBy):
 			plan[name] = hcl.NewString("")
 		case attribute.isAbsentFor(o):
 			plan[name] = hcl.UnknownString()
@@ -148,9 +148,9 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O
 	}
 }
 
-// canBePlanned reports whether all attributes are known from which the value is derived.
-func (a computedAttribute[O]) canBePlanned(plan hcl.Attributes) bool {
-	return !slices.ContainsFunc(a.derivedFrom, func(name string) bool { return !plan[name].IsFullyKnown() })
+// areKnown reports whether the plan has the whole values of the attributes with these names.
+func areKnown(plan hcl.Attributes, names []string) bool {
+	return !slices.ContainsFunc(names, func(name string) bool { return !plan[name].IsFullyKnown() })
 }
 
 func (a computedAttribute[O]) isAbsentFor(o O) bool { return a.isAbsent != nil && a.isAbsent(o) }

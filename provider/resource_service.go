@@ -30,11 +30,11 @@ func newService() resource.Resource {
 		kind: api.Services,
 		computed: map[string]computedAttribute[*api.Service]{
 			"virtual_ip": {
-				doc:      "Virtual IP of the service: `ip`, or an address that the cluster assigned. Empty without `ports`.",
+				doc:      "Virtual IP of the service: `ip`, or an address that the cluster assigned. Empty without `ports` and `all_ports`.",
 				value:    func(s *api.Service) string { return cmp.Or(s.Effective.IP, s.Spec.IP) },
 				setBy:    "ip",
 				isAbsent: func(s *api.Service) bool { return s.Spec.IsHeadless() },
-				absentBy: "ports",
+				absentBy: []string{"ports", "all_ports"},
 			},
 			"external_address": {
 				doc: "External IPv4 address of the service: " +
@@ -94,6 +94,13 @@ func findTargetProblem(ctx context.Context, r *serviceResource, s *api.Service) 
 
 func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 	app, err := client.Of(r.cluster.client, api.Apps).Get(ctx, s.Meta.Namespace, s.Effective.App)
+
+	// Such a service may exist before its app, whose pods need its name to start.
+	isForPeers := api.Deref(s.Effective.AllPorts) || s.Effective.IsHeadless()
+	if api.Is(err, api.NotFound) && isForPeers {
+		return nil
+	}
+
 	if api.Is(err, api.NotFound) {
 		return &failure{
 			summary: fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s",

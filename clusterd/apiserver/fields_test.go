@@ -88,6 +88,7 @@ var fieldClasses = map[string]fieldClass{
 	"Security.privileged":          needsPower("privileged", "container", `"security": {"privileged": true}`),
 	"Security.read_only_root drop": harmless("it only takes away"),
 
+	"PodTemplate.hostname":     harmless("only the pod itself resolves it"),
 	"PodTemplate.host_network": needsPower("host_network", "pod", `"host_network": true`),
 	"PodTemplate.host_users":   needsPower("host_users", "pod", `"host_users": true`),
 	"PodTemplate.sysctls":      needsPower("sysctls", "pod", `"sysctls": {"kernel.msgmax": "99"}`),
@@ -170,6 +171,7 @@ var fieldClasses = map[string]fieldClass{
 
 	"ServiceSpec.app":                          harmless("it names an app of the same namespace"),
 	"ServiceSpec.ip":                           bounded("one address for each service, and services are charged"),
+	"ServiceSpec.all_ports":                    harmless("it reaches only what the addresses of the team's own pods do"),
 	"ServiceSpec.aliases":                      bounded("at most 16 names, in the team's own namespace"),
 	"ServiceSpec.affinity keep_client_address": harmless("it selects among the team's own pods"),
 	"ServiceSpec.ipv6":                         bounded("one more external address, which is charged"),

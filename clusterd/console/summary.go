@@ -137,6 +137,7 @@ type serviceSummary struct {
 	App       string                     `json:"app"`
 	IP        string                     `json:"ip"`
 	Ports     map[string]api.ServicePort `json:"ports"`
+	AllPorts  bool                       `json:"all_ports,omitempty"`
 	Endpoints int                        `json:"endpoints"`
 	External  api.ExternalStatus         `json:"external,omitzero"`
 }
@@ -147,6 +148,7 @@ func summarizeService(s *api.Service) any {
 		App:       s.Spec.App,
 		IP:        s.Effective.IP,
 		Ports:     s.Effective.Ports,
+		AllPorts:  api.Deref(s.Effective.AllPorts),
 		Endpoints: s.Status.Endpoints,
 		External:  s.Status.External,
 	}

@@ -11,6 +11,8 @@ func TestServiceNamesValidation(t *testing.T) {
 	for _, tc := range []struct{ attrs, want string }{
 		{`"ports": {}`, ""},
 		{`"aliases": ["db", "shop_db_1", "1password"], "affinity": "none", "ipv6": true`, ""},
+		{`"all_ports": true, "ip": "10.96.0.9", "affinity": "client_ip"`, ""},
+		{`"all_ports": true, "external": true`, "external: requires a port"},
 		{`"ip": "10.96.0.9"`, "ip: requires a port"},
 		{`"external": true`, "external: requires a port"},
 		{`"affinity": "client_ip"`, "affinity: requires a port"},
@@ -29,5 +31,22 @@ func TestServiceNamesValidation(t *testing.T) {
 
 			checkErrorPrefix(t, spec.Validate(), tc.want)
 		})
+	}
+}
+
+func TestHostnamesAreThoseOfDocker(t *testing.T) {
+	for name, isValid := range map[string]bool{
+		"Mail_1.example.com":    true,
+		strings.Repeat("a", 64): true,
+		strings.Repeat("a", 65): false,
+		"a b":                   false,
+		"a\n":                   false,
+		"a#":                    false,
+		".a":                    false,
+	} {
+		err := PodTemplate{Hostname: name}.validateParts()
+		if (err == nil) != isValid {
+			t.Errorf("%q: got error %v, want valid = %t", name, err, isValid)
+		}
 	}
 }

@@ -245,6 +245,10 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	case s.Status.Endpoints == 0:
 		x.State = api.StateWaiting
 		x.Summary = cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")
+
+		if api.Deref(s.Effective.AllPorts) && s.Status.Reason == api.ReasonPodsNotReady {
+			x.Summary += "; until one is, running pods get the connections, except those of routes"
+		}
 	}
 
 	if external := s.Status.External; external.Reason != "" {

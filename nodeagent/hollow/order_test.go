@@ -2,6 +2,8 @@ package hollow_test
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -494,6 +496,35 @@ func TestPreStop(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestDeclaredHostnameReplacesThatOfTheOrdinal(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.writeFiles()
+		c.stop()
+		c.node.Files.Hosts = func(name, _ string) string { return name }
+		c.start()
+
+		for i, want := range []struct{ declared, hostname, fullName string }{
+			{"", "db-0", "db-0.db.default.app.cluster.local"},
+			{"broker", "broker", "broker"},
+		} {
+			name := api.OrdinalName("db", i)
+			c.create(name, func(s *api.PodSpec) {
+				s.App = "db"
+				s.Ordinal = &i
+				s.Hostname = want.declared
+			})
+			c.after(time.Second)
+
+			spec, _ := c.rt.Container(c.mainID(name))
+			hosts, err := os.ReadFile(filepath.Join(c.node.Files.Dir, c.get(name).Meta.UID, "hosts"))
+
+			if spec.Sandbox.Hostname != want.hostname || string(hosts) != want.fullName {
+				t.Errorf("got host name %s and %s (%v) in /etc/hosts, want %+v", spec.Sandbox.Hostname, hosts, err, want)
+			}
+		}
+	})
 }
 
 func TestHostnameOfAnOrdinal(t *testing.T) {

@@ -57,10 +57,16 @@ func (f *Files) writeEtc(p *api.Pod, ip string) ([]runtime.Mount, error) {
 	}
 
 	hostname := p.Spec.ChooseHostname(p.Meta.Name)
+
+	fullName := hostname // what hostname -f prints
+	if p.Spec.Ordinal != nil && p.Spec.Hostname == "" {
+		fullName = api.OrdinalDNSName(p.Meta.Namespace, p.Spec.App, hostname)
+	}
+
 	var mounts []runtime.Mount
 	for _, file := range []struct{ name, text string }{
 		{"hostname", hostname + "\n"},
-		{"hosts", f.Hosts(hostname, ip)},
+		{"hosts", f.Hosts(fullName, ip)},
 		{"resolv.conf", f.Resolv(p.Meta.Namespace)},
 	} {
 		path := filepath.Join(dir, file.name)

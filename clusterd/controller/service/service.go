@@ -1,7 +1,8 @@
 // Package service keeps the endpoint slices from which nodes route services and resolve names.
 //
 // Invariants: all plans are pure. A ready pod of an app is an endpoint of its services. A pod that stops
-// stays in the slices as draining until it has ended, so that its connections can finish.
+// stays in the slices as draining until it has ended, so that its connections can finish. A service with
+// all_ports lists running pods as fallback while none is ready. They are draining, too, so only proxies use them.
 package service
 
 import (
@@ -40,9 +41,13 @@ func planService(
 
 	isSleeping := app != nil && app.Status.IsSleeping()
 
+	hasAllPorts := api.Deref(svc.Effective.AllPorts)
+	needsFallback := hasAllPorts && !isSleeping && !slices.ContainsFunc(pods, api.AcceptsConnections)
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
-		if !isEndpoint(pod, isListed[pod.Meta.UID]) {
+		isFallback := needsFallback && isRunning(pod)
+		if !isFallback && !isEndpoint(pod, isListed[pod.Meta.UID]) {
 			continue
 		}
 
@@ -52,11 +57,15 @@ func planService(
 			p.status.Message = problem
 		}
 
-		if len(e.Ports) == 0 && !svc.Effective.IsHeadless() {
+		if len(e.Ports) == 0 && !svc.Effective.IsHeadless() && !hasAllPorts {
 			continue
 		}
 
 		e.Draining = e.Draining || isSleeping // before the pods stop, so that edges can confirm it
+		if isFallback {
+			e.Draining = true
+			e.Fallback = true
+		}
 
 		wanted[pod.Meta.UID] = e
 		if !e.Draining {
@@ -111,6 +120,13 @@ func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) ap
 // isStopping reports whether a pod gets no new connections because it stops.
 func isStopping(pod *api.Pod) bool {
 	return pod.Meta.IsDeleting() || pod.Status.Phase == api.PhaseStopping
+}
+
+// isRunning reports whether a pod can answer at its address, even if it is not ready. That includes its init
+// containers. Connections to a pod on a dead node would hang.
+func isRunning(pod *api.Pod) bool {
+	isOnDeadNode := pod.Status.Reason == api.ReasonUnreachable
+	return pod.Status.IP != "" && !isStopping(pod) && !pod.Status.Phase.HasEnded() && !isOnDeadNode
 }
 
 // isEndpoint reports whether a pod belongs in the endpoint slices of its services. A stopping pod does if

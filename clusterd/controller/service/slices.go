@@ -40,7 +40,7 @@ func (p plan) String() string {
 			}
 
 			if a.Draining {
-				b.WriteString("(draining)")
+				fmt.Fprintf(&b, "(%s)", a.State())
 			}
 		}
 

@@ -66,6 +66,9 @@ var fieldVariables = map[string]string{
 	"metadata.annotations['batch.kubernetes.io/job-completion-index']": api.IndexEnv,
 }
 
+// memberNameFields are NAME-ORDINAL in a StatefulSet. Here the name of a pod changes with each replacement.
+var memberNameFields = []string{"metadata.name", "metadata.labels['statefulset.kubernetes.io/pod-name']"}
+
 func (c *converter) convertVariable(w *workload, variable *node, container *api.Container) {
 	name := require(variable, "name").Text()
 	from := variable.Get("valueFrom")
@@ -77,6 +80,9 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 		variable.Report("left out: the name of a variable can have letters, digits, _, . and -; rename it")
 	case reference != nil:
 		c.findContent(w, kind, reference).setVariable(w, container, name, require(reference, "key").Text(), reference)
+	case w.kind == kindStatefulSet && slices.Contains(memberNameFields, field):
+		from.Use()
+		setVariable(container, name, "$(CLUSTERD_APP_NAME)-$(CLUSTERD_ORDINAL)")
 	case fieldVariables[field] != "":
 		from.Use()
 		setVariable(container, name, "$("+fieldVariables[field]+")")

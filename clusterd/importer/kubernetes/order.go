@@ -62,14 +62,24 @@ func (c *converter) orderWorkloads() {
 		}
 	}
 
-	waits := graph{}
+	isMutual := func(u use) bool { return importer.CanReach(u.server, u.client, needs.listNext) }
+
+	isEarly := map[api.Ref]bool{}
 	for _, u := range uses {
 		c.result.DependOn(u.client.ref, u.service)
 
-		if importer.CanReach(u.server, u.client, needs.listNext) {
+		if isMutual(u) {
 			c.result.CreateEarly(u.service)
-		} else {
-			waits[u.client] = append(waits[u.client], u.server)
+			isEarly[u.service] = true
+		}
+	}
+
+	waits := graph{}
+	for _, u := range slices.DeleteFunc(uses, isMutual) {
+		waits[u.client] = append(waits[u.client], u.server)
+
+		if isEarly[u.service] { // it does not wait for its app
+			c.result.DependOn(u.client.ref, u.server.ref)
 		}
 	}
 
@@ -86,14 +96,31 @@ func (c *converter) findApp(service *object) *workload {
 var hostInText = regexp.MustCompile(`^([a-z0-9.-]+)$|(?://|@|-h |(?i:host)["']?[ =:]+["']?)([a-z0-9.-]+)|` +
 	`(?:^|[\s=,"'])([a-z0-9.-]+):\d`)
 
-// findUsedServices returns the services whose names are in the settings of a workload.
+// findUsedServices returns the services whose names are in the settings of a workload, also as part of a member's
+// name. A StatefulSet always uses its headless Service, because scripts compute the names of members.
 func (c *converter) findUsedServices(w *workload) (services []*object) {
+	if governing := c.findGoverningService(w); governing != nil {
+		if service, ok := governing.counterpart.(*api.Service); ok && service.Spec.IsHeadless() {
+			services = append(services, governing)
+		}
+	}
+
+	find := func(host string) *object {
+		name, domain, _ := strings.Cut(host, ".")
+		namespace, _, _ := strings.Cut(domain, ".")
+
+		return c.byID[id{kindService, cmp.Or(namespace, w.namespace), name}]
+	}
+
 	for _, text := range w.texts {
 		for _, match := range hostInText.FindAllStringSubmatch(text, -1) {
-			name, domain, _ := strings.Cut(cmp.Or(match[1:]...), ".")
-			namespace, _, _ := strings.Cut(domain, ".")
+			host := cmp.Or(match[1:]...)
 
-			service := c.byID[id{kindService, cmp.Or(namespace, w.namespace), name}]
+			service := find(host)
+			if member, domain, _ := strings.Cut(host, "."); service == nil && ordinalSuffix.MatchString(member) {
+				service = find(domain)
+			}
+
 			if service != nil && service.counterpart != nil && !slices.Contains(services, service) {
 				services = append(services, service)
 			}

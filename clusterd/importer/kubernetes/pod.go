@@ -14,6 +14,12 @@ func (c *converter) convertPod(w *workload) {
 	c.skipKeys(spec, "restartPolicy", "serviceAccount", "serviceAccountName", "os")
 	c.findVolumes(w)
 
+	if w.kind == kindStatefulSet {
+		c.skipKeys(spec, "hostname", "subdomain") // Kubernetes overwrites both
+	} else {
+		w.template.Hostname = spec.Get("hostname").Text()
+	}
+
 	containers := require(spec, "containers").Items()
 	if len(containers) == 0 {
 		spec.Get("containers").Fail("must have a container")

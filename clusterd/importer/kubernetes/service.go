@@ -35,10 +35,12 @@ func (c *converter) convertService(o *object) {
 		service.Spec.Aliases = []string{o.name}
 	}
 
+	checkUnreadyAddresses(o, w)
+
 	if address := spec.Get("clusterIP"); address.Text() != "None" {
 		c.skip(address)
 	} else if !c.isBackend(o) {
-		spec.Get("ports").Use() // clients connect to the pods, at any port
+		checkHeadlessPorts(w, spec.Get("ports"))
 		return
 	}
 

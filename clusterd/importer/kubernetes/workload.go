@@ -129,10 +129,7 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 			app.Stateful.Order = api.OrderOrdered
 		}
 
-		if service := spec.Get("serviceName"); service.Text() != "" {
-			service.Report("pods have names like db-0.db.NAMESPACE.app.cluster.local, with the name of the app: " +
-				"change settings that name single pods")
-		}
+		c.checkMemberNames(w, spec)
 	}
 
 	app.Update = convertUpdate(spec, app)

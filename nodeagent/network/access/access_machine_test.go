@@ -114,6 +114,7 @@ func testRandomRules(t *testing.T, c *cluster) {
 
 			c.expect(resultOf[c.allows(from, server, 80)], from, virtualIP, 8000)
 			c.expect(resultOf[c.allows(from, server, 80)], from, externalIP, 8000)
+			c.expect(resultOf[c.allows(from, server, 81)], from, virtualIP, 81) // not listed in the service
 
 			if otherNode.config.Subnet.Contains(from.ip) {
 				checkEdge(from)

@@ -242,6 +242,7 @@ var virtualIP, externalIP = netip.MustParseAddr("10.96.0.10"), netip.MustParseAd
 const nodePort = 30080
 
 // expose makes port 80 of a pod available at port 8000 of virtualIP and externalIP, and at nodePort.
+// virtualIP also forwards all other ports.
 func (c *cluster) expose(pod *host) {
 	s := &api.Service{}
 	e := &api.Endpoints{}
@@ -251,6 +252,7 @@ func (c *cluster) expose(pod *host) {
 		IP:    virtualIP.String(),
 		Ports: map[string]api.ServicePort{"p": {Port: 8000, NodePort: new(nodePort)}},
 	}
+	s.Effective.AllPorts = new(true)
 	s.Effective.External = new(true)
 	s.Effective.ExternalIP = externalIP.String()
 

@@ -458,8 +458,8 @@ func TestFiles(t *testing.T) {
 		t.Errorf("resolv.conf: got %q, want %q", got, want)
 	}
 
-	got := Hosts("web-1", netip.MustParseAddr("10.244.1.2"))
-	if !strings.Contains(got, "10.244.1.2\tweb-1\n") || !strings.Contains(got, "127.0.0.1\tlocalhost\n") {
+	got := Hosts("web-1.test", netip.MustParseAddr("10.244.1.2"))
+	if !strings.Contains(got, "10.244.1.2\tweb-1.test web-1\n") || !strings.Contains(got, "127.0.0.1\tlocalhost\n") {
 		t.Errorf("got hosts %q, want entries for web-1 and localhost", got)
 	}
 

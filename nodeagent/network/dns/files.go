@@ -17,8 +17,12 @@ func ResolvConf(namespace string, server netip.Addr) string {
 		namespace, api.ClusterDomain, server)
 }
 
-// Hosts returns /etc/hosts for a pod.
+// Hosts returns /etc/hosts for a pod. As in Docker, a name with dots also resolves by its first label.
 func Hosts(hostname string, ip netip.Addr) string {
+	if short, _, hasDomain := strings.Cut(hostname, "."); hasDomain {
+		hostname += " " + short
+	}
+
 	var out strings.Builder
 	out.WriteString("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n")
 	fmt.Fprintf(&out, "%s\t%s\n", ip, hostname)

@@ -4,6 +4,7 @@
 // cluster and forwards all others to the servers of their domain, or to those of the node.
 //
 //	<service>.<namespace>.svc.cluster.local          the virtual IP; SRV for named ports
+//	<app>-<ordinal>.<service>.<namespace>.svc.cluster.local   a pod of the service's stateful app
 //	tasks.<service>.<namespace>.svc.cluster.local    the addresses of the service's ready pods; SRV for each
 //	<a>-<b>-<c>-<d>.tasks.<service>.<namespace>.svc.cluster.local   the target of such an SRV record
 //	<app>.<namespace>.app.cluster.local              the addresses of the app's ready pods; SRV for each ordinal
@@ -19,6 +20,8 @@
 //   - A name that exists without the requested record gets an empty answer, not
 //     NXDOMAIN.
 //   - Until the services are known, the answer is SERVFAIL and never NXDOMAIN.
+//   - A pod resolves the services of its app that have all_ports, and its own ordinal, to its own address.
+//     That needs no endpoints, so a program can bind to these names when it starts.
 //   - No pod and no namespace can take all forwarded queries or TCP connections.
 package dns
 
@@ -35,6 +38,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Config configures a Server.
@@ -49,8 +54,10 @@ type Config struct {
 	// them. After an error, the answer is SERVFAIL. May be nil.
 	Resolved func(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error
 
-	// FindNamespace returns the namespace of the pod with an address, or "". May be nil.
-	FindNamespace func(client netip.Addr) string
+	// FindWorkload returns the app or job of the pod with an address, or the zero value. May be nil.
+	FindWorkload func(client netip.Addr) api.Ref
+	// FindHostname returns the host name of the pod with an address, or "". May be nil.
+	FindHostname func(client netip.Addr) string
 }
 
 // Server answers the DNS queries of one node's pods. It is a mirror.ServiceSink.
@@ -110,6 +117,14 @@ func newServer(cfg Config) *Server {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
+	if cfg.FindWorkload == nil {
+		cfg.FindWorkload = func(netip.Addr) api.Ref { return api.Ref{} }
+	}
+
+	if cfg.FindHostname == nil {
+		cfg.FindHostname = func(netip.Addr) string { return "" }
+	}
+
 	s := &Server{
 		cfg:          cfg,
 		log:          cfg.Log.Named("dns"),
@@ -120,6 +135,8 @@ func newServer(cfg Config) *Server {
 	s.zone.ready = make(chan struct{})
 	s.zone.ranges = cfg.Ranges
 	s.zone.expandShort = s.expandShort
+	s.zone.findWorkload = cfg.FindWorkload
+	s.zone.findHostname = cfg.FindHostname
 
 	return s
 }
@@ -214,7 +231,7 @@ func (s *Server) answer(query *dns.Msg, from net.Addr) *dns.Msg {
 	case len(query.Question) != 1 || query.Question[0].Qclass != dns.ClassINET:
 		reply.Rcode = dns.RcodeRefused
 	default:
-		isOfCluster := s.zone.answer(query.Question[0], reply)
+		isOfCluster := s.zone.answer(query.Question[0], addressOf(from), reply)
 		if !isOfCluster {
 			return s.selectUpstreams(query.Question[0].Name).forward(s.identify(from), query, reply, network, size)
 		}

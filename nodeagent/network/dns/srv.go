@@ -85,14 +85,15 @@ func listTaskTargets(svc *api.Service, endpoints map[string]*api.Endpoints) (tar
 
 // listOrdinalTargets returns the ports of the pods of a stateful app. That includes pods that are not ready,
 // because the members of a cluster have to find each other first. A pod without ports has the port 0.
-func (z *zone) listOrdinalTargets(app key) (targets []target) {
+// The names of the pods are below domain, which is the name of the app or of one of its services.
+func (z *zone) listOrdinalTargets(app key, domain string) (targets []target) {
 	for _, s := range z.headless[app] {
 		for _, e := range s.Spec.Addresses {
 			if e.Host == "" {
 				continue
 			}
 
-			host := formatOrdinalName(app, e)
+			host := e.Host + "." + domain
 			if len(e.Ports) == 0 {
 				targets = append(targets, target{host: host})
 			}
@@ -110,7 +111,7 @@ func (z *zone) listOrdinalTargets(app key) (targets []target) {
 // formatTaskLabel returns the label of a pod below tasks.<service>, such as 10-244-1-2.
 func formatTaskLabel(e api.Endpoint) string { return strings.ReplaceAll(e.IP, ".", "-") }
 
-// formatOrdinalName returns the name of a pod of a stateful app.
-func formatOrdinalName(app key, e api.Endpoint) string {
-	return e.Host + "." + app.name + "." + app.namespace + ".app." + api.ClusterDomain
+// formatAppName returns the DNS name of an app.
+func formatAppName(app key) string {
+	return app.name + "." + app.namespace + ".app." + api.ClusterDomain
 }

@@ -3,6 +3,7 @@
 package dns
 
 import (
+	"net"
 	"net/netip"
 	"testing"
 
@@ -49,6 +50,71 @@ func TestRecordsOfSinglePods(t *testing.T) {
 	for name, want := range map[string]string{task: "NOERROR ; 10.244.1.2", "192-0-2-1." + svc: "NXDOMAIN"} {
 		if got := askDirectly(s, name, dns.TypeA); got != want {
 			t.Errorf("A %s: got %s, want %s", name, got, want)
+		}
+	}
+}
+
+func TestMembersResolveBelowTheirServices(t *testing.T) {
+	peers := service("bank", "peers", "db", "")
+	peers.Effective.Ports = nil
+
+	ordinals := &api.Endpoints{Meta: api.Meta{Namespace: "bank", Name: "db-h0"}}
+	ordinals.Spec.App = "db"
+	ordinals.Spec.Addresses = []api.Endpoint{
+		{IP: "10.244.2.2", Host: "db-0", Draining: true, Ports: map[string]int{"sql": 5432}},
+	}
+
+	s := newServer(Config{})
+	s.Reset([]*api.Service{peers, service("bank", "sql", "db", "10.96.0.10")}, []*api.Endpoints{ordinals}, 1)
+
+	const name = "peers.bank.svc.cluster.local."
+
+	for short, want := range map[string]string{
+		"db-0.peers":          "NOERROR ; 10.244.2.2",
+		"db-0.peers.bank":     "NOERROR ; 10.244.2.2",
+		"db-0.peers.bank.svc": "NOERROR ; 10.244.2.2",
+		"db-0.sql":            "NOERROR ; 10.244.2.2",
+		"db-1.peers":          "upstream",
+		"peers":               "NOERROR", // no member is ready
+	} {
+		if got := search(s, "bank", short); got != want {
+			t.Errorf("%s: got %s, want %s", short, got, want)
+		}
+	}
+
+	for _, query := range []string{name, "_sql._tcp." + name} {
+		if got, want := askDirectly(s, query, dns.TypeSRV), "NOERROR ; 0 100 5432 db-0."+name; got != want {
+			t.Errorf("SRV %s: got %s, want %s", query, got, want)
+		}
+	}
+}
+
+func TestPodsResolveTheirOwnNamesWithoutEndpoints(t *testing.T) {
+	const member, stranger = "10.244.1.2", "10.244.1.3"
+
+	workloads := map[string]api.Ref{member: api.Apps.Ref("bank", "db"), stranger: api.Apps.Ref("shop", "db")}
+	s := newServer(Config{
+		FindWorkload: func(a netip.Addr) api.Ref { return workloads[a.String()] },
+		FindHostname: func(netip.Addr) string { return "db-0" },
+	})
+
+	all := service("bank", "all", "db", "10.96.0.10")
+	all.Effective.AllPorts = new(true)
+	all.Effective.Aliases = []string{"alias"}
+	s.Reset([]*api.Service{all, service("bank", "listed", "db", "10.96.0.11")}, nil, 1)
+
+	for _, c := range []struct{ from, name, want string }{
+		{member, "all", "NOERROR ; " + member},
+		{member, "alias", "NOERROR ; " + member},
+		{member, "listed", "NOERROR ; 10.96.0.11"},
+		{member, "db-0.listed", "NOERROR ; " + member},
+		{member, "db-1.listed", "NXDOMAIN"},
+		{stranger, "all", "NOERROR ; 10.96.0.10"},
+		{stranger, "db-0.listed", "NXDOMAIN"},
+	} {
+		query := new(dns.Msg).SetQuestion(c.name+".bank.svc.cluster.local.", dns.TypeA)
+		if got := text(s.answer(query, &net.UDPAddr{IP: net.ParseIP(c.from)})); got != c.want {
+			t.Errorf("%s from %s: got %s, want %s", c.name, c.from, got, c.want)
 		}
 	}
 }

@@ -43,6 +43,9 @@ type zone struct {
 
 	ranges      []netip.Prefix           // see Config.Ranges
 	expandShort func(name string) string // see Server.expandShort
+
+	findWorkload func(client netip.Addr) api.Ref // see Config
+	findHostname func(client netip.Addr) string
 }
 
 // Reset replaces all services and endpoints.
@@ -183,7 +186,7 @@ func (z *zone) putSlice(e *api.Endpoints) {
 
 // answer adds the cluster's answer to reply. It returns false for names outside the
 // cluster.
-func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
+func (z *zone) answer(q dns.Question, from netip.Addr, reply *dns.Msg) bool {
 	name := strings.ToLower(dns.Fqdn(q.Name))
 	inDomain := dns.IsSubDomain(Domain, name)
 	if !inDomain && !strings.HasSuffix(name, ".in-addr.arpa.") && !strings.HasSuffix(name, ".ip6.arpa.") {
@@ -203,7 +206,7 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 		return true
 	}
 
-	exists, records := z.lookupAny(name, q)
+	exists, records := z.lookupAny(name, q, from)
 	for _, rr := range records {
 		if t := rr.Header().Rrtype; t == q.Qtype || q.Qtype == dns.TypeANY {
 			reply.Answer = append(reply.Answer, rr)
@@ -222,7 +225,7 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 }
 
 // lookupAny is lookup for a fully qualified name, which may be a short name with its search domain.
-func (z *zone) lookupAny(name string, q dns.Question) (exists bool, records []dns.RR) {
+func (z *zone) lookupAny(name string, q dns.Question, from netip.Addr) (exists bool, records []dns.RR) {
 	if strings.HasSuffix(name, searchSuffix) {
 		name = z.expandShort(name)
 	}
@@ -232,12 +235,12 @@ func (z *zone) lookupAny(name string, q dns.Question) (exists bool, records []dn
 		return false, nil
 	}
 
-	return z.lookup(strings.TrimSuffix(strings.TrimSuffix(name, Domain), "."), q)
+	return z.lookup(strings.TrimSuffix(strings.TrimSuffix(name, Domain), "."), q, from)
 }
 
 // lookup returns the records of a name below the cluster's domain. exists is true if the
 // name, or one below it, exists.
-func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.RR) {
+func (z *zone) lookup(name string, q dns.Question, from netip.Addr) (exists bool, records []dns.RR) {
 	labels := strings.Split(name, ".")
 	slices.Reverse(labels) // svc, namespace, service, _protocol, _port
 
@@ -266,15 +269,16 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 			return false, nil
 		}
 
-		exists, records = z.lookupService(svc, labels[3:], q)
+		exists, records = z.lookupService(svc, labels[3:], q, from)
 
 		return exists, z.addIPv6(records, api.Deref(svc.Effective.IPv6))
 	case kind == "app" && len(labels) == 3:
 		return z.lookupApp(k, q)
 	case kind == "app" && strings.HasPrefix(label(3), "_"):
-		return lookupPorts(z.listOrdinalTargets(k), labels[3:], q)
+		return lookupPorts(z.listOrdinalTargets(k, formatAppName(k)), labels[3:], q)
 	case kind == "app" && len(labels) == 4:
-		return z.lookupOrdinal(k, label(3), q)
+		records = z.lookupOrdinal(k, label(3), q, from)
+		return len(records) > 0, z.addIPv6(records, z.hasIPv6Service(k))
 	}
 
 	return false, nil
@@ -292,7 +296,7 @@ func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR
 	}
 
 	if q.Qtype == dns.TypeSRV {
-		_, records = lookupPorts(z.listOrdinalTargets(app), nil, q)
+		_, records = lookupPorts(z.listOrdinalTargets(app, formatAppName(app)), nil, q)
 		return true, records
 	}
 
@@ -300,8 +304,12 @@ func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR
 }
 
 // lookupOrdinal returns the address of one ordinal of a stateful app, even if it is not
-// ready.
-func (z *zone) lookupOrdinal(app key, host string, q dns.Question) (exists bool, records []dns.RR) {
+// ready. The pod itself gets it before the endpoints have it.
+func (z *zone) lookupOrdinal(app key, host string, q dns.Question, from netip.Addr) (records []dns.RR) {
+	if strings.HasPrefix(host, app.name+"-") && z.isPodOf(app, from) && z.findHostname(from) == host {
+		return []dns.RR{newA(q.Name, from)}
+	}
+
 	for _, s := range z.headless[app] {
 		for _, e := range s.Spec.Addresses {
 			ip, err := netip.ParseAddr(e.IP)
@@ -311,7 +319,12 @@ func (z *zone) lookupOrdinal(app key, host string, q dns.Question) (exists bool,
 		}
 	}
 
-	return len(records) > 0, z.addIPv6(records, z.hasIPv6Service(app))
+	return records
+}
+
+// isPodOf reports whether an address is that of a pod of an app.
+func (z *zone) isPodOf(app key, address netip.Addr) bool {
+	return z.findWorkload(address) == api.Apps.Ref(app.namespace, app.name)
 }
 
 // hasAppNames reports whether a namespace has names below app.
@@ -325,23 +338,39 @@ func (z *zone) hasAppNames(namespace string) bool {
 	return z.names[namespace] > 0 // each service has an app
 }
 
-// lookupService returns the records of a service, of its pods (tasks.<service>), or of one
+// lookupService returns the records of a service, of its pods (tasks.<service>), of an ordinal, or of one
 // of its ports. below has the labels before the service's name, the nearest first.
-func (z *zone) lookupService(svc *api.Service, below []string, q dns.Question) (exists bool, records []dns.RR) {
+func (z *zone) lookupService(
+	svc *api.Service, below []string, q dns.Question, from netip.Addr,
+) (exists bool, records []dns.RR) {
 	if len(below) > 0 && below[0] == "tasks" {
 		return z.lookupTasks(svc, below[1:], q)
 	}
 
-	if len(below) == 0 && svc.Effective.IsHeadless() {
-		return z.lookupTasks(svc, nil, q)
+	app := key{svc.Meta.Namespace, svc.Effective.App}
+	if len(below) == 1 && !strings.HasPrefix(below[0], "_") {
+		records = z.lookupOrdinal(app, below[0], q, from)
+		return len(records) > 0, records
 	}
 
-	exists, records = lookupPorts(listServiceTargets(svc), below, q)
+	targets := listServiceTargets(svc)
+	if svc.Effective.IsHeadless() {
+		targets = z.listOrdinalTargets(app, api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name))
+	}
+
+	exists, records = lookupPorts(targets, below, q)
 	if len(below) > 0 {
 		return exists, records
 	}
 
-	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil {
+	ip, err := netip.ParseAddr(svc.Effective.IP)
+
+	switch {
+	case svc.Effective.IsHeadless():
+		records = append(records, listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])...)
+	case api.Deref(svc.Effective.AllPorts) && z.isPodOf(app, from):
+		records = append(records, newA(q.Name, from))
+	case err == nil:
 		records = append(records, newA(q.Name, ip))
 	}
 
@@ -439,7 +468,7 @@ func (z *zone) findOrdinalName(ip netip.Addr) string {
 		for _, s := range bySlice {
 			for _, e := range s.Spec.Addresses {
 				if e.IP == text && e.Host != "" {
-					return formatOrdinalName(app, e)
+					return api.OrdinalDNSName(app.namespace, app.name, e.Host)
 				}
 			}
 		}

@@ -105,7 +105,7 @@ func (t table) readSlots(rules Ruleset) error {
 	for name, elements := range all {
 		m, _ := findSlotMap(name)
 		for _, e := range elements {
-			f, slot, pod, ok := parseSlotElement(e)
+			f, slot, pod, ok := parseSlotElement(m, e)
 			if !ok {
 				continue
 			}

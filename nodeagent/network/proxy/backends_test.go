@@ -19,3 +19,16 @@ func TestBackendsHaveAddressesOfPods(t *testing.T) {
 		t.Errorf("got %v, want only 10.244.1.2:80", got)
 	}
 }
+
+func TestFallbackIsPreferredToDrainingPod(t *testing.T) {
+	slice := &api.Endpoints{}
+	slice.Spec.Addresses = []api.Endpoint{
+		{IP: "10.244.1.2", Draining: true},
+		{IP: "10.244.1.3", Draining: true, Fallback: true},
+	}
+
+	got, _ := planner{}.selectTargets(api.ServiceSpec{}, []*api.Endpoints{slice}, otherPorts)
+	if len(got.ready) != 1 || got.ready[0].Addr().String() != "10.244.1.3" {
+		t.Errorf("got %v, want only 10.244.1.3", got.ready)
+	}
+}

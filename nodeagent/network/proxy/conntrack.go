@@ -36,6 +36,11 @@ func staleFlows(rules Ruleset) func(flow) bool {
 		}
 
 		b, ok := rules[Frontend{f.to.Addr(), f.protocol, f.to.Port()}]
+		if !ok {
+			if b, ok = rules[Frontend{IP: f.to.Addr(), Protocol: Any}]; ok {
+				f.pod = netip.AddrPortFrom(f.pod.Addr(), 0)
+			}
+		}
 
 		mayBeNodePort := f.pod != f.to || f.isLocal
 		if !ok && mayBeNodePort {

@@ -16,15 +16,27 @@ import (
 // big-endian. Slot numbers, which the kernel generates, have the byte order of the machine.
 
 func frontendBytes(f Frontend) []byte {
+	if f.Protocol == Any {
+		return f.IP.AsSlice()
+	}
+
 	return append(f.IP.AsSlice(), nft.EncodePort(byte(f.Protocol), f.Port)...)
 }
 
 func podBytes(pod netip.AddrPort) []byte {
+	if pod.Port() == 0 {
+		return pod.Addr().AsSlice()
+	}
+
 	return append(binary.BigEndian.AppendUint16(pod.Addr().AsSlice(), pod.Port()), 0, 0)
 }
 
 // parseSlotElement is the reverse of slotElement. ok is false for an element of another version.
-func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.AddrPort, ok bool) {
+func parseSlotElement(m slotMap, e nftables.SetElement) (f Frontend, slot int, pod netip.AddrPort, ok bool) {
+	if m.isAny {
+		return parseAddressElement(e)
+	}
+
 	size := max(len(e.Key)-12, 0) // of an address
 	ip, ok := netip.AddrFromSlice(e.Key[:size])
 	if !ok || len(e.Val) < size+4 {
@@ -37,6 +49,19 @@ func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.Ad
 	slot = int(binary.NativeEndian.Uint32(e.Key[size+8:]))
 
 	return f, slot, pod, true
+}
+
+// parseAddressElement is parseSlotElement for the protocol Any.
+func parseAddressElement(e nftables.SetElement) (f Frontend, slot int, pod netip.AddrPort, ok bool) {
+	podIP, ok := netip.AddrFromSlice(e.Val)
+	if !ok || len(e.Key) != len(e.Val)+4 {
+		return f, 0, pod, false
+	}
+
+	ip, _ := netip.AddrFromSlice(e.Key[:len(e.Val)])
+	slot = int(binary.NativeEndian.Uint32(e.Key[len(e.Val):]))
+
+	return Frontend{IP: ip, Protocol: Any}, slot, netip.AddrPortFrom(podIP, 0), true
 }
 
 func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
@@ -61,7 +86,7 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 			c.remove.Put(before.set, nftables.SetElement{Key: key})
 		}
 
-		if after.set == setFrontends {
+		if after.chain != "" {
 			c.add.Put(after.set, nftables.SetElement{
 				Key:         key,
 				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain},
@@ -101,11 +126,15 @@ func placeOf(f Frontend, b *Balance) place {
 	switch {
 	case b == nil:
 		return place{}
+	case b.IsClosed() && f.Protocol == Any:
+		return place{} // a virtual IP refuses all that is not translated
 	case b.IsClosed():
 		return place{set: setClosed}
+	case f.Protocol == Any:
+		return place{set: setAddresses, chain: chainOf(f, *b), slots: slotMapOf(f, *b).name()}
 	}
 
-	return place{set: setFrontends, chain: chainOf(f, *b), slots: slotMapOf(*b).name()}
+	return place{set: setFrontends, chain: chainOf(f, *b), slots: slotMapOf(f, *b).name()}
 }
 
 // changesIn returns the changes of the table with the given ranges.

@@ -200,7 +200,7 @@ func (d delta) String() string {
 func (d delta) listSweepTargets() Ruleset {
 	targets := Ruleset{}
 	for _, line := range d {
-		isNewUDP := line.from == nil && line.frontend.Protocol == UDP
+		isNewUDP := line.from == nil && line.frontend.Protocol != TCP
 		if isNewUDP || line.hasLostPod() {
 			targets[line.frontend] = api.Deref(line.to)
 		}

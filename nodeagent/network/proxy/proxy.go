@@ -10,6 +10,7 @@
 //   - The cost of a change depends on its size and not on the number of services.
 //   - Only slots move whose pod is gone or has too many.
 //   - A draining pod gets no new connections while another pod can take them.
+//   - all_ports translates only the address, so access rules see a connection to the pod itself.
 //   - A restart drops no connection: the rules of the previous agent stay until a
 //     server has sent the current services. What is saved on disk may be older. Without
 //     earlier rules, connections to services are refused until then.

@@ -316,6 +316,63 @@ func TestServiceReachesPods(t *testing.T) {
 	}
 }
 
+func TestAllPortsReachPods(t *testing.T) {
+	t.Parallel()
+
+	const unlisted = "10.96.0.10:8080"
+
+	c := newCluster(t, 2)
+	node := c.nodes[0]
+	a := node.pod(t, "a")
+	b := c.nodes[1].pod(t, "b")
+	client := node.pod(t, "client")
+
+	spec := webSpec()
+	spec.AllPorts = new(true)
+	spec.Ports["missing"] = api.ServicePort{Port: 81, Protocol: "tcp"} // no pod has its target
+	a.Serve(t, "a", 81)
+
+	expectRefusal := func(address string) {
+		t.Helper()
+
+		if by, _, err := client.Ask("tcp", address, testkit.Timeout); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("%s: got an answer by %q (%v), want a refusal", address, by, err)
+		}
+	}
+
+	c.serve(t, spec)
+	expectRefusal(unlisted)
+	c.serve(t, spec, a)
+	expectRefusal("10.96.0.10:81")
+
+	for _, from := range []*networktest.Machine{client.Machine, a.Machine, b.Machine, node.Machine} {
+		for _, protocol := range []string{"tcp", "udp"} {
+			answers(t, from, protocol, unlisted, 1)
+			answers(t, from, protocol, vip, 1)
+		}
+	}
+
+	// The next agent finds the pods in the table.
+	rules, _, err := node.proxy.kernel.read()
+	if got := rules[Frontend{IP: netip.MustParseAddr(spec.IP)}]; !got.hasPod(netip.AddrPortFrom(a.ip, 0)) {
+		t.Errorf("read %s (%v) from the kernel, want pod %s", got, err, a.ip)
+	}
+
+	flow, err := client.Dial("udp", unlisted, testkit.Timeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer flow.Close()
+
+	for _, pod := range []*clusterPod{a, b} {
+		c.serve(t, spec, pod)
+		testkit.Eventually(t, "a UDP flow reaches "+pod.name, func() bool {
+			name, _, _ := networktest.Answer(flow, 200*time.Millisecond)
+			return name == pod.name
+		})
+	}
+}
+
 // Administrators save the rules of a machine with "nft list ruleset", and
 // nftables.service loads them at boot. If nft cannot load one table, it loads none, and
 // the machine has no firewall.
@@ -334,6 +391,7 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 			App:      "sticky",
 			IP:       "10.96.0.11",
 			Affinity: "client_ip",
+			AllPorts: new(true),
 			Ports:    map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp", NodePort: new(30081)}},
 		},
 		a,
@@ -366,6 +424,7 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 	})
 	answers(t, client.Machine, "tcp", vip, 10)
 	answers(t, client.Machine, "tcp", "10.96.0.11:80", 10)
+	answers(t, client.Machine, "tcp", "10.96.0.11:8080", 10)
 }
 
 func TestStickyClients(t *testing.T) {

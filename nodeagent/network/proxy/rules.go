@@ -17,8 +17,10 @@ import (
 // Protocol is an IP protocol number.
 type Protocol uint8
 
-// Protocols of a service port.
+// Protocols of a frontend.
 const (
+	// Any is that of a virtual IP with all_ports. Its frontend and its pods have the port 0.
+	Any Protocol = 0
 	TCP Protocol = 6
 	UDP Protocol = 17
 )
@@ -32,7 +34,8 @@ func (p Protocol) String() string {
 }
 
 // Frontend is an address that clients connect to: a port of a virtual IP or an external
-// address, or a port of the node if the IP is unspecified.
+// address, or a port of the node if the IP is unspecified. With the protocol Any, it is all ports
+// of a virtual IP that have no frontend of their own.
 type Frontend struct {
 	IP       netip.Addr
 	Protocol Protocol
@@ -40,6 +43,10 @@ type Frontend struct {
 }
 
 func (f Frontend) String() string {
+	if f.Protocol == Any {
+		return fmt.Sprintf("%s/all", f.IP)
+	}
+
 	if f.IP == netip.IPv4Unspecified() {
 		return fmt.Sprintf("node:%d/%s", f.Port, f.Protocol)
 	}
@@ -135,16 +142,29 @@ type planner struct {
 	ipv6 netip.Prefix // not valid if pods have no IPv6 addresses
 }
 
+// otherPorts stands for the name of a port, and selects those that a service with all_ports does not list.
+const otherPorts = ""
+
 // planService returns the frontends of one service. have has the current ones: a slot
 // only moves if its pod is gone or has too many slots.
 func (p planner) planService(service *api.Service, endpoints []*api.Endpoints, have Ruleset) Ruleset {
 	want := Ruleset{}
 	spec := service.Effective
 	isSticky := spec.Affinity == api.AffinityClientIP
-	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
+
+	names := slices.Sorted(maps.Keys(spec.Ports))
+	if api.Deref(spec.AllPorts) {
+		names = append(names, otherPorts)
+	}
+
+	for _, name := range names {
 		port := spec.Ports[name]
 		protocol := TCP
-		if port.Protocol == "udp" {
+
+		switch {
+		case name == otherPorts:
+			protocol = Any
+		case port.Protocol == "udp":
 			protocol = UDP
 		}
 
@@ -166,6 +186,10 @@ func (p planner) planService(service *api.Service, endpoints []*api.Endpoints, h
 		if vip, _ := netip.ParseAddr(spec.IP); vip.Is4() {
 			add(vip, port.Port, inside)
 			add(api.EmbedIPv4(p.ipv6, vip), port.Port, inside)
+		}
+
+		if name == otherPorts {
+			continue // only listed ports are published outside the cluster
 		}
 
 		for _, external := range spec.ExternalAddresses() {
@@ -218,8 +242,8 @@ func (p planner) toIPv6(pods []netip.AddrPort) (out []netip.AddrPort) {
 }
 
 // listBackends returns the addresses behind a service port, sorted. A pod that is in two
-// slices, because it moves from one to the other, is draining only if both say so. If node
-// is not empty, only its pods count.
+// slices, because it moves from one to the other, is draining only if both say so. Fallback
+// pods count as ready. If node is not empty, only its pods count.
 func listBackends(all []*api.Endpoints, port, node string) (ready, draining []netip.AddrPort) {
 	isDraining := map[netip.AddrPort]bool{}
 	for _, s := range all {
@@ -232,14 +256,16 @@ func listBackends(all []*api.Endpoints, port, node string) (ready, draining []ne
 			number := e.Ports[port]
 
 			canBePod := ip.Is4() && ip.IsGlobalUnicast() && !cloudmetadata.Contains(ip) // the servers check that too
-			if err != nil || !canBePod || number < 1 || number > 65535 {
+			hasPort := port == otherPorts || (1 <= number && number <= 65535)
+
+			if err != nil || !canBePod || !hasPort {
 				continue
 			}
 
 			pod := netip.AddrPortFrom(ip, uint16(number))
 			wasDraining, isSeen := isDraining[pod]
 			isReadyElsewhere := isSeen && !wasDraining
-			isDraining[pod] = e.Draining && !isReadyElsewhere
+			isDraining[pod] = e.Draining && !e.Fallback && !isReadyElsewhere
 		}
 	}
 

@@ -18,12 +18,17 @@ import (
 //	table ip clusterd {
 //	  map frontends { type ipv4_addr . inet_proto . inet_service : verdict }  # → goto KINDN or node_KINDN
 //	  map KINDN     { type ipv4_addr . inet_proto . inet_service . classid : ipv4_addr . inet_service }
+//	  map addresses { type ipv4_addr : verdict }                              # all_ports → goto all_KINDN
+//	  map all_KINDN { type ipv4_addr . classid : ipv4_addr }
 //	  set closed    { type ipv4_addr . inet_proto . inet_service }            # no pods: reject
 //	  set hairpin   { type ipv4_addr . ipv4_addr }                            # every pod of this node, twice
 //	  chain prerouting  { type nat hook prerouting priority dstnat; jump services }
 //	  chain output      { type nat hook output priority dstnat; jump services }
 //	  chain services    { ip daddr . meta l4proto . th dport vmap @frontends
+//	                      ip daddr SERVICES goto all_ports
 //	                      ip daddr 127.0.0.0/8 return; ip daddr POOL return; ip daddr NODE_NETWORKS goto node_ports }
+//	  chain all_ports   { ip daddr . meta l4proto . th dport @closed return; ip daddr vmap @addresses }
+//	  chain all_KINDN   { meta priority set …; dnat to ip daddr . meta priority map @all_KINDN }
 //	  chain node_ports  { fib daddr type local NODE . meta l4proto . th dport vmap @frontends }
 //	  chain randomN     { meta priority set numgen random mod N
 //	                      dnat ip to ip daddr . meta l4proto . th dport . meta priority map @randomN }
@@ -60,6 +65,7 @@ const tableName = "clusterd"
 
 const (
 	setFrontends = "frontends"
+	setAddresses = "addresses"
 	setClosed    = "closed"
 	setHairpin   = "hairpin"
 )
@@ -72,30 +78,40 @@ const stickySeed = 0x636c7573
 type slotMap struct {
 	slots    int
 	isSticky bool
+	isAny    bool // for the protocol Any: keys and values have no ports
 }
 
-func slotMapOf(b Balance) slotMap { return slotMap{slots: len(b.Slots), isSticky: b.Sticky} }
+func slotMapOf(f Frontend, b Balance) slotMap {
+	return slotMap{slots: len(b.Slots), isSticky: b.Sticky, isAny: f.Protocol == Any}
+}
 
 // listSlotMaps returns all slot maps of a table.
 func listSlotMaps() (all []slotMap) {
 	for _, slots := range slotCounts {
-		all = append(all, slotMap{slots: slots}, slotMap{slots: slots, isSticky: true})
+		for _, isAny := range []bool{false, true} {
+			all = append(all, slotMap{slots: slots, isAny: isAny}, slotMap{slots: slots, isSticky: true, isAny: isAny})
+		}
 	}
 
 	return all
 }
 
 func (m slotMap) name() string {
+	kind := "random"
 	if m.isSticky {
-		return fmt.Sprintf("sticky%d", m.slots)
+		kind = "sticky"
 	}
 
-	return fmt.Sprintf("random%d", m.slots)
+	if m.isAny {
+		kind = "all_" + kind
+	}
+
+	return fmt.Sprint(kind, m.slots)
 }
 
 // chainOf returns the chain that sends a frontend's connections to pods.
 func chainOf(f Frontend, b Balance) string {
-	name := slotMapOf(b).name()
+	name := slotMapOf(f, b).name()
 	if f.IP.IsUnspecified() {
 		return "node_" + name
 	}
@@ -114,13 +130,18 @@ type layout struct {
 func (l layout) declare() {
 	frontend := nftables.MustConcatSetType(l.Address, nftables.TypeInetProto, nftables.TypeInetService)
 	l.AddSet(nftables.Set{Name: setFrontends, IsMap: true, KeyType: frontend, DataType: nftables.TypeVerdict})
+	l.AddSet(nftables.Set{Name: setAddresses, IsMap: true, KeyType: l.Address, DataType: nftables.TypeVerdict})
 	l.AddSet(nftables.Set{Name: setClosed, KeyType: frontend})
 	l.AddSet(nftables.Set{Name: setHairpin, KeyType: nftables.MustConcatSetType(l.Address, l.Address)})
 
 	l.addServices()
 
 	for _, m := range listSlotMaps() {
-		l.addSlots(m)
+		if m.isAny {
+			l.addAddressSlots(m)
+		} else {
+			l.addSlots(m)
+		}
 	}
 
 	l.addMasquerading()
@@ -130,10 +151,16 @@ func (l layout) declare() {
 func (l layout) addServices() {
 	services := l.AddChain("services")
 	nodePorts := l.AddChain("node_ports")
+	allPorts := l.AddChain("all_ports")
 	follow := l.Find(setFrontends, unix.NFT_REG_VERDICT)
 
 	l.AddRuleTwice(services, l.loadFrontend(), follow)
+	l.AddRule(services, l.Destination.In(l.services), nft.Goto(allPorts))
 	l.addNodePortRule(services, nft.Goto(nodePorts))
+
+	// A listed port whose target no pod has is refused, and not forwarded to the port with its own number.
+	l.AddRule(allPorts, l.loadFrontend(), l.InSet(setClosed), nft.Verdict(expr.VerdictReturn))
+	l.AddRuleTwice(allPorts, l.Destination.Load(nft.Reg(0)), l.Find(setAddresses, unix.NFT_REG_VERDICT))
 
 	isLocal := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	l.AddRuleTwice(nodePorts, isLocal, l.loadNodePort(), follow)
@@ -200,6 +227,23 @@ func (l layout) addSlots(m slotMap) {
 
 	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(m), l.loadFrontend(), loadSlot, dnat)
 	l.AddRuleTwice(l.AddChain("node_"+name), l.chooseSlot(m), l.loadNodePort(), loadSlot, dnat)
+}
+
+// addAddressSlots is addSlots for the protocol Any. It translates only the address.
+func (l layout) addAddressSlots(m slotMap) {
+	name := m.name()
+	l.AddSet(nftables.Set{
+		Name:     name,
+		IsMap:    true,
+		KeyType:  nftables.MustConcatSetType(l.Address, nftables.TypeClassID),
+		DataType: l.Address,
+	})
+
+	loadSlot := []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(l.Words)}}
+	dnat := append(l.Find(name, nft.Reg(0)),
+		&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(l.Table), RegAddrMin: nft.Reg(0)})
+
+	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(m), l.Destination.Load(nft.Reg(0)), loadSlot, dnat)
 }
 
 func (l layout) addMasquerading() {

@@ -51,7 +51,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 	}
 
 	if c.Sandbox.Hostname != "" {
-		opts = append(opts, oci.WithEnv([]string{"HOSTNAME=" + c.Sandbox.Hostname}))
+		opts = append(opts, withDefaultVariable("HOSTNAME", c.Sandbox.Hostname))
 		if c.Sandbox.UTS == "" {
 			opts = append(opts, oci.WithHostname(c.Sandbox.Hostname))
 		}
@@ -208,6 +208,18 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 
 		if c.PIDLimit > 0 {
 			resources.Pids = &specs.LinuxPids{Limit: new(c.PIDLimit)}
+		}
+
+		return nil
+	}
+}
+
+// withDefaultVariable sets an environment variable unless the image has it. Docker does so with HOSTNAME, which
+// some images set to the address that they listen on.
+func withDefaultVariable(name, value string) oci.SpecOpts {
+	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *oci.Spec) error {
+		if !slices.ContainsFunc(s.Process.Env, func(v string) bool { return strings.HasPrefix(v, name+"=") }) {
+			s.Process.Env = append(s.Process.Env, name+"="+value)
 		}
 
 		return nil

@@ -239,7 +239,8 @@ func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err e
 			}
 
 			for _, a := range spec.Addresses {
-				if a.UID == pod.Meta.UID && !a.Draining {
+				getsConnections := !a.Draining || a.Fallback
+				if a.UID == pod.Meta.UID && getsConnections {
 					revision = 0
 				}
 			}

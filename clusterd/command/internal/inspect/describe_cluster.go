@@ -43,17 +43,12 @@ func (d *describer) printEndpoints(ctx context.Context, s *api.Service) error {
 	t := output.Table{Header: []string{"POD", "NODE", "IP", "PORTS", "STATE"}}
 	for _, slice := range endpoints {
 		for _, e := range slice.Spec.Addresses {
-			state := "ready"
-			if e.Draining {
-				state = "draining"
-			}
-
 			ports := map[string]string{}
 			for name, port := range e.Ports {
 				ports[name] = fmt.Sprint(port)
 			}
 
-			t.AddRow(e.Pod, e.Node, e.IP, output.FormatMap(ports), state)
+			t.AddRow(e.Pod, e.Node, e.IP, output.FormatMap(ports), e.State())
 		}
 	}
 

@@ -109,10 +109,6 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 
 // findTargetPort returns the port of the pods that belongs to a port of a service.
 func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
-	if svc.Effective.IsHeadless() {
-		return port, nil
-	}
-
 	podPorts := app.Effective.AllPorts()
 
 	var servicePorts []string
@@ -122,6 +118,10 @@ func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
 		}
 
 		servicePorts = append(servicePorts, strconv.Itoa(svc.Effective.Ports[name].Port))
+	}
+
+	if svc.Effective.IsHeadless() || api.Deref(svc.Effective.AllPorts) {
+		return port, nil
 	}
 
 	return 0, fmt.Errorf("service %s has no port %d: its ports are %s",

@@ -220,6 +220,13 @@ export function Service({ namespace, name }) {
               <dd>${p.port}${p.node_port && `, on every node ${p.node_port}`}</dd>
             `,
           )}
+          ${
+            service.effective?.all_ports &&
+            html`
+              <dt>Other ports</dt>
+              <dd>all, to the same port of a pod</dd>
+            `
+          }
         </dl>
       </${Panel}>
       <${Declared} object=${service} />

@@ -119,6 +119,7 @@ export const NodeList = () =>
 const ports = s =>
   Object.values(s.ports ?? {})
     .map(p => p.port + (p.node_port ? `:${p.node_port}` : ''))
+    .concat(s.all_ports ? ['all'] : [])
     .join(', ')
 
 export const ServiceList = () =>
