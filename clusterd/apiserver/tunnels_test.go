@@ -350,6 +350,14 @@ func TestWaitUntilDrained(t *testing.T) {
 		}
 
 		eps.Spec.Addresses[0].Draining = true
+		eps.Spec.Addresses[0].Fallback = true
+		must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t)
+
+		if ans, _ := drained("2s"); ans.Drained || len(ans.Waiting) > 0 {
+			t.Errorf("pod that is a fallback: got %+v, want to wait for the endpoints and not yet for nodes", ans)
+		}
+
+		eps.Spec.Addresses[0].Fallback = false
 		revision := must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t).Meta.Revision
 		apply := func(node string, revision int64) {
 			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
