@@ -30,7 +30,8 @@ func newService() resource.Resource {
 		kind: api.Services,
 		computed: map[string]computedAttribute[*api.Service]{
 			"virtual_ip": {
-				doc:      "Virtual IP of the service: `ip`, or an address that the cluster assigned. Empty without `ports` and `all_ports`.",
+				doc: "Virtual IP of the service: `ip`, or an address that the cluster assigned. " +
+					"Empty without `ports` and `all_ports`.",
 				value:    func(s *api.Service) string { return cmp.Or(s.Effective.IP, s.Spec.IP) },
 				setBy:    "ip",
 				isAbsent: func(s *api.Service) bool { return s.Spec.IsHeadless() },
