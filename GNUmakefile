@@ -66,9 +66,11 @@ bin/tofu: $(TOFU)
 
 .cache/bind: PACKAGES := bind9
 .cache/proxies: PACKAGES := haproxy nginx caddy wrk
-.cache/bind .cache/proxies: internal/test/installed/unpack
+.cache/compose: PACKAGES := docker-compose
+.cache/compose: FROM_SUITE := trixie # bookworm has only Compose 1
+.cache/bind .cache/proxies .cache/compose: internal/test/installed/unpack
 	@.ci/deps
-	@PACKAGES='$(PACKAGES)' $< $@
+	@PACKAGES='$(PACKAGES)' $< $@ $(FROM_SUITE)
 	@touch $@
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
@@ -165,7 +167,7 @@ clean: ## Remove build results and caches
 ##@ More tests; most need Debian, Terraform, and root or sudo
 
 .PHONY: test-all
-test-all: deps build images-test $(GOTESTSUM) $(NFPM) ## Run all tests but the long ones, with real containers (RACE=yes)
+test-all: deps build images-test $(GOTESTSUM) $(NFPM) .cache/compose ## Run all tests but the long ones, with real containers (RACE=yes)
 	@command -v terraform >/dev/null || { echo 'make test-all needs terraform 1.11 or later in PATH' >&2; exit 1; }
 	@GOTESTSUM=$(GOTESTSUM) .ci/test-all
 
@@ -202,8 +204,8 @@ soak: $(addprefix soak-,$(or $(PART),machines $(if $(RUN),,runtimes))) ## Test c
 
 .PHONY: soak-machines
 soak-machines: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
-soak-machines: deps build images-test $(OAUTH2) .cache/bind
-	@$(BUILD_IMAGES) wsgi etcd
+soak-machines: deps build images-test $(OAUTH2) .cache/bind .cache/compose
+	@$(BUILD_IMAGES) wsgi etcd redis rabbitmq
 	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
 
 # Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.

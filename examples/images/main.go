@@ -1,6 +1,6 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
-// different pages, PostgreSQL, etcd, apt, gunicorn with uWSGI, and the JavaScript runtime Bun from
-// its npm package.
+// different pages, PostgreSQL, Redis, RabbitMQ, etcd, apt, gunicorn with uWSGI, and the JavaScript
+// runtime Bun from its npm package.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
 //
@@ -13,9 +13,11 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
@@ -27,7 +29,7 @@ type recipe struct {
 	packages    []string
 	executable  string                  // a file that the packages must contain; may be empty
 	official    string                  // the image to use if the packages are not available; may be empty
-	postInstall func(root string) error // does the work of the packages' scripts
+	postInstall func(root string) error // does the work of the packages' scripts; may be nil
 	tags        []string
 	applyTag    func(root, tag string) error // applies the differences of a tag; may be nil
 	config      v1.Config
@@ -35,6 +37,7 @@ type recipe struct {
 
 var recipes = map[string]recipe{
 	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
+	"redis": redis, "rabbitmq": rabbitmq,
 }
 
 func main() {
@@ -44,7 +47,8 @@ func main() {
 	for _, name := range flag.Args() {
 		program, ok := recipes[name]
 		if !ok {
-			fmt.Fprintf(os.Stderr, "images: unknown image %s: use nginx, postgres, bun, apt, wsgi or etcd\n", name)
+			known := strings.Join(slices.Sorted(maps.Keys(recipes)), ", ")
+			fmt.Fprintf(os.Stderr, "images: unknown image %s: use one of %s\n", name, known)
 			os.Exit(2)
 		}
 
@@ -104,8 +108,10 @@ func buildFromPackages(out, name string, program recipe) error {
 
 // writeTags writes an image for each tag of a recipe: base, and the files in root as a further layer.
 func writeTags(out, name string, program recipe, base v1.Image, root string) error {
-	if err := program.postInstall(root); err != nil {
-		return err
+	if program.postInstall != nil {
+		if err := program.postInstall(root); err != nil {
+			return err
+		}
 	}
 
 	for _, tag := range program.tags {

@@ -8,7 +8,6 @@ var wsgi = recipe{
 		"python3-minimal", "python3.11", "python3.11-minimal", "python3-pkg-resources",
 		"gunicorn", "python3-gunicorn", "uwsgi-core", "uwsgi-plugin-python3",
 	},
-	tags:        []string{"12"},
-	postInstall: func(string) error { return nil },
-	config:      v1.Config{Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"}},
+	tags:   []string{"12"},
+	config: v1.Config{Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"}},
 }
