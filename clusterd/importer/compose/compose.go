@@ -209,14 +209,15 @@ func (c *converter) reportDefaults() {
 
 	memory := ""
 	if len(unlimited) > 0 {
-		memory = fmt.Sprintf("the memory of %s is limited to %s: set memory to what each needs; ",
+		memory = fmt.Sprintf("the memory of %s is reserved and limited to %s: set memory to what each needs. Also, ",
 			strings.Join(unlimited, ", "), defaultMemory)
 	}
 
 	c.result.Report(c.root.Get("services").Position, "unlike on Docker, %s"+
-		"containers lose files outside of mounts at each restart, have limits for processes and disk, "+
-		"lack NET_RAW, MKNOD, setuid and names such as PROJECT-web-1, and all apps of the cluster "+
-		`can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`, memory)
+		"containers reserve CPU, have limits for processes and disk, lose files outside of mounts at each restart, "+
+		"lack NET_RAW, MKNOD, setuid and names such as shop-web-1, have other modes in mounts, "+
+		`and all apps of the cluster can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`,
+		memory)
 }
 
 // reportRest reports all keys that were not used.

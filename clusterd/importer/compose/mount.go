@@ -178,7 +178,12 @@ func (s *service) addMount(m mount) {
 				importer.Subject(m.target), defaultScratch)
 		}
 
-		s.setMount(m, api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)})
+		scratch := api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)}
+		if !m.isReadOnly {
+			scratch.Mode = "1777" // some programs refuse a shared directory without the sticky bit
+		}
+
+		s.setMount(m, scratch)
 	case m.kind != "volume" && m.kind != "bind":
 		m.node.Report("left out: only volumes, binds and tmpfs have a counterpart")
 	case m.kind == "bind" || s.result.HasPlaceholder(m.source):

@@ -38,7 +38,8 @@ func (in *ingress) ignoresCase() bool { return in.usesRegex || in.rewriteTarget 
 func (in *ingress) close(at *node, reason string) {
 	in.isClosed = true
 
-	at.Report("SECURITY: %s, so the route refuses all clients: set allow or auth as needed, then remove deny", reason)
+	at.ReportRisk(importer.RiskSecurity,
+		"%s, so the route refuses all clients: set allow or auth as needed, then remove deny", reason)
 }
 
 // option returns an annotation of ingress-nginx, or nil. Charts often set it with the earlier prefix, too.

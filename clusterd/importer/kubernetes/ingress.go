@@ -221,8 +221,9 @@ func (s *site) closeFor(in *ingress) {
 	if in.isProtected() {
 		s.isClosed = true
 
-		in.root.Get("metadata", "name").Report("SECURITY: other rules could serve requests that this Ingress " +
-			"protects, so the route refuses all clients: check its rules, then remove deny")
+		in.root.Get("metadata", "name").ReportRisk(importer.RiskSecurity,
+			"other rules could serve requests that this Ingress "+
+				"protects, so the route refuses all clients: check its rules, then remove deny")
 	}
 }
 

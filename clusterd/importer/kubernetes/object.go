@@ -77,7 +77,11 @@ func (o *object) annotation(key string) *node { return o.root.Get("metadata", "a
 
 // leaveOut reports that the whole object has no counterpart.
 func (o *object) leaveOut(format string, args ...any) {
-	cmp.Or(o.root.Peek("kind"), o.root).Report(format, args...)
+	o.leaveOutRisk(importer.RiskBehavior, format, args...)
+}
+
+func (o *object) leaveOutRisk(risk importer.Risk, format string, args ...any) {
+	cmp.Or(o.root.Peek("kind"), o.root).ReportRisk(risk, format, args...)
 	o.root.Use()
 }
 

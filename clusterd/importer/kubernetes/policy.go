@@ -46,8 +46,9 @@ func (c *converter) convertNetworkPolicy(o *object) {
 
 	selected := c.selectPods(o.namespace, spec.Get("podSelector"))
 	if len(selected) == 0 {
-		o.leaveOut("SECURITY: the NetworkPolicy is left out, because it selects no pods of the input: " +
-			"set access of their apps, or of the namespace")
+		o.leaveOutRisk(importer.RiskSecurity,
+			"the NetworkPolicy is left out, because it selects no pods of the input: "+
+				"set access of their apps, or of the namespace")
 
 		return
 	}
@@ -66,7 +67,8 @@ func (c *converter) convertNetworkPolicy(o *object) {
 
 	for _, w := range selected {
 		if w.template.HostNetwork != nil {
-			spec.Report("SECURITY: does not apply to %s, which has host_network: use the firewall of the nodes", w.ref)
+			spec.ReportRisk(importer.RiskSecurity,
+				"does not apply to %s, which has host_network: use the firewall of the nodes", w.ref)
 			continue
 		}
 
@@ -82,8 +84,9 @@ func (c *converter) convertNetworkPolicy(o *object) {
 		*w.access = &access
 	}
 
-	o.root.Peek("metadata").Get("name").Report("SECURITY: the NetworkPolicy becomes access of the apps and jobs " +
-		"of the input, by name: give those that you add later their own, or set access of the namespace")
+	o.root.Peek("metadata").Get("name").ReportRisk(importer.RiskSecurity,
+		"the NetworkPolicy becomes access of the apps and jobs "+
+			"of the input, by name: give those that you add later their own, or set access of the namespace")
 }
 
 // selectPods is like selectWorkloads, but a missing selector matches all pods.

@@ -155,8 +155,9 @@ func (c *converter) reportKind(o *object, group string) {
 	case kindAdvice[o.kind] != "":
 		o.leaveOut("%s is left out: %s", o.kind, kindAdvice[o.kind])
 	case protectiveKind.MatchString(o.kind):
-		o.leaveOut("SECURITY: %s is left out, so what it forbids is allowed: "+
-			"set access of the apps, or allow and auth of the routes", o.kind)
+		o.leaveOutRisk(importer.RiskSecurity,
+			"%s is left out, so what it forbids is allowed: "+
+				"set access of the apps, or allow and auth of the routes", o.kind)
 	default:
 		o.leaveOut("%s is left out: this custom or unknown kind has no counterpart; "+
 			"declare what its controller would create", o.kind)

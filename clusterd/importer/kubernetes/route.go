@@ -36,8 +36,9 @@ func (c *converter) buildRoute(s *site) api.RouteSpec {
 		if s.isClosed {
 			rules[i].Deny = allClients
 
-			r.ingress.option("denylist-source-range").Report("SECURITY: left out while the route refuses all " +
-				"clients: to open the route, set deny to this list instead of removing it")
+			r.ingress.option("denylist-source-range").ReportRisk(importer.RiskSecurity,
+				"left out while the route refuses all "+
+					"clients: to open the route, set deny to this list instead of removing it")
 		}
 	}
 

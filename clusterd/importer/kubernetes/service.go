@@ -201,8 +201,9 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 	}
 
 	for _, limit := range limits {
-		limit.Report("SECURITY: the service has no external address, because this may limit its clients: " +
-			"list them in access.from of the app, and set external = true")
+		limit.ReportRisk(importer.RiskSecurity,
+			"the service has no external address, because this may limit its clients: "+
+				"list them in access.from of the app, and set external = true")
 	}
 
 	service.External = omitZero(len(limits) == 0 && len(service.Ports) > 0)

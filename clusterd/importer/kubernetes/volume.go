@@ -26,7 +26,7 @@ func (c *converter) readClaim(claim *node) api.Memory {
 	spec.Get("accessModes").Use()
 
 	size := require(spec, "resources", "requests", "storage")
-	size.Report("the volume starts empty: if the application has data, copy it")
+	size.ReportRisk(importer.RiskData, "the volume starts empty: copy your data with clusterd cp, or restore a dump")
 
 	return cmp.Or(readSize(size, minVolume), api.Memory(api.Size(minVolume)))
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -133,6 +134,12 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 	}
 
 	app.Update = convertUpdate(spec, app)
+
+	if len(c.workloads) > 1 {
+		update := api.Deref(app.Update)
+		update.InitialGracePeriod = importer.InitialGracePeriod
+		app.Update = &update
+	}
 }
 
 func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
