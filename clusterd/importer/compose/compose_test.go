@@ -292,8 +292,8 @@ func TestOverridesAreAppliedOrReported(t *testing.T) {
 		text    string
 		hasText bool
 	}{
-		{"command: null", "serve", false},
-		{"command: []", "serve", false},
+		{"command: null", `"serve"`, false},
+		{"command: []", `"serve"`, false},
 		{"environment: {A: null}", "from-file", false},
 		{"environment: [A]", "from-file", false},
 		{"environment: {B: null}", "from-base", false},
