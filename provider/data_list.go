@@ -169,6 +169,7 @@ type endpointView struct {
 	IP       string `json:"ip" doc:"IP address of the pod."`
 	Node     string `json:"node" doc:"Node of the pod."`
 	Draining bool   `json:"draining" doc:"Whether the pod is stopping and gets no new connections."`
+	Fallback bool   `json:"fallback" doc:"Whether the pod gets connections although it is not ready, because the service has all_ports and no ready pod."`
 }
 
 // newServiceData returns the data source clusterd_service.
@@ -209,7 +210,12 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
-			view.Endpoints[e.Pod] = endpointView{IP: e.IP, Node: e.Node, Draining: e.Draining}
+			view.Endpoints[e.Pod] = endpointView{
+				IP:       e.IP,
+				Node:     e.Node,
+				Draining: e.Draining && !e.Fallback,
+				Fallback: e.Fallback,
+			}
 		}
 	}
 

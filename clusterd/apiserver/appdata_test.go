@@ -97,6 +97,7 @@ func TestPlanWarnsOfOtherData(t *testing.T) {
 			ordinalData + `,"path":"db"`:    "volume data-0",
 			`"scratch":"1Gi"`:               "volume data-0",
 			`"host":"/srv"`:                 "volume data-0",
+			`"config":"settings"`:           "volume data-0",
 		} {
 			wantWarning(t, c, "apps/orders", formatWriter(mount, `,"stateful":{}`), api.WarnOtherData, want)
 		}

@@ -17,13 +17,13 @@ var (
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
 		`exp|expiry|expiration|lifetime|timeout|interval|enabled?|required|type|method|mode|algorithm|header|scheme|` +
-		`limit|ms|millis|milliseconds|secs|seconds|minutes|hours|days|expire|expires|expires_in|max_age|validity|` +
-		`duration|period|lifespan|window|count|rounds|attempts|threshold|region|realm|language|hostname|` +
+		`limit|seconds|minutes|hours|days|expires_in|max_age|validity|region|language|hostname|` +
 		`version|tag|image|policy|provider|issuer|audience|encryption)|public_key|label_key|proxy_pass|fastcgi_pass|` +
-		`uwsgi_pass|bypass|^pwd|max(_[a-z]+)?_tokens)$`)
+		`uwsgi_pass|bypass|^pwd)$`)
 	// quantityName and quantityValue match a setting together, such as RATE_LIMIT_PER_TOKEN=100/min.
 	quantityName = regexp.MustCompile(`(^|_)(limits?|rate|ratelimit|ttl|max|min|maximum|minimum|age|time|timeout|` +
-		`interval|lifetime|expir[a-z]*|valid[a-z]*|duration|length|size|count|cost|tokens|rotation)(_|$)`)
+		`interval|lifetime|expir[a-z]*|valid[a-z]*|duration|length|size|count|cost|rotation|` +
+		`ms|millis|milliseconds|secs|period|lifespan|window|rounds|attempts|threshold)(_|$)`)
 	passwordName  = regexp.MustCompile(`(pass|password|passwd|pwd|pin|secret)$`) // which can be a number
 	quantityValue = regexp.MustCompile(`^(\d{1,8}(\.\d+)?|(\d{1,8} ?(ms|s|m|h|d|w|y|min|minutes?|hours?|days?))+)` +
 		`(/\d*(s|sec|second|m|min|minute|h|hour|d|day))?$`)

@@ -71,23 +71,17 @@ func (r *Result) ReportRisk(risk Risk, at Position, format string, args ...any) 
 }
 
 func (r *Result) newFinding(at Position, format string, args []any) Finding {
-	showVariables := func(text string) string {
-		return r.module.ReplacePlaceholders(text, func(placeholder string) string {
-			return "${" + r.module.Expression(placeholder) + "}"
-		})
-	}
-
 	f := Finding{Position: at}
 
 	args = slices.Clone(args)
 	for i, arg := range args {
 		if subject, isSubject := arg.(Subject); isSubject {
-			f.subject = showVariables(string(subject))
+			f.subject = r.ShowVariables(string(subject))
 			args[i] = subjectMark
 		}
 	}
 
-	f.Message = showVariables(fmt.Sprintf(format, args...))
+	f.Message = r.ShowVariables(fmt.Sprintf(format, args...))
 
 	return f
 }

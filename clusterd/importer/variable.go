@@ -96,6 +96,13 @@ func (r *Result) EmbedFile(path string, isBinary bool) string {
 // HasPlaceholder reports whether only Terraform knows the value of a text.
 func (r *Result) HasPlaceholder(text string) bool { return len(r.module.FindPlaceholders(text)) > 0 }
 
+// ShowVariables returns a text with its variables as in HCL, such as ${var.tag}.
+func (r *Result) ShowVariables(text string) string {
+	return r.module.ReplacePlaceholders(text, func(placeholder string) string {
+		return "${" + r.module.Expression(placeholder) + "}"
+	})
+}
+
 // Resolve replaces the variables in a text by their defaults. isKnown is false if one has none, or is secret.
 func (r *Result) Resolve(text string) (resolved string, isKnown bool) {
 	isKnown = true

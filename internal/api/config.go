@@ -112,7 +112,7 @@ const (
 func (s ConfigSpec) Validate() error {
 	var errs Errors
 	errs.Add("", checkData(s.Data, s.BinaryData))
-	errs.Add("data", CheckKeyTree(s.Keys()))
+	errs.Add("data", checkKeyTree(s.Keys()))
 
 	return errs.Err()
 }
@@ -171,9 +171,9 @@ func checkKey(k string) error {
 	return nil
 }
 
-// CheckKeyTree requires that sorted keys can be the files of one directory: no key is below another one. It also
+// checkKeyTree requires that sorted keys can be the files of one directory: no key is below another one. It also
 // bounds the directories that nodes create for them.
-func CheckKeyTree(keys []string) error {
+func checkKeyTree(keys []string) error {
 	dirs := map[string]bool{}
 
 	for _, key := range keys {

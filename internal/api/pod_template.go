@@ -72,13 +72,14 @@ func (t PodTemplate) validateParts() error {
 	errs.Add("", t.validateSidecars())
 	errs.Add("", t.validateNodePorts())
 	errs.Add("", t.validateSharedMounts())
+	errs.Add("mounts", t.checkContentMounts())
 	errs.Add("", t.validateVersions())
 	errs.Add("sysctls", t.validateSysctls())
 	errs.Add("", t.validateIdentities())
 	errs.Add("driver", t.validateDriver())
 
 	if t.Hostname != "" {
-		errs.Add("hostname", CheckHostname(t.Hostname))
+		errs.Add("hostname", checkPodHostname(t.Hostname))
 	}
 
 	if t.Placement != nil {
@@ -105,11 +106,33 @@ func (t PodTemplate) validateParts() error {
 // hostnameRE is wider than DNS names, because Docker accepts any name. The length is the limit of Linux.
 var hostnameRE = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$`)
 
-// CheckHostname requires a host name for a pod.
-func CheckHostname(name string) error {
+// checkPodHostname requires a host name for a pod.
+func checkPodHostname(name string) error {
 	if !hostnameRE.MatchString(name) {
 		return fmt.Errorf("%q is not a valid host name: use at most 64 letters, digits, dots, dashes and underscores, "+
 			"and do not start with a dot or dash", name)
+	}
+
+	return nil
+}
+
+// maxContentMounts limits the mounts of configs and secrets in a pod. Each is a copy on the node, which no quota counts.
+const maxContentMounts = 64
+
+func (t PodTemplate) checkContentMounts() error {
+	count := 0
+
+	for _, mounts := range t.AllMounts() {
+		for _, m := range mounts {
+			if m.IsContent() {
+				count++
+			}
+		}
+	}
+
+	if count > maxContentMounts {
+		return fmt.Errorf("a pod can have at most %d mounts of configs and secrets, got %d: "+
+			"join some, with keys such as sites/shop.conf", maxContentMounts, count)
 	}
 
 	return nil

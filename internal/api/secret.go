@@ -66,7 +66,7 @@ func (s SecretSpec) Validate() error {
 
 	keys := slices.Concat(sortedKeys(s.Data), sortedKeys(s.BinaryData), sortedKeys(s.Generate))
 	slices.Sort(keys)
-	errs.Add("data", CheckKeyTree(keys))
+	errs.Add("data", checkKeyTree(keys))
 
 	for _, k := range sortedKeys(s.Generate) {
 		at := FieldPath("generate", k)

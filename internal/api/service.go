@@ -43,7 +43,7 @@ type Service = Declared[ServiceSpec, ServiceStatus]
 
 // ServiceSpec declares a service.
 type ServiceSpec struct {
-	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections."`
+	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections. A service with all_ports, or without ports, may exist before its app."`
 	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service with neither ports nor all_ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
 	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. In the pods of the app, the name of the service resolves to the pod itself. The service may be created before its app. Default: false."`
 	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`

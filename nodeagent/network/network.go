@@ -315,20 +315,6 @@ func (n *Network) sandbox(uid string, l lease) Sandbox {
 	}
 }
 
-// FindHostname returns the host name of the pod with an address, or "".
-func (n *Network) FindHostname(address netip.Addr) string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	for _, l := range n.leases.Pods {
-		if l.IP == address {
-			return l.Hostname
-		}
-	}
-
-	return ""
-}
-
 // Teardown removes the sandbox of a pod and releases its address. The pod's processes
 // must have ended. An unknown pod is not an error.
 func (n *Network) Teardown(_ context.Context, uid string) error {

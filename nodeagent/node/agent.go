@@ -63,7 +63,7 @@ func (n *Node) openAgent() error {
 		Maintenance:   requests,
 
 		Runtime:  n.runtime,
-		Network:  podNetwork{Network: n.network, firewall: n.firewall, address: n.cfg.Address},
+		Network:  podNetwork{Network: n.network, firewall: n.firewall, resolver: n.resolver, address: n.cfg.Address},
 		Storage:  podStorage{n.storage},
 		Drivers:  n.drivers,
 		Prober:   probe.Dialer{},

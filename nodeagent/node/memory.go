@@ -27,7 +27,7 @@ func mountMemory(dir string) error {
 		return nil
 	}
 
-	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	const flags = unix.MS_NOSUID | unix.MS_NODEV // a secret can be a script
 	err := unix.Mount(filepath.Base(dir), dir, "tmpfs", flags, "mode=0711,noswap")
 	if errors.Is(err, unix.EINVAL) { // a kernel before 6.4
 		err = unix.Mount(filepath.Base(dir), dir, "tmpfs", flags, "mode=0711")

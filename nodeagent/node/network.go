@@ -207,14 +207,13 @@ func (n *Node) openResolver() error {
 	defer sockets.Close()
 
 	n.resolver, err = dns.Listen(dns.Config{
-		Address:      ResolverAddress,
-		Sockets:      sockets,
-		Upstreams:    upstreams,
-		Ranges:       []netip.Prefix{n.membership.Pods, n.membership.Services},
-		Resolved:     n.firewall.AllowResolved,
-		FindWorkload: n.firewall.FindWorkload,
-		FindHostname: n.network.FindHostname,
-		Log:          n.log,
+		Address:       ResolverAddress,
+		Sockets:       sockets,
+		Upstreams:     upstreams,
+		Ranges:        []netip.Prefix{n.membership.Pods, n.membership.Services},
+		Resolved:      n.firewall.AllowResolved,
+		FindNamespace: n.firewall.FindNamespace,
+		Log:           n.log,
 	})
 	if err != nil {
 		return err

@@ -21,6 +21,7 @@ import (
 type podNetwork struct {
 	*network.Network
 	firewall *access.Firewall
+	resolver *dns.Server
 	address  string // of the node
 }
 
@@ -66,6 +67,8 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 		if err := n.firewall.AddPod(member, sandbox.IP); err != nil {
 			return pod.Sandbox{}, err
 		}
+
+		n.resolver.AddPod(dns.Pod{UID: uid, Workload: spec.Workload, Member: spec.Member}, sandbox.IP)
 	}
 
 	return pod.Sandbox{
@@ -87,6 +90,8 @@ func (n podNetwork) Teardown(ctx context.Context, uid string) error {
 	if err := n.firewall.RemovePod(uid); err != nil {
 		return err
 	}
+
+	n.resolver.RemovePod(uid)
 
 	return n.Network.Teardown(ctx, uid)
 }

@@ -79,6 +79,7 @@ type SandboxSpec struct {
 	AllowsMetadata bool // see api.PodPowers
 
 	Workload     api.Ref // whose access rules apply
+	Member       string  // name of the pod's ordinal, such as db-0, or ""
 	IsRestricted bool    // see api.PodSpec
 	HadAddress   bool    // an earlier Setup for the pod has succeeded
 }

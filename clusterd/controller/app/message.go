@@ -82,9 +82,8 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		message = ro.Reason + ": " + message
 	}
 
-	if !ro.CrashedAt.IsZero() && p.initialGrace > 0 {
-		end := ro.CrashedAt.Add(p.initialGrace).UTC().Format(time.RFC3339)
-		message += "; exits are tolerated until " + end + " (initial_grace_period)"
+	if end := ro.CrashedAt.Add(p.initialGrace); p.initialGrace > 0 && p.now.Before(end) {
+		message += "; exits are tolerated until " + end.UTC().Format(time.RFC3339) + " (initial_grace_period)"
 	}
 
 	for _, pod := range p.pods.current {

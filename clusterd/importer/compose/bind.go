@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -15,40 +16,44 @@ import (
 // The source of a bind mount is one of three things. An absolute path stays a path of the node. A file or small
 // directory of the project becomes a config. Any other directory is a data directory, and becomes a volume.
 
-// findDataDir returns the key of a bind mount's source, and whether the mount shows that it is a data directory.
-func (s *service) findDataDir(m mount) (key string, isData bool) {
-	looksLikeFile := path.Ext(m.source) != "" && path.Ext(m.target) != "" && path.Ext(m.target) != ".d"
-
-	if s.result.HasPlaceholder(m.source) {
-		return "./" + path.Clean(m.source), !m.isSocket() && !looksLikeFile
+// findDirKey returns the cleaned path of a bind mount's source after ./, with which no name of a volume starts. It is
+// "" for other mounts, and for paths of the node.
+func (s *service) findDirKey(m mount) string {
+	switch {
+	case m.isSocket():
+		return ""
+	case s.result.HasPlaceholder(m.source):
+		return "./" + path.Clean(m.source)
+	case m.kind != "bind" || path.IsAbs(m.source):
+		return ""
 	}
 
-	if m.kind != "bind" || path.IsAbs(m.source) || m.isSocket() {
-		return "", false
-	}
+	return "./" + path.Join(s.dirs[m.node.File], m.source)
+}
 
-	key = "./" + path.Join(s.dirs[m.node.File], m.source) // no name of a volume starts like this
+// fileName matches the last element of a path that probably is a file. .n8n and conf.d are directories.
+var fileName = regexp.MustCompile(`^(.+\.([^d]|..+)|\.env|[A-Z]\w*file)$`)
 
+// showsDataDir reports whether a bind mount shows that its source is a data directory.
+func (s *service) showsDataDir(m mount) bool {
 	name := s.findInProject(m.node, m.source)
-	if name == "" {
-		return key, !looksLikeFile && !m.isReadOnly
-	}
 
 	info, err := fs.Stat(s.Dir, name)
-	if errors.Is(err, fs.ErrNotExist) && !looksLikeFile {
-		return key, true
+	if name == "" || errors.Is(err, fs.ErrNotExist) {
+		looksLikeFile := fileName.MatchString(path.Base(m.source)) && fileName.MatchString(path.Base(m.target))
+		return !looksLikeFile && !m.isReadOnly
 	}
 
 	if err != nil || !info.IsDir() || s.isBuiltFrom(name) {
-		return key, false
+		return false
 	}
 
 	files, err := s.listFiles(name)
 	if err != nil { // too large for a config, or unreadable
-		return key, !m.isReadOnly
+		return !m.isReadOnly
 	}
 
-	return key, len(files) == 0
+	return len(files) == 0
 }
 
 func (m mount) isSocket() bool {
@@ -57,14 +62,13 @@ func (m mount) isSocket() bool {
 
 // addBind adds a file or directory of the machine or of the project.
 func (s *service) addBind(m mount) {
-	key, _ := s.findDataDir(m)
 	name := s.findInProject(m.node, m.source)
 
 	switch {
 	case m.isSocket():
 		m.node.Report("left out: pods get no sockets of their node, so programs that control Docker do not work")
-	case s.isDataDir[key]:
-		s.mountDataDir(m, key)
+	case s.isDataDir[m.dirKey] && !s.isBuiltFrom(name):
+		s.mountDataDir(m)
 	case s.result.HasPlaceholder(m.source):
 		m.reportLeftOut("left out, because its source has a variable without a value: set that in .env, and import again")
 	case path.IsAbs(m.source):
@@ -87,9 +91,9 @@ func (m mount) reportLeftOut(format string, args ...any) {
 
 // mountDataDir mounts a volume in place of a directory. One within another data directory is a path in its volume,
 // so that services still share the files.
-func (s *service) mountDataDir(m mount, key string) {
-	root := key
-	for dir := key; strings.Contains(dir, "/"); dir = dir[:strings.LastIndex(dir, "/")] {
+func (s *service) mountDataDir(m mount) {
+	root := m.dirKey
+	for dir := root; strings.Contains(dir, "/"); dir = dir[:strings.LastIndex(dir, "/")] {
 		if s.isDataDir[dir] && path.Base(dir) != ".." {
 			root = dir
 		}
@@ -97,20 +101,23 @@ func (s *service) mountDataDir(m mount, key string) {
 
 	v := s.volumes[root]
 	if v == nil {
-		v = s.addVolume(m.node.Position, root, s.nameDataDir(root, m))
+		v = s.addVolume(m.node.Position, root, s.nameDataDir(root))
 	}
 
-	m.subPath = strings.TrimPrefix(key[len(root):], "/")
+	if root != m.dirKey {
+		s.result.ReportRisk(importer.RiskData, m.node.Position, "%s: the directory is within another mounted one, "+
+			"and shares its volume: if an earlier import gave it a volume of its own, copy that data",
+			importer.Subject(strings.TrimPrefix(m.dirKey, "./")))
+	}
+
+	m.subPath = strings.TrimPrefix(m.dirKey[len(root):], "/")
 	m.isEmpty = true // a bind mount hides the files of the image
 	s.mountVolume(m, v)
 }
 
-func (s *service) nameDataDir(key string, m mount) string {
-	if s.result.HasPlaceholder(key) {
-		return s.name + "-" + path.Base(m.target)
-	}
-
-	return cmp.Or(strings.Trim(key, "./~"), "project")
+// nameDataDir returns the name of the volume for a data directory, such as dir-up-data for ../data.
+func (s *service) nameDataDir(key string) string {
+	return "dir" + strings.NewReplacer("..", "up", "~", "home").Replace(s.result.ShowVariables(key))
 }
 
 // clockFiles are often mounted without :ro, although no program writes to them.
@@ -137,7 +144,7 @@ func (s *service) addProjectBind(m mount, name string) {
 
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		m.reportLeftOut("left out, because the file does not exist: create it, and import again")
+		m.reportLeftOut("left out, because it does not exist: create it, and import again")
 		return
 	case err != nil:
 		m.reportLeftOut("left out (%v): copy it into the project, and import again", removePath(err))
@@ -188,12 +195,30 @@ func (s *service) mountDirectory(m mount, files *content) {
 			s.setFile(m.node, path.Join(m.target, relative), file)
 		}
 	}
+
+	// The directory also shows what services write to the data directories in it.
+	prefix := strings.TrimSuffix(m.dirKey, "/.") + "/"
+
+	for _, key := range importer.SortedKeys(s.isDataDir) {
+		relative, isInside := strings.CutPrefix(key, prefix)
+		target := path.Join(m.target, relative)
+
+		_, hasOwnMount := s.mounts[target]
+		if isInside && !hasOwnMount && s.isLocal(relative) {
+			s.mountDataDir(mount{node: m.node, dirKey: key, target: target, isReadOnly: m.isReadOnly})
+		}
+	}
+}
+
+// isLocal reports whether the key of a source, without its ./, is a path in the project.
+func (s *service) isLocal(name string) bool {
+	return fs.ValidPath(name) && name != "." && name[0] != '~' && !s.result.HasPlaceholder(name)
 }
 
 // isBuiltFrom reports whether a directory of the project has the source code of the service's image.
 func (s *service) isBuiltFrom(dir string) bool {
 	build := s.node.Peek("build")
-	if !build.IsSet() {
+	if !build.IsSet() || dir == "" {
 		return false
 	}
 

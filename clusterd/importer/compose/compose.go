@@ -195,6 +195,7 @@ func (c *converter) convertServices() {
 	}
 
 	c.checkCycles()
+	c.reportUnfilledVolumes()
 	c.reportDefaults()
 }
 

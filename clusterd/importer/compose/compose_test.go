@@ -380,12 +380,17 @@ func TestTwoVersionsOfAServiceNeverRunTogetherInSilence(t *testing.T) {
 		"volumes: ['./missing:/d']":                stateful,
 		"volumes: ['../outside:/d']":               stateful,
 		"volumes: ['${DIR}:/d']":                   stateful,
+		"volumes: ['~/.n8n:/home/.n8n']":           stateful,
+		"volumes: ['./conf.d:/conf.d']":            stateful,
+		"volumes: ['../Caddyfile:/Caddyfile']":     recreate,
+		"volumes: ['./.env:/.env']":                recreate,
+		"volumes: ['${DIR}:/d:ro']":                recreate,
 		"volumes: [/anonymous]":                    stateful,
 		"volumes: ['data:/d:ro']":                  recreate,
 		"volumes: ['/etc/timezone:/etc/timezone']": recreate,
-		"tmpfs: /d":                                recreate,
-		"scale: 2, volumes: ['data:/d']":           together,
-		"scale: 2":                                 together,
+		"tmpfs: /d":                      recreate,
+		"scale: 2, volumes: ['data:/d']": together,
+		"scale: 2":                       together,
 	} {
 		config, findings := importServices(t, "a: {image: a, "+keys+"}", nil)
 
@@ -413,6 +418,7 @@ func TestWritableMountsHaveTheFirstFinding(t *testing.T) {
 		"volumes: ['data:relative']",
 		"volumes: ['.:/src'], build: .",
 		"volumes: [/anonymous], scale: 2",
+		"volumes: ['data:/d:ro']",
 		"volumes_from: [b]",
 	} {
 		_, findings := importServices(t, "b: {image: b, tty: true},\na: {image: a, "+keys+"}", files)
@@ -424,12 +430,13 @@ func TestWritableMountsHaveTheFirstFinding(t *testing.T) {
 }
 
 func TestServicesStillShareADataDirectory(t *testing.T) {
-	files := map[string]string{"big/a": strings.Repeat("x", maxBytes+1)}
+	files := map[string]string{"big/a": strings.Repeat("x", maxBytes+1), "site/index.html": "x"}
 
 	for _, c := range []struct{ first, second, want string }{
-		{"./big:/a:ro", "./big:/b", `"/a" = { volume = clusterd_volume.big.name, read_only = true }`},
-		{"./new/in/it:/a", "./new:/b", `"/a" = { volume = clusterd_volume.new.name, path = "in/it" }`},
-		{"../up:/a:ro", "../up/:/b", `"/a" = { volume = clusterd_volume.up.name, read_only = true }`},
+		{"./big:/a:ro", "./big:/b", `"/a" = { volume = clusterd_volume.dir_big.name, read_only = true }`},
+		{"./site:/a:ro", "./site/out:/b", `"/a/out" = { volume = clusterd_volume.dir_site_out.name, read_only = true }`},
+		{"./new/in/it:/a", "./new:/b", `"/a" = { volume = clusterd_volume.dir_new.name, path = "in/it" }`},
+		{"../up:/a:ro", "../up/:/b", `"/a" = { volume = clusterd_volume.dir_up_up.name, read_only = true }`},
 	} {
 		services := fmt.Sprintf("a: {image: a, volumes: [%q]}, b: {image: b, volumes: [%q]}", c.first, c.second)
 
@@ -437,6 +444,33 @@ func TestServicesStillShareADataDirectory(t *testing.T) {
 		if !strings.Contains(config, c.want) || strings.Count(config, `resource "clusterd_volume"`) != 1 {
 			t.Errorf("got %s\nwant one volume, and %s", config, c.want)
 		}
+	}
+}
+
+func TestAMountKeepsItsVolumeWhenAnotherServiceIsAdded(t *testing.T) {
+	sources := []string{"data:", "./data:", "../data:", "~/data:", "${DATA}:", ""}
+	volumeOfDB := regexp.MustCompile(`"/db/data" = { volume = (\S+\.name)`)
+
+	for _, own := range sources {
+		db := fmt.Sprintf("db: {image: a, volumes: [%q]}", own+"/db/data")
+		alone, _ := importServices(t, db, nil)
+
+		for _, other := range sources {
+			config, _ := importServices(t, fmt.Sprintf("a: {image: a, volumes: [%q]}, %s", other+"/data", db), nil)
+
+			if got, want := volumeOfDB.FindString(config), volumeOfDB.FindString(alone); got != want || want == "" {
+				t.Errorf("%s beside %s: got %s, want %s", own, other, got, want)
+			}
+		}
+	}
+}
+
+func TestNoVolumeHidesTheSourceOfAnImage(t *testing.T) {
+	config, _ := importServices(t, "a: {build: ., volumes: ['.:/code']}, b: {image: b, volumes: ['.:/www']}",
+		map[string]string{"big": strings.Repeat("x", maxBytes+1)})
+
+	if strings.Contains(config, "/code") {
+		t.Errorf("got %s\nwant no mount at /code", config)
 	}
 }
 
@@ -458,11 +492,11 @@ func TestRestartPoliciesAreKeptOrReported(t *testing.T) {
 		"":                        {true, 0},
 		"ports: [80]":             {true, 0},
 		"restart: 'no'":           {true, 0},
-		"restart: on-failure":     {true, unlimitedRetries},
+		"restart: on-failure":     {true, defaultRetries},
 		"restart: 'on-failure:3'": {true, 3},
-		"restart: unless-stopped": {false, unlimitedRetries},
+		"restart: unless-stopped": {false, defaultRetries},
 		"deploy: {restart_policy: {condition: on-failure, max_attempts: 4}}": {true, 4},
-		"deploy: {restart_policy: {condition: any}}":                         {false, unlimitedRetries},
+		"deploy: {restart_policy: {condition: any}}":                         {false, defaultRetries},
 	} {
 		services := "seed: {image: a, " + keys + "}"
 

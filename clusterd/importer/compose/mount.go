@@ -18,6 +18,7 @@ type mount struct {
 	source     string
 	target     string
 	subPath    string
+	dirKey     string     // identifies the source of a bind mount that is not a path of the node, or ""
 	size       api.Memory // of a tmpfs
 	isReadOnly bool
 	isEmpty    bool // a new volume does not get the files of the image
@@ -44,8 +45,12 @@ func (s *service) parseMounts() {
 	}
 
 	for _, target := range importer.SortedKeys(mounts) {
-		if key, isData := s.findDataDir(mounts[target]); isData {
-			s.isDataDir[key] = true
+		m := mounts[target]
+		m.dirKey = s.findDirKey(m)
+		mounts[target] = m
+
+		if m.dirKey != "" && s.showsDataDir(m) {
+			s.isDataDir[m.dirKey] = true
 		}
 	}
 
@@ -173,17 +178,7 @@ func (s *service) parseTmpfs(n *node) mount {
 func (s *service) addMount(m mount) {
 	switch {
 	case m.kind == "tmpfs":
-		if m.size == "" {
-			s.result.Report(m.node.Position, "the tmpfs at %s gets %s of the container's memory: set scratch",
-				importer.Subject(m.target), defaultScratch)
-		}
-
-		scratch := api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)}
-		if !m.isReadOnly {
-			scratch.Mode = "1777" // some programs refuse a shared directory without the sticky bit
-		}
-
-		s.setMount(m, scratch)
+		s.mountTmpfs(m)
 	case m.kind != "volume" && m.kind != "bind":
 		m.node.Report("left out: only volumes, binds and tmpfs have a counterpart")
 	case m.kind == "bind" || s.result.HasPlaceholder(m.source):
@@ -194,8 +189,21 @@ func (s *service) addMount(m mount) {
 		m.node.ReportRisk(importer.RiskData, "left out, so the data ends with its container: "+
 			"for a volume of each replica, set stateful, and size in the mount")
 	default:
-		s.mountVolume(m, s.addVolume(m.node.Position, s.name+":"+m.target, s.name+"-"+path.Base(m.target)))
+		s.mountVolume(m, s.addVolume(m.node.Position, s.name+":"+m.target, s.name+m.target))
 	}
+}
+
+func (s *service) mountTmpfs(m mount) {
+	s.result.Report(m.node.Position, "unlike on Docker, the tmpfs at %s keeps its files when the container restarts, "+
+		"and has %s unless it sets a size: let the program remove stale PID files, and set scratch",
+		importer.Subject(m.target), defaultScratch)
+
+	scratch := api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)}
+	if !m.isReadOnly {
+		scratch.Mode = "1777" // some programs refuse a shared directory without the sticky bit
+	}
+
+	s.setMount(m, scratch)
 }
 
 // setMount adds a mount, and reports whether the API accepts it.
@@ -236,12 +244,15 @@ func (s *service) clearPath(n *node, target string) (isFree bool) {
 // volume is a volume with the services that write to it.
 type volume struct {
 	*api.Volume
-	writers map[*service]bool
+	writers  map[*service]bool
+	unfilled *node // a read-only mount that Docker would fill from the image, or nil
 }
 
+// addVolume adds a volume. Its name depends on nothing else in the project, so that the next import cannot give its
+// data to another mount.
 func (c *converter) addVolume(at importer.Position, key, name string) *volume {
 	v := &volume{Volume: api.Volumes.Make(), writers: map[*service]bool{}}
-	v.Meta = c.chooseMeta(api.Volumes.Name, name)
+	v.Meta = api.Meta{Namespace: c.Namespace, Name: importer.ToName(name)}
 	v.Spec.Size = defaultSize
 
 	c.volumes[key] = v
@@ -261,12 +272,17 @@ func (s *service) findVolume(m mount) *volume {
 		return nil
 	}
 
-	if s.volumes[m.source] != nil {
-		return s.volumes[m.source]
+	// Entries with the same name are one volume of Docker.
+	key := m.source
+	if name := n.Get("name").Text(); name != "" {
+		key = "name=" + name
 	}
 
-	n.Get("name").Use() // only Docker needs it
 	n.Get("external").Use()
+
+	if s.volumes[key] != nil {
+		return s.volumes[key]
+	}
 
 	if driver := n.Get("driver"); driver.IsSet() && driver.Value == "local" {
 		driver.Use()
@@ -276,7 +292,7 @@ func (s *service) findVolume(m mount) *volume {
 
 	n.Get("driver_opts").ReportRisk(importer.RiskData, otherStorage)
 
-	return s.addVolume(n.Position, m.source, n.Name)
+	return s.addVolume(n.Position, key, n.Name)
 }
 
 const otherStorage = "left out, so the data is on the disk of one node: for other storage, set driver of the volume"
@@ -289,6 +305,10 @@ func (s *service) mountVolume(m mount, v *volume) {
 	value := api.Mount{Volume: v.Meta.Name, Path: m.subPath}
 	if !m.isEmpty && !m.isReadOnly {
 		value.FromImage = new(true)
+	}
+
+	if !m.isEmpty && m.isReadOnly {
+		v.unfilled = m.node
 	}
 
 	if !s.setMount(m, value) || m.isReadOnly {
@@ -304,6 +324,16 @@ func (s *service) mountVolume(m mount, v *volume) {
 	if api.Deref(s.spec.PerNode) {
 		s.result.Report(m.node.Position, `pods on all nodes write to it: set a driver and writers = "cluster" `+
 			"for the volume, or mount a directory of each node with host")
+	}
+}
+
+// reportUnfilledVolumes reports the volumes that services only read.
+func (c *converter) reportUnfilledVolumes() {
+	for _, key := range importer.SortedKeys(c.volumes) {
+		if v := c.volumes[key]; len(v.writers) == 0 {
+			v.unfilled.ReportRisk(importer.RiskData, "no service writes to volume %s, so it gets no files of the image: "+
+				"to fill it, remove :ro", importer.Subject(v.Meta.Name))
+		}
 	}
 }
 

@@ -322,8 +322,8 @@ func (s *service) addObjects() {
 		job.Spec.Retries = &s.retries
 
 		s.result.Add(s.node.Position, job)
-		s.result.Report(s.node.Position, "%s: a job runs again when it changes, not at each apply as with Compose: "+
-			"to run it more often, set triggers", importer.Subject(s.node.Name))
+		s.result.Report(s.node.Position, "unlike with Compose, the job %s runs again only when it changes, "+
+			"and fails the apply after its retries: to change that, set triggers and retries", importer.Subject(s.node.Name))
 
 		if slices.ContainsFunc(s.Routes, func(route Route) bool { return route.Service == s.node.Name }) {
 			s.result.Fail(s.node.Position, "is a job, which gets no requests: let --route name another service")

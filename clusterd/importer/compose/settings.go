@@ -142,8 +142,8 @@ func (s *service) readReplicas() {
 	}
 }
 
-// unlimitedRetries stands for the restarts that Docker does not limit. With their backoff, they take five minutes.
-const unlimitedRetries = 10
+// defaultRetries is for a job whose restarts Docker does not limit. With their backoff, they take five minutes.
+const defaultRetries = 10
 
 // readRestart reads the restart policy. Only the user knows whether a program is meant to end, so a service that
 // Docker would leave stopped is reported.
@@ -164,7 +164,7 @@ func (s *service) readRestart() {
 	case s.isJob && limit > 0:
 		s.retries = min(limit, api.MaxRetries)
 	case s.isJob && (isAlways || policy == "on-failure"):
-		s.retries = unlimitedRetries
+		s.retries = defaultRetries
 	case !s.isJob && !isAlways:
 		s.result.Report(cmp.Or(s.node.Get("restart"), s.node).Position,
 			"unlike Docker, the cluster restarts %s after every exit: for a program that is meant to end, add --job NAME",

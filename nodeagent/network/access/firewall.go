@@ -313,14 +313,14 @@ func (f *Firewall) RemovePod(uid string) error {
 	return nil
 }
 
-// FindWorkload returns the app or job of the pod with an address, or the zero value.
-func (f *Firewall) FindWorkload(address netip.Addr) api.Ref {
+// FindNamespace returns the namespace of the pod with an address, or "".
+func (f *Firewall) FindNamespace(address netip.Addr) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
 	workload, _ := f.state.findWorkload(address)
 
-	return workload
+	return workload.Namespace
 }
 
 // CountRefused returns the number of connections that lists of a direction have refused since

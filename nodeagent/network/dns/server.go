@@ -38,8 +38,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Config configures a Server.
@@ -54,10 +52,8 @@ type Config struct {
 	// them. After an error, the answer is SERVFAIL. May be nil.
 	Resolved func(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error
 
-	// FindWorkload returns the app or job of the pod with an address, or the zero value. May be nil.
-	FindWorkload func(client netip.Addr) api.Ref
-	// FindHostname returns the host name of the pod with an address, or "". May be nil.
-	FindHostname func(client netip.Addr) string
+	// FindNamespace returns the namespace of the pod with an address, or "". May be nil.
+	FindNamespace func(client netip.Addr) string
 }
 
 // Server answers the DNS queries of one node's pods. It is a mirror.ServiceSink.
@@ -117,14 +113,6 @@ func newServer(cfg Config) *Server {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
-	if cfg.FindWorkload == nil {
-		cfg.FindWorkload = func(netip.Addr) api.Ref { return api.Ref{} }
-	}
-
-	if cfg.FindHostname == nil {
-		cfg.FindHostname = func(netip.Addr) string { return "" }
-	}
-
 	s := &Server{
 		cfg:          cfg,
 		log:          cfg.Log.Named("dns"),
@@ -135,8 +123,7 @@ func newServer(cfg Config) *Server {
 	s.zone.ready = make(chan struct{})
 	s.zone.ranges = cfg.Ranges
 	s.zone.expandShort = s.expandShort
-	s.zone.findWorkload = cfg.FindWorkload
-	s.zone.findHostname = cfg.FindHostname
+	s.zone.localPods = map[netip.Addr]Pod{}
 
 	return s
 }

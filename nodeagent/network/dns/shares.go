@@ -27,8 +27,12 @@ func addressOf(remote net.Addr) netip.Addr {
 }
 
 func (s *Server) identify(remote net.Addr) client {
-	address := addressOf(remote)
-	return client{address: address, namespace: s.cfg.FindWorkload(address).Namespace}
+	c := client{address: addressOf(remote)}
+	if s.cfg.FindNamespace != nil {
+		c.namespace = s.cfg.FindNamespace(c.address)
+	}
+
+	return c
 }
 
 // refusalLogInterval is the least time between two log lines about one kind of slots.

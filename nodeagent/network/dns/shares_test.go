@@ -14,17 +14,14 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestBusyNamespaceLeavesForwardingToOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(Config{
-			Upstreams: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53")},
-			FindWorkload: func(a netip.Addr) api.Ref {
-				return api.Apps.Ref([]string{"busy", "quiet"}[a.As4()[2]], "web")
-			},
+			Upstreams:     []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53")},
+			FindNamespace: func(a netip.Addr) string { return []string{"busy", "quiet"}[a.As4()[2]] },
 		})
 		s.upstreams.exchange = func(ctx context.Context, _ string, _ netip.AddrPort, query *dns.Msg) *dns.Msg {
 			if query.Question[0].Name == "slow.example." {

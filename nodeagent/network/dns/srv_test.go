@@ -90,13 +90,13 @@ func TestMembersResolveBelowTheirServices(t *testing.T) {
 }
 
 func TestPodsResolveTheirOwnNamesWithoutEndpoints(t *testing.T) {
-	const member, stranger = "10.244.1.2", "10.244.1.3"
+	const member, stranger, removed = "10.244.1.2", "10.244.1.3", "10.244.1.4"
 
-	workloads := map[string]api.Ref{member: api.Apps.Ref("bank", "db"), stranger: api.Apps.Ref("shop", "db")}
-	s := newServer(Config{
-		FindWorkload: func(a netip.Addr) api.Ref { return workloads[a.String()] },
-		FindHostname: func(netip.Addr) string { return "db-0" },
-	})
+	s := newServer(Config{})
+	s.AddPod(Pod{UID: "a", Workload: api.Apps.Ref("bank", "db"), Member: "db-0"}, netip.MustParseAddr(member))
+	s.AddPod(Pod{UID: "b", Workload: api.Apps.Ref("shop", "db"), Member: "db-0"}, netip.MustParseAddr(stranger))
+	s.AddPod(Pod{UID: "c", Workload: api.Apps.Ref("bank", "db"), Member: "db-1"}, netip.MustParseAddr(removed))
+	s.RemovePod("c")
 
 	all := service("bank", "all", "db", "10.96.0.10")
 	all.Effective.AllPorts = new(true)
@@ -109,6 +109,7 @@ func TestPodsResolveTheirOwnNamesWithoutEndpoints(t *testing.T) {
 		{member, "listed", "NOERROR ; 10.96.0.11"},
 		{member, "db-0.listed", "NOERROR ; " + member},
 		{member, "db-1.listed", "NXDOMAIN"},
+		{removed, "all", "NOERROR ; 10.96.0.10"},
 		{stranger, "all", "NOERROR ; 10.96.0.10"},
 		{stranger, "db-0.listed", "NXDOMAIN"},
 	} {

@@ -4,6 +4,7 @@ package dns
 
 import (
 	"cmp"
+	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -44,8 +45,32 @@ type zone struct {
 	ranges      []netip.Prefix           // see Config.Ranges
 	expandShort func(name string) string // see Server.expandShort
 
-	findWorkload func(client netip.Addr) api.Ref // see Config
-	findHostname func(client netip.Addr) string
+	localPods map[netip.Addr]Pod
+}
+
+// Pod is a pod of this node.
+type Pod struct {
+	UID      string
+	Workload api.Ref
+	Member   string // name of its ordinal, such as db-0, or ""
+}
+
+// AddPod lets the pod with an address resolve its own names.
+func (s *Server) AddPod(p Pod, address netip.Addr) {
+	z := &s.zone
+	z.mu.Lock()
+	defer z.mu.Unlock()
+
+	z.localPods[address] = p
+}
+
+// RemovePod forgets a pod. An unknown one is not an error.
+func (s *Server) RemovePod(uid string) {
+	z := &s.zone
+	z.mu.Lock()
+	defer z.mu.Unlock()
+
+	maps.DeleteFunc(z.localPods, func(_ netip.Addr, p Pod) bool { return p.UID == uid })
 }
 
 // Reset replaces all services and endpoints.
@@ -306,7 +331,7 @@ func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR
 // lookupOrdinal returns the address of one ordinal of a stateful app, even if it is not
 // ready. The pod itself gets it before the endpoints have it.
 func (z *zone) lookupOrdinal(app key, host string, q dns.Question, from netip.Addr) (records []dns.RR) {
-	if strings.HasPrefix(host, app.name+"-") && z.isPodOf(app, from) && z.findHostname(from) == host {
+	if z.isPodOf(app, from) && z.localPods[from].Member == host {
 		return []dns.RR{newA(q.Name, from)}
 	}
 
@@ -324,7 +349,7 @@ func (z *zone) lookupOrdinal(app key, host string, q dns.Question, from netip.Ad
 
 // isPodOf reports whether an address is that of a pod of an app.
 func (z *zone) isPodOf(app key, address netip.Addr) bool {
-	return z.findWorkload(address) == api.Apps.Ref(app.namespace, app.name)
+	return z.localPods[address].Workload == api.Apps.Ref(app.namespace, app.name)
 }
 
 // hasAppNames reports whether a namespace has names below app.

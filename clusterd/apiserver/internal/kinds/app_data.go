@@ -92,6 +92,10 @@ func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
 	isMounted := map[string]bool{}
 	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
 
+	for _, use := range app.Effective.ContentUses() {
+		isMounted[use.At] = true
+	}
+
 	for _, left := range subtractMounts(before, after) {
 		field := left.field
 		if !isMounted[field] && len(added) > 0 {
