@@ -73,6 +73,7 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.size":                 charged(api.QuotaStorage, "app", `"stateful": {}, "replicas": 2, `+ordinalVolume),
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsPower("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
+	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 512Ki and 1000 keys"),
 	"Mount.name":                 harmless("it shares scratch space only within the pod"),
 	"Mount.memory":               bounded("its files count towards the pod's memory limit"),
 	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),
@@ -88,6 +89,7 @@ var fieldClasses = map[string]fieldClass{
 	"Security.privileged":          needsPower("privileged", "container", `"security": {"privileged": true}`),
 	"Security.read_only_root drop": harmless("it only takes away"),
 
+	"PodTemplate.hostname":     harmless("only the pod itself resolves it"),
 	"PodTemplate.host_network": needsPower("host_network", "pod", `"host_network": true`),
 	"PodTemplate.host_users":   needsPower("host_users", "pod", `"host_users": true`),
 	"PodTemplate.sysctls":      needsPower("sysctls", "pod", `"sysctls": {"kernel.msgmax": "99"}`),
@@ -127,7 +129,8 @@ var fieldClasses = map[string]fieldClass{
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),
 	"Update.strategy auto_promote max_parallel healthy_for deadline failure_budget on_failure": bounded(
 		"old pods are charged until they end"),
-	"Update.min_available": bounded("at most replicas; it can delay a drain until its deadline, or until --force"),
+	"Update.initial_grace_period": bounded("failed pods are replaced with a backoff"),
+	"Update.min_available":        bounded("at most replicas; it can delay a drain until its deadline, or until --force"),
 
 	"JobSpec.parallelism": charged(api.QuotaReplicas, "job", `"completions": 5, "parallelism": 5`),
 	"JobSpec.completions": charged(api.QuotaObjectBytes, "job", `"completions": 100`),
@@ -170,6 +173,7 @@ var fieldClasses = map[string]fieldClass{
 
 	"ServiceSpec.app":                          harmless("it names an app of the same namespace"),
 	"ServiceSpec.ip":                           bounded("one address for each service, and services are charged"),
+	"ServiceSpec.all_ports":                    harmless("it reaches only what the addresses of the team's own pods do"),
 	"ServiceSpec.aliases":                      bounded("at most 16 names, in the team's own namespace"),
 	"ServiceSpec.affinity keep_client_address": harmless("it selects among the team's own pods"),
 	"ServiceSpec.ipv6":                         bounded("one more external address, which is charged"),

@@ -141,7 +141,7 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 	w.mounted = mounted
 
 	return w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
-		Hostname:     w.pod.Spec.Hostname(w.pod.Meta.Name),
+		Hostname:     w.pod.Spec.ChooseHostname(w.pod.Meta.Name),
 		HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
 		Sysctls:      w.pod.Spec.Sysctls,
 		Workload:     api.WorkloadOf(&w.pod),
@@ -234,7 +234,9 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	contents, files, err := w.writeContents(ctx, s.Container)
+	others := slices.Concat(w.listDriverMounts(s.Container), etc, identity)
+
+	contents, mounts, err := w.writeContents(ctx, s.Container, others)
 	if errors.Is(err, errInvalidReference) {
 		w.setStartError(s, err)
 		return nil
@@ -243,8 +245,6 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	if err != nil {
 		return err
 	}
-
-	mounts := slices.Concat(w.mountsOf(s.Container), w.listDriverMounts(s.Container), etc, files, identity)
 
 	c, err := w.newContainer(s, mounts, contents)
 	if err != nil {

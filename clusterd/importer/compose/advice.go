@@ -13,10 +13,6 @@ var advice = []struct {
 	{matchEnd(`^name`), "a project is a namespace here; to name one, add --namespace"},
 	{matchEnd(`^networks`), "all apps reach each other; to separate them, set access"},
 	{matchEnd(`^(volumes|configs|secrets)\.[^.]+`), "no imported service uses it"},
-	{
-		matchEnd(`^volumes\..*\.(driver|driver_opts)`),
-		"the data is on the disk of a node; for other storage, set driver",
-	},
 	{matchEnd(`x-[^.]*`), "extensions are for other tools"},
 	{matchEnd(`labels|label_file|annotations`),
 		"no program reads them here; for those of a proxy such as Traefik, add --route or a clusterd_route"},
@@ -26,14 +22,13 @@ var advice = []struct {
 	{matchEnd(`extra_hosts`), "add the names to your DNS, or replace /etc/hosts with files"},
 	{matchEnd(`ipv[46]_address|link_local_ips|mac_address`), "pods have no fixed address; use the name of the service"},
 	{matchEnd(`network_mode|pid|ipc|uts|cgroup`), "to share a network with another container, move it to sidecars"},
-	{matchEnd(`volumes_from`), "mount the same volumes by name"},
 	{matchEnd(`platform`), "each node pulls the image for its own platform; to choose nodes, set placement"},
 	{matchEnd(`placement`), "choose nodes by their labels with placement"},
 	{
 		matchEnd(`update_config|rollback_config`),
-		"updates are rolling, and roll back if they fail; tune them with update",
+		"tune rollouts and rollbacks with update",
 	},
-	{matchEnd(`restart_policy`), "containers always restart; tune that with restart"},
+	{matchEnd(`restart_policy\.\w+`), "containers restart with a backoff; tune that with restart"},
 	{matchEnd(`develop`), "a change of the code is a new image"},
 	{matchEnd(`runtime`), "containers run with the runtime of their node; check whether the image needs another one"},
 	{matchEnd(`gpus|reservations\.devices`), "list the device files in security.devices"},
@@ -43,8 +38,9 @@ var advice = []struct {
 	{matchEnd(`external_links`), "reach other apps by the names of their services, such as db.shop"},
 	{matchEnd(`cpu_\w+|cpuset`), "set cpu and limits.cpu"},
 	{matchEnd(`memswap_limit|mem_swappiness|oom_\w+`), "set memory and limits.memory"},
-	{matchEnd(`start_interval`), "for other checks during the start, set health.start"},
+	{matchEnd(`start_interval`), "a starting container is checked often anyway"},
 	{matchEnd(`uid|gid`), "files belong to the user of the container"},
+	{matchEnd(`deploy\.(mode|replicas)|scale`), "a job runs one pod; for more, set completions and parallelism"},
 	{matchEnd(`healthcheck|ports|expose`), "jobs have no service and no health check"},
 }
 

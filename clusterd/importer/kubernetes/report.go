@@ -64,7 +64,6 @@ var defaults = map[string]string{
 	"preemptionPolicy":              "PreemptLowerPriority",
 	"priority":                      "0",
 	"procMount":                     "Default",
-	"publishNotReadyAddresses":      "false",
 	"schedulerName":                 "default-scheduler",
 	"shareProcessNamespace":         "false",
 	"stdin":                         "false",
@@ -156,8 +155,9 @@ func (c *converter) reportKind(o *object, group string) {
 	case kindAdvice[o.kind] != "":
 		o.leaveOut("%s is left out: %s", o.kind, kindAdvice[o.kind])
 	case protectiveKind.MatchString(o.kind):
-		o.leaveOut("SECURITY: %s is left out, so what it forbids is allowed: "+
-			"set access of the apps, or allow and auth of the routes", o.kind)
+		o.leaveOutRisk(importer.RiskSecurity,
+			"%s is left out, so what it forbids is allowed: "+
+				"set access of the apps, or allow and auth of the routes", o.kind)
 	default:
 		o.leaveOut("%s is left out: this custom or unknown kind has no counterpart; "+
 			"declare what its controller would create", o.kind)
@@ -174,15 +174,14 @@ var keyAdvice = map[string]string{
 	"ephemeral-storage":            "mount scratch where the program writes much",
 	"hostAliases":                  "write /etc/hosts in files, which replaces the whole file",
 	"hostPort":                     "use a service with node_port, or host_network",
-	"hostname":                     "the host name is the name of the pod",
 	"ipFamilyPolicy":               "the service has IPv4; for IPv6, set ipv6 = true",
 	"nodeName":                     "give the node a label, and set placement.require",
 	"postStart":                    "use an init container, or start it from command",
 	"preStop":                      "only the main container can have a command, in stop.pre_stop",
 	"priorityClassName":            "set placement.priority",
-	"publishNotReadyAddresses":     "only ready pods get connections; the names of stateful pods resolve earlier",
 	"serviceAccountToken":          "for logins at a cloud or Vault, set identities",
 	"storageClassName":             "the volume is on the disk of a node; for other storage, set driver",
+	"subdomain":                    "only the members of a stateful app have DNS names; use a service",
 	"subPathExpr":                  "the whole volume is mounted; set path to a fixed directory",
 	"successThreshold":             "one success makes a container ready",
 	"supplementalGroups":           "a container has only the groups of its user; set security.user to USER:GROUP",

@@ -35,10 +35,12 @@ func (c *converter) convertService(o *object) {
 		service.Spec.Aliases = []string{o.name}
 	}
 
+	checkUnreadyAddresses(o, w)
+
 	if address := spec.Get("clusterIP"); address.Text() != "None" {
 		c.skip(address)
 	} else if !c.isBackend(o) {
-		spec.Get("ports").Use() // clients connect to the pods, at any port
+		checkHeadlessPorts(w, spec.Get("ports"))
 		return
 	}
 
@@ -199,8 +201,9 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 	}
 
 	for _, limit := range limits {
-		limit.Report("SECURITY: the service has no external address, because this may limit its clients: " +
-			"list them in access.from of the app, and set external = true")
+		limit.ReportRisk(importer.RiskSecurity,
+			"the service has no external address, because this may limit its clients: "+
+				"list them in access.from of the app, and set external = true")
 	}
 
 	service.External = omitZero(len(limits) == 0 && len(service.Ports) > 0)

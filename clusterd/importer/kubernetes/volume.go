@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"cmp"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ func (c *converter) readClaim(claim *node) api.Memory {
 	spec.Get("accessModes").Use()
 
 	size := require(spec, "resources", "requests", "storage")
-	size.Report("the volume starts empty: if the application has data, copy it")
+	size.ReportRisk(importer.RiskData, "the volume starts empty: copy your data with clusterd cp, or restore a dump")
 
 	return cmp.Or(readSize(size, minVolume), api.Memory(api.Size(minVolume)))
 }
@@ -96,6 +97,11 @@ func (c *converter) convertMounts(w *workload, n *node, container *api.Container
 		name := require(mount, "name").Text()
 		target := readMountPath(mount)
 		volume := w.volumes[name]
+
+		// The mount hides what an outer one has there.
+		maps.DeleteFunc(container.Files, func(file string, _ api.File) bool {
+			return strings.HasPrefix(file+"/", target+"/")
+		})
 
 		switch {
 		case volume == nil:

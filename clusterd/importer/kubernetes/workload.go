@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -129,13 +130,16 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 			app.Stateful.Order = api.OrderOrdered
 		}
 
-		if service := spec.Get("serviceName"); service.Text() != "" {
-			service.Report("pods have names like db-0.db.NAMESPACE.app.cluster.local, with the name of the app: " +
-				"change settings that name single pods")
-		}
+		c.checkMemberNames(w, spec)
 	}
 
 	app.Update = convertUpdate(spec, app)
+
+	if len(c.workloads) > 1 {
+		update := api.Deref(app.Update)
+		update.InitialGracePeriod = importer.InitialGracePeriod
+		app.Update = &update
+	}
 }
 
 func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
