@@ -206,7 +206,9 @@ func (c *clusterPlatform) findContainer(t *testing.T, p *project, service string
 		}
 
 		command := func(args ...string) *exec.Cmd {
-			return c.command(t.Context(), append([]string{"exec", "-n", p.name, "pod/" + pod.Meta.Name, "--"}, args...)...)
+			return c.command(
+				t.Context(),
+				append([]string{"exec", "-n", p.name, "pod/" + pod.Meta.Name, "--"}, args...)...)
 		}
 
 		return runningContainer{pid: pid, command: command}, nil
