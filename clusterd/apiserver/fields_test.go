@@ -130,7 +130,9 @@ var fieldClasses = map[string]fieldClass{
 	"Update.strategy auto_promote max_parallel healthy_for deadline failure_budget on_failure": bounded(
 		"old pods are charged until they end"),
 	"Update.initial_grace_period": bounded("failed pods are replaced with a backoff"),
-	"Update.min_available":        bounded("at most replicas; it can delay a drain until its deadline, or until --force"),
+	"Update.min_available": bounded(
+		"at most replicas; it can delay a drain until its deadline, or until --force",
+	),
 
 	"JobSpec.parallelism": charged(api.QuotaReplicas, "job", `"completions": 5, "parallelism": 5`),
 	"JobSpec.completions": charged(api.QuotaObjectBytes, "job", `"completions": 100`),
@@ -171,9 +173,11 @@ var fieldClasses = map[string]fieldClass{
 	"VolumeFrom.repository": needsPower("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": "s"}`),
 
-	"ServiceSpec.app":                          harmless("it names an app of the same namespace"),
-	"ServiceSpec.ip":                           bounded("one address for each service, and services are charged"),
-	"ServiceSpec.all_ports":                    harmless("it reaches only what the addresses of the team's own pods do"),
+	"ServiceSpec.app": harmless("it names an app of the same namespace"),
+	"ServiceSpec.ip":  bounded("one address for each service, and services are charged"),
+	"ServiceSpec.all_ports": harmless(
+		"it reaches only what the addresses of the team's own pods do",
+	),
 	"ServiceSpec.aliases":                      bounded("at most 16 names, in the team's own namespace"),
 	"ServiceSpec.affinity keep_client_address": harmless("it selects among the team's own pods"),
 	"ServiceSpec.ipv6":                         bounded("one more external address, which is charged"),

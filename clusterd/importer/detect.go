@@ -41,7 +41,8 @@ func IsSecretName(name string) bool {
 // IsSecretValue reports whether a value is secret because of its name.
 func IsSecretValue(name, value string) bool {
 	words := splitName(name)
-	isQuantity := quantityValue.MatchString(value) && quantityName.MatchString(words) && !passwordName.MatchString(words)
+	isQuantity := quantityValue.MatchString(value) && quantityName.MatchString(words) &&
+		!passwordName.MatchString(words)
 
 	return IsSecretName(name) && !switchValue.MatchString(value) && !isQuantity
 }

@@ -521,7 +521,13 @@ func TestDeclaredHostnameReplacesThatOfTheOrdinal(t *testing.T) {
 			hosts, err := os.ReadFile(filepath.Join(c.node.Files.Dir, c.get(name).Meta.UID, "hosts"))
 
 			if spec.Sandbox.Hostname != want.hostname || string(hosts) != want.fullName {
-				t.Errorf("got host name %s and %s (%v) in /etc/hosts, want %+v", spec.Sandbox.Hostname, hosts, err, want)
+				t.Errorf(
+					"got host name %s and %s (%v) in /etc/hosts, want %+v",
+					spec.Sandbox.Hostname,
+					hosts,
+					err,
+					want,
+				)
 			}
 		}
 	})

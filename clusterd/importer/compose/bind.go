@@ -70,7 +70,9 @@ func (s *service) addBind(m mount) {
 	case s.isDataDir[m.dirKey] && !s.isBuiltFrom(name):
 		s.mountDataDir(m)
 	case s.result.HasPlaceholder(m.source):
-		m.reportLeftOut("left out, because its source has a variable without a value: set that in .env, and import again")
+		m.reportLeftOut(
+			"left out, because its source has a variable without a value: set that in .env, and import again",
+		)
 	case path.IsAbs(m.source):
 		s.mountHost(m)
 	case name == "":
@@ -130,12 +132,19 @@ func (s *service) mountHost(m mount) {
 	switch {
 	case !s.setMount(m, api.Mount{Host: source}):
 	case m.isReadOnly:
-		s.result.Report(m.node.Position, "create %s on each node that lacks it: Docker would create a missing directory",
-			importer.Subject(source))
+		s.result.Report(
+			m.node.Position,
+			"create %s on each node that lacks it: Docker would create a missing directory",
+			importer.Subject(source),
+		)
 	default:
-		s.result.ReportRisk(importer.RiskData, m.node.Position, "the app writes to %s on whichever node it first runs: "+
-			"create the directory, and choose the node with your data in placement, or use a volume",
-			importer.Subject(source))
+		s.result.ReportRisk(
+			importer.RiskData,
+			m.node.Position,
+			"the app writes to %s on whichever node it first runs: "+
+				"create the directory, and choose the node with your data in placement, or use a volume",
+			importer.Subject(source),
+		)
 	}
 }
 

@@ -73,8 +73,12 @@ func (s *service) useImageCheck(n *node, health api.Health) {
 	health.FromImage = new(true)
 
 	s.apply(n, func(spec *api.AppSpec) { spec.Health = &health })
-	s.result.Report(n.Position, "unlike Docker, the cluster restarts %s if the HEALTHCHECK of the image keeps failing: "+
-		"to avoid that, copy its command to health.ready.exec", importer.Subject(s.node.Name))
+	s.result.Report(
+		n.Position,
+		"unlike Docker, the cluster restarts %s if the HEALTHCHECK of the image keeps failing: "+
+			"to avoid that, copy its command to health.ready.exec",
+		importer.Subject(s.node.Name),
+	)
 }
 
 // extendDeadline lets the first apply wait for a healthy container at least as long as Compose does.

@@ -166,9 +166,11 @@ func (s *service) readRestart() {
 	case s.isJob && (isAlways || policy == "on-failure"):
 		s.retries = defaultRetries
 	case !s.isJob && !isAlways:
-		s.result.Report(cmp.Or(s.node.Get("restart"), s.node).Position,
+		s.result.Report(
+			cmp.Or(s.node.Get("restart"), s.node).Position,
 			"unlike Docker, the cluster restarts %s after every exit: for a program that is meant to end, add --job NAME",
-			importer.Subject(s.node.Name))
+			importer.Subject(s.node.Name),
+		)
 	}
 }
 

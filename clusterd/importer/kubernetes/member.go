@@ -36,7 +36,9 @@ func (c *converter) findGoverningService(w *workload) *object {
 // checkMemberNames reports the names of a StatefulSet's members that differ from those in Kubernetes.
 func (c *converter) checkMemberNames(w *workload, spec *node) {
 	if start := spec.Get("ordinals", "start"); start.Int() != 0 {
-		start.Report("left out: ordinals start at 0; change settings that name members, and copy their data accordingly")
+		start.Report(
+			"left out: ordinals start at 0; change settings that name members, and copy their data accordingly",
+		)
 	}
 
 	service := spec.Get("serviceName")
