@@ -152,10 +152,16 @@ func (r *Result) declareVariables() {
 
 		r.module.Variables = append(r.module.Variables, v.Variable)
 
-		if v.Default == nil {
-			r.Report(v.at, "set %s: the input has no value, or one that looks like a secret and is not printed",
-				Subject("TF_VAR_"+v.Name))
+		if v.Default != nil {
+			continue
 		}
+
+		name := "TF_VAR_" + v.Name
+		if v.IsSecret {
+			name += " (secret)"
+		}
+
+		r.Report(v.at, "set %s: the input has no value, or it is a secret", Subject(name))
 	}
 
 	slices.SortFunc(r.module.Variables, func(a, b Variable) int { return strings.Compare(a.Name, b.Name) })

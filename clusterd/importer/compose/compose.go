@@ -23,14 +23,15 @@ type File = importer.File
 
 // Project is the input of Import.
 type Project struct {
-	Files     []File   // at least one; later ones override earlier ones
-	Dir       fs.FS    // directory of the first file
-	DirName   string   // its path, for findings
-	EnvFile   *File    // defaults of variables; nil for .env in Dir
-	Profiles  []string // the profiles to import; * for all
-	Namespace string   // empty for that of the provider
-	Jobs      []string // services that are meant to end, as the files name them
-	Routes    []Route
+	Files            []File   // at least one; later ones override earlier ones
+	Dir              fs.FS    // directory of the first file
+	DirName          string   // its path, for findings
+	EnvFile          *File    // defaults of variables; nil for .env in Dir
+	Profiles         []string // the profiles to import; * for all
+	Namespace        string   // empty for that of the provider
+	CreatesNamespace bool     // the configuration also has the namespace
+	Jobs             []string // services that are meant to end, as the files name them
+	Routes           []Route
 }
 
 // Route asks for a route to a service.
@@ -105,6 +106,7 @@ func Import(project Project) (*importer.Result, error) {
 		return nil, err
 	}
 
+	c.addNamespace()
 	c.convertServices()
 	c.reportRest()
 
@@ -173,6 +175,23 @@ func (c *converter) findFlagged(flag, name string) *service {
 	}
 
 	return c.byName[name]
+}
+
+// addNamespace adds the namespace if that was asked for. Its only power is the hosts of the routes.
+func (c *converter) addNamespace() {
+	if !c.CreatesNamespace {
+		return
+	}
+
+	namespace := api.Namespaces.Make()
+	namespace.Meta.Name = c.Namespace
+
+	for _, route := range c.Routes {
+		powers := ensure(&namespace.Spec.Powers)
+		powers.Hosts = append(powers.Hosts, route.Host)
+	}
+
+	c.result.Add(importer.Position{File: c.root.File}, namespace)
 }
 
 // convertServices runs each step for all services, because a step may need what an earlier one found in others.

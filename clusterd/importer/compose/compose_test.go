@@ -606,6 +606,27 @@ func TestARouteReportsThePowerThatItsNamespaceNeeds(t *testing.T) {
 	}
 }
 
+// Resources that name a missing namespace as text would take all of Terraform's slots while they wait for it.
+func TestResourcesReferToACreatedNamespace(t *testing.T) {
+	project := newProject(map[string]string{
+		"compose.yaml": "services: {web: {image: a, expose: [80], volumes: [/data], environment: {PASSWORD: x}}}",
+		"routes":       "web shop.example.com",
+	})
+	project.Namespace = "shop"
+	project.CreatesNamespace = true
+
+	config, findings, err := render(t, project)
+
+	references := strings.Count(config, "= clusterd_namespace.shop.name")
+	if err != nil || references != 5 || !strings.Contains(config, `{ hosts = ["shop.example.com"] }`) {
+		t.Errorf("got %v and\n%s\nwant a namespace with the host, to which all five resources refer", err, config)
+	}
+
+	if strings.Contains(findings, "namespace") {
+		t.Errorf("got\n%s\nwant no finding about the namespace", findings)
+	}
+}
+
 func TestLinksOutOfTheProjectAreNotRead(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside.env")
 	if err := os.WriteFile(outside, []byte("A=leaked"), 0o600); err != nil {

@@ -44,10 +44,19 @@ func (s *service) readAlias(n *node, name string) {
 		return
 	}
 
-	if s.result.HasPlaceholder(name) || !s.addAlias(name) {
-		s.result.Report(n.Position, "other pods cannot resolve this name, because it is taken, a variable or not "+
-			"one DNS label: let them use %s", importer.Subject(s.name))
+	cause := "another service has it, or this one has too many"
+
+	switch {
+	case s.result.HasPlaceholder(name):
+		cause = "its variable has no value"
+	case s.addAlias(name):
+		return
+	case api.CheckAlias(strings.ToLower(name)) != nil:
+		cause = "an alias is one DNS label, without dots"
 	}
+
+	s.result.Report(n.Position, "other pods cannot resolve this name, because %s: let them use %s",
+		cause, importer.Subject(s.name))
 }
 
 func (s *service) readHostname() {
@@ -336,7 +345,7 @@ func (s *service) addRoutes() {
 		s.result.Add(s.node.Position, route)
 
 		// Only the namespace default may claim hosts from the start.
-		if s.Namespace != "" && s.Namespace != "default" {
+		if s.Namespace != "" && s.Namespace != "default" && !s.CreatesNamespace {
 			s.result.Report(s.node.Position, "the plan warns until namespace %s may claim the host %s: "+
 				"add it to powers.hosts there", s.Namespace, wanted.Host)
 		}

@@ -26,6 +26,8 @@ type File = importer.File
 type Options struct {
 	// Namespace is the namespace of objects that name none. The default is "default".
 	Namespace string
+	// CreatesNamespace adds that namespace, as a Namespace object in the input would.
+	CreatesNamespace bool
 }
 
 // Import translates manifests. Its error has a line with the position of each invalid value.
@@ -35,6 +37,11 @@ func Import(files []File, options Options) (*importer.Result, error) {
 		namespace: cmp.Or(options.Namespace, defaultNamespace),
 		byID:      map[id]*object{},
 		passwords: map[string]string{},
+	}
+
+	if options.CreatesNamespace {
+		manifest := fmt.Sprintf("{apiVersion: v1, kind: Namespace, metadata: {name: %q}}", options.Namespace)
+		files = append([]File{{Name: "--create-namespace", Data: []byte(manifest)}}, files...)
 	}
 
 	for _, file := range files {

@@ -19,6 +19,8 @@ type composeOptions struct {
 	profiles []string
 	jobs     []string
 	routes   []string
+
+	createsNamespace bool
 }
 
 func newComposeCommand(env *cli.Env) *cobra.Command {
@@ -50,6 +52,7 @@ printed. The command needs no cluster, and ignores the variables of your shell.`
 
 			project.Dir = dir.FS()
 			project.Namespace = env.Cluster.NamespaceFlag()
+			project.CreatesNamespace = opts.createsNamespace
 
 			result, err := compose.Import(project)
 			if err != nil {
@@ -65,6 +68,7 @@ printed. The command needs no cluster, and ignores the variables of your shell.`
 	f.StringSliceVar(&opts.profiles, "profile", nil, "also import the services of this profile, or * for all")
 	f.StringSliceVar(&opts.jobs, "job", nil, "import this service as a job, because it is meant to end")
 	f.StringArrayVar(&opts.routes, "route", nil, "publish a service with HTTPS, as <service>[:<port>]=<host>")
+	addNamespaceFlag(env, cmd, &opts.createsNamespace)
 
 	return cmd
 }

@@ -2,6 +2,7 @@
 package importing
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -21,6 +22,19 @@ func Command(env *cli.Env) *cobra.Command {
 	cmd.AddCommand(newComposeCommand(env), newKubernetesCommand(env))
 
 	return cmd
+}
+
+// addNamespaceFlag adds --create-namespace to a command.
+func addNamespaceFlag(env *cli.Env, cmd *cobra.Command, creates *bool) {
+	cmd.Flags().BoolVar(creates, "create-namespace", false, "also print the namespace that --namespace names")
+
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		if name := env.Cluster.NamespaceFlag(); *creates && (name == "" || name == "default") {
+			return errors.New("--create-namespace needs the name of a new namespace: add --namespace NAME")
+		}
+
+		return nil
+	}
 }
 
 // printResult prints the configuration to the output, and the findings to the errors.

@@ -11,7 +11,9 @@ import (
 )
 
 func newKubernetesCommand(env *cli.Env) *cobra.Command {
-	return &cobra.Command{
+	var options kubernetes.Options
+
+	cmd := &cobra.Command{
 		Use:     "kubernetes <file|directory|->…",
 		Aliases: []string{"k8s"},
 		Short:   "Translate Kubernetes manifests into Terraform configuration",
@@ -19,8 +21,8 @@ func newKubernetesCommand(env *cli.Env) *cobra.Command {
 all below it, and - is standard input. --namespace applies to objects that name none.
 
 Each key without a counterpart is reported on standard error, with its line and what to
-do. Read the findings with SECURITY first. Secrets become variables, and their values are
-not printed. The command needs no cluster.`,
+do. Those with DATA and SECURITY come first. Secrets become variables, and their values
+are not printed. The command needs no cluster.`,
 		Example: `  clusterd import kubernetes manifests/ > main.tf
   helm template shop ./chart | clusterd import kubernetes - > main.tf`,
 		Args: cobra.MinimumNArgs(1),
@@ -36,7 +38,9 @@ not printed. The command needs no cluster.`,
 				files = append(files, found...)
 			}
 
-			result, err := kubernetes.Import(files, kubernetes.Options{Namespace: env.Cluster.NamespaceFlag()})
+			options.Namespace = env.Cluster.NamespaceFlag()
+
+			result, err := kubernetes.Import(files, options)
 			if err != nil {
 				return err
 			}
@@ -44,6 +48,10 @@ not printed. The command needs no cluster.`,
 			return printResult(env, result)
 		},
 	}
+
+	addNamespaceFlag(env, cmd, &options.CreatesNamespace)
+
+	return cmd
 }
 
 func readManifests(env *cli.Env, path string) ([]kubernetes.File, error) {
