@@ -64,8 +64,11 @@ func (r *Result) announceNamespace(o api.Any) {
 
 	first := r.module.Objects[slices.IndexFunc(r.module.Objects, isInNamespace)]
 	if first == o && name != "default" && !r.Has(api.Namespaces.Ref("", name)) {
-		r.Report(r.positions[o.Ref()],
-			"namespace %s must exist before the apply: to let the configuration create it, add --create-namespace", name)
+		r.Report(
+			r.positions[o.Ref()],
+			"namespace %s must exist before the apply: to let the configuration create it, add --create-namespace",
+			name,
+		)
 	}
 }
 

@@ -89,17 +89,19 @@ func (s PodSpec) Validate() error {
 // WithDefaults returns s. The template of a pod already has its defaults.
 func (s PodSpec) WithDefaults() PodSpec { return s }
 
-// ChooseHostname returns the host name of the pod with the given name. Without a declared one, pods of a stateful
-// app have the name of their ordinal, which stays when they are replaced.
-func (s PodSpec) ChooseHostname(name string) string {
-	switch {
-	case s.Hostname != "":
-		return s.Hostname
-	case s.Ordinal == nil:
-		return name
+// Member returns the name of the pod's ordinal, such as db-0, or "" if its app is not stateful.
+func (s PodSpec) Member() string {
+	if s.Ordinal == nil {
+		return ""
 	}
 
 	return OrdinalName(s.App, *s.Ordinal)
+}
+
+// ChooseHostname returns the host name of the pod with the given name. Without a declared one, pods of a stateful
+// app have the name of their ordinal, which stays when they are replaced.
+func (s PodSpec) ChooseHostname(name string) string {
+	return cmp.Or(s.Hostname, s.Member(), name)
 }
 
 // Phase is the phase of a pod's lifecycle. It never goes back.

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
@@ -114,4 +115,11 @@ func renderHosts(name, ip string) string {
 // renderResolvConf returns /etc/resolv.conf of a pod.
 func renderResolvConf(namespace string) string {
 	return dns.ResolvConf(namespace, network.DefaultGateway)
+}
+
+// Adopt lets a pod that the previous agent has started resolve its own names.
+func (n podNetwork) Adopt(p *api.Pod, ip string) {
+	if address, err := netip.ParseAddr(ip); err == nil && !api.Deref(p.Spec.HostNetwork) {
+		n.resolver.AddPod(dns.Pod{UID: p.Meta.UID, Workload: api.WorkloadOf(p), Member: p.Spec.Member()}, address)
+	}
 }

@@ -140,17 +140,12 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 
 	w.mounted = mounted
 
-	member := ""
-	if ordinal := w.pod.Spec.Ordinal; ordinal != nil {
-		member = api.OrdinalName(w.pod.Spec.App, *ordinal)
-	}
-
 	return w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
 		Hostname:     w.pod.Spec.ChooseHostname(w.pod.Meta.Name),
 		HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
 		Sysctls:      w.pod.Spec.Sysctls,
 		Workload:     api.WorkloadOf(&w.pod),
-		Member:       member,
+		Member:       w.pod.Spec.Member(),
 		IsRestricted: w.pod.Spec.Restricted,
 		HadAddress:   w.observed.IP != "" || w.pod.Status.IP != "",
 

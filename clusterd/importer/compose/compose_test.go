@@ -511,12 +511,15 @@ func TestRestartPoliciesAreKeptOrReported(t *testing.T) {
 	}
 }
 
-func TestAnAppWaitsForTheHealthOfAnotherOnlyIfComposeDoes(t *testing.T) {
+func TestAnAppWaitsForTheHealthOfAnotherUnlessTheyMayBePeers(t *testing.T) {
 	const others = `migrate: {image: a}, plain: {image: a},
+db: {image: db, healthcheck: {test: x}, volumes: [/data]}, member: {image: a, healthcheck: {test: x}, volumes: [/data]},
 peer: {image: a, healthcheck: {test: x}, depends_on: {migrate: {condition: service_completed_successfully}}},`
 
 	for dependencies, want := range map[string]string{
 		"[plain]":                              "clusterd_app.plain",
+		"[db]":                                 "clusterd_app.db",
+		"[member, plain]":                      "clusterd_app.plain",
 		"[peer]":                               "clusterd_job.migrate",
 		"{peer: {condition: service_healthy}}": "clusterd_app.peer",
 	} {
@@ -525,6 +528,13 @@ peer: {image: a, healthcheck: {test: x}, depends_on: {migrate: {condition: servi
 		if want := "depends_on = [clusterd_service.web, " + want + "]"; !strings.Contains(config, want) {
 			t.Errorf("%s: got %s\nwant it to contain %s", dependencies, config, want)
 		}
+	}
+}
+
+func TestADatabaseWithoutAHealthCheckIsReported(t *testing.T) {
+	_, findings := importServices(t, "db: {image: db, volumes: [/data]}, web: {image: a, depends_on: [db]}", nil)
+	if !strings.Contains(findings, "add a healthcheck to db") {
+		t.Errorf("got\n%s\nwant a finding about the health check", findings)
 	}
 }
 

@@ -384,12 +384,19 @@ func (s *service) addDependencies() {
 
 		isVisited[d] = true
 
-		// Terraform can only wait for an app's health. That may need this app, as in a quorum, so unless Compose
-		// waits for it, too, both start together.
-		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob {
+		// Terraform can only wait for an app's health. That may need this app, as in a quorum, so both start together,
+		// unless Compose waits for it too, or it is a database for this one.
+		isDatabase := d.spec.WritesData() && d.spec.Image != s.spec.Image && !d.isJob
+		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob && !isDatabase {
 			next = append(next, d.dependencies...)
-		} else {
-			s.result.DependOn(s.ref(), d.ref())
+			continue
+		}
+
+		s.result.DependOn(s.ref(), d.ref())
+
+		if isDatabase && d.spec.Health == nil {
+			s.result.Report(d.node.Position, "add a healthcheck to %s: without one, a release that changes it and its "+
+				"clients fails if they exit while it starts", importer.Subject(d.node.Name))
 		}
 	}
 }

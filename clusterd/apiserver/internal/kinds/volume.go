@@ -312,7 +312,9 @@ func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool,
 	}
 
 	if pod := findVolumeUser(t, v, anyUser); pod != "" {
-		return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: stop its app or job first", pod).
+		const advice = "first stop its app or job, or remove the mount; if one apply does both, use -target for the app"
+
+		return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: %s", pod, advice).
 			BlockedBy(api.BlockedInUse, api.Pods.Ref(v.Meta.Namespace, pod))
 	}
 
