@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -92,9 +91,6 @@ func (n *Network) findFreeAddress() (netip.Addr, bool) {
 
 	return ip, false
 }
-
-// Adopt does nothing, because simulated pods resolve no names.
-func (*Network) Adopt(*api.Pod, string) {}
 
 // Teardown releases the address of a pod.
 func (n *Network) Teardown(_ context.Context, uid string) error {

@@ -29,6 +29,9 @@ func (n *Node) openAgent() error {
 		}
 	}
 
+	checkpoints := pod.CheckpointDirs{Disk: n.cfg.dataPath("pods"), Memory: checkpointsDir}
+	n.restoreOwnNames(checkpoints)
+
 	requests := maintenance.NewQueue(maintenance.Node, n.cfg.RunDir)
 	if err := requests.RecordStart(); err != nil {
 		n.log.Warn("start not recorded", "error", err)
@@ -68,7 +71,7 @@ func (n *Node) openAgent() error {
 		Drivers:  n.drivers,
 		Prober:   probe.Dialer{},
 		Lease:    agent.Lease{Path: n.cfg.runPath("lease")},
-		Store:    pod.CheckpointDirs{Disk: n.cfg.dataPath("pods"), Memory: checkpointsDir},
+		Store:    checkpoints,
 		Logs:     n.cfg.dataPath("logs"),
 		Contents: n.cfg.dataPath("contents"),
 		Files: &pod.Files{

@@ -117,9 +117,13 @@ func renderResolvConf(namespace string) string {
 	return dns.ResolvConf(namespace, network.DefaultGateway)
 }
 
-// Adopt lets a pod that the previous agent has started resolve its own names.
-func (n podNetwork) Adopt(p *api.Pod, ip string) {
-	if address, err := netip.ParseAddr(ip); err == nil && !api.Deref(p.Spec.HostNetwork) {
-		n.resolver.AddPod(dns.Pod{UID: p.Meta.UID, Workload: api.WorkloadOf(p), Member: p.Spec.Member()}, address)
+// restoreOwnNames lets the pods of the previous agent resolve their own names from the resolver's first answer on.
+// Their next Setup waits for a server.
+func (n *Node) restoreOwnNames(checkpoints pod.CheckpointStore) {
+	for _, p := range pod.ListSavedPods(checkpoints) {
+		address, err := netip.ParseAddr(p.Status.IP)
+		if err == nil && !api.Deref(p.Spec.HostNetwork) && !p.Status.Phase.HasEnded() {
+			n.resolver.AddPod(dns.Pod{UID: p.Meta.UID, Workload: api.WorkloadOf(p), Member: p.Spec.Member()}, address)
+		}
 	}
 }

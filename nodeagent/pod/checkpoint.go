@@ -35,6 +35,22 @@ type CheckpointStore interface {
 	Delete(uid string) error
 }
 
+// ListSavedPods returns the pods of the checkpoints, with the status that they last had on this node. It leaves out
+// what it cannot read, which the Manager reports.
+func ListSavedPods(store CheckpointStore) (pods []*api.Pod) {
+	saved, _ := store.Load()
+
+	for _, data := range saved {
+		var c checkpoint
+		if err := json.Unmarshal(data, &c); err == nil {
+			c.Pod.Status = c.Record.Status
+			pods = append(pods, &c.Pod)
+		}
+	}
+
+	return pods
+}
+
 // saveCheckpoint writes the checkpoint if it has changed. A failure is logged: the pod runs anyway.
 func (w *worker) saveCheckpoint() {
 	if err := w.writeCheckpoint(); err != nil {

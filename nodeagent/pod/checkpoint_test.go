@@ -40,6 +40,23 @@ func TestCheckpointDirs(t *testing.T) {
 	}
 }
 
+func TestSavedPodsHaveTheAddressOfTheirRecord(t *testing.T) {
+	d := CheckpointDirs{Disk: t.TempDir(), Memory: t.TempDir()}
+
+	for uid, data := range map[string]string{
+		"a": `{"pod": {"meta": {"uid": "a"}}, "record": {"status": {"ip": "10.244.0.2"}}}`,
+		"b": "damaged",
+	} {
+		if err := d.Save(uid, []byte(data)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if got := ListSavedPods(d); len(got) != 1 || got[0].Status.IP != "10.244.0.2" {
+		t.Errorf("got %+v, want only pod a with its address", got)
+	}
+}
+
 func TestVolatileCheckpointLastsUntilAReboot(t *testing.T) {
 	d := CheckpointDirs{Disk: t.TempDir(), Memory: t.TempDir()}
 	reboot := func(string, []byte) error { return os.RemoveAll(d.Memory) }

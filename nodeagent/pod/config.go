@@ -42,9 +42,6 @@ type Network interface {
 	// node's address. The error is a runtime.SettingError if the kernel refuses a
 	// parameter.
 	Setup(ctx context.Context, uid string, spec SandboxSpec) (Sandbox, error)
-	// Adopt announces a pod of the previous agent with its address, or "". Its containers may run long before the
-	// next Setup.
-	Adopt(p *api.Pod, ip string)
 	// Teardown removes a pod's sandbox. A missing sandbox is not an error.
 	Teardown(ctx context.Context, uid string) error
 	// List returns the UIDs of the pods that have a sandbox.

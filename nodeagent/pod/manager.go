@@ -220,8 +220,6 @@ func (m *Manager) restoreCheckpoints() {
 			continue
 		}
 
-		m.cfg.Network.Adopt(&c.Pod, c.Record.Status.IP)
-
 		w := newWorker(&m.cfg, m.startSlots, c.Pod, c.Record)
 		w.saved = b
 		w.observed.HoldStarts = true
