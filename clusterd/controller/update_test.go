@@ -353,11 +353,11 @@ func TestFailureBudget(t *testing.T) {
 }
 
 // crashFor ends each container of the node as soon as it runs, as a program does whose database is not up yet.
-func (node *simulatedNode) crashFor(duration time.Duration) {
+func (node *simulatedNode) crashFor(duration time.Duration, code int) {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		runs, _ := node.Runtime.List(node.tc.ctx) // the runtime is not broken
 		for _, run := range runs {
-			node.Runtime.Crash(run.ID, 1)
+			node.Runtime.Crash(run.ID, code)
 		}
 	}
 }
@@ -368,6 +368,7 @@ func TestInitialGracePeriodToleratesExitsOnlyUntilTheAppIsHealthy(t *testing.T) 
 	for name, c := range map[string]struct {
 		before, spec string
 		pull, exits  time.Duration
+		succeeds     bool // the program exits with code 0
 		want         api.RolloutPhase
 	}{
 		"by default":         {spec: `"replicas":1`, exits: 20 * time.Second, want: api.RolloutFailed},
@@ -375,6 +376,7 @@ func TestInitialGracePeriodToleratesExitsOnlyUntilTheAppIsHealthy(t *testing.T) 
 		"stateful":           {spec: grace + `,"stateful":{}`, exits: 115 * time.Second, want: api.RolloutComplete},
 		"after a slow pull":  {spec: grace, pull: 4 * time.Minute, exits: 350 * time.Second, want: api.RolloutComplete},
 		"beyond the period":  {spec: grace, exits: 3 * time.Minute, want: api.RolloutFailed},
+		"after its work":     {spec: grace, exits: 20 * time.Second, succeeds: true, want: api.RolloutFailed},
 		"in a later rollout": {before: grace, spec: grace, exits: 20 * time.Second, want: api.RolloutRolledBack},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -388,8 +390,13 @@ func TestInitialGracePeriodToleratesExitsOnlyUntilTheAppIsHealthy(t *testing.T) 
 					tc.rollOut("web", `{"image":"app:1",`+c.before+`}`, time.Minute)
 				}
 
+				code := 1
+				if c.succeeds {
+					code = 0
+				}
+
 				generation := tc.applyApp("web", `{"image":"app:2",`+c.spec+`}`)
-				node.crashFor(c.exits)
+				node.crashFor(c.exits, code)
 
 				ro := tc.waitForRollout("web", generation, 2*time.Minute)
 				if c.want == api.RolloutComplete {

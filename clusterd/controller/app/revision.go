@@ -119,10 +119,10 @@ func (r revisions) isTolerated(pod *api.Pod) bool {
 }
 
 // findCrash returns the time of the last exit of a pod in a crash loop, by the clock of its node. It is zero for
-// other pods, also for those that lack memory or cannot start, because waiting does not help them.
+// other pods, also for those that lack memory, cannot start or have finished their work: waiting does not help them.
 func findCrash(pod *api.Pod) time.Time {
 	fatal := api.Deref(pod.Status.Fatal)
-	if fatal.Reason != api.ReasonCrashLoop {
+	if fatal.Reason != api.ReasonCrashLoop || api.Deref(fatal.ExitCode) == 0 {
 		return time.Time{}
 	}
 
