@@ -114,6 +114,13 @@ groups:
         annotations:
           summary: App {{ $labels.app }} in {{ $labels.namespace }} has no ready pod.
           fix: Run "clusterd why app/{{ $labels.app }} -n {{ $labels.namespace }}".
+      - alert: AppHasNoPrimary
+        expr: max by (namespace, app) (clusterd_app_has_primary) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No member of app {{ $labels.app }} in {{ $labels.namespace }} is the primary.
+          fix: Run "clusterd why app/{{ $labels.app }} -n {{ $labels.namespace }}".
       - alert: PodPending
         expr: kube_pod_status_phase{phase="Pending"} == 1
         for: 10m

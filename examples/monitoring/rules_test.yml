@@ -95,6 +95,19 @@ tests:
             exp_annotations:
               summary: The last rollout of app api in shop failed.
               fix: Run "clusterd why app/api -n shop".
+  - name: AppHasNoPrimary
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_app_has_primary{namespace="shop",app="db"}', values: '0x30' }
+      - { series: 'clusterd_app_has_primary{namespace="shop",app="cache"}', values: '1x30' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: AppHasNoPrimary
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, app: db }
+            exp_annotations:
+              summary: No member of app db in shop is the primary.
+              fix: Run "clusterd why app/db -n shop".
   - name: AppNotAvailable
     interval: 1m
     input_series:

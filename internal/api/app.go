@@ -92,6 +92,7 @@ func (s AppSpec) Validate() error {
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateCount())
 	errs.Add("", s.validateParts())
+	errs.Add("", s.validatePrimary(s.Stateful != nil))
 	errs.Add("access", s.Access.validate(s.HostNetwork))
 
 	if s.Driver.ServesNode() && !Deref(s.PerNode) {

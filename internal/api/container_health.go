@@ -27,6 +27,7 @@ type Health struct {
 	Start       *Check            `json:"start,omitempty" doc:"Check that must succeed once before the other checks begin. If it reaches its threshold of failures, the container is restarted."`
 	Ready       *Check            `json:"ready,omitempty" doc:"Check that replaces the one above for readiness: whether the container gets requests."`
 	Live        *Check            `json:"live,omitempty" doc:"Check that replaces the one above for liveness: whether the container is restarted."`
+	Primary     *Check            `json:"primary,omitempty" doc:"Only for the main container of a stateful app: check that passes in the member that is the primary. Services can select by it, and rollouts replace the primary last. Its interval defaults to 1s. A timeout changes nothing."`
 }
 
 // Check is one way to check a container.
@@ -84,7 +85,7 @@ func (h Health) validate(ports map[string]Port) error {
 
 	errs.Add("grace_period", h.GracePeriod.Check(0, 24*time.Hour))
 
-	for name, c := range map[string]*Check{"start": h.Start, "ready": h.Ready, "live": h.Live} {
+	for name, c := range map[string]*Check{"start": h.Start, "ready": h.Ready, "live": h.Live, "primary": h.Primary} {
 		if c != nil {
 			in := *c
 			in.Port = cmp.Or(in.Port, h.Port)
@@ -183,6 +184,9 @@ const (
 	defaultCheckTimeout  Duration = "1s"
 )
 
+// defaultPrimaryInterval is short, because clients wait for the check after each failover.
+const defaultPrimaryInterval Duration = "1s"
+
 // withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
 // only the node knows the image.
 func (h Health) withDefaults() *Health {
@@ -196,6 +200,7 @@ func (h Health) withDefaults() *Health {
 	h.Start = h.Start.withDefaults(h, 30)
 	h.Ready = h.Ready.withDefaults(h, 3)
 	h.Live = h.Live.withDefaults(h, 3)
+	h.Primary = h.Primary.withDefaults(Health{Port: h.Port, Interval: defaultPrimaryInterval, Timeout: h.Timeout}, 3)
 
 	return &h
 }

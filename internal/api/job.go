@@ -86,6 +86,7 @@ func (s JobSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateParts())
+	errs.Add("", s.validatePrimary(false))
 	errs.Add("access", s.Access.validate(s.HostNetwork))
 
 	if s.Driver != nil {

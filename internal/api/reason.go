@@ -71,6 +71,7 @@ const ReasonUserNamespacesUnavailable Reason = "user_namespaces_unavailable"
 const (
 	ReasonWoken           Reason = "woken"            // the sleep of an app has ended
 	ReasonPodsCreated     Reason = "created"          // an app has created pods
+	ReasonPrimaryChanged  Reason = "primary_changed"  // another member of an app passes health.primary
 	ReasonPodReplaced     Reason = "replaced"         // an app replaces a pod that has ended or cannot run
 	ReasonScaled          Reason = "scaled"           // a rollout changes only the number of pods
 	ReasonRolloutStarted  Reason = "rollout_started"  // a rollout of another revision has started
@@ -133,6 +134,7 @@ const (
 	ReasonAppMissing  Reason = "app_missing"  // the app of the service does not exist
 	ReasonNoReplicas  Reason = "no_replicas"  // the app of the service has replicas = 0
 	ReasonPortMissing Reason = "port_missing" // a pod does not have a port of the service
+	ReasonRoleMissing Reason = "role_missing" // no ready pod has the role that a service selects
 
 	ReasonNotMounted Reason = "not_mounted" // no pod has mounted the volume yet, so it has no data
 	ReasonNodeLeft   Reason = "node_left"   // the node of a pod or volume has left the cluster

@@ -46,6 +46,7 @@ type ServiceSpec struct {
 	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections. A service with all_ports, or without ports, may exist before its app."`
 	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service with neither ports nor all_ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
 	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. In the pods of the app, the name of the service resolves to the pod itself. The service may be created before its app. Default: false."`
+	Pods     string                 `json:"pods,omitempty" doc:"Which ready pods get the connections. ready: all. primary: the one that passes health.primary of the app. standby: the others. Connections to a pod that loses this role are ended." enum:"ready,primary,standby" default:"ready"`
 	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
 	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
 	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
@@ -81,6 +82,12 @@ func (s ServiceSpec) Validate() error {
 	errs.Add("affinity", checkOneOf(s.Affinity, AffinityNone, AffinityClientIP))
 	errs.Add("", s.ExternalSpec.validate())
 	errs.Add("auth_for", checkEach(s.AuthFor, checkAuthFor))
+
+	errs.Add("pods", checkOneOf(s.Pods, PodsReady, PodsPrimary, PodsStandby))
+
+	if s.SelectsRole() && Deref(s.AllPorts) {
+		errs.Addf("pods", "cannot be %s with all_ports, which also uses pods that are not ready: list ports instead", s.Pods)
+	}
 
 	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {
 		errs.Addf("external_ipv6", "requires ipv6 = true")
@@ -194,6 +201,8 @@ func (s ServiceSpec) validatePorts() error {
 // allocates.
 func (s ServiceSpec) WithDefaults() ServiceSpec {
 	s.Affinity = cmp.Or(s.Affinity, AffinityNone)
+	s.Pods = cmp.Or(s.Pods, PodsReady)
+
 	for name, p := range s.Ports {
 		p.Protocol = cmp.Or(p.Protocol, "tcp")
 		s.Ports[name] = p
@@ -240,7 +249,7 @@ type ServiceStatus struct {
 	ObservedGeneration int64 `json:"observed_generation,omitempty" doc:"Generation of the spec that this status and the endpoints describe."`
 
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
-	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready or deleting. port_missing: at least one pod does not have a port of the service."`
+	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready, role_missing or deleting. port_missing: at least one pod does not have a port of the service."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
 
 	External ExternalStatus `json:"external,omitzero" doc:"External addresses and their node. Written only by the address controller."`
@@ -291,6 +300,7 @@ type EndpointsSpec struct {
 	Service   string     `json:"service,omitempty" doc:"Service in the same namespace."`
 	App       string     `json:"app,omitempty" doc:"App in the same namespace. Set instead of service for the DNS name of the app itself, which has no virtual IP address."`
 	Addresses []Endpoint `json:"addresses,omitempty" doc:"Pods of the slice."`
+	Excluded  []string   `json:"excluded,omitempty" doc:"Addresses of the pods that lack the role which the service selects. Nodes end its connections to them."`
 
 	Target EndpointsTarget `json:"target,omitzero" doc:"Only for a service: the app of the pods, with its access rules."`
 

@@ -126,6 +126,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		addRollout(&st.History[0])
 	}
 
+	x.addPrimary(a)
 	x.addMissing(st.Missing)
 	x.addCanary(a)
 	x.addRefused(st.Refused)
@@ -143,6 +144,27 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addMajority(a)
 
 	return x.Explanation
+}
+
+// addPrimary names the primary of an app, or reports that it has none.
+func (x *explanation) addPrimary(a *api.App) {
+	if a.Status.Primary != "" {
+		x.Summary += "; the primary is " + a.Status.Primary
+	}
+
+	if !api.LacksPrimary(a) {
+		return
+	}
+
+	x.Summary += "; no member is the primary"
+
+	if x.State == api.StateHealthy {
+		x.State = api.StateWaiting
+	}
+
+	x.addWarning(newCause(x.Ref, api.ReasonNoPrimary, "no member passes health.primary",
+		"The members elect the primary themselves. To see why they do not: "+
+			inNamespace("clusterd logs app/"+a.Meta.Name, a.Meta.Namespace)))
 }
 
 // addMajority warns if one node has most members of a stateful app.

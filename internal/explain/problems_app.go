@@ -137,7 +137,16 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	isFailing := tally.failing > 0 || isReplacing || blocker != ""
 	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
 
+	// An app that is new or has no ready member cannot have elected one yet.
+	hasBeenHealthy := st.LastHealthy() != nil
+
 	switch {
+	case api.LacksPrimary(a) && hasBeenHealthy && st.Ready > 0:
+		return appHealth{problem: &api.Problem{
+			Reason:  api.ReasonNoPrimary,
+			Message: "has no primary: no member passes health.primary",
+			Detail:  st.Message,
+		}}
 	case isFailing || (isShort && !isExplained):
 		cause := cmp.Or(blocker, tally.cause)
 		if isReplacing && tally.failing == 0 && cause != api.ReasonUnschedulable {

@@ -59,6 +59,10 @@ func TestListProblems(t *testing.T) {
 			`"status":{"node":"w1","data":{"size":"1Gi"},"backup":{` + backup + `}}`
 	}
 
+	elected := func(status string) string {
+		return `app db "effective":{"replicas":2,"health":{"primary":{}}},"status":{"ready":2,` + status + `}`
+	}
+
 	ready := pod("w2", `"ready":true`)
 	crashing := pod("w1", `"ready":true,"fatal":{"reason":"crash_loop","message":"PRIVATE"}`)
 	rolling := `"rollout":{"phase":"in_progress"}`
@@ -72,6 +76,9 @@ func TestListProblems(t *testing.T) {
 		"unavailable":   {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},
 		"pods not read": {[]string{app(`"ready":1`)}, "app_degraded"},
 		"all crash":     {[]string{app(`"ready":2`), crashing, crashing}, "app_unavailable:crash_loop"},
+		"no primary": {[]string{elected(`"history":[{"phase":"complete"}]`)}, "no_primary"},
+		"primary": {[]string{elected(`"history":[{"phase":"complete"}],"primary":"db-0"`)}, ""},
+		"first election": {[]string{elected(rolling)}, ""},
 		"hostile cause": {[]string{app(""), pod("w1", `"reason":"<!channel> PRIVATE"`)}, "app_unavailable"},
 		"no replicas":   {[]string{`app web "effective":{"replicas":0}`}, ""},
 		"sleeping":      {[]string{`app web "status":{"desired":0,"reason":"sleeping"}`}, ""},

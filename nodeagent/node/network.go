@@ -171,7 +171,7 @@ func (n *Node) openProxy() (err error) {
 	return nil
 }
 
-// openReaper creates the reaper of connections to dead nodes.
+// openReaper creates what ends the connections to dead nodes, and to pods that have lost their role.
 func (n *Node) openReaper() error {
 	table := connections.NewTable(n.network)
 
@@ -183,8 +183,12 @@ func (n *Node) openReaper() error {
 		Probe:  n.network.ProbeBriefly,
 		Log:    n.log.Named("connections"),
 	})
+	n.roles = connections.NewRoleEnforcer(table.EndThroughServices, n.log.Named("connections"))
+
 	n.networks.Subscribe(func(settings networkSettings) {
-		n.reaper.SetIPv6(mirror.NetworkOf(settings).Effective.IPv6Prefix())
+		prefix := mirror.NetworkOf(settings).Effective.IPv6Prefix()
+		n.reaper.SetIPv6(prefix)
+		n.roles.SetIPv6(prefix)
 	})
 
 	return nil

@@ -77,6 +77,7 @@ type Node struct {
 	firewall   *access.Firewall
 	proxy      *proxy.Proxy
 	reaper     *connections.Reaper
+	roles      *connections.RoleEnforcer
 	resolver   *dns.Server
 	announcer  *announce.Announcer
 	agent      *agent.Agent
@@ -132,13 +133,15 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 // running after that.
 func (n *Node) Run(ctx context.Context) error {
 	// The resolver precedes the proxy, which acknowledges the changes for both.
-	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.announcer, n.edge)
+	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log,
+		n.resolver, n.proxy, n.roles, n.announcer, n.edge)
 
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", n.networks),
 		daemon.WithName("network", n.network),
 		daemon.WithName("proxy", n.proxy),
 		daemon.WithName("dead connections", n.reaper),
+		daemon.WithName("roles", n.roles),
 		daemon.WithName("external addresses", n.announcer),
 		daemon.WithName("access groups", n.accessGroups),
 		daemon.WithName("access", n.firewall),

@@ -24,6 +24,9 @@ var errNotExecuted = errors.New("not executed")
 // errNoAnswer is the error of a check by HTTP, TCP or gRPC that has timed out.
 var errNoAnswer = errors.New("no answer")
 
+// errCommandTimeout is the error of a command that has timed out.
+var errCommandTimeout = errors.New("did not end")
+
 // runCheck runs one health check of a container in the background and records the result.
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
@@ -49,7 +52,7 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 
 	pod := w.pod
 	check := *plan.CheckOf(spec.Health, s.Arg)
-	mayBeBusy := w.record.Containers[s.Container].Healthy && target.PID != 0
+	mayBeBusy := w.record.Containers[s.Container].Healthy && target.PID != 0 && s.Arg != plan.CheckPrimary
 
 	w.async.Go(func() {
 		err := w.check(ctx, &pod, target, spec, check)
@@ -99,6 +102,12 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 
 	if errors.Is(result, errNotExecuted) {
 		w.log.Debug("health check not executed", "container", s.Container, "error", result)
+		return
+	}
+
+	// A slow primary keeps its role until another member claims it.
+	hasTimedOut := errors.Is(result, errNoAnswer) || errors.Is(result, errCommandTimeout)
+	if s.Arg == plan.CheckPrimary && hasTimedOut {
 		return
 	}
 
@@ -170,7 +179,7 @@ func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []stri
 
 	switch {
 	case err != nil && ctx.Err() == context.DeadlineExceeded:
-		return fmt.Errorf("%s: did not end within %s", text, timeout)
+		return fmt.Errorf("%s: %w within %s", text, errCommandTimeout, timeout)
 	case errors.Is(err, runtime.ErrCannotStart):
 		reason := sensitive.Mark(trimKind(err, runtime.ErrCannotStart)) // it quotes the command
 		return fmt.Errorf("%s: %w", text, &probe.RejectedError{Message: reason})

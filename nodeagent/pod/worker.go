@@ -108,6 +108,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 				Healthy:   c.Ready,
 				LastExit:  c.Last,
 				Start:     plan.CheckResults{Passed: c.Ready},
+				Primary:   plan.PrimaryRecord{Since: api.Deref(p.Status.Primary).Since},
 				Completed: init && c.State == api.ContainerExited && c.Last != nil && c.Last.Code == 0,
 			}
 		}

@@ -331,7 +331,7 @@ func (p *stateful) mustAvoidMembers(ordinal int) bool {
 }
 
 // stopOutdated stops outdated and evicted pods, so that new ones can take their ordinals. It starts
-// with pods that are not ready, and then takes the last ordinal first. At most parallel pods are
+// with pods that are not ready, and then takes the last ordinal first and the primary last. At most parallel pods are
 // not healthy at a time, and ready pods keep running while only minAvailable are ready, or surplus members leave.
 func (p *stateful) stopOutdated(parallel int) {
 	outdated := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < p.desired })
@@ -345,6 +345,11 @@ func (p *stateful) stopOutdated(parallel int) {
 
 	replaced := slices.Concat(outdated, evicted)
 	slices.SortFunc(replaced, compareLastFirst)
+
+	// The role then moves once, to a member that is already updated.
+	if i := slices.Index(replaced, api.FindPrimary(p.pods.all)); i >= 0 {
+		replaced = slices.Concat(replaced[:i], replaced[i+1:], replaced[i:i+1])
+	}
 
 	for _, pod := range slices.Concat(workload.Filter(replaced, isUnready), workload.Ready(replaced)) {
 		if parallel <= 0 {

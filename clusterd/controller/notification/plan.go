@@ -74,7 +74,7 @@ type topic struct {
 
 func topicOf(p api.Problem) topic {
 	switch p.Reason {
-	case api.ReasonAppDegraded, api.ReasonRolloutFailed:
+	case api.ReasonAppDegraded, api.ReasonNoPrimary, api.ReasonRolloutFailed:
 		return topic{p.Object, api.ReasonAppUnavailable}
 	case api.ReasonNodeNotReady:
 		return topic{p.Object, api.ReasonNodeDown}

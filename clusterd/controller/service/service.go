@@ -44,8 +44,10 @@ func planService(
 	hasAllPorts := api.Deref(svc.Effective.AllPorts)
 	needsFallback := hasAllPorts && !isSleeping && !slices.ContainsFunc(pods, api.AcceptsConnections)
 
+	selected, excluded := selectByRole(svc.Effective, pods)
+
 	wanted := map[string]api.Endpoint{}
-	for _, pod := range pods {
+	for _, pod := range selected {
 		isFallback := needsFallback && isRunning(pod)
 		if !isFallback && !isEndpoint(pod, isListed[pod.Meta.UID]) {
 			continue
@@ -77,10 +79,13 @@ func planService(
 		p.status.Reason, p.status.Message = describeNoEndpoints(svc, app, pods)
 	}
 
+	spec := newSliceSpec(svc, app, target)
+	spec.Excluded = excluded
+
 	p.updateSlices(sliceTemplate{
 		owner:  api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name),
 		labels: svc.Meta.Labels,
-		spec:   newSliceSpec(svc, app, target),
+		spec:   spec,
 		name:   func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
 	}, existing, wanted)
 
@@ -173,6 +178,8 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 		return api.ReasonSleeping, fmt.Sprintf("app %s is sleeping; the next request through a route wakes it", name)
 	case api.DesiredAwake(app) == 0:
 		return api.ReasonNoReplicas, fmt.Sprintf("app %s has replicas = 0", name)
+	case svc.Effective.SelectsRole() && slices.ContainsFunc(pods, api.AcceptsConnections):
+		return api.ReasonRoleMissing, describeMissingRole(svc.Effective.Pods, app)
 	case app.Status.Reason != "":
 		return api.ReasonPodsNotReady, fmt.Sprintf("no pod of app %s is ready: %s", name, app.Status.Message)
 	}
@@ -280,5 +287,6 @@ func listReachablePods(snap *reconcile.Snapshot, namespace, app string) []*api.P
 		return pods
 	}
 
-	return workload.Filter(pods, isReachable)
+	// No other pod can stand in for a primary, and an older claim must not count in its place.
+	return workload.Filter(pods, func(pod *api.Pod) bool { return isReachable(pod) || pod.Status.Primary != nil })
 }

@@ -44,6 +44,10 @@ func (p plan) String() string {
 			}
 		}
 
+		for _, ip := range s.Spec.Excluded {
+			fmt.Fprintf(&b, " excludes:%s", ip)
+		}
+
 		for _, name := range slices.Sorted(maps.Keys(s.Spec.WakePorts)) {
 			fmt.Fprintf(&b, " wakes:%d", s.Spec.WakePorts[name])
 		}

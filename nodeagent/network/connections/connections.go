@@ -1,7 +1,8 @@
 //go:build linux
 
 // Package connections ends TCP connections whose peer is gone. A machine without power sends no reset, so a program
-// that waits for its answer would wait for hours. Table is the mechanism, and Reaper applies it to dead nodes.
+// that waits for its answer would wait for hours. Table is the mechanism. Reaper applies it to dead nodes, and
+// RoleEnforcer to pods that are no longer the primary or a standby.
 package connections
 
 import (
@@ -26,6 +27,13 @@ type Namespaces interface {
 // Selector selects connections by their peer. The peer of a connection to a service is the pod behind it.
 type Selector func(peer netip.AddrPort) bool
 
+// ServiceSelector selects connections through services by the address that the client has used, and by their pod.
+type ServiceSelector func(frontend, pod netip.AddrPort) bool
+
+func (s Selector) ofServices() ServiceSelector {
+	return func(_, pod netip.AddrPort) bool { return s(pod) }
+}
+
 // Table has the TCP connections of a node and its pods. Use NewTable.
 type Table struct {
 	namespaces Namespaces
@@ -40,11 +48,27 @@ func NewTable(namespaces Namespaces) *Table {
 // End aborts the selected connections in both directions, and returns the number of their sockets. Programs that
 // wait on one get an error. Clients outside the node get a reset when they next send.
 func (t *Table) End(isSelected Selector) (ended int, err error) {
-	flows, err := t.listTranslated(isSelected)
+	flows, err := t.listTranslated(isSelected.ofServices())
 	if err != nil {
 		return 0, err
 	}
 
+	return t.end(isSelected, flows)
+}
+
+// EndThroughServices is End for connections through services. Direct ones to the same pods stay, such as those of
+// replication.
+func (t *Table) EndThroughServices(isSelected ServiceSelector) (ended int, err error) {
+	flows, err := t.listTranslated(isSelected)
+	if err != nil || len(flows) == 0 {
+		return 0, err
+	}
+
+	return t.end(func(netip.AddrPort) bool { return false }, flows)
+}
+
+// end aborts the sockets of the flows, and those whose peer is selected.
+func (t *Table) end(isSelected Selector, flows map[addresses]conntrack.Flow) (ended int, err error) {
 	remaining := map[uint64]bool{} // by inode
 
 	end := func() error {
@@ -73,7 +97,7 @@ func (t *Table) End(isSelected Selector) (ended int, err error) {
 // Verify makes the selected connections of pods send a packet. A peer that no longer has the connection answers
 // with a reset, which ends it. Intact connections are not affected.
 func (t *Table) Verify(isSelected Selector) error {
-	flows, err := t.listTranslated(isSelected)
+	flows, err := t.listTranslated(isSelected.ofServices())
 	if err != nil {
 		return err
 	}
@@ -96,7 +120,7 @@ type addresses struct{ local, remote netip.AddrPort }
 
 // listTranslated returns the connections through services to the selected peers. It leaves out unanswered ones,
 // which the service proxy sends to another pod.
-func (t *Table) listTranslated(isSelected Selector) (map[addresses]conntrack.Flow, error) {
+func (t *Table) listTranslated(isSelected ServiceSelector) (map[addresses]conntrack.Flow, error) {
 	var all []conntrack.Flow
 
 	err := t.withConntrack(func(c *conntrack.Conn) (err error) {
@@ -111,11 +135,12 @@ func (t *Table) listTranslated(isSelected Selector) (map[addresses]conntrack.Flo
 		peer := netip.AddrPortFrom(flow.TupleReply.IP.SourceAddress, flow.TupleReply.Proto.SourcePort)
 		isCandidate := flow.Status.DstNAT() && flow.Status.SeenReply() // Linux before 5.15 ignores the filter
 
-		if isCandidate && request.Proto.Protocol == unix.IPPROTO_TCP && isSelected(peer) {
-			client := addresses{
-				local:  netip.AddrPortFrom(request.IP.SourceAddress, request.Proto.SourcePort),
-				remote: netip.AddrPortFrom(request.IP.DestinationAddress, request.Proto.DestinationPort),
-			}
+		client := addresses{
+			local:  netip.AddrPortFrom(request.IP.SourceAddress, request.Proto.SourcePort),
+			remote: netip.AddrPortFrom(request.IP.DestinationAddress, request.Proto.DestinationPort),
+		}
+
+		if isCandidate && request.Proto.Protocol == unix.IPPROTO_TCP && isSelected(client.remote, peer) {
 			flows[client] = conntrack.Flow{Zone: flow.Zone, TupleOrig: request, TupleReply: flow.TupleReply}
 		}
 	}

@@ -16,6 +16,9 @@ const (
 	checkStart  = "start"
 	checkReady  = "ready"
 	checkLive   = "live"
+
+	// CheckPrimary tells whether the pod is the primary of its app. It is no verdict on health.
+	CheckPrimary = "primary"
 )
 
 // HealthOf returns the health checks of a container's run, or nil. In a member of a stateful app, the one-line check
@@ -26,7 +29,7 @@ func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Healt
 		return h
 	}
 
-	return &api.Health{GracePeriod: h.GracePeriod, Start: h.Start, Ready: h.Readiness(), Live: h.Live}
+	return &api.Health{GracePeriod: h.GracePeriod, Start: h.Start, Ready: h.Readiness(), Live: h.Live, Primary: h.Primary}
 }
 
 // CheckOf returns the declared check of a kind, or nil.
@@ -36,6 +39,8 @@ func CheckOf(h *api.Health, kind string) *api.Check {
 		return api.Deref(h).Start
 	case checkLive:
 		return h.Liveness()
+	case CheckPrimary:
+		return api.Deref(h).Primary
 	}
 
 	return h.Readiness()
@@ -89,6 +94,11 @@ type rejection interface {
 // interval. Within the grace period, live failures stay below a third of the threshold.
 // A program that has not answered yet has a grace period of at least startupTime.
 func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, at, startedAt time.Time) {
+	if kind == CheckPrimary {
+		c.addPrimaryResult(h.Primary, err, at)
+		return
+	}
+
 	_, isRejected := errors.AsType[rejection](err)
 	c.Answered = c.Answered || c.Healthy || isRejected || err == nil
 
@@ -117,6 +127,26 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 	}
 }
 
+// addPrimaryResult claims the role with the first success, and gives it up at the threshold of failures.
+func (c *ContainerRecord) addPrimaryResult(check *api.Check, err error, at time.Time) {
+	switch {
+	case err == nil:
+		c.Primary = PrimaryRecord{Since: orTime(c.Primary.Since, at.UTC())}
+	case c.Primary.Since.IsZero():
+	case c.Primary.Failures+1 < thresholdOf(check):
+		c.Primary.Failures++
+	default:
+		c.Primary = PrimaryRecord{}
+	}
+}
+
+// PrimaryRecord is the claim of the current run to be the primary. It is zero in a standby, whose failed checks so
+// change no checkpoint.
+type PrimaryRecord struct {
+	Since    time.Time `json:"since,omitzero"`
+	Failures int       `json:"failures,omitempty"` // in a row
+}
+
 func intervalsSince(c *api.Check, at, startedAt time.Time) int {
 	return 1 + int(at.Sub(startedAt)/max(c.Interval.D(), time.Millisecond))
 }
@@ -128,7 +158,7 @@ func (c ContainerRecord) hasStarted(h *api.Health) bool {
 
 // isAwaited reports whether the readiness of the container waits for a check of a kind.
 func (c ContainerRecord) isAwaited(kind string) bool {
-	return kind == checkStart || (kind != checkLive && !c.Healthy)
+	return kind == checkStart || (kind != checkLive && kind != CheckPrimary && !c.Healthy)
 }
 
 // IsEarlyCheck reports whether a check is one of the first, whose failure does not count because most
@@ -287,12 +317,12 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 		return
 	}
 
-	kinds := []string{checkReady, checkLive}
+	kinds := []string{checkReady, checkLive, CheckPrimary}
 	switch {
 	case !c.hasStarted(h):
 		kinds = []string{checkStart}
 	case kindOf(h, checkReady) == checkHealth:
-		kinds = []string{checkHealth}
+		kinds = []string{checkHealth, CheckPrimary}
 	}
 
 	for _, kind := range kinds {

@@ -41,6 +41,7 @@ func (r Record) Durable() Record {
 	r.WasReady = false
 	r.Status.Ready = false
 	r.Status.ReadyAt = time.Time{}
+	r.Status.Primary = nil
 	r.Status.Reason = ""
 	r.Status.Message = ""
 	r.Status.Containers = nil
@@ -53,6 +54,7 @@ func (r Record) Durable() Record {
 		c.Start = CheckResults{}
 		c.Ready = CheckResults{}
 		c.Live = CheckResults{}
+		c.Primary = PrimaryRecord{}
 		containers[name] = c
 	}
 
@@ -83,6 +85,8 @@ type ContainerRecord struct {
 	Start CheckResults `json:"start,omitzero"`
 	Ready CheckResults `json:"ready,omitzero"`
 	Live  CheckResults `json:"live,omitzero"`
+
+	Primary PrimaryRecord `json:"primary,omitzero"`
 
 	Termination Termination `json:"termination,omitzero"`
 }

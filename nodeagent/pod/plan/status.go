@@ -56,9 +56,21 @@ func (p *planner) updateStatus() {
 	}
 
 	p.setReady(ready)
+	p.updatePrimaryClaim()
 
 	if main := st.Containers[api.MainContainer]; main.State == api.ContainerRunning && st.StartedAt.IsZero() {
 		st.StartedAt = main.StartedAt
+	}
+}
+
+// updatePrimaryClaim reports the claim of the main container while that runs.
+func (p *planner) updatePrimaryClaim() {
+	st := &p.record.Status
+	st.Primary = nil
+
+	since := p.container(api.MainContainer).Primary.Since
+	if !since.IsZero() && st.Containers[api.MainContainer].State == api.ContainerRunning {
+		st.Primary = &api.PrimaryClaim{Since: since}
 	}
 }
 
@@ -103,6 +115,7 @@ func (s *state) isReady() bool {
 func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
 	st.Ready = false
+	st.Primary = nil
 	st.Reason = ""
 	st.Message = ""
 
@@ -157,6 +170,8 @@ func (p *planner) setReady(ready bool) {
 func (p *planner) reportReboot() {
 	st := &p.record.Status
 	st.Ready = false
+	st.Primary = nil
+
 	if st.Phase != api.PhaseStopping {
 		st.Reason = api.ReasonNodeRebooted
 		st.Message = "no container is running yet: " + rebootMessage

@@ -25,6 +25,8 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 		status.ReadyAt = correctReadyAt(status.ReadyAt, &pod.Status, t.Now)
 	}
 
+	status.Primary = admitPrimaryClaim(status.Primary, pod, t.Base().Revision)
+
 	if status.IP == "" || status.IP == pod.Status.IP {
 		return nil
 	}
@@ -38,6 +40,19 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 	}
 
 	return err
+}
+
+// admitPrimaryClaim returns the claim to store. Only a new one gets the current revision of the store, so that a node
+// cannot renew an outdated claim by repeating it.
+func admitPrimaryClaim(reported *api.PrimaryClaim, pod *api.Pod, revision int64) *api.PrimaryClaim {
+	switch stored := pod.Status.Primary; {
+	case reported == nil || !pod.Spec.ChecksPrimary():
+		return nil
+	case stored != nil && stored.Since.Equal(reported.Since):
+		return stored
+	}
+
+	return &api.PrimaryClaim{Since: reported.Since, Revision: revision}
 }
 
 // correctReadyAt returns since when a pod counts as ready. Rollouts compare that with the clock of a server, so

@@ -240,7 +240,7 @@ var appMetrics = map[string][]metric[*api.App]{
 	},
 }
 
-// rolloutMetrics have no counterpart in Kubernetes, which does not roll back.
+// rolloutMetrics have no counterpart in Kubernetes, which neither rolls back nor knows a primary.
 var rolloutMetrics = []metric[*api.App]{
 	{"clusterd_app_rollout_phase", "1 for the phase of the last rollout.", func(a *api.App, send sampler) {
 		if phase := a.Status.Rollout.Phase; phase != "" {
@@ -252,6 +252,15 @@ var rolloutMetrics = []metric[*api.App]{
 		"1 if the last change failed, and the previous version was restored.",
 		func(a *api.App, send sampler) {
 			send(number(a.Status.HasRolledBack()))
+		},
+	},
+	{
+		"clusterd_app_has_primary",
+		"1 if a member passes health.primary. Only for apps with that check, and with replicas.",
+		func(a *api.App, send sampler) {
+			if a.Effective.ChecksPrimary() && api.Desired(a) > 0 {
+				send(number(!api.LacksPrimary(a)))
+			}
 		},
 	},
 }

@@ -32,6 +32,7 @@ type simulation struct {
 	ofServer map[string]api.MaintenanceStatus // by name
 	app      api.App
 	force    bool
+	primaryOn string // the node that has a primary, instead of pods
 	verdicts map[api.MaintenanceAction]api.MaintenancePhase // how requests end; done by default
 	requests []string                                       // such as "w1 reboot"
 }
@@ -76,6 +77,10 @@ func (s *simulation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		"/v1/volumes": s.volumes,
 
 		"/v1/namespaces/shop/pods": s.pods,
+	}
+
+	if node := r.URL.Query().Get("node"); s.primaryOn != "" && node == s.primaryOn {
+		lists["/v1/pods"] = []*api.Pod{{Status: api.PodStatus{Primary: &api.PrimaryClaim{}}}}
 	}
 
 	var response any
@@ -334,6 +339,22 @@ func TestRebootRestoresTheNode(t *testing.T) {
 
 			s.want(s.reboot(time.Hour), "has rebooted", rebooted)
 			s.wantSpec(spec)
+		})
+	}
+}
+
+func TestRebootTakesTheNodeOfAPrimaryLast(t *testing.T) {
+	for _, c := range []struct{ primaryOn, want string }{
+		{"w1", "w2 check, w2 reboot, " + rebooted},
+		{"w2", rebooted + ", w2 check, w2 reboot"},
+	} {
+		simulate(t, func(_ *testing.T, s *simulation) {
+			s.primaryOn = c.primaryOn
+
+			got := s.run(time.Hour, "", func(ctx context.Context, o operator) error {
+				return rebootNodes(ctx, reboot{operator: o, deadline: downtime, timeout: downtime}, []string{"w1", "w2"})
+			})
+			s.want(got, "error: <nil>", c.want)
 		})
 	}
 }

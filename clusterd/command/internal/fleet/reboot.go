@@ -36,7 +36,7 @@ func NewRebootCommand(env *cli.Env) *cobra.Command {
 	var r reboot
 
 	cmd := &cobra.Command{
-		Use:   "reboot <node>",
+		Use:   "reboot <node>…",
 		Short: "Drain a node, reboot it, and wait until it takes pods again",
 		Long: `Drain a node, reboot it, and wait until it takes pods again.
 
@@ -45,21 +45,31 @@ cordoned or drained before stays so. A machine that is also a server reboots onl
 while all other servers are healthy. The command fails if a stateful app cannot spare
 its member on the node, unless you use --force.
 
+Several nodes reboot one at a time, those with the primary of an app last. The first
+failure stops the command.
+
 An interrupt before the reboot cancels the drain. After it, run the command again to
 resume: it does not reboot twice, unless the node was drained before.`,
 		Example: `  clusterd node reboot w2
-  clusterd node reboot w2 --deadline 1m`,
-		Args: cobra.ExactArgs(1),
+  clusterd node reboot w1 w2 w3 --deadline 1m`,
+		Args: cobra.MinimumNArgs(1),
 		RunE: env.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			_, name, err := env.FindObject(ctx, args, api.Nodes)
-			if err != nil {
-				return err
+			var names []string
+
+			for _, arg := range args {
+				_, name, err := env.FindObject(ctx, []string{arg}, api.Nodes)
+				if err != nil {
+					return err
+				}
+
+				if !slices.Contains(names, name) {
+					names = append(names, name)
+				}
 			}
 
 			r.operator = operator{Env: env, client: cl}
-			r.node = nodeNamed(name)
 
-			return r.run(ctx)
+			return rebootNodes(ctx, r, names)
 		}),
 	}
 
@@ -68,6 +78,64 @@ resume: it does not reboot twice, unless the node was drained before.`,
 	cmd.Flags().BoolVar(&r.force, "force", false, "stop members of stateful apps even if that costs their quorum")
 
 	return cmd
+}
+
+// rebootNodes reboots nodes one at a time, each with the settings of a reboot that has not started.
+func rebootNodes(ctx context.Context, settings reboot, names []string) error {
+	for len(names) > 0 {
+		next, err := settings.chooseNext(ctx, names) // anew, because each reboot may move a primary
+		if err != nil {
+			return err
+		}
+
+		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == next })
+
+		r := settings
+		r.node = nodeNamed(next)
+
+		switch err := r.run(ctx); {
+		case err != nil && len(names) > 0:
+			return fmt.Errorf("%w\nThese nodes have not rebooted either: %s", err, strings.Join(names, " "))
+		case err != nil:
+			return err
+		}
+	}
+
+	return nil
+}
+
+// chooseNext returns the node whose reboot was interrupted, or else the first one with the fewest primaries.
+func (o operator) chooseNext(ctx context.Context, names []string) (string, error) {
+	if len(names) == 1 {
+		return names[0], nil
+	}
+
+	primaries := map[string]int{}
+
+	for _, name := range names {
+		node, err := client.Of(o.client, api.Nodes).Get(ctx, "", name)
+		if err != nil {
+			return "", err
+		}
+
+		if api.Deref(node.Spec.Drain).Reboot != "" {
+			primaries[name] = -1
+			continue
+		}
+
+		pods, _, err := client.Of(o.client, api.Pods).List(ctx, "", client.By("node", name))
+		if err != nil {
+			return "", err
+		}
+
+		for _, pod := range pods {
+			if pod.Status.Primary != nil {
+				primaries[name]++
+			}
+		}
+	}
+
+	return slices.MinFunc(names, func(a, b string) int { return primaries[a] - primaries[b] }), nil
 }
 
 func (r *reboot) run(ctx context.Context) error {

@@ -1,0 +1,69 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Values of ServiceSpec.Pods.
+const (
+	PodsReady   = "ready"
+	PodsPrimary = "primary"
+	PodsStandby = "standby"
+)
+
+// SelectsRole reports whether the service selects its pods by health.primary.
+func (s ServiceSpec) SelectsRole() bool { return s.Pods == PodsPrimary || s.Pods == PodsStandby }
+
+// PrimaryClaim is the report of a node that a pod passes health.primary.
+type PrimaryClaim struct {
+	Since    time.Time `json:"since" doc:"Since when the check passes, by the clock of the node."`
+	Revision int64     `json:"revision,omitempty" doc:"Revision of the store when a server first saw the claim. It orders the claims of an app, whatever the clocks of the nodes say."`
+}
+
+// ChecksPrimary reports whether the pods have health.primary.
+func (t PodTemplate) ChecksPrimary() bool { return Deref(t.Health).Primary != nil }
+
+// FindPrimary returns the pod with the newest claim among those of one app, or nil. An older claim is outdated,
+// because its pod is paused or cut off. So is that of a dead node.
+func FindPrimary(pods []*Pod) *Pod {
+	claiming := slices.DeleteFunc(slices.Clone(pods), func(p *Pod) bool {
+		return p.Status.Primary == nil || p.Status.Phase.HasEnded() || p.Status.Reason == ReasonUnreachable
+	})
+	if len(claiming) == 0 {
+		return nil
+	}
+
+	return slices.MaxFunc(claiming, func(a, b *Pod) int {
+		return cmp.Or(
+			cmp.Compare(a.Status.Primary.Revision, b.Status.Primary.Revision),
+			a.Status.Primary.Since.Compare(b.Status.Primary.Since),
+			strings.Compare(a.Meta.Name, b.Meta.Name),
+		)
+	})
+}
+
+// LacksPrimary reports whether an app that should have a primary has none.
+func LacksPrimary(a *App) bool {
+	return a.Effective.ChecksPrimary() && Desired(a) > 0 && a.Status.Primary == ""
+}
+
+// validatePrimary rejects health.primary wherever it has no effect.
+func (t PodTemplate) validatePrimary(isStateful bool) error {
+	var errs Errors
+	if t.ChecksPrimary() && !isStateful {
+		errs.Add("health.primary", errors.New("is only for stateful apps: set stateful = {}, or remove it"))
+	}
+
+	for _, name := range sortedKeys(t.Sidecars) {
+		if Deref(t.Sidecars[name].Health).Primary != nil {
+			errs.Addf("sidecars."+keyPath(name)+".health.primary",
+				"is only for the main container: move it to health, whose port can be a number")
+		}
+	}
+
+	return errs.Err()
+}
