@@ -212,7 +212,12 @@ func (m *model) checkPods(p Plan, servingBefore int, hasEvictions bool) {
 
 	current := *m.app
 	current.Status = p.Status
-	if n := m.countServing(); update.Strategy != "recreate" && n < min(servingBefore, api.MinAvailable(&current)) {
+
+	// A member that the quorum needs stays after the deadline of a drain, and serves.
+	isKept := func(pod *api.Pod) bool { return pod.Spec.Ordinal != nil && m.isOverdue(pod) && !pod.Meta.IsDeleting() }
+
+	n := m.countServing() + len(workload.Filter(workload.Ready(m.pods), isKept))
+	if update.Strategy != "recreate" && n < min(servingBefore, api.MinAvailable(&current)) {
 		m.t.Fatalf("%d pods are ready after %d, want at least %d:\n%s", n, servingBefore, api.MinAvailable(&current), p)
 	}
 
