@@ -57,6 +57,11 @@ func buildHealthChecks(i int) string {
 		buildHealthCheck(i), buildHealthCheck(i+1), buildHealthCheck(i+2), buildHealthCheck(i+3))
 }
 
+// buildPrimaryCheck returns the attributes of an app with health.primary.
+func buildPrimaryCheck(i int) string {
+	return fmt.Sprintf(`{"stateful": {}, "health": {"exec": ["/up"], "primary": {%s}}}`, buildHealthCheck(i))
+}
+
 // containerAttributes has the attributes that all types of containers have.
 const containerAttributes = `
 	"command": ["/bin/it", "-v"], "args": ["--all"], "working_dir": "/srv", "env": {"LEVEL": "info", "PORT": 8080},
@@ -185,7 +190,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "secret": "db", "parameters": {"type": "gp3"}}}`,
 			`{"stateful": {"on_isolation": "keep", "order": "parallel"}, "mounts": {"/data": {"volume": "data", "size": "64Mi"}},
 				"init": {"first": {"mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}, "sidecars": {"log": {"image": "log:1", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}}`,
-			fmt.Sprintf(`{"stateful": {}, "health": {"tcp": true, "port": 80, "primary": {%s}}}`, buildHealthCheck(0)),
+			buildPrimaryCheck(0), buildPrimaryCheck(1), buildPrimaryCheck(2), buildPrimaryCheck(3),
 			`{"update": {"strategy": "recreate", "max_parallel": 2, "surge": 0, "min_available": 0, "healthy_for": "1s", "deadline": "1m", "initial_grace_period": "1m", "failure_budget": 1, "on_failure": "pause"}}`,
 			`{"update": {"max_parallel": "50%", "surge": "25%", "healthy_for": "0s"}}`,
 			`{"update": {"strategy": "rolling", "canary": 1, "auto_promote": "1s", "healthy_for": "0s"}}`,

@@ -24,17 +24,17 @@ const downtime = 3 * time.Minute
 type simulation struct {
 	t *testing.T
 
-	mu       sync.Mutex
-	nodes    map[string]*simulatedNode
-	servers  []*api.Server
-	pods     []*api.Pod // on each node
-	volumes  []*api.Volume
-	ofServer map[string]api.MaintenanceStatus // by name
-	app      api.App
-	force    bool
-	primaryOn string // the node that has a primary, instead of pods
-	verdicts map[api.MaintenanceAction]api.MaintenancePhase // how requests end; done by default
-	requests []string                                       // such as "w1 reboot"
+	mu        sync.Mutex
+	nodes     map[string]*simulatedNode
+	servers   []*api.Server
+	pods      []*api.Pod // on each node
+	volumes   []*api.Volume
+	ofServer  map[string]api.MaintenanceStatus // by name
+	app       api.App
+	force     bool
+	primaryOn string                                         // the node that has a primary, instead of pods
+	verdicts  map[api.MaintenanceAction]api.MaintenancePhase // how requests end; done by default
+	requests  []string                                       // such as "w1 reboot"
 }
 
 type simulatedNode struct {
