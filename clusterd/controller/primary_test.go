@@ -21,7 +21,7 @@ type database struct {
 
 func formatDatabase(release int) string {
 	return fmt.Sprintf(`{"image":"db:%d","replicas":3,"stateful":{"on_isolation":"keep"},"ports":{"sql":"5432"},
-		"placement":{"one_per":"node"},"health":{"tcp":true,"primary":{"exec":["is-primary"]}}}`, release)
+		"placement":{"one_per":"node"},"health":{"tcp":true,"primary":{"exec":["pg_isready"]}}}`, release)
 }
 
 func runDatabase(t *testing.T, test func(database)) {

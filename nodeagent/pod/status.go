@@ -221,7 +221,12 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored 
 	w.log.Log(level, "pod status not written; retrying", "error", err)
 }
 
+// encodeStatus returns the part of a status that the agent decides, for comparisons.
 func encodeStatus(st api.PodStatus) []byte {
+	if st.Primary != nil {
+		st.Primary = &api.PrimaryClaim{Since: st.Primary.Since}
+	}
+
 	b, err := json.Marshal(st)
 	if err != nil {
 		panic(err) // every API type can be encoded
