@@ -27,11 +27,11 @@ type PrimaryClaim struct {
 // ChecksPrimary reports whether the pods have health.primary.
 func (t PodTemplate) ChecksPrimary() bool { return Deref(t.Health).Primary != nil }
 
-// FindPrimary returns the pod with the newest claim among those of one app, or nil. An older claim is outdated,
-// because its pod is paused or cut off. So is that of a dead node.
-func FindPrimary(pods []*Pod) *Pod {
+// findNewestClaim returns the pod with the newest claim among those of one app, or nil. An older claim is outdated,
+// because its pod is paused or cut off.
+func findNewestClaim(pods []*Pod) *Pod {
 	claiming := slices.DeleteFunc(slices.Clone(pods), func(p *Pod) bool {
-		return p.Status.Primary == nil || p.Status.Phase.HasEnded() || p.Status.Reason == ReasonUnreachable
+		return p.Status.Primary == nil || p.Status.Phase.HasEnded()
 	})
 	if len(claiming) == 0 {
 		return nil
@@ -46,9 +46,48 @@ func FindPrimary(pods []*Pod) *Pod {
 	})
 }
 
-// LacksPrimary reports whether an app that should have a primary has none.
-func LacksPrimary(a *App) bool {
-	return a.Effective.ChecksPrimary() && Desired(a) > 0 && a.Status.Primary == ""
+// FindPrimary returns the pod with the newest claim among those of one app. It returns nil if there is none, or if its
+// node is dead.
+func FindPrimary(pods []*Pod) *Pod {
+	if newest := findNewestClaim(pods); newest != nil && newest.Status.Reason != ReasonUnreachable {
+		return newest
+	}
+
+	return nil
+}
+
+// SelectPods returns those pods of its app that have the role of the service, and the sorted addresses of those that
+// certainly lack it. A pod without the check is in neither. Nor is the primary of a dead node until another member takes
+// over, because only the servers may have lost that node.
+func (s ServiceSpec) SelectPods(pods []*Pod) (selected []*Pod, excluded []string) {
+	if !s.SelectsRole() {
+		return pods, nil
+	}
+
+	newest := findNewestClaim(pods)
+	primary := FindPrimary(pods)
+
+	for _, pod := range pods {
+		hasRole := pod == primary
+		lacksRole := pod != newest
+
+		if s.Pods == PodsStandby {
+			hasRole = pod.Status.Primary == nil
+			lacksRole = pod == newest
+		}
+
+		switch {
+		case !pod.Spec.ChecksPrimary():
+		case hasRole:
+			selected = append(selected, pod)
+		case lacksRole && pod.Status.IP != "" && !pod.Status.Phase.HasEnded():
+			excluded = append(excluded, pod.Status.IP)
+		}
+	}
+
+	slices.Sort(excluded)
+
+	return selected, excluded
 }
 
 // validatePrimary rejects health.primary wherever it has no effect.

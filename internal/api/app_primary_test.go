@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestRolesAreRejectedWhereTheyHaveNoEffect(t *testing.T) {
@@ -32,6 +33,53 @@ func TestRolesAreRejectedWhereTheyHaveNoEffect(t *testing.T) {
 
 		if got := fmt.Sprint(c.spec.Validate()); !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %s, want %s", c.fields, got, c.want)
+		}
+	}
+}
+
+func TestOnlyEvidenceExcludesAPodFromARole(t *testing.T) {
+	// A pod is a letter: s is a standby, o has an old claim, N the newest, D the newest on a dead node, u no check.
+	newPod := func(letter rune) *Pod {
+		pod := &Pod{Status: PodStatus{IP: string(letter)}}
+		pod.Spec.Health = &Health{Primary: &Check{}}
+
+		switch letter {
+		case 'o':
+			pod.Status.Primary = &PrimaryClaim{Revision: 5, Since: time.Unix(99, 0)} // its clock is ahead
+		case 'N':
+			pod.Status.Primary = &PrimaryClaim{Revision: 9}
+		case 'D':
+			pod.Status.Primary = &PrimaryClaim{Revision: 9}
+			pod.Status.Reason = ReasonUnreachable
+		case 'u':
+			pod.Spec.Health = nil
+		}
+
+		return pod
+	}
+
+	for _, c := range []struct{ role, pods, selected, excluded string }{
+		{PodsPrimary, "soN", "N", "os"},
+		{PodsStandby, "soN", "s", "N"},
+		{PodsPrimary, "soD", "", "os"},
+		{PodsPrimary, "su", "", "s"},
+		{PodsStandby, "su", "s", ""},
+		{PodsReady, "soNu", "soNu", ""},
+	} {
+		var pods []*Pod
+		for _, letter := range c.pods {
+			pods = append(pods, newPod(letter))
+		}
+
+		selected, excluded := ServiceSpec{Pods: c.role}.SelectPods(pods)
+
+		got := ""
+		for _, pod := range selected {
+			got += pod.Status.IP
+		}
+
+		if got != c.selected || strings.Join(excluded, "") != c.excluded {
+			t.Errorf("%s of %s: got %q and excluded %v, want %q and %q", c.role, c.pods, got, excluded, c.selected, c.excluded)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func (h Health) validate(ports map[string]Port) error {
 	var errs Errors
 
 	own := h.check()
-	hasOtherChecks := h.Start != nil || h.Ready != nil || h.Live != nil
+	hasOtherChecks := h.Start != nil || h.Ready != nil || h.Live != nil || h.Primary != nil
 
 	switch {
 	case Deref(h.FromImage) && own.hasMethod():

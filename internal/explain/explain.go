@@ -152,7 +152,7 @@ func (x *explanation) addPrimary(a *api.App) {
 		x.Summary += "; the primary is " + a.Status.Primary
 	}
 
-	if !api.LacksPrimary(a) {
+	if !a.Status.LacksPrimary {
 		return
 	}
 

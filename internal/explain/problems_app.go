@@ -141,7 +141,7 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	hasBeenHealthy := st.LastHealthy() != nil
 
 	switch {
-	case api.LacksPrimary(a) && hasBeenHealthy && st.Ready > 0:
+	case st.LacksPrimary && hasBeenHealthy && st.Ready > 0:
 		return appHealth{problem: &api.Problem{
 			Reason:  api.ReasonNoPrimary,
 			Message: "has no primary: no member passes health.primary",

@@ -132,7 +132,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	}
 
 	p.countPods(p.pods)
-	p.recordPrimary(&sized, s.Pods)
+	p.recordPrimary(p.pods)
 	p.stopOverduePods()
 
 	if p.Status.Rollout.Phase == api.RolloutInProgress {

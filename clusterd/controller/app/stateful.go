@@ -346,9 +346,10 @@ func (p *stateful) stopOutdated(parallel int) {
 	replaced := slices.Concat(outdated, evicted)
 	slices.SortFunc(replaced, compareLastFirst)
 
-	// The role then moves once, to a member that is already updated.
-	if i := slices.Index(replaced, api.FindPrimary(p.pods.all)); i >= 0 {
-		replaced = slices.Concat(replaced[:i], replaced[i+1:], replaced[i:i+1])
+	// The primary waits for the others, so that its role moves once, to a member that is already updated.
+	// A primary that is not ready cannot wait, because the others may be needed until it is repaired.
+	if primary := api.FindPrimary(p.pods.all); api.Deref(primary).Status.Ready && len(replaced) > 1 {
+		replaced = slices.DeleteFunc(replaced, func(pod *api.Pod) bool { return pod == primary })
 	}
 
 	for _, pod := range slices.Concat(workload.Filter(replaced, isUnready), workload.Ready(replaced)) {

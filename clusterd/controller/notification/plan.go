@@ -91,7 +91,7 @@ func topicOf(p api.Problem) topic {
 
 // isOutage reports whether a problem gets another message after a lesser one of its topic.
 func isOutage(p api.Problem) bool {
-	return p.Reason == api.ReasonAppUnavailable || p.Reason == api.ReasonNodeDown
+	return p.Reason == api.ReasonAppUnavailable || p.Reason == api.ReasonNoPrimary || p.Reason == api.ReasonNodeDown
 }
 
 // computePlan compares the alerts of a notification with the current problems.

@@ -44,7 +44,7 @@ func planService(
 	hasAllPorts := api.Deref(svc.Effective.AllPorts)
 	needsFallback := hasAllPorts && !isSleeping && !slices.ContainsFunc(pods, api.AcceptsConnections)
 
-	selected, excluded := selectByRole(svc.Effective, pods)
+	selected, excluded := svc.Effective.SelectPods(pods)
 
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range selected {
@@ -178,8 +178,10 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 		return api.ReasonSleeping, fmt.Sprintf("app %s is sleeping; the next request through a route wakes it", name)
 	case api.DesiredAwake(app) == 0:
 		return api.ReasonNoReplicas, fmt.Sprintf("app %s has replicas = 0", name)
+	case svc.Effective.SelectsRole() && !app.Effective.ChecksPrimary():
+		return api.ReasonRoleMissing, fmt.Sprintf("app %s has no health.primary: add that check, or remove pods", name)
 	case svc.Effective.SelectsRole() && slices.ContainsFunc(pods, api.AcceptsConnections):
-		return api.ReasonRoleMissing, describeMissingRole(svc.Effective.Pods, app)
+		return api.ReasonPodsNotReady, fmt.Sprintf("app %s has no ready %s", name, svc.Effective.Pods)
 	case app.Status.Reason != "":
 		return api.ReasonPodsNotReady, fmt.Sprintf("no pod of app %s is ready: %s", name, app.Status.Message)
 	}
@@ -241,7 +243,12 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 	app := reconcile.Get(r.Snapshot, api.Apps, namespace, next.Effective.App)
 	target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
 
-	p := planService(svc, app, target, listReachablePods(r.Snapshot, namespace, next.Effective.App), existing)
+	pods := listReachablePods(r.Snapshot, namespace, next.Effective.App)
+	if next.Effective.Pods == api.PodsPrimary { // no other pod can stand in for it
+		pods = reconcile.By(r.Snapshot, api.Pods, "app", namespace, next.Effective.App)
+	}
+
+	p := planService(svc, app, target, pods, existing)
 	p.status.External = next.Status.External // the address controller writes it
 
 	writes := p.writes()
@@ -287,6 +294,5 @@ func listReachablePods(snap *reconcile.Snapshot, namespace, app string) []*api.P
 		return pods
 	}
 
-	// No other pod can stand in for a primary, and an older claim must not count in its place.
-	return workload.Filter(pods, func(pod *api.Pod) bool { return isReachable(pod) || pod.Status.Primary != nil })
+	return workload.Filter(pods, isReachable)
 }

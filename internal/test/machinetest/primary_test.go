@@ -63,7 +63,11 @@ func TestPrimary(t *testing.T) {
 	c.loadImages(t, "redis-7")
 
 	m := c.terraform(t, replicatedRedis)
-	m.apply(t)
+
+	out := m.must(t, "apply", "-auto-approve", "-input=false", "-no-color")
+	if strings.Contains(out, "endpoints in time") {
+		t.Errorf("got\n%s\nwant no wait for pods that a service does not select", out)
+	}
 
 	redis := func(host string, command ...string) string {
 		args := append([]string{"exec", "app/client", "--", "redis-cli", "-h", host}, command...)

@@ -256,10 +256,10 @@ var rolloutMetrics = []metric[*api.App]{
 	},
 	{
 		"clusterd_app_has_primary",
-		"1 if a member passes health.primary. Only for apps with that check, and with replicas.",
+		"1 if a member passes health.primary. Only for apps whose members have that check.",
 		func(a *api.App, send sampler) {
-			if a.Effective.ChecksPrimary() && api.Desired(a) > 0 {
-				send(number(!api.LacksPrimary(a)))
+			if a.Status.Primary != "" || a.Status.LacksPrimary {
+				send(number(!a.Status.LacksPrimary))
 			}
 		},
 	},

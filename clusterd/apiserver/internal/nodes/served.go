@@ -172,7 +172,7 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 
 		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil
 		if hasOwnSlices {
-			err = cmp.Or(err, result.addSlices(snap, &o.Meta, "app", o.Meta.Name, ""))
+			err = cmp.Or(err, result.addSlices(snap, &o.Meta, "app", api.ServiceSpec{App: o.Meta.Name}, ""))
 		}
 	}
 
@@ -181,24 +181,28 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 			result.outdated[s.Meta.UID] = true
 		}
 
-		err = cmp.Or(err, result.addSlices(snap, &s.Meta, "service", s.Effective.App, s.Status.Reason))
+		err = cmp.Or(err, result.addSlices(snap, &s.Meta, "service", s.Effective, s.Status.Reason))
 	}
 
 	return result, err
 }
 
-// addSlices compares the slices of one owner, which it finds by an index, with the pods of an app. reason is that
-// of the owner's status. It does not expect the ready pods that the service controller may leave out.
-func (e *endpointsState) addSlices(snap *state.Snapshot, owner *api.Meta, index, app string, reason api.Reason) error {
+// addSlices compares the slices of one owner, which it finds by an index, with the pods that it selects. reason is
+// that of the owner's status. It does not expect the ready pods that the service controller may leave out.
+func (e *endpointsState) addSlices(
+	snap *state.Snapshot, owner *api.Meta, index string, spec api.ServiceSpec, reason api.Reason,
+) error {
 	owned, err := viewWhere(snap, api.EndpointSlices, owner.Namespace, index, owner.Name)
 	if err != nil {
 		return err
 	}
 
-	pods, err := viewWhere(snap, api.Pods, owner.Namespace, "app", app)
+	pods, err := viewWhere(snap, api.Pods, owner.Namespace, "app", spec.App)
 	if err != nil {
 		return err
 	}
+
+	pods, _ = spec.SelectPods(pods)
 
 	routed := map[string]bool{}
 	for _, slice := range owned {

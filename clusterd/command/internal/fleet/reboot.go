@@ -46,10 +46,10 @@ while all other servers are healthy. The command fails if a stateful app cannot 
 its member on the node, unless you use --force.
 
 Several nodes reboot one at a time, those with the primary of an app last. The first
-failure stops the command.
+failure stops the command, which then names the remaining nodes.
 
-An interrupt before the reboot cancels the drain. After it, run the command again to
-resume: it does not reboot twice, unless the node was drained before.`,
+An interrupt before the reboot cancels the drain. After it, run the command for that
+node again to resume: it does not reboot twice, unless the node was drained before.`,
 		Example: `  clusterd node reboot w2
   clusterd node reboot w1 w2 w3 --deadline 1m`,
 		Args: cobra.MinimumNArgs(1),
@@ -95,7 +95,7 @@ func rebootNodes(ctx context.Context, settings reboot, names []string) error {
 
 		switch err := r.run(ctx); {
 		case err != nil && len(names) > 0:
-			return fmt.Errorf("%w\nThese nodes have not rebooted either: %s", err, strings.Join(names, " "))
+			return fmt.Errorf("%w\nAfter that, continue with: clusterd node reboot %s", err, strings.Join(names, " "))
 		case err != nil:
 			return err
 		}
@@ -129,7 +129,7 @@ func (o operator) chooseNext(ctx context.Context, names []string) (string, error
 		}
 
 		for _, pod := range pods {
-			if pod.Status.Primary != nil {
+			if pod.Status.Primary != nil && !pod.Status.Phase.HasEnded() {
 				primaries[name]++
 			}
 		}
