@@ -41,7 +41,11 @@ func runDatabase(t *testing.T, test func(database)) {
 
 		for _, role := range []string{api.PodsPrimary, api.PodsStandby} {
 			service := &api.Service{Meta: api.Meta{Namespace: "default", Name: role}}
-			service.Spec = api.ServiceSpec{App: "db", Pods: role, Ports: map[string]api.ServicePort{"sql": {Port: 5432}}}
+			service.Spec = api.ServiceSpec{
+				App:   "db",
+				Pods:  role,
+				Ports: map[string]api.ServicePort{"sql": {Port: 5432}},
+			}
 
 			if _, err := client.Of(tc.client, api.Services).Create(tc.ctx, service); err != nil {
 				t.Fatal(err)

@@ -79,7 +79,15 @@ func TestOnlyEvidenceExcludesAPodFromARole(t *testing.T) {
 		}
 
 		if got != c.selected || strings.Join(excluded, "") != c.excluded {
-			t.Errorf("%s of %s: got %q and excluded %v, want %q and %q", c.role, c.pods, got, excluded, c.selected, c.excluded)
+			t.Errorf(
+				"%s of %s: got %q and excluded %v, want %q and %q",
+				c.role,
+				c.pods,
+				got,
+				excluded,
+				c.selected,
+				c.excluded,
+			)
 		}
 	}
 }

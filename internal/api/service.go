@@ -86,7 +86,11 @@ func (s ServiceSpec) Validate() error {
 	errs.Add("pods", checkOneOf(s.Pods, PodsReady, PodsPrimary, PodsStandby))
 
 	if s.SelectsRole() && Deref(s.AllPorts) {
-		errs.Addf("pods", "cannot be %s with all_ports, which also uses pods that are not ready: list ports instead", s.Pods)
+		errs.Addf(
+			"pods",
+			"cannot be %s with all_ports, which also uses pods that are not ready: list ports instead",
+			s.Pods,
+		)
 	}
 
 	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {

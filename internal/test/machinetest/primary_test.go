@@ -64,7 +64,7 @@ func TestPrimary(t *testing.T) {
 
 	m := c.terraform(t, replicatedRedis)
 
-	out := m.must(t, "apply", "-auto-approve", "-input=false", "-no-color")
+	out := m.apply(t)
 	if strings.Contains(out, "endpoints in time") {
 		t.Errorf("got\n%s\nwant no wait for pods that a service does not select", out)
 	}
@@ -100,7 +100,8 @@ func TestPrimary(t *testing.T) {
 
 	redis(member(1), "replicaof", "no", "one")
 	testkit.Eventually(t, "the services have swapped their pods", func() bool {
-		return strings.HasPrefix(redis("primary", "role"), "master") && strings.HasPrefix(redis("standby", "role"), "slave")
+		return strings.HasPrefix(redis("primary", "role"), "master") &&
+			strings.HasPrefix(redis("standby", "role"), "slave")
 	})
 	waitForOutput("redis-1 on node", "events")
 

@@ -29,7 +29,13 @@ func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Healt
 		return h
 	}
 
-	return &api.Health{GracePeriod: h.GracePeriod, Start: h.Start, Ready: h.Readiness(), Live: h.Live, Primary: h.Primary}
+	return &api.Health{
+		GracePeriod: h.GracePeriod,
+		Start:       h.Start,
+		Ready:       h.Readiness(),
+		Live:        h.Live,
+		Primary:     h.Primary,
+	}
 }
 
 // CheckOf returns the declared check of a kind, or nil.

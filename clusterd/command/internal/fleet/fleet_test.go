@@ -352,7 +352,11 @@ func TestRebootTakesTheNodeOfAPrimaryLast(t *testing.T) {
 			s.primaryOn = c.primaryOn
 
 			got := s.run(time.Hour, "", func(ctx context.Context, o operator) error {
-				return rebootNodes(ctx, reboot{operator: o, deadline: downtime, timeout: downtime}, []string{"w1", "w2"})
+				return rebootNodes(
+					ctx,
+					reboot{operator: o, deadline: downtime, timeout: downtime},
+					[]string{"w1", "w2"},
+				)
 			})
 			s.want(got, "error: <nil>", c.want)
 		})
