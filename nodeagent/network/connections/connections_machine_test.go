@@ -172,7 +172,7 @@ func TestEndAbortsOnlyTheConnectionsOfThePeer(t *testing.T) {
 			requireEnded(t, all)
 			requireIntact(t, other)
 
-			if flows, err := table.listTranslated(isPeer); err != nil || len(flows) > 0 {
+			if flows, err := table.listTranslated(isPeer.ofServices()); err != nil || len(flows) > 0 {
 				t.Errorf("got the flows %v (%v), want none", flows, err)
 			}
 		})
