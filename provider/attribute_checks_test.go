@@ -105,7 +105,8 @@ func (s *attributeCase) run(t *testing.T, c *cluster) {
 	w.destroy()
 
 	for _, leaf := range w.listAttributes() {
-		if w.covered[leaf] == slices.Contains(s.unsupported, leaf) {
+		includesLeaf := func(attribute string) bool { return strings.HasPrefix(leaf+".", attribute+".") }
+		if w.covered[leaf] == slices.ContainsFunc(s.unsupported, includesLeaf) {
 			t.Errorf("attribute %s is set: %t, but its kind accepts it: %t", leaf, w.covered[leaf], !w.covered[leaf])
 		}
 	}

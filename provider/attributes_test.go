@@ -26,7 +26,7 @@ type attributeCase struct {
 	irreversible []string
 	// configOnly are attributes whose values are only in the configuration.
 	configOnly []string
-	// unsupported are attributes that the kind has, but does not accept.
+	// unsupported are attributes that the kind has, but does not accept, with all below them.
 	unsupported []string
 	// prepare creates what the object needs in its namespace.
 	prepare func(t *testing.T, c *cluster, namespace string)
@@ -216,6 +216,7 @@ var attributeCases = map[string]*attributeCase{
 			{`{"mounts": {"/tmp": {"scratch": "1Gi"}}}`, `{"mounts": {"/tmp": {"scratch": "1024Mi"}}}`},
 		},
 		replacements: []string{`{"name": "web2"}`, `{"namespace": "default"}`},
+		unsupported:  []string{"sidecars.*.health.primary"},
 	},
 	"Job": {
 		kind:    api.Jobs.Info(),
@@ -231,7 +232,7 @@ var attributeCases = map[string]*attributeCase{
 		}, podTemplates...), terraformOptions...),
 		replacements: []string{`{"name": "mend2"}`, `{"namespace": "default"}`},
 		unsupported: []string{"mounts.*.size", "init.*.mounts.*.size", "sidecars.*.mounts.*.size",
-			"driver.name", "driver.socket", "driver.role", "driver.secret", "driver.parameters"},
+			"driver", "health.primary", "sidecars.*.health.primary"},
 	},
 	"Config": {
 		kind: api.Configs.Info(),
