@@ -109,7 +109,7 @@ func TestDecodeNestedObjects(t *testing.T) {
 			"health",
 			o(Attributes{"htpp": str("/")}),
 			"health.htpp: unsupported attribute; supported are http, https, headers, tcp, exec, grpc, from_image, " +
-				"port, interval, timeout, grace_period, threshold, start, ready, live",
+				"port, interval, timeout, grace_period, threshold, start, ready, live, primary",
 		},
 		"unsupported null key": {
 			"stop",
