@@ -19,17 +19,73 @@ var library = regexp.MustCompile(`^(lib[a-z0-9]|zlib1g)`)
 // alone is as large as everything else.
 var unusedLibrary = regexp.MustCompile(`^libllvm`)
 
-// unpack downloads packages with their libraries to debs, and extracts them to root.
-func unpack(debs, root string, packages ...string) error {
+// unusedPackage matches dependencies that only the JIT compiler and Debian's own scripts need.
+var unusedPackage = regexp.MustCompile(`^libllvm|^libz3|perl|^locales$|^postgresql-.*common|^debconf$|^dpkg$`)
+
+// fetch downloads packages with what they need to debs, and returns their files. An empty suite is the machine's.
+func fetch(debs, suite string, packages []string) ([]string, error) {
+	debs, err := filepath.Abs(filepath.Join(debs, suite))
+	if err != nil {
+		return nil, err
+	}
+
 	if err := os.MkdirAll(debs, 0o755); err != nil {
-		return err
+		return nil, err
+	}
+
+	if suite != "" {
+		return fetchFromSuite(debs, suite, packages)
 	}
 
 	all, err := addLibraries(packages)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
+	return download(debs, all)
+}
+
+// fetchFromSuite downloads what apt would install on an empty system. It leaves the machine's package lists alone.
+func fetchFromSuite(debs, suite string, packages []string) ([]string, error) {
+	mirrors, err := run("", "apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian")
+	if err != nil {
+		return nil, err
+	}
+
+	mirror, _, _ := strings.Cut(mirrors, "\n")
+	source := "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] " + mirror + " " + suite + " main\n"
+
+	if err := os.WriteFile(filepath.Join(debs, "sources.list"), []byte(source), 0o644); err != nil {
+		return nil, err
+	}
+
+	options := []string{
+		"-oDir::Etc::SourceList=" + debs + "/sources.list", "-oDir::Etc::SourceParts=-", "-oAcquire::Languages=none",
+		"-oDir::State=" + debs, "-oDir::State::Status=/dev/null", "-oDir::Cache=" + debs,
+	}
+	if _, err := run("", "apt-get", append(options, "update", "--error-on=any")...); err != nil {
+		return nil, err
+	}
+
+	install := []string{"install", "--simulate", "--no-install-recommends"}
+
+	plan, err := run("", "apt-get", slices.Concat(options, install, packages)...)
+	if err != nil {
+		return nil, err
+	}
+
+	var all []string
+	for line := range strings.Lines(plan) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == "Inst" && !unusedPackage.MatchString(f[1]) {
+			all = append(all, f[1])
+		}
+	}
+
+	return download(debs, all, options...)
+}
+
+// unpack extracts the files of packages to root.
+func unpack(root string, files []string) error {
 	// Current Debian has links instead of these directories. Create them before the packages do.
 	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
 		if err := os.MkdirAll(filepath.Join(root, "usr", d), 0o755); err != nil {
@@ -39,11 +95,6 @@ func unpack(debs, root string, packages ...string) error {
 		if err := os.Symlink("usr/"+d, filepath.Join(root, d)); err != nil {
 			return err
 		}
-	}
-
-	files, err := download(debs, all)
-	if err != nil {
-		return err
 	}
 
 	for _, deb := range files {
@@ -91,7 +142,7 @@ func isNeededLibrary(name string) bool {
 }
 
 // download returns the paths of the packages' files. It downloads missing files.
-func download(debs string, names []string) (files []string, err error) {
+func download(debs string, names []string, aptOptions ...string) (files []string, err error) {
 	find := func(name string) string {
 		found, _ := filepath.Glob(filepath.Join(debs, name+"_*.deb"))
 		if len(found) == 0 {
@@ -103,7 +154,7 @@ func download(debs string, names []string) (files []string, err error) {
 
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return find(name) != "" })
 	if len(missing) > 0 {
-		if _, err := run(debs, "apt-get", append([]string{"download", "-q"}, missing...)...); err != nil {
+		if _, err := run(debs, "apt-get", slices.Concat(aptOptions, []string{"download"}, missing)...); err != nil {
 			return nil, err
 		}
 	}

@@ -1,6 +1,6 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
-// different pages, PostgreSQL, Redis, RabbitMQ, etcd, apt, gunicorn with uWSGI, and the JavaScript
-// runtime Bun from its npm package.
+// different pages, PostgreSQL alone and with Patroni, Redis, RabbitMQ, etcd, apt, gunicorn with uWSGI,
+// and the JavaScript runtime Bun from its npm package.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
 //
@@ -26,6 +26,7 @@ import (
 // recipe describes how to build the images of a program.
 type recipe struct {
 	owner       string // on Docker Hub; empty for official images
+	suite       string // of Debian; empty for that of the machine
 	packages    []string
 	executable  string                  // a file that the packages must contain; may be empty
 	official    string                  // the image to use if the packages are not available; may be empty
@@ -37,7 +38,7 @@ type recipe struct {
 
 var recipes = map[string]recipe{
 	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
-	"redis": redis, "rabbitmq": rabbitmq,
+	"redis": redis, "rabbitmq": rabbitmq, "postgres-ha": postgresHA,
 }
 
 func main() {
@@ -90,8 +91,12 @@ func buildFromPackages(out, name string, program recipe) error {
 
 	fmt.Println("images: downloading the Debian packages for", name)
 
-	packages := append(program.packages, "bash", "busybox-static")
-	if err := unpack(filepath.Join(out, "debs"), root, packages...); err != nil {
+	files, err := fetch(filepath.Join(out, "debs"), program.suite, append(program.packages, "bash", "busybox-static"))
+	if err != nil {
+		return err
+	}
+
+	if err := unpack(root, files); err != nil {
 		return err
 	}
 
