@@ -3,6 +3,7 @@ package s3test
 
 import (
 	"bytes"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
 // The bucket that exists from the start, and the credentials. The server checks the ID, but no signatures.
@@ -29,7 +32,8 @@ type Fault func(w http.ResponseWriter, r *http.Request) bool
 
 // Server is a running S3 server.
 type Server struct {
-	URL string // http://IP:PORT
+	URL string // http://IP:PORT, or https://IP:PORT
+	CA  string // the PEM certificate that clients of HTTPS must trust
 
 	backend *s3mem.Backend
 	handler http.Handler
@@ -47,12 +51,39 @@ func Start(t testing.TB) *Server {
 func StartAt(t testing.TB, ip string) *Server {
 	t.Helper()
 
+	return Serve(t, listen(t, ip))
+}
+
+// StartTLSAt is StartAt for clients that only speak HTTPS, such as pgBackRest.
+func StartTLSAt(t testing.TB, ip string) *Server {
+	t.Helper()
+
+	ca, err := pki.NewCA("s3test")
+	if err != nil {
+		t.Fatalf("create the CA of the S3 server: %v", err)
+	}
+
+	identity, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s3"}, ip)
+	if err != nil {
+		t.Fatalf("create the certificate of the S3 server: %v", err)
+	}
+
+	s := Serve(t, tls.NewListener(listen(t, ip), identity.ServerTLS()))
+	s.URL = strings.Replace(s.URL, "http:", "https:", 1)
+	s.CA = string(ca.PEM())
+
+	return s
+}
+
+func listen(t testing.TB, ip string) net.Listener {
+	t.Helper()
+
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", net.JoinHostPort(ip, "0"))
 	if err != nil {
 		t.Fatalf("start the S3 server: %v", err)
 	}
 
-	return Serve(t, listener)
+	return listener
 }
 
 // Serve runs a server on a listener until the end of the test.
