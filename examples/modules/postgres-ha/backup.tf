@@ -1,0 +1,52 @@
+locals {
+  s3_url       = "^s3:https://[a-zA-Z0-9.-]+(:[0-9]+)?/[^/\\s]+(/[^/\\s]+)*/?$"
+  has_backup   = var.backup != null
+  repositories = local.has_backup ? "${trimsuffix(var.backup.to, "/")}/${local.namespace}" : null
+  repository   = local.has_backup ? "${local.repositories}/${var.name}" : null
+
+  backup_env     = local.has_backup ? { REPOSITORY = local.repository } : {}
+  backup_secrets = local.has_backup ? { PGBACKREST_STANZA = clusterd_secret.members.refs["stanza"] } : {}
+  backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = var.backup.secret } } : {}
+
+  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret, var.backup.secret) } }
+  from_env = var.from == null ? {} : {
+    FROM_REPOSITORY = try(trimsuffix(var.from.repository, "/"), "${local.repositories}/${var.from.backup_of}")
+    FROM_TIME       = try(coalesce(var.from.at), "latest")
+  }
+
+  # Through this server of pgBackRest, the jobs back up the member that is the primary.
+  backup_sidecars = !local.has_backup ? {} : {
+    backup = {
+      image    = var.image
+      command  = ["bash", "/scripts/backup-server.sh"]
+      cpu      = "50m"
+      security = local.security
+      ports    = { pgbackrest = 8432 }
+      env      = local.server_env
+      secrets  = merge(local.member_secrets, local.backup_secrets)
+      mounts   = merge(local.member_mounts.backup, local.server_mounts)
+      files    = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["backup-server.sh"])
+    }
+  }
+}
+
+# A failed job is a problem in clusterd status. "archive" verifies that the write-ahead log arrives in S3.
+resource "clusterd_job" "backup" {
+  for_each  = !local.has_backup ? {} : { backup = try(coalesce(var.backup.schedule), "0 3 * * *"), archive = "*/5 * * * *" }
+  namespace = var.namespace
+  name      = "${var.name}-${each.key}"
+  image     = var.image
+  pull_auth = var.pull_auth
+  access    = { from = [], to = local.destinations }
+  security  = local.security
+  schedule  = each.value
+  catch_up  = "12h"
+  command   = ["bash", "/scripts/backup.sh", each.key]
+  env       = merge(local.job_env, { KEEP_DAYS = try(var.backup.keep_days, "14") })
+  secrets   = merge(local.member_secrets, local.backup_secrets)
+  mounts    = merge(local.member_mounts.main, local.backup_mounts)
+  files     = local.job_files
+  retries   = 1
+
+  depends_on = [clusterd_job.setup]
+}

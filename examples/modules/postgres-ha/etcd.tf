@@ -1,0 +1,47 @@
+# Patroni elects the primary in this etcd. It holds none of the database's data.
+locals {
+  etcd_name    = "${var.name}-etcd"
+  etcd_hosts   = [for i in range(3) : "${local.etcd_name}-${i}.${local.etcd_name}.${local.domain}"]
+  etcd_storage = "512Mi"
+
+  etcd_env = {
+    ETCDCTL_ENDPOINTS = join(",", formatlist("https://%s:2379", local.etcd_hosts))
+    ETCDCTL_CACERT    = "/run/member/ca.crt"
+    ETCDCTL_CERT      = "/run/member/member.crt"
+    ETCDCTL_KEY       = "/run/member/member.key"
+  }
+}
+
+resource "clusterd_volume" "etcd" {
+  count               = 3
+  namespace           = var.namespace
+  name                = "${local.etcd_name}-${count.index}"
+  size                = local.etcd_storage
+  deletion_protection = var.deletion_protection
+  adopt               = var.adopt
+  backup              = { enabled = false } # an older state could elect a standby that lacks commits
+}
+
+resource "clusterd_app" "etcd" {
+  namespace    = var.namespace
+  name         = local.etcd_name
+  image        = var.image
+  pull_auth    = var.pull_auth
+  replicas     = 3
+  stateful     = { on_isolation = "keep" }
+  placement    = { one_per = "node" }
+  access       = { from = ["${var.name}:2379"], to = [] }
+  memory       = "192Mi"
+  security     = local.security
+  init_process = true
+  ports        = { client = 2379, peer = 2380, health = 2381 }
+  command      = ["bash", "/scripts/etcd.sh"]
+  env          = merge(local.etcd_env, { OWN_HOST = local.own_host, DNS_NAMES = join(" ", local.etcd_hosts) })
+  secrets      = local.member_secrets
+  files        = merge(local.scripts["certificate.sh"], local.scripts["etcd.sh"])
+  mounts       = merge(local.member_mounts.main, { "/data" = { volume = local.etcd_name, size = local.etcd_storage } })
+  health       = { port = "health", http = "/health", timeout = "3s" }
+
+  deletion_protection = var.deletion_protection
+  depends_on          = [clusterd_volume.etcd]
+}

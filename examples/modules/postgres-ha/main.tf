@@ -1,0 +1,194 @@
+# The cluster generates all secrets. Plan and state do not contain them.
+resource "clusterd_secret" "this" {
+  namespace = var.namespace
+  name      = var.name
+  generate  = { password = { length = 32, version = var.password_version } }
+}
+
+resource "clusterd_secret" "members" {
+  namespace = var.namespace
+  name      = "${var.name}-members"
+  generate = {
+    ca_key = { length = 64, charset = "hex" } # see scripts/certificate.sh
+    stanza = { length = 12, charset = "hex" } # marks the backups as those of this module
+  }
+}
+
+locals {
+  namespace = clusterd_secret.members.namespace
+  domain    = "${local.namespace}.app.cluster.local"
+  hosts     = [for i in range(3) : "${var.name}-${i}.${var.name}.${local.domain}"]
+  own_host  = "$(CLUSTERD_APP_NAME)-$(CLUSTERD_ORDINAL).$(CLUSTERD_APP_NAME).${local.domain}"
+  data_path = "/var/lib/postgresql/data"
+
+  scripts = { for name in fileset("${path.module}/scripts", "*.sh") : name => { "/scripts/${name}" = { content = file("${path.module}/scripts/${name}") } } }
+
+  # What all containers with a certificate have.
+  security       = { user = "postgres", drop = ["ALL"] }
+  member_mounts  = { for name in ["main", "create", "backup"] : name => { "/run/member" = { scratch = "1Mi", memory = true, name = name } } }
+  member_secrets = { CA_KEY = clusterd_secret.members.refs["ca_key"] }
+
+  # libpq and pgBackRest read these, also in commands of clusterd exec.
+  client_env = {
+    PGSSLMODE         = "verify-full"
+    PGSSLROOTCERT     = "/run/member/ca.crt"
+    PGSSLCERT         = "/run/member/member.crt"
+    PGSSLKEY          = "/run/member/member.key"
+    PGBACKREST_CONFIG = "/run/member/pgbackrest.conf"
+    MEMBER_DOMAIN     = "${var.name}.${local.domain}"
+  }
+
+  server_env = merge(local.client_env, local.backup_env, {
+    PGDATA    = "${local.data_path}/pgdata"
+    PGHOST    = "/run/postgresql"
+    DNS_NAMES = join(" ", concat(local.hosts, local.service_names))
+  })
+
+  service_names = flatten([
+    for service in [var.name, "${var.name}-read"] : [
+      for suffix in ["", ".${local.namespace}", ".${local.namespace}.svc", ".${local.namespace}.svc.cluster.local"] : "${service}${suffix}"
+    ]
+  ])
+
+  socket_mounts = { "/run/postgresql" = { scratch = "1Mi", memory = true } }
+  server_mounts = merge(local.socket_mounts, local.backup_mounts, {
+    (local.data_path) = { volume = "${var.name}-data", size = var.storage }
+  })
+
+  # Clients get the ports of PostgreSQL and its metrics, never those of Patroni and pgBackRest.
+  peer_with_port = "^([^:]+|\\[.+\\]):[0-9]+(/[a-z]+)?$"
+  clients = flatten([
+    for peer in try(coalesce(var.access.from), ["${local.namespace}/*"]) :
+    can(regex(local.peer_with_port, peer)) ? [peer] : formatlist(strcontains(peer, ":") ? "[%s]:%d" : "%s:%d", peer, [5432, 9187])
+  ])
+  jobs         = formatlist("${var.name}-%s", ["setup", "backup", "archive"])
+  destinations = try(distinct(concat(var.access.to, [var.name, local.etcd_name])), null)
+
+  # A restore takes as long as the database is large.
+  deadline = var.from == null ? "10m" : "24h"
+}
+
+# The app would create its volumes by itself. Declared here, they are protected and deleted with the module.
+resource "clusterd_volume" "data" {
+  count               = 3
+  namespace           = var.namespace
+  name                = "${var.name}-data-${count.index}"
+  size                = var.storage
+  deletion_protection = var.deletion_protection
+  adopt               = var.adopt
+  # A restored volume would send its older history into the archive.
+  backup = var.backup == null ? null : { enabled = false }
+}
+
+resource "clusterd_app" "this" {
+  namespace = var.namespace
+  name      = var.name
+  image     = var.image
+  pull_auth = var.pull_auth
+  replicas  = 3
+  stateful  = { on_isolation = "keep" } # Patroni demotes a primary that is cut off
+  placement = { one_per = "node" }
+  access    = { from = concat(local.clients, formatlist("%s:5432", local.jobs), formatlist("%s:8432", local.jobs)), to = local.destinations }
+  cpu       = var.cpu
+  memory    = var.memory
+  security  = local.security
+  ports     = { postgres = 5432, patroni = 8008 }
+  command   = ["bash", "/scripts/patroni.sh"]
+  secrets   = merge(local.member_secrets, local.backup_secrets)
+  mounts    = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, memory = true } }) # for parallel queries
+
+  env = merge(local.server_env, local.etcd_env, {
+    PATRONI_NAME                       = "${var.name}-$(CLUSTERD_ORDINAL)"
+    PATRONI_RESTAPI_CONNECT_ADDRESS    = "${local.own_host}:8008"
+    PATRONI_POSTGRESQL_CONNECT_ADDRESS = "${local.own_host}:5432"
+    PATRONICTL_CONFIG_FILE             = "/etc/patroni.yml"
+  })
+
+  files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["patroni.sh"], local.scripts["clone.sh"], {
+    "/etc/patroni.yml"         = { content = yamlencode(local.patroni) }
+    "/etc/patroni-shared.json" = { content = jsonencode(local.patroni_shared) }
+  })
+
+  init = {
+    create = {
+      command  = ["bash", "/scripts/create.sh"]
+      cpu      = var.cpu
+      memory   = var.memory
+      security = local.security
+      env      = merge(local.server_env, local.etcd_env, local.from_env, { DATABASE = var.database, OWNER = var.user })
+      secrets  = merge(local.member_secrets, local.backup_secrets)
+      mounts   = merge(local.member_mounts.create, local.server_mounts, local.from_mounts)
+      files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["create.sh"], {
+        "/etc/parameters.conf" = { content = join("", [for name, value in local.parameters : "${name} = '${replace(value, "'", "''")}'\n"]) }
+      })
+    }
+  }
+
+  sidecars = merge(local.backup_sidecars, {
+    metrics = {
+      image    = var.image
+      command  = ["prometheus-postgres-exporter", "--config.file=/dev/null", "--log.level=error"]
+      cpu      = "10m"
+      memory   = "64Mi"
+      security = { user = "nobody", drop = ["ALL"] }
+      ports    = { metrics = 9187 }
+      env      = { DATA_SOURCE_NAME = "host=/run/postgresql user=metrics dbname=postgres sslmode=disable" }
+      mounts   = local.socket_mounts
+    }
+  })
+
+  health = {
+    port    = "patroni"
+    timeout = "3s"
+    ready   = { https = true, http = "/read-only?lag=64MB" }
+    live    = { https = true, http = "/liveness", interval = "5s", threshold = 6 }
+    primary = { https = true, http = "/primary" }
+  }
+
+  # After a checkpoint, the primary stops and hands over sooner.
+  stop = { pre_stop = ["timeout", "60", "psql", "-qc", "CHECKPOINT"], grace_period = "120s" }
+
+  # healthy_for gives Patroni the time to make a new standby synchronous.
+  update              = { healthy_for = "10s", deadline = local.deadline }
+  timeouts            = { create = local.deadline }
+  deletion_protection = var.deletion_protection
+  depends_on          = [clusterd_app.etcd, clusterd_volume.data]
+}
+
+resource "clusterd_service" "primary" {
+  namespace = var.namespace
+  name      = var.name
+  app       = clusterd_app.this.name
+  pods      = "primary"
+  ports     = { postgres = { port = 5432, target = "postgres" } }
+}
+
+resource "clusterd_service" "standby" {
+  namespace = var.namespace
+  name      = "${var.name}-read"
+  app       = clusterd_app.this.name
+  pods      = "standby"
+  ports     = { postgres = { port = 5432, target = "postgres" } }
+}
+
+locals {
+  job_env   = merge(local.client_env, local.backup_env, { PGHOST = clusterd_service.primary.dns_name })
+  job_files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["backup.sh"])
+}
+
+# Sets the password, and makes the first backup. Apply waits for it.
+resource "clusterd_job" "setup" {
+  namespace = var.namespace
+  name      = "${var.name}-setup"
+  image     = var.image
+  pull_auth = var.pull_auth
+  access    = { from = [], to = local.destinations }
+  security  = local.security
+  command   = ["bash", "/scripts/setup.sh"]
+  env       = merge(local.job_env, { DATABASE = var.database, OWNER = var.user })
+  secrets   = merge(local.member_secrets, local.backup_secrets, { OWNER_PASSWORD = clusterd_secret.this.refs["password"] })
+  mounts    = merge(local.member_mounts.main, local.backup_mounts)
+  files     = merge(local.job_files, local.scripts["setup.sh"])
+  retries   = 2
+  timeouts  = { create = "24h", update = "24h" }
+}

@@ -1,0 +1,106 @@
+locals {
+  memory_mb  = floor(provider::clusterd::bytes(var.memory) / 1048576)
+  storage_mb = floor(provider::clusterd::bytes(var.storage) / 1048576)
+
+  default_parameters = {
+    shared_buffers       = "${floor(local.memory_mb / 4)}MB"
+    effective_cache_size = "${floor(local.memory_mb * 3 / 4)}MB"
+    jit                  = "off"
+    archive_timeout      = var.backup == null ? "0" : "5min"
+
+    # An absent standby never fills the primary's volume.
+    max_wal_size           = "${floor(local.storage_mb / 8)}MB"
+    wal_keep_size          = "${min(1024, floor(local.storage_mb / 8))}MB"
+    max_slot_wal_keep_size = "${floor(local.storage_mb / 4)}MB"
+
+    # Sessions of clients on dead nodes release their locks within a minute.
+    tcp_keepalives_idle     = "30"
+    tcp_keepalives_interval = "10"
+    tcp_keepalives_count    = "3"
+  }
+
+  fixed_parameters = {
+    unix_socket_directories = "/run/postgresql"
+    ssl                     = "on"
+    ssl_ca_file             = "/run/member/ca.crt"
+    ssl_cert_file           = "/run/member/member.crt"
+    ssl_key_file            = "/run/member/member.key"
+    archive_mode            = var.backup == null ? "off" : "on"
+    archive_command         = "pgbackrest archive-push %p"
+  }
+
+  reserved_parameters = concat(keys(local.fixed_parameters), ["listen_addresses", "port", "cluster_name", "hot_standby", "synchronous_standby_names"])
+  parameters          = merge(local.default_parameters, { for name, value in var.parameters : lower(name) => value }, local.fixed_parameters)
+
+  # Patroni reads these only from etcd.
+  shared_parameters = [
+    "max_connections", "max_locks_per_transaction", "max_prepared_transactions", "max_replication_slots",
+    "max_wal_senders", "max_worker_processes", "track_commit_timestamp", "wal_keep_size", "wal_level",
+  ]
+
+  # The settings in etcd. The lease (ttl) is the shortest that Patroni allows.
+  patroni_shared = {
+    ttl                   = 20
+    loop_wait             = 2
+    retry_timeout         = 8
+    primary_start_timeout = 30
+    member_slots_ttl      = "30d"
+
+    # A commit waits for either standby, and never for none.
+    synchronous_mode        = "quorum"
+    synchronous_mode_strict = true
+
+    # Without etcd, the primary stays as long as it reaches both standbys.
+    failsafe_mode = true
+
+    postgresql = {
+      use_pg_rewind = true
+      parameters    = { for name, value in local.parameters : name => value if contains(local.shared_parameters, name) }
+    }
+  }
+
+  certificate = { certfile = "/run/member/member.crt", keyfile = "/run/member/member.key" }
+  superuser = {
+    username    = "postgres"
+    sslmode     = "verify-full"
+    sslrootcert = "/run/member/ca.crt"
+    sslcert     = local.certificate.certfile
+    sslkey      = local.certificate.keyfile
+  }
+
+  # It has no section bootstrap, so Patroni never creates a database. Only scripts/create.sh does.
+  patroni = {
+    scope    = var.name
+    log      = { deduplicate_heartbeat_logs = true }
+    watchdog = { mode = "off" }
+    restapi  = merge(local.certificate, { listen = "0.0.0.0:8008", cafile = "/run/member/ca.crt", verify_client = "optional" })
+    ctl      = merge(local.certificate, { cacert = "/run/member/ca.crt" })
+
+    etcd3 = {
+      hosts    = formatlist("%s:2379", local.etcd_hosts)
+      protocol = "https"
+      cacert   = "/run/member/ca.crt"
+      cert     = local.certificate.certfile
+      key      = local.certificate.keyfile
+    }
+
+    postgresql = {
+      listen                 = "0.0.0.0:5432"
+      data_dir               = local.server_env.PGDATA
+      pgpass                 = "/run/member/pgpass"
+      use_unix_socket        = true
+      use_unix_socket_repl   = true
+      authentication         = { superuser = local.superuser, replication = local.superuser }
+      create_replica_methods = ["clone"]
+      clone                  = { command = "bash /scripts/clone.sh" }
+      parameters             = { for name, value in local.parameters : name => value if !contains(local.shared_parameters, name) }
+
+      pg_hba = [
+        "local all,replication postgres peer",
+        "local postgres metrics trust",
+        "hostssl all,replication postgres all cert",
+        "hostssl all all all scram-sha-256",
+      ]
+    }
+  }
+}

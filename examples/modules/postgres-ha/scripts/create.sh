@@ -1,0 +1,99 @@
+# Runs before each new pod of a member. It rejects invalid settings, and in the first member of a
+# new module it creates or restores the database.
+. /scripts/certificate.sh
+. /scripts/functions.sh
+
+version=$(postgres -D /tmp -c config_file=/etc/parameters.conf -C server_version_num) ||
+	fail 'PostgreSQL rejects a value of parameters.'
+
+if [[ -e $PGDATA/PG_VERSION && $(<"$PGDATA/PG_VERSION") != $((version / 10000)) ]]; then
+	fail "The data is of PostgreSQL $(<"$PGDATA/PG_VERSION"), and the image has $((version / 10000))." \
+		'A major upgrade needs a new module.'
+fi
+
+[[ $CLUSTERD_ORDINAL == 0 && ! -e $PGDATA/PG_VERSION ]] || exit 0
+
+is_empty() {
+	local url=https://$CLUSTERD_APP_NAME-$1.$MEMBER_DOMAIN:8008/patroni
+	[[ $(curl --silent --max-time 3 --cacert "$PGSSLROOTCERT" "$url") == *'"role": "uninitialized"'* ]]
+}
+
+# An empty volume does not mean that the database is new: this member may have lost its disk.
+while true; do
+	if state=$(etcdctl get "/service/$CLUSTERD_APP_NAME/initialize" 2>/dev/null); then
+		[[ ! $state ]] || exit 0 # Patroni copies the data from the primary
+		is_empty 1 && is_empty 2 && break
+	fi
+
+	echo 'Waiting for etcd and the other members, to learn whether the database exists.'
+	sleep 1
+done
+
+if [[ ${REPOSITORY-} ]]; then
+	configure_repository "$REPOSITORY" /run/secrets/backup
+	stanzas=$(list_stanzas) || fail "Cannot read $REPOSITORY. Check backup.to and backup.secret."
+
+	[[ ! $stanzas ]] || fail "$REPOSITORY has the backups of an earlier database, so this one does not start." \
+		"To restore them, set from.repository to that URL, and give the module another backup.to or name." \
+		"To start empty, change only backup.to or name."
+fi
+
+# The data gets its name when it is complete.
+final=$PGDATA
+PGDATA=$final.new
+rm -rf "$PGDATA"
+
+start_alone() {
+	echo 'local all all trust' >/tmp/pg_hba.conf
+	postgres -c listen_addresses= -c unix_socket_directories="$PGHOST" -c hba_file=/tmp/pg_hba.conf \
+		-c ident_file=/dev/null -c archive_mode=off -c synchronous_standby_names= -c hot_standby=off \
+		-c shared_buffers=64MB -c logging_collector=off &
+
+	until pg_isready --quiet; do
+		kill -0 $! 2>/dev/null || return 1
+		sleep 1
+	done
+}
+
+create() {
+	initdb --data-checksums --encoding UTF8 --locale C.UTF-8 --auth peer --no-instructions
+	start_alone
+
+	psql -q -v ON_ERROR_STOP=1 -v database="$DATABASE" -v owner="$OWNER" <<-'END'
+		CREATE USER metrics IN ROLE pg_monitor;
+		CREATE USER :"owner";
+		CREATE DATABASE :"database" OWNER :"owner";
+	END
+}
+
+restore() {
+	local target=()
+	if [[ $FROM_TIME != latest ]]; then
+		target=(--type=time --target="$(date -u -d "$FROM_TIME" '+%F %T.%6N+00')" --target-action=promote)
+	fi
+
+	configure_repository "$FROM_REPOSITORY" /run/secrets/from
+	PGBACKREST_STANZA=$(list_stanzas) || fail "Cannot read $FROM_REPOSITORY. Check from."
+	[[ $PGBACKREST_STANZA ]] || fail "$FROM_REPOSITORY has no backups. Check from."
+	export PGBACKREST_STANZA
+
+	# PostgreSQL takes an exit code below 126 for the end of the archive, but only 1 means that.
+	pgbackrest restore --log-level-console=info "${target[@]}" \
+		--recovery-option='restore_command=pgbackrest archive-get %f "%p" || exit $(($? == 1 ? 1 : 255))' ||
+		fail "Cannot restore a backup that ends before $FROM_TIME. Check from.at and from.secret."
+
+	start_alone || fail "Cannot recover to $FROM_TIME. If the archive has no later commit, set from.at = \"latest\"."
+
+	sed -i -E '/^(restore_command|recovery_target)/d' "$PGDATA/postgresql.auto.conf"
+	rm -f "$PGDATA/patroni.dynamic.json"
+}
+
+if [[ ${FROM_REPOSITORY-} ]]; then
+	restore
+else
+	create
+fi
+
+pg_ctl stop --timeout 3600
+mv --no-target-directory "$PGDATA" "$final"
+sync --file-system "$final"

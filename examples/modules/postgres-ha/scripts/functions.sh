@@ -1,0 +1,51 @@
+# Functions that the other scripts share.
+
+fail() {
+	echo "$*" >&2
+	exit 1
+}
+
+# wait_for_primary returns when the service leads to a primary. A failover takes less than a minute.
+wait_for_primary() {
+	until [[ $(PGCONNECT_TIMEOUT=5 psql -Atc 'SELECT pg_is_in_recovery()') == f ]]; do
+		((SECONDS < 60)) || fail "$PGHOST has no primary."
+		sleep 2
+	done
+}
+
+# configure_repository URL SECRET_DIRECTORY writes the configuration of pgBackRest.
+configure_repository() {
+	local secret=$2 host bucket path key
+	IFS=/ read -r host bucket path <<<"${1#s3:https://}"
+
+	for key in RESTIC_PASSWORD AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; do
+		[[ -s $secret/$key ]] || fail "The secret for $1 lacks the key $key."
+	done
+
+	{
+		cat <<-END
+			[global]
+			repo1-type=s3
+			repo1-s3-endpoint=$host
+			repo1-s3-bucket=$bucket
+			repo1-path=/$path
+			repo1-s3-uri-style=path
+			repo1-s3-region=$(cat "$secret/AWS_DEFAULT_REGION" 2>/dev/null || echo us-east-1)
+			repo1-s3-key=$(<"$secret/AWS_ACCESS_KEY_ID")
+			repo1-s3-key-secret=$(<"$secret/AWS_SECRET_ACCESS_KEY")
+			repo1-cipher-type=aes-256-cbc
+			repo1-cipher-pass=$(<"$secret/RESTIC_PASSWORD")
+			repo1-bundle=y
+			repo1-block=y
+			compress-type=zst
+			start-fast=y
+			log-level-file=off
+		END
+		[[ ! -s $secret/AWS_SESSION_TOKEN ]] || echo "repo1-s3-token=$(<"$secret/AWS_SESSION_TOKEN")"
+		[[ ! -s $secret/AWS_CA_BUNDLE ]] || echo "repo1-storage-ca-file=$secret/AWS_CA_BUNDLE"
+		[[ ! ${PGDATA-} ]] || printf 'pg1-path=%s\npg1-socket-path=%s\n' "$PGDATA" "$PGHOST"
+	} >"$PGBACKREST_CONFIG"
+}
+
+# list_stanzas prints the stanza of each module that has used the repository. It fails if S3 does.
+list_stanzas() { env -u PGBACKREST_STANZA pgbackrest --log-level-stderr=warn repo-ls backup; }

@@ -1,0 +1,16 @@
+# Starts a member.
+. /scripts/certificate.sh
+. /scripts/functions.sh
+
+[[ ! ${REPOSITORY-} ]] || configure_repository "$REPOSITORY" /run/secrets/backup
+
+# Patroni would read its shared settings from a file only when it creates the database.
+until etcdctl put "/service/$CLUSTERD_APP_NAME/config" </etc/patroni-shared.json >/dev/null 2>&1; do
+	echo "Waiting for a quorum of $CLUSTERD_APP_NAME-etcd."
+	sleep 1
+done
+
+# No PostgreSQL runs in a new container, but another process may have the PID of the last one.
+rm -f "$PGDATA/postmaster.pid" "$PGHOST/.s.PGSQL.5432.lock"
+
+exec env -u CA_KEY patroni /etc/patroni.yml

@@ -1,0 +1,16 @@
+# Gives the owner of the database its password, and makes the first backup.
+. /scripts/certificate.sh
+. /scripts/functions.sh
+
+wait_for_primary
+
+found=$(psql -At -v database="$DATABASE" -v owner="$OWNER" <<<"
+	SELECT 1 FROM pg_database, pg_roles WHERE datname = :'database' AND rolname = :'owner'")
+[[ $found ]] || fail "The data has no database \"$DATABASE\" or no user \"$OWNER\"." \
+	'Set database and user to those with which it was created.'
+
+# \password sends only a hash, so no log of the server can contain the password.
+printf '%s\n' '\password :"owner"' "$OWNER_PASSWORD" "$OWNER_PASSWORD" |
+	psql -q -v ON_ERROR_STOP=1 -v owner="$OWNER" 2> >(grep -v '^Enter ' >&2)
+
+[[ ! ${REPOSITORY-} ]] || exec bash /scripts/backup.sh setup

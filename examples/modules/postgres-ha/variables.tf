@@ -1,0 +1,167 @@
+variable "namespace" {
+  description = "Namespace of the team. Default: the provider's."
+  type        = string
+  default     = null
+}
+
+variable "name" {
+  description = "Name of the app and of the service for writing. The names of all other objects begin with it."
+  type        = string
+  nullable    = false
+}
+
+variable "image" {
+  description = "Image that was built from the module's Dockerfile."
+  type        = string
+  nullable    = false
+  validation {
+    condition     = provider::clusterd::parse_image(var.image).tag != "latest"
+    error_message = "Use a fixed tag. Another major version of PostgreSQL cannot read the data."
+  }
+}
+
+variable "pull_auth" {
+  description = "Secret with username and password of the registry. Default: none."
+  type        = string
+  default     = null
+}
+
+variable "database" {
+  description = "Name of the database, which is created with the data."
+  type        = string
+  default     = "app"
+  nullable    = false
+  validation {
+    condition     = !contains(["postgres", "template0", "template1"], var.database)
+    error_message = "database must not be postgres, template0 or template1, which belong to PostgreSQL."
+  }
+}
+
+variable "user" {
+  description = "Owner of the database. It is no superuser."
+  type        = string
+  default     = "app"
+  nullable    = false
+  validation {
+    condition     = !contains(["postgres", "metrics"], var.user)
+    error_message = "user must not be postgres or metrics, which belong to the module."
+  }
+}
+
+variable "password_version" {
+  description = "A new number generates a new password, and restarts the apps that use it."
+  type        = number
+  default     = 0
+  nullable    = false
+}
+
+variable "storage" {
+  description = "Size of each member's volume. It can only grow."
+  type        = string
+  default     = "10Gi"
+  nullable    = false
+  validation {
+    condition     = provider::clusterd::bytes(var.storage) >= provider::clusterd::bytes("1Gi")
+    error_message = "storage must be at least 1Gi, because the write-ahead log needs room, too."
+  }
+}
+
+variable "cpu" {
+  description = "CPU reserved for each member."
+  type        = string
+  default     = "250m"
+  nullable    = false
+}
+
+variable "memory" {
+  description = "Memory reserved for each member, which is also its limit. A quarter becomes shared_buffers."
+  type        = string
+  default     = "512Mi"
+  nullable    = false
+  validation {
+    condition     = provider::clusterd::bytes(var.memory) >= provider::clusterd::bytes("256Mi")
+    error_message = "memory must be at least 256Mi."
+  }
+}
+
+variable "parameters" {
+  description = "Settings of postgresql.conf, such as max_connections = 200. A change is rolled out with one switchover."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setintersection([for name in keys(var.parameters) : lower(name)], local.reserved_parameters)) == 0
+    error_message = "parameters must not contain those that the module sets: ${join(", ", local.reserved_parameters)}."
+  }
+}
+
+variable "deletion_protection" {
+  description = "Protect the database and its data from deletion."
+  type        = bool
+  default     = true
+  nullable    = false
+}
+
+variable "adopt" {
+  description = "Take over the volumes if they already exist, even from another configuration. They then get this module's deletion_protection, and are deleted with the module."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
+variable "backup" {
+  description = "WAL archiving and base backups to S3: to and secret as for a volume, and optionally schedule and keep_days. Default: no point-in-time recovery."
+  type        = map(string)
+  default     = null
+  validation {
+    condition     = var.backup == null ? true : length(setsubtract(keys(var.backup), ["to", "secret", "schedule", "keep_days"])) == 0
+    error_message = "backup accepts only to, secret, schedule and keep_days."
+  }
+  validation {
+    condition     = var.backup == null || (can(regex(local.s3_url, var.backup.to)) && can(var.backup.secret))
+    error_message = "backup needs to = \"s3:https://HOST/BUCKET/PREFIX\", and secret."
+  }
+  validation {
+    condition     = can(regex("^[1-9][0-9]{0,3}$", try(var.backup.keep_days, 1)))
+    error_message = "backup.keep_days must be a whole number from 1 to 9999."
+  }
+}
+
+variable "from" {
+  description = "The archive from which a new database is restored: backup_of, or repository and secret, and optionally the time at. database and user must be those of the original. Default: an empty database."
+  type        = map(string)
+  default     = null
+  validation {
+    condition = var.from == null ? true : contains(
+      ["backup_of", "repository secret"], join(" ", setsubtract(keys(var.from), ["at"]))
+    )
+    error_message = "from needs either backup_of, or repository and secret. Besides, it accepts only at."
+  }
+  validation {
+    condition     = var.backup != null || !can(var.from.backup_of)
+    error_message = "from.backup_of looks in backup.to, which is not set. Set backup, or use from.repository and from.secret."
+  }
+  validation {
+    condition     = !can(var.from.repository) || can(regex(local.s3_url, var.from.repository))
+    error_message = "from.repository must look like s3:https://HOST/BUCKET/PREFIX/NAMESPACE/NAME."
+  }
+  validation {
+    condition     = try(var.from.at, "latest") == "latest" || can(timeadd(var.from.at, "0s"))
+    error_message = "from.at must be latest, or a time such as 2027-01-31T12:00:00Z."
+  }
+}
+
+variable "access" {
+  description = "Access rules: the peers that may connect to PostgreSQL and its metrics (from), and those that the pods may connect to (to). Default: from the pods of the namespace, to what the namespace allows."
+  type        = map(list(string))
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setsubtract(keys(var.access), ["from", "to"])) == 0
+    error_message = "access accepts only from and to."
+  }
+  validation {
+    condition     = try(alltrue([for peer in var.access.from : !can(regex(local.peer_with_port, peer)) || can(regex(":(5432|9187)$", peer))]), true)
+    error_message = "access.from can open only the ports 5432 (PostgreSQL) and 9187 (metrics)."
+  }
+}
