@@ -26,6 +26,7 @@ var modules = map[string]string{
 	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
 	"csi-s3":   "  bucket = \"volumes\"\n  image  = \"nginx:1.0\"\n",
 	"postgres": "  name                = \"db\"\n  deletion_protection = false\n",
+	"postgres-ha": "  name = \"ha\"\n  image = \"nginx:1.0\"\n  deletion_protection = false\n",
 }
 
 // misspellings has a variable with a misspelt key for each module, and the error of the provider. The modules logs

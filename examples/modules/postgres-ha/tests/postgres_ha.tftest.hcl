@@ -1,0 +1,70 @@
+# These runs only plan, because each rollout of a member takes 10 s.
+variables {
+  name  = "module-db"
+  image = "postgres-ha:17"
+}
+
+run "opens_only_postgres_and_metrics_to_clients" {
+  command = plan
+  variables {
+    access = { from = ["shop/api", "prometheus:9187"] }
+  }
+  assert {
+    condition     = toset([for peer in clusterd_app.this.access.from : peer if !startswith(peer, "module-db-")]) == toset(["shop/api:5432", "shop/api:9187", "prometheus:9187"])
+    error_message = "Clients get other ports than those of PostgreSQL and its metrics."
+  }
+  assert {
+    condition     = toset(clusterd_app.etcd.access.from) == toset(["module-db:2379"])
+    error_message = "Others than the members reach etcd."
+  }
+  assert {
+    condition     = output.repository == null && length(clusterd_job.backup) == 0
+    error_message = "The module makes backups unasked."
+  }
+  assert {
+    condition     = alltrue([for volume in concat(clusterd_volume.data, clusterd_volume.etcd) : volume.deletion_protection && !volume.adopt])
+    error_message = "A volume is unprotected, or the module takes over an existing one unasked."
+  }
+}
+
+run "restores_beside_the_original" {
+  command = plan
+  variables {
+    namespace = "shop"
+    backup    = { to = "s3:https://s3.example.com/backups/", secret = "backup", schedule = "@daily" }
+    from      = { backup_of = "original", at = "2027-01-31T12:00:00Z" }
+  }
+  assert {
+    condition     = output.repository == "s3:https://s3.example.com/backups/shop/module-db"
+    error_message = "The copy has no repository of its own."
+  }
+  assert {
+    condition     = clusterd_app.this.init["create"].env["FROM_REPOSITORY"] == "s3:https://s3.example.com/backups/shop/original"
+    error_message = "The restore does not read the original's repository."
+  }
+  assert {
+    condition     = clusterd_job.backup["backup"].schedule == "@daily"
+    error_message = "The backup lacks the schedule that was given."
+  }
+}
+
+run "refuses_invalid_values" {
+  command = plan
+  variables {
+    image      = "postgres-ha:latest"
+    user       = "postgres"
+    storage    = "512Mi"
+    parameters = { SSL = "off" }
+    access     = { from = ["api:8008"] }
+    backup     = { to = "s3:http://s3.example.com/backups", secret = "backup" }
+  }
+  expect_failures = [var.image, var.user, var.storage, var.parameters, var.access, var.backup]
+}
+
+run "refuses_a_time_without_a_zone" {
+  command = plan
+  variables {
+    from = { repository = "s3:https://s3.example.com/backups/shop/db", secret = "backup", at = "2027-01-31 12:00" }
+  }
+  expect_failures = [var.from]
+}

@@ -1,0 +1,405 @@
+//go:build linux && long
+
+package machinetest
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// haClient is an app that uses the outputs of the module db.
+const haClient = `
+resource "clusterd_app" "client" {
+  name         = "client"
+  image        = "postgres-ha:17"
+  command      = ["sleep", "infinity"]
+  init_process = true
+  secrets      = { PGPASSWORD = module.db.password }
+  env = {
+    PGHOST     = module.db.host
+    READ_HOST  = module.db.read_host
+    PGUSER     = module.db.user
+    PGDATABASE = module.db.database
+  }
+}
+`
+
+// haRecoveryTest has a database with backups, and a client.
+type haRecoveryTest struct {
+	db         haDatabase
+	s3         *s3test.Server
+	module     *module
+	attributes map[string]string // of the module
+	beforeDrop string            // the second in which the table was dropped, in RFC 3339
+}
+
+// TestPostgresHARecovery operates the module postgres-ha, drops a table, and restores it by the guide: first beside
+// the original, then in a new cluster.
+func TestPostgresHARecovery(t *testing.T) {
+	r := &haRecoveryTest{s3: startHABucket(t)}
+	r.attributes = map[string]string{
+		"backup": fmt.Sprintf(`{ to = %q, secret = "backup" }`, r.s3.Location("prod")),
+		"access": `{ from = ["client"] }`,
+	}
+
+	t.Run("first cluster", func(t *testing.T) {
+		r.startCluster(t)
+		r.module = r.db.create(t, r.format())
+		r.db.mustSQL(t, "CREATE TABLE orders (item text); INSERT INTO orders VALUES ('first')")
+
+		t.Run("TLS and password", r.testLogin)
+		t.Run("access", r.testAccess)
+		t.Run("metrics", r.testMetrics)
+		t.Run("standbys", r.testStandbys)
+		t.Run("parameters", r.testParameters)
+		t.Run("invalid parameter", r.testInvalidParameter)
+		t.Run("rotation", r.testRotation)
+		t.Run("failing archive", r.testFailingArchive)
+
+		r.dropAfterFailover(t)
+		t.Run("restore", r.testRestore)
+	})
+
+	if r.beforeDrop != "" {
+		t.Run("new cluster", r.testLostCluster)
+	}
+}
+
+// startHABucket starts an S3 server for pgBackRest. Its address belongs to no cluster, so it outlasts them.
+func startHABucket(t testing.TB) *s3test.Server {
+	t.Helper()
+	testkit.Require(t, testkit.Root)
+
+	const ip = "198.51.100.1"
+
+	address, err := netlink.ParseAddr(ip + "/32")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := netlink.AddrReplace(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}, address); err != nil {
+		t.Fatal(err)
+	}
+
+	return s3test.StartTLSAt(t, ip)
+}
+
+// storeBackupSecret stores the credentials and the CA of an S3 server in the secret "backup".
+func (c *cluster) storeBackupSecret(t testing.TB, s3 *s3test.Server) {
+	t.Helper()
+
+	secret := &api.Secret{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "backup"}}
+	secret.Spec.Data = s3test.Secret("right")
+	secret.Spec.Data["AWS_CA_BUNDLE"] = s3.CA
+
+	cl := c.newClient(t, 0)
+	defer cl.Close()
+
+	if _, err := client.Of(cl, api.Secrets).Put(t.Context(), secret); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (r *haRecoveryTest) startCluster(t *testing.T) {
+	r.db = haDatabase{startCluster(t, "pitr"), "db"}
+	r.db.c.storeBackupSecret(t, r.s3)
+}
+
+func (r *haRecoveryTest) format() string {
+	var lines strings.Builder
+	for name, value := range r.attributes {
+		fmt.Fprintf(&lines, "%s = %s\n", name, value)
+	}
+
+	return r.db.format(lines.String()) + haClient
+}
+
+// change sets an attribute of the module, without an apply.
+func (r *haRecoveryTest) change(t *testing.T, name, value string) {
+	t.Helper()
+
+	r.attributes[name] = value
+	r.module.write(t, r.format())
+}
+
+// checkClient runs a script in the client's pod, and checks that its output contains a text.
+func (r *haRecoveryTest) checkClient(t *testing.T, script, want string) {
+	t.Helper()
+
+	if got := r.db.c.try("exec", "app/client", "--", "bash", "-c", script); !strings.Contains(got, want) {
+		t.Errorf("%s: got %q, want %q in it", script, got, want)
+	}
+}
+
+// mustFailToApply requires an apply that fails, and names a reason.
+func (m *module) mustFailToApply(t *testing.T, reason string) {
+	t.Helper()
+
+	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
+	if code != 1 || !strings.Contains(strings.Join(strings.Fields(out), " "), reason) {
+		t.Fatalf("got exit code %d and\n%s\nwant a failure with %q", code, out, reason)
+	}
+}
+
+// psqlLogin prints "logged in" if the client can.
+const psqlLogin = `psql -wAtc "SELECT 'logged' || ' in'"`
+
+func (r *haRecoveryTest) testLogin(t *testing.T) {
+	ca := r.db.c.must(t, "exec", "app/db", "--", "cat", "/run/member/ca.crt")
+	verify := fmt.Sprintf("echo '%s' >/tmp/ca.crt; PGSSLMODE=verify-full PGSSLROOTCERT=/tmp/ca.crt", ca)
+
+	for variables, want := range map[string]string{
+		"":                            "logged in",
+		verify:                        "logged in",
+		verify + " PGHOST=db":         "logged in",
+		verify + " PGHOST=$READ_HOST": "logged in",
+		"PGSSLMODE=disable":           "no pg_hba.conf entry",
+		"PGPASSWORD=":                 "no password supplied",
+		"PGPASSWORD=wrong":            "password authentication failed",
+		"PGUSER=postgres":             "requires a valid client certificate",
+		"PGUSER=metrics":              "password authentication failed",
+	} {
+		r.checkClient(t, variables+" "+psqlLogin, want)
+	}
+}
+
+func (r *haRecoveryTest) testAccess(t *testing.T) {
+	c := r.db.c
+
+	for app, ports := range map[string][]int{"db": {8008, 8432}, "db-etcd": {2379, 2380}} {
+		for _, pod := range c.pods(t, app) {
+			for _, port := range ports {
+				connect := fmt.Sprintf("</dev/tcp/%s/%d", pod.Status.IP, port)
+
+				c.must(t, "exec", "app/"+app, "--", "bash", "-c", connect) // the port is open for members
+				r.checkClient(t, "timeout 1 bash -c '"+connect+"' || echo denied", "denied")
+			}
+		}
+	}
+}
+
+func (r *haRecoveryTest) testMetrics(t *testing.T) {
+	for _, pod := range r.db.c.pods(t, "db") {
+		r.checkClient(t, fmt.Sprintf("curl -sS http://%s:9187/metrics | grep ^pg_up", pod.Status.IP), "pg_up 1")
+	}
+}
+
+func (r *haRecoveryTest) testStandbys(t *testing.T) {
+	var want []string
+
+	primary := r.db.findPrimary(t)
+	for _, pod := range r.db.c.pods(t, "db") {
+		if pod.Meta.Name != primary.Meta.Name {
+			want = append(want, fmt.Sprint(pod.Status.IP, "|t"))
+		}
+	}
+
+	const ask = `for _ in {1..30}; do psql -h $READ_HOST -Atc 'SELECT inet_server_addr(), pg_is_in_recovery()'; done`
+
+	got := strings.Fields(r.db.c.must(t, "exec", "app/client", "--", "bash", "-c", ask+" | sort -u"))
+	if slices.Sort(want); !slices.Equal(got, want) {
+		t.Errorf("db-read reaches %s, want the standbys %s", got, want)
+	}
+}
+
+// checkParameters checks the settings of all members. Only a restart changes max_connections.
+func (r *haRecoveryTest) checkParameters(t *testing.T) {
+	t.Helper()
+
+	for _, pod := range r.db.c.pods(t, "db") {
+		const query = "SELECT current_setting('work_mem'), current_setting('max_connections')"
+		r.checkClient(t, fmt.Sprintf("psql -h %s -Atc %q", pod.Status.IP, query), "7MB|123")
+	}
+}
+
+func (r *haRecoveryTest) testParameters(t *testing.T) {
+	r.change(t, "parameters", `{ work_mem = "7MB", max_connections = 123 }`)
+	r.module.apply(t)
+	r.checkParameters(t)
+}
+
+func (r *haRecoveryTest) testInvalidParameter(t *testing.T) {
+	const askStart = "SELECT pg_postmaster_start_time()"
+
+	started := r.db.mustSQL(t, askStart)
+	valid := r.attributes["parameters"]
+
+	r.change(t, "parameters", `{ work_mem = "plenty" }`)
+	r.module.mustFailToApply(t, `invalid value for parameter "work_mem"`)
+	r.change(t, "parameters", valid)
+
+	if got := r.db.mustSQL(t, askStart); got != started {
+		t.Errorf("the primary runs since %s, want since %s", got, started)
+	}
+
+	r.checkClient(t, psqlLogin, "logged in")
+	r.db.waitForMembers(t)
+	r.checkParameters(t)
+}
+
+func (r *haRecoveryTest) testRotation(t *testing.T) {
+	previous := strings.TrimSpace(r.db.c.must(t, "exec", "app/client", "--", "printenv", "PGPASSWORD"))
+
+	r.change(t, "password_version", "1")
+	r.module.apply(t)
+
+	r.checkClient(t, "PGPASSWORD='"+previous+"' "+psqlLogin, "password authentication failed")
+	testkit.Eventually(t, "the client logs in with the new password", func() bool {
+		return strings.Contains(r.db.c.try("exec", "app/client", "--", "bash", "-c", psqlLogin), "logged in")
+	})
+	r.module.mustBeEmpty(t)
+}
+
+// testFailingArchive also writes a row that the restores can only get from the log of the outage.
+func (r *haRecoveryTest) testFailingArchive(t *testing.T) {
+	c := r.db.c
+
+	// pgBackRest would retry other errors for a minute.
+	r.s3.SetFault(func(w http.ResponseWriter, _ *http.Request) bool {
+		w.WriteHeader(http.StatusForbidden)
+		return true
+	})
+	defer r.s3.SetFault(nil)
+
+	r.db.mustSQL(t, "INSERT INTO orders VALUES ('outage'); SELECT pg_switch_wal()")
+
+	if out := c.try("job", "run", "db-archive", "--wait"); !strings.Contains(out, "exit status") {
+		t.Errorf("got\n%s\nwant db-archive to fail", out)
+	}
+
+	hasProblem := func() bool { return strings.Contains(c.try("status"), "db-archive") }
+	testkit.Eventually(t, "the status has a problem of db-archive", hasProblem)
+
+	r.s3.SetFault(nil)
+	c.must(t, "job", "run", "db-archive", "--wait")
+	testkit.Eventually(t, "the problem is gone", func() bool { return !hasProblem() })
+}
+
+// dropAfterFailover drops the table on a timeline that has no backup yet.
+func (r *haRecoveryTest) dropAfterFailover(t *testing.T) {
+	c := r.db.c
+	previous := r.db.findPrimary(t)
+	standby := fmt.Sprint("db-", (*previous.Spec.Ordinal+1)%3)
+
+	c.must(t, "exec", "app/db", "--", "patronictl", "failover", "--force", "--candidate", standby)
+	testkit.Eventually(t, standby+" is the primary", func() bool {
+		return r.db.findPrimary(t).Meta.Name != previous.Meta.Name && r.db.trySQL("SELECT pg_is_in_recovery()") == "f"
+	})
+
+	r.db.mustSQL(t, "INSERT INTO orders VALUES ('last')")
+	r.beforeDrop = r.db.mustSQL(t, `
+		SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"') FROM pg_sleep(1);
+		DROP TABLE orders`)
+
+	c.must(t, "job", "run", "db-backup", "--wait") // too new for the restores
+}
+
+// checkRestored checks that a database has all rows of the dropped table, and takes writes.
+func checkRestored(t *testing.T, db haDatabase) {
+	t.Helper()
+	db.waitForMembers(t)
+
+	const want = "first,last,outage"
+	if got := db.trySQL("SELECT string_agg(item, ',' ORDER BY item) FROM orders"); got != want {
+		t.Errorf("got the rows %q, want %q", got, want)
+	}
+
+	db.mustSQL(t, "INSERT INTO orders VALUES ('copy')")
+	db.c.must(t, "job", "run", db.name+"-archive", "--wait")
+}
+
+func (r *haRecoveryTest) testRestore(t *testing.T) {
+	r.followGuide(t, "Restore to a point in time")
+
+	restored := haDatabase{r.db.c, "db2"}
+	checkRestored(t, restored)
+
+	if got := r.db.mustSQL(t, "SELECT to_regclass('orders')"); got != "" {
+		t.Errorf("the original has the table %s again, want it unchanged", got)
+	}
+
+	// The original writes too, but only the copy is on this timeline.
+	timeline := restored.mustSQL(t, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")
+	hasTimeline := func(name string) bool {
+		return slices.ContainsFunc(r.s3.Keys(t, "prod/default/"+name+"/"), func(key string) bool {
+			return strings.Contains(key, "/"+timeline)
+		})
+	}
+
+	if own, original := hasTimeline(restored.name), hasTimeline("db"); !own || original {
+		t.Errorf("timeline %s is in the copy's repository: %t, in the original's: %t, want only the first",
+			timeline, own, original)
+	}
+}
+
+func (r *haRecoveryTest) testLostCluster(t *testing.T) {
+	var written atomic.Value
+
+	r.s3.SetFault(func(_ http.ResponseWriter, request *http.Request) bool {
+		isRead := request.Method == http.MethodGet || request.Method == http.MethodHead
+		if !isRead && !strings.Contains(request.URL.Path, "/prod2/") {
+			written.Store(request.Method + " " + request.URL.Path)
+		}
+
+		return false
+	})
+
+	r.startCluster(t)
+	c := r.db.c
+	c.loadImages(t, haImage)
+
+	r.module = c.terraform(t, r.format())
+	r.module.limit = 10 * time.Minute
+	r.module.mustFailToApply(t, "has the backups of an earlier database")
+
+	r.module.write(t, haClient)
+	r.followGuide(t, "Restore after the loss of the cluster")
+	checkRestored(t, r.db)
+	r.checkClient(t, psqlLogin, "logged in")
+
+	// Somebody points the copy to the original's repository.
+	r.newSession(t).Follow(t, []guidetest.Block{{Language: "sh", Text: "sed -i 's,/prod2,/prod,' db.tf"}})
+	r.module.mustFailToApply(t, "has the backups of another database")
+
+	r.db.mustSQL(t, "SELECT pg_stat_reset_shared('archiver'); INSERT INTO orders VALUES ('x'); SELECT pg_switch_wal()")
+	testkit.Eventually(t, "the copy has tried to archive", func() bool {
+		return r.db.trySQL("SELECT failed_count + archived_count > 0 FROM pg_stat_archiver") == "t"
+	})
+
+	if request := written.Load(); request != nil {
+		t.Errorf("got %s, want no write to the original's repository", request)
+	}
+}
+
+// newSession returns a shell in the directory of the configuration.
+func (r *haRecoveryTest) newSession(t *testing.T) *guidetest.Session {
+	s := guidetest.NewSession(t, slices.Concat(r.db.c.env, guideEnv(t, r.db.c.name))...)
+	s.Follow(t, []guidetest.Block{{Language: "sh", Text: "cd '" + r.module.dir + "'"}})
+
+	return s
+}
+
+// followGuide executes a section of the guide "Highly available databases".
+func (r *haRecoveryTest) followGuide(t *testing.T, section string) {
+	t.Helper()
+
+	hcl := "# db2.tf\n" + haDatabase{r.db.c, "db2"}.format(fmt.Sprintf("backup = %s\nfrom = { backup_of = \"db\", at = %q }", r.attributes["backup"], r.beforeDrop))
+	if strings.Contains(section, "loss") {
+		hcl = "# db.tf\n" + r.db.format(fmt.Sprintf("backup = { to = %q, secret = \"backup\" }\nfrom = { repository = %q, secret = \"backup\", at = %q }", r.s3.Location("prod2"), r.s3.Location("prod/default/db"), r.beforeDrop))
+	}
+
+	r.newSession(t).Follow(t, []guidetest.Block{{Language: "hcl", Text: hcl}, {Language: "sh", Text: "terraform init\nterraform apply"}})
+}
