@@ -71,7 +71,6 @@ locals {
   # It has no section bootstrap, so Patroni never creates a database. Only scripts/create.sh does.
   patroni = {
     scope    = var.name
-    log      = { deduplicate_heartbeat_logs = true }
     watchdog = { mode = "off" }
     restapi  = merge(local.certificate, { listen = "0.0.0.0:8008", cafile = "/run/member/ca.crt", verify_client = "optional" })
     ctl      = merge(local.certificate, { cacert = "/run/member/ca.crt" })

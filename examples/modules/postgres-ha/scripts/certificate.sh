@@ -16,7 +16,8 @@ issue() { openssl req -quiet -config /dev/null -x509 -not_before 20200101000000Z
 issue -key <(print_ca_key) -subj '/CN=postgres-ha CA' -out /run/member/ca.crt \
 	-addext basicConstraints=critical,CA:true -addext keyUsage=critical,keyCertSign
 
+openssl genpkey -quiet -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out /run/member/member.key
+
+names=$(printf 'DNS:%s,' localhost ${DNS_NAMES-})
 issue -CA /run/member/ca.crt -CAkey <(print_ca_key) -subj /CN=postgres -out /run/member/member.crt \
-	-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout /run/member/member.key \
-	-addext extendedKeyUsage=serverAuth,clientAuth \
-	-addext "subjectAltName=$(printf 'DNS:%s,' ${DNS_NAMES-})DNS:localhost"
+	-key /run/member/member.key -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=${names%,}"

@@ -3,6 +3,7 @@
 . /scripts/certificate.sh
 . /scripts/functions.sh
 
+touch /tmp/postgresql.auto.conf
 version=$(postgres -D /tmp -c config_file=/etc/parameters.conf -C server_version_num) ||
 	fail 'PostgreSQL rejects a value of parameters.'
 
