@@ -35,3 +35,24 @@ func TestLargeDiskKeepsNoMoreFreeThanItNeeds(t *testing.T) {
 		t.Error("got room for 13 GiB of 20 GiB, want 8 GiB to stay free")
 	}
 }
+
+func TestIsAlmostFull(t *testing.T) {
+	const mi = 1 << 20
+
+	for name, c := range map[string]struct {
+		size, free uint64
+		want       bool
+	}{
+		"tiny, with a few files": {size: mi, free: mi - 16384, want: false},
+		"tiny and full":          {size: mi, free: 4096, want: true},
+		"small, below 1 MiB":     {size: 32 * mi, free: mi - 1, want: true},
+		"large, below 1 %":       {size: 1000 * mi, free: 9 * mi, want: true},
+		"huge, above 64 MiB":     {size: 100_000 * mi, free: 65 * mi, want: false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := isAlmostFull(c.size, c.free); got != c.want {
+				t.Errorf("got %t, want %t", got, c.want)
+			}
+		})
+	}
+}

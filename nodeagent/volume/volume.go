@@ -384,22 +384,26 @@ func mountScratch(image, point string, size int64) error {
 }
 
 // IsFull reports whether a directory has almost no space left: less than 1 MiB, or less
-// than 1 % of a large file system (at most 64 MiB). A program whose write has failed
-// usually needed more than what is left.
+// than 1 % of a large file system (at most 64 MiB), or a tenth of a tiny one. A program
+// whose write has failed usually needed more than what is left.
 func (s *Store) IsFull(dir string) bool {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return false
 	}
 
-	const minFree, maxFree = 1 << 20, 64 << 20
-
 	blockSize := uint64(st.Bsize)
-	needed := max(minFree, min(st.Blocks*blockSize/100, maxFree))
-	lacksSpace := st.Bavail*blockSize < needed
+	lacksSpace := isAlmostFull(st.Blocks*blockSize, st.Bavail*blockSize)
 	lacksInodes := st.Files > 0 && st.Ffree*100 < st.Files
 
 	return lacksSpace || lacksInodes
+}
+
+// isAlmostFull takes the size and the free space of a file system in bytes.
+func isAlmostFull(size, free uint64) bool {
+	const minFree, maxFree = 1 << 20, 64 << 20
+
+	return free < max(min(size/10, minFree), min(size/100, maxFree))
 }
 
 // Unmount releases the mounts of a pod and deletes its scratch space. The pod's processes
