@@ -5,6 +5,7 @@ package machinetest
 import (
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -42,22 +43,18 @@ type haRecoveryTest struct {
 	db         haDatabase
 	s3         *s3test.Server
 	module     *module
-	attributes map[string]string // of the module
+	attributes map[string]string // of the module, besides those in the guide
 	beforeDrop string            // the second in which the table was dropped, in RFC 3339
 }
 
 // TestPostgresHARecovery operates the module postgres-ha, drops a table, and restores it by the guide: first beside
 // the original, then in a new cluster.
 func TestPostgresHARecovery(t *testing.T) {
-	r := &haRecoveryTest{s3: startHABucket(t)}
-	r.attributes = map[string]string{
-		"backup": fmt.Sprintf(`{ to = %q, secret = "backup" }`, r.s3.Location("prod")),
-		"access": `{ from = ["client"] }`,
-	}
+	r := &haRecoveryTest{s3: startHABucket(t), attributes: map[string]string{"access": `{ from = ["client"] }`}}
 
 	t.Run("first cluster", func(t *testing.T) {
 		r.startCluster(t)
-		r.module = r.db.create(t, r.format())
+		r.module = r.db.create(t, r.format(t))
 		r.db.mustSQL(t, "CREATE TABLE orders (item text); INSERT INTO orders VALUES ('first')")
 
 		t.Run("TLS and password", r.testLogin)
@@ -118,13 +115,14 @@ func (r *haRecoveryTest) startCluster(t *testing.T) {
 	r.db.c.storeBackupSecret(t, r.s3)
 }
 
-func (r *haRecoveryTest) format() string {
-	var lines strings.Builder
+// format returns the configuration of the original.
+func (r *haRecoveryTest) format(t *testing.T) string {
+	hcl := strings.TrimSuffix(r.readGuide(t, "Create the database")[1].Text, "}\n")
 	for name, value := range r.attributes {
-		fmt.Fprintf(&lines, "%s = %s\n", name, value)
+		hcl += name + " = " + value + "\n"
 	}
 
-	return r.db.format(lines.String()) + haClient
+	return hcl + "}\n" + haClient
 }
 
 // change sets an attribute of the module, without an apply.
@@ -132,7 +130,7 @@ func (r *haRecoveryTest) change(t *testing.T, name, value string) {
 	t.Helper()
 
 	r.attributes[name] = value
-	r.module.write(t, r.format())
+	r.module.write(t, r.format(t))
 }
 
 // checkClient runs a script in the client's pod, and checks that its output contains a text.
@@ -307,39 +305,40 @@ func (r *haRecoveryTest) dropAfterFailover(t *testing.T) {
 	c.must(t, "job", "run", "db-backup", "--wait") // too new for the restores
 }
 
-// checkRestored checks that a database has all rows of the dropped table, and takes writes.
-func checkRestored(t *testing.T, db haDatabase) {
+// checkOrders checks the rows of the table that was dropped.
+func checkOrders(t *testing.T, db haDatabase, want string) {
 	t.Helper()
-	db.waitForMembers(t)
 
-	const want = "first,last,outage"
 	if got := db.trySQL("SELECT string_agg(item, ',' ORDER BY item) FROM orders"); got != want {
-		t.Errorf("got the rows %q, want %q", got, want)
+		t.Errorf("%s has the rows %q, want %q", db.name, got, want)
 	}
-
-	db.mustSQL(t, "INSERT INTO orders VALUES ('copy')")
-	db.c.must(t, "job", "run", db.name+"-archive", "--wait")
 }
 
+const ordersBeforeDrop = "first,last,outage"
+
 func (r *haRecoveryTest) testRestore(t *testing.T) {
-	r.followGuide(t, "Restore to a point in time")
+	restored := haDatabase{r.db.c, "restored"}
 
-	restored := haDatabase{r.db.c, "db2"}
-	checkRestored(t, restored)
+	// The guide ends with a copy of the table to the original.
+	r.followGuide(t, "Restore to a point in time", "restored.tf")
+	checkOrders(t, restored, ordersBeforeDrop)
+	checkOrders(t, r.db, ordersBeforeDrop)
 
-	if got := r.db.mustSQL(t, "SELECT to_regclass('orders')"); got != "" {
-		t.Errorf("the original has the table %s again, want it unchanged", got)
-	}
+	r.db.mustSQL(t, "INSERT INTO orders VALUES ('recent')")
+	r.db.c.must(t, "job", "run", "db-archive", "--wait")
+
+	restored.mustSQL(t, "INSERT INTO orders VALUES ('drill')")
+	r.db.c.must(t, "job", "run", "restored-archive", "--wait")
 
 	// The original writes too, but only the copy is on this timeline.
 	timeline := restored.mustSQL(t, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")
-	hasTimeline := func(name string) bool {
-		return slices.ContainsFunc(r.s3.Keys(t, "prod/default/"+name+"/"), func(key string) bool {
+	hasTimeline := func(db haDatabase) bool {
+		return slices.ContainsFunc(r.s3.Keys(t, "postgres/default/"+db.name+"/"), func(key string) bool {
 			return strings.Contains(key, "/"+timeline)
 		})
 	}
 
-	if own, original := hasTimeline(restored.name), hasTimeline("db"); !own || original {
+	if own, original := hasTimeline(restored), hasTimeline(r.db); !own || original {
 		t.Errorf("timeline %s is in the copy's repository: %t, in the original's: %t, want only the first",
 			timeline, own, original)
 	}
@@ -350,7 +349,7 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 
 	r.s3.SetFault(func(_ http.ResponseWriter, request *http.Request) bool {
 		isRead := request.Method == http.MethodGet || request.Method == http.MethodHead
-		if !isRead && !strings.Contains(request.URL.Path, "/prod2/") {
+		if !isRead && !strings.Contains(request.URL.Path, "/postgres-2/") {
 			written.Store(request.Method + " " + request.URL.Path)
 		}
 
@@ -358,26 +357,30 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 	})
 
 	r.startCluster(t)
-	c := r.db.c
-	c.loadImages(t, haImage)
+	r.db.c.loadImages(t, haImage)
 
-	r.module = c.terraform(t, r.format())
+	r.module = r.db.c.terraform(t, r.format(t))
 	r.module.limit = 10 * time.Minute
 	r.module.mustFailToApply(t, "has the backups of an earlier database")
 
 	r.module.write(t, haClient)
-	r.followGuide(t, "Restore after the loss of the cluster")
-	checkRestored(t, r.db)
+	r.followGuide(t, "Recover from a disaster", "db.tf")
+	checkOrders(t, r.db, ordersBeforeDrop+",recent")
 	r.checkClient(t, psqlLogin, "logged in")
 
-	// Somebody points the copy to the original's repository.
-	r.newSession(t).Follow(t, []guidetest.Block{{Language: "sh", Text: "sed -i 's,/prod2,/prod,' db.tf"}})
+	// Somebody gives the copy the original's repository.
+	r.newSession(t).Follow(t, []guidetest.Block{{Language: "sh", Text: "sed -i s/postgres-2/postgres/ db.tf"}})
 	r.module.mustFailToApply(t, "has the backups of another database")
 
 	r.db.mustSQL(t, "SELECT pg_stat_reset_shared('archiver'); INSERT INTO orders VALUES ('x'); SELECT pg_switch_wal()")
 	testkit.Eventually(t, "the copy has tried to archive", func() bool {
 		return r.db.trySQL("SELECT failed_count + archived_count > 0 FROM pg_stat_archiver") == "t"
 	})
+
+	past := haDatabase{r.db.c, "past"}
+	past.create(t, past.format(fmt.Sprintf(`from = { repository = %q, secret = "backup", at = %q }`,
+		r.s3.Location("postgres/default/db"), r.beforeDrop)))
+	checkOrders(t, past, ordersBeforeDrop)
 
 	if request := written.Load(); request != nil {
 		t.Errorf("got %s, want no write to the original's repository", request)
@@ -392,14 +395,45 @@ func (r *haRecoveryTest) newSession(t *testing.T) *guidetest.Session {
 	return s
 }
 
-// followGuide executes a section of the guide "Highly available databases".
-func (r *haRecoveryTest) followGuide(t *testing.T, section string) {
+// readGuide returns the blocks in a section of the guide "Highly available databases", with the values of this test.
+func (r *haRecoveryTest) readGuide(t *testing.T, section string) (blocks []guidetest.Block) {
 	t.Helper()
 
-	hcl := "# db2.tf\n" + haDatabase{r.db.c, "db2"}.format(fmt.Sprintf("backup = %s\nfrom = { backup_of = \"db\", at = %q }", r.attributes["backup"], r.beforeDrop))
-	if strings.Contains(section, "loss") {
-		hcl = "# db.tf\n" + r.db.format(fmt.Sprintf("backup = { to = %q, secret = \"backup\" }\nfrom = { repository = %q, secret = \"backup\", at = %q }", r.s3.Location("prod2"), r.s3.Location("prod/default/db"), r.beforeDrop))
+	local := strings.NewReplacer(
+		"./modules", testkit.Path("examples/modules"),
+		"https://s3.example.com", r.s3.URL,
+		"20Gi", "1Gi",
+		"2027-01-31T11:59:59Z", r.beforeDrop,
+	)
+
+	for _, b := range guidetest.Blocks(t, testkit.Path("docs/guides/ha-databases.md")) {
+		if b.Section == section {
+			b.Text = local.Replace(b.Text)
+			blocks = append(blocks, b)
+		}
 	}
 
-	r.newSession(t).Follow(t, []guidetest.Block{{Language: "hcl", Text: hcl}, {Language: "sh", Text: "terraform init\nterraform apply"}})
+	if len(blocks) == 0 {
+		t.Fatalf("the guide has no blocks in the section %q", section)
+	}
+
+	return blocks
+}
+
+// followGuide executes a section of the guide. It writes the section's module to a file, and applies it.
+func (r *haRecoveryTest) followGuide(t *testing.T, section, file string) {
+	t.Helper()
+
+	s := r.newSession(t)
+
+	for _, b := range r.readGuide(t, section) {
+		if b.Language != "terraform" {
+			s.Follow(t, []guidetest.Block{b})
+			continue
+		}
+
+		writeTestFile(t, filepath.Join(r.module.dir, file), b.Text)
+		r.module.must(t, "get")
+		r.module.apply(t)
+	}
 }
