@@ -26,6 +26,7 @@ var modules = map[string]string{
 	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
 	"csi-s3":   "  bucket = \"volumes\"\n  image  = \"nginx:1.0\"\n",
 	"postgres": "  name                = \"db\"\n  deletion_protection = false\n",
+	"redis-ha": "  name                = \"redis\"\n  deletion_protection = false\n",
 }
 
 // misspellings has a variable with a misspelt key for each module, and the error of the provider. The modules logs
@@ -36,6 +37,7 @@ var misspellings = map[string]struct{ variable, want string }{
 	"worker":   {`scale = { max = 3, mni = 2 }`, "Invalid scale.mni"},
 	"cron":     {`files = { "/a" = { content = "a", mod = "0400" } }`, `Invalid files["/a"].mod`},
 	"postgres": {`access = { too = ["api"] }`, "Invalid access.too"},
+	"redis-ha": {`access = { fron = ["api"] }`, "Invalid access.fron"},
 }
 
 // checkMisspeltKeys checks that no module drops a key that it does not know.

@@ -4,110 +4,265 @@ package machinetest
 
 import (
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// replicatedRedis has two members, of which redis-0 starts as the primary. Its client subscribes through the service
-// and directly. Redis keeps such connections when its role changes, so only the cluster can end them.
-const replicatedRedis = `
-resource "clusterd_app" "redis" {
-  name      = "redis"
-  image     = "redis:7"
-  replicas  = 2
-  stateful  = {}
-  placement = { one_per = "node" }
-  ports     = { redis = 6379 }
-  mounts    = { "/data" = { scratch = "16Mi" } }
-  command = ["bash", "-c", <<-EOT
-    [ $CLUSTERD_ORDINAL = 0 ] || set -- --replicaof redis-0.redis.default.app.cluster.local 6379
-    exec redis-server --protected-mode no "$@"
-  EOT
-  ]
-  health = {
-    tcp     = true
-    primary = { exec = ["bash", "-c", "[[ $(redis-cli role) == master* ]]"], timeout = "5s" }
-  }
-}
-
-resource "clusterd_service" "redis" {
-  for_each = toset(["primary", "standby"])
-  name     = each.key
-  app      = clusterd_app.redis.name
-  pods     = each.key
-  ports    = { redis = { port = 6379 } }
+// formatRedis returns the module redis-ha, and a client on each node. Redis syncs each write, so that a cold start
+// must keep all of them.
+func formatRedis(passwordVersion int, policy string) string {
+	return fmt.Sprintf(`
+module "redis" {
+  source           = %q
+  name             = "redis"
+  storage          = "64Mi"
+  password_version = %d
+  parameters       = { appendfsync = "always", maxmemory-policy = %q }
 }
 
 resource "clusterd_app" "client" {
-  name   = "client"
-  image  = "redis:7"
-  mounts = { "/data" = { scratch = "16Mi" } }
-  command = ["bash", "-c", <<-EOT
-    for host in primary redis-0.redis.default.app.cluster.local; do
-      (redis-cli -h $host subscribe news; echo "ended $host") &
-    done
-    sleep infinity
-  EOT
-  ]
-  depends_on = [clusterd_service.redis]
+  name     = "client"
+  image    = "redis:7"
+  per_node = true
+  command  = ["sleep", "infinity"]
+  secrets  = { REDISCLI_AUTH = module.redis.password }
+  mounts   = { "/data" = { scratch = "16Mi" } }
+  update   = { healthy_for = "0s" }
+  stop     = { grace_period = "1s" }
 }
-`
+`, testkit.Path("examples/modules/redis-ha"), passwordVersion, policy)
+}
 
-// TestPrimary moves the role between two members of Redis.
-func TestPrimary(t *testing.T) {
+// redisCluster has the module redis-ha on three nodes.
+type redisCluster struct {
+	poweredCluster
+	keys int // written so far
+}
+
+// TestRedisHA takes examples/modules/redis-ha through lost disks, power cuts and updates. After each step, all members
+// must have all keys. It also shows health.primary with real containers.
+func TestRedisHA(t *testing.T) {
 	t.Parallel()
 
-	c := startClusterWith(t, "primary", 2, 1)
+	c := &redisCluster{
+		poweredCluster: poweredCluster{cluster: startClusterWith(t, "redis", 3, 1), disks: map[string]string{}},
+	}
+	serverDisk := c.ownDisk(t, "s1", 2000)
+
+	for _, n := range c.nodes(t) {
+		c.disks[n.Meta.Name] = c.addDisk(t, n.Meta.Name)
+	}
+
 	c.loadImages(t, "redis-7")
+	m := c.terraform(t, formatRedis(0, "noeviction"))
 
-	m := c.terraform(t, replicatedRedis)
-
-	out := m.apply(t)
-	if strings.Contains(out, "endpoints in time") {
+	if out := m.apply(t); strings.Contains(out, "endpoints in time") {
 		t.Errorf("got\n%s\nwant no wait for pods that a service does not select", out)
 	}
 
-	redis := func(host string, command ...string) string {
-		args := append([]string{"exec", "app/client", "--", "redis-cli", "-h", host}, command...)
-		out, _ := c.command(t.Context(), args...).CombinedOutput() // the output has the error
+	c.checkMembers(t, "first apply", 3)
+	c.waitForOutput(t, "the primary is redis-0", "why", "app/redis")
+	c.waitForOutput(t, "running, primary", "get", "pods")
+	requireContains(t, c.runClient(t, "redis-cli -p 26379 -h "+formatRedisHost(c.findPrimary(t))+" ping"), "refused")
 
-		return string(out)
-	}
-	member := func(ordinal int) string { return fmt.Sprintf("redis-%d.redis.default.app.cluster.local", ordinal) }
-	waitForOutput := func(text string, args ...string) {
-		t.Helper()
-		testkit.Eventually(t, fmt.Sprintf("clusterd %s prints %q", args[0], text), func() bool {
-			out, _ := c.command(t.Context(), args...).CombinedOutput() // some report a problem by their exit code
-			return strings.Contains(string(out), text)
-		})
-	}
+	// This is the first fault, because an empty Sentinel also names ordinal 0.
+	c.must(t, "exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c", "rm -rf /data/*; sync /data")
+	c.cycleAllPower(t, serverDisk)
+	c.checkMembers(t, "cold start without the disk of the primary", 3)
 
-	testkit.Eventually(t, "both subscriptions reach the primary", func() bool {
-		return strings.TrimSpace(redis("primary", "publish", "news", "x")) == "2"
+	c.try("exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c",
+		"rm -rf /data/*; redis-cli --user member shutdown now") // the command ends with its container
+	c.checkMembers(t, "restart of the primary without its data", 3)
+
+	c.demotePrimary(t)
+	c.checkMembers(t, "demotion", 3)
+
+	victim := c.findPrimary(t)
+	c.powerOff(t, victim.Spec.Node)
+	testkit.Eventually(t, "another member is the primary", func() bool {
+		return c.findPrimary(t).Spec.Node != victim.Spec.Node
 	})
-	waitForOutput("the primary is redis-0", "why", "app/redis")
-	waitForOutput("running, primary", "get", "pods")
+	c.waitForVerdict(t, victim.Spec.Node, api.VerdictDead)
+	c.checkMembers(t, "power cut", 2)
 
-	redis(member(0), "replicaof", member(1), "6379")
-	waitForOutput("ended primary", "logs", "app/client")
-	waitForOutput("has no primary", "status")
+	c.mustKeepPrimary(t, "return of the previous primary", func() { c.powerOn(t, victim.Spec.Node) })
+	c.mustKeepPrimary(t, "cold start", func() { c.cycleAllPower(t, serverDisk) })
 
-	if got := redis("primary", "ping"); !strings.Contains(got, "refused") {
-		t.Errorf("got %q without a primary, want a refused connection", got)
-	}
+	c.updateWhileWriting(t, m)
+	c.checkMembers(t, "update", 3)
 
-	redis(member(1), "replicaof", "no", "one")
-	testkit.Eventually(t, "the services have swapped their pods", func() bool {
-		return strings.HasPrefix(redis("primary", "role"), "master") &&
-			strings.HasPrefix(redis("standby", "role"), "slave")
-	})
-	waitForOutput("redis-1 on node", "events")
-
-	if logs := c.must(t, "logs", "app/client"); strings.Contains(logs, "ended redis-0") {
-		t.Errorf("got\n%s\nwant the direct connection to stay", logs)
-	}
-
+	m.write(t, formatRedis(1, "volatile-lru"))
+	m.apply(t)
+	c.checkMembers(t, "new password", 3)
 	m.mustBeEmpty(t)
+}
+
+func formatRedisHost(p *api.Pod) string {
+	return formatMemberName(p) + ".redis.default.app.cluster.local"
+}
+
+func (c *redisCluster) findPrimary(t *testing.T) (primary *api.Pod) {
+	testkit.Eventually(t, "Redis has a primary", func() bool {
+		primary = api.FindPrimary(c.pods(t, "redis"))
+		return primary != nil
+	})
+
+	return primary
+}
+
+// runClient runs a script in the client beside the primary, whose node is on.
+func (c *redisCluster) runClient(t *testing.T, script string) string {
+	return c.runClientOn(t, c.findPrimary(t).Spec.Node, script)
+}
+
+func (c *redisCluster) runClientOn(t *testing.T, node, script string) string {
+	for _, p := range c.pods(t, "client") {
+		if p.Spec.Node == node {
+			return strings.TrimSpace(c.try("exec", "pod/"+p.Meta.Name, "--", "bash", "-c", script))
+		}
+	}
+
+	return "no client runs on " + node
+}
+
+// askMember runs a command of redis-cli in a member.
+func (c *redisCluster) askMember(p *api.Pod, command string) string {
+	return strings.TrimSpace(c.try("exec", "pod/"+p.Meta.Name, "--", "bash", "-c", "redis-cli --user member "+command))
+}
+
+// checkMembers ends a step. It writes a key through the service, and waits until this many members are ready, have
+// all keys, and know exactly two other Sentinels and replicas.
+func (c *redisCluster) checkMembers(t *testing.T, step string, members int) {
+	t.Helper()
+
+	c.keys++
+	write := fmt.Sprintf("timeout 5 redis-cli -h redis hset steps %q done", step)
+
+	testkit.EventuallyNoError(t, step+": the members have all keys", func() error {
+		if got := c.runClient(t, write); got != "0" && got != "1" {
+			return fmt.Errorf("the write returned %q", got)
+		}
+
+		ready := slices.DeleteFunc(c.pods(t, "redis"), func(p *api.Pod) bool {
+			return !p.Status.Ready || p.Status.Reason == api.ReasonUnreachable
+		})
+		if len(ready) != members {
+			return fmt.Errorf("%d members are ready, want %d", len(ready), members)
+		}
+
+		for _, p := range ready {
+			if got := c.askMember(p, "hlen steps"); got != strconv.Itoa(c.keys) {
+				return fmt.Errorf("%s has %s keys, want %d", formatMemberName(p), got, c.keys)
+			}
+
+			if got := c.askMember(p, "-p 26379 info sentinel"); !strings.HasSuffix(got, "slaves=2,sentinels=3") {
+				return fmt.Errorf("the Sentinel of %s has other members:\n%s", formatMemberName(p), got)
+			}
+		}
+
+		if got := c.runClient(t, "timeout 5 redis-cli -h redis-read info replication"); !strings.Contains(got, ":slave") {
+			return fmt.Errorf("got %q from redis-read, want a replica", got)
+		}
+
+		return nil
+	})
+
+	t.Logf("%s: the primary is %s", step, formatMemberName(c.findPrimary(t)))
+}
+
+// demotePrimary takes the role away without Sentinel, which notices that after 25 seconds. Redis keeps its
+// subscribers when its role changes, so only the cluster can end their connections.
+func (c *redisCluster) demotePrimary(t *testing.T) {
+	primary := c.findPrimary(t)
+	run := func(script string) string { return c.runClientOn(t, primary.Spec.Node, script) }
+
+	var subscribers sync.WaitGroup
+	for _, host := range []string{"redis", formatRedisHost(primary)} {
+		subscribers.Go(func() { run("timeout 120 redis-cli -h " + host + " subscribe news; echo " + host + " >>ended") })
+	}
+
+	testkit.Eventually(t, "both subscribers listen", func() bool { return c.askMember(primary, "publish news x") == "2" })
+	c.askMember(primary, "replicaof 127.0.0.1 1")
+	testkit.Eventually(t, "only the connection through the service ends", func() bool { return run("cat ended") == "redis" })
+	requireContains(t, run("redis-cli -h redis ping"), "refused")
+
+	if got := c.askMember(primary, "publish news x"); got == "0" {
+		t.Error("got no subscriber, want the direct connection to stay")
+	}
+
+	testkit.Eventually(t, "status reports it", func() bool { return strings.Contains(c.try("status"), "has no primary") })
+	c.waitForOutput(t, formatMemberName(c.findPrimary(t))+" on node", "events")
+	subscribers.Wait() // Sentinel ends the other connection
+}
+
+// mustKeepPrimary runs a step, after which the same member must be the primary.
+func (c *redisCluster) mustKeepPrimary(t *testing.T, step string, run func()) {
+	want := formatMemberName(c.findPrimary(t))
+
+	run()
+	c.checkMembers(t, step, 3)
+
+	if got := formatMemberName(c.findPrimary(t)); got != want {
+		t.Errorf("%s: got the primary %s, want %s", step, got, want)
+	}
+}
+
+// updateWhileWriting changes a parameter while a client increments a counter. A lost write repeats a number.
+func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
+	primary := c.findPrimary(t)
+	node := primary.Spec.Node
+	output := make(chan string, 1)
+
+	go func() {
+		output <- c.runClientOn(t, node,
+			"until [ -e stop ]; do redis-cli -h redis -r 500 -i 0.01 incr counter 2>&1 || sleep 0.1; done")
+	}()
+
+	// Each failover has the next epoch.
+	readEpoch := func() int {
+		fields := strings.Fields(c.askMember(c.findPrimary(t), "-p 26379 sentinel master main"))
+
+		epoch, err := strconv.Atoi(fields[slices.Index(fields, "config-epoch")+1])
+		if err != nil {
+			t.Fatalf("got %q from Sentinel, want config-epoch", fields)
+		}
+
+		return epoch
+	}
+	before := readEpoch()
+
+	m.write(t, formatRedis(0, "volatile-lru"))
+	m.apply(t)
+
+	if got := readEpoch() - before; got != 1 {
+		t.Errorf("got %d failovers, want 1", got)
+	}
+
+	requireContains(t, c.askMember(c.findPrimary(t), "config get maxmemory-policy"), "volatile-lru")
+	c.runClientOn(t, node, "touch stop")
+
+	last := 0
+
+	for line := range strings.Lines(<-output) {
+		n, err := strconv.Atoi(strings.TrimSpace(line))
+		if err != nil {
+			continue // a refused write
+		}
+
+		if n <= last {
+			t.Errorf("got the counter %d after %d, want no lost write", n, last)
+		}
+
+		last = n
+	}
+
+	if got := c.runClient(t, "redis-cli -h redis get counter"); last == 0 || got != strconv.Itoa(last) {
+		t.Errorf("got the counter %s, want %d, and more than 0", got, last)
+	}
 }

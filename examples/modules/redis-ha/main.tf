@@ -1,0 +1,92 @@
+# The cluster generates the passwords. Plan and state do not contain them. The members have their own, so that they
+# still reach each other while the password of the apps is rotated.
+resource "clusterd_secret" "this" {
+  namespace = var.namespace
+  name      = var.name
+  generate = {
+    password = { length = 32, version = var.password_version }
+    member   = { length = 32 }
+  }
+}
+
+# The app would create its volumes by itself. Declared here, they are protected and deleted with the module.
+resource "clusterd_volume" "this" {
+  count               = 3
+  namespace           = var.namespace
+  name                = "${var.name}-data-${count.index}"
+  size                = var.storage
+  deletion_protection = var.deletion_protection
+  adopt               = var.adopt
+}
+
+locals {
+  files    = { for f in fileset(path.module, "scripts/*.sh") : "/${f}" => { content = file("${path.module}/${f}") } }
+  mounts   = { "/data" = { volume = "${var.name}-data", size = var.storage } }
+  secrets  = { REDISCLI_AUTH = "${clusterd_secret.this.name}/member" }
+  security = { user = "999:999" }
+
+  parameters = merge({
+    maxmemory                = floor(provider::clusterd::bytes(var.memory) / 2) # a fork can need as much again
+    min-replicas-to-write    = 1                                                # a primary that is cut off refuses writes
+    min-replicas-max-lag     = 5
+    repl-diskless-sync-delay = 0
+    save                     = "\"\""
+  }, var.parameters)
+
+  # Clients reach only Redis. The pods of one app always reach each other, and so Sentinel.
+  clients = try(var.access.from, null) == null ? ["${clusterd_secret.this.namespace}/*"] : tolist(var.access.from)
+  from    = [for client in local.clients : "${trimsuffix(client, ":6379")}:6379"]
+}
+
+resource "clusterd_app" "this" {
+  namespace = var.namespace
+  name      = var.name
+  image     = var.image
+  pull_auth = var.pull_auth
+  access    = merge(var.access, { from = local.from })
+  stateful  = {}
+  replicas  = 3
+  placement = { one_per = "node" }
+  cpu       = var.cpu
+  memory    = var.memory
+  ports     = { redis = 6379 }
+  command   = ["bash", "/scripts/redis.sh"]
+  env       = { PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }
+  secrets   = merge(local.secrets, { PASSWORD = "${clusterd_secret.this.name}/password" })
+  files     = local.files
+  mounts    = local.mounts
+  security  = local.security
+
+  # A sidecar stops after Redis, so it can still hand the role over.
+  sidecars = {
+    sentinel = {
+      image    = var.image
+      command  = ["bash", "/scripts/sentinel.sh"]
+      cpu      = "50m"
+      memory   = "64Mi"
+      secrets  = local.secrets
+      files    = local.files
+      mounts   = local.mounts
+      security = local.security
+    }
+  }
+
+  health = {
+    exec    = ["bash", "/scripts/ready.sh"]
+    timeout = "5s"
+    primary = { exec = ["bash", "/scripts/primary.sh"] }
+  }
+
+  stop                = { pre_stop = ["bash", "/scripts/handover.sh"], grace_period = "60s" }
+  deletion_protection = var.deletion_protection
+  depends_on          = [clusterd_volume.this] # destroyed after the app
+}
+
+resource "clusterd_service" "this" {
+  for_each  = { primary = var.name, standby = "${var.name}-read" }
+  namespace = var.namespace
+  name      = each.value
+  app       = clusterd_app.this.name
+  pods      = each.key
+  ports     = { redis = { port = 6379 } }
+}

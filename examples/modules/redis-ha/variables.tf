@@ -1,0 +1,79 @@
+variable "namespace" {
+  description = "Namespace of the team. Default: the provider's."
+  type        = string
+  default     = null
+}
+
+variable "name" {
+  description = "Name of the app, its secret and the service of the primary. The volumes are <name>-data-0 to -2."
+  type        = string
+  nullable    = false
+}
+
+variable "image" {
+  description = "Image with redis-server and redis-cli of Redis 7.0.6 or later, and bash."
+  type        = string
+  default     = "redis:7"
+  nullable    = false
+}
+
+variable "pull_auth" {
+  description = "Secret with username and password of the registry. Default: none."
+  type        = string
+  default     = null
+}
+
+variable "password_version" {
+  description = "A new number generates a new password, and restarts the members and the apps that use it."
+  type        = number
+  default     = 0
+  nullable    = false
+}
+
+variable "storage" {
+  description = "Size of the volume of each member. It can only grow."
+  type        = string
+  default     = "1Gi"
+  nullable    = false
+}
+
+variable "cpu" {
+  description = "CPU reserved for each member."
+  type        = string
+  default     = "250m"
+  nullable    = false
+}
+
+variable "memory" {
+  description = "Memory reserved for each member, which is also its limit. Half of it is for data (maxmemory)."
+  type        = string
+  default     = "256Mi"
+  nullable    = false
+}
+
+variable "parameters" {
+  description = "Directives of redis.conf, such as maxmemory-policy or appendfsync."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+}
+
+variable "deletion_protection" {
+  description = "Protect the app and its data from deletion."
+  type        = bool
+  default     = true
+  nullable    = false
+}
+
+variable "adopt" {
+  description = "Take over the volumes if they already exist, even from another configuration. They then get this module's deletion_protection, and are deleted with the module."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
+variable "access" {
+  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Peers reach only the port 6379. Default of from: the pods of the namespace."
+  type        = any
+  default     = null
+}
