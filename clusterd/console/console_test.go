@@ -98,6 +98,35 @@ func TestVolumeListsItsBackups(t *testing.T) {
 	r.awaitText(t, "suspect: restored only by its ID")
 }
 
+func TestPodsShowThePrimary(t *testing.T) {
+	requireBrowser(t)
+
+	c := testcluster.Start(t, testcluster.Config{Nodes: 1})
+
+	// The check passes in both members of db, and the newer claim counts. It fails in those of cache.
+	for name, check := range map[string]string{"db": "true", "cache": "false"} {
+		create(t, c.Client(), api.Apps, &api.App{
+			Meta: api.Meta{Namespace: api.DefaultNamespace, Name: name},
+			Spec: api.AppSpec{
+				PodTemplate: api.PodTemplate{Container: api.Container{
+					Image:  "db:1",
+					Health: &api.Health{Primary: &api.Check{Exec: []string{check}}},
+				}},
+				Replicas: new(2),
+				Stateful: &api.Stateful{},
+			},
+		})
+	}
+
+	r := startConsole(t, newBrowser(t), c.Client())
+	r.open(t, "/apps/default/cache")
+	r.awaitText(t, "None of them is the primary.")
+
+	r.visit(t, "/apps/default/db")
+	r.await(t, `document.body.innerText.match(/db-\d-\d+\s+primary/g)?.length === 1`)
+	r.await(t, `!document.body.innerText.includes('None of them')`)
+}
+
 // createShop fills a cluster.
 func createShop(t *testing.T, c *testcluster.Cluster) {
 	t.Helper()

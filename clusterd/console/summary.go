@@ -60,6 +60,9 @@ type appSummary struct {
 	Stateful bool           `json:"stateful,omitempty"`
 	Rollout  rolloutSummary `json:"rollout"`
 	Previous string         `json:"previous_image,omitempty"` // of the rollout before
+
+	Primary      string `json:"primary,omitempty"` // a member, such as db-1
+	LacksPrimary bool   `json:"lacks_primary,omitempty"`
 }
 
 type rolloutSummary struct {
@@ -100,7 +103,9 @@ func summarizeApp(app *api.App) any {
 			HeldSince: status.Rollout.HeldSince,
 			Origin:    status.Rollout.Origin,
 		},
-		Previous: previousImage,
+		Previous:     previousImage,
+		Primary:      status.Primary,
+		LacksPrimary: status.LacksPrimary,
 	}
 }
 

@@ -296,6 +296,11 @@ function Declared({ app }) {
   `
 }
 
+const findApp = pod => (pod?.app ? cluster.apps.find(pod.namespace, pod.app) : undefined)
+
+// isPrimary reports whether a pod, such as db-1-17, is the member that its app names as the primary, such as db-1.
+const isPrimary = pod => pod.state !== 'ended' && pod.name.replace(/-\d+$/, '') === findApp(pod)?.primary
+
 // Pods lists the pods of a namespace, or of a node with their apps, with their usage.
 export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
   const usage = useUsage(node ? `node=${node}` : `namespace=${namespace}`)
@@ -322,6 +327,7 @@ export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
                       <${PodSquare} pod=${p} revision=${revision} />
                       ${p.name}
                     </a>
+                    ${isPrimary(p) && html` <b>primary</b>`}
                     ${p.state !== 'ready' && html` <span class="soft">${words(p.reason || p.state)}</span>`}
                     ${p.restarts > 0 && html` <span class="wait">${plural(p.restarts, 'restart')}</span>`}
                   </td>
@@ -342,6 +348,7 @@ export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
         </table>
       </div>
       ${!pods.length && html`<p class="rest">No pods.</p>`}
+      ${!node && findApp(pods[0])?.lacks_primary && html`<p class="rest">None of them is the primary.</p>`}
       ${pods.length > 100 && html`<p class="rest">${pods.length - 100} more: clusterd get pods</p>`}
     </${Panel}>
   `
