@@ -11,7 +11,7 @@ variable "name" {
 }
 
 variable "image" {
-  description = "Image with redis-server and redis-cli of Redis 7.0.6 or later, and bash."
+  description = "Image with redis-server and redis-cli of Redis 7, and bash."
   type        = string
   default     = "redis:7"
   nullable    = false

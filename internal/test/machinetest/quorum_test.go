@@ -168,7 +168,7 @@ func (c quorumCluster) mustRefuseDrains(t *testing.T, missing *api.Pod) {
 
 // cycleAllPower cuts the power of all machines, and starts them again. The disks fail together, so that no
 // member has time to save what another one loses.
-func (c poweredCluster) cycleAllPower(t *testing.T, serverDisk string) {
+func (c quorumCluster) cycleAllPower(t *testing.T, serverDisk string) {
 	nodes := slices.Sorted(maps.Keys(c.disks))
 
 	cutPower(t, serverDisk, c.disk("s1"))
