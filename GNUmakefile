@@ -74,7 +74,7 @@ bin/tofu: $(TOFU)
 	@touch $@
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
-test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage bench-databases: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
 test test-all lint check chaos: export GOGC ?= 400
 
 .DEFAULT_GOAL := help
@@ -259,7 +259,7 @@ test-vm-release: deps build images-test $(NFPM) $(VM_TOFU)
 ##@ Benchmarks
 
 .PHONY: bench
-bench: $(addprefix bench-,$(or $(PART),core edge storage)) ## Run the benchmarks (PART='core edge storage')
+bench: $(addprefix bench-,$(or $(PART),core edge storage databases)) ## Run the benchmarks (PART='core edge storage databases')
 
 # API, scheduler, plans, pod starts and sleeping apps.
 .PHONY: bench-core
@@ -281,6 +281,12 @@ bench-edge: .cache/proxies
 .PHONY: bench-storage
 bench-storage: deps build images-test
 	go test -run '^$$' -bench Storage -benchtime 1x -timeout 30m $(ASROOT) ./internal/test/machinetest
+
+# Failovers and updates of examples/modules/postgres-ha, and pgbench through its service.
+.PHONY: bench-databases
+bench-databases: deps build images
+	@$(BUILD_IMAGES) postgres-ha
+	$(LONG_TEST) -v -run '^$$' -bench PostgresHA -benchtime 1x ./internal/test/machinetest
 
 .PHONY: bench-peers
 bench-peers: deps build images ## Compare clusterd with Kubernetes (KUBERNETES=DIR ROUNDS=5 ROWS=scale,roll12)

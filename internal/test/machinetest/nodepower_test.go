@@ -19,11 +19,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// poweredCluster has PostgreSQL, and two nodes whose disks lose their page cache in a power cut.
+// poweredCluster has machines whose disks lose their page cache in a power cut.
 type poweredCluster struct {
 	*cluster
-	disks map[string]string // image files, by node
-	db    benchDatabase
+	disks       map[string]string // image files, by node
+	serverDisks map[string]string // image files, by server
+	db          benchDatabase
 }
 
 const databaseClient = `
@@ -103,14 +104,14 @@ func TestNodePowerLoss(t *testing.T) {
 func (c poweredCluster) mountPoint(node string) string { return c.disk(node) + "-disk" }
 
 // addDisk restarts a node with its data on a separate file system, and returns the image of that.
-func (c poweredCluster) addDisk(t *testing.T, node string) (image string) {
+func (c poweredCluster) addDisk(t testing.TB, node string) (image string) {
 	c.must(t, "dev", "node", "stop", node, "--name", c.name)
 
 	image = filepath.Join(t.TempDir(), node)
 	point := c.mountPoint(node)
 
 	for _, args := range [][]string{
-		{"mkfs.ext4", "-q", "-d", c.disk(node), image, "4G"},
+		{"mkfs.ext4", "-q", "-d", c.disk(node), image, "8G"},
 		{"mv", c.disk(node), point},
 		{"ln", "-s", point, c.disk(node)},
 		{"mount", "-o", "loop,commit=600", image, point},
@@ -127,14 +128,14 @@ func (c poweredCluster) addDisk(t *testing.T, node string) (image string) {
 }
 
 // powerOff disconnects a node first, so that nobody sees how its programs fail without their disk.
-func (c poweredCluster) powerOff(t *testing.T, node string) {
+func (c poweredCluster) powerOff(t testing.TB, node string) {
 	c.must(t, "dev", "link", node, "down", "--name", c.name)
 	cutPower(t, c.disks[node], c.mountPoint(node))
 	c.must(t, "dev", "node", "stop", node, "--name", c.name)
 	remountDisk(t, c.disks[node], c.mountPoint(node))
 }
 
-func (c poweredCluster) powerOn(t *testing.T, node string) {
+func (c poweredCluster) powerOn(t testing.TB, node string) {
 	c.must(t, "dev", "node", "start", node, "--name", c.name)
 }
 

@@ -59,6 +59,18 @@ func (db benchDatabase) initialize(t testing.TB, scale int) {
 	db.c.must(t, db.formatExec("pgbench", "--initialize", "--init-steps=dtGp", "--scale="+strconv.Itoa(scale))...)
 }
 
+// parseTransactionRate returns the transactions per second in the output of pgbench.
+func parseTransactionRate(t testing.TB, out string) (perSecond float64) {
+	t.Helper()
+
+	_, result, _ := strings.Cut(out, "tps = ")
+	if _, err := fmt.Sscan(result, &perSecond); err != nil {
+		t.Fatalf("pgbench printed %q", out)
+	}
+
+	return perSecond
+}
+
 // benchSumsQuery returns four sums, which are equal in a consistent database, and the number of transactions.
 const benchSumsQuery = `SELECT (SELECT sum(abalance) FROM pgbench_accounts),
 (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches),

@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -66,15 +65,7 @@ type quorumCluster struct {
 func TestQuorum(t *testing.T) {
 	t.Parallel()
 
-	c := quorumCluster{
-		poweredCluster: poweredCluster{cluster: startClusterWith(t, "quorum", 4, 1), disks: map[string]string{}},
-	}
-	serverDisk := c.ownDisk(t, "s1", 2000)
-
-	for _, n := range c.nodes(t) {
-		c.disks[n.Meta.Name] = c.addDisk(t, n.Meta.Name)
-	}
-
+	c := quorumCluster{poweredCluster: startPoweredCluster(t, "quorum", 4, 1)}
 	c.loadImages(t, "etcd-3")
 	m := c.terraform(t, formatEtcd(1))
 	c.writer = startEtcdWriter(t, c.nodeURLs(t, etcdPort))
@@ -104,7 +95,7 @@ func TestQuorum(t *testing.T) {
 	c.powerOn(t, victim.Spec.Node)
 	c.checkWrites(t, "return of the node", 3, failoverPause)
 
-	c.cycleAllPower(t, serverDisk)
+	c.cycleAllPower(t)
 	c.checkWrites(t, "cold start", 3, startPause)
 	m.mustBeEmpty(t)
 }
@@ -164,32 +155,6 @@ func (c quorumCluster) mustRefuseDrains(t *testing.T, missing *api.Pod) {
 			t.Fatalf("--volumes %s: %s has the processes %v, had %v", volumes, formatMemberName(leader), now, before)
 		}
 	}
-}
-
-// cycleAllPower cuts the power of all machines, and starts them again. The disks fail together, so that no
-// member has time to save what another one loses.
-func (c quorumCluster) cycleAllPower(t *testing.T, serverDisk string) {
-	nodes := slices.Sorted(maps.Keys(c.disks))
-
-	cutPower(t, serverDisk, c.disk("s1"))
-
-	for _, node := range nodes {
-		cutPower(t, c.disks[node], c.mountPoint(node))
-	}
-
-	c.must(t, "dev", "server", "stop", "1", "--name", c.name)
-
-	for _, node := range nodes {
-		c.must(t, "dev", "node", "stop", node, "--name", c.name)
-	}
-
-	remountDisk(t, serverDisk, c.disk("s1"))
-
-	for _, node := range nodes {
-		remountDisk(t, c.disks[node], c.mountPoint(node))
-	}
-
-	c.must(t, "dev", "up", "--name", c.name, "--nodes", fmt.Sprint(len(nodes)))
 }
 
 // checkWrites ends a step. It waits for new writes, and until this many members are ready and have all writes.

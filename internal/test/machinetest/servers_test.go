@@ -115,7 +115,7 @@ func (c *cluster) startFleet(t *testing.T, port int) {
 }
 
 // waitForServers waits until this many servers can vote and all nodes are ready.
-func (c *cluster) waitForServers(t *testing.T, servers int) {
+func (c *cluster) waitForServers(t testing.TB, servers int) {
 	t.Helper()
 
 	testkit.Eventually(t, "all servers can vote, and all nodes are ready", func() bool {
@@ -260,7 +260,7 @@ func (w *writers) end(t testing.TB) {
 
 // ownDisk restarts a server with its data on a separate file system of size MB, and returns
 // the file that contains this file system.
-func (c *cluster) ownDisk(t *testing.T, server string, size int) (image string) {
+func (c *cluster) ownDisk(t testing.TB, server string, size int) (image string) {
 	t.Helper()
 	c.must(t, "dev", "server", "stop", server, "--name", c.name)
 

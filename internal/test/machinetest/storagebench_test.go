@@ -114,14 +114,10 @@ func (s *storageBench) measureTracking(b *testing.B) {
 			tracker.Close()
 		}
 
-		out := s.must(b, s.db.formatExec("pgbench", "--no-vacuum", "--client=2", "--time=1")...)
-
-		_, result, _ := strings.Cut(out, "tps = ")
-		if _, err := fmt.Sscan(result, &perSecond); err != nil {
-			b.Fatalf("pgbench printed %q", out)
-		}
-
-		return perSecond
+		return parseTransactionRate(
+			b,
+			s.must(b, s.db.formatExec("pgbench", "--no-vacuum", "--client=2", "--time=1")...),
+		)
 	}
 
 	var costs, speeds []float64

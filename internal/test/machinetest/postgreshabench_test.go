@@ -1,0 +1,170 @@
+//go:build linux && long
+
+package machinetest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// Limits of BenchmarkPostgresHA.
+const (
+	maxSecondsAfterPromotion = 3
+	maxSecondsAfterPowerCut  = 30
+	minServiceShare          = 0.95
+)
+
+// BenchmarkPostgresHA measures failovers and updates of postgres-ha as its clients see them, and what its service
+// costs. Each part runs once.
+func BenchmarkPostgresHA(b *testing.B) {
+	c := startHACluster(b, startPoweredCluster(b, "databases", 4, 1), "")
+
+	run := func(name string, measure func(*testing.B)) {
+		b.Run(name, func(b *testing.B) {
+			defer c.explainFailure(b, time.Now())
+
+			c.waitForRecovery(b)
+			b.ReportMetric(0, "ns/op")
+			measure(b)
+		})
+	}
+
+	run("service", c.measureService)
+	run("failover", c.measureFailovers)
+	run("update", c.measureUpdates)
+
+	if lost := c.findLostCommits(b); len(lost) > 0 {
+		b.Errorf("%d acknowledged commits are lost", len(lost))
+	}
+}
+
+// reportMedian reports and returns the median of values, and logs all of them.
+func reportMedian(b *testing.B, values []float64, unit string) float64 {
+	median := slices.Sorted(slices.Values(values))[len(values)/2]
+
+	b.ReportMetric(median, unit)
+	b.Logf("%s: median %.2f of %.2f", unit, median, values)
+
+	return median
+}
+
+// measureService compares pgbench through the service and to the address of the primary, from another node. The runs
+// alternate in pairs. They only read, because waiting for disks would hide a cost of the network.
+func (c *haCluster) measureService(b *testing.B) {
+	const pairs = 5
+
+	pgbench := func(host string, args ...string) string {
+		return c.must(b, append([]string{"exec", "app/client", "--", "pgbench", "--host", host}, args...)...)
+	}
+
+	measure := func(host string) float64 {
+		return parseTransactionRate(b, pgbench(host, "--select-only", "--no-vacuum", "--client=4", "--time=10"))
+	}
+
+	address := c.database.findPrimary(b).Status.IP
+	pgbench(address, "--initialize")
+
+	var shares, speeds []float64
+
+	for i := range pairs {
+		hosts := []string{"db", address}
+		if i%2 == 1 {
+			slices.Reverse(hosts)
+		}
+
+		speed := map[string]float64{}
+		for _, host := range hosts {
+			speed[host] = measure(host)
+		}
+
+		shares = append(shares, speed["db"]/speed[address])
+		speeds = append(speeds, speed[address])
+	}
+
+	reportMedian(b, speeds, "tx/s")
+
+	if reportMedian(b, shares, "service/direct") < minServiceShare {
+		b.Errorf("want at least %v through the service", minServiceShare)
+	}
+}
+
+// measureFailovers cuts the power of the primary five times, and measures until the last client has written again.
+func (c *haCluster) measureFailovers(b *testing.B) {
+	var afterCut, afterPromotion []float64
+
+	for range 5 {
+		node := c.database.findPrimary(b).Spec.Node
+		cutAt := time.Now()
+
+		c.powerOff(b, node)
+		c.commits.waitForAllClients(b)
+
+		_, resumedAt := c.commits.findPause(cutAt)
+		afterCut = append(afterCut, resumedAt.Sub(cutAt).Seconds())
+		afterPromotion = append(afterPromotion, resumedAt.Sub(c.findPromotion(b, cutAt)).Seconds())
+
+		c.powerOn(b, node)
+		c.waitForRecovery(b)
+	}
+
+	if reportMedian(b, afterPromotion, "s/after-promotion") > maxSecondsAfterPromotion {
+		b.Errorf("want at most %d s after the promotion", maxSecondsAfterPromotion)
+	}
+
+	if reportMedian(b, afterCut, "s/after-power-cut") > maxSecondsAfterPowerCut {
+		b.Errorf("want at most %d s after the power cut", maxSecondsAfterPowerCut)
+	}
+}
+
+// findPromotion returns when Patroni reported the promotion of the primary, which was after since.
+func (c *haCluster) findPromotion(b *testing.B, since time.Time) time.Time {
+	logs := c.must(b, "logs", "pod/"+c.database.findPrimary(b).Meta.Name, "--timestamps")
+
+	for line := range strings.Lines(logs) {
+		stamp, text, _ := strings.Cut(line, " ")
+
+		at, err := time.Parse(time.RFC3339Nano, stamp)
+		if err == nil && at.After(since) && strings.Contains(text, "promoted self to leader") {
+			return at
+		}
+	}
+
+	b.Fatalf("got no promotion after %s:\n%s", since, logs)
+
+	return time.Time{}
+}
+
+// measureUpdates runs five updates, with the primary at each ordinal in turn.
+func (c *haCluster) measureUpdates(b *testing.B) {
+	var switchovers, pauses []float64
+
+	for i := range 5 {
+		c.switchTo(b, fmt.Sprint("db-", i%3))
+
+		start := time.Now()
+		switchovers = append(switchovers, float64(c.updatePostgres(b)))
+
+		pause, _ := c.commits.findPause(start)
+		pauses = append(pauses, pause.Seconds())
+	}
+
+	reportMedian(b, switchovers, "switchovers/update")
+	reportMedian(b, pauses, "s/update-pause")
+}
+
+// switchTo makes a member the primary. Unlike `patronictl switchover`, failover accepts any standby.
+func (c *haCluster) switchTo(b *testing.B, member string) {
+	isPrimary := func() bool { return formatMemberName(c.database.findPrimary(b)) == member }
+	if isPrimary() {
+		return
+	}
+
+	c.must(b, "exec", "app/db", "--", "patronictl", "failover", "--candidate", member, "--force")
+	testkit.Eventually(b, member+" is the primary", isPrimary)
+	c.waitForRecovery(b)
+}

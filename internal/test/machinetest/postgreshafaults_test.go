@@ -1,0 +1,361 @@
+//go:build linux && long
+
+package machinetest
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// haFault breaks something. It repairs that only after the clients have written again, where they can.
+type haFault struct {
+	name   string
+	inject func(*haCluster, *testing.T)
+}
+
+var haFaults = []haFault{
+	{"power cut of the primary", (*haCluster).cutPrimary},
+	{"power cut of a standby", (*haCluster).cutStandby},
+	{"power cut with lagging standbys", (*haCluster).cutPrimaryWithLag},
+	{"power cut with the leading server", (*haCluster).cutPrimaryAndLeader},
+	{"partition", (*haCluster).partitionPrimary},
+	{"paused primary", (*haCluster).pausePrimary},
+	{"paused machine", (*haCluster).pauseMachine},
+	{"killed postgres", (*haCluster).killPostgres},
+	{"drain", (*haCluster).drainPrimary},
+	{"update of PostgreSQL", func(c *haCluster, t *testing.T) { c.updatePostgres(t) }},
+	{"update of etcd", (*haCluster).updateEtcd},
+	{"lost disk of the primary", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.database.findPrimary(t)) }},
+	{"lost disk of a standby", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.findSynchronousStandby(t)) }},
+	{"cold start", func(c *haCluster, t *testing.T) { c.cycleAllPower(t) }},
+}
+
+// TestPostgresHASurvivesFaults takes postgres-ha through 20 faults in random order, each kind at least once.
+// CLUSTERD_SEED repeats an order, and CLUSTERD_FAULTS is another number. Each fault is a subtest.
+func TestPostgresHASurvivesFaults(t *testing.T) {
+	count, _ := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_FAULTS"), "20"))
+
+	seed, err := strconv.ParseUint(os.Getenv("CLUSTERD_SEED"), 10, 64)
+	if err != nil {
+		seed = rand.Uint64N(1e6)
+	}
+
+	t.Logf("replay: CLUSTERD_SEED=%d", seed)
+
+	c := startHACluster(t, startPoweredCluster(t, "faults", 5, 3), "")
+
+	for _, fault := range chooseFaults(rand.New(rand.NewPCG(seed, 0)), count) {
+		if !t.Run(fault.name, func(t *testing.T) { c.mustSurvive(t, fault) }) {
+			return
+		}
+	}
+}
+
+// TestPostgresHALosesAsynchronousCommits shows that TestPostgresHASurvivesFaults can fail: one of its faults loses
+// commits without a synchronous standby.
+func TestPostgresHALosesAsynchronousCommits(t *testing.T) {
+	c := startHACluster(t, startPoweredCluster(t, "async", 4, 1), "synchronous = false")
+	defer c.explainFailure(t, time.Now())
+
+	c.cutPrimaryWithLag(t)
+	c.database.waitForMembers(t)
+
+	if lost := len(c.findLostCommits(t)); lost < laggingCommits*haClients {
+		t.Errorf("got %d lost commits, want at least %d", lost, laggingCommits*haClients)
+	} else {
+		t.Logf("%d of %d acknowledged commits are lost", lost, len(c.commits.list()))
+	}
+}
+
+// chooseFaults returns count faults in random order. It has no kind twice before it has all of them.
+func chooseFaults(random *rand.Rand, count int) (faults []haFault) {
+	for len(faults) < count {
+		for _, i := range random.Perm(len(haFaults)) {
+			faults = append(faults, haFaults[i])
+		}
+	}
+
+	faults = faults[:count]
+	random.Shuffle(count, func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+
+	return faults
+}
+
+func (c *haCluster) mustSurvive(t *testing.T, fault haFault) {
+	start := time.Now()
+	defer c.explainFailure(t, start)
+
+	fault.inject(c, t)
+	c.waitForRecovery(t)
+
+	if lost := c.findLostCommits(t); len(lost) > 0 {
+		t.Errorf("%d acknowledged commits are lost, the first at %s", len(lost), lost[0].at)
+	}
+
+	c.module.mustBeEmpty(t)
+
+	pause, _ := c.commits.findPause(start)
+	t.Logf("checked %d commits; the longest pause was %s", len(c.commits.list()), pause.Round(100*time.Millisecond))
+}
+
+// waitForRecovery waits until the clients write, and the database can take the next fault.
+func (c *haCluster) waitForRecovery(t testing.TB) {
+	c.commits.waitForAllClients(t)
+	c.waitForServers(t, len(c.serverDisks))
+	c.database.waitForMembers(t)
+	c.findSynchronousStandby(t)
+	c.commits.waitForAllClients(t)
+}
+
+// explainFailure logs what the members and clients have printed since a time, if the test has failed.
+func (c *haCluster) explainFailure(t testing.TB, since time.Time) {
+	if !t.Failed() {
+		return
+	}
+
+	for _, app := range []string{"app/db", "app/db-etcd", "app/client"} {
+		logs := c.try("logs", app, "--timestamps", "--tail", "150", "--since", time.Since(since).String())
+		t.Logf("%s\n%s", c.try("why", app), logs)
+	}
+}
+
+// findSynchronousStandby waits for the standby that confirms commits, which is the worst one to lose.
+func (c *haCluster) findSynchronousStandby(t testing.TB) (standby *api.Pod) {
+	const query = "SELECT application_name FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
+
+	testkit.EventuallyNoError(t, "a standby is synchronous", func() error {
+		names := c.database.trySQL(query)
+
+		for _, p := range c.pods(t, "db") {
+			if slices.Contains(strings.Fields(names), formatMemberName(p)) {
+				standby = p
+				return nil
+			}
+		}
+
+		return fmt.Errorf("got %q", names)
+	})
+
+	return standby
+}
+
+// cutNode cuts the power of a node until the clients write without it.
+func (c *haCluster) cutNode(t testing.TB, node string) {
+	c.powerOff(t, node)
+	c.commits.waitForAllClients(t)
+	c.waitForVerdict(t, node, api.VerdictDead)
+	c.powerOn(t, node)
+}
+
+func (c *haCluster) cutPrimary(t *testing.T) { c.cutNode(t, c.database.findPrimary(t).Spec.Node) }
+
+func (c *haCluster) cutStandby(t *testing.T) { c.cutNode(t, c.findSynchronousStandby(t).Spec.Node) }
+
+// laggingCommits is how many transactions cutPrimaryWithLag lets each client commit that no standby has.
+const laggingCommits = 5
+
+// cutPrimaryWithLag stops the replication, and cuts the power when the clients have either continued or wait for it.
+func (c *haCluster) cutPrimaryWithLag(t *testing.T) {
+	const countWaiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'"
+
+	primary := c.database.findPrimary(t)
+
+	senders := findInCgroup(t, primary.Meta.UID, "walsender")
+	if len(senders) != 2 {
+		t.Fatalf("got the WAL senders %v, want two", senders)
+	}
+
+	signalAll(senders, syscall.SIGSTOP)
+
+	stoppedAt := time.Now()
+	testkit.Eventually(t, "the clients continue, or wait for a standby", func() bool {
+		return c.commits.countSince(stoppedAt) >= laggingCommits ||
+			c.database.trySQL(countWaiting) == strconv.Itoa(haClients)
+	})
+
+	c.cutNode(t, primary.Spec.Node)
+}
+
+func (c *haCluster) cutPrimaryAndLeader(t *testing.T) {
+	node := c.database.findPrimary(t).Spec.Node
+	server := c.leader(t)
+
+	c.must(t, "dev", "link", server, "down", "--name", c.name)
+	c.powerOff(t, node)
+	cutPower(t, c.serverDisks[server], c.disk(server))
+	c.must(t, "dev", "server", "stop", server, "--name", c.name)
+	remountDisk(t, c.serverDisks[server], c.disk(server))
+
+	c.commits.waitForAllClients(t)
+
+	c.must(t, "dev", "link", server, "up", "--name", c.name)
+	c.must(t, "dev", "server", "start", server, "--name", c.name)
+	c.powerOn(t, node)
+}
+
+func (c *haCluster) partitionPrimary(t *testing.T) {
+	node := c.database.findPrimary(t).Spec.Node
+
+	c.must(t, "dev", "link", node, "down", "--name", c.name)
+	c.commits.waitForAllClients(t)
+	c.must(t, "dev", "link", node, "up", "--name", c.name)
+}
+
+// pausePrimary freezes the pod of the primary until another member has taken over. Its node still reports it as the
+// primary, and its kernel keeps the connections of the clients open.
+func (c *haCluster) pausePrimary(t *testing.T) {
+	pids := findInCgroup(t, c.database.findPrimary(t).Meta.UID, "")
+
+	signalAll(pids, syscall.SIGSTOP)
+	defer signalAll(pids, syscall.SIGCONT)
+
+	c.commits.waitForAllClients(t)
+}
+
+// pauseMachine freezes the node of the primary until another member has taken over. It then wakes up as a second
+// primary, with open transactions.
+func (c *haCluster) pauseMachine(t *testing.T) {
+	node := c.database.findPrimary(t).Spec.Node
+	pids := findInCgroup(t, "/"+c.name+"/"+node, "")
+
+	signalAll(pids, syscall.SIGSTOP)
+	defer signalAll(pids, syscall.SIGCONT)
+
+	c.must(t, "dev", "link", node, "down", "--name", c.name)
+	c.commits.waitForAllClients(t)
+	c.must(t, "dev", "link", node, "up", "--name", c.name)
+}
+
+func (c *haCluster) killPostgres(t *testing.T) {
+	pids := findInCgroup(t, c.database.findPrimary(t).Meta.UID, "postgres -D ")
+	endProcesses(t, syscall.SIGKILL, pids...)
+}
+
+// drainPrimary moves the primary with its volume to the spare node.
+func (c *haCluster) drainPrimary(t *testing.T) {
+	node := c.database.findPrimary(t).Spec.Node
+
+	c.must(t, "node", "drain", node)
+	c.waitForReplacements(t, "db", 3, node)
+	c.must(t, "node", "undrain", node)
+}
+
+// updatePostgres replaces all members by an apply, and returns the number of switchovers, which must be one.
+func (c *haCluster) updatePostgres(t testing.TB) (switchovers int) {
+	before := c.getTimeline(t)
+
+	c.settings.memoryMiB++
+	c.mustReplaceMembers(t, "db")
+
+	switchovers = c.getTimeline(t) - before
+	if switchovers != 1 {
+		t.Errorf("got %d switchovers, want 1", switchovers)
+	}
+
+	return switchovers
+}
+
+// updateEtcd changes between two names of the image. The primary must stay.
+func (c *haCluster) updateEtcd(t *testing.T) {
+	before := c.getTimeline(t)
+
+	if strings.Contains(c.settings.etcdImage, "@") {
+		c.settings.etcdImage = "postgres-ha:17"
+	} else {
+		c.settings.etcdImage = strings.TrimSpace(c.must(t, "image", "load", testkit.ImagePath(haImage)))
+	}
+
+	c.mustReplaceMembers(t, "db-etcd")
+
+	if switchovers := c.getTimeline(t) - before; switchovers != 0 {
+		t.Errorf("got %d switchovers, want none", switchovers)
+	}
+}
+
+// mustReplaceMembers applies the settings, which must replace each pod of an app.
+func (c *haCluster) mustReplaceMembers(t testing.TB, app string) {
+	before := c.pods(t, app)
+
+	c.apply(t)
+	c.waitForRecovery(t)
+
+	for _, p := range c.pods(t, app) {
+		if slices.ContainsFunc(before, func(old *api.Pod) bool { return old.Meta.UID == p.Meta.UID }) {
+			t.Errorf("the apply did not replace %s", p.Meta.Name)
+		}
+	}
+}
+
+// getTimeline returns the timeline of the primary, which each promotion increments.
+func (c *haCluster) getTimeline(t testing.TB) int {
+	out := c.database.mustSQL(t, "SELECT timeline_id FROM pg_split_walfile_name(pg_walfile_name(pg_current_wal_lsn()))")
+
+	timeline, err := strconv.Atoi(out)
+	if err != nil {
+		t.Fatalf("got the timeline %q", out)
+	}
+
+	return timeline
+}
+
+// loseDisk replaces the members of a node on other nodes. That node then returns without its volumes, as the spare.
+func (c *haCluster) loseDisk(t *testing.T, member *api.Pod) {
+	node := member.Spec.Node
+
+	c.powerOff(t, node)
+
+	dirs, _ := filepath.Glob(c.disk(node) + "/volumes/*")
+	for _, dir := range dirs {
+		if err := os.RemoveAll(dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	c.waitForVerdict(t, node, api.VerdictDead)
+	c.must(t, "node", "confirm-off", node)
+
+	for _, v := range get(t, c.cluster, api.Volumes) {
+		if v.Status.Node == node {
+			c.waitForOutput(t, string(api.VolumeLost), "get", "volume", v.Meta.Name)
+			c.must(t, "volume", "accept-empty", v.Meta.Name)
+		}
+	}
+
+	c.waitForReplacements(t, "db-etcd", 3, node)
+	c.waitForReplacements(t, "db", 3, node)
+	c.powerOn(t, node)
+}
+
+// findInCgroup returns the processes whose cgroup and command line contain these texts. There must be one.
+func findInCgroup(t testing.TB, cgroup, command string) []int {
+	t.Helper()
+
+	pids := slices.DeleteFunc(processes(t, command), func(pid int) bool {
+		groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+		return !strings.Contains(string(groups), cgroup)
+	})
+	if len(pids) == 0 {
+		t.Fatalf("found no process %q in the cgroup %s", command, cgroup)
+	}
+
+	return pids
+}
+
+// signalAll sends a signal to those processes that still exist.
+func signalAll(pids []int, signal syscall.Signal) {
+	for _, pid := range pids {
+		_ = syscall.Kill(pid, signal)
+	}
+}
