@@ -16,6 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+const haImageName = "postgres-ha:17"
+
 // haClients is the number of clients of a haCluster.
 const haClients = 4
 
@@ -31,7 +33,7 @@ type haCluster struct {
 // haSettings are the variables of the module that a test changes.
 type haSettings struct {
 	memoryMiB  int
-	etcdImage  string
+	image      string
 	attributes string // further lines of the module
 }
 
@@ -41,7 +43,7 @@ func startHACluster(t testing.TB, machines poweredCluster, attributes string) *h
 		poweredCluster: machines,
 		database:       haDatabase{machines.cluster, "db"},
 		commits:        startCommitLog(t, findOwnAddress(t, machines.serverAddress(t, "s1"))),
-		settings:       haSettings{memoryMiB: 512, etcdImage: "postgres-ha:17", attributes: attributes},
+		settings:       haSettings{memoryMiB: 512, image: haImageName, attributes: attributes},
 	}
 	clientNode := fmt.Sprint("w", len(c.disks))
 
@@ -59,8 +61,8 @@ func startHACluster(t testing.TB, machines poweredCluster, attributes string) *h
 }
 
 func (c *haCluster) formatDatabase() string {
-	return c.database.format(fmt.Sprintf("memory = \"%dMi\"\netcd_image = %q\n%s",
-		c.settings.memoryMiB, c.settings.etcdImage, c.settings.attributes))
+	hcl := c.database.format(fmt.Sprintf("memory = \"%dMi\"\n%s", c.settings.memoryMiB, c.settings.attributes))
+	return strings.Replace(hcl, haImageName, c.settings.image, 1)
 }
 
 // apply applies the settings. The clients are stateful, so that they return to their cordoned node after a cold start.

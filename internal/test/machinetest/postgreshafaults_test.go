@@ -36,7 +36,7 @@ var haFaults = []haFault{
 	{"killed postgres", (*haCluster).killPostgres},
 	{"drain", (*haCluster).drainPrimary},
 	{"update of PostgreSQL", func(c *haCluster, t *testing.T) { c.updatePostgres(t) }},
-	{"update of etcd", (*haCluster).updateEtcd},
+	{"update of etcd and PostgreSQL", (*haCluster).updateImage},
 	{"lost disk of the primary", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.database.findPrimary(t)) }},
 	{"lost disk of a standby", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.findSynchronousStandby(t)) }},
 	{"cold start", func(c *haCluster, t *testing.T) { c.cycleAllPower(t) }},
@@ -66,7 +66,7 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 // TestPostgresHALosesAsynchronousCommits shows that TestPostgresHASurvivesFaults can fail: one of its faults loses
 // commits without a synchronous standby.
 func TestPostgresHALosesAsynchronousCommits(t *testing.T) {
-	c := startHACluster(t, startPoweredCluster(t, "async", 4, 1), "synchronous = false")
+	c := startHACluster(t, startPoweredCluster(t, "async", 4, 1), `parameters = { synchronous_commit = "local" }`)
 	defer c.explainFailure(t, time.Now())
 
 	c.cutPrimaryWithLag(t)
@@ -131,7 +131,7 @@ func (c *haCluster) explainFailure(t testing.TB, since time.Time) {
 	}
 }
 
-// findSynchronousStandby waits for the standby that confirms commits, which is the worst one to lose.
+// findSynchronousStandby waits for a standby that confirms commits.
 func (c *haCluster) findSynchronousStandby(t testing.TB) (standby *api.Pod) {
 	const query = "SELECT application_name FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
 
@@ -252,50 +252,45 @@ func (c *haCluster) drainPrimary(t *testing.T) {
 	c.must(t, "node", "undrain", node)
 }
 
-// updatePostgres replaces all members by an apply, and returns the number of switchovers, which must be one.
+// updatePostgres changes the memory of the members, and returns the number of switchovers.
 func (c *haCluster) updatePostgres(t testing.TB) (switchovers int) {
-	before := c.getTimeline(t)
-
 	c.settings.memoryMiB++
-	c.mustReplaceMembers(t, "db")
+	return c.mustUpdate(t, "db")
+}
 
-	switchovers = c.getTimeline(t) - before
+// updateImage changes between two names of the image, which updates etcd and then PostgreSQL.
+func (c *haCluster) updateImage(t *testing.T) {
+	if c.settings.image == haImageName {
+		c.settings.image = strings.TrimSpace(c.must(t, "image", "load", testkit.ImagePath(haImage)))
+	} else {
+		c.settings.image = haImageName
+	}
+
+	c.mustUpdate(t, "db-etcd", "db")
+}
+
+// mustUpdate applies the settings. That must replace each pod of the apps, with one switchover.
+func (c *haCluster) mustUpdate(t testing.TB, apps ...string) (switchovers int) {
+	before := get(t, c.cluster, api.Pods)
+	timeline := c.getTimeline(t)
+
+	c.apply(t)
+	c.waitForRecovery(t)
+
+	for _, app := range apps {
+		for _, p := range c.pods(t, app) {
+			if slices.ContainsFunc(before, func(old *api.Pod) bool { return old.Meta.UID == p.Meta.UID }) {
+				t.Errorf("the apply did not replace %s", p.Meta.Name)
+			}
+		}
+	}
+
+	switchovers = c.getTimeline(t) - timeline
 	if switchovers != 1 {
 		t.Errorf("got %d switchovers, want 1", switchovers)
 	}
 
 	return switchovers
-}
-
-// updateEtcd changes between two names of the image. The primary must stay.
-func (c *haCluster) updateEtcd(t *testing.T) {
-	before := c.getTimeline(t)
-
-	if strings.Contains(c.settings.etcdImage, "@") {
-		c.settings.etcdImage = "postgres-ha:17"
-	} else {
-		c.settings.etcdImage = strings.TrimSpace(c.must(t, "image", "load", testkit.ImagePath(haImage)))
-	}
-
-	c.mustReplaceMembers(t, "db-etcd")
-
-	if switchovers := c.getTimeline(t) - before; switchovers != 0 {
-		t.Errorf("got %d switchovers, want none", switchovers)
-	}
-}
-
-// mustReplaceMembers applies the settings, which must replace each pod of an app.
-func (c *haCluster) mustReplaceMembers(t testing.TB, app string) {
-	before := c.pods(t, app)
-
-	c.apply(t)
-	c.waitForRecovery(t)
-
-	for _, p := range c.pods(t, app) {
-		if slices.ContainsFunc(before, func(old *api.Pod) bool { return old.Meta.UID == p.Meta.UID }) {
-			t.Errorf("the apply did not replace %s", p.Meta.Name)
-		}
-	}
 }
 
 // getTimeline returns the timeline of the primary, which each promotion increments.
