@@ -50,15 +50,7 @@ type redisCluster struct {
 func TestRedisHA(t *testing.T) {
 	t.Parallel()
 
-	c := &redisCluster{
-		poweredCluster: poweredCluster{cluster: startClusterWith(t, "redis", 3, 1), disks: map[string]string{}},
-	}
-	serverDisk := c.ownDisk(t, "s1", 2000)
-
-	for _, n := range c.nodes(t) {
-		c.disks[n.Meta.Name] = c.addDisk(t, n.Meta.Name)
-	}
-
+	c := &redisCluster{poweredCluster: startPoweredCluster(t, "redis", 3, 1)}
 	c.loadImages(t, "redis-7")
 	m := c.terraform(t, formatRedis(0, "noeviction"))
 
@@ -73,7 +65,7 @@ func TestRedisHA(t *testing.T) {
 
 	// This is the first fault, because an empty Sentinel also names ordinal 0.
 	c.must(t, "exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c", "rm -rf /data/*; sync /data")
-	c.cycleAllPower(t, serverDisk)
+	c.cycleAllPower(t)
 	c.checkMembers(t, "cold start without the disk of the primary", 3)
 
 	c.try("exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c",
@@ -92,7 +84,7 @@ func TestRedisHA(t *testing.T) {
 	c.checkMembers(t, "power cut", 2)
 
 	c.mustKeepPrimary(t, "return of the previous primary", func() { c.powerOn(t, victim.Spec.Node) })
-	c.mustKeepPrimary(t, "cold start", func() { c.cycleAllPower(t, serverDisk) })
+	c.mustKeepPrimary(t, "cold start", func() { c.cycleAllPower(t) })
 
 	c.updateWhileWriting(t, m)
 	c.checkMembers(t, "update", 3)
@@ -166,7 +158,8 @@ func (c *redisCluster) checkMembers(t *testing.T, step string, members int) {
 			}
 		}
 
-		if got := c.runClient(t, "timeout 5 redis-cli -h redis-read info replication"); !strings.Contains(got, ":slave") {
+		got := c.runClient(t, "timeout 5 redis-cli -h redis-read info replication")
+		if !strings.Contains(got, "role:slave") {
 			return fmt.Errorf("got %q from redis-read, want a replica", got)
 		}
 
@@ -184,19 +177,24 @@ func (c *redisCluster) demotePrimary(t *testing.T) {
 
 	var subscribers sync.WaitGroup
 	for _, host := range []string{"redis", formatRedisHost(primary)} {
-		subscribers.Go(func() { run("timeout 120 redis-cli -h " + host + " subscribe news; echo " + host + " >>ended") })
+		script := fmt.Sprintf("redis-cli -h %[1]s subscribe news; echo %[1]s >>ended", host)
+		subscribers.Go(func() { run(script) })
 	}
 
-	testkit.Eventually(t, "both subscribers listen", func() bool { return c.askMember(primary, "publish news x") == "2" })
+	countSubscribers := func() string { return c.askMember(primary, "publish news x") }
+
+	testkit.Eventually(t, "both subscribers listen", func() bool { return countSubscribers() == "2" })
 	c.askMember(primary, "replicaof 127.0.0.1 1")
-	testkit.Eventually(t, "only the connection through the service ends", func() bool { return run("cat ended") == "redis" })
+	testkit.Eventually(t, "only the service ends its connection", func() bool { return run("cat ended") == "redis" })
 	requireContains(t, run("redis-cli -h redis ping"), "refused")
 
-	if got := c.askMember(primary, "publish news x"); got == "0" {
+	if countSubscribers() == "0" {
 		t.Error("got no subscriber, want the direct connection to stay")
 	}
 
-	testkit.Eventually(t, "status reports it", func() bool { return strings.Contains(c.try("status"), "has no primary") })
+	testkit.Eventually(t, "status reports the app", func() bool {
+		return strings.Contains(c.try("status"), "has no primary")
+	})
 	c.waitForOutput(t, formatMemberName(c.findPrimary(t))+" on node", "events")
 	subscribers.Wait() // Sentinel ends the other connection
 }
@@ -242,6 +240,10 @@ func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
 
 	if got := readEpoch() - before; got != 1 {
 		t.Errorf("got %d failovers, want 1", got)
+	}
+
+	if events := c.must(t, "events"); strings.Contains(events, string(api.ReasonPreStopFailed)) {
+		t.Errorf("got\n%s\nwant a handover before the stop", events)
 	}
 
 	requireContains(t, c.askMember(c.findPrimary(t), "config get maxmemory-policy"), "volatile-lru")
