@@ -25,9 +25,10 @@ locals {
   secrets  = { REDISCLI_AUTH = "${clusterd_secret.this.name}/member" }
   security = { user = "999:999" }
 
+  # A fork can need as much memory as the data. A primary that is cut off from its replicas refuses writes.
   parameters = merge({
-    maxmemory                = floor(provider::clusterd::bytes(var.memory) / 2) # a fork can need as much again
-    min-replicas-to-write    = 1                                                # a primary that is cut off refuses writes
+    maxmemory                = floor(provider::clusterd::bytes(var.memory) / 2)
+    min-replicas-to-write    = 1
     min-replicas-max-lag     = 5
     repl-diskless-sync-delay = 0
     save                     = "\"\""
