@@ -26,17 +26,20 @@ var modules = map[string]string{
 	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
 	"csi-s3":   "  bucket = \"volumes\"\n  image  = \"nginx:1.0\"\n",
 	"postgres": "  name                = \"db\"\n  deletion_protection = false\n",
-	"postgres-ha": "  name = \"ha\"\n  image = \"nginx:1.0\"\n  deletion_protection = false\n",
+	"redis-ha": "  name                = \"redis\"\n  deletion_protection = false\n",
+
+	"postgres-ha": "  name  = \"ha\"\n  image = \"postgres-ha:17\"\n",
 }
 
 // misspellings has a variable with a misspelt key for each module, and the error of the provider. The modules logs
-// and csi-s3 pass on no nested value.
+// and csi-s3 pass on no nested value, and postgres-ha checks its keys itself.
 var misspellings = map[string]struct{ variable, want string }{
 	"team":     {`defaults = { memroy = "1Gi" }`, "Invalid defaults.memroy"},
 	"web-app":  {`access = { form = ["api"] }`, "Invalid access.form"},
 	"worker":   {`scale = { max = 3, mni = 2 }`, "Invalid scale.mni"},
 	"cron":     {`files = { "/a" = { content = "a", mod = "0400" } }`, `Invalid files["/a"].mod`},
 	"postgres": {`access = { too = ["api"] }`, "Invalid access.too"},
+	"redis-ha": {`access = { fron = ["api"] }`, "Invalid access.fron"},
 }
 
 // checkMisspeltKeys checks that no module drops a key that it does not know.
@@ -97,6 +100,10 @@ func testModules(t *testing.T, c *cluster) {
 		source := os.DirFS(testkit.Path("examples/modules/" + name))
 		if err := os.CopyFS(filepath.Join(caller.dir, name), source); err != nil {
 			t.Fatal(err)
+		}
+
+		if name == "postgres-ha" {
+			continue // its jobs and servers have one image, which here either ends or serves; machine tests apply it
 		}
 
 		if createsNamespace(name) {
