@@ -67,12 +67,19 @@ run "refuses_a_time_without_a_zone" {
   expect_failures = [var.from]
 }
 
-run "refuses_unknown_and_reserved_keys" {
+run "refuses_unknown_keys" {
+  command = plan
+  variables {
+    access = { too = ["api"] }
+    backup = { to = "s3:https://s3.example.com/backups", secret = "backup", keep = 7 }
+  }
+  expect_failures = [var.access, var.backup]
+}
+
+run "refuses_a_parameter_that_the_module_sets" {
   command = plan
   variables {
     parameters = { SSL = "off" }
-    access     = { too = ["api"] }
-    backup     = { to = "s3:https://s3.example.com/backups", secret = "backup", keep = 7 }
   }
-  expect_failures = [var.parameters, var.access, var.backup]
+  expect_failures = [var.parameters]
 }
