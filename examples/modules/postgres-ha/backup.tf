@@ -1,6 +1,6 @@
 locals {
   s3_url       = "^s3:https://[a-zA-Z0-9.-]+(:[0-9]+)?/[^/\\s]+(/[^/\\s]+)*/?$"
-  has_backup   = var.backup != null
+  has_backup   = nonsensitive(sensitive(var.backup != null)) # for_each refuses sensitive values
   repositories = local.has_backup ? "${trimsuffix(var.backup.to, "/")}/${local.namespace}" : null
   repository   = local.has_backup ? "${local.repositories}/${var.name}" : null
 
@@ -32,14 +32,14 @@ locals {
 
 # A failed job is a problem in clusterd status. "archive" verifies that the write-ahead log arrives in S3.
 resource "clusterd_job" "backup" {
-  for_each  = !local.has_backup ? {} : { backup = try(coalesce(var.backup.schedule), "0 3 * * *"), archive = "*/5 * * * *" }
+  for_each  = toset(local.has_backup ? ["backup", "archive"] : [])
   namespace = var.namespace
   name      = "${var.name}-${each.key}"
   image     = var.image
   pull_auth = var.pull_auth
   access    = { from = [], to = local.destinations }
   security  = local.security
-  schedule  = each.value
+  schedule  = each.key == "archive" ? "*/5 * * * *" : try(coalesce(var.backup.schedule), "0 3 * * *")
   catch_up  = "12h"
   command   = ["bash", "/scripts/backup.sh", each.key]
   env       = merge(local.job_env, { KEEP_DAYS = try(var.backup.keep_days, "14") })
@@ -47,6 +47,10 @@ resource "clusterd_job" "backup" {
   mounts    = merge(local.member_mounts.main, local.backup_mounts)
   files     = local.job_files
   retries   = 1
+
+  # The checks go on while one of them makes a backup.
+  concurrency = "allow"
+  deadline    = "24h"
 
   depends_on = [clusterd_job.setup]
 }

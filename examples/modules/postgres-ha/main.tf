@@ -77,7 +77,7 @@ resource "clusterd_volume" "data" {
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
   # A restored volume would send its older history into the archive.
-  backup = var.backup == null ? null : { enabled = false }
+  backup = local.has_backup ? { enabled = false } : null
 }
 
 resource "clusterd_app" "this" {
@@ -104,7 +104,7 @@ resource "clusterd_app" "this" {
     PATRONICTL_CONFIG_FILE             = "/etc/patroni.yml"
   })
 
-  files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["patroni.sh"], local.scripts["clone.sh"], {
+  files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["patroni.sh"], local.scripts["clone.sh"], local.scripts["fetch-wal.sh"], {
     "/etc/patroni.yml"         = { content = yamlencode(local.patroni) }
     "/etc/patroni-shared.json" = { content = jsonencode(local.patroni_shared) }
   })

@@ -6,7 +6,7 @@ locals {
     shared_buffers       = "${floor(local.memory_mb / 4)}MB"
     effective_cache_size = "${floor(local.memory_mb * 3 / 4)}MB"
     jit                  = "off"
-    archive_timeout      = var.backup == null ? "0" : "5min"
+    archive_timeout      = local.has_backup ? "5min" : "0"
 
     # An absent standby never fills the primary's volume.
     max_wal_size           = "${floor(local.storage_mb / 8)}MB"
@@ -25,7 +25,7 @@ locals {
     ssl_ca_file             = "/run/member/ca.crt"
     ssl_cert_file           = "/run/member/member.crt"
     ssl_key_file            = "/run/member/member.key"
-    archive_mode            = var.backup == null ? "off" : "on"
+    archive_mode            = local.has_backup ? "on" : "off"
     archive_command         = "pgbackrest archive-push %p"
   }
 
@@ -45,10 +45,14 @@ locals {
     retry_timeout         = 8
     primary_start_timeout = 30
     member_slots_ttl      = "30d"
+    ignore_slots          = [{ type = "logical" }] # those of subscribers, which Patroni would drop
 
     # A commit waits for either standby, and never for none.
     synchronous_mode        = "quorum"
     synchronous_mode_strict = true
+
+    # The quorum guarantees that the elected standby has all commits, however much other log it lacks.
+    maximum_lag_on_failover = provider::clusterd::bytes(var.storage)
 
     # Without etcd, the primary stays as long as it reaches both standbys.
     failsafe_mode = true
@@ -92,6 +96,7 @@ locals {
       authentication         = { superuser = local.superuser, replication = local.superuser }
       create_replica_methods = ["clone"]
       clone                  = { command = "bash /scripts/clone.sh" }
+      recovery_conf          = local.has_backup ? { restore_command = "bash /scripts/fetch-wal.sh %f %p" } : {}
       parameters             = { for name, value in local.parameters : name => value if !contains(local.shared_parameters, name) }
 
       pg_hba = [

@@ -7,6 +7,8 @@
 
 configure_repository "$REPOSITORY" /run/secrets/backup
 
+locked=50 # exit code of pgBackRest while another job makes a backup
+
 wait_for_primary
 
 primary=$(psql -AtF ' ' -c "
@@ -33,11 +35,17 @@ if [[ $1 == setup ]]; then
 	[[ ! $stanzas || $stanzas == "$PGBACKREST_STANZA" ]] ||
 		fail "$REPOSITORY has the backups of another database. Choose another backup.to."
 
-	[[ $stanzas ]] || pgbackrest stanza-create
+	pgbackrest stanza-create || (($? == locked))
 fi
 
-pgbackrest check || fail "The write-ahead log does not reach $REPOSITORY, and stays on the primary's volume" \
-	'until it does. The log of the primary has the cause.'
+# Each check adds 16 MB to the log, so it is skipped while the archive is known to be stuck.
+stuck=$(psql -Atc "
+	SELECT 1 FROM pg_ls_archive_statusdir(), pg_stat_archiver
+	WHERE name LIKE '%.ready' AND modification < now() - interval '10 min' AND last_failed_time > last_archived_time")
+
+[[ ! $stuck || $1 == setup ]] && pgbackrest check ||
+	fail "The write-ahead log does not reach $REPOSITORY, and fills the primary's volume. The primary's log has" \
+		"the cause. If the repository was deleted, run: clusterd job run ${CLUSTERD_JOB_NAME%-*}-setup"
 
 read -r last_timeline full_age < <(pgbackrest info --output=json | python3 -c '
 import json, sys, time
@@ -51,5 +59,4 @@ print(backups[-1]["archive"]["start"][:8] if backups else "none", int(time.time(
 type=incr
 ((full_age < 156 * 3600)) || type=full # six and a half days
 
-# Exit code 50 means that the other job is making a backup.
-pgbackrest backup --type=$type || (($? == 50))
+pgbackrest backup --type=$type || (($? == locked))

@@ -48,7 +48,7 @@ start_alone() {
 	echo 'local all all trust' >/tmp/pg_hba.conf
 	postgres -c listen_addresses= -c unix_socket_directories="$PGHOST" -c hba_file=/tmp/pg_hba.conf \
 		-c ident_file=/dev/null -c archive_mode=off -c synchronous_standby_names= -c hot_standby=off \
-		-c shared_buffers=64MB -c logging_collector=off &
+		-c shared_buffers=64MB -c logging_collector=off -c max_logical_replication_workers=0 &
 
 	until pg_isready --quiet; do
 		kill -0 $! 2>/dev/null || return 1
@@ -68,7 +68,7 @@ create() {
 }
 
 restore() {
-	local target=()
+	local target=() last reached
 	if [[ $FROM_TIME != latest ]]; then
 		target=(--type=time --target="$(date -u -d "$FROM_TIME" '+%F %T.%6N+00')" --target-action=promote)
 	fi
@@ -78,12 +78,26 @@ restore() {
 	[[ $PGBACKREST_STANZA ]] || fail "$FROM_REPOSITORY has no backups. Check from."
 	export PGBACKREST_STANZA
 
+	last=$(pgbackrest info --output=json | python3 -c '
+import json, sys
+print(*[archive["max"] for archive in json.load(sys.stdin)[0]["archive"][-1:]])')
+
 	# PostgreSQL takes an exit code below 126 for the end of the archive, but only 1 means that.
 	pgbackrest restore --log-level-console=info "${target[@]}" \
 		--recovery-option='restore_command=pgbackrest archive-get %f "%p" || exit $(($? == 1 ? 1 : 255))' ||
 		fail "Cannot restore a backup that ends before $FROM_TIME. Check from.at and from.secret."
 
 	start_alone || fail "Cannot recover to $FROM_TIME. If the archive has no later commit, set from.at = \"latest\"."
+
+	# PostgreSQL takes a gap for the end of the archive. The first 8 digits of these names are the timeline.
+	reached=$(psql -Atc 'SELECT pg_walfile_name(pg_current_wal_lsn())')
+	if [[ $FROM_TIME == latest && ${reached:8} < ${last:8} ]]; then
+		fail "The archive has a gap at $reached, so the commits up to $last cannot be restored. To go on" \
+			'without them, set from.at to the second before the "last completed transaction" of this log.'
+	fi
+
+	# The copy would take changes away from the original's subscriptions.
+	psql -qc 'UPDATE pg_subscription SET subenabled = false'
 
 	sed -i -E '/^(restore_command|recovery_target)/d' "$PGDATA/postgresql.auto.conf"
 	rm -f "$PGDATA/patroni.dynamic.json"
