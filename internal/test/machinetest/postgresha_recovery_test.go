@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netlink"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
@@ -45,15 +43,24 @@ type haRecoveryTest struct {
 	module     *module
 	attributes map[string]string // of the module, besides those in the guide
 	beforeDrop string            // the second in which the table was dropped, in RFC 3339
+	segment    string            // a file of the log that is newer than all backups, but not the last
 }
 
 // TestPostgresHARecovery operates the module postgres-ha, drops a table, and restores it by the guide: first beside
 // the original, then in a new cluster.
 func TestPostgresHARecovery(t *testing.T) {
-	r := &haRecoveryTest{s3: startHABucket(t), attributes: map[string]string{"access": `{ from = ["client"] }`}}
+	r := &haRecoveryTest{attributes: map[string]string{"access": `{ from = ["client"] }`}}
+
+	whole := t
 
 	t.Run("first cluster", func(t *testing.T) {
-		r.startCluster(t)
+		c := startCluster(t, "pitr")
+
+		// The next cluster gets the same addresses, because this test does not run in parallel with others.
+		r.s3 = s3test.StartTLSAt(whole, findOwnAddress(t, c.serverAddress(t, "s1")))
+		c.storeBackupSecret(t, r.s3)
+
+		r.db = haDatabase{c, "db"}
 		r.module = r.db.create(t, r.format(t))
 		r.db.mustSQL(t, "CREATE TABLE orders (item text); INSERT INTO orders VALUES ('first')")
 
@@ -70,28 +77,9 @@ func TestPostgresHARecovery(t *testing.T) {
 		t.Run("restore", r.testRestore)
 	})
 
-	if r.beforeDrop != "" {
+	if r.segment != "" {
 		t.Run("new cluster", r.testLostCluster)
 	}
-}
-
-// startHABucket starts an S3 server for pgBackRest. Its address belongs to no cluster, so it outlasts them.
-func startHABucket(t testing.TB) *s3test.Server {
-	t.Helper()
-	testkit.Require(t, testkit.Root)
-
-	const ip = "198.51.100.1"
-
-	address, err := netlink.ParseAddr(ip + "/32")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	if err := netlink.AddrReplace(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}, address); err != nil {
-		t.Fatal(err)
-	}
-
-	return s3test.StartTLSAt(t, ip)
 }
 
 // storeBackupSecret stores the credentials and the CA of an S3 server in the secret "backup".
@@ -108,11 +96,6 @@ func (c *cluster) storeBackupSecret(t testing.TB, s3 *s3test.Server) {
 	if _, err := client.Of(cl, api.Secrets).Put(t.Context(), secret); err != nil {
 		t.Fatal(err)
 	}
-}
-
-func (r *haRecoveryTest) startCluster(t *testing.T) {
-	r.db = haDatabase{startCluster(t, "pitr"), "db"}
-	r.db.c.storeBackupSecret(t, r.s3)
 }
 
 // format returns the configuration of the original.
@@ -324,7 +307,7 @@ func (r *haRecoveryTest) testRestore(t *testing.T) {
 	checkOrders(t, restored, ordersBeforeDrop)
 	checkOrders(t, r.db, ordersBeforeDrop)
 
-	r.db.mustSQL(t, "INSERT INTO orders VALUES ('recent')")
+	r.segment = r.db.mustSQL(t, "INSERT INTO orders VALUES ('recent'); SELECT pg_walfile_name(pg_switch_wal())")
 	r.db.c.must(t, "job", "run", "db-archive", "--wait")
 
 	restored.mustSQL(t, "INSERT INTO orders VALUES ('drill')")
@@ -356,7 +339,8 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 		return false
 	})
 
-	r.startCluster(t)
+	r.db.c = startCluster(t, "pitr")
+	r.db.c.storeBackupSecret(t, r.s3)
 	r.db.c.loadImages(t, haImage)
 
 	r.module = r.db.c.terraform(t, r.format(t))
@@ -368,7 +352,15 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 	checkOrders(t, r.db, ordersBeforeDrop+",recent")
 	r.checkClient(t, psqlLogin, "logged in")
 
-	// Somebody gives the copy the original's repository.
+	t.Run("copy with the original's repository", r.testRedirectedCopy)
+	t.Run("gap and time", r.testGap)
+
+	if request := written.Load(); request != nil {
+		t.Errorf("got %s, want no write to the original's repository", request)
+	}
+}
+
+func (r *haRecoveryTest) testRedirectedCopy(t *testing.T) {
 	r.newSession(t).Follow(t, []guidetest.Block{{Language: "sh", Text: "sed -i s/postgres-2/postgres/ db.tf"}})
 	r.module.mustFailToApply(t, "has the backups of another database")
 
@@ -376,15 +368,29 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 	testkit.Eventually(t, "the copy has tried to archive", func() bool {
 		return r.db.trySQL("SELECT failed_count + archived_count > 0 FROM pg_stat_archiver") == "t"
 	})
+}
+
+// testGap loses a file of the archive. A restore to its end must fail, and one to the time before the drop must work.
+func (r *haRecoveryTest) testGap(t *testing.T) {
+	for _, key := range r.s3.Keys(t, "postgres/default/db/archive/") {
+		if strings.Contains(key, r.segment) {
+			r.s3.Delete(t, key)
+		}
+	}
 
 	past := haDatabase{r.db.c, "past"}
-	past.create(t, past.format(fmt.Sprintf(`from = { repository = %q, secret = "backup", at = %q }`,
-		r.s3.Location("postgres/default/db"), r.beforeDrop)))
-	checkOrders(t, past, ordersBeforeDrop)
-
-	if request := written.Load(); request != nil {
-		t.Errorf("got %s, want no write to the original's repository", request)
+	format := func(at string) string {
+		repository := r.s3.Location("postgres/default/db")
+		return past.format(fmt.Sprintf(`from = { repository = %q, secret = "backup", at = %q }`, repository, at))
 	}
+
+	m := past.c.terraform(t, format("latest"))
+	m.limit = r.module.limit
+	m.mustFailToApply(t, "The archive has a gap")
+
+	m.write(t, format(r.beforeDrop))
+	m.apply(t)
+	checkOrders(t, past, ordersBeforeDrop)
 }
 
 // newSession returns a shell in the directory of the configuration.

@@ -158,6 +158,15 @@ func (s *Server) Keys(t testing.TB, prefix string) []string {
 	return keys
 }
 
+// Delete removes an object.
+func (s *Server) Delete(t testing.TB, key string) {
+	t.Helper()
+
+	if _, err := s.backend.DeleteObject(Bucket, key); err != nil {
+		t.Fatalf("delete %s: %v", key, err)
+	}
+}
+
 // Damage changes the byte in the middle of an object.
 func (s *Server) Damage(t testing.TB, key string) {
 	t.Helper()
