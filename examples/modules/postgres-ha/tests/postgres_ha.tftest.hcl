@@ -83,3 +83,10 @@ run "refuses_a_parameter_that_the_module_sets" {
   }
   expect_failures = [var.parameters]
 }
+
+run "accepts_a_sensitive_destination" {
+  command = plan
+  module {
+    source = "./tests/sensitive"
+  }
+}
