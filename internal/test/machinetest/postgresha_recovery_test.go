@@ -51,13 +51,9 @@ type haRecoveryTest struct {
 func TestPostgresHARecovery(t *testing.T) {
 	r := &haRecoveryTest{attributes: map[string]string{"access": `{ from = ["client"] }`}}
 
-	whole := t
-
 	t.Run("first cluster", func(t *testing.T) {
 		c := startCluster(t, "pitr")
-
-		// The next cluster gets the same addresses, because this test does not run in parallel with others.
-		r.s3 = s3test.StartTLSAt(whole, findOwnAddress(t, c.serverAddress(t, "s1")))
+		r.s3 = s3test.StartTLSAt(t, findOwnAddress(t, c.serverAddress(t, "s1")))
 		c.storeBackupSecret(t, r.s3)
 
 		r.db = haDatabase{c, "db"}
@@ -340,6 +336,7 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 	})
 
 	r.db.c = startCluster(t, "pitr")
+	r.s3.ListenTLSAt(t, findOwnAddress(t, r.db.c.serverAddress(t, "s1")))
 	r.db.c.storeBackupSecret(t, r.s3)
 	r.db.c.loadImages(t, haImage)
 

@@ -58,6 +58,16 @@ func StartAt(t testing.TB, ip string) *Server {
 func StartTLSAt(t testing.TB, ip string) *Server {
 	t.Helper()
 
+	s := newServer(t)
+	s.ListenTLSAt(t, ip)
+
+	return s
+}
+
+// ListenTLSAt serves the objects at a further address until the end of a test. It changes URL and CA.
+func (s *Server) ListenTLSAt(t testing.TB, ip string) {
+	t.Helper()
+
 	ca, err := pki.NewCA("s3test")
 	if err != nil {
 		t.Fatalf("create the CA of the S3 server: %v", err)
@@ -68,11 +78,9 @@ func StartTLSAt(t testing.TB, ip string) *Server {
 		t.Fatalf("create the certificate of the S3 server: %v", err)
 	}
 
-	s := Serve(t, tls.NewListener(listen(t, ip), identity.ServerTLS()))
+	s.accept(t, tls.NewListener(listen(t, ip), identity.ServerTLS()))
 	s.URL = strings.Replace(s.URL, "http:", "https:", 1)
 	s.CA = string(ca.PEM())
-
-	return s
 }
 
 func listen(t testing.TB, ip string) net.Listener {
@@ -90,6 +98,15 @@ func listen(t testing.TB, ip string) net.Listener {
 func Serve(t testing.TB, listener net.Listener) *Server {
 	t.Helper()
 
+	s := newServer(t)
+	s.accept(t, listener)
+
+	return s
+}
+
+func newServer(t testing.TB) *Server {
+	t.Helper()
+
 	s := &Server{backend: s3mem.New()}
 	s.handler = gofakes3.New(s.backend).Server()
 
@@ -97,6 +114,10 @@ func Serve(t testing.TB, listener net.Listener) *Server {
 		t.Fatalf("create the bucket: %v", err)
 	}
 
+	return s
+}
+
+func (s *Server) accept(t testing.TB, listener net.Listener) {
 	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(s.serve)}}
 	server.Start()
 	s.URL = server.URL
@@ -105,8 +126,6 @@ func Serve(t testing.TB, listener net.Listener) *Server {
 		server.CloseClientConnections()
 		server.Close()
 	})
-
-	return s
 }
 
 // Location returns restic's name for a prefix in the bucket.
