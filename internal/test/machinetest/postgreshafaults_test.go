@@ -54,13 +54,20 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 
 	t.Logf("replay: CLUSTERD_SEED=%d", seed)
 
-	c := startHACluster(t, startPoweredCluster(t, "faults", 5, 3), "")
+	machines := startPoweredCluster(t, "faults", 5, 3)
+	s3 := startHABucket(t)
+	machines.storeBackupSecret(t, s3)
+
+	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
 
 	for _, fault := range chooseFaults(rand.New(rand.NewPCG(seed, 0)), count) {
 		if !t.Run(fault.name, func(t *testing.T) { c.mustSurvive(t, fault) }) {
 			return
 		}
 	}
+
+	// It fails unless the write-ahead log of the last primary reaches S3.
+	c.must(t, "job", "run", "db-archive", "--wait")
 }
 
 // TestPostgresHALosesAsynchronousCommits shows that TestPostgresHASurvivesFaults can fail: one of its faults loses
