@@ -1,4 +1,4 @@
-# These runs only plan, because each rollout of a member takes 10 s.
+# These runs only plan. TestPostgresHARecovery applies the module on real nodes.
 variables {
   name  = "module-db"
   image = "postgres-ha:17"
@@ -30,16 +30,15 @@ run "opens_only_postgres_and_metrics_to_clients" {
 run "restores_beside_the_original" {
   command = plan
   variables {
-    namespace = "shop"
-    backup    = { to = "s3:https://s3.example.com/backups/", secret = "backup", schedule = "@daily" }
-    from      = { backup_of = "original", at = "2027-01-31T12:00:00Z" }
+    backup = { to = "s3:https://s3.example.com/backups/", secret = "backup", schedule = "@daily" }
+    from   = { backup_of = "original", at = "2027-01-31T12:00:00Z" }
   }
   assert {
-    condition     = output.repository == "s3:https://s3.example.com/backups/shop/module-db"
+    condition     = output.repository == "s3:https://s3.example.com/backups/${clusterd_secret.members.namespace}/module-db"
     error_message = "The copy has no repository of its own."
   }
   assert {
-    condition     = clusterd_app.this.init["create"].env["FROM_REPOSITORY"] == "s3:https://s3.example.com/backups/shop/original"
+    condition     = clusterd_app.this.init["create"].env["FROM_REPOSITORY"] == "s3:https://s3.example.com/backups/${clusterd_secret.members.namespace}/original"
     error_message = "The restore does not read the original's repository."
   }
   assert {
@@ -51,14 +50,13 @@ run "restores_beside_the_original" {
 run "refuses_invalid_values" {
   command = plan
   variables {
-    image      = "postgres-ha:latest"
-    user       = "postgres"
-    storage    = "512Mi"
-    parameters = { SSL = "off" }
-    access     = { from = ["api:8008"] }
-    backup     = { to = "s3:http://s3.example.com/backups", secret = "backup" }
+    image   = "postgres-ha:latest"
+    user    = "postgres"
+    storage = "512Mi"
+    access  = { from = ["api:8008"] }
+    backup  = { to = "s3:http://s3.example.com/backups", secret = "backup" }
   }
-  expect_failures = [var.image, var.user, var.storage, var.parameters, var.access, var.backup]
+  expect_failures = [var.image, var.user, var.storage, var.access, var.backup]
 }
 
 run "refuses_a_time_without_a_zone" {
@@ -67,4 +65,14 @@ run "refuses_a_time_without_a_zone" {
     from = { repository = "s3:https://s3.example.com/backups/shop/db", secret = "backup", at = "2027-01-31 12:00" }
   }
   expect_failures = [var.from]
+}
+
+run "refuses_unknown_and_reserved_keys" {
+  command = plan
+  variables {
+    parameters = { SSL = "off" }
+    access     = { too = ["api"] }
+    backup     = { to = "s3:https://s3.example.com/backups", secret = "backup", keep = 7 }
+  }
+  expect_failures = [var.parameters, var.access, var.backup]
 }
