@@ -99,7 +99,7 @@ resource "clusterd_app" "this" {
 
   env = merge(local.server_env, local.etcd_env, {
     PATRONI_NAME                       = "${var.name}-$(CLUSTERD_ORDINAL)"
-    PATRONI_RESTAPI_CONNECT_ADDRESS    = "${local.own_host}:8008"
+    PATRONI_RESTAPI_CONNECT_ADDRESS    = "$(CLUSTERD_POD_IP):8008" # Patroni would cache a name for 10 minutes
     PATRONI_POSTGRESQL_CONNECT_ADDRESS = "${local.own_host}:5432"
     PATRONICTL_CONFIG_FILE             = "/etc/patroni.yml"
   })

@@ -1,4 +1,4 @@
-# Issues the certificate of this container into /run/member, for the hosts in DNS_NAMES.
+# Issues the certificate of this container into /run/member, for its address and the hosts in DNS_NAMES.
 #
 # CA_KEY, 32 bytes in hexadecimal, is the private P-256 key of the module's certificate authority.
 # Each container builds the authority from it, so nothing has to be stored, handed out or renewed.
@@ -20,4 +20,4 @@ openssl genpkey -quiet -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out /run/
 
 names=$(printf 'DNS:%s,' localhost ${DNS_NAMES-})
 issue -CA /run/member/ca.crt -CAkey <(print_ca_key) -subj /CN=postgres -out /run/member/member.crt \
-	-key /run/member/member.key -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=${names%,}"
+	-key /run/member/member.key -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=${names}IP:$CLUSTERD_POD_IP"
