@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -28,6 +29,7 @@ type haCluster struct {
 	module   *module
 	commits  *commitLog
 	settings haSettings
+	s3       *s3test.Server // nil without backups
 }
 
 // haSettings are the variables of the module that a test changes.

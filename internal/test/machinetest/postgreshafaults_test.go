@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,9 +31,12 @@ var haFaults = []haFault{
 	{"power cut of a standby", (*haCluster).cutStandby},
 	{"power cut with lagging standbys", (*haCluster).cutPrimaryWithLag},
 	{"power cut with the leading server", (*haCluster).cutPrimaryAndLeader},
+	{"power cut during a bulk load", (*haCluster).cutPrimaryInBulkLoad},
+	{"power cut while S3 hangs", (*haCluster).cutPrimaryWithoutS3},
 	{"partition", (*haCluster).partitionPrimary},
 	{"paused primary", (*haCluster).pausePrimary},
 	{"paused machine", (*haCluster).pauseMachine},
+	{"paused etcd", (*haCluster).pauseEtcdTwice},
 	{"killed postgres", (*haCluster).killPostgres},
 	{"drain", (*haCluster).drainPrimary},
 	{"update of PostgreSQL", func(c *haCluster, t *testing.T) { c.updatePostgres(t) }},
@@ -59,6 +63,7 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 	machines.storeBackupSecret(t, s3)
 
 	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
+	c.s3 = s3
 
 	for _, fault := range chooseFaults(rand.New(rand.NewPCG(seed, 0)), count) {
 		if !t.Run(fault.name, func(t *testing.T) { c.mustSurvive(t, fault) }) {
@@ -212,6 +217,39 @@ func (c *haCluster) cutPrimaryAndLeader(t *testing.T) {
 	c.powerOn(t, node)
 }
 
+// cutPrimaryInBulkLoad cuts the power when a statement has written 64 MiB of log, so that the members differ widely.
+func (c *haCluster) cutPrimaryInBulkLoad(t *testing.T) {
+	node := c.database.findPrimary(t).Spec.Node
+	start := c.database.mustSQL(t, "CREATE TABLE bulk (n int); SELECT pg_current_wal_lsn()")
+
+	load := c.command(t.Context(), c.database.formatPsql("INSERT INTO bulk SELECT generate_series(1, 3000000)")...)
+	if err := load.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = load.Wait() }) // it fails with the primary
+
+	testkit.Eventually(t, "the load has written 64 MiB", func() bool {
+		return c.database.trySQL(fmt.Sprintf("SELECT pg_current_wal_lsn() - '%s' > 64 * 2^20", start)) == "t"
+	})
+
+	c.cutNode(t, node)
+	c.waitForRecovery(t)
+	c.database.mustSQL(t, "DROP TABLE bulk")
+}
+
+// cutPrimaryWithoutS3 shows that neither a promotion nor the return of a member needs the archive.
+func (c *haCluster) cutPrimaryWithoutS3(t *testing.T) {
+	c.s3.SetFault(func(http.ResponseWriter, *http.Request) bool {
+		<-t.Context().Done()
+		return false
+	})
+	defer c.s3.SetFault(nil)
+
+	c.cutPrimary(t)
+	c.waitForRecovery(t)
+}
+
 func (c *haCluster) partitionPrimary(t *testing.T) {
 	node := c.database.findPrimary(t).Spec.Node
 
@@ -243,6 +281,48 @@ func (c *haCluster) pauseMachine(t *testing.T) {
 	c.must(t, "dev", "link", node, "down", "--name", c.name)
 	c.commits.waitForAllClients(t)
 	c.must(t, "dev", "link", node, "up", "--name", c.name)
+}
+
+// pauseEtcdTwice shows that the primary stays without etcd. For that it must reach both standbys, also when one of them
+// has a new address.
+func (c *haCluster) pauseEtcdTwice(t *testing.T) {
+	timeline := c.getTimeline(t)
+
+	c.pauseEtcd(t)
+	c.waitForRecovery(t)
+
+	standby := c.findSynchronousStandby(t)
+	c.must(t, "delete", "pod/"+standby.Meta.Name)
+	testkit.Eventually(t, "the standby has stopped", func() bool {
+		return !slices.ContainsFunc(c.pods(t, "db"), func(p *api.Pod) bool { return p.Meta.UID == standby.Meta.UID })
+	})
+	c.waitForRecovery(t)
+
+	c.pauseEtcd(t)
+	c.waitForRecovery(t)
+
+	if got := c.getTimeline(t) - timeline; got != 0 {
+		t.Errorf("got %d promotions, want none", got)
+	}
+}
+
+// pauseEtcd freezes etcd until the primary has decided to continue without it.
+func (c *haCluster) pauseEtcd(t *testing.T) {
+	primary := "pod/" + c.database.findPrimary(t).Meta.Name
+	start := time.Now()
+
+	for _, p := range c.pods(t, "db-etcd") {
+		pids := findInCgroup(t, p.Meta.UID, "")
+
+		signalAll(pids, syscall.SIGSTOP)
+		defer signalAll(pids, syscall.SIGCONT)
+	}
+
+	testkit.Eventually(t, "the primary is in failsafe mode", func() bool {
+		logs := c.try("logs", primary, "--since", time.Since(start).String())
+		return strings.Contains(logs, "continue to run as a leader because failsafe mode is enabled")
+	})
+	c.commits.waitForAllClients(t)
 }
 
 func (c *haCluster) killPostgres(t *testing.T) {
