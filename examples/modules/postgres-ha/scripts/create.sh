@@ -77,6 +77,7 @@ restore() {
 	PGBACKREST_STANZA=$(list_stanzas) || fail "Cannot read $FROM_REPOSITORY. Check from."
 	[[ $PGBACKREST_STANZA ]] || fail "$FROM_REPOSITORY has no backups. Check from."
 	export PGBACKREST_STANZA
+	configure_repository "$FROM_REPOSITORY" /run/secrets/from # again, for that stanza
 
 	last=$(pgbackrest info --output=json | python3 -c '
 import json, sys

@@ -43,6 +43,7 @@ configure_repository() {
 		END
 		[[ ! -s $secret/AWS_SESSION_TOKEN ]] || echo "repo1-s3-token=$(<"$secret/AWS_SESSION_TOKEN")"
 		[[ ! -s $secret/AWS_CA_BUNDLE ]] || echo "repo1-storage-ca-file=$secret/AWS_CA_BUNDLE"
+		echo "[${PGBACKREST_STANZA:-unknown}]"
 		[[ ! ${PGDATA-} ]] || printf 'pg1-path=%s\npg1-socket-path=%s\n' "$PGDATA" "$PGHOST"
 	} >"$PGBACKREST_CONFIG"
 }
