@@ -59,7 +59,7 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 	t.Logf("replay: CLUSTERD_SEED=%d", seed)
 
 	machines := startPoweredCluster(t, "faults", 5, 3)
-	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
+	s3 := startHABucket(t)
 	machines.storeBackupSecret(t, s3)
 
 	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
