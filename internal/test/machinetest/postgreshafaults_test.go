@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -59,7 +60,7 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 	t.Logf("replay: CLUSTERD_SEED=%d", seed)
 
 	machines := startPoweredCluster(t, "faults", 5, 3)
-	s3 := startHABucket(t)
+	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
 	machines.storeBackupSecret(t, s3)
 
 	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
