@@ -25,13 +25,15 @@ locals {
   secrets  = { REDISCLI_AUTH = "${clusterd_secret.this.name}/member" }
   security = { user = "999:999" }
 
-  # A fork can need as much memory as the data. A primary that is cut off from its replicas refuses writes.
+  # A fork can need as much memory as the data, and so can a stalled replica.
+  # A primary that is cut off from its replicas refuses writes.
   parameters = merge({
-    maxmemory                = floor(provider::clusterd::bytes(var.memory) / 2)
-    min-replicas-to-write    = 1
-    min-replicas-max-lag     = 5
-    repl-diskless-sync-delay = 0
-    save                     = "\"\""
+    maxmemory                  = floor(provider::clusterd::bytes(var.memory) / 2)
+    client-output-buffer-limit = "replica ${floor(provider::clusterd::bytes(var.memory) / 4)} 0 0"
+    min-replicas-to-write      = 1
+    min-replicas-max-lag       = 5
+    repl-diskless-sync-delay   = 0
+    save                       = "\"\""
   }, var.parameters)
 
   # Clients reach only Redis. The pods of one app always reach each other, and so Sentinel.
