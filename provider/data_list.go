@@ -155,7 +155,7 @@ type serviceView struct {
 	DNSName   string                  `json:"dns_name" doc:"DNS name of the service in the cluster."`
 	Ports     map[string]portView     `json:"ports" doc:"Ports of the service by name."`
 	Endpoints map[string]endpointView `json:"endpoints" doc:"Endpoints by name of their pod."`
-	Reason    string                  `json:"reason" doc:"Why there are no endpoints: app_missing, no_replicas, pods_not_ready, port_missing, role_missing or deleting."`
+	Reason    string                  `json:"reason" doc:"Why there are no endpoints: app_missing, no_replicas, pods_not_ready, port_missing, primary_check_missing or deleting."`
 	Message   string                  `json:"message" doc:"Human-readable reason why there are no endpoints."`
 }
 

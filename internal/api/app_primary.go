@@ -56,6 +56,30 @@ func FindPrimary(pods []*Pod) *Pod {
 	return nil
 }
 
+// DropOutdatedClaims removes all claims but the newest of each app from pods, so that a list shows one primary.
+func DropOutdatedClaims(pods []*Pod) {
+	byApp := map[[2]string][]*Pod{}
+
+	for _, pod := range pods {
+		app := [2]string{pod.Meta.Namespace, pod.Spec.App}
+		byApp[app] = append(byApp[app], pod)
+	}
+
+	for _, members := range byApp {
+		newest := findNewestClaim(members)
+
+		for _, pod := range members {
+			if pod != newest {
+				pod.Status.Primary = nil
+			}
+		}
+	}
+}
+
+// HasLostPrimary reports whether the app should have a primary, and has none. An app that is new or has no ready
+// member cannot have elected one.
+func (s AppStatus) HasLostPrimary() bool { return s.LacksPrimary && s.LastHealthy() != nil && s.Ready > 0 }
+
 // SelectPods returns those pods of its app that have the role of the service, and the sorted addresses of those that
 // certainly lack it. A pod without the check is in neither. Nor is the primary of a dead node until another member takes
 // over, because only the servers may have lost that node.
@@ -100,7 +124,7 @@ func (t PodTemplate) validatePrimary(isStateful bool) error {
 	for _, name := range sortedKeys(t.Sidecars) {
 		if Deref(t.Sidecars[name].Health).Primary != nil {
 			errs.Addf("sidecars."+keyPath(name)+".health.primary",
-				"is only for the main container: move it to health, whose port can be a number")
+				"is only for the main container: move it to health, and give the port as a number")
 		}
 	}
 

@@ -134,7 +134,7 @@ const (
 	ReasonAppMissing  Reason = "app_missing"  // the app of the service does not exist
 	ReasonNoReplicas  Reason = "no_replicas"  // the app of the service has replicas = 0
 	ReasonPortMissing Reason = "port_missing" // a pod does not have a port of the service
-	ReasonRoleMissing Reason = "role_missing" // a service selects a role, but its app has no health.primary
+	ReasonPrimaryCheckMissing Reason = "primary_check_missing" // a service needs health.primary
 
 	ReasonNotMounted Reason = "not_mounted" // no pod has mounted the volume yet, so it has no data
 	ReasonNodeLeft   Reason = "node_left"   // the node of a pod or volume has left the cluster

@@ -137,11 +137,8 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	isFailing := tally.failing > 0 || isReplacing || blocker != ""
 	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
 
-	// An app that is new or has no ready member cannot have elected one yet.
-	hasBeenHealthy := st.LastHealthy() != nil
-
 	switch {
-	case st.LacksPrimary && hasBeenHealthy && st.Ready > 0:
+	case st.HasLostPrimary():
 		return appHealth{problem: &api.Problem{
 			Reason:  api.ReasonNoPrimary,
 			Message: "has no primary: no member passes health.primary",

@@ -171,8 +171,8 @@ func (n *Node) openProxy() (err error) {
 	return nil
 }
 
-// openReaper creates what ends the connections to dead nodes, and to pods that have lost their role.
-func (n *Node) openReaper() error {
+// openConnectionCleanup creates what ends the connections to dead nodes, and to pods that have lost their role.
+func (n *Node) openConnectionCleanup() error {
 	table := connections.NewTable(n.network)
 
 	n.reaper = connections.NewReaper(connections.ReaperConfig{

@@ -399,7 +399,7 @@ func (s *Store) IsFull(dir string) bool {
 	return lacksSpace || lacksInodes
 }
 
-// isAlmostFull takes the size and the free space of a file system in bytes.
+// isAlmostFull reports whether a file system lacks space. size and free are in bytes.
 func isAlmostFull(size, free uint64) bool {
 	const minFree, maxFree = 1 << 20, 64 << 20
 

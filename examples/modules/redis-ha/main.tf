@@ -38,7 +38,7 @@ locals {
 
   # Clients reach only Redis. The pods of one app always reach each other, and so Sentinel.
   clients = try(var.access.from, null) == null ? ["${clusterd_secret.this.namespace}/*"] : tolist(var.access.from)
-  from    = [for client in local.clients : "${trimsuffix(client, ":6379")}:6379"]
+  from    = [for client in local.clients : endswith(client, ":6379") ? client : format(strcontains(client, ":") ? "[%s]:6379" : "%s:6379", client)]
 }
 
 resource "clusterd_app" "this" {

@@ -76,4 +76,8 @@ variable "access" {
   description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Peers reach only the port 6379. Default of from: the pods of the namespace."
   type        = any
   default     = null
+  validation {
+    condition     = try(alltrue([for peer in var.access.from : endswith(peer, ":6379") || !can(regex("^([^:]+|\\[.+\\]):", peer))]), true)
+    error_message = "access.from can open only the port 6379."
+  }
 }

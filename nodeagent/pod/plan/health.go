@@ -146,8 +146,8 @@ func (c *ContainerRecord) addPrimaryResult(check *api.Check, err error, at time.
 	}
 }
 
-// PrimaryRecord is the claim of the current run to be the primary. It is zero in a standby, whose failed checks so
-// change no checkpoint.
+// PrimaryRecord is the claim of the current run to be the primary. It is zero in a standby, so failed checks
+// write no checkpoint.
 type PrimaryRecord struct {
 	Since    time.Time `json:"since,omitzero"`
 	Failures int       `json:"failures,omitempty"` // in a row

@@ -179,3 +179,32 @@ func TestChecksAfterAWake(t *testing.T) {
 		}
 	}
 }
+
+func TestPrimaryClaim(t *testing.T) {
+	h := &api.Health{Primary: &api.Check{Threshold: new(3)}}
+
+	// Each letter is a check that passes or fails, a second after the previous one.
+	for results, wantSince := range map[string]int{"fff": -1, "fpp": 1, "pff": 0, "pffpff": 0, "pfff": -1, "pfffp": 4} {
+		t.Run(results, func(t *testing.T) {
+			var c ContainerRecord
+
+			for i, result := range results {
+				err := errRefused
+				if result == 'p' {
+					err = nil
+				}
+
+				c.AddCheckResult(h, CheckPrimary, err, noon.Add(time.Duration(i)*time.Second), noon)
+			}
+
+			var want time.Time
+			if wantSince >= 0 {
+				want = noon.Add(time.Duration(wantSince) * time.Second)
+			}
+
+			if !c.Primary.Since.Equal(want) || c.Ready.Failures+c.Live.Failures > 0 {
+				t.Errorf("got %+v, want a claim since %s, and no effect on health", c, want)
+			}
+		})
+	}
+}

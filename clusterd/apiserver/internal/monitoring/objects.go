@@ -256,9 +256,9 @@ var rolloutMetrics = []metric[*api.App]{
 	},
 	{
 		"clusterd_app_has_primary",
-		"1 if a member passes health.primary. Only for apps whose members have that check.",
+		"1 if a member passes health.primary. Only for apps with that check and a ready member.",
 		func(a *api.App, send sampler) {
-			if a.Status.Primary != "" || a.Status.LacksPrimary {
+			if a.Status.Primary != "" || a.Status.HasLostPrimary() {
 				send(number(!a.Status.LacksPrimary))
 			}
 		},

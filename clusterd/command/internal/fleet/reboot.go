@@ -80,7 +80,7 @@ node again to resume: it does not reboot twice, unless the node was drained befo
 	return cmd
 }
 
-// rebootNodes reboots nodes one at a time, each with the settings of a reboot that has not started.
+// rebootNodes reboots nodes one at a time. settings is copied for each node.
 func rebootNodes(ctx context.Context, settings reboot, names []string) error {
 	for len(names) > 0 {
 		next, err := settings.chooseNext(ctx, names) // anew, because each reboot may move a primary

@@ -33,12 +33,26 @@ func NewObjectTable(kind api.AnyKind, objects []json.RawMessage, opts TableOptio
 	t.Header = append(t.Header, "NAME")
 	t.Header = append(t.Header, kind.Header(opts.Wide)...)
 
+	var (
+		decoded []api.Any
+		pods    []*api.Pod
+	)
+
 	for _, raw := range objects {
 		o := kind.New()
 		if err := json.Unmarshal(raw, o); err != nil {
 			return t, fmt.Errorf("decode %s: %w", kind.Info().Name, err)
 		}
 
+		decoded = append(decoded, o)
+		if pod, ok := o.(*api.Pod); ok {
+			pods = append(pods, pod)
+		}
+	}
+
+	api.DropOutdatedClaims(pods)
+
+	for _, o := range decoded {
 		var row []string
 		if opts.Namespace {
 			row = append(row, o.GetMeta().Namespace)

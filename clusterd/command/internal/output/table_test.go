@@ -3,11 +3,31 @@ package output
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
+
+func TestTableShowsOnePrimaryOfEachApp(t *testing.T) {
+	var pods []json.RawMessage
+	for i, app := range []string{"db", "db", "cache"} {
+		pods = append(pods, fmt.Appendf(nil, `{"spec": {"app": %q}, "status": {"primary": {"revision": %d}}}`, app, i+1))
+	}
+
+	table, err := NewObjectTable(api.Pods, pods, TableOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for i, want := range []bool{false, true, true} {
+		if got := strings.Contains(strings.Join(table.Rows[i], " "), "primary"); got != want {
+			t.Errorf("row %v: got primary %t, want %t", table.Rows[i], got, want)
+		}
+	}
+}
 
 // TestObjectTable prints the objects of each kind as a normal table, a wide one, and one
 // with namespaces.

@@ -59,4 +59,4 @@ print(backups[-1]["archive"]["start"][:8] if backups else "none", int(time.time(
 type=incr
 ((full_age < 156 * 3600)) || type=full # six and a half days
 
-pgbackrest backup --type=$type || (($? == locked))
+pgbackrest backup --type=$type || [[ $? == "$locked" && $1 != backup ]]

@@ -1,4 +1,4 @@
-# Gives the owner of the database its password, and makes the first backup.
+# Makes the first backup, and gives the owner of the database its password.
 . /scripts/certificate.sh
 . /scripts/functions.sh
 
@@ -14,8 +14,9 @@ for setting in statement_timeout transaction_timeout idle_session_timeout idle_i
 	psql -qc "ALTER ROLE postgres SET $setting = 0"
 done
 
+[[ ! ${REPOSITORY-} ]] || bash /scripts/backup.sh setup
+
+# This comes last, because apps get a new password only after the job has succeeded.
 # \password sends only a hash, so no log of the server can contain the password.
 printf '%s\n' '\password :"owner"' "$OWNER_PASSWORD" "$OWNER_PASSWORD" |
 	psql -q -v ON_ERROR_STOP=1 -v owner="$OWNER" 2> >(grep -v '^Enter ' >&2)
-
-[[ ! ${REPOSITORY-} ]] || exec bash /scripts/backup.sh setup
