@@ -239,7 +239,8 @@ func (c *haCluster) cutPrimaryInBulkLoad(t *testing.T) {
 	c.database.mustSQL(t, "DROP TABLE bulk")
 }
 
-// cutPrimaryWithoutS3 shows that neither a promotion nor the return of a member needs the archive.
+// cutPrimaryWithoutS3 shows that a promotion does not need the archive. The previous primary does: it rejoins only
+// after it has tried to archive its log.
 func (c *haCluster) cutPrimaryWithoutS3(t *testing.T) {
 	c.s3.SetFault(func(http.ResponseWriter, *http.Request) bool {
 		<-t.Context().Done()
@@ -248,7 +249,6 @@ func (c *haCluster) cutPrimaryWithoutS3(t *testing.T) {
 	defer c.s3.SetFault(nil)
 
 	c.cutPrimary(t)
-	c.waitForRecovery(t)
 }
 
 func (c *haCluster) partitionPrimary(t *testing.T) {
