@@ -104,16 +104,10 @@ resource "clusterd_namespace" "default" {
 func (b *backupTest) setPassword(t *testing.T, password string) {
 	t.Helper()
 
-	secret := &api.Secret{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "backup"}}
-	secret.Spec.Data = s3test.Secret(password)
-	secret.Spec.Data["RESTIC_PASSWORD_COMMAND"] = "touch " + b.dir + "/escaped"
+	data := s3test.Secret(password)
+	data["RESTIC_PASSWORD_COMMAND"] = "touch " + b.dir + "/escaped"
 
-	cl := b.newClient(t, 0)
-	defer cl.Close()
-
-	if _, err := client.Of(cl, api.Secrets).Put(t.Context(), secret); err != nil {
-		t.Fatal(err)
-	}
+	b.putSecret(t, "backup", data)
 }
 
 func (b *backupTest) getVolume(t *testing.T) *api.Volume {

@@ -214,6 +214,21 @@ func (c *cluster) newClient(t testing.TB, server int) *client.Client {
 	return cl
 }
 
+// putSecret creates or replaces a secret in the default namespace.
+func (c *cluster) putSecret(t testing.TB, name string, data map[string]string) {
+	t.Helper()
+
+	secret := &api.Secret{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: name}}
+	secret.Spec.Data = data
+
+	cl := c.newClient(t, 0)
+	defer cl.Close()
+
+	if _, err := client.Of(cl, api.Secrets).Put(t.Context(), secret); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // get lists the objects of a kind, in the default namespace if they have one.
 func get[O api.Any](t testing.TB, c *cluster, k *api.Kind[O]) []O {
 	t.Helper()

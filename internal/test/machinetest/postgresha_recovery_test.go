@@ -12,15 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// haClient is an app that uses the outputs of the module db.
-const haClient = `
+// psqlApp is an app that uses the outputs of the module db.
+const psqlApp = `
 resource "clusterd_app" "client" {
   name         = "client"
   image        = "postgres-ha:17"
@@ -82,16 +80,10 @@ func TestPostgresHARecovery(t *testing.T) {
 func (c *cluster) storeBackupSecret(t testing.TB, s3 *s3test.Server) {
 	t.Helper()
 
-	secret := &api.Secret{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "backup"}}
-	secret.Spec.Data = s3test.Secret("right")
-	secret.Spec.Data["AWS_CA_BUNDLE"] = s3.CA
+	data := s3test.Secret("right")
+	data["AWS_CA_BUNDLE"] = s3.CA
 
-	cl := c.newClient(t, 0)
-	defer cl.Close()
-
-	if _, err := client.Of(cl, api.Secrets).Put(t.Context(), secret); err != nil {
-		t.Fatal(err)
-	}
+	c.putSecret(t, "backup", data)
 }
 
 // format returns the configuration of the original.
@@ -101,7 +93,7 @@ func (r *haRecoveryTest) format(t *testing.T) string {
 		hcl += name + " = " + value + "\n"
 	}
 
-	return hcl + "}\n" + haClient
+	return hcl + "}\n" + psqlApp
 }
 
 // change sets an attribute of the module, without an apply.
@@ -344,7 +336,7 @@ func (r *haRecoveryTest) testLostCluster(t *testing.T) {
 	r.module.limit = 10 * time.Minute
 	r.module.mustFailToApply(t, "has the backups of an earlier database")
 
-	r.module.write(t, haClient)
+	r.module.write(t, psqlApp)
 	r.followGuide(t, "Recover from a disaster", "db.tf")
 	checkOrders(t, r.db, ordersBeforeDrop+",recent")
 	r.checkClient(t, psqlLogin, "logged in")

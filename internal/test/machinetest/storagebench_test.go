@@ -248,12 +248,7 @@ func (s *storageBench) measureMove(b *testing.B, cp time.Duration) {
 }
 
 func (s *storageBench) measureBackups(b *testing.B, cp time.Duration) {
-	secret := &api.Secret{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "backup"}}
-	secret.Spec.Data = s3test.Secret("bench")
-
-	if _, err := client.Of(s.client, api.Secrets).Put(b.Context(), secret); err != nil {
-		b.Fatal(err)
-	}
+	s.putSecret(b, "backup", s3test.Secret("bench"))
 
 	s3 := s3test.StartAt(b, findOwnAddress(b, s.serverAddress(b, "s1")))
 	s.module.write(b, formatBenchDatabase("db", "4Gi", fmt.Sprintf(`node = "w2"
