@@ -19,5 +19,6 @@ issue -key <(print_ca_key) -subj '/CN=postgres-ha CA' -out /run/member/ca.crt \
 openssl genpkey -quiet -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out /run/member/member.key
 
 names=$(printf 'DNS:%s,' localhost ${DNS_NAMES-})
-issue -CA /run/member/ca.crt -CAkey <(print_ca_key) -subj /CN=postgres -out /run/member/member.crt \
-	-key /run/member/member.key -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=${names}IP:$CLUSTERD_POD_IP"
+openssl req -config /dev/null -new -key /run/member/member.key -subj /CN=postgres |
+	issue -in /dev/stdin -copy_extensions none -CA /run/member/ca.crt -CAkey <(print_ca_key) -out /run/member/member.crt \
+		-addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=${names}IP:$CLUSTERD_POD_IP"
