@@ -22,7 +22,7 @@ const (
 // BenchmarkPostgresHA measures failovers and updates of postgres-ha as its clients see them, and what its service
 // costs. Each part runs once.
 func BenchmarkPostgresHA(b *testing.B) {
-	c := startHACluster(b, startPoweredCluster(b, "databases", 4, 1), "")
+	c := startHACluster(b, startPoweredCluster(b, "bench", 4, 1), "")
 
 	run := func(name string, measure func(*testing.B)) {
 		b.Run(name, func(b *testing.B) {
