@@ -27,14 +27,7 @@ func TestKills(t *testing.T) {
 		kills = 30
 	}
 
-	seed, err := strconv.ParseUint(os.Getenv("CLUSTERD_SEED"), 10, 64)
-	if err != nil {
-		seed = uint64(time.Now().UnixNano())
-	}
-
-	t.Logf("repeat this run with CLUSTERD_SEED=%d", seed)
-
-	rng := rand.New(rand.NewPCG(seed, 0))
+	rng := newRandom(t)
 
 	c := startCluster(t, "kills")
 	c.loadImages(t, "nginx-1.0")

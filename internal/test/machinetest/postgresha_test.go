@@ -67,12 +67,14 @@ func (db haDatabase) formatPsql(statements string) []string {
 	return []string{"exec", "app/" + db.name, "--", "psql", "-h", db.name, "-d", "app", "-qAtc", statements}
 }
 
-// findPrimary waits until a member is the primary, and returns its pod.
-func (db haDatabase) findPrimary(t testing.TB) (primary *api.Pod) {
+func (db haDatabase) findPrimary(t testing.TB) *api.Pod { return db.c.findPrimary(t, db.name) }
+
+// findPrimary waits until a member of an app is the primary, and returns its pod.
+func (c *cluster) findPrimary(t testing.TB, app string) (primary *api.Pod) {
 	t.Helper()
 
-	testkit.Eventually(t, db.name+" has a primary", func() bool {
-		primary = api.FindPrimary(db.c.pods(t, db.name))
+	testkit.Eventually(t, app+" has a primary", func() bool {
+		primary = api.FindPrimary(c.pods(t, app))
 		return primary != nil
 	})
 

@@ -100,8 +100,6 @@ func TestQuorum(t *testing.T) {
 	m.mustBeEmpty(t)
 }
 
-func formatMemberName(p *api.Pod) string { return fmt.Sprintf("%s-%d", p.Spec.App, *p.Spec.Ordinal) }
-
 func (c quorumCluster) listReadyMembers(t *testing.T) []*api.Pod {
 	return slices.DeleteFunc(c.pods(t, "etcd"), func(p *api.Pod) bool { return !p.Status.Ready })
 }
@@ -147,12 +145,12 @@ func (c quorumCluster) mustRefuseDrains(t *testing.T, missing *api.Pod) {
 
 	for _, volumes := range []string{"wait", "move"} {
 		out := c.try("node", "drain", node, "--volumes", volumes, "--deadline", "10s")
-		requireContains(t, out, "is missing "+formatMemberName(missing))
+		requireContains(t, out, "is missing "+missing.Spec.Member())
 		requireContains(t, out, "exit status 1")
 		c.must(t, "node", "undrain", node)
 
 		if now := c.findPrograms(t, node, "etcd --name"); len(now) != 1 || !slices.Equal(now, before) {
-			t.Fatalf("--volumes %s: %s has the processes %v, had %v", volumes, formatMemberName(leader), now, before)
+			t.Fatalf("--volumes %s: %s has the processes %v, had %v", volumes, leader.Spec.Member(), now, before)
 		}
 	}
 }
@@ -178,7 +176,7 @@ func (c quorumCluster) checkWrites(t *testing.T, step string, members int, maxPa
 
 			for _, key := range keys {
 				if _, ok := slices.BinarySearch(stored, key); !ok {
-					return fmt.Errorf("%s lacks %s; etcdctl printed %.300q", formatMemberName(p), key, out)
+					return fmt.Errorf("%s lacks %s; etcdctl printed %.300q", p.Spec.Member(), key, out)
 				}
 			}
 		}

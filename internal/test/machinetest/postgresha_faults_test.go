@@ -50,14 +50,12 @@ var haFaults = []haFault{
 // TestPostgresHASurvivesFaults takes postgres-ha through 20 faults in random order, each kind at least once.
 // CLUSTERD_SEED repeats an order, and CLUSTERD_FAULTS is another number. Each fault is a subtest.
 func TestPostgresHASurvivesFaults(t *testing.T) {
-	count, _ := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_FAULTS"), "20"))
-
-	seed, err := strconv.ParseUint(os.Getenv("CLUSTERD_SEED"), 10, 64)
+	count, err := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_FAULTS"), "20"))
 	if err != nil {
-		seed = rand.Uint64N(1e6)
+		t.Fatalf("CLUSTERD_FAULTS must be a number: %v", err)
 	}
 
-	t.Logf("replay: CLUSTERD_SEED=%d", seed)
+	faults := chooseFaults(newRandom(t), count)
 
 	machines := startPoweredCluster(t, "faults", 5, 3)
 	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
@@ -66,7 +64,7 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
 	c.s3 = s3
 
-	for _, fault := range chooseFaults(rand.New(rand.NewPCG(seed, 0)), count) {
+	for _, fault := range faults {
 		if !t.Run(fault.name, func(t *testing.T) { c.mustSurvive(t, fault) }) {
 			return
 		}
@@ -85,11 +83,23 @@ func TestPostgresHALosesAsynchronousCommits(t *testing.T) {
 	c.cutPrimaryWithLag(t)
 	c.database.waitForMembers(t)
 
-	if lost := len(c.findLostCommits(t)); lost < laggingCommits*haClients {
-		t.Errorf("got %d lost commits, want at least %d", lost, laggingCommits*haClients)
+	if lost := len(c.findLostCommits(t)); lost < laggingCommits*committingClients {
+		t.Errorf("got %d lost commits, want at least %d", lost, laggingCommits*committingClients)
 	} else {
 		t.Logf("%d of %d acknowledged commits are lost", lost, len(c.commits.list()))
 	}
+}
+
+// newRandom returns random numbers with the seed CLUSTERD_SEED, or with a new one, which it logs.
+func newRandom(t testing.TB) *rand.Rand {
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("CLUSTERD_SEED"), fmt.Sprint(rand.Uint32())), 10, 64)
+	if err != nil {
+		t.Fatalf("CLUSTERD_SEED must be a number: %v", err)
+	}
+
+	t.Logf("repeat this run with CLUSTERD_SEED=%d", seed)
+
+	return rand.New(rand.NewPCG(seed, 0))
 }
 
 // chooseFaults returns count faults in random order. It has no kind twice before it has all of them.
@@ -152,7 +162,7 @@ func (c *haCluster) findSynchronousStandby(t testing.TB) (standby *api.Pod) {
 		names := c.database.trySQL(query)
 
 		for _, p := range c.pods(t, "db") {
-			if slices.Contains(strings.Fields(names), formatMemberName(p)) {
+			if slices.Contains(strings.Fields(names), p.Spec.Member()) {
 				standby = p
 				return nil
 			}
@@ -195,7 +205,7 @@ func (c *haCluster) cutPrimaryWithLag(t *testing.T) {
 	stoppedAt := time.Now()
 	testkit.Eventually(t, "the clients continue, or wait for a standby", func() bool {
 		return c.commits.countSince(stoppedAt) >= laggingCommits ||
-			c.database.trySQL(countWaiting) == strconv.Itoa(haClients)
+			c.database.trySQL(countWaiting) == strconv.Itoa(committingClients)
 	})
 
 	c.cutNode(t, primary.Spec.Node)
@@ -348,10 +358,10 @@ func (c *haCluster) updatePostgres(t testing.TB) (switchovers int) {
 
 // updateImage changes between two names of the image, which updates etcd and then PostgreSQL.
 func (c *haCluster) updateImage(t *testing.T) {
-	if c.settings.image == haImageName {
+	if c.settings.image == initialImageRef {
 		c.settings.image = strings.TrimSpace(c.must(t, "image", "load", testkit.ImagePath(haImage)))
 	} else {
-		c.settings.image = haImageName
+		c.settings.image = initialImageRef
 	}
 
 	c.mustUpdate(t, "db-etcd", "db")

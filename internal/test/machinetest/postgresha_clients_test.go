@@ -17,10 +17,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-const haImageName = "postgres-ha:17"
+// initialImageRef is the value of the module's variable image until a test changes it.
+const initialImageRef = "postgres-ha:17"
 
-// haClients is the number of clients of a haCluster.
-const haClients = 4
+// committingClients is the number of clients of a haCluster.
+const committingClients = 4
 
 // haCluster has postgres-ha, and clients that write to it. They run on the last node, which has no member.
 type haCluster struct {
@@ -45,7 +46,7 @@ func startHACluster(t testing.TB, machines poweredCluster, attributes string) *h
 		poweredCluster: machines,
 		database:       haDatabase{machines.cluster, "db"},
 		commits:        startCommitLog(t, findOwnAddress(t, machines.serverAddress(t, "s1"))),
-		settings:       haSettings{memoryMiB: 512, image: haImageName, attributes: attributes},
+		settings:       haSettings{memoryMiB: 512, image: initialImageRef, attributes: attributes},
 	}
 	clientNode := fmt.Sprint("w", len(c.disks))
 
@@ -64,7 +65,7 @@ func startHACluster(t testing.TB, machines poweredCluster, attributes string) *h
 
 func (c *haCluster) formatDatabase() string {
 	hcl := c.database.format(fmt.Sprintf("memory = \"%dMi\"\n%s", c.settings.memoryMiB, c.settings.attributes))
-	return strings.Replace(hcl, haImageName, c.settings.image, 1)
+	return strings.Replace(hcl, initialImageRef, c.settings.image, 1)
 }
 
 // apply applies the settings. The clients are stateful, so that they return to their cordoned node after a cold start.
@@ -82,7 +83,7 @@ resource "clusterd_app" "client" {
   update    = { healthy_for = "0s" }
   stop      = { grace_period = "1s" }
 }
-`, testkit.Path("internal/test/machinetest/testdata/commits.py"), c.commits.address.IP, c.commits.address.Port, haClients))
+`, testkit.Path("internal/test/machinetest/testdata/commits.py"), c.commits.address.IP, c.commits.address.Port, committingClients))
 	c.module.apply(t)
 }
 
@@ -170,7 +171,7 @@ func (l *commitLog) list() []commit {
 
 // countSince returns how many transactions the slowest client has both started and committed after a time.
 func (l *commitLog) countSince(since time.Time) int {
-	counts := make([]int, haClients)
+	counts := make([]int, committingClients)
 
 	for _, c := range l.list() {
 		if c.id > since.UnixNano() {
@@ -192,9 +193,9 @@ func (l *commitLog) waitForAllClients(t testing.TB) {
 // findPause returns the longest time without a commit of one client that ended after since, and when the last client
 // resumed after its own longest pause.
 func (l *commitLog) findPause(since time.Time) (longest time.Duration, resumedAt time.Time) {
-	var previous, ends [haClients]time.Time
+	var previous, ends [committingClients]time.Time
 
-	pauses := make([]time.Duration, haClients)
+	pauses := make([]time.Duration, committingClients)
 
 	for _, c := range l.list() {
 		if pause := c.at.Sub(previous[c.client]); c.at.After(since) && pause > pauses[c.client] {

@@ -159,7 +159,7 @@ func (c *haCluster) measureUpdates(b *testing.B) {
 
 // switchTo makes a member the primary. Unlike `patronictl switchover`, failover accepts any standby.
 func (c *haCluster) switchTo(b *testing.B, member string) {
-	isPrimary := func() bool { return formatMemberName(c.database.findPrimary(b)) == member }
+	isPrimary := func() bool { return c.database.findPrimary(b).Spec.Member() == member }
 	if isPrimary() {
 		return
 	}

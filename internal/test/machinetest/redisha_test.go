@@ -8,7 +8,9 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -61,24 +63,28 @@ func TestRedisHA(t *testing.T) {
 	c.checkMembers(t, "first apply", 3)
 	c.waitForOutput(t, "the primary is redis-0", "why", "app/redis")
 	c.waitForOutput(t, "running, primary", "get", "pods")
-	requireContains(t, c.runClient(t, "redis-cli -p 26379 -h "+formatRedisHost(c.findPrimary(t))+" ping"), "refused")
+	requireContains(
+		t,
+		c.runClient(t, "redis-cli -p 26379 -h "+formatRedisHost(c.findPrimary(t, "redis"))+" ping"),
+		"refused",
+	)
 
 	// This is the first fault, because an empty Sentinel also names ordinal 0.
-	c.must(t, "exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c", "rm -rf /data/*; sync /data")
+	c.must(t, "exec", "pod/"+c.findPrimary(t, "redis").Meta.Name, "--", "bash", "-c", "rm -rf /data/*; sync /data")
 	c.cycleAllPower(t)
 	c.checkMembers(t, "cold start without the disk of the primary", 3)
 
-	c.try("exec", "pod/"+c.findPrimary(t).Meta.Name, "--", "bash", "-c",
+	c.try("exec", "pod/"+c.findPrimary(t, "redis").Meta.Name, "--", "bash", "-c",
 		"rm -rf /data/*; redis-cli --user member shutdown now") // the command ends with its container
 	c.checkMembers(t, "restart of the primary without its data", 3)
 
 	c.demotePrimary(t)
 	c.checkMembers(t, "demotion", 3)
 
-	victim := c.findPrimary(t)
+	victim := c.findPrimary(t, "redis")
 	c.powerOff(t, victim.Spec.Node)
 	testkit.Eventually(t, "another member is the primary", func() bool {
-		return c.findPrimary(t).Spec.Node != victim.Spec.Node
+		return c.findPrimary(t, "redis").Spec.Node != victim.Spec.Node
 	})
 	c.waitForVerdict(t, victim.Spec.Node, api.VerdictDead)
 	c.checkMembers(t, "power cut", 2)
@@ -96,21 +102,12 @@ func TestRedisHA(t *testing.T) {
 }
 
 func formatRedisHost(p *api.Pod) string {
-	return formatMemberName(p) + ".redis.default.app.cluster.local"
-}
-
-func (c *redisCluster) findPrimary(t *testing.T) (primary *api.Pod) {
-	testkit.Eventually(t, "Redis has a primary", func() bool {
-		primary = api.FindPrimary(c.pods(t, "redis"))
-		return primary != nil
-	})
-
-	return primary
+	return p.Spec.Member() + ".redis.default.app.cluster.local"
 }
 
 // runClient runs a script in the client beside the primary, whose node is on.
 func (c *redisCluster) runClient(t *testing.T, script string) string {
-	return c.runClientOn(t, c.findPrimary(t).Spec.Node, script)
+	return c.runClientOn(t, c.findPrimary(t, "redis").Spec.Node, script)
 }
 
 func (c *redisCluster) runClientOn(t *testing.T, node, script string) string {
@@ -150,11 +147,11 @@ func (c *redisCluster) checkMembers(t *testing.T, step string, members int) {
 
 		for _, p := range ready {
 			if got := c.askMember(p, "hlen steps"); got != strconv.Itoa(c.keys) {
-				return fmt.Errorf("%s has %s keys, want %d", formatMemberName(p), got, c.keys)
+				return fmt.Errorf("%s has %s keys, want %d", p.Spec.Member(), got, c.keys)
 			}
 
 			if got := c.askMember(p, "-p 26379 info sentinel"); !strings.HasSuffix(got, "slaves=2,sentinels=3") {
-				return fmt.Errorf("the Sentinel of %s has other members:\n%s", formatMemberName(p), got)
+				return fmt.Errorf("the Sentinel of %s has other members:\n%s", p.Spec.Member(), got)
 			}
 		}
 
@@ -166,13 +163,13 @@ func (c *redisCluster) checkMembers(t *testing.T, step string, members int) {
 		return nil
 	})
 
-	t.Logf("%s: the primary is %s", step, formatMemberName(c.findPrimary(t)))
+	t.Logf("%s: the primary is %s", step, c.findPrimary(t, "redis").Spec.Member())
 }
 
-// demotePrimary takes the role away without Sentinel, which notices that after 25 seconds. Redis keeps its
+// demotePrimary takes the role away without the Sentinels, which are paused during the checks. Redis keeps its
 // subscribers when its role changes, so only the cluster can end their connections.
 func (c *redisCluster) demotePrimary(t *testing.T) {
-	primary := c.findPrimary(t)
+	primary := c.findPrimary(t, "redis")
 	run := func(script string) string { return c.runClientOn(t, primary.Spec.Node, script) }
 
 	var subscribers sync.WaitGroup
@@ -185,6 +182,13 @@ func (c *redisCluster) demotePrimary(t *testing.T) {
 
 	testkit.Eventually(t, "both subscribers listen", func() bool { return countSubscribers() == "2" })
 	c.askMember(primary, "replicaof 127.0.0.1 1")
+
+	demotedAt := time.Now()
+	sentinels := findInCgroup(t, "/"+c.name+"/", "[sentinel]")
+
+	signalAll(sentinels, syscall.SIGSTOP)
+	defer signalAll(sentinels, syscall.SIGCONT)
+
 	testkit.Eventually(t, "only the service ends its connection", func() bool { return run("cat ended") == "redis" })
 	requireContains(t, run("redis-cli -h redis ping"), "refused")
 
@@ -195,25 +199,33 @@ func (c *redisCluster) demotePrimary(t *testing.T) {
 	testkit.Eventually(t, "status reports the app", func() bool {
 		return strings.Contains(c.try("status"), "has no primary")
 	})
-	c.waitForOutput(t, formatMemberName(c.findPrimary(t))+" on node", "events")
+
+	signalAll(sentinels, syscall.SIGCONT)
+	testkit.Eventually(t, "an event reports the next primary", func() bool {
+		return slices.ContainsFunc(get(t, c.cluster, api.EventRings), func(ring *api.Events) bool {
+			return slices.ContainsFunc(ring.Spec.Entries, func(e api.Event) bool {
+				return e.Reason == api.ReasonPrimaryChanged && e.Last.After(demotedAt)
+			})
+		})
+	})
 	subscribers.Wait() // Sentinel ends the other connection
 }
 
 // mustKeepPrimary runs a step, after which the same member must be the primary.
 func (c *redisCluster) mustKeepPrimary(t *testing.T, step string, run func()) {
-	want := formatMemberName(c.findPrimary(t))
+	want := c.findPrimary(t, "redis").Spec.Member()
 
 	run()
 	c.checkMembers(t, step, 3)
 
-	if got := formatMemberName(c.findPrimary(t)); got != want {
+	if got := c.findPrimary(t, "redis").Spec.Member(); got != want {
 		t.Errorf("%s: got the primary %s, want %s", step, got, want)
 	}
 }
 
 // updateWhileWriting changes a parameter while a client increments a counter. A lost write repeats a number.
 func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
-	primary := c.findPrimary(t)
+	primary := c.findPrimary(t, "redis")
 	node := primary.Spec.Node
 	output := make(chan string, 1)
 
@@ -224,7 +236,7 @@ func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
 
 	// Each failover has the next epoch.
 	readEpoch := func() int {
-		fields := strings.Fields(c.askMember(c.findPrimary(t), "-p 26379 sentinel master main"))
+		fields := strings.Fields(c.askMember(c.findPrimary(t, "redis"), "-p 26379 sentinel master main"))
 
 		epoch, err := strconv.Atoi(fields[slices.Index(fields, "config-epoch")+1])
 		if err != nil {
@@ -246,7 +258,7 @@ func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
 		t.Errorf("got\n%s\nwant a handover before the stop", events)
 	}
 
-	requireContains(t, c.askMember(c.findPrimary(t), "config get maxmemory-policy"), "volatile-lru")
+	requireContains(t, c.askMember(c.findPrimary(t, "redis"), "config get maxmemory-policy"), "volatile-lru")
 	c.runClientOn(t, node, "touch stop")
 
 	last := 0
