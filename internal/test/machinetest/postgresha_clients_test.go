@@ -70,6 +70,8 @@ func (c *haCluster) formatDatabase() string {
 
 // apply applies the settings. The clients are stateful, so that they return to their cordoned node after a cold start.
 func (c *haCluster) apply(t testing.TB) {
+	script := testkit.Path("internal/test/machinetest/testdata/commits.py")
+
 	c.module.write(t, c.formatDatabase()+fmt.Sprintf(`
 resource "clusterd_app" "client" {
   name      = "client"
@@ -83,7 +85,7 @@ resource "clusterd_app" "client" {
   update    = { healthy_for = "0s" }
   stop      = { grace_period = "1s" }
 }
-`, testkit.Path("internal/test/machinetest/testdata/commits.py"), c.commits.address.IP, c.commits.address.Port, committingClients))
+`, script, c.commits.address.IP, c.commits.address.Port, committingClients))
 	c.module.apply(t)
 }
 
