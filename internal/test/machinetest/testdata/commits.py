@@ -1,5 +1,5 @@
-"""commits.py HOST PORT CLIENTS: each client commits rows through libpq with its defaults, and reconnects after an error.
-It reports each acknowledged commit to HOST:PORT as a line with the client, the row and the time in nanoseconds."""
+"""commits.py HOST PORT CLIENTS: each client commits rows through libpq with its defaults, and reconnects after an
+error. It reports each acknowledged commit to HOST:PORT as a line with the client, the row and the time in nanoseconds."""
 import socket, sys, threading, time
 
 import psycopg2
