@@ -78,7 +78,9 @@ func DropOutdatedClaims(pods []*Pod) {
 
 // HasLostPrimary reports whether the app should have a primary, and has none. An app that is new or has no ready
 // member cannot have elected one.
-func (s AppStatus) HasLostPrimary() bool { return s.LacksPrimary && s.LastHealthy() != nil && s.Ready > 0 }
+func (s AppStatus) HasLostPrimary() bool {
+	return s.LacksPrimary && s.LastHealthy() != nil && s.Ready > 0
+}
 
 // SelectPods returns those pods of its app that have the role of the service, and the sorted addresses of those that
 // certainly lack it. A pod without the check is in neither. Nor is the primary of a dead node until another member takes

@@ -130,10 +130,10 @@ const (
 	ReasonRunFailed     Reason = "run_failed"      // the last run of the job failed
 	ReasonRunOverdue    Reason = "run_overdue"     // a run is still in progress although later ones were due
 
-	ReasonNoRoute     Reason = "no_route"     // no route leads to an app that scales by requests
-	ReasonAppMissing  Reason = "app_missing"  // the app of the service does not exist
-	ReasonNoReplicas  Reason = "no_replicas"  // the app of the service has replicas = 0
-	ReasonPortMissing Reason = "port_missing" // a pod does not have a port of the service
+	ReasonNoRoute             Reason = "no_route"              // no route leads to an app that scales by requests
+	ReasonAppMissing          Reason = "app_missing"           // the app of the service does not exist
+	ReasonNoReplicas          Reason = "no_replicas"           // the app of the service has replicas = 0
+	ReasonPortMissing         Reason = "port_missing"          // a pod does not have a port of the service
 	ReasonPrimaryCheckMissing Reason = "primary_check_missing" // a service needs health.primary
 
 	ReasonNotMounted Reason = "not_mounted" // no pod has mounted the volume yet, so it has no data

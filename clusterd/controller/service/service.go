@@ -179,7 +179,7 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 	case api.DesiredAwake(app) == 0:
 		return api.ReasonNoReplicas, fmt.Sprintf("app %s has replicas = 0", name)
 	case svc.Effective.SelectsRole() && !app.Effective.ChecksPrimary():
-		return api.ReasonPrimaryCheckMissing, fmt.Sprintf("app %s has no health.primary: add that check, or remove pods", name)
+		return api.ReasonPrimaryCheckMissing, "app " + name + " has no health.primary: add that check, or remove pods"
 	case svc.Effective.SelectsRole() && slices.ContainsFunc(pods, api.AcceptsConnections):
 		return api.ReasonPodsNotReady, fmt.Sprintf("app %s has no ready %s", name, svc.Effective.Pods)
 	case app.Status.Reason != "":

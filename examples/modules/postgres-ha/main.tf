@@ -140,7 +140,7 @@ resource "clusterd_app" "this" {
   health = {
     port    = "patroni"
     timeout = "3s"
-    ready   = { https = true, http = "/read-only?lag=64MB" }
+    ready   = { https = true, http = "/read-only?lag=64MB", timeout = "10s" } # a slow primary keeps its clients
     live    = { https = true, http = "/liveness", interval = "5s", threshold = 6 }
     primary = { https = true, http = "/primary" }
   }

@@ -14,7 +14,8 @@ import (
 func TestTableShowsOnePrimaryOfEachApp(t *testing.T) {
 	var pods []json.RawMessage
 	for i, app := range []string{"db", "db", "cache"} {
-		pods = append(pods, fmt.Appendf(nil, `{"spec": {"app": %q}, "status": {"primary": {"revision": %d}}}`, app, i+1))
+		pod := fmt.Appendf(nil, `{"spec": {"app": %q}, "status": {"primary": {"revision": %d}}}`, app, i+1)
+		pods = append(pods, pod)
 	}
 
 	table, err := NewObjectTable(api.Pods, pods, TableOptions{})

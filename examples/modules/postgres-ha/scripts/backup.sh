@@ -7,7 +7,8 @@
 
 configure_repository "$REPOSITORY" /run/secrets/backup
 
-locked=50 # exit code of pgBackRest while another job makes a backup
+# pgBackRest refuses a second backup, and changes of the stanza, while one runs.
+is_backing_up() { [[ $(psql -Atc "SELECT 1 FROM pg_stat_activity WHERE application_name = 'pgBackRest [backup]'") ]]; }
 
 wait_for_primary
 
@@ -35,7 +36,7 @@ if [[ $1 == setup ]]; then
 	[[ ! $stanzas || $stanzas == "$PGBACKREST_STANZA" ]] ||
 		fail "$REPOSITORY has the backups of another database. Choose another backup.to."
 
-	pgbackrest stanza-create || (($? == locked))
+	is_backing_up || pgbackrest stanza-create
 fi
 
 # Each check adds 16 MB to the log, so it is skipped while the archive is known to be stuck.
@@ -54,9 +55,11 @@ full = max((b["timestamp"]["start"] for b in backups if b["type"] == "full"), de
 print(backups[-1]["archive"]["start"][:8] if backups else "none", int(time.time() - full))')
 
 # A lost primary may have taken unarchived log with it. No recovery can cross such a gap.
-[[ $1 == backup || $last_timeline != "$timeline" ]] || exit 0
+if [[ $1 != backup ]]; then
+	[[ $last_timeline != "$timeline" ]] && ! is_backing_up || exit 0
+fi
 
 type=incr
 ((full_age < 156 * 3600)) || type=full # six and a half days
 
-pgbackrest backup --type=$type || [[ $? == "$locked" && $1 != backup ]]
+pgbackrest backup --type=$type
