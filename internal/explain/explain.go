@@ -163,7 +163,7 @@ func (x *explanation) addPrimary(a *api.App) {
 	}
 
 	x.addWarning(newCause(x.Ref, api.ReasonNoPrimary, "no member passes health.primary",
-		"The members elect the primary themselves. To see why they do not: "+
+		"The members elect the primary themselves, usually within a minute. To see why they do not: "+
 			inNamespace("clusterd logs app/"+a.Meta.Name, a.Meta.Namespace)))
 }
 

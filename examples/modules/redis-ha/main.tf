@@ -22,7 +22,7 @@ resource "clusterd_volume" "this" {
 locals {
   files    = { for f in fileset(path.module, "scripts/*.sh") : "/${f}" => { content = file("${path.module}/${f}") } }
   mounts   = { "/data" = { volume = "${var.name}-data", size = var.storage } }
-  secrets  = { REDISCLI_AUTH = "${clusterd_secret.this.name}/member" }
+  secrets  = { REDISCLI_AUTH = clusterd_secret.this.refs["member"] }
   security = { user = "999:999" }
 
   # A fork can need as much memory as the data, and so can a stalled replica.
@@ -55,7 +55,7 @@ resource "clusterd_app" "this" {
   ports     = { redis = 6379 }
   command   = ["bash", "/scripts/redis.sh"]
   env       = { PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }
-  secrets   = merge(local.secrets, { PASSWORD = "${clusterd_secret.this.name}/password" })
+  secrets   = merge(local.secrets, { PASSWORD = clusterd_secret.this.refs["password"] })
   files     = local.files
   mounts    = local.mounts
   security  = local.security

@@ -10,5 +10,6 @@ output "read_host" {
 
 output "password" {
   description = "Reference to the password for apps: secrets = { REDIS_PASSWORD = module.redis.password }."
-  value       = "${clusterd_secret.this.name}/password"
+  value       = clusterd_secret.this.refs["password"]
+  depends_on  = [clusterd_app.this] # apps get a new password only when Redis has it
 }
