@@ -66,15 +66,16 @@ bin/tofu: $(TOFU)
 
 .cache/bind: PACKAGES := bind9
 .cache/proxies: PACKAGES := haproxy nginx caddy wrk
+.cache/postgresql: PACKAGES := postgresql
 .cache/compose: PACKAGES := docker-compose
 .cache/compose: FROM_SUITE := trixie # bookworm has only Compose 1
-.cache/bind .cache/proxies .cache/compose: internal/test/installed/unpack
+.cache/bind .cache/proxies .cache/postgresql .cache/compose: internal/test/installed/unpack
 	@.ci/deps
 	@PACKAGES='$(PACKAGES)' $< $@ $(FROM_SUITE)
 	@touch $@
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
-test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage bench-databases: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage bench-databases bench-overhead: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
 test test-all lint check chaos: export GOGC ?= 400
 
 .DEFAULT_GOAL := help
@@ -259,14 +260,14 @@ test-vm-release: deps build images-test $(NFPM) $(VM_TOFU)
 ##@ Benchmarks
 
 .PHONY: bench
-bench: $(addprefix bench-,$(or $(PART),core edge storage databases)) ## Run the benchmarks (PART='core edge storage databases')
+bench: $(addprefix bench-,$(or $(PART),core edge storage databases overhead)) ## Run the benchmarks (PART='core edge storage databases overhead')
 
 # API, scheduler, plans, pod starts and sleeping apps.
 .PHONY: bench-core
 bench-core: deps build images
 	go test -run '^$$' -bench . -benchtime 1s -timeout 10m ./clusterd/...
 	go test -run '^$$' -bench . -benchtime 3x -timeout 10m ./provider
-	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
+	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|Overhead|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
 	go test -run '^$$' -bench 'PodStart/at-once=50' -benchtime 3x -timeout 10m $(ASROOT) ./nodeagent/runtime/containerd
 	go test -run '^$$' -bench Wake -benchtime 9x -timeout 10m $(ASROOT) ./internal/test/machinetest
 
@@ -287,6 +288,14 @@ bench-storage: deps build images-test
 bench-databases: deps build images
 	@$(BUILD_IMAGES) postgres-ha
 	$(LONG_TEST) -v -run '^$$' -bench PostgresHA -benchtime 1x ./internal/test/machinetest
+
+# What a workload pays for volumes, checks, DNS and routes, each beside its floor.
+.PHONY: bench-overhead
+bench-overhead: POSTGRESQL := $(CURDIR)/.cache/postgresql/usr/lib
+bench-overhead: deps build images .cache/postgresql
+	$(LONG_TEST) -p 1 -v -run '^$$' -bench 'Overhead$(value RUN)' -benchtime 1x \
+		-exec "'$(CURDIR)/.ci/as-root' env 'PATH=$$(echo $(POSTGRESQL)/postgresql/*/bin):$$PATH' 'LD_LIBRARY_PATH=$(POSTGRESQL)/$$(uname -m)-linux-gnu'" \
+		./nodeagent/volume
 
 .PHONY: bench-peers
 bench-peers: deps build images ## Compare clusterd with Kubernetes (KUBERNETES=DIR ROUNDS=5 ROWS=scale,roll12)

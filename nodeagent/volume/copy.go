@@ -133,7 +133,7 @@ func (c *Copy) mount() (err error) {
 	s.copyState(c.uid).open++
 	c.source.Point = s.point(c.uid)
 
-	if c.source.Image, err = os.Open(s.image(c.uid)); err != nil {
+	if c.source.Image, err = openDirect(s.image(c.uid), os.O_RDONLY); err != nil {
 		return err
 	}
 

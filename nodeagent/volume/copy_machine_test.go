@@ -43,8 +43,14 @@ type history struct {
 
 func newHistory(t *testing.T) *history {
 	t.Helper()
+	return newHistoryOn(newNode(t))
+}
 
-	h := &history{node: newNode(t)}
+func newHistoryOn(n *node) *history {
+	t := n.t
+	t.Helper()
+
+	h := &history{node: n}
 	testkit.Require(t, changes.CheckSupport)
 
 	h.volume("data", "48Mi")
@@ -271,7 +277,7 @@ func checkDetached(image string) error {
 	return err
 }
 
-func overwrite(t *testing.T, path string, offset int64) {
+func overwrite(t testing.TB, path string, offset int64) {
 	t.Helper()
 
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)

@@ -126,12 +126,6 @@ func (l *Layers) mount() error {
 	}
 	defer release()
 
-	// Direct I/O keeps files from being cached twice. Not every file system supports it.
-	if loop, err := os.Open(device); err == nil {
-		_ = unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_DIRECT_IO, 1)
-		loop.Close()
-	}
-
 	disableDiscards(device)
 
 	// Initializing the inode tables would free their blocks in the file.

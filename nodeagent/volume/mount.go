@@ -151,7 +151,7 @@ func unmount(point string, flags int) error {
 // removed automatically when it is neither mounted nor open. A second device would allow
 // a second file system on the same blocks.
 func attach(image string) (device string, release func(), err error) {
-	file, err := os.OpenFile(image, os.O_RDWR, 0)
+	file, err := openForLoopDevice(image, os.O_RDWR)
 	if err != nil {
 		return "", nil, err
 	}
@@ -196,7 +196,12 @@ func findLoopDevice(file *os.File) (*os.File, error) {
 	return nil, nil
 }
 
+// createLoopDevice returns a new loop device for a file of openForLoopDevice. The kernel takes direct I/O from the
+// flags of the file.
 func createLoopDevice(file *os.File) (*os.File, error) {
+	// What mkfs or a copy has left in the page cache is of no use to a device with direct I/O.
+	_ = unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED)
+
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
 		return nil, err

@@ -163,7 +163,7 @@ func (s *Store) DigestSealed(ctx context.Context, uid string) (string, error) {
 		return "", err
 	}
 
-	file, err := os.Open(s.sealedImage(uid))
+	file, err := openDirect(s.sealedImage(uid), os.O_RDONLY)
 	if err != nil {
 		return "", err
 	}

@@ -253,7 +253,7 @@ func mountReadOnly(image, point string) error {
 		return err
 	}
 
-	file, err := os.Open(image)
+	file, err := openForLoopDevice(image, os.O_RDONLY)
 	if err != nil {
 		return err
 	}

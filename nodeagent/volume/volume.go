@@ -6,7 +6,7 @@
 // A volume is an ext4 file system in a file on the node's disk, mounted through a loop
 // device. The size of the file system enforces the volume's size. The blocks of the file
 // are allocated when it is created, so a full disk is reported then and not by a later
-// write.
+// write. The loop device uses direct I/O wherever that is safe.
 //
 // Invariants:
 //   - A volume is mounted at most once on the node. All its pods share that mount.
@@ -85,6 +85,10 @@ func Open(cfg Config) (*Store, error) {
 		if err := os.MkdirAll(dir, 0o700); err != nil { // the files of pods are not for the users of the node
 			return nil, fmt.Errorf("create the directories for volumes: %w", err)
 		}
+	}
+
+	if err := checkDirectIO(s.volumes()); err != nil {
+		s.log.Info("volumes run without direct I/O, which makes parallel reads slow", "dir", s.volumes(), "reason", err)
 	}
 
 	if err := s.undoCopies(); err != nil {

@@ -15,18 +15,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/disktest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // node is a Store with some declared volumes.
 type node struct {
 	*Store
-	t       *testing.T
+	t       testing.TB
 	cfg     Config
 	volumes map[string]*api.Volume
 }
 
 func TestMain(m *testing.M) {
+	disktest.Main()
 	testkit.Isolate()
 	os.Exit(m.Run())
 }
@@ -39,14 +41,19 @@ func hasLoopDevices() error {
 	return nil
 }
 
-func newNode(t *testing.T) *node {
+func newNode(t testing.TB) *node {
+	t.Helper()
+	return newNodeIn(t, t.TempDir())
+}
+
+func newNodeIn(t testing.TB, dataDir string) *node {
 	t.Helper()
 
 	testkit.Require(t, testkit.Root, hasLoopDevices)
 
 	n := &node{t: t, volumes: map[string]*api.Volume{}}
 	n.cfg = Config{
-		DataDir: t.TempDir(),
+		DataDir: dataDir,
 		RunDir:  t.TempDir(),
 	}
 	must(t, mounts.Isolate(n.cfg.RunDir)) // as nodeagent run does
@@ -123,7 +130,7 @@ func (n *node) mount(p *api.Pod) map[string]string {
 	return at
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 
 	if err != nil {

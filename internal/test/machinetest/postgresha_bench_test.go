@@ -43,16 +43,6 @@ func BenchmarkPostgresHA(b *testing.B) {
 	}
 }
 
-// reportMedian reports and returns the median of values, and logs all of them.
-func reportMedian(b *testing.B, values []float64, unit string) float64 {
-	median := slices.Sorted(slices.Values(values))[len(values)/2]
-
-	b.ReportMetric(median, unit)
-	b.Logf("%s: median %.2f of %.2f", unit, median, values)
-
-	return median
-}
-
 // measureService compares pgbench through the service and to the address of the primary, from another node. The runs
 // alternate in pairs. They only read, because waiting for disks would hide a cost of the network.
 func (c *haCluster) measureService(b *testing.B) {
@@ -86,9 +76,9 @@ func (c *haCluster) measureService(b *testing.B) {
 		speeds = append(speeds, speed[address])
 	}
 
-	reportMedian(b, speeds, "tx/s")
+	testkit.ReportMedian(b, speeds, "tx/s")
 
-	if reportMedian(b, shares, "service/direct") < minServiceShare {
+	if testkit.ReportMedian(b, shares, "service/direct") < minServiceShare {
 		b.Errorf("want at least %v through the service", minServiceShare)
 	}
 }
@@ -112,11 +102,11 @@ func (c *haCluster) measureFailovers(b *testing.B) {
 		c.waitForRecovery(b)
 	}
 
-	if reportMedian(b, afterPromotion, "s/after-promotion") > maxSecondsAfterPromotion {
+	if testkit.ReportMedian(b, afterPromotion, "s/after-promotion") > maxSecondsAfterPromotion {
 		b.Errorf("want at most %d s after the promotion", maxSecondsAfterPromotion)
 	}
 
-	if reportMedian(b, afterCut, "s/after-power-cut") > maxSecondsAfterPowerCut {
+	if testkit.ReportMedian(b, afterCut, "s/after-power-cut") > maxSecondsAfterPowerCut {
 		b.Errorf("want at most %d s after the power cut", maxSecondsAfterPowerCut)
 	}
 }
@@ -153,8 +143,8 @@ func (c *haCluster) measureUpdates(b *testing.B) {
 		pauses = append(pauses, pause.Seconds())
 	}
 
-	reportMedian(b, switchovers, "switchovers/update")
-	reportMedian(b, pauses, "s/update-pause")
+	testkit.ReportMedian(b, switchovers, "switchovers/update")
+	testkit.ReportMedian(b, pauses, "s/update-pause")
 }
 
 // switchTo makes a member the primary. Unlike `patronictl switchover`, failover accepts any standby.

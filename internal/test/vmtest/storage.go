@@ -40,7 +40,8 @@ clusterd delete node/w2`
 // inStorage is the prefix of commands for the namespace of this step.
 const inStorage = "clusterd -n storage "
 
-// testTracking runs the tests of change tracking, whose eBPF program Debian's kernel must accept and never skip.
+// testTracking runs the tests of change tracking, whose eBPF program Debian's kernel must accept and never skip,
+// and those of direct I/O.
 func (s *suite) testTracking() error {
 	return s.runTests("volume",
 		"TestShadowUnderWrites",
@@ -49,6 +50,9 @@ func (s *suite) testTracking() error {
 		"TestLargeRequestIsMarked",
 		"TestFreezeEndsWhileAgentHangs",
 		"TestSealedCopyEqualsImage",
+		"TestKindsOfDisks",
+		"TestBusyVolumeSettles",
+		"TestCommitsSurvivePowerCuts",
 	)
 }
 

@@ -31,7 +31,7 @@ type Target interface {
 
 // Source is a file system on a loop device.
 type Source struct {
-	Image   *os.File // of the device; it must not grow during the copy
+	Image   *os.File // of the device, with O_DIRECT if that has direct I/O; it must not grow during the copy
 	Device  changes.Device
 	Point   string           // mount point
 	Tracker *changes.Tracker // without one, each round compares everything
@@ -253,23 +253,23 @@ func (c *Copier) copyMarked(ctx context.Context) error {
 
 	var done int64
 
-	ahead := offsets
-
-	return c.eachRun(ctx, offsets, func(start, end int64) error {
-		for ; len(ahead) > 0 && int64(len(offsets)-len(ahead))*ChunkSize < done+MaxData; ahead = ahead[1:] {
-			c.image.prefetch(ahead[0])
-		}
-
-		e, err := c.image.read(start, end)
+	for batch := range slices.Chunk(offsets, MaxData/ChunkSize) {
+		extents, err := c.image.read(joinChunks(batch, c.size)...)
 		if err != nil {
 			return err
 		}
 
-		done += e.Length
-		c.reportProgress(done, int64(len(offsets))*ChunkSize)
+		for _, e := range extents {
+			if err := c.write(ctx, e.Offset, e.Data); err != nil {
+				return err
+			}
 
-		return c.write(ctx, start, e.Data)
-	})
+			done += e.Length
+			c.reportProgress(done, int64(len(offsets))*ChunkSize)
+		}
+	}
+
+	return nil
 }
 
 // compareAll copies the chunks that differ, and calls found for each of them.
@@ -290,41 +290,25 @@ func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error
 
 		c.reportProgress(e.Offset+e.Length, c.size)
 
-		return c.eachRun(ctx, differing, func(start, end int64) error {
-			if e.Data == nil {
-				return c.write(ctx, start, make([]byte, end-start))
+		for batch := range slices.Chunk(differing, MaxData/ChunkSize) {
+			for _, s := range joinChunks(batch, c.size) {
+				if err := c.write(ctx, s.start, e.slice(s)); err != nil {
+					return err
+				}
 			}
+		}
 
-			return c.write(ctx, start, e.Data[start-e.Offset:end-e.Offset])
-		})
+		return nil
 	})
 }
 
-// eachRun calls visit for each range of adjacent chunks, of at most MaxData bytes. offsets must ascend.
-func (c *Copier) eachRun(ctx context.Context, offsets []int64, visit func(start, end int64) error) error {
-	for len(offsets) > 0 {
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-
-		start := offsets[0]
-		end := start
-
-		for len(offsets) > 0 && offsets[0] == end && end-start < MaxData {
-			end += ChunkSize
-			offsets = offsets[1:]
-		}
-
-		if err := visit(start, min(end, c.size)); err != nil {
-			return err
-		}
+func (c *Copier) write(ctx context.Context, offset int64, data []byte) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
 	}
 
-	return nil
-}
-
-func (c *Copier) write(ctx context.Context, offset int64, data []byte) error {
 	c.written += int64(len(data))
+
 	return c.target.Write(ctx, offset, data)
 }
 

@@ -9,7 +9,9 @@ import (
 	"fmt"
 	"iter"
 	"os"
+	"unsafe"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
@@ -23,6 +25,8 @@ const (
 	// MaxLength is the length of the longest Extent.
 	MaxLength = 256 << 20
 )
+
+const maxParallelReads = 32
 
 var zeros [ChunkSize]byte
 
@@ -54,6 +58,15 @@ func (e Extent) chunk(offset int64) []byte {
 	}
 
 	return e.Data[start:][:length]
+}
+
+// slice returns the content of a range within the extent.
+func (e Extent) slice(s span) []byte {
+	if e.Data == nil {
+		return make([]byte, s.end-s.start)
+	}
+
+	return e.Data[s.start-e.Offset : s.end-e.Offset]
 }
 
 // Hash is the SHA-256 of a chunk. It is zero for a chunk of zeros.
@@ -97,7 +110,25 @@ func hashChunk(chunk []byte) Hash {
 
 func isZero(chunk []byte) bool { return bytes.Equal(chunk, zeros[:len(chunk)]) }
 
-// reader reads extents of a file into one buffer.
+// span is a range of whole chunks of a file, without their content.
+type span struct{ start, end int64 }
+
+// joinChunks returns the ranges of adjacent chunks in a file of size bytes. offsets must ascend.
+func joinChunks(offsets []int64, size int64) (ranges []span) {
+	for _, offset := range offsets {
+		end := min(offset+ChunkSize, size)
+
+		if last := len(ranges) - 1; last >= 0 && ranges[last].end == offset {
+			ranges[last].end = end
+		} else {
+			ranges = append(ranges, span{offset, end})
+		}
+	}
+
+	return ranges
+}
+
+// reader reads extents of a file into one buffer. The file may be open for direct I/O.
 type reader struct {
 	file   *os.File
 	buffer []byte
@@ -107,22 +138,38 @@ func newReader(file *os.File) reader {
 	// Read-ahead would put the holes into the page cache, where SEEK_DATA takes them for data.
 	_ = unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_RANDOM)
 
-	return reader{file: file, buffer: make([]byte, MaxData)}
+	// Direct I/O needs memory, offsets and lengths that are multiples of the disk's sector size. ChunkSize is one.
+	buffer := make([]byte, MaxData+ChunkSize)
+	padding := -uintptr(unsafe.Pointer(&buffer[0])) % ChunkSize
+
+	return reader{file: file, buffer: buffer[padding:]}
 }
 
-// read returns the range from start to end, of at most MaxData bytes.
-func (r reader) read(start, end int64) (Extent, error) {
-	data := r.buffer[:end-start]
-	if _, err := r.file.ReadAt(data, start); err != nil {
-		return Extent{}, fmt.Errorf("read %d bytes at %d: %w", len(data), start, err)
+// read returns the content of ranges that together have at most MaxData bytes. It reads them in parallel, because
+// one scattered read after another would take a round trip to the disk each.
+func (r reader) read(ranges ...span) ([]Extent, error) {
+	var reads errgroup.Group
+	reads.SetLimit(maxParallelReads)
+
+	extents := make([]Extent, len(ranges))
+	free := r.buffer
+
+	for i, s := range ranges {
+		length := s.end - s.start
+		wholeChunks := free[:(length+ChunkSize-1)/ChunkSize*ChunkSize]
+		free = free[len(wholeChunks):]
+		extents[i] = Extent{Offset: s.start, Length: length, Data: wholeChunks[:length]}
+
+		reads.Go(func() error {
+			if n, err := r.file.ReadAt(wholeChunks, s.start); int64(n) < length {
+				return fmt.Errorf("read %d bytes at %d: %w", length, s.start, err)
+			}
+
+			return nil
+		})
 	}
 
-	return Extent{Offset: start, Length: end - start, Data: data}, nil
-}
-
-// prefetch starts to read a chunk into the page cache, so that the disk works on many scattered ones at once.
-func (r reader) prefetch(offset int64) {
-	_ = unix.Fadvise(int(r.file.Fd()), offset, ChunkSize, unix.FADV_WILLNEED) // read reports the errors
+	return extents, reads.Wait()
 }
 
 // walk calls visit for extents that cover the range from start to end, in order. It does not read holes.
@@ -160,5 +207,7 @@ func (r reader) readNext(start, end int64) (Extent, error) {
 		return Extent{Offset: start, Length: min(data, end, start+MaxLength) - start}, nil
 	}
 
-	return r.read(start, min(end, start+MaxData))
+	extents, err := r.read(span{start, min(end, start+MaxData)})
+
+	return extents[0], err
 }

@@ -8,9 +8,11 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
-// Device is the path of a block device, such as /dev/loop3.
+// Device is the path of a loop device, such as /dev/loop3.
 type Device string
 
 // CountWritten returns the kernel's count of the sectors whose writes and discards have completed.
@@ -23,6 +25,20 @@ func (d Device) CountWritten() (uint64, error) {
 	}
 
 	return counts[written] + counts[discarded], nil
+}
+
+// drain tries to hold back new requests until those in flight have completed. The kernel does that before it changes
+// the settings of a loop device, even to the same values.
+func (d Device) drain() {
+	loop, err := os.Open(string(d))
+	if err != nil {
+		return
+	}
+	defer loop.Close()
+
+	if settings, err := unix.IoctlLoopGetStatus64(int(loop.Fd())); err == nil {
+		_ = unix.IoctlLoopSetStatus64(int(loop.Fd()), settings)
+	}
 }
 
 // identity changes when a device gets another file or size.

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package changes tracks which chunks of a block device are written.
+// Package changes tracks which chunks of a loop device are written.
 //
 // An eBPF program marks the chunks of each request. The kernel may skip such a program, so it also counts the
 // sectors that it has seen. Audit compares that count with the kernel's own.
@@ -298,18 +298,50 @@ func takeEach(marks []byte, visit func(int)) {
 	}
 }
 
-// Settle waits briefly for a moment without writes in flight. If it returns false, chunks that were taken
-// before the call may still change without a new mark.
+// Settle waits for a moment without writes in flight. If it returns false, chunks that were taken before the call
+// may still change without a new mark.
 func (t *Tracker) Settle() bool {
-	for range 200 {
-		if unseen, err := t.countUnseen(); err == nil && unseen == 0 {
+	const samples, drains = 50, 5
+
+	for range samples {
+		if t.isIdle() {
 			return true
 		}
 
 		time.Sleep(time.Millisecond)
 	}
 
+	// A device with parallel writers may never be idle by itself.
+	for range drains {
+		if t.catchIdleMoment() {
+			return true
+		}
+	}
+
 	return false
+}
+
+func (t *Tracker) isIdle() bool {
+	unseen, err := t.countUnseen()
+	return err == nil && unseen == 0
+}
+
+// catchIdleMoment drains the device, and reports whether it was idle meanwhile. The kernel does not promise the
+// drain, so only the counts are proof.
+func (t *Tracker) catchIdleMoment() (wasIdle bool) {
+	var isDrained atomic.Bool
+
+	go func() {
+		t.device.drain()
+		isDrained.Store(true)
+	}()
+
+	for !isDrained.Load() {
+		wasIdle = wasIdle || t.isIdle()
+		_ = unix.Nanosleep(&unix.Timespec{Nsec: 50_000}, nil) // time.Sleep takes a millisecond
+	}
+
+	return wasIdle
 }
 
 // Begin returns the stamp of the last Commit, and forgets it: marks that a process takes are lost if it dies.

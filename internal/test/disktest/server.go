@@ -1,0 +1,129 @@
+//go:build linux
+
+package disktest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+)
+
+// serverVariable has the latency. The server is a process of its own, because one that waits for its own file system
+// cannot be killed.
+const serverVariable = "CLUSTERD_TEST_DISK"
+
+const fileName = "disk"
+
+// Main serves a disk if New has started this process, and does not return then.
+func Main() {
+	latency, err := time.ParseDuration(os.Getenv(serverVariable))
+	if err != nil {
+		return
+	}
+
+	if err := serve(os.Args[1], os.NewFile(3, "durable"), latency); err != nil {
+		fmt.Fprintln(os.Stderr, "serve the model of a disk:", err)
+		os.Exit(1)
+	}
+
+	os.Exit(0)
+}
+
+func serve(point string, durable *os.File, latency time.Duration) error {
+	info, err := durable.Stat()
+	if err != nil {
+		return err
+	}
+
+	content, err := unix.Mmap(int(durable.Fd()), 0, int(info.Size()), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE)
+	if err != nil {
+		return err
+	}
+
+	root := &fs.Inode{}
+	disk := &model{content: content, durable: durable, latency: latency}
+
+	server, err := fs.Mount(point, root, &fs.Options{
+		OnAdd: func(ctx context.Context) {
+			root.AddChild(fileName, root.NewPersistentInode(ctx, disk, fs.StableAttr{}), false)
+		},
+		AttrTimeout: new(time.Hour),
+		MountOptions: fuse.MountOptions{
+			DirectMountStrict: true,
+			DisableSplice:     true,
+			DisableXAttrs:     true,
+			MaxBackground:     1024,
+			MaxWrite:          1 << 20,
+			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
+		},
+	})
+	if err != nil {
+		return err
+	}
+
+	fmt.Println()
+	server.Wait()
+
+	return nil
+}
+
+// model is the file of a disk.
+type model struct {
+	fs.Inode
+	content []byte // a private mapping of durable, so it ends with the process
+	durable *os.File
+	latency time.Duration
+
+	mu        sync.Mutex
+	unflushed []span
+}
+
+type span struct{ start, end int64 }
+
+func (m *model) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+	out.Size = uint64(len(m.content))
+	return 0
+}
+
+func (m *model) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+	return nil, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES, 0
+}
+
+func (m *model) Read(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
+	time.Sleep(m.latency)
+	return fuse.ReadResultData(data[:copy(data, m.content[offset:])]), 0
+}
+
+func (m *model) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (uint32, syscall.Errno) {
+	time.Sleep(m.latency)
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	n := copy(m.content[offset:], data)
+	m.unflushed = append(m.unflushed, span{offset, offset + int64(n)})
+
+	return uint32(n), 0
+}
+
+func (m *model) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, s := range m.unflushed {
+		if _, err := m.durable.WriteAt(m.content[s.start:s.end], s.start); err != nil {
+			return fs.ToErrno(err)
+		}
+	}
+
+	m.unflushed = nil
+
+	return 0
+}

@@ -1,0 +1,310 @@
+//go:build linux
+
+package volume
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/disktest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
+)
+
+// hasDirectIO reports whether the loop device that is mounted at point uses direct I/O.
+func hasDirectIO(t testing.TB, point string) bool {
+	t.Helper()
+
+	device, err := openMountedDevice(point)
+	must(t, err)
+
+	defer device.Close()
+
+	info, err := unix.IoctlLoopGetStatus64(int(device.Fd()))
+	must(t, err)
+
+	return info.Flags&unix.LO_FLAGS_DIRECT_IO != 0
+}
+
+// countCached returns how many bytes of a file are in the page cache.
+func countCached(t testing.TB, path string) (cached int) {
+	t.Helper()
+
+	file, err := os.Open(path)
+	must(t, err)
+
+	defer file.Close()
+
+	info, err := file.Stat()
+	must(t, err)
+
+	mapped, err := unix.Mmap(int(file.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+
+	defer func() { must(t, unix.Munmap(mapped)) }()
+
+	pages := make([]byte, len(mapped)/os.Getpagesize()+1)
+	if _, _, errno := unix.Syscall(unix.SYS_MINCORE,
+		uintptr(unsafe.Pointer(&mapped[0])), uintptr(len(mapped)), uintptr(unsafe.Pointer(&pages[0]))); errno != 0 {
+		t.Fatal(errno)
+	}
+
+	return bytes.Count(pages, []byte{1}) * os.Getpagesize()
+}
+
+// allocateAligned returns memory for direct I/O.
+func allocateAligned(t testing.TB, size int) []byte {
+	t.Helper()
+
+	memory, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	must(t, err)
+	t.Cleanup(func() { must(t, unix.Munmap(memory)) })
+
+	return memory
+}
+
+// diskKind is a disk that a node may have.
+type diskKind struct {
+	name     string
+	isDirect bool
+	mount    func(testing.TB) (dir string)
+}
+
+var diskKinds = []diskKind{
+	{"sectors of 512 bytes", true, func(t testing.TB) string { return disktest.New(t, disktest.Config{}).Dir }},
+	{"sectors of 4 KiB", true, func(t testing.TB) string {
+		return disktest.New(t, disktest.Config{SectorSize: 4096}).Dir
+	}},
+	{"stable writes", false, func(t testing.TB) string {
+		disk := disktest.New(t, disktest.Config{})
+		setting := queueFile(disk.Device, "stable_writes")
+
+		must(t, os.WriteFile(setting, []byte("1"), 0))
+		t.Cleanup(func() { must(t, os.WriteFile(setting, []byte("0"), 0)) })
+
+		return disk.Dir
+	}},
+	{"tmpfs", false, func(t testing.TB) string {
+		dir := t.TempDir()
+
+		must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
+		t.Cleanup(func() { must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
+
+		return dir
+	}},
+}
+
+// Each kind of storage works on each kind of disk, and a volume moves from there to the next kind.
+func TestKindsOfDisks(t *testing.T) {
+	testkit.Require(t, testkit.Root)
+
+	for i, kind := range diskKinds {
+		t.Run(kind.name, func(t *testing.T) {
+			h := newHistoryOn(newNodeIn(t, kind.mount(t)))
+
+			layers := &Layers{
+				Image:   h.cfg.DataDir + "/layers",
+				Point:   h.cfg.RunDir + "/layers",
+				MaxSize: minLayersSize,
+				Log:     hclog.NewNullLogger(),
+			}
+			must(t, layers.Mount())
+
+			h.mount(pod("small", map[string]api.Mount{"/tmp": {Scratch: "1Mi"}})) // its blocks have 1 KiB
+
+			for _, point := range []string{h.point(copiedID), layers.Point} {
+				if got := hasDirectIO(t, point); got != kind.isDirect {
+					t.Errorf("%s has direct I/O: %t, want %t", point, got, kind.isDirect)
+				}
+			}
+
+			h.refresh(ShadowOptions{})
+			h.write(100)
+			h.refresh(ShadowOptions{Scrub: true})
+
+			next := diskKinds[(i+1)%len(diskKinds)]
+			target := newNodeIn(t, next.mount(t))
+			target.volume("data", "48Mi")
+
+			received, err := h.copyTo(target).Finish(t.Context())
+			must(t, err)
+
+			if sent, err := h.DigestSealed(t.Context(), copiedID); err != nil || sent != received {
+				t.Errorf("got the digest %q (%v), want that of the target, %q", sent, err, received)
+			}
+
+			// A copy that read through the page cache would have left the whole image there.
+			if got := countCached(t, h.sealedImage(copiedID)); kind.isDirect && got > 1<<20 {
+				t.Errorf("%d KiB of the image are in the page cache, want at most 1 MiB", got>>10)
+			}
+
+			must(t, target.Arrive(copiedID))
+
+			// The file of this size ends within a sector.
+			_, err = target.Resize(t.Context(), target.volume("data", "65001K"))
+			must(t, err)
+
+			arrived := &history{node: target}
+			arrived.written.Store(h.written.Load())
+			arrived.startPod()
+			t.Cleanup(func() { must(t, arrived.RemoveShadow(copiedID)) })
+
+			arrived.write(10)
+			arrived.refresh(ShadowOptions{})
+			overwrite(t, target.image(copiedID), 65_001_000-6000)
+
+			if faults := arrived.refresh(ShadowOptions{Scrub: true}).Faults; len(faults) == 0 {
+				t.Error("a scrub has not found the change at the end of the image")
+			}
+
+			if got := hasDirectIO(t, target.point(copiedID)); got != next.isDirect {
+				t.Errorf("after the move to %s, the volume has direct I/O: %t", next.name, got)
+			}
+		})
+	}
+}
+
+// Without a moment of rest, each round of a copy would have to repeat all earlier ones.
+func TestBusyVolumeSettles(t *testing.T) {
+	const writers, blockSize = 16, 4096
+
+	h := newHistoryOn(newNodeIn(t, disktest.New(t, disktest.Config{Latency: 2 * time.Millisecond}).Dir))
+
+	device, err := openMountedDevice(h.point(copiedID))
+	must(t, err)
+
+	defer device.Close()
+
+	tracker, err := changes.Start(changes.Device(device.Name()))
+	must(t, err)
+
+	defer tracker.Close()
+
+	must(t, run("fsfreeze", "--freeze", h.point(copiedID)))
+	must(t, errors.Join(tracker.Reset(), run("fsfreeze", "--unfreeze", h.point(copiedID))))
+
+	file, err := os.OpenFile(h.file, os.O_WRONLY|unix.O_DIRECT, 0)
+	must(t, err)
+
+	defer file.Close()
+
+	var isDone atomic.Bool
+	var written atomic.Int64
+	var workers sync.WaitGroup
+
+	defer workers.Wait()
+	defer isDone.Store(true)
+
+	for i := range int64(writers) {
+		block := allocateAligned(t, blockSize)
+
+		workers.Go(func() {
+			for ; !isDone.Load(); written.Add(1) {
+				if _, err := file.WriteAt(block, i<<20); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+
+	testkit.Eventually(t, "the writers have started", func() bool { return written.Load() > 10*writers })
+
+	for range 10 {
+		if !tracker.Settle() {
+			t.Fatal("the tracker found no moment without writes in flight")
+		}
+	}
+}
+
+// commitKinds are the ways in which databases commit. Each writes a record at an offset of an empty file, or of one
+// that was written before.
+var commitKinds = []struct {
+	name      string
+	flags     int
+	isWritten bool
+	sync      func(fd int) error
+}{
+	{name: "append", sync: unix.Fsync},
+	{name: "overwrite", isWritten: true, sync: unix.Fdatasync},
+	{name: "direct", isWritten: true, flags: unix.O_DIRECT | unix.O_DSYNC, sync: func(int) error { return nil }},
+}
+
+// The power cut loses the page cache, and all that the disk has not been told to flush.
+func TestCommitsSurvivePowerCuts(t *testing.T) {
+	const recordSize, maxRecords = 4096, 1024
+
+	disk := disktest.New(t, disktest.Config{SectorSize: 4096})
+	n := newNodeIn(t, disk.Dir)
+	n.volume("data", "64Mi")
+
+	record := allocateAligned(t, recordSize)
+	mount := func() string { return n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"] }
+
+	cuts := len(commitKinds)
+	if testkit.IsLong {
+		cuts = 60
+	}
+
+	for cut := range cuts {
+		kind := commitKinds[cut%len(commitKinds)]
+		path := filepath.Join(mount(), kind.name)
+
+		var before []byte
+		if kind.isWritten {
+			before = make([]byte, maxRecords*recordSize)
+		}
+
+		must(t, os.WriteFile(path, before, 0o600))
+		must(t, run("sync", "--file-system", path))
+
+		file, err := os.OpenFile(path, os.O_WRONLY|kind.flags, 0)
+		must(t, err)
+
+		var committed atomic.Int64
+		var writer sync.WaitGroup
+
+		writer.Go(func() {
+			for i := range int64(maxRecords) {
+				binary.LittleEndian.PutUint64(record, uint64(i+1))
+
+				if _, err := file.WriteAt(record, i*recordSize); err != nil || kind.sync(int(file.Fd())) != nil {
+					return // the power is off
+				}
+
+				committed.Add(1)
+			}
+		})
+
+		testkit.Eventually(t, "some records are committed", func() bool { return committed.Load() > int64(10+cut) })
+		disk.CutPower()
+		writer.Wait()
+		file.Close()
+
+		n.reboot()
+		disk.PowerOn()
+		n.open()
+
+		got, err := os.ReadFile(filepath.Join(mount(), kind.name))
+		must(t, err)
+
+		for i := range int(committed.Load()) {
+			if len(got) <= i*recordSize || binary.LittleEndian.Uint64(got[i*recordSize:]) != uint64(i+1) {
+				t.Fatalf("cut %d, %s: record %d of %d is lost", cut, kind.name, i+1, committed.Load())
+			}
+		}
+	}
+}
+
