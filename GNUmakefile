@@ -291,11 +291,8 @@ bench-databases: deps build images
 
 # What a workload pays for volumes, checks, DNS and routes, each beside its floor.
 .PHONY: bench-overhead
-bench-overhead: POSTGRESQL := $(CURDIR)/.cache/postgresql/usr/lib
 bench-overhead: deps build images .cache/postgresql
-	$(LONG_TEST) -p 1 -v -run '^$$' -bench 'Overhead$(value RUN)' -benchtime 1x \
-		-exec "'$(CURDIR)/.ci/as-root' env 'PATH=$$(echo $(POSTGRESQL)/postgresql/*/bin):$$PATH' 'LD_LIBRARY_PATH=$(POSTGRESQL)/$$(uname -m)-linux-gnu'" \
-		./nodeagent/volume
+	$(LONG_TEST) -p 1 -v -run '^$$' -bench 'Overhead$(value RUN)' -benchtime 1x ./nodeagent/volume ./nodeagent/network/dns
 
 .PHONY: bench-peers
 bench-peers: deps build images ## Compare clusterd with Kubernetes (KUBERNETES=DIR ROUNDS=5 ROWS=scale,roll12)

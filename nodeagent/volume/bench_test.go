@@ -38,9 +38,10 @@ type place struct {
 }
 
 // BenchmarkOverheadVolume compares a volume with a directory on the same disk: the machine's, and a model of a cloud
-// disk that takes 1 ms for each of any number of parallel requests. PATH must have the programs of PostgreSQL.
+// disk that takes 1 ms for each of any number of parallel requests.
 func BenchmarkOverheadVolume(b *testing.B) {
-	testkit.Require(b, testkit.Root, testkit.Program("initdb", "pg_ctl", "pgbench"))
+	testkit.Require(b, testkit.Root)
+	usePostgreSQL(b)
 
 	b.Run("machine", func(b *testing.B) { compareWithDirectory(b, b.TempDir()) })
 	b.Run("cloud", func(b *testing.B) {
@@ -48,14 +49,41 @@ func BenchmarkOverheadVolume(b *testing.B) {
 	})
 }
 
+// expose mounts a directory where other users than root can reach it, because PostgreSQL refuses root.
+func expose(b *testing.B, dir string) (point string) {
+	point = "/run/clusterd/" + rand.Text() // see testkit.Isolate
+
+	must(b, os.Mkdir(point, 0o755))
+	must(b, unix.Mount(dir, point, "", unix.MS_BIND, ""))
+	b.Cleanup(func() { must(b, unix.Unmount(point, unix.MNT_DETACH)) })
+
+	return point
+}
+
+// usePostgreSQL adds the programs of the machine to PATH, and those that make has unpacked because it lacks them.
+func usePostgreSQL(b *testing.B) {
+	unpacked := expose(b, testkit.Path(".cache/postgresql"))
+	find := func(pattern string) string {
+		paths, _ := filepath.Glob(unpacked + pattern)
+		installed, _ := filepath.Glob(pattern)
+
+		return strings.Join(append(paths, installed...), ":")
+	}
+
+	b.Setenv("PATH", find("/usr/lib/postgresql/*/bin")+":"+os.Getenv("PATH"))
+	b.Setenv("LD_LIBRARY_PATH", find("/usr/lib/*-linux-gnu"))
+}
+
 func compareWithDirectory(b *testing.B, disk string) {
 	n := newNodeIn(b, disk)
 	n.volume("data", "1536Mi")
 
-	volume := n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"]
-	directory := filepath.Join(disk, "directory")
-	must(b, os.Mkdir(directory, 0o700))
-	must(b, os.Chmod(directory, 0o777))
+	plain := filepath.Join(disk, "directory")
+	must(b, os.Mkdir(plain, 0o700))
+	must(b, os.Chmod(plain, 0o777))
+
+	directory := expose(b, plain)
+	volume := expose(b, n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"])
 
 	for _, dir := range []string{directory, volume} {
 		place{B: b, dir: dir}.writeFile()
@@ -213,17 +241,12 @@ func (p place) readDatabase() {
 
 // runPgbench returns the microseconds per transaction of a script of pgbench, in a server that has just started.
 func (p place) runPgbench(script string, prepare func()) (micros float64) {
-	// PostgreSQL refuses root, and other users cannot reach the directory by its path.
-	const nobody, reachable = 65534, "/run/clusterd"
-
-	must(p, unix.Mount(p.dir, reachable, "", unix.MS_BIND, ""))
-
-	defer func() { must(p, unix.Unmount(reachable, unix.MNT_DETACH)) }()
+	const nobody = 65534
 
 	postgres := func(program string, args ...string) string {
 		cmd := exec.Command(program, args...)
 		cmd.Dir = "/"
-		cmd.Env = append(os.Environ(), "PGDATA="+reachable+"/pg", "PGHOST=127.0.0.1", "PGDATABASE=postgres")
+		cmd.Env = append(os.Environ(), "PGDATA="+p.dir+"/pg", "PGHOST=127.0.0.1", "PGDATABASE=postgres")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
 
 		out, err := cmd.CombinedOutput()

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
@@ -180,7 +181,7 @@ func TestKindsOfDisks(t *testing.T) {
 func TestBusyVolumeSettles(t *testing.T) {
 	const writers, blockSize = 16, 4096
 
-	h := newHistoryOn(newNodeIn(t, disktest.New(t, disktest.Config{Latency: 2 * time.Millisecond}).Dir))
+	h := newHistoryOn(newNodeIn(t, disktest.New(t, disktest.Config{Latency: 10 * time.Millisecond}).Dir))
 
 	device, err := openMountedDevice(h.point(copiedID))
 	must(t, err)
@@ -212,6 +213,8 @@ func TestBusyVolumeSettles(t *testing.T) {
 
 		workers.Go(func() {
 			for ; !isDone.Load(); written.Add(1) {
+				time.Sleep(rand.N(5 * time.Millisecond)) // or the writers would rest at the same moments
+
 				if _, err := file.WriteAt(block, i<<20); err != nil {
 					t.Error(err)
 					return
@@ -222,11 +225,16 @@ func TestBusyVolumeSettles(t *testing.T) {
 
 	testkit.Eventually(t, "the writers have started", func() bool { return written.Load() > 10*writers })
 
-	for range 10 {
-		if !tracker.Settle() {
-			t.Fatal("the tracker found no moment without writes in flight")
+	// A miss only makes one round larger. But chance does not give several idle moments in a row.
+	settled := 0
+
+	testkit.Eventually(t, "the tracker settles five times in a row", func() bool {
+		if settled++; !tracker.Settle() {
+			settled = 0
 		}
-	}
+
+		return settled == 5
+	})
 }
 
 // commitKinds are the ways in which databases commit. Each writes a record at an offset of an empty file, or of one
