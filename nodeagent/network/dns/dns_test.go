@@ -25,7 +25,7 @@ import (
 func TestMain(m *testing.M) { testkit.Main(m) }
 
 // start runs a server on a free loopback port.
-func start(t *testing.T, upstreams ...netip.AddrPort) *Server {
+func start(t testing.TB, upstreams ...netip.AddrPort) *Server {
 	t.Helper()
 
 	s, err := Listen(Config{Address: netip.MustParseAddrPort(testkit.FreeAddress(t)), Upstreams: upstreams})
@@ -40,7 +40,7 @@ func start(t *testing.T, upstreams ...netip.AddrPort) *Server {
 }
 
 // run runs a server until stop is called or the test ends.
-func run(t *testing.T, s *Server) (stop func()) {
+func run(t testing.TB, s *Server) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
@@ -294,23 +294,28 @@ func TestChangesAreSeen(t *testing.T) {
 func upstreamServer(t *testing.T, ip string) netip.AddrPort {
 	t.Helper()
 
+	return serveUDP(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		if ip != "" {
+			replyWithAddress(w, q, ip)
+		}
+	})
+}
+
+func replyWithAddress(w dns.ResponseWriter, q *dns.Msg, ip string) {
+	r := new(dns.Msg).SetReply(q)
+	r.Answer = []dns.RR{newA(q.Question[0].Name, netip.MustParseAddr(ip))}
+	_ = w.WriteMsg(r)
+}
+
+func serveUDP(t testing.TB, handler dns.HandlerFunc) netip.AddrPort {
+	t.Helper()
+
 	conn, err := net.ListenPacket("udp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	server := &dns.Server{
-		PacketConn: conn,
-		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-			if ip == "" {
-				return
-			}
-
-			r := new(dns.Msg).SetReply(q)
-			r.Answer = []dns.RR{newA(q.Question[0].Name, netip.MustParseAddr(ip))}
-			_ = w.WriteMsg(r)
-		}),
-	}
+	server := &dns.Server{PacketConn: conn, Handler: handler}
 	go func() { _ = server.ActivateAndServe() }()
 	t.Cleanup(func() { conn.Close() })
 

@@ -12,6 +12,7 @@ import (
 
 // SetDomains sets the upstream servers by domain, as in api.NetworkSpec.DNS. Each domain has
 // its own limit of parallel queries, so that unreachable servers do not delay other domains.
+// The cached answers of the previous servers are no longer used.
 func (s *Server) SetDomains(domains map[string][]string) {
 	byDomain := map[string]*upstreams{}
 	for domain, addresses := range domains {

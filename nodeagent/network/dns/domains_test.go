@@ -39,6 +39,9 @@ func TestLongestDomainSelectsUpstream(t *testing.T) {
 	check("private.down.example.", "SERVFAIL")
 	check("web.shop.svc.cluster.local.", "NOERROR ; 10.96.0.10")
 
+	s.SetDomains(map[string][]string{"corp.example": {upstreamServer(t, "198.51.100.4").String()}})
+	check("corp.example.", "NOERROR ; 198.51.100.4") // not the cached answer
+
 	s.SetDomains(nil)
 	check("corp.example.", "REFUSED") // this node has no servers of its own
 }

@@ -4,6 +4,7 @@ package dns
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"testing"
 	"time"
@@ -35,5 +36,35 @@ func TestAnswerNeedsSuccessOfResolved(t *testing.T) {
 				t.Errorf("%s over %s: got %s, want %s", name, network, got, want)
 			}
 		}
+	}
+}
+
+// An access rule may be newer than the cached answer, or belong to another app.
+func TestCachedAnswerIsReportedAsResolved(t *testing.T) {
+	reports := make(chan string, 1)
+
+	s, err := Listen(Config{
+		Address:   netip.MustParseAddrPort(testkit.FreeAddress(t)),
+		Upstreams: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")},
+		Resolved: func(_ netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error {
+			reports <- fmt.Sprint(host, addresses, ttl > maxCacheTime)
+			return nil
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	query := plainQuery{name: "example.org.", network: "udp", qtype: dns.TypeA, rd: true}
+	answer := new(dns.Msg).SetReply(query.buildMessage())
+	withRecords(dns.RcodeSuccess, exampleA)(nil, answer)
+	s.cache.store("", cacheKey{source: s.upstreams, query: query}, answer)
+
+	fill(s)
+	run(t, s)
+	exchange(t, s, "udp", "Example.org.", dns.TypeA)
+
+	if got, want := testkit.Receive(t, "the name is reported", reports), "example.org[192.0.2.1] true"; got != want {
+		t.Errorf("host, addresses and whether the TTL is the record's: got %s, want %s", got, want)
 	}
 }

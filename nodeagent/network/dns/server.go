@@ -23,6 +23,7 @@
 //   - A pod resolves the services of its app that have all_ports, and its own ordinal, to its own address.
 //     That needs no endpoints, so a program can bind to these names when it starts.
 //   - No pod and no namespace can take all forwarded queries or TCP connections.
+//   - Namespaces share no cached answers. Config.Resolved is called for cached answers, too.
 package dns
 
 import (
@@ -61,6 +62,7 @@ type Server struct {
 	cfg       Config
 	log       hclog.Logger
 	zone      zone
+	cache     cache
 	upstreams *upstreams                            // of the node
 	domains   atomic.Pointer[map[string]*upstreams] // by canonical name
 	overtaken chan *exchanges                       // see finishOvertaken

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sync/singleflight"
 )
 
 // Upstreams returns the resolvers of a resolv.conf file. A missing file has none.
@@ -48,6 +49,7 @@ func Upstreams(path string) ([]netip.AddrPort, error) {
 const (
 	nextServerDelay = 400 * time.Millisecond // without an answer, until the next resolver is asked, too
 	forwardTimeout  = 4 * time.Second        // for all resolvers; programs usually wait for 5 s
+	resendInterval  = time.Second            // over UDP; the retries of clients only join the query in flight
 	demotionPeriod  = 30 * time.Second       // for which a silent resolver is asked after the others
 	maxForwarded    = 1024                   // parallel queries of all clients; see slots
 	maxOvertaken    = 16                     // queries that continue after another resolver has answered
@@ -55,8 +57,10 @@ const (
 
 // upstreams forwards queries to other resolvers.
 type upstreams struct {
-	servers []netip.AddrPort
-	slots   *slots
+	servers  []netip.AddrPort
+	slots    *slots
+	cache    *cache
+	inFlight singleflight.Group
 	// exchange returns the answer of one server, or nil after an error or when ctx ends.
 	exchange func(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) *dns.Msg
 	// overtaken is read by finishOvertaken.
@@ -98,6 +102,7 @@ func (s *Server) newUpstreams(servers []netip.AddrPort) *upstreams {
 	return &upstreams{
 		servers:      slices.DeleteFunc(slices.Clone(servers), isOwn),
 		slots:        newSlots(maxForwarded, "forwarded queries", s.log),
+		cache:        &s.cache,
 		exchange:     exchangeWithServer,
 		overtaken:    s.overtaken,
 		answeredAt:   map[netip.AddrPort]time.Time{},
@@ -106,21 +111,22 @@ func (s *Server) newUpstreams(servers []netip.AddrPort) *upstreams {
 	}
 }
 
-// forward returns the answer of the first resolver that has one.
+// forward returns a cached answer, or that of the first resolver that has one.
 func (u *upstreams) forward(from client, query, reply *dns.Msg, network string, size int) *dns.Msg {
 	if len(u.servers) == 0 {
 		reply.Rcode = dns.RcodeRefused // programs then do not retry
 		return reply
 	}
 
-	if !u.slots.acquire(from) {
-		reply.Rcode = dns.RcodeServerFailure
-		return reply
+	var answer *dns.Msg
+	if plain, ok := parsePlainQuery(query, network); ok {
+		answer = u.askShared(from, plain, query.Question[0].Name)
+	} else if u.slots.acquire(from) {
+		defer u.slots.release(from)
+
+		answer = u.ask(query, network)
 	}
 
-	defer u.slots.release(from)
-
-	answer := u.ask(query, network)
 	if answer == nil {
 		reply.Rcode = dns.RcodeServerFailure
 		return reply
@@ -128,6 +134,41 @@ func (u *upstreams) forward(from client, query, reply *dns.Msg, network string, 
 
 	answer.Id = query.Id
 	answer.Truncate(size)
+
+	return answer
+}
+
+// askShared returns an answer from the cache or from the servers, or nil. Equal queries of one namespace share an
+// upstream query. Each takes its own slot first, so waiters are bounded and a refusal affects no other client.
+func (u *upstreams) askShared(from client, query plainQuery, name string) *dns.Msg {
+	key := cacheKey{source: u, query: query}
+	if answer, age := u.cache.find(from.namespace, key); answer != nil {
+		adaptAnswer(answer, name, age)
+		return answer
+	}
+
+	if !u.slots.acquire(from) {
+		return nil
+	}
+
+	defer u.slots.release(from)
+
+	result, _, _ := u.inFlight.Do(fmt.Sprintf("%q %#v", from.namespace, query), func() (any, error) {
+		answer := u.ask(query.buildMessage(), query.network)
+		if answer != nil {
+			u.cache.store(from.namespace, key, answer)
+		}
+
+		return answer, nil
+	})
+
+	shared := result.(*dns.Msg)
+	if shared == nil {
+		return nil
+	}
+
+	answer := shared.Copy()
+	adaptAnswer(answer, name, 0)
 
 	return answer
 }
@@ -235,6 +276,9 @@ func (u *upstreams) sortServers() []netip.AddrPort {
 
 func exchangeWithServer(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) *dns.Msg {
 	client := &dns.Client{Net: network, Timeout: forwardTimeout}
+	if network == "udp" {
+		client.Timeout = resendInterval
+	}
 
 	conn, err := client.DialContext(ctx, server.String())
 	if err != nil {
@@ -245,10 +289,16 @@ func exchangeWithServer(ctx context.Context, network string, server netip.AddrPo
 	stop := context.AfterFunc(ctx, func() { conn.Close() }) // the library heeds only the deadline of ctx
 	defer stop()
 
-	answer, _, err := client.ExchangeWithConnContext(ctx, query, conn)
-	if err != nil {
-		return nil
+	for ctx.Err() == nil {
+		answer, _, err := client.ExchangeWithConnContext(ctx, query, conn)
+		if err == nil {
+			return answer
+		}
+
+		if network != "udp" || !errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
 	}
 
-	return answer
+	return nil
 }

@@ -5,6 +5,7 @@ package dns
 import (
 	"context"
 	"net/netip"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // never is the delay of a dead server.
@@ -39,6 +41,7 @@ func newDelayedUpstreams(t *testing.T, delays []time.Duration) *upstreams {
 
 		answer := new(dns.Msg).SetReply(query)
 		answer.Answer = []dns.RR{newA(query.Question[0].Name, server.Addr())}
+		answer.Answer[0].Header().Ttl = 0 // not cached
 
 		return answer
 	}
@@ -123,5 +126,23 @@ func TestOneSlowLookupDoesNotDemoteAServer(t *testing.T) {
 				checkForward(t, u, "NOERROR ; 192.0.2.0", time.Millisecond)
 			})
 		})
+	}
+}
+
+// Equal queries wait for one upstream query, so one lost packet must not fail them all.
+func TestLostQueryIsSentAgain(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits until a query is sent again")
+	t.Parallel()
+
+	var seen sync.Map
+	s := start(t, serveUDP(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		if _, isRepeated := seen.LoadOrStore(q.Id, true); isRepeated {
+			replyWithAddress(w, q, "192.0.2.1")
+		}
+	}))
+
+	reply := retryServerFailure(t, func() *dns.Msg { return exchange(t, s, "udp", "example.com.", dns.TypeA) })
+	if got, want := text(reply), "NOERROR ; 192.0.2.1"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }
