@@ -62,10 +62,10 @@ func (e *lazyEdge) WaitForRoute(ctx context.Context, namespace, name string, _ i
 		return api.EdgeProblem{Reason: api.ReasonEdgeOutdated, Message: fmt.Sprint("not loaded: ", err)}
 	}
 
-	e.proxy.Update(edge.State{
+	e.proxy.Update(edge.State{Routing: edge.Routing{
 		Routes:   []*api.Route{route},
 		KeyPairs: map[string]api.KeyPair{namespace + "/" + name: pair},
-	})
+	}})
 
 	return api.EdgeProblem{}
 }

@@ -3,7 +3,6 @@
 package edge
 
 import (
-	"cmp"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -40,6 +39,7 @@ type backendApp struct {
 	target  api.EndpointsTarget
 	clients *netpolicy.List // parsed from target; nil allows all
 	ports   []uint16        // that its pods have, or will have after a wake
+	since   int64           // version of the table with which the backend has got this app
 }
 
 func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
@@ -68,43 +68,8 @@ func (p *Proxy) openBackend(b *backend) {
 	}
 }
 
-// serviceState has the objects of one service.
-type serviceState struct {
-	service   *api.Service // nil if it does not exist
-	endpoints []*api.Endpoints
-}
-
-// findSettings returns the spec of the newest slice. The others differ from it only while a change arrives. The
-// service comes from another watch, so its app counts only without slices.
-func (s serviceState) findSettings() api.EndpointsSpec {
-	if len(s.endpoints) == 0 {
-		return api.EndpointsSpec{Target: api.EndpointsTarget{App: api.Deref(s.service).Effective.App}}
-	}
-
-	byRevision := func(a, b *api.Endpoints) int { return cmp.Compare(a.Meta.Revision, b.Meta.Revision) }
-
-	return slices.MaxFunc(s.endpoints, byRevision).Spec
-}
-
-func indexServices(state State) map[objectName]serviceState {
-	index := make(map[objectName]serviceState, len(state.Services))
-	for _, s := range state.Services {
-		index[objectName{s.Meta.Namespace, s.Meta.Name}] = serviceState{service: s}
-	}
-
-	for _, e := range state.Endpoints {
-		name := objectName{e.Meta.Namespace, e.Spec.Service}
-		if s, ok := index[name]; ok {
-			s.endpoints = append(s.endpoints, e)
-			index[name] = s
-		}
-	}
-
-	return index
-}
-
-// update sets the ready pods, and returns those that it removed.
-func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
+// update sets the ready pods, and returns those that it removed. version is that of the table of this update.
+func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*upstream.Pod {
 	isSameService := isSameRevision(s.service, b.source.service)
 	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
 		return nil
@@ -127,6 +92,10 @@ func (b *backend) update(s serviceState, isOnLoopback bool) []*upstream.Pod {
 
 	app := new(api.Deref(b.app.Load()))
 	app.ports = listPorts(targets, wakePort)
+
+	if app.target.App != settings.Target.App {
+		app.since = version
+	}
 
 	if !reflect.DeepEqual(app.target, settings.Target) { // long lists are too costly to parse for each pod
 		app.target = settings.Target

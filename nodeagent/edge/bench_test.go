@@ -27,7 +27,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/procfs"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -103,7 +102,7 @@ func runEdge() {
 
 // newState returns routes that each have a certificate, a service and a pod.
 func newState(routes, podPort int) State {
-	state := State{KeyPairs: map[string]api.KeyPair{}}
+	state := State{}
 	for i := range routes {
 		name := fmt.Sprint("r", i)
 		putRoute(&state, name, `"service": "`+name+`"`)
@@ -111,18 +110,6 @@ func newState(routes, podPort int) State {
 	}
 
 	return state
-}
-
-// BenchmarkUpdate changes the pods behind one of 1,000 routes.
-func BenchmarkUpdate(b *testing.B) {
-	p := New(Config{IsOnLoopback: true})
-	state := newState(1000, 80)
-	p.Update(state)
-
-	for b.Loop() {
-		putService(&state, "r0", refusingPod)
-		p.Update(state)
-	}
 }
 
 // process is a proxy or its backend.

@@ -157,9 +157,9 @@ func FuzzRequestHeaders(f *testing.F) {
 		f.Add(name)
 	}
 
-	state := State{KeyPairs: map[string]api.KeyPair{}}
+	state := State{}
 	putRoute(&state, "shop", `"service": "web", "defaults": {`+forwardAuth+`}`)
-	routes := buildTable(state, nil, &table{}, nil)
+	routes := &table{routeTable: compileRoutes(state.Routing, serviceIndex{}, &routeTable{}, nil)}
 
 	f.Fuzz(func(t *testing.T, name string) {
 		request := fmt.Sprintf("%s%s: forged\r\n\r\n", rawGet, name)

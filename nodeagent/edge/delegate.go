@@ -14,7 +14,7 @@ type delegation struct{ from, to string }
 
 // selectHosts returns the index in which requests find a route. That of a delegated route is only used by rules
 // with delegate, so the route gets nothing when they are gone.
-func (t *table) selectHosts(r *route) hostIndex {
+func (t *routeTable) selectHosts(r *route) hostIndex {
 	key := delegation{from: r.source.Effective.DelegatedBy, to: r.namespace}
 	if key.from == "" {
 		return t.hosts

@@ -3,10 +3,12 @@
 // Package edge is the reverse proxy that serves routes. It sends requests directly to ready
 // pods.
 //
-// Update compiles the cluster's objects into an immutable table, so a change touches no open
-// connection:
+// Apply compiles the routes into an immutable table, so a change touches no open connection. The pods
+// change far more often, and are replaced in their backends alone:
 //
+//	update.go          changes, and their order
 //	table.go, rule.go  routes and their rules
+//	services.go        services and their endpoint slices
 //	backend.go         the pods behind a port of a service
 //	trust.go           users and certificate authorities
 //	targettls.go       TLS to pods and urls
@@ -40,7 +42,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
@@ -74,24 +75,6 @@ type Config struct {
 	IsOnLoopback bool
 }
 
-// State is what a proxy serves. Objects must not change after Update has seen them.
-type State struct {
-	Routes    []*api.Route
-	Services  []*api.Service
-	Endpoints []*api.Endpoints
-	KeyPairs  map[string]api.KeyPair // by "namespace/name" of the route
-	Trust     map[string]api.Trust   // likewise
-	Network   api.NetworkSpec
-	Access    *netpolicy.Gate // may be nil
-	// ProbeAddresses are those of the other nodes, by name. The proxy takes no node without one for dead.
-	ProbeAddresses map[string]netip.Addr
-	// Cluster has the addresses to which no url of a rule may lead. Without any, all are refused.
-	Cluster   []netip.Prefix
-	ResetKeys api.ResetKeys
-	// IsDraining makes the health checks of load balancers fail. Routes are still served.
-	IsDraining bool
-}
-
 // Proxy serves routes.
 type Proxy struct {
 	config    Config
@@ -101,6 +84,8 @@ type Proxy struct {
 
 	updateMu sync.Mutex
 	table    atomic.Pointer[table]
+	routing  Routing // of the table
+	services serviceIndex
 	nodes    *upstream.Nodes
 	removed  []*upstream.Pod // that may have pending requests
 
@@ -154,6 +139,7 @@ func New(config Config) *Proxy {
 		buckets:        limit.NewBuckets(),
 		passwords:      basicauth.NewChecker(max(1, runtime.GOMAXPROCS(0)/4), tenth),
 		authTimeout:    defaultAuthTimeout,
+		services:       newServiceIndex(),
 		nodes:          upstream.NewNodes(config.Log),
 		connections:    limit.NewShares[netip.Addr](connectionTenths * tenth),
 		requests:       newBudget(requestTenths*tenth, namespaceShare, backendShare),
@@ -199,47 +185,4 @@ func detectMaxSockets() int {
 	openable := files.Cur / (10 + webSocketTenths) * 10
 
 	return int(min(openable, memory/bytesPerSocket))
-}
-
-// Update replaces the state. When it returns, draining pods get no new requests. ListPending
-// names those that still have earlier ones.
-func (p *Proxy) Update(state State) {
-	p.updateMu.Lock()
-	defer p.updateMu.Unlock()
-
-	p.nodes.Set(state.ProbeAddresses)
-	p.setResetKeys(state.ResetKeys)
-
-	previous := p.table.Load()
-	services := indexServices(state)
-	next := buildTable(state, services, previous, p.config.Log)
-
-	// New backends need their pods before they get requests. Pods are only removed after
-	// that, so that a route can leave a service in the update that drains it.
-	for key, b := range next.backends {
-		if previous.backends[key] == nil {
-			p.openBackend(b)
-			b.update(services[key.service], p.config.IsOnLoopback)
-		}
-	}
-
-	p.table.Store(next)
-
-	var removed []*upstream.Pod
-	for key, b := range previous.backends {
-		removed = append(removed, b.update(services[key.service], p.config.IsOnLoopback)...)
-
-		if next.backends[key] == nil {
-			removed = append(removed, b.pods.List()...)
-			b.scaling.update(false, 0, false) // its held requests follow their routes
-		}
-	}
-
-	p.addRemoved(removed)
-
-	for name := range previous.routes {
-		if next.routes[name] == nil {
-			p.metrics.removeRoute(name)
-		}
-	}
 }

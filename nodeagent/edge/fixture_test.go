@@ -79,7 +79,7 @@ func startProxy(t *testing.T, p *Proxy) *fixture {
 	t.Parallel()
 
 	p.config.ShutdownTimeout = 50 * time.Millisecond
-	f := &fixture{t: t, proxy: p, state: State{KeyPairs: map[string]api.KeyPair{}}}
+	f := &fixture{t: t, proxy: p}
 	f.listeners = Listeners{HTTP: listen(), HTTPS: listen(), QUIC: must(net.ListenPacket("udp", "127.0.0.1:0"))}
 	f.stop = serve(t, p, f.listeners)
 	f.useProtocol(1)
@@ -192,6 +192,11 @@ func putRoute(s *State, name, fields string) *api.Route {
 	must(0, r.Spec.Validate())
 	api.Routes.Default(r)
 	s.Routes = append(slices.DeleteFunc(s.Routes, func(o *api.Route) bool { return o.Meta.Name == name }), r)
+
+	if s.KeyPairs == nil {
+		s.KeyPairs = map[string]api.KeyPair{}
+	}
+
 	s.KeyPairs["team/"+name] = newKeyPair(r.Spec.Hosts...)
 
 	return r

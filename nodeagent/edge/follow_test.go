@@ -12,19 +12,24 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+// beginUpload sends the headers of a POST, and returns a function that sends its body.
+func beginUpload(f *fixture) (finish func() http.Header) {
+	c := f.open(rawGet + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+	responses := bufio.NewReader(c)
+	f.check("headers", flatten(http.ReadResponse(responses, nil)), "100")
+
+	return func() http.Header {
+		_, _ = io.WriteString(c, "hi")
+		return flatten(http.ReadResponse(responses, nil))
+	}
+}
+
 // waitingRequests begin a POST to the service web that has not picked a pod yet, and return how to get its response.
 var waitingRequests = map[string]func(*fixture) (finish func() http.Header){
 	"upload": func(f *fixture) func() http.Header {
 		f.startService("web", echo)
 
-		c := f.open(rawGet + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
-		responses := bufio.NewReader(c)
-		f.check("headers", flatten(http.ReadResponse(responses, nil)), "100")
-
-		return func() http.Header {
-			_, _ = io.WriteString(c, "hi")
-			return flatten(http.ReadResponse(responses, nil))
-		}
+		return beginUpload(f)
 	},
 	"held request": func(f *fixture) func() http.Header {
 		f.setSleepingService("web")

@@ -23,11 +23,11 @@ const (
 )
 
 // indexSharedAuth returns the services that permit other namespaces to use them for forward auth.
-func indexSharedAuth(services []*api.Service) map[objectName]*api.Service {
+func indexSharedAuth(services map[objectName]*api.Service) map[objectName]*api.Service {
 	shared := map[objectName]*api.Service{}
-	for _, s := range services {
+	for name, s := range services {
 		if len(s.Effective.AuthFor) > 0 {
-			shared[objectName{s.Meta.Namespace, s.Meta.Name}] = s
+			shared[name] = s
 		}
 	}
 
@@ -36,7 +36,7 @@ func indexSharedAuth(services []*api.Service) map[objectName]*api.Service {
 
 // canAsk reports whether routes of a namespace may use a service for forward auth. The edge decides that, and not
 // admission, so that taking back a permission has an effect.
-func (t *table) canAsk(namespace string, service objectName) bool {
+func (t *routeTable) canAsk(namespace string, service objectName) bool {
 	shared := t.sharedAuth[service]
 	return service.namespace == namespace || (shared != nil && api.IsAuthFor(shared, namespace))
 }

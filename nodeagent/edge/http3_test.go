@@ -22,11 +22,10 @@ import (
 
 // startQUICEdge starts the edge of a node, whose external address is 127.0.0.2. It returns the port.
 func startQUICEdge(t *testing.T, node string) int {
-	state := State{
-		KeyPairs:  map[string]api.KeyPair{},
-		ResetKeys: api.ResetKeys{Node: node, External: "shared"},
-		Network:   api.NetworkSpec{Edge: &api.Edge{ExternalSpec: api.ExternalSpec{ExternalIP: "127.0.0.2"}}},
-	}
+	var state State
+
+	state.ResetKeys = api.ResetKeys{Node: node, External: "shared"}
+	state.Network.Edge = &api.Edge{ExternalSpec: api.ExternalSpec{ExternalIP: "127.0.0.2"}}
 	putRoute(&state, "shop", `"paths": {"/": {"respond": {}}}`)
 
 	p := newProxy(Config{})

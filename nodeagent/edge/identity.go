@@ -18,9 +18,10 @@ import (
 // and delay the updates of all routes.
 type identityIndex map[objectName]map[string]bool
 
-// indexIdentityHeaders sets identity of the table, and identity and apps of its routes.
-func (t *table) indexIdentityHeaders(services map[objectName]serviceState) {
+// indexIdentityHeaders sets identity and hasIdentity of the table, and identity and apps of its routes.
+func (t *routeTable) indexIdentityHeaders(services serviceIndex) {
 	t.identity = identityIndex{}
+	t.hasIdentity = map[string]bool{}
 
 	for _, r := range t.routes {
 		r.identity = nil
@@ -29,7 +30,8 @@ func (t *table) indexIdentityHeaders(services map[objectName]serviceState) {
 		for _, rule := range r.rules {
 			var apps []string
 			for _, s := range slices.Concat(rule.services, rule.mirrors) {
-				apps = append(apps, cmp.Or(services[s.backend.service].findSettings().Target.App, s.backend.outside))
+				app := services.find(s.backend.service).findSettings().Target.App
+				apps = append(apps, cmp.Or(app, s.backend.outside))
 			}
 
 			r.apps = append(r.apps, apps...)
@@ -41,6 +43,7 @@ func (t *table) indexIdentityHeaders(services map[objectName]serviceState) {
 				if name != "Authorization" { // pods verify it, and clients of other routes need it
 					key := objectName{r.namespace, name}
 					t.identity[key] = addToSet(t.identity[key], apps...)
+					t.hasIdentity[r.namespace] = true
 				}
 			}
 		}

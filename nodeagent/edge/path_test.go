@@ -136,7 +136,7 @@ func FuzzPath(f *testing.F) {
 		f.Add(target)
 	}
 
-	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop",
+	source := putRoute(&State{}, "shop",
 		`"service": "web", "paths": {`+guardedPaths+`}`)
 	shop := &route{rules: compileRules(&route{source: source})}
 	parameters := regexp.MustCompile(`;[^/]*`)

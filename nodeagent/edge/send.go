@@ -68,7 +68,7 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 			return nil, err
 		}
 
-		if s.canForgeIdentity(s.sent.backend.appName()) {
+		if s.canForgeIdentity(s.sent.backend) {
 			s.sent.pod.Skip()
 			s.sent.pod = nil
 
@@ -100,16 +100,21 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 	}
 }
 
-// canForgeIdentity reports whether an app trusts a header that was not removed from the request. That can happen if
-// the rule has got another service since then, or the service another app.
-func (s *sender) canForgeIdentity(app string) bool {
-	admitted := s.match.route
-	if app == "" || slices.Contains(admitted.apps, app) {
+// canForgeIdentity reports whether the app of a backend trusts a header that was not removed from the request. That
+// can happen if the rule has got another service since then, or the service another app.
+func (s *sender) canForgeIdentity(b *backend) bool {
+	app := api.Deref(b.app.Load())
+	isOfRule := slices.ContainsFunc(s.match.rule.services, func(own share) bool { return own.backend == b.backendKey })
+	isAsAdmitted := isOfRule && app.since <= s.req.table.version
+
+	if isAsAdmitted || app.target.App == "" {
 		return false
 	}
 
+	admitted := s.match.route
 	for header, apps := range s.picker.proxy.table.Load().identity {
-		if header.namespace == admitted.namespace && apps[app] && !s.req.table.isIdentityHeader(admitted, header.name) {
+		isTrusted := header.namespace == admitted.namespace && apps[app.target.App]
+		if isTrusted && !s.req.table.isIdentityHeader(admitted, header.name) {
 			return true
 		}
 	}

@@ -21,14 +21,10 @@ func (n objectName) String() string { return n.namespace + "/" + n.name }
 
 // table is a compiled State. Only the pods of its backends change.
 type table struct {
-	routes   map[objectName]*route
-	hosts    hostIndex
-	backends map[backendKey]*backend
-	access   netpolicy.Gate
+	routeTable
 
-	delegated  map[delegation]hostIndex
-	sharedAuth map[objectName]*api.Service
-	identity   identityIndex
+	version int64 // grows with each update
+	access  netpolicy.Gate
 
 	trustedProxies   proxies
 	hasProxyProtocol bool
@@ -42,6 +38,20 @@ type table struct {
 	externalAddresses []netip.Addr // of the edge
 }
 
+// routeTable is a compiled Routing. Tables share it until the routes change, or isOutdatedBy is true.
+type routeTable struct {
+	routes     map[objectName]*route
+	hosts      hostIndex
+	backends   map[backendKey]*backend
+	backendsOf map[objectName][]*backend // by service
+
+	delegated  map[delegation]hostIndex
+	sharedAuth map[objectName]*api.Service
+
+	identity    identityIndex
+	hasIdentity map[string]bool // the namespaces in identity
+}
+
 // hostIndex has routes by host. *.example.com has the key .example.com.
 type hostIndex map[string]*route
 
@@ -53,22 +63,20 @@ type route struct {
 	hasPatterns bool
 	isUnknown   bool            // it has a protection that this version does not know
 	identity    map[string]bool // auth.headers of its rules, as foldHeaderName returns them
-	apps        []string        // behind its services and mirrors, and the servers of its urls
+	apps        []string        // behind its services, mirrors and urls; current only with hasIdentity
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust
 	tls         tlsPolicy
 }
 
-// buildTable compiles the routes and key pairs that have changed since the previous table.
-func buildTable(state State, services map[objectName]serviceState, previous *table, log hclog.Logger) *table {
+// newTable returns the table that follows previous, with the same routes.
+func newTable(state Settings, previous *table) *table {
 	settings := api.Deref(state.Network.Edge)
-	t := &table{
-		routes:           make(map[objectName]*route, len(state.Routes)),
-		hosts:            make(hostIndex, len(previous.hosts)),
-		delegated:        map[delegation]hostIndex{},
-		sharedAuth:       indexSharedAuth(state.Services),
-		backends:         make(map[backendKey]*backend, len(previous.backends)),
+
+	return &table{
+		routeTable:       previous.routeTable,
+		version:          previous.version + 1,
 		access:           api.Deref(state.Access),
 		trustedProxies:   proxies{listed: parseNetworks(settings.TrustedProxies), cluster: api.Deref(state.Access)},
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
@@ -80,6 +88,19 @@ func buildTable(state State, services map[objectName]serviceState, previous *tab
 		cluster:           state.Cluster,
 		externalPool:      state.Network.Pool(),
 		externalAddresses: settings.ExternalAddresses(),
+	}
+}
+
+// compileRoutes compiles the routes and key pairs that have changed since the previous table. What it reads of
+// services must agree with isOutdatedBy.
+func compileRoutes(state Routing, services serviceIndex, previous *routeTable, log hclog.Logger) routeTable {
+	t := routeTable{
+		routes:     make(map[objectName]*route, len(state.Routes)),
+		hosts:      make(hostIndex, len(previous.hosts)),
+		backends:   make(map[backendKey]*backend, len(previous.backends)),
+		backendsOf: make(map[objectName][]*backend, len(previous.backendsOf)),
+		delegated:  map[delegation]hostIndex{},
+		sharedAuth: indexSharedAuth(services.services),
 	}
 	for _, source := range state.Routes {
 		name := objectName{source.Meta.Namespace, source.Meta.Name}
@@ -112,6 +133,15 @@ func buildTable(state State, services map[objectName]serviceState, previous *tab
 	return t
 }
 
+// isOutdatedBy reports whether a change of a service requires compiling the routes again.
+func (t *routeTable) isOutdatedBy(name objectName, before, after serviceState) bool {
+	if !slices.Equal(api.Deref(before.service).Effective.AuthFor, api.Deref(after.service).Effective.AuthFor) {
+		return true
+	}
+
+	return t.hasIdentity[name.namespace] && before.findSettings().Target.App != after.findSettings().Target.App
+}
+
 // isSameRevision reports whether two objects are copies of one stored object, or both nil.
 func isSameRevision[T any, O interface {
 	*T
@@ -124,7 +154,7 @@ func isSameRevision[T any, O interface {
 	return a.GetMeta().UID == b.GetMeta().UID && a.GetMeta().Revision == b.GetMeta().Revision
 }
 
-func (t *table) addRoute(r *route) {
+func (t *routeTable) addRoute(r *route) {
 	t.routes[r.objectName] = r
 
 	hosts := t.selectHosts(r)
@@ -146,7 +176,7 @@ func (r *route) isOlderThan(other *route) bool {
 }
 
 // addBackends adds all backends that a rule uses, and keeps those of the previous table.
-func (t *table) addBackends(namespace string, r *rule, previous *table) {
+func (t *routeTable) addBackends(namespace string, r *rule, previous *routeTable) {
 	add := func(key backendKey) {
 		if key == (backendKey{}) || t.backends[key] != nil {
 			return
@@ -158,6 +188,7 @@ func (t *table) addBackends(namespace string, r *rule, previous *table) {
 		}
 
 		t.backends[key] = b
+		t.backendsOf[key.service] = append(t.backendsOf[key.service], b)
 	}
 
 	add(r.errorPage)

@@ -71,7 +71,7 @@ func (g *group) add(ctx context.Context, p *instance) {
 
 // serve makes all processes serve wanted, and returns the one that accepts connections. It starts
 // one if necessary.
-func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*instance, error) {
+func (g *group) serve(ctx context.Context, wanted *selection, isFromDisk bool) (*instance, error) {
 	// Draining processes still get requests on open connections, so they need the endpoints, too.
 	for _, p := range slices.Clone(g.instances) {
 		err := g.update(ctx, p, wanted, isFromDisk)
@@ -120,7 +120,7 @@ func (g *group) describeFailure(err error) string {
 }
 
 // update updates a process, or removes it if that fails.
-func (g *group) update(ctx context.Context, p *instance, wanted *objects, isFromDisk bool) error {
+func (g *group) update(ctx context.Context, p *instance, wanted *selection, isFromDisk bool) error {
 	limited, cancel := stall.WithTimeout(ctx, g.timeout())
 	defer cancel()
 
@@ -133,7 +133,7 @@ func (g *group) update(ctx context.Context, p *instance, wanted *objects, isFrom
 }
 
 // start starts a process and waits until it serves.
-func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (err error) {
+func (g *group) start(ctx context.Context, wanted *selection, isFromDisk bool) (err error) {
 	if g.sockets == nil {
 		g.terminateAllBut(nil) // their sockets could not be copied
 

@@ -20,6 +20,7 @@ const listTimeout = 5 * time.Second
 // replaced by the answer of a server.
 type inputs struct {
 	objects
+	changed   changes
 	labels    map[string]string // of this node
 	wasEdge   bool              // the previous agent served routes
 	keyErrors map[string]error  // by route
@@ -57,7 +58,6 @@ func (m *Manager) change(f func(in *inputs)) {
 	defer m.mu.Unlock()
 
 	f(&m.in)
-	m.wanted = nil
 	m.wake.Notify()
 }
 
@@ -65,6 +65,7 @@ func (m *Manager) change(f func(in *inputs)) {
 func (m *Manager) SetRoutes(s mirror.Snapshot[*api.Route]) {
 	m.change(func(in *inputs) {
 		in.Routes = indexByKey(s.Objects)
+		in.changed.isAll = true
 		in.hasRoutes = s.Revision > 0
 	})
 	m.wakeKeys.Notify()
@@ -138,28 +139,31 @@ func (m *Manager) Reset(services []*api.Service, endpoints []*api.Endpoints, rev
 
 		in.Services = indexByKey(services)
 		in.Endpoints = indexByKey(endpoints)
+		in.changed.isAll = true
 		in.revision = revision
 	})
 }
 
 // Service takes in a change of a service.
 func (m *Manager) Service(event api.WatchEvent[*api.Service]) {
-	m.change(func(in *inputs) { applyEvent(in.Services, event) })
+	m.change(func(in *inputs) { applyEvent(in.Services, in.changed.services, event) })
 }
 
 // Endpoints takes in a change of an endpoint slice.
 func (m *Manager) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 	m.change(func(in *inputs) {
-		applyEvent(in.Endpoints, event)
+		applyEvent(in.Endpoints, in.changed.endpoints, event)
 		in.revision = max(in.revision, event.ResumeFrom())
 	})
 }
 
-func applyEvent[O api.Any](byKey map[string]O, event api.WatchEvent[O]) {
+func applyEvent[O api.Any](byKey map[string]O, changed map[string]bool, event api.WatchEvent[O]) {
 	switch event.Type {
 	case api.EventPut:
 		byKey[keyOf(event.Object)] = event.Object
+		changed[keyOf(event.Object)] = true
 	case api.EventDelete:
 		delete(byKey, keyOf(event.Object))
+		changed[keyOf(event.Object)] = true
 	}
 }

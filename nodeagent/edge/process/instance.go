@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -45,7 +44,7 @@ type instance struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
-	served       *objects    // objects that it serves; nil if they are unknown
+	version      int64       // of the selection that it serves; 0 if that is unknown
 	hasFallback  bool        // it was offered the objects from disk
 	pending      []string    // UIDs of pods, from its last answer
 }
@@ -195,28 +194,24 @@ func (p *instance) call(ctx context.Context, request string, in *objects) ([]byt
 }
 
 // update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
-func (p *instance) update(ctx context.Context, wanted *objects, isFromDisk bool) error {
+func (p *instance) update(ctx context.Context, wanted *selection, isFromDisk bool) error {
 	request := requestHealth
 	var body *objects
 
 	switch {
-	case isFromDisk && p.hasFallback, p.served == wanted: // nothing to send
+	case isFromDisk && p.hasFallback, p.version == wanted.version: // nothing to send
 	case isFromDisk:
 		request = requestFallback
-		body = wanted
+		body = &wanted.objects
 		p.hasFallback = true
-	case p.served == nil:
-		request = requestReplace
-		body = wanted
-		p.served = wanted
+	case p.version > 0 && p.version == wanted.version-1:
+		request = requestPatch
+		body = &wanted.patch
+		p.version = wanted.version
 	default:
-		patch := wanted.diffFrom(*p.served)
-		if !reflect.DeepEqual(patch, objects{Network: p.served.Network}) {
-			request = requestPatch
-			body = &patch
-		}
-
-		p.served = wanted
+		request = requestReplace
+		body = &wanted.objects
+		p.version = wanted.version
 	}
 
 	answer, err := p.call(ctx, request, body)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
@@ -259,8 +260,8 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	var next objects
-	if err := json.NewDecoder(r.Body).Decode(&next); err != nil {
+	var body objects
+	if err := json.NewDecoder(r.Body).Decode(&body); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
@@ -270,11 +271,15 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 		defer close(c.ready)
 	case r.Pattern == requestFallback:
 		return
-	case r.Pattern == requestPatch:
-		next = c.objects.withPatch(next)
 	}
 
-	c.objects = &next
-	c.proxy.Update(next.toState())
+	if r.Pattern == requestPatch {
+		c.objects = new(api.Deref(c.objects).withPatch(body))
+		c.proxy.Apply(c.objects.toChange(body))
+	} else {
+		c.objects = &body
+		c.proxy.Update(body.toState())
+	}
+
 	c.writeStatus(w)
 }

@@ -52,12 +52,12 @@ type Manager struct {
 	trust          secretFile[*trust]
 	group          *group
 	wake, wakeKeys wait.Signal
+	wanted         *selection
 	clusterAt      time.Time   // of the last call of cfg.Cluster
 	askAgain       *time.Timer // for pending requests; nil before the first
 
 	mu      sync.Mutex
 	in      inputs
-	wanted  *objects // objects that the edge must serve; nil if the inputs have changed
 	result  result
 	counted *instance     // that TakeTraffic has asked last
 	updated chan struct{} // closed and replaced with each result
@@ -65,7 +65,7 @@ type Manager struct {
 
 // result is the outcome of an update of the edge.
 type result struct {
-	served   objects
+	served   objects   // only routes and their secrets
 	revision int64     // no request goes to a pod that was removed up to this revision
 	isWanted bool      // the node must serve routes
 	instance *instance // that accepts connections; nil if there is none
@@ -118,6 +118,8 @@ func New(cfg Config) *Manager {
 		cfg:      cfg,
 		keys:     cfg.keyFile(),
 		trust:    cfg.trustFile(),
+		wanted:   newSelection(),
+		in:       inputs{changed: newChanges()},
 		wake:     wait.NewSignal(),
 		wakeKeys: wait.NewSignal(),
 		updated:  make(chan struct{}),
@@ -191,6 +193,7 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 		m.change(func(in *inputs) {
 			in.KeyPairs = pairs
 			in.Trust = trusted
+			in.changed.isAll = true
 			in.keyErrors = errs
 			in.hasKeys = true
 		})
@@ -202,16 +205,16 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 // updateEdge starts, updates or stops the edge. It is idle if no process runs or should run.
 func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	m.mu.Lock()
-	wanted := m.selectWanted()
+	m.updateWanted()
 	revision := m.in.revision
 	isFromDisk := m.in.isFromDisk()
 	hasServices := m.in.Services != nil
 	m.mu.Unlock()
 
-	outcome := result{isWanted: len(wanted.Routes) > 0}
+	outcome := result{isWanted: len(m.wanted.Routes) > 0}
 	switch {
 	case outcome.isWanted && hasServices:
-		outcome.instance, outcome.err = m.group.serve(ctx, wanted, isFromDisk)
+		outcome.instance, outcome.err = m.group.serve(ctx, m.wanted, isFromDisk)
 		outcome.failure = m.group.describeFailure(outcome.err)
 	case !isFromDisk:
 		m.group.stop()
@@ -227,7 +230,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	}
 
 	if !isFromDisk && outcome.err == nil {
-		outcome.served = *wanted
+		outcome.served = objects{Routes: m.wanted.Routes, KeyPairs: m.wanted.KeyPairs, Trust: m.wanted.Trust}
 	}
 
 	m.reportPending()
@@ -238,19 +241,23 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	return isIdle, outcome.err
 }
 
-// selectWanted returns the objects that the edge must serve. The caller holds mu.
-func (m *Manager) selectWanted() *objects {
-	if m.wanted != nil {
-		return m.wanted
-	}
-
-	m.wanted = &objects{}
+// updateWanted selects the objects that the edge must serve. The caller holds mu.
+func (m *Manager) updateWanted() {
+	var all objects
 	if len(m.in.routesToServe()) > 0 {
-		*m.wanted = m.in.selectUsed(m.result.served.Routes)
-		m.wanted.IsDraining = new(m.in.hasDrain || m.in.isShuttingDown)
+		all = m.in.objects
+		all.IsDraining = new(m.in.hasDrain || m.in.isShuttingDown)
 	}
 
-	return m.wanted
+	changed := m.in.changed
+	m.in.changed = newChanges()
+
+	// The node may have become an edge, or ceased to be one.
+	if len(all.Routes) == 0 || len(m.wanted.Routes) == 0 {
+		changed.isAll = true
+	}
+
+	m.wanted.update(all, changed)
 }
 
 // publish stores the result of an update, and wakes the callers of waitUntil.

@@ -14,7 +14,7 @@ import (
 )
 
 // objects are what an edge serves. The keys of the maps are "namespace/name". An object is never
-// changed, so equal pointers mean equal objects.
+// changed, so equal pointers mean equal objects. A patch has only what has changed, and nil for deleted objects.
 type objects struct {
 	Network   api.NetworkSpec           `json:"network"`
 	Access    *netpolicy.Gate           `json:"access"`
@@ -41,40 +41,6 @@ func indexByKey[O api.Any](all []O) map[string]O {
 	return byKey
 }
 
-// selectUsed returns the routes, and only those other objects that they use. The services of the
-// previous routes stay for one more update, because open requests may still need their pods.
-func (o objects) selectUsed(previous map[string]*api.Route) objects {
-	used := objects{
-		Network:   o.Network,
-		Access:    o.Access,
-		Routes:    o.Routes,
-		KeyPairs:  selectSecrets(o.Routes, o.KeyPairs),
-		Trust:     selectSecrets(o.Routes, o.Trust),
-		Services:  map[string]*api.Service{},
-		Endpoints: map[string]*api.Endpoints{},
-
-		ProbeAddresses: o.ProbeAddresses,
-		Cluster:        o.Cluster,
-	}
-
-	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
-	for _, r := range slices.DeleteFunc(routes, (*api.Route).IsNil) {
-		for _, key := range listServiceKeys(r) {
-			if s := o.Services[key]; s != nil {
-				used.Services[key] = s
-			}
-		}
-	}
-
-	for key, e := range o.Endpoints {
-		if used.Services[e.Meta.Namespace+"/"+e.Spec.Service] != nil {
-			used.Endpoints[key] = e
-		}
-	}
-
-	return used
-}
-
 // listServiceKeys returns the keys of the services and mirrors of a route.
 func listServiceKeys(r *api.Route) (keys []string) {
 	for _, rule := range r.Effective.Rules() {
@@ -97,16 +63,9 @@ func listServiceKeys(r *api.Route) (keys []string) {
 	return keys
 }
 
-// diffFrom returns the patch that turns old into o. It has nil for each deleted object.
-func (o objects) diffFrom(old objects) objects {
-	patch := objects{
-		Network:   o.Network,
-		Routes:    diff(old.Routes, o.Routes),
-		KeyPairs:  diff(old.KeyPairs, o.KeyPairs),
-		Trust:     diff(old.Trust, o.Trust),
-		Services:  diff(old.Services, o.Services),
-		Endpoints: diff(old.Endpoints, o.Endpoints),
-	}
+// diffSettings returns the patch that turns the settings of old into those of o.
+func (o objects) diffSettings(old objects) objects {
+	patch := objects{Network: o.Network}
 	if o.Access != old.Access {
 		patch.Access = cmp.Or(o.Access, &netpolicy.Gate{}) // nil would mean no change
 	}
@@ -126,7 +85,7 @@ func (o objects) diffFrom(old objects) objects {
 	return patch
 }
 
-// withPatch returns o with the changes of a patch.
+// withPatch returns o with the changes of a patch, but without services and endpoints, which the proxy keeps.
 func (o objects) withPatch(p objects) objects {
 	if p.ProbeAddresses == nil {
 		p.ProbeAddresses = o.ProbeAddresses
@@ -137,13 +96,11 @@ func (o objects) withPatch(p objects) objects {
 	}
 
 	return objects{
-		Network:   p.Network,
-		Access:    cmp.Or(p.Access, o.Access),
-		Routes:    merge(o.Routes, p.Routes),
-		KeyPairs:  merge(o.KeyPairs, p.KeyPairs),
-		Trust:     merge(o.Trust, p.Trust),
-		Services:  merge(o.Services, p.Services),
-		Endpoints: merge(o.Endpoints, p.Endpoints),
+		Network:  p.Network,
+		Access:   cmp.Or(p.Access, o.Access),
+		Routes:   merge(o.Routes, p.Routes),
+		KeyPairs: merge(o.KeyPairs, p.KeyPairs),
+		Trust:    merge(o.Trust, p.Trust),
 
 		ProbeAddresses: p.ProbeAddresses,
 		Cluster:        p.Cluster,
@@ -171,6 +128,10 @@ func diff[T any](from, to map[string]*T) map[string]*T {
 }
 
 func merge[T any](base, patch map[string]*T) map[string]*T {
+	if len(patch) == 0 {
+		return base
+	}
+
 	merged := make(map[string]*T, len(base))
 	maps.Copy(merged, base)
 	maps.Copy(merged, patch)
@@ -181,18 +142,39 @@ func merge[T any](base, patch map[string]*T) map[string]*T {
 
 // toState returns the objects in the form that the proxy takes.
 func (o objects) toState() edge.State {
-	s := edge.State{
-		Network:   o.Network,
-		Access:    o.Access,
-		KeyPairs:  map[string]api.KeyPair{},
-		Trust:     map[string]api.Trust{},
-		Routes:    sortByKey(o.Routes),
+	return edge.State{
+		Settings:  o.toSettings(),
+		Routing:   o.toRouting(),
 		Services:  sortByKey(o.Services),
 		Endpoints: sortByKey(o.Endpoints),
+	}
+}
 
+// toChange returns a patch in the form that the proxy takes. o is the result of withPatch.
+func (o objects) toChange(patch objects) edge.Change {
+	change := edge.Change{Settings: o.toSettings(), Services: patch.Services, Endpoints: patch.Endpoints}
+	if len(patch.Routes)+len(patch.KeyPairs)+len(patch.Trust) > 0 {
+		change.Routing = new(o.toRouting())
+	}
+
+	return change
+}
+
+func (o objects) toSettings() edge.Settings {
+	return edge.Settings{
+		Network:        o.Network,
+		Access:         o.Access,
 		ProbeAddresses: o.ProbeAddresses,
 		Cluster:        o.Cluster,
 		IsDraining:     api.Deref(o.IsDraining),
+	}
+}
+
+func (o objects) toRouting() edge.Routing {
+	s := edge.Routing{
+		Routes:   sortByKey(o.Routes),
+		KeyPairs: map[string]api.KeyPair{},
+		Trust:    map[string]api.Trust{},
 	}
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair

@@ -42,11 +42,11 @@ func TestEdgeGetsTheProbeAddressesOfOtherNodes(t *testing.T) {
 		{Meta: api.Meta{Name: "joining"}},
 	}
 	want := map[string]netip.Addr{"other": netip.MustParseAddr("10.244.1.0")}
-	wanted := objects{ProbeAddresses: listProbeAddresses(nodes, "own")}.selectUsed(nil)
+	wanted := objects{ProbeAddresses: listProbeAddresses(nodes, "own")}
 
 	var served objects
 	for _, step := range []string{"first patch", "patch without a change"} {
-		served = served.withPatch(wanted.diffFrom(served))
+		served = served.withPatch(wanted.diffSettings(served))
 		if got := served.toState().ProbeAddresses; !maps.Equal(got, want) {
 			t.Errorf("%s: got %v, want %v", step, got, want)
 		}

@@ -1,0 +1,189 @@
+//go:build linux && long
+
+package machinetest
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// BenchmarkOverheadRoutes compares the CPU time of agent and edge for one endpoint change in a cluster with 2,000
+// routes and services, and in one with 10.
+func BenchmarkOverheadRoutes(b *testing.B) {
+	const (
+		rounds   = 5
+		maxRatio = 1.5
+	)
+
+	small := startRouteCluster(b, "few-routes", 10)
+	large := startRouteCluster(b, "many-routes", 2000)
+
+	var few, many []float64
+
+	for b.Loop() {
+		for range rounds {
+			few = append(few, small.measureChange(b))
+			many = append(many, large.measureChange(b))
+		}
+	}
+
+	ratio := reportMedian(b, many, "cpu-ms/2000-routes") / reportMedian(b, few, "cpu-ms/10-routes")
+
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(ratio, "2000/10")
+
+	if ratio > maxRatio {
+		b.Errorf("a change costs %.2f times as much with 2,000 routes, want at most %v", ratio, maxRatio)
+	}
+}
+
+// routeCluster has one node, the apps blue and green, and the routes r0, r1 and so on, each with its own service.
+type routeCluster struct {
+	api     *client.Client
+	node    string // address
+	daemons []int  // agent and edge
+}
+
+func startRouteCluster(b *testing.B, name string, routes int) routeCluster {
+	const writers = 10 // as many as Terraform has
+
+	c := startClusterWith(b, name, 1, 1)
+	c.loadImages(b, "nginx-1.0")
+
+	r := routeCluster{api: c.newClient(b, 0), node: nodeAddress(c.nodes(b), "w1")}
+	b.Cleanup(r.api.Close)
+
+	for _, app := range []string{"blue", "green"} {
+		script := "cd /tmp; echo -n " + app + " >index.html; exec httpd -f"
+
+		err := c.put("/v1/namespaces/default/apps/"+app, fmt.Sprintf(`{"kind": "App", "meta": {"name": %q}, "spec": {
+			"image": "nginx:1.0", "cpu": "10m", "replicas": 1, "ports": {"http": "80"}, "command": ["sh", "-c", %q],
+			"stop": {"grace_period": "1s"}}}`, app, script))
+		if err != nil {
+			b.Fatal(err)
+		}
+
+		r.putService(b, app, app)
+		r.putRoute(b, app)
+		r.waitForApp(b, app, app)
+	}
+
+	var wg sync.WaitGroup
+
+	for first := range writers {
+		wg.Go(func() {
+			for i := first; i < routes && !b.Failed(); i += writers {
+				r.putService(b, fmt.Sprint("r", i), "blue")
+				r.putRoute(b, fmt.Sprint("r", i))
+			}
+		})
+	}
+
+	wg.Wait()
+
+	for i := range routes {
+		r.waitForApp(b, fmt.Sprint("r", i), "blue")
+	}
+
+	testkit.Eventually(b, "all routes have a certificate", func() bool {
+		return !slices.ContainsFunc(
+			get(b, c, api.Routes),
+			func(r *api.Route) bool { return r.Status.Certificate == nil },
+		)
+	})
+
+	r.daemons = append(c.findParts(b, "w1", "agent"), processes(b, "nodeagent edge ", "/"+name+"/w1/edge")...)
+	if len(r.daemons) != 2 {
+		b.Fatalf("got the processes %v, want an agent and an edge", r.daemons)
+	}
+
+	return r
+}
+
+func (r routeCluster) putService(b *testing.B, name, app string) {
+	service := &api.Service{
+		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: name},
+		Spec: api.ServiceSpec{App: app, Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+	}
+	if _, err := client.Of(r.api, api.Services).Put(b.Context(), service); err != nil {
+		b.Error(err)
+	}
+}
+
+func (r routeCluster) putRoute(b *testing.B, name string) {
+	route := &api.Route{
+		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: name},
+		Spec: api.RouteSpec{Hosts: []string{name + ".test"}, Service: name, HTTP: api.HTTPAllow},
+	}
+	if _, err := client.Of(r.api, api.Routes).Put(b.Context(), route); err != nil {
+		b.Error(err)
+	}
+}
+
+// waitForApp waits until a pod of an app answers the requests for a route.
+func (r routeCluster) waitForApp(b *testing.B, route, app string) {
+	testkit.EventuallyNoError(b, "app "+app+" answers for route "+route, func() error {
+		req, err := http.NewRequestWithContext(b.Context(), http.MethodGet, "http://"+r.node, nil)
+		if err != nil {
+			return err
+		}
+
+		req.Host = route + ".test"
+
+		resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+
+		if got, _ := io.ReadAll(resp.Body); string(got) != app {
+			return fmt.Errorf("got %s %q", resp.Status, got)
+		}
+
+		return nil
+	})
+}
+
+// measureChange returns the milliseconds of CPU for giving a service other pods. A round takes five seconds, so it
+// includes one write of the agent's file with all services.
+func (r routeCluster) measureChange(b *testing.B) float64 {
+	const (
+		changes  = 20
+		interval = 250 * time.Millisecond
+	)
+
+	before := r.readCPU(b)
+
+	for i := range changes {
+		app := []string{"green", "blue"}[i%2]
+		r.putService(b, "r0", app)
+		time.Sleep(interval) // polling would cost the edge more than the change
+		r.waitForApp(b, "r0", app)
+	}
+
+	return (r.readCPU(b) - before).Seconds() * 1000 / changes
+}
+
+func (r routeCluster) readCPU(b *testing.B) (total time.Duration) {
+	for _, pid := range r.daemons {
+		var used unix.Timespec
+		if err := unix.ClockGettime(int32(^pid<<3|2), &used); err != nil { // the ID from clock_getcpuclockid(3)
+			b.Fatal(err)
+		}
+
+		total += time.Duration(used.Nano())
+	}
+
+	return total
+}

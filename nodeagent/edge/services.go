@@ -1,0 +1,119 @@
+//go:build linux
+
+package edge
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// serviceState has the objects of one service.
+type serviceState struct {
+	service   *api.Service // nil if it does not exist
+	endpoints []*api.Endpoints
+}
+
+// findSettings returns the spec of the newest slice. The others differ from it only while a change arrives. The
+// service comes from another watch, so its app counts only without slices.
+func (s serviceState) findSettings() api.EndpointsSpec {
+	if len(s.endpoints) == 0 {
+		return api.EndpointsSpec{Target: api.EndpointsTarget{App: api.Deref(s.service).Effective.App}}
+	}
+
+	byRevision := func(a, b *api.Endpoints) int { return cmp.Compare(a.Meta.Revision, b.Meta.Revision) }
+
+	return slices.MaxFunc(s.endpoints, byRevision).Spec
+}
+
+// serviceIndex has the services and their endpoint slices. Only updates use it, and no request.
+type serviceIndex struct {
+	services  map[objectName]*api.Service
+	endpoints map[objectName]map[string]*api.Endpoints // by service and name of the slice
+	owners    map[objectName]objectName                // services by slice
+}
+
+func newServiceIndex() serviceIndex {
+	return serviceIndex{
+		services:  map[objectName]*api.Service{},
+		endpoints: map[objectName]map[string]*api.Endpoints{},
+		owners:    map[objectName]objectName{},
+	}
+}
+
+// find returns the objects of a service. Slices do not count while their service is missing.
+func (x serviceIndex) find(name objectName) serviceState {
+	s := serviceState{service: x.services[name]}
+	if s.service != nil {
+		for _, slice := range slices.Sorted(maps.Keys(x.endpoints[name])) {
+			s.endpoints = append(s.endpoints, x.endpoints[name][slice])
+		}
+	}
+
+	return s
+}
+
+// apply takes in the objects of a Change. It returns the previous state of each service that they affect.
+func (x serviceIndex) apply(
+	services map[string]*api.Service, endpoints map[string]*api.Endpoints,
+) map[objectName]serviceState {
+	previous := map[objectName]serviceState{}
+	remember := func(service objectName) {
+		if _, ok := previous[service]; !ok {
+			previous[service] = x.find(service)
+		}
+	}
+
+	for key, s := range services {
+		name := parseObjectName(key)
+		remember(name)
+
+		x.services[name] = s
+		if s == nil {
+			delete(x.services, name)
+		}
+	}
+
+	for key, e := range endpoints {
+		name := parseObjectName(key)
+		if owner, ok := x.owners[name]; ok {
+			remember(owner)
+			x.removeSlice(owner, name)
+		}
+
+		if e != nil {
+			owner := objectName{name.namespace, e.Spec.Service}
+			remember(owner)
+			x.addSlice(owner, name, e)
+		}
+	}
+
+	return previous
+}
+
+func (x serviceIndex) addSlice(owner, name objectName, e *api.Endpoints) {
+	if x.endpoints[owner] == nil {
+		x.endpoints[owner] = map[string]*api.Endpoints{}
+	}
+
+	x.endpoints[owner][name.name] = e
+	x.owners[name] = owner
+}
+
+func (x serviceIndex) removeSlice(owner, name objectName) {
+	delete(x.owners, name)
+	delete(x.endpoints[owner], name.name)
+
+	if len(x.endpoints[owner]) == 0 {
+		delete(x.endpoints, owner)
+	}
+}
+
+// parseObjectName parses "namespace/name".
+func parseObjectName(key string) objectName {
+	namespace, name, _ := strings.Cut(key, "/")
+	return objectName{namespace, name}
+}
