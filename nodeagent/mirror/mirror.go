@@ -78,15 +78,17 @@ func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
 func (m *Mirror[O]) Run(ctx context.Context) error {
 	m.saved = Snapshot[O]{}
 
-	saver := statefile.StartSaver[[]O](m.path, saveInterval, m.log)
+	saver := statefile.StartSaver[content](m.path, saveInterval, m.log)
 	defer saver.Close()
 
+	var encoder listEncoder[O]
 	var objects []O // sorted
 	changed := false
 	publish := func(revision int64) {
 		changed = false
 		all := slices.Clone(objects)
-		saver.Save(func() []O { return all })
+		encode := func() ([]byte, error) { return encoder.encode(all) }
+		saver.Save(func() content { return encode })
 
 		for _, f := range m.subscribers {
 			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})

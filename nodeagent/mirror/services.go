@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -38,7 +39,11 @@ type Services struct {
 	path   string
 	log    hclog.Logger
 	sinks  []ServiceSink
-	saver  *statefile.Saver[savedServices]
+	saver  *statefile.Saver[content]
+
+	// The encoders belong to the saver.
+	servicesEncoder  listEncoder[*api.Service]
+	endpointsEncoder listEncoder[*api.Endpoints]
 
 	mu       sync.Mutex
 	current  savedServices
@@ -72,7 +77,7 @@ func NewServices(c *client.Client, dir string, log hclog.Logger, sinks ...Servic
 func (s *Services) Run(ctx context.Context) error {
 	log := s.log.With("kind", api.Services.Plural)
 
-	s.saver = statefile.StartSaver[savedServices](s.path, servicesSaveInterval, log)
+	s.saver = statefile.StartSaver[content](s.path, servicesSaveInterval, log)
 	defer s.saver.Close()
 
 	if saved, ok := readSaved[savedServices](s.path, log); ok {
@@ -209,9 +214,17 @@ func (s *Services) releaseBookmark() {
 }
 
 // copyCurrent returns the next content of the file.
-func (s *Services) copyCurrent() savedServices {
+func (s *Services) copyCurrent() content {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return savedServices{Services: slices.Clone(s.current.Services), Endpoints: slices.Clone(s.current.Endpoints)}
+	saved := savedServices{Services: slices.Clone(s.current.Services), Endpoints: slices.Clone(s.current.Endpoints)}
+
+	return func() ([]byte, error) {
+		services, servicesErr := s.servicesEncoder.encode(saved.Services)
+		endpoints, endpointsErr := s.endpointsEncoder.encode(saved.Endpoints)
+		file := slices.Concat([]byte(`{"services":`), services, []byte(`,"endpoints":`), endpoints, []byte("}"))
+
+		return file, errors.Join(servicesErr, endpointsErr)
+	}
 }

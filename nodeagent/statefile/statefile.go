@@ -30,7 +30,7 @@ func Read[T any](path string) (value T, ok bool, err error) {
 // Write replaces a file atomically and durably. Only its owner can read it.
 // Calls for the same file must not overlap.
 func Write(path string, value any) error {
-	b, err := json.Marshal(value)
+	b, err := encode(value)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
@@ -38,6 +38,15 @@ func Write(path string, value any) error {
 	_ = atomicfile.RemoveLeftovers(path) // they only take space, and the next write tries again
 
 	return atomicfile.Write(path, b)
+}
+
+// encode trusts a value that encodes itself. json.Marshal would parse the result again.
+func encode(value any) ([]byte, error) {
+	if m, ok := value.(json.Marshaler); ok {
+		return m.MarshalJSON()
+	}
+
+	return json.Marshal(value)
 }
 
 // Remove deletes a file if it exists.

@@ -16,13 +16,15 @@ import (
 // clusterInterval is the time between two lookups of the cluster's addresses.
 const clusterInterval = 5 * time.Second
 
-// updateCluster lists the addresses to which no url of a rule may lead, if there is such a rule.
+// updateCluster lists the addresses to which no url of a rule may lead, if there is such a rule. It then
+// schedules the next lookup.
 func (m *Manager) updateCluster(ctx context.Context, in inputs) {
 	if m.cfg.Cluster == nil || time.Since(m.clusterAt) < clusterInterval || !hasURL(in.routesToServe()) {
 		return
 	}
 
 	m.clusterAt = time.Now()
+	time.AfterFunc(clusterInterval, m.wakeKeys.Notify)
 
 	if prefixes := resolveCluster(ctx, m.cfg.Cluster(), in.Cluster); !slices.Equal(prefixes, in.Cluster) {
 		m.change(func(in *inputs) { in.Cluster = prefixes })

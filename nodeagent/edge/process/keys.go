@@ -65,6 +65,17 @@ func selectSecrets[S routeSecret](routes map[string]*api.Route, all map[string]S
 	return selected
 }
 
+// areCurrent reports whether no route needs another secret.
+func areCurrent[S routeSecret](routes map[string]*api.Route, secrets map[string]S) bool {
+	for key, r := range routes {
+		if !secrets[key].isCurrent(r) {
+			return false
+		}
+	}
+
+	return true
+}
+
 // secretFile has one kind of secrets on disk, by route. The file exists exactly while the node serves routes,
 // so that of the key pairs also decides whether to start the edge after a reboot without servers.
 type secretFile[S routeSecret] struct {

@@ -170,8 +170,8 @@ func (m *Manager) Run(ctx context.Context) error {
 }
 
 // updateKeys fetches and saves the key pairs and the trust that the edge needs, and removes all others. It has its
-// own goroutine, so that a slow server or disk does not delay changes of endpoints. It is idle on a
-// node without routes.
+// own goroutine, so that a slow server or disk does not delay changes of endpoints. It is idle when all
+// of them are current.
 func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	m.mu.Lock()
 	in := m.in
@@ -199,7 +199,9 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 		})
 	}
 
-	return len(routes) == 0, errors.Join(slices.AppendSeq([]error{err}, maps.Values(errs))...)
+	isIdle = areCurrent(routes, pairs) && areCurrent(routes, trusted)
+
+	return isIdle, errors.Join(slices.AppendSeq([]error{err}, maps.Values(errs))...)
 }
 
 // updateEdge starts, updates or stops the edge. It is idle if no process runs or should run.
