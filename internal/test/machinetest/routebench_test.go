@@ -26,8 +26,8 @@ func BenchmarkOverheadRoutes(b *testing.B) {
 		maxRatio = 1.5
 	)
 
-	small := startRouteCluster(b, "few-routes", 10)
-	large := startRouteCluster(b, "many-routes", 2000)
+	small := startRouteCluster(b, "few", 10)
+	large := startRouteCluster(b, "many", 2000)
 
 	var few, many []float64
 
