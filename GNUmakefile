@@ -292,7 +292,8 @@ bench-databases: deps build images
 # What a workload pays for volumes, checks, DNS and routes, each beside its floor.
 .PHONY: bench-overhead
 bench-overhead: deps build images .cache/postgresql
-	$(LONG_TEST) -p 1 -v -run '^$$' -bench 'Overhead$(value RUN)' -benchtime 1x ./nodeagent/volume ./nodeagent/network/dns
+	$(LONG_TEST) -p 1 -v -run '^$$' -bench 'Overhead$(value RUN)' -benchtime 1x \
+		./nodeagent/volume ./nodeagent/network/dns ./internal/test/machinetest
 
 .PHONY: bench-peers
 bench-peers: deps build images ## Compare clusterd with Kubernetes (KUBERNETES=DIR ROUNDS=5 ROWS=scale,roll12)

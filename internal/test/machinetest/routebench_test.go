@@ -21,31 +21,12 @@ import (
 // BenchmarkOverheadRoutes compares the CPU time of agent and edge for one endpoint change in a cluster with 2,000
 // routes and services, and in one with 10.
 func BenchmarkOverheadRoutes(b *testing.B) {
-	const (
-		rounds   = 5
-		maxRatio = 1.5
-	)
-
 	small := startRouteCluster(b, "few", 10)
 	large := startRouteCluster(b, "many", 2000)
 
-	var few, many []float64
-
-	for b.Loop() {
-		for range rounds {
-			few = append(few, small.measureChange(b))
-			many = append(many, large.measureChange(b))
-		}
-	}
-
-	ratio := reportMedian(b, many, "cpu-ms/2000-routes") / reportMedian(b, few, "cpu-ms/10-routes")
-
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(ratio, "2000/10")
-
-	if ratio > maxRatio {
-		b.Errorf("a change costs %.2f times as much with 2,000 routes, want at most %v", ratio, maxRatio)
-	}
+	testkit.CompareWithFloor(b, "cpu-ms",
+		func() float64 { return small.measureChange(b) },
+		func() float64 { return large.measureChange(b) })
 }
 
 // routeCluster has one node, the apps blue and green, and the routes r0, r1 and so on, each with its own service.

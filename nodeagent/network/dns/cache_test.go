@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const (
@@ -388,7 +390,7 @@ func FuzzCache(f *testing.F) {
 
 // BenchmarkOverheadDNS compares the latency of a repeated outside name with that of a service's name.
 func BenchmarkOverheadDNS(b *testing.B) {
-	const rounds, queries = 5, 5000
+	const queries = 5000
 
 	s := start(b, serveUDP(b, func(w dns.ResponseWriter, q *dns.Msg) {
 		time.Sleep(upstreamDelay)
@@ -417,19 +419,7 @@ func BenchmarkOverheadDNS(b *testing.B) {
 		return float64(time.Since(startedAt).Microseconds()) / queries
 	}
 
-	var service, outside []float64
-	for b.Loop() {
-		for range rounds {
-			service = append(service, measure("web.shop.svc.cluster.local.", "10.96.0.10"))
-			outside = append(outside, measure("example.org.", "192.0.2.1"))
-		}
-	}
-
-	slices.Sort(service)
-	slices.Sort(outside)
-
-	middle := len(service) / 2
-	b.ReportMetric(service[middle], "service-µs")
-	b.ReportMetric(outside[middle], "outside-µs")
-	b.ReportMetric(outside[middle]/service[middle], "ratio")
+	testkit.CompareWithFloor(b, "µs",
+		func() float64 { return measure("web.shop.svc.cluster.local.", "10.96.0.10") },
+		func() float64 { return measure("example.org.", "192.0.2.1") })
 }
