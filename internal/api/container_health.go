@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -20,7 +21,7 @@ type Health struct {
 	GRPC        *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
 	FromImage   *bool             `json:"from_image,omitempty" doc:"true: runs the HEALTHCHECK of the image. The image then also has the defaults of interval, timeout, grace_period and threshold. The container does not start if its image has none."`
 	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to the only port, or to the one named http."`
-	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks." default:"2s"`
+	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to 2s. By default, an exec check slows down to 15s while it passes, once the pod has been ready for 30s, unless the container has a primary check."`
 	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed, unless it waits behind other connections that a healthy program keeps accepting." default:"1s"`
 	GracePeriod Duration          `json:"grace_period,omitempty" doc:"Time after a start in which failed checks do not cause a restart. A program that has not answered a check yet gets at least 5 minutes." default:"10s"`
 	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures until the container is not ready. After three times as many, it is restarted, except in stateful apps with several members, which need live for that." default:"3"`
@@ -184,39 +185,66 @@ const (
 	defaultCheckTimeout  Duration = "1s"
 )
 
+// steadyExecInterval is the default interval of a command that keeps passing. Starting a process in a container takes
+// many times the CPU of an HTTP request.
+const steadyExecInterval = 15 * time.Second
+
 // defaultPrimaryInterval is short, because clients wait for the check after each failover.
 const defaultPrimaryInterval Duration = "1s"
 
 // withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
-// only the node knows the image.
+// only the node knows the image. Intervals stay empty if a check slows down, which a declared interval would prevent.
 func (h Health) withDefaults() *Health {
+	interval := defaultCheckInterval
+
+	// Failovers and rollouts of an app with a primary act on the readiness of its members, which must be fresh.
+	if h.Primary == nil && slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
+		interval = ""
+	}
+
+	interval = cmp.Or(h.Interval, interval)
+
 	if !Deref(h.FromImage) {
-		h.Interval = cmp.Or(h.Interval, defaultCheckInterval)
+		h.Interval = interval
 		h.Timeout = cmp.Or(h.Timeout, defaultCheckTimeout)
 		h.GracePeriod = cmp.Or(h.GracePeriod, "10s")
 		h.Threshold = or(h.Threshold, 3)
 	}
 
-	h.Start = h.Start.withDefaults(h, 30)
-	h.Ready = h.Ready.withDefaults(h, 3)
-	h.Live = h.Live.withDefaults(h, 3)
-	h.Primary = h.Primary.withDefaults(Health{Port: h.Port, Interval: defaultPrimaryInterval, Timeout: h.Timeout}, 3)
+	h.Start = h.Start.withDefaults(h, interval, 30)
+	h.Ready = h.Ready.withDefaults(h, interval, 3)
+	h.Live = h.Live.withDefaults(h, interval, 3)
+	h.Primary = h.Primary.withDefaults(h, defaultPrimaryInterval, 3)
 
 	return &h
 }
 
-func (c *Check) withDefaults(health Health, threshold int) *Check {
+func (c *Check) withDefaults(health Health, interval Duration, threshold int) *Check {
 	if c == nil {
 		return nil
 	}
 
 	in := *c
 	in.Port = cmp.Or(in.Port, health.Port)
-	in.Interval = cmp.Or(in.Interval, health.Interval, defaultCheckInterval)
+	in.Interval = cmp.Or(in.Interval, interval)
 	in.Timeout = cmp.Or(in.Timeout, health.Timeout, defaultCheckTimeout)
 	in.Threshold = or(in.Threshold, threshold)
 
 	return &in
+}
+
+// slowsDown reports whether the check is a command without an interval.
+func (c Check) slowsDown() bool { return len(c.Exec) > 0 && c.Interval == "" }
+
+// Intervals returns the time between two runs of an effective check: normally, and while it keeps passing in a pod
+// that has been ready for a while. They differ only for a command without an interval.
+func (c Check) Intervals() (normal, steady time.Duration) {
+	normal = cmp.Or(c.Interval, defaultCheckInterval).D()
+	if c.slowsDown() {
+		return normal, steadyExecInterval
+	}
+
+	return normal, normal
 }
 
 // Readiness returns the check that decides whether the container gets requests, or nil if a

@@ -3,6 +3,8 @@ package api
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
+	"reflect"
 	"testing"
 )
 
@@ -49,5 +51,40 @@ func TestImageCheckKeepsItsTiming(t *testing.T) {
 
 	if health.Start.Interval != "2s" || health.Start.Timeout != "1s" {
 		t.Errorf("got the start check %+v, want an interval of 2s and a timeout of 1s", health.Start)
+	}
+}
+
+func TestCheckIntervals(t *testing.T) {
+	exec := []string{"true"}
+
+	for name, test := range map[string]struct {
+		health Health
+		want   string // normal and steady interval of the ready and the live check
+	}{
+		"request":          {Health{HTTP: "/"}, "2s 2s 2s 2s"},
+		"command":          {Health{Exec: exec}, "2s 15s 2s 15s"},
+		"both":             {Health{HTTP: "/", Live: &Check{Exec: exec}}, "2s 2s 2s 15s"},
+		"declared":         {Health{Exec: exec, Interval: "2s"}, "2s 2s 2s 2s"},
+		"inherited":        {Health{HTTP: "/", Interval: "5s", Live: &Check{Exec: exec}}, "5s 5s 5s 5s"},
+		"declared for one": {Health{Exec: exec, Ready: &Check{Exec: exec, Interval: "1m"}}, "1m0s 1m0s 2s 15s"},
+		"beside a primary": {Health{Exec: exec, Primary: &Check{Exec: exec}}, "2s 2s 2s 2s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			health := test.health.withDefaults()
+			ready, steadyReady := health.Readiness().Intervals()
+			live, steadyLive := health.Liveness().Intervals()
+
+			if got := fmt.Sprint(ready, steadyReady, live, steadyLive); got != test.want {
+				t.Errorf("got %s, want %s", got, test.want)
+			}
+
+			if again := health.withDefaults(); !reflect.DeepEqual(again, health) {
+				t.Errorf("got %+v after defaults were applied twice, want %+v", again, health)
+			}
+
+			if health.Primary != nil && health.Primary.Interval != "1s" {
+				t.Errorf("the primary check has the interval %q, want 1s", health.Primary.Interval)
+			}
+		})
 	}
 }

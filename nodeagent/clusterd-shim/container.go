@@ -208,7 +208,8 @@ func (s *containers) remove(id string) {
 	}
 }
 
-// recordingPublisher records events before it publishes them.
+// recordingPublisher records events before it publishes them. It drops those of commands: their caller waits for the
+// process itself, and each health check would wake containerd and the agent three more times.
 type recordingPublisher struct {
 	shim.Publisher
 
@@ -217,8 +218,14 @@ type recordingPublisher struct {
 
 func (p recordingPublisher) Publish(ctx context.Context, topic string, e events.Event) error {
 	switch e := e.(type) {
+	case *eventsapi.TaskExecAdded, *eventsapi.TaskExecStarted:
+		return nil
 	case *eventsapi.TaskExit:
-		if c := p.containers.get(e.ContainerID); c != nil && e.ID == e.ContainerID {
+		if e.ID != e.ContainerID {
+			return nil
+		}
+
+		if c := p.containers.get(e.ContainerID); c != nil {
 			c.recordExit(int(e.Pid), int(e.ExitStatus), e.ExitedAt.AsTime())
 		}
 	case *eventsapi.TaskOOM:

@@ -8,8 +8,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	eventsapi "github.com/containerd/containerd/api/events"
 	taskapi "github.com/containerd/containerd/api/runtime/task/v3"
 	tasktypes "github.com/containerd/containerd/api/types/task"
+	"github.com/containerd/containerd/v2/core/events"
+	"github.com/containerd/containerd/v2/pkg/shim"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
@@ -27,6 +30,37 @@ func (endedTask) Pids(context.Context, *taskapi.PidsRequest) (*taskapi.PidsRespo
 
 func (endedTask) State(context.Context, *taskapi.StateRequest) (*taskapi.StateResponse, error) {
 	return &taskapi.StateResponse{Status: tasktypes.Status_STOPPED}, nil
+}
+
+// countingPublisher counts the events that would reach containerd.
+type countingPublisher struct {
+	shim.Publisher
+
+	count int
+}
+
+func (p *countingPublisher) Publish(context.Context, string, events.Event) error {
+	p.count++
+	return nil
+}
+
+func TestEventsOfCommandsAreDropped(t *testing.T) {
+	for name, test := range map[string]struct {
+		event events.Event
+		want  int
+	}{
+		"command added":    {&eventsapi.TaskExecAdded{ContainerID: "main", ExecID: "check"}, 0},
+		"command started":  {&eventsapi.TaskExecStarted{ContainerID: "main", ExecID: "check"}, 0},
+		"command exited":   {&eventsapi.TaskExit{ContainerID: "main", ID: "check"}, 0},
+		"container exited": {&eventsapi.TaskExit{ContainerID: "main", ID: "main"}, 1},
+	} {
+		next := &countingPublisher{}
+
+		err := recordingPublisher{next, &containers{}}.Publish(t.Context(), "", test.event)
+		if err != nil || next.count != test.want {
+			t.Errorf("%s: got %d events (%v), want %d", name, next.count, err, test.want)
+		}
+	}
 }
 
 func TestEndIsReportedAfterItIsRecorded(t *testing.T) {

@@ -2,6 +2,7 @@ package hollow_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,131 @@ func TestExecCheck(t *testing.T) {
 			t.Errorf("events are\n%s\nwant one about 9 failed health checks", got)
 		}
 	})
+}
+
+// withDefaultHealth gives the main container a health check with the defaults of the API.
+func withDefaultHealth(h api.Health) func(*api.PodSpec) {
+	var app api.AppSpec
+	app.Health = &h
+
+	return func(s *api.PodSpec) { s.Health = app.WithDefaults().Health }
+}
+
+// measureUntil returns after how long each of the pods has first met a condition.
+func (c *cluster) measureUntil(names []string, isMet func(api.PodStatus) bool) (took []time.Duration) {
+	c.Helper()
+
+	names = slices.Clone(names)
+
+	for start := time.Now(); len(names) > 0; {
+		if time.Since(start) > time.Minute {
+			c.Fatalf("%v have not met the condition after a minute", names)
+		}
+
+		c.after(500 * time.Millisecond)
+
+		names = slices.DeleteFunc(names, func(name string) bool {
+			if !isMet(c.get(name).Status) {
+				return false
+			}
+
+			took = append(took, time.Since(start))
+
+			return true
+		})
+	}
+
+	return took
+}
+
+// A default exec check slows down only while nothing waits for it, and then each pod has its own slot.
+func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
+	const (
+		second = time.Second
+		pods   = 12
+	)
+
+	command := []string{"true"}
+	plain := api.Health{Exec: command}
+	live := api.Health{HTTP: "/", Live: &api.Check{Exec: command}}
+	declared := api.Health{Exec: command, Interval: "2s"}
+	primary := api.Health{Exec: command, Primary: &api.Check{Exec: command}}
+
+	isUnready := func(st api.PodStatus) bool { return !st.Ready }
+	isRestarted := func(st api.PodStatus) bool { return st.Restarts() > 0 }
+
+	for name, test := range map[string]struct {
+		health   api.Health
+		readyFor time.Duration
+		effect   func(api.PodStatus) bool
+		most     time.Duration
+		isSlow   bool
+	}{
+		"new pod":          {plain, 29 * second, isUnready, 6 * second, false},
+		"steady pod":       {plain, time.Minute, isUnready, 19 * second, true},
+		"restart":          {plain, time.Minute, isRestarted, 33 * second, true},
+		"live check":       {live, time.Minute, isRestarted, 21 * second, true},
+		"declared":         {declared, time.Minute, isUnready, 6 * second, false},
+		"beside a primary": {primary, time.Minute, isUnready, 6 * second, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(c *cluster) {
+				var names []string
+
+				for i := range pods {
+					names = append(names, fmt.Sprint("web-", i))
+					c.create(names[i], withDefaultHealth(test.health))
+				}
+
+				c.after(test.readyFor)
+
+				for _, name := range names {
+					c.rt.SetCommands(c.mainID(name), 1)
+				}
+
+				took := c.measureUntil(names, test.effect)
+
+				// Twelve random slots lie within a second in less than one of ten billion runs.
+				if isSpread := took[pods-1]-took[0] > second/2; took[pods-1] > test.most || isSpread != test.isSlow {
+					c.Errorf("took %v, want at most %s, and spread: %t", took, test.most, test.isSlow)
+				}
+			})
+		})
+	}
+}
+
+// After a failure or a restart, a pod is found ready as soon as a new one, and has to prove itself again.
+func TestDefaultExecCheckIsFastAfterAFailure(t *testing.T) {
+	isReady := func(st api.PodStatus) bool { return st.Ready }
+
+	for name, failsFor := range map[string]time.Duration{"not ready": time.Second, "restarted": 20 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(c *cluster) {
+				web := []string{"web-1"}
+
+				c.create("web-1", withDefaultHealth(api.Health{Exec: []string{"true"}}))
+				c.after(time.Minute)
+
+				for round := range 3 {
+					c.rt.SetCommands(c.mainID("web-1"), 1)
+
+					took := c.measureUntil(web, func(st api.PodStatus) bool { return !st.Ready })
+					if round > 0 && took[0] > 6500*time.Millisecond {
+						c.Errorf("round %d: not ready after %s, want three checks of 2s", round, took[0])
+					}
+
+					c.after(failsFor)
+					c.rt.SetCommands(c.mainID("web-1"), 0)
+
+					if took := c.measureUntil(web, isReady); took[0] > 2*time.Second {
+						c.Errorf("round %d: ready after %s, want at most 2s", round, took[0])
+					}
+
+					c.after(5 * time.Second)
+				}
+			})
+		})
+	}
 }
 
 // The check of the image has the image's timing. A run keeps it, although its tag has moved to an image without one

@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -154,7 +156,8 @@ type PrimaryRecord struct {
 }
 
 func intervalsSince(c *api.Check, at, startedAt time.Time) int {
-	return 1 + int(at.Sub(startedAt)/max(c.Interval.D(), time.Millisecond))
+	interval, _ := c.Intervals()
+	return 1 + int(at.Sub(startedAt)/max(interval, time.Millisecond))
 }
 
 // hasStarted reports whether the start check of the current run has passed, if any.
@@ -165,6 +168,18 @@ func (c ContainerRecord) hasStarted(h *api.Health) bool {
 // isAwaited reports whether the readiness of the container waits for a check of a kind.
 func (c ContainerRecord) isAwaited(kind string) bool {
 	return kind == checkStart || (kind != checkLive && kind != CheckPrimary && !c.Healthy)
+}
+
+// isPassing reports whether the last check of a kind has passed, for the kinds that judge a started container.
+func (c ContainerRecord) isPassing(kind string) bool {
+	switch kind {
+	case checkHealth, checkReady:
+		return c.Ready.Passed
+	case checkLive:
+		return c.Live.Passed
+	}
+
+	return false
 }
 
 // IsEarlyCheck reports whether a check is one of the first, whose failure does not count because most
@@ -346,8 +361,12 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			continue
 		}
 
+		delay, steadyInterval := check.Intervals()
+		if steadyInterval > delay && c.isPassing(kind) && p.wasSteady(r, state.LastAt) {
+			delay += untilSlot(p.pod.Meta.UID+CheckKey(name, kind), state.LastAt.Add(delay), steadyInterval)
+		}
+
 		// Only checks that the pod's readiness waits for run more often than declared.
-		delay := check.Interval.D()
 		if c.isAwaited(kind) {
 			delay = state.startupDelay(delay)
 		}
@@ -364,6 +383,26 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 
 		p.addSteps(Step{Action: RunCheck, Container: name, Attempt: c.Attempt, Arg: kind})
 	}
+}
+
+// steadyAfter is how long a pod must be ready until its checks may slow down. Rollouts judge a new pod in that time:
+// it covers the default of update.healthy_for and its usual values.
+const steadyAfter = 30 * time.Second
+
+// wasSteady reports whether, at a time, the pod had been ready and a run had lasted for steadyAfter.
+func (s *state) wasSteady(r runtime.Status, at time.Time) bool {
+	status := s.record.Status
+	return status.Ready && min(at.Sub(status.ReadyAt), at.Sub(r.StartedAt)) >= steadyAfter
+}
+
+// untilSlot returns the time from at until the next slot of a check. Slots repeat with the interval, at an offset
+// that depends on the key. So pods that have started together, or whose agent has, are not checked together.
+func untilSlot(key string, at time.Time, interval time.Duration) time.Duration {
+	sum := sha256.Sum256([]byte(key))
+	offset := time.Duration(binary.BigEndian.Uint64(sum[:]) % uint64(interval))
+	slot := at.Truncate(interval).Add(offset)
+
+	return (slot.Sub(at) + interval) % interval
 }
 
 // CheckState is when this agent has run the checks of one kind.

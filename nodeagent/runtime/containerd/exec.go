@@ -5,6 +5,7 @@ package containerd
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -102,7 +103,7 @@ func newCommand(ctx context.Context, c client.Container, args []string, streams 
 		return nil, runtime.ErrNotRunning
 	}
 
-	spec, err := c.Spec(ctx)
+	spec, err := readExecSpec(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -116,6 +117,26 @@ func newCommand(ctx context.Context, c client.Container, args []string, streams 
 	}
 
 	return cmd, nil
+}
+
+// readExecSpec returns the process and the mounts of a container's spec. Unlike Container.Spec, it does not ask
+// containerd again, and skips the seccomp profile, which is most of the spec.
+func readExecSpec(ctx context.Context, c client.Container) (*specs.Spec, error) {
+	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
+	if err != nil {
+		return nil, err
+	}
+
+	var spec struct {
+		Process *specs.Process `json:"process"`
+		Mounts  []specs.Mount  `json:"mounts"`
+	}
+
+	if err := json.Unmarshal(info.Spec.GetValue(), &spec); err != nil {
+		return nil, fmt.Errorf("read its spec: %w", err)
+	}
+
+	return &specs.Spec{Process: spec.Process, Mounts: spec.Mounts}, nil
 }
 
 func (c *execCommand) containerPID() int { return int(c.task.Pid()) }
@@ -242,6 +263,12 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 
+	// Without an error the process has exited, and a kill would only cost two requests.
+	var options []client.ProcessDeleteOpts
+	if err != nil {
+		options = append(options, client.WithProcessKill)
+	}
+
 	switch {
 	case c.usesInit && err != nil && c.streams.KeepBackground:
 		stopInit(ctx, c.process, command.HangUpTimeout)
@@ -253,7 +280,7 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 		err = &runtime.MissingProgramError{Err: err}
 	}
 
-	_, deleteErr := c.process.Delete(ctx, client.WithProcessKill)
+	_, deleteErr := c.process.Delete(ctx, options...)
 	if err != nil || errdefs.IsNotFound(deleteErr) {
 		return err
 	}
