@@ -21,7 +21,7 @@ type Health struct {
 	GRPC        *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
 	FromImage   *bool             `json:"from_image,omitempty" doc:"true: runs the HEALTHCHECK of the image. The image then also has the defaults of interval, timeout, grace_period and threshold. The container does not start if its image has none."`
 	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to the only port, or to the one named http."`
-	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to 2s. By default, an exec check slows down to 15s while it passes, once the pod has been ready for 30s, unless the container has a primary check."`
+	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to 2s. By default, an exec check slows down to 15s while it passes, once the pod has been ready for 30s, except in stateful apps."`
 	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed, unless it waits behind other connections that a healthy program keeps accepting." default:"1s"`
 	GracePeriod Duration          `json:"grace_period,omitempty" doc:"Time after a start in which failed checks do not cause a restart. A program that has not answered a check yet gets at least 5 minutes." default:"10s"`
 	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures until the container is not ready. After three times as many, it is restarted, except in stateful apps with several members, which need live for that." default:"3"`
@@ -196,9 +196,7 @@ const defaultPrimaryInterval Duration = "1s"
 // only the node knows the image. Intervals stay empty if a check slows down, which a declared interval would prevent.
 func (h Health) withDefaults() *Health {
 	interval := defaultCheckInterval
-
-	// Failovers and rollouts of an app with a primary act on the readiness of its members, which must be fresh.
-	if h.Primary == nil && slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
+	if slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
 		interval = ""
 	}
 

@@ -67,7 +67,7 @@ func TestCheckIntervals(t *testing.T) {
 		"declared":         {Health{Exec: exec, Interval: "2s"}, "2s 2s 2s 2s"},
 		"inherited":        {Health{HTTP: "/", Interval: "5s", Live: &Check{Exec: exec}}, "5s 5s 5s 5s"},
 		"declared for one": {Health{Exec: exec, Ready: &Check{Exec: exec, Interval: "1m"}}, "1m0s 1m0s 2s 15s"},
-		"beside a primary": {Health{Exec: exec, Primary: &Check{Exec: exec}}, "2s 2s 2s 2s"},
+		"beside a primary": {Health{Exec: exec, Primary: &Check{Exec: exec}}, "2s 15s 2s 15s"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			health := test.health.withDefaults()

@@ -104,10 +104,7 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 // can happen if the rule has got another service since then, or the service another app.
 func (s *sender) canForgeIdentity(b *backend) bool {
 	app := api.Deref(b.app.Load())
-	isOfRule := slices.ContainsFunc(s.match.rule.services, func(own share) bool { return own.backend == b.backendKey })
-	isAsAdmitted := isOfRule && app.since <= s.req.table.version
-
-	if isAsAdmitted || app.target.App == "" {
+	if app.target.App == "" || s.wasAdmittedFor(b, app) {
 		return false
 	}
 
@@ -120,6 +117,18 @@ func (s *sender) canForgeIdentity(b *backend) bool {
 	}
 
 	return false
+}
+
+// wasAdmittedFor reports whether the route of the request led to an app when the request arrived.
+func (s *sender) wasAdmittedFor(b *backend, app backendApp) bool {
+	route := s.match.route
+	if s.req.table.hasIdentity[route.namespace] {
+		return slices.Contains(route.apps, app.target.App)
+	}
+
+	isOfRule := slices.ContainsFunc(s.match.rule.services, func(own share) bool { return own.backend == b.backendKey })
+
+	return isOfRule && app.since <= s.req.table.version
 }
 
 // tryPod makes one attempt with the pod that was picked last.

@@ -120,3 +120,20 @@ func TestWaitingRequestSurvivesTheFirstLoginForItsApp(t *testing.T) {
 	f.setRoute("wiki", `"service": "web", "defaults": {"auth": {"service": "sso", "headers": ["X-User"]}}`)
 	f.check("the response", finish(), "200")
 }
+
+// An update stores its table before the backends get their new pods.
+func TestForgedIdentityDoesNotReachThePreviousAppOfAService(t *testing.T) {
+	f := start(t)
+	f.startService("web", echo)
+	f.startService("admin", echo)
+	f.setRoute("shop", `"service": "web"`)
+	f.setRoute("wiki", `"service": "admin", "defaults": {"auth": {"service": "sso", "headers": ["X-User"]}}`)
+
+	for _, b := range f.proxy.table.Load().backendsOf[objectName{"team", "web"}] {
+		previous := *b.app.Load()
+		previous.target.App = "admin"
+		b.app.Store(&previous)
+	}
+
+	f.expect("GET / | X-User: root -> 503 | Clusterd-Error: route_changed")
+}

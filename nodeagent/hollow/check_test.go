@@ -104,7 +104,6 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 	plain := api.Health{Exec: command}
 	live := api.Health{HTTP: "/", Live: &api.Check{Exec: command}}
 	declared := api.Health{Exec: command, Interval: "2s"}
-	primary := api.Health{Exec: command, Primary: &api.Check{Exec: command}}
 
 	isUnready := func(st api.PodStatus) bool { return !st.Ready }
 	isRestarted := func(st api.PodStatus) bool { return st.Restarts() > 0 }
@@ -116,12 +115,12 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 		most     time.Duration
 		isSlow   bool
 	}{
-		"new pod":          {plain, 29 * second, isUnready, 6 * second, false},
-		"steady pod":       {plain, time.Minute, isUnready, 19 * second, true},
-		"restart":          {plain, time.Minute, isRestarted, 33 * second, true},
-		"live check":       {live, time.Minute, isRestarted, 21 * second, true},
-		"declared":         {declared, time.Minute, isUnready, 6 * second, false},
-		"beside a primary": {primary, time.Minute, isUnready, 6 * second, false},
+		"new pod":    {plain, 29 * second, isUnready, 6 * second, false},
+		"steady pod": {plain, time.Minute, isUnready, 19 * second, true},
+		"restart":    {plain, time.Minute, isRestarted, 33 * second, true},
+		"live check": {live, time.Minute, isRestarted, 21 * second, true},
+		"declared":   {declared, time.Minute, isUnready, 6 * second, false},
+		"stateful":   {plain, time.Minute, isUnready, 6 * second, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(c *cluster) {
@@ -129,7 +128,13 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 
 				for i := range pods {
 					names = append(names, fmt.Sprint("web-", i))
-					c.create(names[i], withDefaultHealth(test.health))
+					c.create(names[i], func(s *api.PodSpec) {
+						withDefaultHealth(test.health)(s)
+
+						if name == "stateful" {
+							s.Ordinal = &i
+						}
+					})
 				}
 
 				c.after(test.readyFor)

@@ -102,7 +102,11 @@ func compareWithDirectory(b *testing.B, disk string) {
 	row("sequential-read", "ms", place.readFile)
 	row("sequential-write", "ms", place.writeFile)
 	row("overwrite", "µs", func(p place) float64 { return p.commit(p.file(), 0, 8<<10, unix.Fdatasync) })
-	row("append", "µs", func(p place) float64 { return p.commit(p.dir+"/"+rand.Text(), os.O_CREATE, 4<<10, unix.Fsync) })
+	row(
+		"append",
+		"µs",
+		func(p place) float64 { return p.commit(p.dir+"/"+rand.Text(), os.O_CREATE, 4<<10, unix.Fsync) },
+	)
 	row("pgbench-cold-selects", "µs", func(p place) float64 { return p.runPgbench("select-only", p.dropCaches) })
 	row("pgbench-warm-updates", "µs", func(p place) float64 { return p.runPgbench("tpcb-like", p.readDatabase) })
 }

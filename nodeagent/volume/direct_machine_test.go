@@ -235,6 +235,10 @@ func TestBusyVolumeSettles(t *testing.T) {
 
 		return settled == 5
 	})
+
+	if limit, err := os.ReadFile(queueFile(device.Name(), "discard_max_bytes")); string(limit) != "0\n" {
+		t.Errorf("got the limit %q (%v) for discards, want that they stay disabled", limit, err)
+	}
 }
 
 // commitKinds are the ways in which databases commit. Each writes a record at an offset of an empty file, or of one
@@ -259,7 +263,9 @@ func TestCommitsSurvivePowerCuts(t *testing.T) {
 	n.volume("data", "64Mi")
 
 	record := allocateAligned(t, recordSize)
-	mount := func() string { return n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"] }
+	mount := func() string {
+		return n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"]
+	}
 
 	cuts := len(commitKinds)
 	if testkit.IsLong {
@@ -315,4 +321,3 @@ func TestCommitsSurvivePowerCuts(t *testing.T) {
 		}
 	}
 }
-

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // BenchmarkOverheadChecks compares the CPU of two idle nodes with 20 pods each: one with exec checks, and one with
@@ -78,7 +80,7 @@ resource "clusterd_app" %[1]q {
 
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(float64(runs)/(rounds*window).Seconds(), "exec-checks/s")
-	b.ReportMetric(reportMedian(b, cost, "exec-%core")/reportMedian(b, floor, "http-%core"), "ratio")
+	b.ReportMetric(testkit.ReportMedian(b, cost, "%core")/testkit.ReportMedian(b, floor, "floor-%core"), "ratio")
 }
 
 // countCheckRuns returns how often the checks of the app exec have run.

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -144,7 +142,7 @@ func (r routeCluster) measureChange(b *testing.B) float64 {
 		interval = 250 * time.Millisecond
 	)
 
-	before := r.readCPU(b)
+	before := sumCPU(r.daemons)
 
 	for i := range changes {
 		app := []string{"green", "blue"}[i%2]
@@ -153,18 +151,5 @@ func (r routeCluster) measureChange(b *testing.B) float64 {
 		r.waitForApp(b, "r0", app)
 	}
 
-	return (r.readCPU(b) - before).Seconds() * 1000 / changes
-}
-
-func (r routeCluster) readCPU(b *testing.B) (total time.Duration) {
-	for _, pid := range r.daemons {
-		var used unix.Timespec
-		if err := unix.ClockGettime(int32(^pid<<3|2), &used); err != nil { // the ID from clock_getcpuclockid(3)
-			b.Fatal(err)
-		}
-
-		total += time.Duration(used.Nano())
-	}
-
-	return total
+	return (sumCPU(r.daemons) - before).Seconds() * 1000 / changes
 }

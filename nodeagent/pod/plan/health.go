@@ -389,10 +389,13 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 // it covers the default of update.healthy_for and its usual values.
 const steadyAfter = 30 * time.Second
 
-// wasSteady reports whether, at a time, the pod had been ready and a run had lasted for steadyAfter.
+// wasSteady reports whether, at a time, the pod had been ready and a run had lasted for steadyAfter. A member
+// of a stateful app is never steady, because failovers, updates and drains count the ready members.
 func (s *state) wasSteady(r runtime.Status, at time.Time) bool {
 	status := s.record.Status
-	return status.Ready && min(at.Sub(status.ReadyAt), at.Sub(r.StartedAt)) >= steadyAfter
+	readyFor := min(at.Sub(status.ReadyAt), at.Sub(r.StartedAt))
+
+	return s.pod.Spec.Ordinal == nil && status.Ready && readyFor >= steadyAfter
 }
 
 // untilSlot returns the time from at until the next slot of a check. Slots repeat with the interval, at an offset

@@ -36,9 +36,23 @@ func (d Device) drain() {
 	}
 	defer loop.Close()
 
-	if settings, err := unix.IoctlLoopGetStatus64(int(loop.Fd())); err == nil {
-		_ = unix.IoctlLoopSetStatus64(int(loop.Fd()), settings)
+	settings, settingsErr := unix.IoctlLoopGetStatus64(int(loop.Fd()))
+	discardLimit, limitErr := os.ReadFile(d.attribute(discardLimitAttribute))
+
+	if settingsErr != nil || limitErr != nil {
+		return
 	}
+
+	_ = unix.IoctlLoopSetStatus64(int(loop.Fd()), settings)
+	_ = os.WriteFile(d.attribute(discardLimitAttribute), discardLimit, 0) // Linux 6.1 has reset it
+}
+
+// discardLimitAttribute is 0 for a volume, whose discards would become holes in its file.
+const discardLimitAttribute = "queue/discard_max_bytes"
+
+// attribute returns the path of an attribute in sysfs.
+func (d Device) attribute(name string) string {
+	return filepath.Join("/sys/block", filepath.Base(string(d)), name)
 }
 
 // identity changes when a device gets another file or size.
@@ -63,7 +77,7 @@ func (d Device) identify() (identity, error) {
 
 // readNumbers returns the first count numbers of an attribute in sysfs.
 func (d Device) readNumbers(attribute string, count int) ([]uint64, error) {
-	path := filepath.Join("/sys/block", filepath.Base(string(d)), attribute)
+	path := d.attribute(attribute)
 
 	text, err := os.ReadFile(path)
 	if err != nil {
