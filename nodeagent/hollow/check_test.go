@@ -109,18 +109,19 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 	isRestarted := func(st api.PodStatus) bool { return st.Restarts() > 0 }
 
 	for name, test := range map[string]struct {
-		health   api.Health
-		readyFor time.Duration
-		effect   func(api.PodStatus) bool
-		most     time.Duration
-		isSlow   bool
+		health     api.Health
+		readyFor   time.Duration
+		effect     func(api.PodStatus) bool
+		most       time.Duration
+		isSlow     bool
+		isStateful bool
 	}{
-		"new pod":    {plain, 29 * second, isUnready, 6 * second, false},
-		"steady pod": {plain, time.Minute, isUnready, 19 * second, true},
-		"restart":    {plain, time.Minute, isRestarted, 33 * second, true},
-		"live check": {live, time.Minute, isRestarted, 21 * second, true},
-		"declared":   {declared, time.Minute, isUnready, 6 * second, false},
-		"stateful":   {plain, time.Minute, isUnready, 6 * second, false},
+		"new pod":    {plain, 29 * second, isUnready, 6 * second, false, false},
+		"steady pod": {plain, time.Minute, isUnready, 19 * second, true, false},
+		"restart":    {plain, time.Minute, isRestarted, 33 * second, true, false},
+		"live check": {live, time.Minute, isRestarted, 21 * second, true, false},
+		"declared":   {declared, time.Minute, isUnready, 6 * second, false, false},
+		"stateful":   {plain, time.Minute, isUnready, 6 * second, false, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(c *cluster) {
@@ -131,7 +132,7 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 					c.create(names[i], func(s *api.PodSpec) {
 						withDefaultHealth(test.health)(s)
 
-						if name == "stateful" {
+						if test.isStateful {
 							s.Ordinal = &i
 						}
 					})
@@ -154,7 +155,7 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 	}
 }
 
-// After a failure or a restart, a pod is found ready as soon as a new one, and has to prove itself again.
+// After a failure or a restart, a pod has to prove itself again, at the normal interval.
 func TestDefaultExecCheckIsFastAfterAFailure(t *testing.T) {
 	isReady := func(st api.PodStatus) bool { return st.Ready }
 

@@ -186,7 +186,7 @@ func (c *cluster) create(name string, change func(*api.PodSpec)) {
 		change(&p.Spec)
 	}
 
-	if h := p.Spec.Health; h != nil && h.FromImage == nil && h.Threshold == nil {
+	if h := p.Spec.Health; h != nil && h.FromImage == nil && h.Threshold == nil { // it lacks the defaults of the API
 		h.Interval = "2s"
 		h.Timeout = "1s"
 		h.GracePeriod = "10s"

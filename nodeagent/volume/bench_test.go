@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"math"
 	mathrand "math/rand/v2"
 	"os"
 	"os/exec"
@@ -89,26 +90,24 @@ func compareWithDirectory(b *testing.B, disk string) {
 		place{B: b, dir: dir}.writeFile()
 	}
 
-	row := func(name, unit string, measure func(place) float64) {
+	row := func(name, unit string, maxRatio float64, measure func(place) float64) {
 		b.Run(name, func(b *testing.B) {
-			testkit.CompareWithFloor(b, unit,
+			testkit.CompareWithFloor(b, unit, maxRatio,
 				func() float64 { return measure(place{B: b, dir: directory}) },
 				func() float64 { return measure(place{B: b, dir: volume, image: n.image(copiedID)}) })
 		})
 	}
 
-	row("random-reads", "µs", place.readRandomly)
-	row("page-cache", "MiB", place.measurePageCache)
-	row("sequential-read", "ms", place.readFile)
-	row("sequential-write", "ms", place.writeFile)
-	row("overwrite", "µs", func(p place) float64 { return p.commit(p.file(), 0, 8<<10, unix.Fdatasync) })
-	row(
-		"append",
-		"µs",
-		func(p place) float64 { return p.commit(p.dir+"/"+rand.Text(), os.O_CREATE, 4<<10, unix.Fsync) },
-	)
-	row("pgbench-cold-selects", "µs", func(p place) float64 { return p.runPgbench("select-only", p.dropCaches) })
-	row("pgbench-warm-updates", "µs", func(p place) float64 { return p.runPgbench("tpcb-like", p.readDatabase) })
+	unlimited := math.Inf(1) // see decision 46 for commits
+
+	row("random-reads", "µs", 1.5, place.readRandomly)
+	row("page-cache", "MiB", 1.1, place.measurePageCache)
+	row("sequential-read", "ms", unlimited, place.readFile)
+	row("sequential-write", "ms", unlimited, place.writeFile)
+	row("overwrite", "µs", unlimited, func(p place) float64 { return p.commit(p.file(), 8<<10, unix.Fdatasync) })
+	row("append", "µs", unlimited, func(p place) float64 { return p.commit(p.dir+"/"+rand.Text(), 4<<10, unix.Fsync) })
+	row("pgbench-cold-selects", "µs", 1.5, func(p place) float64 { return p.runPgbench("select-only", p.dropCaches) })
+	row("pgbench-updates", "µs", unlimited, func(p place) float64 { return p.runPgbench("tpcb-like", p.readDatabase) })
 }
 
 func (p place) file() string { return filepath.Join(p.dir, "file") }
@@ -215,10 +214,10 @@ func (p place) readRandomly() float64 {
 }
 
 // commit returns the microseconds per synced write, with one client.
-func (p place) commit(path string, flags, size int, sync func(fd int) error) float64 {
+func (p place) commit(path string, size int, sync func(fd int) error) float64 {
 	p.dropCaches()
 
-	file, err := os.OpenFile(path, os.O_WRONLY|flags, 0o600)
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	must(p, err)
 
 	defer file.Close()

@@ -78,9 +78,8 @@ resource "clusterd_app" %[1]q {
 		}
 	}
 
-	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(float64(runs)/(rounds*window).Seconds(), "exec-checks/s")
-	b.ReportMetric(testkit.ReportMedian(b, cost, "%core")/testkit.ReportMedian(b, floor, "floor-%core"), "ratio")
+	testkit.ReportRatio(b, "%core", 5, floor, cost)
 }
 
 // countCheckRuns returns how often the checks of the app exec have run.

@@ -22,7 +22,7 @@ func BenchmarkOverheadRoutes(b *testing.B) {
 	small := startRouteCluster(b, "few", 10)
 	large := startRouteCluster(b, "many", 2000)
 
-	testkit.CompareWithFloor(b, "cpu-ms",
+	testkit.CompareWithFloor(b, "cpu-ms", 1.5,
 		func() float64 { return small.measureChange(b) },
 		func() float64 { return large.measureChange(b) })
 }

@@ -16,8 +16,9 @@ func ReportMedian(b *testing.B, values []float64, unit string) float64 {
 }
 
 // CompareWithFloor measures a floor and a subject five times each, and lets them take turns to go first. Both return
-// a cost, so less is better. It reports their medians, and the subject's divided by the floor's.
-func CompareWithFloor(b *testing.B, unit string, floor, subject func() float64) {
+// a cost, so less is better. It reports their medians, and the subject's divided by the floor's, which must be at most
+// maxRatio.
+func CompareWithFloor(b *testing.B, unit string, maxRatio float64, floor, subject func() float64) {
 	const rounds = 5
 
 	var floors, subjects []float64
@@ -32,6 +33,17 @@ func CompareWithFloor(b *testing.B, unit string, floor, subject func() float64) 
 		}
 	}
 
+	ReportRatio(b, unit, maxRatio, floors, subjects)
+}
+
+// ReportRatio is CompareWithFloor for costs that were measured already.
+func ReportRatio(b *testing.B, unit string, maxRatio float64, floors, subjects []float64) {
+	ratio := ReportMedian(b, subjects, unit) / ReportMedian(b, floors, "floor-"+unit)
+
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(ReportMedian(b, subjects, unit)/ReportMedian(b, floors, "floor-"+unit), "ratio")
+	b.ReportMetric(ratio, "ratio")
+
+	if ratio > maxRatio {
+		b.Errorf("got %.2f times the cost of the floor, want at most %v", ratio, maxRatio)
+	}
 }

@@ -419,7 +419,7 @@ func BenchmarkOverheadDNS(b *testing.B) {
 		return float64(time.Since(startedAt).Microseconds()) / queries
 	}
 
-	testkit.CompareWithFloor(b, "µs",
+	testkit.CompareWithFloor(b, "µs", 2,
 		func() float64 { return measure("web.shop.svc.cluster.local.", "10.96.0.10") },
 		func() float64 { return measure("example.org.", "192.0.2.1") })
 }

@@ -329,17 +329,22 @@ func (t *Tracker) isIdle() bool {
 // catchIdleMoment drains the device, and reports whether it was idle meanwhile. The kernel does not promise the
 // drain, so only the counts are proof.
 func (t *Tracker) catchIdleMoment() (wasIdle bool) {
-	var isDrained atomic.Bool
+	const limit = 10 * time.Second // for a disk that hangs
+
+	drained := make(chan struct{}, 1)
 
 	go func() {
 		t.device.drain()
-		isDrained.Store(true)
+
+		drained <- struct{}{}
 	}()
 
-	for !isDrained.Load() {
-		wasIdle = wasIdle || t.isIdle()
+	for deadline := time.Now().Add(limit); !wasIdle && len(drained) == 0 && time.Now().Before(deadline); {
 		_ = unix.Nanosleep(&unix.Timespec{Nsec: 50_000}, nil) // time.Sleep takes a millisecond
+		wasIdle = t.isIdle()
 	}
+
+	<-drained
 
 	return wasIdle
 }
