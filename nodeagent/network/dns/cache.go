@@ -51,9 +51,11 @@ func (c *cache) find(namespace string, key cacheKey) (*dns.Msg, time.Duration) {
 	var entry *cacheEntry
 
 	c.mu.RLock()
+
 	if p := c.partitions[namespace]; p != nil {
 		entry = p.entries[key]
 	}
+
 	c.mu.RUnlock()
 
 	now := time.Now()

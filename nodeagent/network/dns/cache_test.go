@@ -97,7 +97,7 @@ func TestLifetimeOfCachedAnswers(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		respond func(query, answer *dns.Msg)
-		seconds time.Duration
+		seconds int
 	}{
 		"long TTL":             {withRecords(ok, exampleA), 30},
 		"shortest TTL":         {withRecords(ok, exampleAlias, "cdn.test. 3 A 192.0.2.1"), 3},
@@ -127,14 +127,14 @@ func TestLifetimeOfCachedAnswers(t *testing.T) {
 				first := s.ask(0, 0, "example.org.")
 
 				if c.seconds > 0 {
-					time.Sleep(c.seconds*time.Second - 1)
+					time.Sleep(time.Duration(c.seconds)*time.Second - time.Nanosecond)
 
 					got := s.ask(0, 1, "example.org.")
 					if text(got) != text(first) {
 						t.Errorf("got %s from the cache, want %s", text(got), text(first))
 					}
 
-					time.Sleep(1)
+					time.Sleep(time.Nanosecond)
 				}
 
 				s.checkForwarded(t, "before the expiry", 1)
