@@ -177,21 +177,26 @@ func TestKindsOfDisks(t *testing.T) {
 	}
 }
 
+// track returns the device of the volume, and a new tracker for it.
+func (h *history) track() (device string, _ *changes.Tracker) {
+	file, err := openMountedDevice(h.point(copiedID))
+	must(h.t, err)
+
+	defer file.Close()
+
+	tracker, err := changes.Start(changes.Device(file.Name()))
+	must(h.t, err)
+	h.t.Cleanup(tracker.Close)
+
+	return file.Name(), tracker
+}
+
 // Without a moment of rest, each round of a copy would have to repeat all earlier ones.
 func TestBusyVolumeSettles(t *testing.T) {
 	const writers, blockSize = 16, 4096
 
 	h := newHistoryOn(newNodeIn(t, disktest.New(t, disktest.Config{Latency: 10 * time.Millisecond}).Dir))
-
-	device, err := openMountedDevice(h.point(copiedID))
-	must(t, err)
-
-	defer device.Close()
-
-	tracker, err := changes.Start(changes.Device(device.Name()))
-	must(t, err)
-
-	defer tracker.Close()
+	_, tracker := h.track()
 
 	must(t, run("fsfreeze", "--freeze", h.point(copiedID)))
 	must(t, errors.Join(tracker.Reset(), run("fsfreeze", "--unfreeze", h.point(copiedID))))
@@ -235,9 +240,18 @@ func TestBusyVolumeSettles(t *testing.T) {
 
 		return settled == 5
 	})
+}
 
-	if limit, err := os.ReadFile(queueFile(device.Name(), "discard_max_bytes")); string(limit) != "0\n" {
-		t.Errorf("got the limit %q (%v) for discards, want that they stay disabled", limit, err)
+// Linux 6.1 resets the limit for discards when a device is drained.
+func TestSettlingKeepsDiscardsOff(t *testing.T) {
+	device, tracker := newHistory(t).track()
+
+	if tracker.Settle() {
+		t.Fatal("the tracker has settled, although it was not reset after the first writes")
+	}
+
+	if limit, err := os.ReadFile(queueFile(device, "discard_max_bytes")); string(limit) != "0\n" {
+		t.Errorf("got the limit %q (%v) for discards, want 0", limit, err)
 	}
 }
 

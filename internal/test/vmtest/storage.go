@@ -51,7 +51,7 @@ func (s *suite) testTracking() error {
 		"TestFreezeEndsWhileAgentHangs",
 		"TestSealedCopyEqualsImage",
 		"TestKindsOfDisks",
-		"TestBusyVolumeSettles",
+		"TestSettlingKeepsDiscardsOff",
 		"TestCommitsSurvivePowerCuts",
 	)
 }
