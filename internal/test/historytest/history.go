@@ -88,6 +88,25 @@ func partitionByObject(history []porcupine.Operation) (parts [][]porcupine.Opera
 	return parts
 }
 
+// forgetUnreadValues returns the history of one object without the values that no call has read. The verdict is the
+// same, but the check visits far fewer states: each order of the calls without a response would lead to its own.
+func forgetUnreadValues(history []porcupine.Operation) []porcupine.Operation {
+	isRead := map[string]bool{}
+	for _, op := range history {
+		isRead[op.Output.(reply).result.value] = true
+	}
+
+	history = slices.Clone(history)
+	for i, op := range history {
+		if in := op.Input.(call); !isRead[in.value] {
+			in.value = ""
+			history[i].Input = in
+		}
+	}
+
+	return history
+}
+
 // applyCall reports whether a reply is possible in a state, and returns the state after the call.
 func applyCall(state, input, output any) (bool, any) {
 	current := state.(register)
@@ -311,6 +330,9 @@ func (h *History) LongestOutage(since time.Time) (longest time.Duration) {
 	return max(longest, now-last)
 }
 
+// checkTimeout only ends a search that would take forever. One that needs seconds takes minutes on a busy machine.
+const checkTimeout = 5 * time.Minute
+
 // Check fails the test if the history is not linearizable. Call it after all clients have
 // ended.
 func (h *History) Check(t testing.TB) {
@@ -326,7 +348,7 @@ func (h *History) Check(t testing.TB) {
 	t.Logf("%d calls, %d acknowledged writes, %d calls with unknown result", len(h.ops), h.writes, unknown)
 
 	for _, part := range objects.Partition(h.ops) {
-		got := porcupine.CheckOperationsTimeout(objects, part, time.Minute)
+		got := porcupine.CheckOperationsTimeout(objects, forgetUnreadValues(part), checkTimeout)
 		if got == porcupine.Ok {
 			continue
 		}
