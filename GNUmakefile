@@ -140,7 +140,7 @@ images: ## Build example images into .cache/images (IMAGES=nginx)
 
 .PHONY: images-test
 images-test: ## Build the images of all tests
-	@$(BUILD_IMAGES) nginx postgres bun apt
+	@$(BUILD_IMAGES) nginx postgres bun apt django
 
 .PHONY: dev
 dev: build ## Start a local cluster, or any stopped parts of it

@@ -39,6 +39,10 @@ func (e *lazyEdge) ReadDemand(context.Context) ([]api.Demand, error) {
 	return e.proxy.ReadDemand(), nil
 }
 
+func (e *lazyEdge) ReadResponses(_ context.Context, query api.ResponsesQuery) (api.ResponsesAnswer, error) {
+	return e.proxy.ReadResponses(query), nil
+}
+
 func (e *lazyEdge) TakeTraffic(context.Context) (*series.Counts, error) {
 	return new(e.proxy.TakeTraffic()), nil
 }

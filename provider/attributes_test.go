@@ -194,7 +194,7 @@ var attributeCases = map[string]*attributeCase{
 			buildPrimaryCheck(1),
 			buildPrimaryCheck(2),
 			buildPrimaryCheck(3),
-			`{"update": {"strategy": "recreate", "max_parallel": 2, "surge": 0, "min_available": 0, "healthy_for": "1s", "deadline": "1m", "initial_grace_period": "1m", "failure_budget": 1, "on_failure": "pause"}}`,
+			`{"update": {"check_requests": false, "strategy": "recreate", "max_parallel": 2, "surge": 0, "min_available": 0, "healthy_for": "1s", "deadline": "1m", "initial_grace_period": "1m", "failure_budget": 1, "on_failure": "pause"}}`,
 			`{"update": {"max_parallel": "50%", "surge": "25%", "healthy_for": "0s"}}`,
 			`{"update": {"strategy": "rolling", "canary": 1, "auto_promote": "1s", "healthy_for": "0s"}}`,
 			`{"env": {"TEXT": "żółć 🦀 \"${x}\" %{y}\n  indented\n", "EMPTY": ""}, "args": ["", " a "], "cpu": "0.250", "memory": "67108864", "stop": {"grace_period": "0m1.5s"}}`,

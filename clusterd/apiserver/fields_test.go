@@ -129,6 +129,7 @@ var fieldClasses = map[string]fieldClass{
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),
 	"Update.strategy auto_promote max_parallel healthy_for deadline failure_budget on_failure": bounded(
 		"old pods are charged until they end"),
+	"Update.check_requests":       harmless("the edges are asked once for all rollouts"),
 	"Update.initial_grace_period": bounded("failed pods are replaced with a backoff"),
 	"Update.min_available": bounded(
 		"at most replicas; it can delay a drain until its deadline, or until --force",

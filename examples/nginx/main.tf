@@ -18,6 +18,7 @@ resource "clusterd_app" "web" {
   env      = var.env
   ports    = { http = 80 }
   health   = { http = "/healthz" }
+  files    = var.broken ? { "/etc/nginx/nginx.conf" = { content = local.broken_config } } : null
 }
 
 resource "clusterd_service" "web" {

@@ -27,3 +27,22 @@ variable "host" {
   type        = string
   default     = "web.test"
 }
+
+variable "broken" {
+  description = "Releases a mistake: the health check passes, and visitors get 500."
+  type        = bool
+  default     = false
+}
+
+locals {
+  broken_config = <<-EOT
+    events {}
+    http {
+      access_log /dev/stdout;
+      server {
+        location = /healthz { access_log off; return 200; }
+        location / { return 500; }
+      }
+    }
+  EOT
+}

@@ -78,6 +78,7 @@ type Rollout struct {
 	Failed       int               `json:"failed,omitempty" doc:"Number of its pods that failed permanently and were replaced. If it exceeds failure_budget, the rollout has failed."`
 	CrashedAt    time.Time         `json:"crashed_at,omitzero" doc:"Only with initial_grace_period, which counts from here: when the first of its pods was in a crash loop."`
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
+	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. It waits for a minute from here."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`
 	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
@@ -207,7 +208,7 @@ const ReasonRestart = "restart"
 // Cause is why something failed. It is shown by terraform apply, clusterd why and clusterd
 // describe.
 type Cause struct {
-	Reason    Reason   `json:"reason" doc:"Type of the cause, such as aborted, crash_loop, out_of_memory, cannot_start, image_unavailable, unhealthy, unschedulable or deadline."`
+	Reason    Reason   `json:"reason" doc:"Type of the cause, such as aborted, crash_loop, out_of_memory, cannot_start, image_unavailable, unhealthy, requests_failed, unschedulable or deadline."`
 	Message   string   `json:"message" doc:"Description for people."`
 	Pod       string   `json:"pod,omitempty"`
 	Node      string   `json:"node,omitempty"`

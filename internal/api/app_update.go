@@ -20,6 +20,7 @@ type Update struct {
 	FailureBudget *int     `json:"failure_budget,omitempty" doc:"Number of new pods that may fail permanently and be replaced. With one more failure, the rollout has failed." default:"0"`
 	OnFailure     string   `json:"on_failure,omitempty" doc:"Reaction to a failed rollout. rollback: the last healthy version is restored. pause: all pods stay as they are. A change that only adds pods can also fail: when some of them have fitted on no node for 20s, and no capacity is being freed. Defaults to rollback. Stateful apps default to pause once a member has been ready with the change, because it may have upgraded its data." enum:"rollback,pause"`
 
+	CheckRequests      *bool    `json:"check_requests,omitempty" doc:"Fails a rollout whose pods answer the requests of routes with clearly more errors than the previous ones. Set it to false for a version that is meant to answer 5xx, such as a maintenance page." default:"true"`
 	InitialGracePeriod Duration `json:"initial_grace_period,omitempty" doc:"Time for which containers may keep exiting until the app has been healthy once, such as 2m for a program that exits until its database answers. It counts from the first crash loop, and deadline still applies. By default, the third exit fails the rollout."`
 }
 
@@ -125,6 +126,9 @@ func (u Update) checkCanary(app AppSpec) error {
 // CountParallel returns max_parallel for an app with total pods. It is 1 if max_parallel is not set.
 func (u Update) CountParallel(total int) int { return max(u.MaxParallel.Of(total), 1) }
 
+// ChecksRequests returns check_requests. Apps that an earlier version has stored lack its default.
+func (u Update) ChecksRequests() bool { return *or(u.CheckRequests, true) }
+
 // withDefaults returns u with its defaults, except min_available, which depends on the number of pods.
 func (u Update) withDefaults(surge Count) Update {
 	u.Surge = cmp.Or(u.Surge, surge)
@@ -140,6 +144,7 @@ func (u Update) withDefaults(surge Count) Update {
 	u.Deadline = cmp.Or(u.Deadline, DefaultDeadline)
 	u.FailureBudget = or(u.FailureBudget, 0)
 	u.OnFailure = cmp.Or(u.OnFailure, OnFailureRollback)
+	u.CheckRequests = or(u.CheckRequests, true)
 
 	return u
 }

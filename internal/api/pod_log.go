@@ -26,3 +26,8 @@ type PodLogs struct {
 	Items       []PodLog `json:"items" doc:"Logs by pod, those of the newest pods first."`
 	Unreachable []string `json:"unreachable,omitempty" doc:"Nodes that did not respond, so that their logs are missing."`
 }
+
+// LogTail is the response to GET …/pods/{name}/log-tail.
+type LogTail struct {
+	Log []string `json:"log,omitempty" doc:"Last log lines of the main container, without the values of secrets."`
+}

@@ -17,7 +17,7 @@ var Routes = &Kind[*Route]{
 	Plural:  "routes",
 	Aliases: []string{"route"},
 	Scope:   Namespaced,
-	Parts:   []string{"intent", TrustPart},
+	Parts:   []string{"intent", TrustPart, FailurePart},
 	Doc:     "Sends HTTPS requests for host names to services, with an automatic certificate.",
 	Columns: []Column[*Route]{
 		{Name: "HOSTS", Of: func(r *Route) string { return strings.Join(r.Spec.Hosts, ",") }},
@@ -195,6 +195,7 @@ type RouteStatus struct {
 	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`
 	Challenges         map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
 	Trust              TrustStatus       `json:"trust,omitzero" doc:"State of the secrets and configs with users and certificate authorities."`
+	Failure            RouteFailure      `json:"failure,omitzero" doc:"Set while most requests of the route fail."`
 	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
 }
 

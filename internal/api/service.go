@@ -326,6 +326,7 @@ type EndpointsTarget struct {
 type Endpoint struct {
 	Pod      string         `json:"pod"`
 	UID      string         `json:"uid" doc:"UID of the pod."`
+	Revision string         `json:"revision,omitempty" doc:"Revision of the pod, for which edges count its responses."`
 	Node     string         `json:"node"`
 	IP       string         `json:"ip"`
 	Ports    map[string]int `json:"ports" doc:"Port numbers of the pod, by name of the service port."`

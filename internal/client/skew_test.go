@@ -124,6 +124,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		"usage":     &api.UsageAnswer{},
 		"series":    &api.Series{},
 		"demand":    &api.DemandAnswer{},
+		"responses": &api.ResponsesAnswer{},
 		"images":    &api.NodeImages{},
 		"progress":  &api.ImageProgress{},
 		"why":       &api.Explanation{},

@@ -17,6 +17,8 @@ type Dependencies struct {
 	Volume func(namespace, name string) *api.Volume
 	// Events are those of the explained object, the oldest first. They tell of pods that no longer exist.
 	Events []api.Event
+	// Routes are those in the namespace of an app.
+	Routes []*api.Route
 }
 
 // addDependencies adds what is wrong with the nodes and volumes of pods, and processes

@@ -143,6 +143,12 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 
 	x.addMajority(a)
 
+	for _, route := range deps.Routes {
+		if route.Status.Failure.App == a.Meta.Name {
+			x.addFailingRoute(route)
+		}
+	}
+
 	return x.Explanation
 }
 

@@ -40,6 +40,9 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Correct command, env or image." + lastLogs
 	case api.ReasonUnhealthy:
 		return "Check that the program answers the health check, and that health has the right port and path." + logs
+	case api.ReasonRequestsFailed:
+		return "Correct the program, its env or its port. If it is meant to answer with errors, like a maintenance " +
+			"page, set update.check_requests = false." + logs
 	case api.ReasonImageUnavailable:
 		return "Check the image name, and that nodes can reach its registry. " +
 			"To use an image without a registry: clusterd image load"

@@ -337,7 +337,7 @@ func findRouteProblem(r *api.Route) *api.Problem {
 	switch r.Status.Reason {
 	case "", api.Deref(r.Status.Issuance).Reason,
 		api.ReasonSleeping, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
-		return nil
+		return findRequestsProblem(r.Status.Failure)
 	}
 
 	return &api.Problem{
@@ -345,6 +345,20 @@ func findRouteProblem(r *api.Route) *api.Problem {
 		Cause:   r.Status.Reason,
 		Message: "cannot serve as declared",
 		Detail:  r.Status.Message,
+	}
+}
+
+func findRequestsProblem(failure api.RouteFailure) *api.Problem {
+	if failure.Since.IsZero() {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonRouteFailing,
+		Cause:   api.ReasonRequestsFailed,
+		Since:   failure.Since,
+		Message: "answers most visitors with errors",
+		Detail:  failure.Message,
 	}
 }
 

@@ -146,6 +146,10 @@ func TestListProblems(t *testing.T) {
 			"certificate_expiring",
 		},
 		"route of a failing app": {[]string{`route r "status":{"reason":"pods_not_ready"}`}, ""},
+		"route whose requests fail": {
+			[]string{`route r "status":{"failure":{"since":"2026-03-01T00:00:00Z"}}`},
+			"route_failing:requests_failed",
+		},
 		"route without service": {
 			[]string{`route r "status":{"reason":"service_missing"}`},
 			"route_failing:service_missing",

@@ -86,7 +86,34 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}
 
+	x.addFailingRoute(r)
+
 	return x.Explanation
+}
+
+// addFailingRoute adds that most requests of a route fail. That is the state only if no other fault explains it.
+func (x *explanation) addFailingRoute(r *api.Route) {
+	failure := r.Status.Failure
+	if failure.Since.IsZero() {
+		return
+	}
+
+	logs := "clusterd logs route/" + r.Meta.Name
+	if failure.App != "" {
+		logs = "clusterd logs app/" + failure.App
+	}
+
+	c := newCause(r.Ref(), api.ReasonRequestsFailed,
+		"route "+r.Meta.Name+" answers most visitors with errors: "+failure.Message,
+		"Look for the error in the logs, and check what the app depends on, such as its database: "+
+			inNamespace(logs, r.Meta.Namespace))
+	c.Since = failure.Since
+
+	if x.State == api.StateHealthy {
+		x.addProblem(api.StateFailing, c)
+	} else {
+		x.addWarning(c)
+	}
 }
 
 func newCause(ref api.Ref, reason api.Reason, message, fix string) api.ObjectCause {

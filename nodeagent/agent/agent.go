@@ -12,6 +12,7 @@
 //
 //	GET    /v1/pods/{uid}/logs?container=main&follow=true&tail=10&since=5m&previous=true&timestamps=true
 //	GET    /v1/logs?namespace=shop&app=web                        lists pods whose logs the node has
+//	GET    /v1/pods/{uid}/log-tail                                its last lines, without secrets
 //	POST   /v1/pods/{uid}/exec?container=main&command=ls&command=-l&tty=true&stdin=true   Upgrade: clusterd-exec
 //	POST   /v1/pods/{uid}/connect?port=80   Upgrade: clusterd-exec
 //	GET    /v1/routes/{namespace}/{name}?revision=7&timeout=2s    waits until the edge serves it
@@ -25,6 +26,7 @@
 //	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
 //	GET    /v1/usage
 //	GET    /v1/demand                                             open requests at the edge
+//	GET    /v1/responses?app=shop/web&route=shop/web&failing=true results of its recent requests
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar

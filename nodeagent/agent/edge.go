@@ -23,6 +23,8 @@ type Edge interface {
 	AccessLogPath() string
 	// ReadDemand returns the requests that the edge has for apps that scale by them.
 	ReadDemand(ctx context.Context) ([]api.Demand, error)
+	// ReadResponses returns how the recent requests of routes and apps have ended.
+	ReadResponses(ctx context.Context, query api.ResponsesQuery) (api.ResponsesAnswer, error)
 	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
 	TakeTraffic(ctx context.Context) (*series.Counts, error)
 }
@@ -112,4 +114,21 @@ func (h edgeHandler) serveDemand(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/json")
 
 	return json.NewEncoder(w).Encode(api.DemandAnswer{Items: demand})
+}
+
+// serveResponses answers GET /v1/responses.
+func (h edgeHandler) serveResponses(w http.ResponseWriter, r *http.Request) error {
+	query, err := api.ParseResponsesQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+
+	answer, err := h.edge.ReadResponses(r.Context(), query)
+	if err != nil {
+		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.node, err)
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(answer)
 }

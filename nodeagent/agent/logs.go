@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -91,6 +92,20 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 		attempt++
 		query.Tail = 0
 	}
+}
+
+// serveLogTail responds with the last lines of a pod's main container, as in the cause of a failure.
+func (a *Agent) serveLogTail(w http.ResponseWriter, r *http.Request) error {
+	uid := r.PathValue("uid")
+
+	lines, ok := a.pods.ReadLogTail(uid)
+	if !ok {
+		return a.noLog(uid, api.MainContainer)
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(api.LogTail{Log: lines})
 }
 
 // copyRun sends the log of one run. With query.Follow, it continues until waitForNext returns, and

@@ -29,6 +29,7 @@ func (a *Agent) routes() http.Handler {
 
 	handle("GET /v1/logs", a.serveLogList)
 	handle("GET /v1/pods/{uid}/logs", a.serveLogs)
+	handle("GET /v1/pods/{uid}/log-tail", a.serveLogTail)
 	handle("POST /v1/pods/{uid}/exec", a.serveExec)
 	handle("POST /v1/pods/{uid}/connect", a.serveConnect)
 	handle("GET /v1/pods/{uid}/proxy", a.serveProxy)
@@ -53,6 +54,7 @@ func (a *Agent) routes() http.Handler {
 		handle("GET /v1/routes/{namespace}/{name}", edge.serveRoute)
 		handle("GET /v1/routes/{namespace}/{name}/logs", edge.serveAccessLog)
 		handle("GET /v1/demand", edge.serveDemand)
+		handle("GET /v1/responses", edge.serveResponses)
 	}
 
 	if a.cfg.Metrics != nil {

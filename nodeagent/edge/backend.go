@@ -44,6 +44,8 @@ type backendApp struct {
 
 func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
 
+func (b *backend) appRef() api.Ref { return api.Apps.Ref(b.service.namespace, b.appName()) }
+
 // pick returns a pod like upstream.Pool.Pick, and the app to which it belongs.
 func (b *backend) pick(stickyID string, failed []*upstream.Pod) (*upstream.Pod, *backendApp) {
 	b.mu.RLock()
@@ -142,10 +144,11 @@ func listReadyTargets(endpoints []*api.Endpoints, port string, isOnLoopback bool
 			}
 
 			targets = append(targets, upstream.Target{
-				Name:    e.Pod,
-				UID:     e.UID,
-				Node:    e.Node,
-				Address: netip.AddrPortFrom(ip, uint16(e.Ports[port])),
+				Name:     e.Pod,
+				UID:      e.UID,
+				Revision: e.Revision,
+				Node:     e.Node,
+				Address:  netip.AddrPortFrom(ip, uint16(e.Ports[port])),
 			})
 		}
 	}

@@ -21,7 +21,7 @@
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
 //	send     send.go for pods and retries, sleep.go for apps that have scaled to zero
 //	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
-//	record   observe.go
+//	record   observe.go for metrics and logs, responses.go for the verdicts about rollouts and routes
 //
 // The proxy is our own, because those that reload their configuration close websockets, and cannot report when they
 // have stopped using a pod. net/http and quic-go parse every message. Edges share no state.
@@ -52,6 +52,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/responses"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
@@ -88,6 +89,7 @@ type Proxy struct {
 	config    Config
 	metrics   *metrics
 	traffic   *series.Counter
+	responses responses.History
 	accessLog *accessLog
 
 	updateMu sync.Mutex

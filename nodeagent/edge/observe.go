@@ -185,6 +185,7 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 
 		status := cmp.Or(api.Deref(failed).status, w.status) // a response that breaks off has begun with another one
 		p.traffic.Add(target, status, entry.Seconds, w.status != http.StatusSwitchingProtocols)
+		p.recordResponse(w.match.route, req, sent, w.status, failed)
 	}
 
 	if req.table.hasAccessLog && p.config.AccessLog != nil {

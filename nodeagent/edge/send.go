@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
@@ -77,10 +78,14 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 
 		s.picker.beginDemand(s.sent.backend)
 
+		began := time.Now()
+
 		resp, err := s.tryPod(ctx, out, w)
 		if errors.Is(err, upstream.ErrBusy) && !errors.Is(err, errTimeout) && ctx.Err() == nil {
 			continue // it has only waited for a busy pod while another one is free, which is no retry
 		}
+
+		s.recordAttempt(ctx, began, resp, err)
 
 		if !s.match.rule.shouldRetry(out, resp, err, s.sent.retries) || ctx.Err() != nil {
 			return resp, err

@@ -67,7 +67,8 @@ func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCo
 	h["Content-Type"] = nil // or net/http would guess one
 	maps.Copy(h, resp.Header)
 
-	if w.match.rule.cookie != "" {
+	// A client that sticks to a failing pod would stay there, and its failures would not count against a rollout.
+	if w.match.rule.cookie != "" && resp.StatusCode < http.StatusInternalServerError {
 		w.match.rule.setStickyCookie(w.out, w.req, pod.ID)
 	}
 

@@ -202,6 +202,10 @@ func (edge) AccessLogPath() string { return "" }
 
 func (edge) ReadDemand(context.Context) ([]api.Demand, error) { return nil, nil }
 
+func (edge) ReadResponses(context.Context, api.ResponsesQuery) (api.ResponsesAnswer, error) {
+	return api.ResponsesAnswer{}, nil
+}
+
 func (edge) TakeTraffic(context.Context) (*series.Counts, error) { return nil, nil }
 
 // prober checks the health of simulated containers.

@@ -26,8 +26,21 @@ var controlCodes = regexp.MustCompile(
 	`\x1b\[[0-9;:?]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|[\x00-\x08\x0b-\x1f\x7f\x{80}-\x{9f}]`,
 )
 
-// readLogTail returns the last lines of a log without values of secrets. Long lines are cut.
-func (w *worker) readLogTail(path string) (out []string) {
+// ReadLogTail returns the last lines of the main container of a pod, without values of secrets. ok is false if the
+// node does not have the pod.
+func (m *Manager) ReadLogTail(uid string) (lines []string, ok bool) {
+	v, ok, _ := m.View(uid)
+	if !ok {
+		return nil, false
+	}
+
+	path := LogPath(m.cfg.logDir(v.pod), api.MainContainer, v.Containers[api.MainContainer].Attempt)
+
+	return m.cfg.readLogTail(v.pod, path), true
+}
+
+// readLogTail returns the last lines of a log of a pod, without values of secrets. Long lines are cut.
+func (c *Config) readLogTail(p *api.Pod, path string) (out []string) {
 	const (
 		lines = 10
 		width = 400
@@ -47,7 +60,7 @@ func (w *worker) readLogTail(path string) (out []string) {
 		isInLine[l.Stream] = l.Partial
 	}
 
-	out = w.cfg.redactSecrets(&w.pod, out) // before lines are cut, which could leave a part of a value
+	out = c.redactSecrets(p, out) // before lines are cut, which could leave a part of a value
 	for i, text := range out {
 		if len(text) > width {
 			out[i] = text[:width] + "…"

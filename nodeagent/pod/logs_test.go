@@ -35,7 +35,7 @@ func TestLogTailHasNoControlCodes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := (&worker{cfg: &Config{}}).readLogTail(path)
+	got := new(Config).readLogTail(&api.Pod{}, path)
 	if want := []string{"error: grün", "bye", "a\tb2Jc"}; !slices.Equal(got, want) {
 		t.Errorf("log tail = %q, want %q", got, want)
 	}
@@ -86,7 +86,7 @@ func TestStatusHasNoSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	check("long log line", strings.Join(w.readLogTail(path), "\n"), "x(secret)")
+	check("long log line", strings.Join(w.cfg.readLogTail(&w.pod, path), "\n"), "x(secret)")
 
 	for name, output := range map[string]string{
 		"short": "login with " + value + " failed\n",

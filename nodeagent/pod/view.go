@@ -16,6 +16,8 @@ type View struct {
 	Phase      api.Phase
 	Containers map[string]Run
 	Images     []string // references of the images it needs
+
+	pod *api.Pod // a copy, to find its secrets
 }
 
 // Run is the current run of a container.

@@ -291,6 +291,7 @@ func (w *worker) updateView() {
 		IP:         w.record.Status.IP,
 		Phase:      w.record.Status.Phase,
 		Containers: map[string]Run{},
+		pod:        new(w.pod),
 	}
 	for name, c := range w.pod.Spec.All() {
 		v.Images = append(v.Images, w.findImageName(c.Image))
@@ -340,7 +341,8 @@ func (w *worker) setRun(st runtime.Status) {
 	if old := w.observed.Runs[st.ID]; st.State == runtime.Exited && old.State != runtime.Exited {
 		w.observed.FullMounts[name] = w.fullMounts(name)
 		if w.cfg.Logs != "" {
-			w.observed.LogTails[name] = w.readLogTail(LogPath(w.cfg.logDir(&w.pod), name, plan.AttemptOf(st.Labels)))
+			path := LogPath(w.cfg.logDir(&w.pod), name, plan.AttemptOf(st.Labels))
+			w.observed.LogTails[name] = w.cfg.readLogTail(&w.pod, path)
 		}
 	}
 

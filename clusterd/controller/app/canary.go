@@ -34,7 +34,7 @@ func (p *planner) promoteCanary() {
 	}
 
 	delay := p.update.AutoPromote.D()
-	if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() {
+	if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() || p.awaitsRequests {
 		return
 	}
 
@@ -85,7 +85,7 @@ func (p *planner) replaceFatalStablePod() {
 func (p *planner) holdCanary() {
 	ro := &p.Status.Rollout
 	switch isHealthy := p.isCanaryHealthy(); {
-	case isHealthy && ro.HeldSince.IsZero():
+	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests: // an apply ends with the hold
 		ro.HeldSince = p.now
 		p.requeue(p.update.AutoPromote.D())
 		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())

@@ -6,6 +6,7 @@
 //
 // A rollout proves the version with one pod for healthy_for, and then moves in waves. Waiting for each pod took 71 s
 // for 12 replicas. Not waiting at all would replace every pod with a version that crashes after three seconds.
+// It also fails if its pods answer the requests of routes with clearly more errors than the others.
 //
 // The autoscaler asks agents and edges on demand, because stored metrics would outweigh all other writes. An app scales
 // to zero in two steps, since a request may arrive at any time: its endpoints drain, and its pods stop only when all
@@ -56,6 +57,7 @@ type controller struct {
 	scheduler  Scheduler // may be nil
 	autoscaler *autoscaler
 	demand     *demandMonitor
+	requests   *requestMonitor
 
 	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
 	roomFreedAt sync.Map // api.Ref -> time.Time
@@ -67,6 +69,7 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		scheduler:  scheduler,
 		autoscaler: newAutoscaler(),
 		demand:     &demandMonitor{measured: wait.NewSignal()},
+		requests:   &requestMonitor{changed: wait.NewSignal()},
 	}
 
 	watch := []reconcile.Source{
@@ -76,10 +79,15 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		reconcile.On(api.Volumes, listAppsOfMove),
 		reconcile.On(api.Nodes, listAppsOfNode),
 		reconcile.On(api.Namespaces, listPerNodeApps),
+		c.requests.source(),
 	}
 	watch = slices.Concat(watch, workload.OnContents(listUsers), c.demand.sources())
 
-	return []reconcile.Loop{{Name: "app", Workers: 4, Watch: watch, Reconcile: c.reconcile}, c.demand.newLoop()}
+	return []reconcile.Loop{
+		{Name: "app", Workers: 4, Watch: watch, Reconcile: c.reconcile},
+		c.demand.newLoop(),
+		c.requests.newLoop(),
+	}
 }
 
 // listAppsOfNode returns the apps that a change of a node may affect: those that have pods there, and
@@ -139,6 +147,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
 	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
+	state.Requests = c.requests.findVerdict(app)
 	c.demand.observe(snap, app, &state)
 
 	var nextScale time.Duration

@@ -132,14 +132,22 @@ func (m *demandMonitor) observe(snap *reconcile.Snapshot, app *api.App, state *w
 		return
 	}
 
-	services := reconcile.By(snap, api.Services, "app", app.Meta.Namespace, app.Meta.Name)
-	state.IsUnrouted = !slices.ContainsFunc(services, func(s *api.Service) bool {
-		return len(routesByWoken.List(snap, "", batch.RefOf(api.Services, s).String())) > 0
-	})
+	state.IsUnrouted = !isRouted(snap, app)
 
 	if latest := m.latest.Load(); latest != nil {
-		state.Demand = latest.sum(services)
+		state.Demand = latest.sum(listServices(snap, app))
 	}
+}
+
+func listServices(snap *reconcile.Snapshot, app *api.App) []*api.Service {
+	return reconcile.By(snap, api.Services, "app", app.Meta.Namespace, app.Meta.Name)
+}
+
+// isRouted reports whether a route sends requests to an app.
+func isRouted(snap *reconcile.Snapshot, app *api.App) bool {
+	return slices.ContainsFunc(listServices(snap, app), func(s *api.Service) bool {
+		return len(routesByWoken.List(snap, "", batch.RefOf(api.Services, s).String())) > 0
+	})
 }
 
 // sum returns the demand of an app with these services.

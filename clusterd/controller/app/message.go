@@ -82,6 +82,11 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		message = ro.Reason + ": " + message
 	}
 
+	if p.awaitsRequests {
+		return api.ReasonRollingOut, fmt.Sprintf("%s; the new pods fail more requests than the others, "+
+			"so it waits for more until %s", message, ro.SuspectSince.Add(maxRequestsWait).UTC().Format(time.RFC3339))
+	}
+
 	if end := ro.CrashedAt.Add(p.initialGrace); p.initialGrace > 0 && p.now.Before(end) {
 		message += "; exits are tolerated until " + end.UTC().Format(time.RFC3339) + " (initial_grace_period)"
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // planner computes the plan of one app at one moment. Its steps add to Plan, and take the pods that they stop out of
-// the running ones. ComputePlan sets all other fields once.
+// the running ones. All other fields are set once.
 type planner struct {
 	Plan
 	revisions
@@ -26,6 +26,8 @@ type planner struct {
 	pods      podSets
 	evictions evictions
 	names     podNames
+
+	awaitsRequests bool // the errors of the new pods are suspicious, so the rollout goes no further
 }
 
 // mode has the steps in which replicated, per-node and stateful apps differ.
@@ -39,7 +41,7 @@ type mode interface {
 	updatePods(parallel int)
 	// stopUnneeded stops the pods of the target revision that need not wait for updatePods.
 	stopUnneeded()
-	// fillGaps keeps the app running with pods of a revision, after a rollout has failed.
+	// fillGaps keeps the app running with pods of a revision, while a rollout waits or after it has failed.
 	fillGaps(revision)
 	// findFailure returns a cause if more than budget pods have failed in a way that their status does not show.
 	findFailure(budget int) *api.Cause

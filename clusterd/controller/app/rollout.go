@@ -168,8 +168,14 @@ func (p *planner) continueRollout() {
 		return
 	}
 
+	var worse *api.Cause
+	if worse, p.awaitsRequests = p.followRequests(); worse != nil {
+		p.failRollout(worse)
+		return
+	}
+
 	isUpdated := len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired
-	if isUpdated && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
+	if isUpdated && !p.awaitsRequests && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
 		left := p.untilSettled(p.pods.current, p.now)
 		if left == 0 {
 			p.completeRollout()
@@ -204,8 +210,8 @@ func (p *planner) continueRollout() {
 		return
 	}
 
-	if !ro.HeldSince.IsZero() {
-		return // the canary has no deadline
+	if !ro.HeldSince.IsZero() || p.awaitsRequests {
+		return // the canary has no deadline, and the wait for requests has its own
 	}
 
 	p.renewDeadline()
@@ -225,6 +231,7 @@ func (p *planner) completeRollout() {
 	ro := &p.Status.Rollout
 	ro.Phase = api.RolloutComplete
 	ro.Upgraded = nil
+	ro.SuspectSince = time.Time{}
 	ro.EndedAt = p.now
 	ro.HeldSince = time.Time{}
 	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",

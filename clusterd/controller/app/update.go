@@ -31,6 +31,11 @@ func (p *planner) updatePods() {
 
 	p.promoteCanary()
 
+	if p.awaitsRequests && p.countCanary() == 0 {
+		p.mode.fillGaps(p.target)
+		return
+	}
+
 	if !p.hasWaves() {
 		p.mode.updatePods(p.maxParallel)
 		return

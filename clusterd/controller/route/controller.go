@@ -95,6 +95,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 		{Name: "route", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsNoACME)},
 		{Name: "acme", Watch: watch, Workers: 16, WorkersPerNamespace: 4, Reconcile: c.reconcileIf(needsACME)},
 		c.newTrustLoop(),
+		newFailureLoop(),
 		{
 			Name:  "certificate-cleanup",
 			Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", ""))},

@@ -148,6 +148,7 @@ func newEndpoint(svc *api.Service, pod *api.Pod) (e api.Endpoint, problem string
 	e = api.Endpoint{
 		Pod:      pod.Meta.Name,
 		UID:      pod.Meta.UID,
+		Revision: pod.Spec.Revision,
 		Node:     pod.Spec.Node,
 		IP:       pod.Status.IP,
 		Ports:    map[string]int{},

@@ -30,18 +30,24 @@ func (c *controlServer) serveWakes(w http.ResponseWriter, r *http.Request) {
 
 // ReadDemand returns the requests that the edge has for apps that scale by them. It is empty if no edge runs.
 func (m *Manager) ReadDemand(ctx context.Context) (demand []api.Demand, err error) {
+	err = m.readFromEdge(ctx, requestDemand, &demand)
+	return demand, err
+}
+
+// readFromEdge decodes the response of the edge into out, which stays unchanged if no edge runs.
+func (m *Manager) readFromEdge(ctx context.Context, request string, out any) error {
 	m.mu.Lock()
 	last := m.result
 	m.mu.Unlock()
 
 	switch {
 	case last.instance != nil:
-		err = last.instance.read(ctx, requestDemand, &demand)
+		return last.instance.read(ctx, request, out)
 	case last.revision == 0:
-		err = errors.New("the agent has just started, and an edge of the previous one may run")
+		return errors.New("the agent has just started, and an edge of the previous one may run")
 	}
 
-	return demand, err
+	return nil
 }
 
 // relayWakes asks a server to wake the apps for which a process holds requests, until ctx ends. The process names

@@ -29,15 +29,16 @@ import (
 
 // Requests on the control socket. During an upgrade, the agent and the edge have different versions.
 const (
-	requestReplace  = "PUT /objects"
-	requestPatch    = "PATCH /objects"
-	requestFallback = "PUT /fallback" // objects for an edge that has none yet
-	requestDraining = "GET /draining" // responds when the edge stops accepting connections
-	requestHealth   = "GET /health"
-	requestDemand   = "GET /demand"
-	requestWakes    = "POST /wakes" // responds when requests wait for sleeping apps
-	requestMetrics  = "GET /metrics"
-	requestTraffic  = "POST /traffic" // takes the counts of requests
+	requestReplace   = "PUT /objects"
+	requestPatch     = "PATCH /objects"
+	requestFallback  = "PUT /fallback" // objects for an edge that has none yet
+	requestDraining  = "GET /draining" // responds when the edge stops accepting connections
+	requestHealth    = "GET /health"
+	requestDemand    = "GET /demand"
+	requestWakes     = "POST /wakes" // responds when requests wait for sleeping apps
+	requestResponses = "GET /responses"
+	requestMetrics   = "GET /metrics"
+	requestTraffic   = "POST /traffic" // takes the counts of requests
 )
 
 const (
@@ -249,6 +250,7 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 	mux.HandleFunc(requestHealth, func(w http.ResponseWriter, _ *http.Request) { c.writeStatus(w) })
 	mux.HandleFunc(requestTraffic, c.serveTraffic)
 	mux.HandleFunc(requestDemand, c.serveDemand)
+	mux.HandleFunc(requestResponses, c.serveResponses)
 	mux.HandleFunc(requestWakes, c.serveWakes)
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
 

@@ -60,6 +60,7 @@ func Await(
 		}
 
 		outages.Reset()
+		omitFailedRequests(&x)
 
 		if problems := formatCauses(x); problems != result.Problems {
 			tflog.Info(ctx, "waiting for route", map[string]any{"route": namespace + "/" + name, "progress": x.Summary})
@@ -89,6 +90,17 @@ func Await(
 	}
 
 	return result, err
+}
+
+// omitFailedRequests removes from an explanation that most requests have failed. They came before this change, which
+// may be the repair. That cause comes first only if the route is healthy otherwise.
+func omitFailedRequests(x *api.Explanation) {
+	isOfRequests := func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed }
+	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.Summary == x.Causes[0].Message {
+		x.State = api.StateHealthy
+	}
+
+	x.Causes = slices.DeleteFunc(x.Causes, isOfRequests)
 }
 
 // isWaitingForEdges reports whether edges are behind, and nothing else is in progress.

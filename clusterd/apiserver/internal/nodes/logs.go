@@ -6,9 +6,11 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -52,6 +54,34 @@ func (m *Manager) serveLogs(w http.ResponseWriter, r *httpapi.Request) error {
 		client:  client,
 		path:    "/v1/pods/" + url.PathEscape(log.UID) + "/logs",
 	})
+
+	return nil
+}
+
+// serveLogTail answers GET …/pods/{name}/log-tail. The lines are bounded, because they become a part of a status.
+func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error {
+	pod, snap, err := m.findPod(r, r.Permission)
+	if err != nil {
+		return err
+	}
+
+	node, _, err := m.agentOfPod(pod)
+	if err != nil {
+		return err
+	}
+
+	r.ReleaseSlots()
+
+	const maxLines = 10
+
+	var tail api.LogTail
+	if err := m.readFromAgent(r.Context(), node, "/v1/pods/"+url.PathEscape(pod.Meta.UID)+"/log-tail", &tail); err != nil {
+		return err
+	}
+
+	tail.Log = tail.Log[:min(len(tail.Log), maxLines)]
+	reported.Bound(&tail, time.Now(), time.Time{})
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(tail))
 
 	return nil
 }

@@ -31,6 +31,14 @@ func (m *Manager) Routes() []httpapi.Route {
 			},
 		},
 		{
+			Pattern:    "GET " + httpapi.PodPath + "/log-tail",
+			Kind:       state.Pods,
+			Permission: api.VerbLogs,
+			Serve:      m.serveLogTail,
+			Summary:    "Read the last 10 log lines of the main container, without the values of secrets",
+			Out:        reflect.TypeFor[api.LogTail](),
+		},
+		{
 			Pattern:    "GET /v1/namespaces/{namespace}/logs",
 			Kind:       state.Pods,
 			Permission: api.VerbLogs,
@@ -175,6 +183,19 @@ func (m *Manager) Routes() []httpapi.Route {
 			Summary: "Ask all edges for the open requests of apps that scale by them. " +
 				"It requires the permission to read the apps of all namespaces",
 			Out: reflect.TypeFor[api.DemandAnswer](),
+		},
+		{
+			Pattern:    "GET /v1/responses",
+			Permission: api.VerbRead,
+			Serve:      m.serveResponses,
+			Summary: "Ask all edges how the requests of the last three minutes have ended. " +
+				"It requires the permission to read the apps and routes of all namespaces",
+			Out: reflect.TypeFor[api.ResponsesAnswer](),
+			Query: []httpapi.Param{
+				{Name: "app", Doc: "An app, as NAMESPACE/NAME. It can be repeated, for at most 100 apps and routes."},
+				{Name: "route", Doc: "A route, in the same way."},
+				{Name: "failing", Doc: "true: also list the routes that fail most requests at any edge."},
+			},
 		},
 		{
 			Pattern:    "POST /v1/nodes/{name}/wake",

@@ -96,6 +96,7 @@ func (h *Handler) explainObject(
 	switch v := o.(type) {
 	case *api.App:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Meta.Name)
+		deps.Routes, depsErr = state.ViewIn(snap, api.Routes, v.Meta.Namespace)
 		explanation = explain.App(v, pods, deps)
 	case *api.Job:
 		pods, err = listPods(snap, "job", v.Meta.Namespace, v.Meta.Name)

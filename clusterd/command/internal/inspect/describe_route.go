@@ -23,7 +23,9 @@ func (d *describer) printRoute(ctx context.Context, r *api.Route) error {
 	d.printSection("Status", output.FormatFields(
 		"url", r.Effective.URL(),
 		"reason", string(r.Status.Reason),
-		"message", r.Status.Message))
+		"message", r.Status.Message,
+		"failing since", formatUTC(r.Status.Failure.Since),
+		"failure", r.Status.Failure.Message))
 
 	if cert := r.Status.Certificate; cert != nil {
 		d.printSection("Certificate", output.FormatFields(

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/verdict"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -35,6 +36,8 @@ type State struct {
 	Demand *Demand
 	// IsUnrouted is true for an app that scales by requests, although no route leads to it.
 	IsUnrouted bool
+	// Requests is the verdict about the rollout of an app. It is zero if nothing speaks against it.
+	Requests RequestVerdict
 	// Refused has the objects that the API refused when the previous plan was applied.
 	Refused batch.Refusals
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
@@ -55,6 +58,14 @@ type Demand struct {
 	Average     float64   // number of open requests
 	HasPods     bool      // an edge would send the next request to a pod
 	Unreachable []string  // nodes whose requests are missing
+}
+
+// RequestVerdict is how the revision of one rollout answers requests, compared with the others.
+type RequestVerdict struct {
+	AppUID  string
+	Rollout int64 // its number
+	Level   verdict.Level
+	Cause   *api.Cause // only for verdict.Worse
 }
 
 // catchUpTime is how long agents may need to report the statuses that have changed while no leader ran.

@@ -25,6 +25,9 @@ const (
 // ErrConnect means that no byte of a request was processed.
 var ErrConnect = errors.New("connect to pod")
 
+// errHandshake accompanies ErrConnect if the pod has accepted the connection, but TLS has failed.
+var errHandshake = errors.New("TLS handshake")
+
 // Pod sends requests to one port of a pod.
 type Pod struct {
 	Target
@@ -95,6 +98,11 @@ func isUnreachable(err error) bool {
 	}
 
 	return errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)
+}
+
+// IsOutOfReach reports whether an error may be a fault of the network or of a node, not of the pod's program.
+func IsOutOfReach(err error) bool {
+	return isUnreachable(err) && !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, errHandshake)
 }
 
 // HasPending reports whether the pod has not begun to answer all requests that picked it.

@@ -28,8 +28,8 @@ import (
 
 // Target identifies the port of a ready pod.
 type Target struct {
-	Name, UID, Node string
-	Address         netip.AddrPort
+	Name, UID, Revision, Node string
+	Address                   netip.AddrPort
 }
 
 // Timeouts decide when a pod counts as unreachable, and for how long.
@@ -67,6 +67,8 @@ type Pool struct {
 	pods []*Pod
 	byID map[string]*Pod
 	next int
+
+	isMixed bool // the pods have several revisions
 }
 
 // Set replaces the pods, and returns those that it removed. No request picks them afterwards.
@@ -96,6 +98,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 
 	p.byID = byID
 	p.pods = slices.Collect(maps.Values(byID))
+	p.isMixed = slices.ContainsFunc(p.pods, func(pod *Pod) bool { return pod.Revision != p.pods[0].Revision })
 
 	return removed
 }
@@ -148,6 +151,12 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 // pickNext compares the next pod in turn with a random one, and returns the one with fewer
 // pending requests ("the power of two choices").
 func (p *Pool) pickNext(failed []*Pod) *Pod {
+	// Revisions are compared by their errors. Taking turns, one of them could get all requests for the broken one of
+	// two paths that a client alternates.
+	if p.isMixed {
+		p.next = rand.N(len(p.pods))
+	}
+
 	best := p.pods[rand.N(len(p.pods))]
 	least := computePenalty(best, failed)
 	for range p.pods {

@@ -143,7 +143,7 @@ func (p *Pod) dialTLS(ctx context.Context, isHTTP2 bool) (net.Conn, error) {
 	encrypted := tls.Client(plain, config)
 	if err := encrypted.HandshakeContext(ctx); err != nil {
 		plain.Close()
-		return nil, fmt.Errorf("%w: TLS handshake: %w", ErrConnect, err)
+		return nil, fmt.Errorf("%w: %w: %w", ErrConnect, errHandshake, err)
 	}
 
 	return encrypted, nil

@@ -1,0 +1,162 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Rollouts and routes are judged by what edges report. A hostile edge can fail the rollout of an app behind a route,
+// or hide its errors among invented requests. It could as well answer those requests itself.
+
+const (
+	// responsesTimeout is short, because a bad release fails requests while the leader waits for a node that hangs.
+	responsesTimeout = time.Second
+	// maxRevisions limits the revisions of one app that an edge may report.
+	maxRevisions = 16
+)
+
+// serveResponses answers GET /v1/responses with the results of recent requests at all edges.
+func (m *Manager) serveResponses(w http.ResponseWriter, r *httpapi.Request) error {
+	for _, kind := range []*state.Kind{state.Apps, state.Routes} {
+		if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: kind}); err != nil {
+			return err
+		}
+	}
+
+	query, err := api.ParseResponsesQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+
+	snap, err := r.Latest(m.Cache)
+	if err != nil {
+		return err
+	}
+
+	var edges []*api.Node
+	if m.Tunnels != nil {
+		if edges, err = listDeclaredEdges(snap); err != nil {
+			return err
+		}
+	}
+
+	r.ReleaseSlots()
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.sumResponses(r.Context(), edges, query)))
+
+	return nil
+}
+
+// sumResponses asks the nodes, and adds up their reports.
+func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api.ResponsesQuery) api.ResponsesAnswer {
+	ctx, cancel := context.WithTimeout(ctx, responsesTimeout)
+	defer cancel()
+
+	path := "/v1/responses?" + query.Encode().Encode()
+	ask := func(node *api.Node) (report api.ResponsesAnswer, err error) {
+		err = m.readFromAgent(ctx, node.Meta.Name, path, &report)
+		return report, err
+	}
+
+	sums := responseSums{byObject: map[api.Ref]map[string]*responseSum{}, failing: map[api.Ref]bool{}}
+	for _, ref := range query.Objects {
+		sums.byObject[ref] = map[string]*responseSum{}
+	}
+
+	silent := askAll(edges, ask, func(_ *api.Node, report api.ResponsesAnswer) { sums.add(report) })
+	answer := sums.export(query.Objects)
+
+	for _, node := range silent {
+		if mayServe(node.Status.Health) {
+			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
+		}
+	}
+
+	return answer
+}
+
+// responseSums has the reports of several edges.
+type responseSums struct {
+	byObject map[api.Ref]map[string]*responseSum // for each object of the query, by revision
+	failing  map[api.Ref]bool
+}
+
+type responseSum struct {
+	byAge       [api.ResponseSeconds]api.ResponseCount
+	lastFailure api.FailedRequest
+}
+
+// add adds the report of one node. It ignores what was not asked for.
+func (s responseSums) add(report api.ResponsesAnswer) {
+	now := time.Now()
+
+	for _, ref := range report.Failing[:min(len(report.Failing), api.MaxResponsesObjects)] {
+		reported.Bound(&ref, now, now)
+		s.failing[api.Routes.Ref(ref.Namespace, ref.Name)] = true
+	}
+
+	revisions := map[api.Ref]int{}
+
+	for _, item := range report.Items {
+		byRevision := s.byObject[item.Object]
+		if byRevision == nil || revisions[item.Object] == maxRevisions {
+			continue
+		}
+
+		revisions[item.Object]++
+
+		reported.Bound(&item, now, now)
+
+		sum := byRevision[item.Revision]
+		if sum == nil {
+			sum = &responseSum{}
+			byRevision[item.Revision] = sum
+		}
+
+		for _, count := range item.Seconds {
+			if count.Age < api.ResponseSeconds {
+				count.Failed = min(count.Failed, count.Requests)
+				count.Refused = min(count.Refused, count.Failed)
+				sum.byAge[count.Age] = count.Plus(sum.byAge[count.Age])
+			}
+		}
+
+		isNewer := sum.lastFailure.Method == "" || item.LastFailure.Age < sum.lastFailure.Age
+		if item.LastFailure.Method != "" && isNewer {
+			sum.lastFailure = item.LastFailure
+		}
+	}
+}
+
+// export returns the sums of the objects in their order.
+func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
+	answer := api.ResponsesAnswer{Items: []api.Responses{}}
+	answer.Failing = slices.SortedFunc(maps.Keys(s.failing), func(a, b api.Ref) int {
+		return cmp.Compare(a.String(), b.String())
+	})
+
+	for _, ref := range objects {
+		for _, revision := range slices.Sorted(maps.Keys(s.byObject[ref])) {
+			sum := s.byObject[ref][revision]
+			answer.Items = append(answer.Items, api.Responses{
+				Object:      ref,
+				Revision:    revision,
+				Seconds:     slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond),
+				LastFailure: sum.lastFailure,
+			})
+		}
+	}
+
+	return answer
+}
+
+func isIdleSecond(c api.ResponseCount) bool { return c.Requests == 0 }

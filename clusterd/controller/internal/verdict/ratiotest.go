@@ -1,0 +1,85 @@
+package verdict
+
+import (
+	"math"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// oddsRatios are the alternatives: by how much the odds of a failure are higher for a worse revision.
+var oddsRatios = [...]float64{2, 8, 64, 4096}
+
+// maxSample bounds the requests of the new revision that count in one period, and so the time to compute it.
+const maxSample = 200
+
+// ratioTest is a mixture sequential probability ratio test (Robbins 1970) over 2×2 tables, one for each period. Like
+// Fisher's exact test it takes the number of failures as given, so the common error rate may change between periods.
+// Unlike a p-value it may be read at any time: for equal revisions, the chance that the ratio ever reaches n is at
+// most 1/n (Ville's inequality). The zero value has no evidence.
+type ratioTest struct {
+	logRatios [len(oddsRatios)]float64
+}
+
+// add adds one period, whose likelihood ratio counts as at most maxRatio.
+func (t *ratioTest) add(own, others api.ResponseCount, maxRatio float64) {
+	if own.Requests > maxSample {
+		own.Failed = own.Failed * maxSample / own.Requests
+		own.Requests = maxSample
+	}
+
+	failed := own.Failed + others.Failed
+	if failed == 0 {
+		return
+	}
+
+	// If the revisions are equal, the failures that fall to the new one have a hypergeometric distribution. A worse
+	// revision makes k of them oddsRatio^k times as likely, divided by the mean of that factor.
+	var meanFactors [len(oddsRatios)]float64 // as logarithms
+
+	for i := range meanFactors {
+		meanFactors[i] = math.Inf(-1)
+	}
+
+	total := logChoose(own.Requests+others.Requests, failed)
+
+	for k := max(0, failed-others.Requests); k <= min(failed, own.Requests); k++ {
+		logChance := logChoose(own.Requests, k) + logChoose(others.Requests, failed-k) - total
+		for i, odds := range oddsRatios {
+			meanFactors[i] = logSum(meanFactors[i], logChance+float64(k)*math.Log(odds))
+		}
+	}
+
+	for i, odds := range oddsRatios {
+		t.logRatios[i] += min(float64(own.Failed)*math.Log(odds)-meanFactors[i], math.Log(maxRatio))
+	}
+}
+
+// decide returns the level of a revision with a higher error rate, and this number of failures.
+func (t *ratioTest) decide(failed int) Level {
+	ratio := 0.0
+	for _, logRatio := range t.logRatios {
+		ratio += math.Exp(logRatio) / float64(len(oddsRatios))
+	}
+
+	switch {
+	case ratio >= conclusiveRatio && failed >= minFailed:
+		return Worse
+	case ratio > 1.01: // periods without information leave 1, and rounding errors
+		return Suspicious
+	}
+
+	return NoWorse
+}
+
+// logChoose returns the logarithm of the binomial coefficient.
+func logChoose(n, k int) float64 {
+	logFactorial := func(n int) float64 {
+		value, _ := math.Lgamma(float64(n) + 1)
+		return value
+	}
+
+	return logFactorial(n) - logFactorial(k) - logFactorial(n-k)
+}
+
+// logSum returns log(exp(a) + exp(b)) without an overflow.
+func logSum(a, b float64) float64 { return max(a, b) + math.Log1p(math.Exp(-math.Abs(a-b))) }

@@ -1,0 +1,127 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+)
+
+// ReasonRequestsFailed is the cause of a rollout whose revision fails more requests than the previous one, and of a
+// route that fails most of them.
+const ReasonRequestsFailed Reason = "requests_failed"
+
+// ResponseSeconds is the number of seconds for which edges remember the results of requests.
+const ResponseSeconds = 180
+
+// MaxResponsesObjects limits the objects of a ResponsesQuery, and the failing routes that one edge names.
+const MaxResponsesObjects = 100
+
+// ResponsesQuery is the query of GET /v1/responses.
+type ResponsesQuery struct {
+	Objects     []Ref // apps and routes
+	ListFailing bool  // asks for ResponsesAnswer.Failing
+}
+
+// Encode returns the parameters of the request.
+func (q ResponsesQuery) Encode() url.Values {
+	params := url.Values{}
+	for _, ref := range q.Objects {
+		params.Add(strings.ToLower(ref.Kind), ref.Namespace+"/"+ref.Name)
+	}
+
+	if q.ListFailing {
+		params.Set("failing", "true")
+	}
+
+	return params
+}
+
+// ParseResponsesQuery is the inverse of Encode. Its errors are BadRequest.
+func ParseResponsesQuery(params url.Values) (q ResponsesQuery, err error) {
+	q.ListFailing = params.Get("failing") == "true"
+
+	for _, kind := range []string{Apps.Name, Routes.Name} {
+		param := strings.ToLower(kind)
+		for _, id := range params[param] {
+			namespace, name, ok := strings.Cut(id, "/")
+			if !ok {
+				return q, Errorf(BadRequest, "%s must be NAMESPACE/NAME, got %.80q", param, id)
+			}
+
+			q.Objects = append(q.Objects, Ref{Kind: kind, Namespace: namespace, Name: name})
+		}
+	}
+
+	if n := len(q.Objects); n > MaxResponsesObjects {
+		return q, Errorf(BadRequest, "app and route must have at most %d values, got %d", MaxResponsesObjects, n)
+	}
+
+	return q, nil
+}
+
+// ResponsesAnswer is the response to GET /v1/responses, of one edge or of all. It is not stored.
+type ResponsesAnswer struct {
+	Items       []Responses `json:"items" doc:"One item for each route with requests, and for each revision of an app."`
+	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which most recent requests have failed at one edge or more."`
+	Unreachable []string    `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
+}
+
+// Responses has the results of the recent requests of a route, or of one revision of an app.
+type Responses struct {
+	Object      Ref             `json:"object" doc:"The app or route."`
+	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Empty for the requests that found no ready pod."`
+	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
+	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
+}
+
+// ResponseCount has the requests of one second.
+type ResponseCount struct {
+	Age      int `json:"age" doc:"Number of seconds before the current one."`
+	Requests int `json:"requests" doc:"Number of requests with a result."`
+	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, or without a response."`
+	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
+	Paths    int `json:"paths,omitempty" doc:"Only for a route: a bit for the hash of each path that has failed. All are set if the failure concerns the whole site."`
+	Clients  int `json:"clients,omitempty" doc:"Only for a route: a bit for the hash of each client whose request has failed."`
+}
+
+// Plus returns the requests of both. It has the age of c.
+func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
+	c.Requests += other.Requests
+	c.Failed += other.Failed
+	c.Refused += other.Refused
+	c.Paths |= other.Paths
+	c.Clients |= other.Clients
+
+	return c
+}
+
+// FailedRequest is an example of the requests that fail.
+type FailedRequest struct {
+	Age    int    `json:"age,omitempty" doc:"Number of seconds before the current one."`
+	Method string `json:"method,omitempty"`
+	Path   string `json:"path,omitempty" doc:"Start of the path, without the query."`
+	Status int    `json:"status,omitempty" doc:"Status of the response. Missing if the request has a reason."`
+	Reason Reason `json:"reason,omitempty" doc:"Why there was no response, such as connection_refused or timeout."`
+	App    string `json:"app,omitempty" doc:"App for which the request was meant."`
+	Pod    string `json:"pod,omitempty" doc:"Pod to which it was sent."`
+}
+
+// ReasonConnectionRefused is the reason of a request whose pod does not listen on the port.
+const ReasonConnectionRefused Reason = "connection_refused"
+
+// String returns the request and its result, such as "GET /cart: 500".
+func (r FailedRequest) String() string {
+	return fmt.Sprintf("%s %s: %s", r.Method, r.Path, cmp.Or(r.Reason.Words(), fmt.Sprint(r.Status)))
+}
+
+// FailurePart is the status part of routes that has a RouteFailure.
+const FailurePart = "failure"
+
+// RouteFailure reports that most requests of a route fail. It is zero while they do not.
+type RouteFailure struct {
+	Since   time.Time `json:"since,omitzero" doc:"When the cluster has noticed it."`
+	App     string    `json:"app,omitempty" doc:"App whose request has failed last, at that time."`
+	Message string    `json:"message,omitempty" doc:"Numbers and an example of that time, for people."`
+}

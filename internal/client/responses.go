@@ -1,0 +1,47 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// ReadResponses returns how the recent requests of apps and routes have ended at all edges, by object. isComplete is
+// false if an edge has not answered.
+func (c *Client) ReadResponses(
+	ctx context.Context, objects []api.Ref,
+) (byObject map[api.Ref][]api.Responses, isComplete bool, err error) {
+	byObject = map[api.Ref][]api.Responses{}
+	isComplete = true
+
+	for chunk := range slices.Chunk(objects, api.MaxResponsesObjects) {
+		answer, err := c.askEdges(ctx, api.ResponsesQuery{Objects: chunk})
+		if err != nil {
+			return nil, false, err
+		}
+
+		isComplete = isComplete && len(answer.Unreachable) == 0
+		for _, item := range answer.Items {
+			byObject[item.Object] = append(byObject[item.Object], item)
+		}
+	}
+
+	return byObject, isComplete, nil
+}
+
+// ListFailingRoutes returns the routes for which most recent requests have failed at one edge or more.
+func (c *Client) ListFailingRoutes(ctx context.Context) ([]api.Ref, error) {
+	answer, err := c.askEdges(ctx, api.ResponsesQuery{ListFailing: true})
+	return answer.Failing, err
+}
+
+func (c *Client) askEdges(ctx context.Context, query api.ResponsesQuery) (answer api.ResponsesAnswer, err error) {
+	if err := c.Call(ctx, http.MethodGet, "/v1/responses", query.Encode(), nil, &answer); err != nil {
+		return answer, fmt.Errorf("ask the edges for their responses: %w", err)
+	}
+
+	return answer, nil
+}

@@ -1,0 +1,142 @@
+//go:build linux
+
+package edge
+
+import (
+	"math/bits"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+var (
+	webApp    = api.Apps.Ref("team", "web")
+	shopRoute = api.Routes.Ref("team", "shop")
+)
+
+// sumResponses returns the requests of an app's revision or of a route, and the last one that has failed.
+func (f *fixture) sumResponses(object api.Ref, revision string) (sum api.ResponseCount, last api.FailedRequest) {
+	for _, item := range f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{object}}).Items {
+		if item.Revision != revision {
+			continue
+		}
+
+		last = item.LastFailure
+		for _, second := range item.Seconds {
+			sum = sum.Plus(second)
+		}
+	}
+
+	return sum, last
+}
+
+// startRevisions starts the pods old and new, of revisions with those names. Both fail the path /broken.
+func (f *fixture) startRevisions() {
+	var pods []api.Endpoint
+
+	for _, name := range []string{"old", "new"} {
+		pod := f.startPod(name, func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/broken" {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		})
+		pod.Revision = name
+		pods = append(pods, pod)
+	}
+
+	f.setService("web", pods...)
+}
+
+func TestBothRevisionsGetEachPathOfAnAlternatingClient(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startRevisions()
+
+	for range 50 {
+		f.send("GET /")
+		f.send("GET /broken?token=secret")
+	}
+
+	for _, revision := range []string{"old", "new"} {
+		sum, last := f.sumResponses(webApp, revision)
+		if sum.Failed == 0 || sum.Failed == sum.Requests {
+			t.Errorf("revision %s has the requests %+v, want some of each path", revision, sum)
+		}
+
+		if got, want := last.String()+" "+last.Pod, "GET /broken: 500 "+revision; got != want {
+			t.Errorf("got the example %q, want %q", got, want)
+		}
+	}
+}
+
+func TestStickyClientCountsOnlyOnceForRevision(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/": {"sticky": true}`)
+	f.startRevisions()
+
+	first := f.send("GET /")
+	cookie, _, _ := strings.Cut(first.Get("Set-Cookie"), ";")
+	f.count(20, "GET /broken | Cookie: "+cookie, "Pod")
+
+	if sum, _ := f.sumResponses(webApp, first.Get("Pod")); sum.Requests != 1 || sum.Failed != 0 {
+		t.Errorf("got %+v, want only the first request", sum)
+	}
+
+	f.expect("GET /broken -> 500 | Set-Cookie:")
+}
+
+func TestRefusedConnectionCountsForRevisionDespiteRetry(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+
+	refusing := refusingPod
+	refusing.Revision = "new"
+	working := f.startPod("old", echo)
+	working.Revision = "old"
+	f.setService("web", refusing, working)
+
+	if got := f.count(50, "GET /", "Status"); got["200"] != 50 {
+		t.Errorf("got the statuses %v, want only 200", got)
+	}
+
+	sum, last := f.sumResponses(webApp, "new")
+	if sum.Refused != 1 || last.String() != "GET /: connection refused" {
+		t.Errorf("got %+v and %q, want one refused connection", sum, last)
+	}
+
+	if sum, _ := f.sumResponses(webApp, "old"); sum.Requests != 49 {
+		t.Errorf("the other revision has %d requests, want 49 without the retry", sum.Requests)
+	}
+}
+
+func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
+	f := start(t)
+	f.setService("cart")
+	f.setPaths(`"/cart": {"service": "cart"}, "/closed": {"respond": {"status": 503}}`)
+	f.startRevisions()
+
+	for _, path := range []string{"/closed", "/cart", "/broken", "/", "/broken"} {
+		f.send("GET " + path)
+	}
+
+	// A request is counted after its response.
+	var sum api.ResponseCount
+
+	testkit.Eventually(t, "all requests are counted", func() bool {
+		sum, _ = f.sumResponses(shopRoute, "")
+		podless, _ := f.sumResponses(api.Apps.Ref("team", "cart"), "")
+
+		return sum.Requests >= 3 && podless.Failed == 1
+	})
+
+	if sum.Requests != 3 || sum.Failed != 2 || bits.OnesCount(uint(sum.Paths)) != 1 {
+		t.Errorf("got %+v, want 3 requests with 2 failures of one path", sum)
+	}
+
+	if got := f.proxy.ReadResponses(api.ResponsesQuery{ListFailing: true}).Failing; len(got) != 1 || got[0] != shopRoute {
+		t.Errorf("got the failing routes %v, want %s", got, shopRoute)
+	}
+}
