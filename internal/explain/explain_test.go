@@ -113,13 +113,13 @@ func TestPod(t *testing.T) {
 				Fatal: &api.Cause{Reason: "image_unavailable", Message: "nginx:9 is not there"},
 			},
 			api.StateFailing,
-			"image_unavailable: nginx:9 is not there: registry",
+			"image_unavailable: nginx:9 is not there: ",
 		},
 		"refused": {
 			"w1",
 			api.PodStatus{Phase: api.PhaseStarting, Reason: "pull_refused", Message: "the registry wants a login"},
 			api.StateWaiting,
-			"pull_refused: the registry wants a login: pull_auth",
+			"pull_refused: the registry wants a login: ",
 		},
 		"disk": {
 			"w1",

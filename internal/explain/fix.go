@@ -30,7 +30,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	}
 
 	switch c.Reason {
-	case api.ReasonCannotStart:
+	case api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused:
 		return "" // the node ends the message with advice for the setting at fault, and there are no logs
 	case api.ReasonCrashLoop, api.ReasonExited:
 		if c.StorageFull {
@@ -43,11 +43,6 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonRequestsFailed:
 		return "Correct the program, its env or its port. If it is meant to answer with errors, like a maintenance " +
 			"page, set update.check_requests = false." + logs
-	case api.ReasonImageUnavailable:
-		return "Check the image name, and that nodes can reach its registry. " +
-			"To use an image without a registry: clusterd image load"
-	case api.ReasonPullRefused:
-		return "Check pull_auth: its secret needs the username and password for the registry."
 	case api.ReasonIdentityUnavailable:
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:

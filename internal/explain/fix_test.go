@@ -28,12 +28,14 @@ func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
 func TestRefusedStartHasOnlyTheAdviceOfItsNode(t *testing.T) {
 	const advice = "set security.user"
 
-	pod := &api.Pod{}
-	pod.Status.Fatal = &api.Cause{Reason: api.ReasonCannotStart, Message: "main cannot start as root; " + advice}
+	for _, reason := range []api.Reason{api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused} {
+		pod := &api.Pod{}
+		pod.Status.Fatal = &api.Cause{Reason: reason, Message: "main cannot start; " + advice}
 
-	cause := Pod(pod, noDependencies).Causes[0]
-	if !strings.Contains(cause.Message, advice) || cause.Fix != "" {
-		t.Errorf("got the message %q and the fix %q, want only the advice %q", cause.Message, cause.Fix, advice)
+		cause := Pod(pod, noDependencies).Causes[0]
+		if !strings.Contains(cause.Message, advice) || cause.Fix != "" {
+			t.Errorf("%s: got the message %q and the fix %q, want only the advice", reason, cause.Message, cause.Fix)
+		}
 	}
 }
 

@@ -98,6 +98,7 @@ func (w *worker) finishPull(ref string, pulled runtime.Image, err error) {
 	img.LastFailure = time.Now()
 	img.Error = trimKind(err, kind)
 	img.Denied = errors.Is(err, runtime.ErrRefused)
+	img.NotLoaded = errors.Is(err, runtime.ErrNotLoaded)
 	img.SecretUnused = errors.Is(err, errSecretUnused)
 	w.observed.Images[ref] = img
 }

@@ -12,6 +12,7 @@ package runtime
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 )
@@ -27,6 +28,9 @@ var (
 	// ErrUnavailable means that the image is not on the node, and its registry does not have it or
 	// does not answer.
 	ErrUnavailable = errors.New("image unavailable")
+	// ErrNotLoaded is the ErrUnavailable of an image whose name has other loaded tags or digests. Such a name is
+	// never pulled, because anybody could publish an image under it.
+	ErrNotLoaded = fmt.Errorf("%w: it is not loaded", ErrUnavailable)
 	// ErrRefused means that the registry requires other credentials.
 	ErrRefused = errors.New("refused by the registry")
 	// ErrNoDirectory means that an image has nothing at the path of a directory to copy.

@@ -70,7 +70,7 @@ func (c checkout) releaseMistake(t *testing.T) {
 	}
 
 	_, cause, _ := strings.Cut(strings.Join(strings.Fields(out), " "), "Error: ")
-	wantText(t, cause, "nginx:missing", "rolled back")
+	wantText(t, cause, "nginx:missing", "rolled back", "clusterd image load")
 
 	if after := listReadyPods(); after != before || len(strings.Fields(after)) != 3 {
 		t.Errorf("got the ready pods\n%swant the three previous ones\n%s", after, before)

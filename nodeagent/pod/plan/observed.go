@@ -74,6 +74,7 @@ type ImageState struct {
 	Failures    int
 	Error       string // of the last failure
 	Denied      bool   // the registry requires other credentials
+	NotLoaded   bool   // only other tags or digests of its name are loaded
 	Progress    string // of the pull, such as "40 % of 120 MiB"
 	// SecretUnused is true if the pod's pull secret has no credentials for the registry.
 	SecretUnused bool

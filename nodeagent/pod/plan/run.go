@@ -193,6 +193,11 @@ func (p *planner) isPullPlanned(ref string) bool {
 
 // describeFailure returns why an image cannot be pulled, and what the user can do.
 func (i ImageState) describeFailure(ref string) (reason api.Reason, message string) {
+	if i.NotLoaded {
+		return api.ReasonImageUnavailable,
+			"image " + ref + " is not loaded, only other tags of it are; load it with: clusterd image load"
+	}
+
 	if !i.Denied {
 		const advice = "check its name, or load it with: clusterd image load"
 		message = fmt.Sprintf("image %s is not on the node and cannot be pulled: %s; %s", ref, i.Error, advice)

@@ -123,7 +123,7 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	case isLoaded && !isResolvedTag(f.Reference):
 		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
 		if errors.Is(err, runtime.ErrNotFound) {
-			err = errNotLoaded
+			err = runtime.ErrNotLoaded
 		}
 
 		return img, err
@@ -143,9 +143,6 @@ func isResolvedTag(reference string) bool {
 	ref, err := api.ParseImage(reference)
 	return err == nil && ref.Tag != "" && ref.Digest != ""
 }
-
-var errNotLoaded = fmt.Errorf("%w: other tags or digests of this name were loaded, so no registry is asked for it "+
-	"until they are removed", runtime.ErrUnavailable)
 
 // pullOnce calls get when a slot is free, or waits for the result of another caller that needs the same image.
 func (s *Store) pullOnce(ctx context.Context, f runtime.Fetch, get getFunc) (runtime.Image, error) {

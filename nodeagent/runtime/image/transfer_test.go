@@ -81,6 +81,10 @@ func TestLoadedNameNeverReachesARegistry(t *testing.T) {
 		if !errors.Is(err, runtime.ErrUnavailable) || rt.pulls.Load() > 0 {
 			t.Errorf("%s: got %v after %d pulls, want it unavailable without any", reference, err, rt.pulls.Load())
 		}
+
+		if reference == "web:2" && !errors.Is(err, runtime.ErrNotLoaded) {
+			t.Errorf("%s: got %v, want %v", reference, err, runtime.ErrNotLoaded)
+		}
 	}
 
 	for _, reference := range []string{web.Spec.Reference(), api.NameOnNodes(web)} {

@@ -321,8 +321,7 @@ func (p *Plan) warnImages(declared api.PodTemplate, images ImageDigests) {
 				Reason:  api.WarnMissingImage,
 				Path:    path,
 				Summary: "Image " + image.Reference + " is not loaded",
-				Message: "Other tags of this name were loaded, so no registry is asked for it. " +
-					"Pods cannot start until it is loaded: clusterd image load --from-docker " + image.Reference,
+				Message: "Pods cannot start until you load it: clusterd image load --from-docker " + image.Reference,
 			})
 		case api.Is(unresolved.Err, api.NotFound):
 			p.warn(api.PlanWarning{

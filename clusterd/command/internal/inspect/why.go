@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -95,23 +96,70 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 func printExplanation(w io.Writer, x api.Explanation) {
 	fmt.Fprintf(w, "%s is %s: %s\n", x.Ref, x.State, x.Summary)
 
-	for _, cause := range x.Causes {
-		fmt.Fprintln(w)
+	events := slices.Clone(x.Events)
 
-		for _, line := range explain.CauseLines(&cause.Cause) {
-			fmt.Fprintln(w, line)
-		}
+	for _, same := range groupCauses(x.Causes) {
+		printCause(w, same[0], same[1:])
 
-		if cause.Fix != "" {
-			fmt.Fprintln(w, "Fix: "+cause.Fix)
+		// The event of a failure ends with its cause.
+		for i, event := range events {
+			events[i].Message = strings.TrimSuffix(event.Message, ": "+same[0].Message)
 		}
 	}
 
-	if lines := formatEvents(x.Events); len(lines) > 0 && len(x.Causes) > 0 {
+	if lines := formatEvents(events); len(lines) > 0 && len(x.Causes) > 0 {
 		fmt.Fprintln(w, "\nEvents")
 
 		for _, line := range lines {
 			fmt.Fprintln(w, "  "+line)
 		}
+	}
+}
+
+// groupCauses groups the causes that several pods have in common: a mistake in a spec breaks every replica.
+func groupCauses(causes []api.ObjectCause) (groups [][]api.ObjectCause) {
+	for _, cause := range causes {
+		i := slices.IndexFunc(groups, func(g []api.ObjectCause) bool { return isSameCause(g[0].Cause, cause.Cause) })
+		if i < 0 {
+			groups = append(groups, []api.ObjectCause{cause})
+		} else {
+			groups[i] = append(groups[i], cause)
+		}
+	}
+
+	return groups
+}
+
+// isSameCause reports whether the cause of one pod tells nothing more than that of another.
+func isSameCause(a, b api.Cause) bool {
+	if a.Pod == "" || b.Pod == "" || a.Reason != b.Reason || a.Container != b.Container || !slices.Equal(a.Log, b.Log) {
+		return false
+	}
+
+	// The messages of exits differ in how long the container ran.
+	hasSameExit := a.ExitCode != nil && b.ExitCode != nil && *a.ExitCode == *b.ExitCode
+
+	return hasSameExit || a.Message == b.Message
+}
+
+// printCause prints a cause and its fix, and names the pods of its repeats.
+func printCause(w io.Writer, cause api.ObjectCause, repeats []api.ObjectCause) {
+	fmt.Fprintln(w)
+
+	for _, line := range explain.CauseLines(&cause.Cause) {
+		fmt.Fprintln(w, line)
+	}
+
+	var pods []string
+	for _, repeat := range repeats {
+		pods = append(pods, repeat.Pod)
+	}
+
+	if len(pods) > 0 {
+		fmt.Fprintln(w, "Also affected: "+strings.Join(pods, ", ")+".")
+	}
+
+	if cause.Fix != "" {
+		fmt.Fprintln(w, "Fix: "+cause.Fix)
 	}
 }

@@ -1,0 +1,45 @@
+package inspect
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestWhyPrintsEachCauseOnce(t *testing.T) {
+	missing := func(pod string) api.ObjectCause {
+		return api.ObjectCause{Cause: api.Cause{Reason: api.ReasonImageUnavailable, Message: "no such image", Pod: pod}}
+	}
+	crash := func(pod, after, log string) api.ObjectCause {
+		return api.ObjectCause{Cause: api.Cause{
+			Reason:   api.ReasonCrashLoop,
+			Message:  "main exited after " + after,
+			Pod:      pod,
+			ExitCode: new(1),
+			Log:      []string{log},
+		}}
+	}
+
+	var out strings.Builder
+
+	printExplanation(&out, api.Explanation{
+		Causes: []api.ObjectCause{
+			missing("web-0"),
+			crash("web-1", "5ms", "no database"),
+			missing("web-2"),
+			crash("web-3", "7ms", "no database"),
+			crash("web-4", "7ms", "no license"),
+		},
+		Events: []api.Event{{Message: "generation 1 failed: no such image"}},
+	})
+
+	for _, want := range []string{
+		"no such image", "no database", "no license",
+		"Also affected: web-2.", "Also affected: web-3.", "generation 1 failed",
+	} {
+		if n := strings.Count(out.String(), want); n != 1 {
+			t.Errorf("got %q %d times, want it once:\n%s", want, n, &out)
+		}
+	}
+}
