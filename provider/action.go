@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -54,8 +55,9 @@ func (a *kindAction[O]) Schema(_ context.Context, _ action.SchemaRequest, resp *
 				MarkdownDescription: "Namespace of the " + object + ". Default: the provider's.",
 			},
 			"timeout": schema.StringAttribute{
-				Optional:            true,
-				MarkdownDescription: "How long the action waits, such as `45s` or `10m`. Default: `30m`.",
+				Optional: true,
+				MarkdownDescription: "How long the action waits, such as `45s` or `10m`. " +
+					"Default: `30m`, and for a restart in addition the app's `update.auto_promote`.",
 			},
 		},
 	}
@@ -105,17 +107,20 @@ func (a *kindAction[O]) Invoke(ctx context.Context, req action.InvokeRequest, re
 
 	timeout, _ := config.GetString("timeout")
 
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(api.Duration(timeout).D(), rolloutTimeout))
+	reading, cancel := context.WithTimeout(ctx, cmp.Or(api.Duration(timeout).D(), rolloutTimeout))
 	defer cancel()
 
 	m := &api.Meta{Namespace: r.cluster.getNamespace(config)}
 	m.Name, _ = config.GetString(a.getObjectAttribute())
 
-	o, err := r.objects.Get(ctx, m.Namespace, m.Name)
+	o, err := r.objects.Get(reading, m.Namespace, m.Name)
 	if err != nil {
 		r.addError(&resp.Diagnostics, "Cannot read "+r.formatObject(m), err)
 		return
 	}
+
+	ctx, cancel = context.WithTimeout(ctx, cmp.Or(api.Duration(timeout).D(), r.findDefaultTimeout(ctx, o)))
+	defer cancel()
 
 	if f := a.run(ctx, r, o); f != nil {
 		f.addTo(&resp.Diagnostics)
@@ -128,20 +133,9 @@ func requestAction[O api.Any](ctx context.Context, r *kindResource[O], next O, v
 		return r.objects.PutPart(ctx, next, "intent")
 	})
 	if err != nil {
-		return written, &failure{
-			summary: "Cannot " + verb + " " + r.formatObject(next.GetMeta()),
-			detail:  toSentence(err.Error()),
-		}
+		summary := "Cannot " + verb + " " + r.formatObject(next.GetMeta())
+		return written, newFailure(follow.Failed, api.Ref{}, summary, toSentence(err.Error()))
 	}
 
 	return written, nil
-}
-
-// newSupersededActionFailure returns the failure of an action whose rollout or run a newer one has replaced.
-func newSupersededActionFailure[O api.Any](r *kindResource[O], o O, process string) *failure {
-	return &failure{
-		object:  o.Ref(),
-		summary: capitalize(r.formatObject(o.GetMeta())) + ": " + process + " was superseded",
-		detail:  "Another client made a newer change or request before it had ended.",
-	}
 }

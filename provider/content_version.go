@@ -3,7 +3,6 @@ package provider
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,71 +10,47 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
-// version is a written version of a config or secret.
-type version struct {
-	object    string // name for messages: config shop/web
-	content   string // how apps refer to it: config/web
-	hash      string
-	writtenAt time.Time
-}
-
 // followApps waits for the rollouts of a written config or secret, one app after the other. It returns
-// the first failure, or else a warning. Apps that name a version have no such rollout.
+// the first failure, or else a warning.
 func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *failure {
 	const process = "the rollouts of its apps"
 
-	meta := written.GetMeta()
-	v := version{
-		object:    r.formatObject(meta),
-		content:   strings.ToLower(r.kind.Name) + "/" + meta.Name,
-		hash:      api.VersionOf(written),
-		writtenAt: meta.WrittenAt,
-	}
-	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Of(r.cluster.client, api.Apps)}
+	object := capitalize(r.formatObject(written.GetMeta()))
 
-	users, _, err := apps.objects.List(ctx, meta.Namespace, nil)
+	users, err := listUsers(ctx, r, written)
 	if err != nil {
-		return newWatchFailure(capitalize(v.object), process, err)
+		return newWatchFailure(object, process, err)
 	}
 
-	users = slices.DeleteFunc(users, func(a *api.App) bool { return !v.isUsedBy(a) })
 	if len(users) == 0 {
 		return nil
 	}
 
 	stored, isCurrent, err := client.AwaitVersion(ctx, r.objects, written, r.newBackoff(ctx, written))
 	if err != nil {
-		return newWatchFailure(capitalize(v.object), process, err)
+		return newWatchFailure(object, process, err)
 	}
 
-	versionCtx, done := client.WhileCurrent(ctx, r.objects, written, r.newBackoff(ctx, written))
-	defer done()
+	var superseded, pending, unserved *failure
 
-	var pending, superseded, unserved *failure
 	for _, app := range users {
-		if at := v.findUnusableKey(app, stored); isCurrent && at != "" {
-			pending = v.newRemovedKeyNotice(app, at)
+		if at := findUnusableKey(listUses(r, written, app), stored); isCurrent && at != "" {
+			pending = newRemovedKeyNotice(object, app, at)
 			continue
 		}
 
-		f := v.followApp(versionCtx, apps, app)
-		switch {
+		switch f := followVersion(ctx, r, written, app); {
 		case f == nil:
-			if unserved == nil { // one timeout is enough
-				unserved = awaitServed(ctx, apps, app)
-			}
-		case f.awaitsPromotion:
+		case f.outcome == follow.NeedsAttention:
+			unserved = f
+		case f.outcome == follow.AwaitsPromotion:
 			pending = f // a user has to promote it; continue with the other apps
-		case f.superseded:
-			superseded = explainSuperseded(ctx, r, app, meta) // the failure of another app comes first
+		case f.outcome == follow.Superseded:
+			superseded = f // the failure of another app comes first
 		default:
-			if f.reverted {
-				now, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
-				f.reverted = err == nil && api.VersionOf(now) != v.hash
-			}
-
 			return f
 		}
 	}
@@ -83,41 +58,31 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 	return cmp.Or(superseded, pending, unserved)
 }
 
-// newRemovedKeyNotice returns the notice that the attribute at of an app refers to a key that the version
-// lacks. It is only a warning, because the same apply may change the app next.
-func (v version) newRemovedKeyNotice(app *api.App, at string) *failure {
-	return &failure{
-		pending: true,
-		summary: fmt.Sprintf("%s: app %s needs a key that was removed", capitalize(v.object), formatID(&app.Meta)),
-		detail: "The pods of the app use the previous version until the app is changed. " +
-			"If this apply does not change it, add the key again, or correct " + at + " of the app.",
-	}
+// listUsers returns the apps that roll out each version of a config or secret. Apps that name a version do not.
+func listUsers[O api.Any](ctx context.Context, r *kindResource[O], content O) ([]*api.App, error) {
+	apps, _, err := client.Of(r.cluster.client, api.Apps).List(ctx, content.GetMeta().Namespace, nil)
+	return slices.DeleteFunc(apps, func(a *api.App) bool { return len(listUses(r, content, a)) == 0 }), err
 }
 
-// explainSuperseded returns who wrote the newer version.
-func explainSuperseded[O api.Any](ctx context.Context, r *kindResource[O], app *api.App, m *api.Meta) *failure {
-	f := &failure{
-		superseded: true,
-		summary:    capitalize(r.formatObject(m)) + ": superseded by a newer version",
-		detail:     "It was deleted before app " + formatID(&app.Meta) + " rolled this version out.",
-	}
-
-	if now, err := r.objects.Get(ctx, m.Namespace, m.Name); err == nil {
-		f.detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. "+
-			"The app uses the newer one. Plan again to see the current state.",
-			now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt), formatID(&app.Meta))
-	}
-
-	return f
+// listUses returns the references of an app to the current version of a config or secret.
+func listUses[O api.Any](r *kindResource[O], content O, app *api.App) []api.ContentUse {
+	return app.Effective.FollowedUses(strings.ToLower(r.kind.Name) + "/" + content.GetMeta().Name)
 }
 
-// isUsedBy reports whether an app follows the current version of the config or secret.
-func (v version) isUsedBy(a *api.App) bool { return len(a.Effective.FollowedUses(v.content)) > 0 }
+// findLongestPromotionDelay returns the longest auto_promote of the apps that roll out a config or secret.
+func findLongestPromotionDelay[O api.Any](ctx context.Context, r *kindResource[O], content O) (longest time.Duration) {
+	users, _ := listUsers(ctx, r, content) // followApps reports the error
+	for _, app := range users {
+		longest = max(longest, follow.PromotionDelay(app))
+	}
+
+	return longest
+}
 
 // findUnusableKey returns the attribute by which an app refers to a key that the version does
 // not have, or that has binary data instead of text. It returns "" if there is none.
-func (v version) findUnusableKey(a *api.App, stored api.ContentCandidate) string {
-	for _, u := range a.Effective.FollowedUses(v.content) {
+func findUnusableKey(uses []api.ContentUse, stored api.ContentCandidate) string {
+	for _, u := range uses {
 		if !stored.Satisfies(u) {
 			return u.At
 		}
@@ -126,62 +91,59 @@ func (v version) findUnusableKey(a *api.App, stored api.ContentCandidate) string
 	return ""
 }
 
-// followApp waits until one app has rolled out the version. It returns a superseded failure if
-// ctx ended with client.ErrSuperseded before that.
-func (v version) followApp(ctx context.Context, apps *appResource, app *api.App) *failure {
-	last, f := awaitEnd(ctx, apps, app, process[*api.App]{
-		name:     "the rollout of " + v.object,
-		progress: formatProgress,
-		hasEnded: func(now *api.App) bool {
-			ended, _ := v.findOutcome(now)
-			return ended || !v.isUsedBy(now)
-		},
-		advice: "To wait longer, increase timeouts.",
-	})
-	if f != nil && errors.Is(context.Cause(ctx), client.ErrSuperseded) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
-		defer cancel()
+// newRemovedKeyNotice returns the notice that the attribute at of an app refers to a key that a version
+// lacks. It is only a warning, because the same apply may change the app next.
+func newRemovedKeyNotice(content string, app *api.App, at string) *failure {
+	return newWarning(fmt.Sprintf("%s: app %s needs a key that was removed", content, formatID(&app.Meta)),
+		"The pods of the app use the previous version until the app is changed. "+
+			"If this apply does not change it, add the key again, or correct "+at+" of the app.")
+}
 
-		now, err := apps.objects.Get(ctx, app.Meta.Namespace, app.Meta.Name)
-		if err != nil {
-			return &failure{superseded: true}
-		}
+// followVersion waits until one app has rolled out a written config or secret.
+func followVersion[O api.Any](ctx context.Context, r *kindResource[O], written O, app *api.App) *failure {
+	defer r.cluster.waiter.BeginWork()()
 
-		if ended, _ := v.findOutcome(now); !ended {
-			return &failure{superseded: true}
-		}
+	meta := written.GetMeta()
+	content := r.formatObject(meta)
+	apps := &appResource{kind: api.Apps, cluster: r.cluster}
 
-		last = now
-		f = nil
-	}
+	end := follow.Version(ctx, apps.newFollower(ctx, app), r.kind, written, app, newRolloutLog(ctx, apps, app))
 
-	switch {
-	case f != nil && f.deleted, !v.isUsedBy(last):
+	switch end.Outcome {
+	case follow.Deleted, follow.Unused:
 		return nil
-	case f != nil:
-		return f
+	case follow.Superseded:
+		return explainSuperseded(ctx, r, app, meta)
 	}
 
-	_, rollout := v.findOutcome(last)
-	switch {
-	case rollout.Phase == api.RolloutComplete:
-		return nil
-	case isAwaitingPromotion(rollout):
-		return newPromotionNotice(last)
+	f := explainRolloutEnd(apps, end, "the rollout of "+content, "To wait longer, increase timeouts.")
+	if end.Outcome == follow.Failed || end.Outcome == follow.RolledBack {
+		f.summary = capitalize(content) + ": the change broke app " + formatID(&app.Meta)
 	}
 
-	f = explainRollout(last, rollout)
-	f.summary = capitalize(v.object) + ": the change broke app " + formatID(&app.Meta)
-	if f.reverted {
-		f.summary += " and " + describeRollback(last, rollout)
+	if end.Outcome == follow.RolledBack {
+		f.summary += " and " + describeRollback(end.App, end.Rollout)
+
+		// If only the app has gone back, the cluster still has this version, and so must the state.
+		now, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
+		if err != nil || api.VersionOf(now) == api.VersionOf(written) {
+			f.outcome = follow.Failed
+		}
 	}
 
 	return f
 }
 
-// findOutcome reports whether an app has rolled out the version since it was written, and
-// returns the rollout. An app that already had the version counts as complete.
-func (v version) findOutcome(a *api.App) (ended bool, rollout *api.Rollout) {
-	rollout = a.Status.RolloutOfVersion(v.content, v.hash, v.writtenAt)
-	return rollout != nil && isSettled(rollout), rollout
+// explainSuperseded returns who wrote the newer version.
+func explainSuperseded[O api.Any](ctx context.Context, r *kindResource[O], app *api.App, m *api.Meta) *failure {
+	detail := "It was deleted before app " + formatID(&app.Meta) + " rolled this version out."
+	if now, err := r.objects.Get(ctx, m.Namespace, m.Name); err == nil {
+		detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. "+
+			"The app uses the newer one. Plan again to see the current state.",
+			now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt), formatID(&app.Meta))
+	}
+
+	summary := capitalize(r.formatObject(m)) + ": superseded by a newer version"
+
+	return newFailure(follow.Superseded, api.Ref{}, summary, detail)
 }

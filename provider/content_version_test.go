@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // TestSupersededVersion checks that the wait for a version of a config ends when another version is
@@ -108,7 +109,7 @@ func testSupersededVersion(t *testing.T, next string, known bool, want string) {
 	f := r.follow(limited, r, written)
 	<-wrote
 
-	if f == nil || !f.superseded || !strings.Contains(f.detail, want) {
+	if f == nil || f.outcome != follow.Superseded || !strings.Contains(f.detail, want) {
 		t.Errorf("the failure is %+v, want %q", f, want)
 	}
 

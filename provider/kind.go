@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -43,6 +44,12 @@ type kindResource[O api.Any] struct {
 	checkOptions func(hcl.Attributes) []hcl.AttributeError
 	// follow waits until the cluster runs what a written object declares.
 	follow func(context.Context, *kindResource[O], O) *failure
+	// findDelay returns how long the cluster holds up a change on purpose, which extends the default timeout. It may
+	// be nil.
+	findDelay func(context.Context, *kindResource[O], O) time.Duration
+	// hasNeverWorked reports whether the first rollout, run or setup of an object has failed, and none has succeeded.
+	// It may be nil.
+	hasNeverWorked func(O) bool
 	// findWarning returns a warning about an object that apply has just written, or nil.
 	findWarning func(context.Context, *kindResource[O], O) *failure
 	// usesContents reports whether a stored object refers to configs or secrets, which may be missing. It may be nil.
@@ -232,7 +239,7 @@ func (r *kindResource[O]) buildNameAttribute() schema.Attribute {
 type (
 	followTimeouts struct {
 		Create api.Duration `json:"create,omitempty" doc:"How long apply waits after the creation, such as for the first rollout of an app." default:"30m"`
-		Update api.Duration `json:"update,omitempty" doc:"How long apply waits after a change, such as for its rollout." default:"30m"`
+		Update api.Duration `json:"update,omitempty" doc:"How long apply waits after a change, such as for its rollout. The default grows by update.auto_promote of the app." default:"30m"`
 		deleteTimeouts
 	}
 	deleteTimeouts struct {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -46,6 +47,15 @@ func getTimeout(v hcl.Attributes, operation string, unset time.Duration) time.Du
 	}
 
 	return unset
+}
+
+// findDefaultTimeout returns how long to wait for a change of o if the configuration sets no timeout.
+func (r *kindResource[O]) findDefaultTimeout(ctx context.Context, o O) time.Duration {
+	if r.findDelay == nil {
+		return rolloutTimeout
+	}
+
+	return rolloutTimeout + r.findDelay(ctx, r, o)
 }
 
 // Create creates the object and waits for its rollout. If the rollout fails, the object
@@ -114,7 +124,7 @@ func (r *kindResource[O]) followCreation(
 		return
 	}
 
-	mayBeHealthy := fail.unknownOutcome || fail.superseded
+	mayBeHealthy := fail.outcome == follow.Unknown || fail.outcome == follow.Superseded
 	if mayBeHealthy && source != adopted {
 		fail.detail += "\n\n" + formatUntaintHint(r)
 	}
@@ -124,11 +134,11 @@ func (r *kindResource[O]) followCreation(
 	onFailure, _ := plan.GetString("on_create_failure")
 
 	switch {
-	case fail.pending: // only a warning
+	case fail.isWarning():
 	case source == adopted:
 		resp.State.RemoveResource(ctx) // the next apply must not replace an object that existed before
-	case fail.unknownOutcome: // it may be healthy, so it stays in the state
-	case source == replaced && fail.reverted:
+	case mayBeHealthy: // it stays in the state
+	case source == replaced && fail.outcome == follow.RolledBack:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
 	case source == created && fail.hasNoData && ctx.Err() == nil: // its protection would prevent a replacement
 		protection := client.Path(r.kind.Info(), written.GetMeta().Namespace, written.GetMeta().Name) + "/protection"
@@ -243,7 +253,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 		if f := r.findProblem(current); f != nil {
 			r.cluster.problems.Store(current.Ref(), f)
 
-			if f.unfinished {
+			if !f.isWarning() {
 				prior[unfinished] = hcl.NewString(f.summary)
 			}
 		}
@@ -299,7 +309,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationUpdate, rolloutTimeout))
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationUpdate, r.findDefaultTimeout(ctx, written)))
 	defer cancel()
 
 	if !changesSpec && r.retry != nil {
@@ -313,11 +323,11 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	if fail := r.follow(ctx, r, written); fail != nil {
 		fail.addTo(&resp.Diagnostics)
 
-		if fail.reverted {
+		if fail.outcome == follow.RolledBack {
 			return
 		}
 
-		if r.canResume() && !fail.pending {
+		if r.canResume() && !fail.isWarning() {
 			plan[unfinished] = hcl.NewString(fail.summary)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,8 +18,8 @@ import (
 
 // A plan creates a resource for an existing object if another configuration has the object, if the
 // resource was renamed without a moved block, or if it is tainted. The provider cannot tell these
-// apart, so its diagnostics are true for all three. The delete of a rename cannot know of the create,
-// so the plan fails where that delete would lose something.
+// apart, so its diagnostics are true for all three, except after a failed first apply. The delete of a rename
+// cannot know of the create, so the plan fails where that delete would lose something.
 
 // planCreate checks the plan to create a resource whose object may exist. replaced is the object of the
 // resource that this one replaces, or the zero value.
@@ -57,6 +58,10 @@ func planCreate[O api.Any](
 	case isReplacement, isUnmanaged(r, now):
 	case adopts:
 		warnOfAdoption(r, o, now, diags)
+	case isRetryOfCreation(ctx, r, o, now): // its error has announced the replacement
+		if isLocked {
+			addUntaintError(r, now.GetMeta(), diags)
+		}
 	default:
 		checkExisting(ctx, r, o, now, isLocked, diags)
 	}
@@ -76,6 +81,35 @@ func planCreate[O api.Any](
 	if !isLocked {
 		noteReplacement(ctx, r, now, known, isReplacement)
 	}
+}
+
+// isRetryOfCreation reports whether this state manages the object now, and its creation has failed. Terraform shows
+// the provider a tainted resource before it plans the create. It may show the previous resource of a rename later, so
+// the claim must decide nothing about objects that have worked: their diagnostics would differ from plan to plan.
+func isRetryOfCreation[O api.Any](ctx context.Context, r *kindResource[O], o, now O) bool {
+	if r.hasNeverWorked == nil || !r.hasNeverWorked(now) {
+		return false
+	}
+
+	m := now.GetMeta()
+	if slices.ContainsFunc(r.cluster.inventory.get(r.getRef(m)).claims, m.Claim.IsRelated) {
+		return true
+	}
+
+	// When apply plans a create_before_destroy again, only the note of the plan shows whose object it is.
+	isNoted, _ := hasNote(ctx, r, o, now)
+
+	return isNoted
+}
+
+// addUntaintError reports that the retry after a failed creation would replace a protected object.
+func addUntaintError[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
+	diags.AddAttributeError(path.Root("name"), capitalize(r.formatObject(m))+" is protected from deletion",
+		"Its first apply has failed, so Terraform would replace it. To update it in place instead, run "+
+			"terraform untaint "+r.getResourceType()+".NAME, and apply again. "+
+			"If the resource was renamed, add a moved block. "+
+			"If this is terraform destroy, add -refresh=false: it then plans no create first.\n\n"+
+			"Only if the object is no longer needed, run "+r.formatUnprotect(m)+" to replace it.")
 }
 
 // warnOfAdoption warns that the resource which declares o takes over the object now.

@@ -12,35 +12,37 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // failure describes why an object does not run as declared.
 type failure struct {
+	outcome follow.Outcome
 	object  api.Ref // for commands that show more; may be empty
 	summary string
 	detail  string
-	// deleted means that the object no longer exists.
-	deleted bool
-	// reverted means that the cluster has restored the previous declaration.
-	reverted bool
-	// pending means that the object has no error, but needs a decision or more time. It is
-	// reported as a warning, because Terraform replaces objects whose creation had an error.
-	pending bool
-	// awaitsPromotion means that a canary is waiting for a user to promote it.
-	awaitsPromotion bool
-	// superseded means that a newer write replaced this one before it was rolled out.
-	superseded bool
-	// unfinished means that the next apply has to retry or wait.
-	unfinished bool
-	// unknownOutcome means that the cluster stopped responding before the end.
-	unknownOutcome bool
 	// hasNoData means that the object is a volume with nothing to protect, so a failed creation deletes it.
 	hasNoData bool
 }
 
-// addTo adds the failure to diags as an error, or as a warning if it is pending.
+func newFailure(outcome follow.Outcome, object api.Ref, summary, detail string) *failure {
+	return &failure{outcome: outcome, object: object, summary: summary, detail: detail}
+}
+
+// newWarning returns a failure that fails no apply, and that suggests no commands.
+func newWarning(summary, detail string) *failure {
+	return newFailure(follow.NeedsAttention, api.Ref{}, summary, detail)
+}
+
+// isWarning reports whether the object has no error. Terraform replaces an object whose creation had one. After
+// any other failure, the next apply has to retry or wait.
+func (f *failure) isWarning() bool {
+	return f.outcome == follow.NeedsAttention || f.outcome == follow.AwaitsPromotion || f.outcome == follow.Interrupted
+}
+
+// addTo adds the failure to diags as an error or a warning.
 func (f *failure) addTo(diags *diag.Diagnostics) {
-	if f.pending {
+	if f.isWarning() {
 		f.addWarning(diags)
 	} else {
 		diags.AddError(f.summary, f.formatDetail())
@@ -97,6 +99,14 @@ func (r *kindResource[O]) newBackoff(ctx context.Context, o O) *client.Backoff {
 	}
 }
 
+// newFollower returns the follower for a wait for o.
+func (r *kindResource[O]) newFollower(ctx context.Context, o O) follow.Follower {
+	return follow.Follower{
+		Client:     r.cluster.client,
+		NewBackoff: func() *client.Backoff { return r.newBackoff(ctx, o) },
+	}
+}
+
 // reportProgress shows a message to the user, if Terraform can do that.
 func (r *kindResource[O]) reportProgress(message string) {
 	if r.sendProgress != nil {
@@ -104,62 +114,86 @@ func (r *kindResource[O]) reportProgress(message string) {
 	}
 }
 
-// process is what apply waits for, such as a rollout.
+// newProgressLog returns a function that logs and shows the progress of a wait for o whenever it changes.
+func (r *kindResource[O]) newProgressLog(ctx context.Context, o O) func(progress string) {
+	ref := r.getRef(o.GetMeta()).String()
+	logged := ""
+
+	return func(progress string) {
+		if progress != logged {
+			tflog.Info(ctx, "waiting for object", map[string]any{"ref": ref, "progress": progress})
+			r.reportProgress(progress)
+			logged = progress
+		}
+	}
+}
+
+// process describes what apply waits for, such as a rollout.
 type process[O api.Any] struct {
 	name     string         // for messages, such as "the rollout"
 	progress func(O) string // current state in a few words
-	hasEnded func(O) bool
-	advice   string // what to do if the process takes too long
+	advice   string         // what to do if the process takes too long
 }
 
 // awaitEnd waits until a process has ended, and logs its progress. It returns the last state
 // of the object, and a failure if the wait ended early.
-func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process[O]) (last O, f *failure) {
-	last = o
-	logged := ""
-	deleted := false
+func awaitEnd[O api.Any](
+	ctx context.Context, r *kindResource[O], o O, p process[O], hasEnded func(O) bool,
+) (O, *failure) {
+	defer r.cluster.waiter.BeginWork()()
 
-	err := r.watch(ctx, o, func(now O) bool {
-		deleted = now.IsNil() || now.GetMeta().UID != o.GetMeta().UID || now.GetMeta().IsDeleting()
-		if deleted {
-			return true
+	log := r.newProgressLog(ctx, o)
+
+	last, outcome, err := follow.Until(ctx, r.newFollower(ctx, o), r.kind, o, func(now O) follow.Outcome {
+		log(p.progress(now))
+
+		if hasEnded(now) {
+			return follow.Done
 		}
 
-		last = now
-		if progress := p.progress(now); progress != logged {
-			tflog.Info(ctx, "waiting for object", map[string]any{
-				"ref":      r.getRef(o.GetMeta()).String(),
-				"progress": progress,
-			})
-
-			r.reportProgress(progress)
-			logged = progress
-		}
-
-		return p.hasEnded(now)
+		return follow.Ongoing
 	})
 
-	object := capitalize(r.formatObject(o.GetMeta()))
-	switch {
-	case deleted:
-		return last, &failure{
-			deleted: true,
-			summary: object + ": deleted during " + p.name,
-			detail:  "Another client deleted it. Plan again to see its current state.",
-		}
-	case errors.Is(err, context.DeadlineExceeded):
-		return last, &failure{
-			object:  r.getRef(o.GetMeta()),
-			summary: object + ": " + p.name + " has not ended in time",
-			detail:  "It continues in the cluster: " + p.progress(last) + ".\n\n" + p.advice,
-		}
-	case err != nil:
-		f = newWatchFailure(object, p.name, err)
-		f.object = r.getRef(o.GetMeta())
-		f.detail += " Last known state: " + p.progress(last) + "."
+	return last, p.explain(r, last, outcome, err)
+}
+
+// awaitServed waits until the nodes route to the ready pods of o. The result is only a warning.
+func awaitServed[O api.Any](ctx context.Context, r *kindResource[O], o O) *failure {
+	defer r.cluster.waiter.BeginWork()()
+
+	outcome, err := r.newFollower(ctx, o).Served(ctx, r.kind.Info(), o.GetMeta())
+	update := process[O]{name: "the update of the nodes", progress: func(O) string { return "it was written" }}
+
+	return update.explain(r, o, outcome, err)
+}
+
+// explain describes the outcomes that all processes have in common. It returns nil for Done.
+func (p process[O]) explain(r *kindResource[O], last O, outcome follow.Outcome, err error) *failure {
+	m := last.GetMeta()
+	object := capitalize(r.formatObject(m))
+
+	switch outcome {
+	case follow.Done:
+		return nil
+	case follow.NeedsAttention:
+		return newWarning(object+" is not served by all nodes yet", toSentence(err.Error()))
+	case follow.Deleted:
+		return newFailure(outcome, api.Ref{}, object+": deleted during "+p.name,
+			"Another client deleted it. Plan again to see its current state.")
+	case follow.Superseded:
+		return newFailure(outcome, r.getRef(m), object+": "+p.name+" was superseded",
+			"Another client made a newer change or request before it had ended. "+
+				describeLastWrite(m)+" Plan again to see the current state.")
+	case follow.TimedOut:
+		return newFailure(outcome, r.getRef(m), object+": "+p.name+" has not ended in time",
+			"It continues in the cluster: "+p.progress(last)+".\n\n"+p.advice)
 	}
 
-	return last, f
+	f := newWatchFailure(object, p.name, err)
+	f.object = r.getRef(m)
+	f.detail += " Last known state: " + p.progress(last) + "."
+
+	return f
 }
 
 // newWatchFailure returns the failure of a wait that was interrupted, or that lost contact with
@@ -167,30 +201,11 @@ func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process
 func newWatchFailure(object, process string, err error) *failure {
 	const continues = "It continues in the cluster, and the Terraform state has the new configuration."
 	if errors.Is(err, context.Canceled) {
-		return &failure{
-			pending: true,
-			summary: object + ": interrupted while waiting for " + process,
-			detail:  continues,
-		}
+		return newFailure(follow.Interrupted, api.Ref{}, object+": interrupted while waiting for "+process, continues)
 	}
 
-	return &failure{
-		unknownOutcome: true,
-		summary:        object + ": cannot follow " + process,
-		detail:         toSentence(err.Error()) + "\n\n" + continues,
-	}
-}
-
-// newSupersededFailure returns the failure of a write that another one replaced too early. now
-// is the current object.
-func newSupersededFailure(object string, generation int64, now *api.Meta) *failure {
-	return &failure{
-		summary: object + ": superseded by another change",
-		detail: fmt.Sprintf(
-			"%s wrote generation %d at %s, before generation %d was complete. Plan again to see the current state.",
-			now.WrittenBy, now.Generation, formatTime(now.WrittenAt), generation,
-		),
-	}
+	return newFailure(follow.Unknown, api.Ref{}, object+": cannot follow "+process,
+		toSentence(err.Error())+"\n\n"+continues)
 }
 
 // writeIntent writes the intent in the status of next, such as a restart. It returns the

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // newExpiringHandler returns a handler that always returns the same object, and whose token expires after a
@@ -217,7 +218,7 @@ func newFollow[O api.Any](of func() resource.Resource, written O) func(context.C
 			return nil
 		}
 
-		if !f.unknownOutcome || f.pending {
+		if f.outcome != follow.Unknown {
 			return context.Canceled // not the failure that the test expects
 		}
 
@@ -315,5 +316,30 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestDefaultTimeoutCoversAutoPromote checks that no apply gives up on a canary that is yet to promote itself.
+func TestDefaultTimeoutCoversAutoPromote(t *testing.T) {
+	meta := api.Meta{Namespace: "shop", Name: "web"}
+
+	app := &api.App{Kind: "App", Meta: meta}
+	app.Effective.Update = &api.Update{AutoPromote: "2h"}
+	app.Effective.Configs = map[string]string{"LEVEL": "web/level"}
+	app.Effective.Secrets = map[string]string{"URL": "web/url"}
+
+	c := &cluster{client: client.InProcess(newExpiringHandler(app))}
+	restart := newRestartAction().(*kindAction[*api.App])
+	ctx := t.Context()
+
+	for name, got := range map[string]time.Duration{
+		"app":     newConfiguredResource[*api.App](newApp, c).findDefaultTimeout(ctx, app),
+		"config":  newConfiguredResource[*api.Config](newConfig, c).findDefaultTimeout(ctx, &api.Config{Meta: meta}),
+		"secret":  newConfiguredResource[*api.Secret](newSecret, c).findDefaultTimeout(ctx, &api.Secret{Meta: meta}),
+		"restart": restart.resource.findDefaultTimeout(ctx, app),
+	} {
+		if want := 2*time.Hour + rolloutTimeout; got != want {
+			t.Errorf("%s: got the timeout %s, want %s", name, got, want)
+		}
 	}
 }

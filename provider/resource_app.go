@@ -41,8 +41,12 @@ func newApp() resource.Resource {
 		checkOptions: checkCreateFailure,
 		usesContents: func(a *api.App) bool { return len(a.Effective.ContentUses()) > 0 },
 		follow:       followRollout,
-		findProblem:  findRolloutProblem,
-		retry:        retryRollout,
+		findDelay:    getPromotionDelay,
+		hasNeverWorked: func(a *api.App) bool {
+			return a.Status.Rollout.Phase == api.RolloutFailed && a.Status.LastHealthy() == nil
+		},
+		findProblem: findRolloutProblem,
+		retry:       retryRollout,
 		describeBlocker: func(a *api.App) string {
 			return a.Status.Message
 		},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // revertTimeout limits how long apply waits for the previous spec after a rollback. Only
@@ -21,117 +22,96 @@ type appResource = kindResource[*api.App]
 
 // followRollout waits until the rollout of the app's generation has ended, and the nodes route to its pods.
 func followRollout(ctx context.Context, r *appResource, written *api.App) *failure {
+	const advice = "To wait longer, increase timeouts. To give up earlier, reduce update.deadline."
+
 	generation := written.Meta.Generation
-
-	last, f := awaitEnd(ctx, r, written, process[*api.App]{
-		name:     "the rollout",
-		progress: formatProgress,
-		hasEnded: func(now *api.App) bool {
-			ended, _ := findOutcome(now, generation)
-			return ended
-		},
-		advice: "To wait longer, increase timeouts. To give up earlier, reduce update.deadline.",
-	})
-	if f != nil {
-		return f
-	}
-
-	_, rollout := findOutcome(last, generation)
-	switch {
-	case rollout == nil:
-		return newSupersededFailure("App "+formatID(&written.Meta), generation, &last.Meta)
-	case rollout.Phase == api.RolloutComplete:
-		return awaitServed(ctx, r, last)
-	case isAwaitingPromotion(rollout):
-		return newPromotionNotice(last)
-	}
+	end, f := awaitRollout(ctx, r, written, follow.OfGeneration(generation), "the rollout", advice)
 
 	// After a change of a config or secret, a rollback does not change the spec.
-	keepsSpec := last.Status.Rollout.IsRollback() && last.Status.Rollout.Generation == generation
-	if rollout.Phase == api.RolloutRolledBack && last.Meta.Generation == generation && !keepsSpec {
-		last = awaitReverted(ctx, r, last)
+	current := &end.App.Status.Rollout
+	keepsSpec := current.IsRollback() && current.Generation == generation
+
+	if end.Outcome == follow.RolledBack && end.App.Meta.Generation == generation && !keepsSpec {
+		return explainRollout(awaitReverted(ctx, r, end.App), end.Rollout)
 	}
 
-	return explainRollout(last, rollout)
+	return f
 }
 
-// findOutcome reports whether the rollout of a generation has ended, and returns it. rollout
-// is nil if a newer generation superseded it.
-func findOutcome(a *api.App, generation int64) (ended bool, rollout *api.Rollout) {
-	if a.Status.ObservedGeneration < generation {
-		return false, nil
-	}
+// awaitRollout waits for the selected rollout. It returns a failure unless the rollout is complete and served.
+// name and advice are those of its process.
+func awaitRollout(
+	ctx context.Context, r *appResource, app *api.App, selected follow.RolloutSelector, name, advice string,
+) (follow.RolloutState, *failure) {
+	defer r.cluster.waiter.BeginWork()()
 
-	rollout = a.Status.RolloutOf(generation)
-	switch {
-	case rollout == nil:
-		return a.Status.ObservedGeneration > generation, nil
-	case rollout.Phase == api.RolloutSuperseded:
-		return true, nil
-	}
+	end := r.newFollower(ctx, app).Rollout(ctx, app, selected, newRolloutLog(ctx, r, app))
 
-	return isSettled(rollout), rollout
+	return end, explainRolloutEnd(r, end, name, advice)
 }
 
-// isSettled reports whether a rollout has ended, or waits for a promotion.
-func isSettled(r *api.Rollout) bool { return r.Phase.Terminal() || isAwaitingPromotion(r) }
+func newRolloutLog(ctx context.Context, r *appResource, app *api.App) func(follow.RolloutState) {
+	log := r.newProgressLog(ctx, app)
+	return func(s follow.RolloutState) { log(formatProgress(s.App)) }
+}
 
-// isAwaitingPromotion reports whether a canary is waiting for a user to promote it.
-func isAwaitingPromotion(r *api.Rollout) bool {
-	return r.Phase == api.RolloutInProgress && !r.HeldSince.IsZero()
+// explainRolloutEnd returns the failure of a wait for a rollout, or nil.
+func explainRolloutEnd(r *appResource, end follow.RolloutState, name, advice string) *failure {
+	switch end.Outcome {
+	case follow.AwaitsPromotion:
+		return newPromotionNotice(end.App)
+	case follow.Failed, follow.RolledBack:
+		return explainRollout(end.App, end.Rollout)
+	}
+
+	rollout := process[*api.App]{name: name, progress: formatProgress, advice: advice}
+
+	return rollout.explain(r, end.App, end.Outcome, end.Err)
+}
+
+// getPromotionDelay returns how long the canary of an app waits for auto_promote.
+func getPromotionDelay(_ context.Context, _ *appResource, a *api.App) time.Duration {
+	return follow.PromotionDelay(a)
 }
 
 // newPromotionNotice returns the notice that the canary of an app has to be promoted.
 func newPromotionNotice(a *api.App) *failure {
-	return &failure{
-		object:          a.Ref(),
-		pending:         true,
-		awaitsPromotion: true,
-		summary:         "App " + formatID(&a.Meta) + ": the canary is waiting for promotion",
-		detail: capitalize(a.Status.Message) +
-			".\n\nThe Terraform state has the new configuration. " +
-			"Until the canary is promoted, the previous pods keep running.",
-	}
+	return newFailure(follow.AwaitsPromotion, a.Ref(), "App "+formatID(&a.Meta)+": the canary is waiting for promotion",
+		capitalize(a.Status.Message)+".\n\nThe Terraform state has the new configuration. "+
+			"Until the canary is promoted, the previous pods keep running.")
 }
 
 // findRolloutProblem returns why an app does not run as declared although the cluster has its
 // declaration: the rollout is in progress, has failed or is waiting. Without this, a plan
 // would show no changes.
 func findRolloutProblem(a *api.App) *failure {
-	ended, rollout := findOutcome(a, a.Meta.Generation)
+	rollout, outcome := follow.OfGeneration(a.Meta.Generation)(a)
 	app := "App " + formatID(&a.Meta)
+
 	switch {
-	case ended && rollout != nil && isAwaitingPromotion(rollout):
+	case outcome == follow.AwaitsPromotion:
 		return newPromotionNotice(a)
-	case ended && rollout != nil && isContentRollback(a, rollout):
-		return &failure{
-			object:     a.Ref(),
-			unfinished: true,
-			summary: app + ": rollout after a " + cmp.Or(rollout.Reason, "change of its contents") +
-				" failed and " + describeRollback(a, rollout),
-			detail: strings.Join(explain.CauseLines(rollout.Cause), "\n") +
-				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
-		}
-	case !ended:
+	case outcome == follow.RolledBack && isContentRollback(a, rollout):
+		trigger := cmp.Or(rollout.Reason, "change of its contents")
+
+		return newFailure(outcome, a.Ref(), app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
+			strings.Join(explain.CauseLines(rollout.Cause), "\n")+
+				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.")
+	case outcome == follow.Ongoing:
 		// The apply of a config or secret waits for the rollout of its change.
-		isOwn := rollout == nil || rollout.Reason == "" || rollout.Reason == api.ReasonRestart
-
-		return &failure{
-			object:     a.Ref(),
-			unfinished: isOwn,
-			summary:    app + ": the rollout is still in progress",
-			detail:     "Current state: " + formatProgress(a) + ".",
+		if reason := api.Deref(rollout).Reason; reason != "" && reason != api.ReasonRestart {
+			outcome = follow.NeedsAttention
 		}
-	case rollout != nil && (rollout.Phase == api.RolloutPaused || rollout.Phase == api.RolloutFailed):
-		f := explainRollout(a, rollout)
-		f.unfinished = true
 
-		return f
+		return newFailure(outcome, a.Ref(), app+": the rollout is still in progress",
+			"Current state: "+formatProgress(a)+".")
+	case outcome == follow.Failed:
+		return explainRollout(a, rollout)
 	case a.Status.Missing != nil:
 		return newMissingContentWarning(app, a.Status.Missing)
 	case a.Status.Unrouted:
 		warning := api.NewNoRouteWarning(a)
-		return &failure{summary: warning.Summary, detail: warning.Message + " " + noRouteAdvice}
+		return newWarning(warning.Summary, warning.Message+" "+noRouteAdvice)
 	}
 
 	return nil
@@ -139,10 +119,8 @@ func findRolloutProblem(a *api.App) *failure {
 
 // newMissingContentWarning returns that a workload, such as "App shop/web", lacks a config, a secret or a key.
 func newMissingContentWarning(workload string, missing *api.Cause) *failure {
-	return &failure{
-		summary: workload + " refers to a missing config or secret",
-		detail:  toSentence(missing.Message) + " " + sameApplyAdvice,
-	}
+	return newWarning(workload+" refers to a missing config or secret",
+		toSentence(missing.Message)+" "+sameApplyAdvice)
 }
 
 // isContentRollback reports whether the rollback of a failed rollout restored earlier contents of configs
@@ -151,13 +129,12 @@ func isContentRollback(a *api.App, failed *api.Rollout) bool {
 	current := &a.Status.Rollout
 	keepsSpec := current.Generation == failed.Generation
 
-	return failed.Phase == api.RolloutRolledBack && keepsSpec && current.HasOutdatedContents()
+	return keepsSpec && current.HasOutdatedContents()
 }
 
 // retryRollout restarts an app whose rollout failed. That starts a new rollout.
 func retryRollout(ctx context.Context, r *appResource, a *api.App) (*api.App, error) {
-	f := findRolloutProblem(a)
-	if ended, _ := findOutcome(a, a.Meta.Generation); !ended || f == nil || !f.unfinished {
+	if f := findRolloutProblem(a); f == nil || f.isWarning() || f.outcome == follow.Ongoing {
 		return a, nil // it is still in progress, or was corrected in the meantime
 	}
 
@@ -216,8 +193,8 @@ func formatReadyPods(a *api.App) string {
 // explainRollout describes a rollout that did not complete: what failed, the cause with its
 // evidence, what runs now, and what to do.
 func explainRollout(a *api.App, failed *api.Rollout) *failure {
-	problem := &failure{object: a.Ref(), reverted: failed.Phase == api.RolloutRolledBack}
-	problem.summary = fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
+	summary := fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
+	outcome := follow.Failed
 
 	remedy := "Correct the configuration"
 	if waitsForData(failed.Cause) {
@@ -228,14 +205,16 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	switch failed.Phase {
 	case api.RolloutRolledBack:
-		problem.summary += " and " + describeRollback(a, failed)
+		outcome = follow.RolledBack
+
+		summary += " and " + describeRollback(a, failed)
 		if a.Spec.Image != failed.Image {
-			problem.summary += " to " + a.Spec.Image
+			summary += " to " + a.Spec.Image
 		}
 
 		next += " Until then each plan shows this change."
 	case api.RolloutPaused:
-		problem.summary += " and is paused"
+		summary += " and is paused"
 
 		if len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == "" {
 			next += " The current pods stay until then, because members have been ready with the change, " +
@@ -261,13 +240,11 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	}
 
 	now := formatReadyPods(a)
-	if problem.reverted && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
+	if outcome == follow.RolledBack && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
 		now += fmt.Sprintf(", %d of them with the previous version; the others follow", a.Status.Updated)
 	}
 
-	problem.detail = fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next)
-
-	return problem
+	return newFailure(outcome, a.Ref(), summary, fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next))
 }
 
 // waitsForData reports whether the cause is a volume that waits for its data. Its message names the ways out.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -112,7 +113,7 @@ func TestExplain(t *testing.T) {
 	} {
 		f := explainRollout(test.app, test.r)
 		text := fmt.Sprintf("Error: %s\n\n%s\n\nstate: %s\n",
-			f.summary, f.formatDetail(), map[bool]string{true: "prior", false: "new"}[f.reverted])
+			f.summary, f.formatDetail(), map[bool]string{true: "prior", false: "new"}[f.outcome == follow.RolledBack])
 		golden.Files = append(golden.Files, txtar.File{Name: test.name, Data: []byte(text)})
 	}
 
@@ -126,66 +127,6 @@ func TestExplain(t *testing.T) {
 
 	if want, err := os.ReadFile(file); err != nil || string(want) != string(got) {
 		t.Errorf("%s differs (%v); run the test with -update to rewrite it; got\n%s", file, err, got)
-	}
-}
-
-// TestFindOutcome checks which states of an app end the wait for a generation.
-func TestFindOutcome(t *testing.T) {
-	status := func(observed int64, current api.Rollout, history ...api.Rollout) *api.App {
-		return &api.App{Status: api.AppStatus{ObservedGeneration: observed, Rollout: current, History: history}}
-	}
-
-	canary := api.Rollout{Generation: 2, Phase: api.RolloutInProgress, HeldSince: time.Unix(1, 0)}
-	two := func(p api.RolloutPhase) api.Rollout { return api.Rollout{Generation: 2, Phase: p} }
-	for name, test := range map[string]struct {
-		app   *api.App
-		ended bool
-		phase api.RolloutPhase
-	}{
-		"nothing yet":             {status(0, api.Rollout{}), false, ""},
-		"previous generation":     {status(1, api.Rollout{Generation: 1, Phase: api.RolloutComplete}), false, ""},
-		"in progress":             {status(2, two(api.RolloutInProgress)), false, api.RolloutInProgress},
-		"complete":                {status(2, two(api.RolloutComplete)), true, api.RolloutComplete},
-		"canary awaits promotion": {status(2, canary), true, api.RolloutInProgress},
-		"contents were restored": {
-			status(
-				2,
-				api.Rollout{Generation: 2, Phase: api.RolloutComplete, RollbackOf: 2, Reason: api.RollbackReason(2)},
-				two(api.RolloutRolledBack),
-				two(api.RolloutComplete),
-			),
-			true,
-			api.RolloutRolledBack,
-		},
-		"a later restart": {
-			status(2, two(api.RolloutInProgress), two(api.RolloutComplete)),
-			false,
-			api.RolloutInProgress,
-		},
-		"rolled back": {status(2, two(api.RolloutRolledBack)), true, api.RolloutRolledBack},
-		"rollback in progress": {
-			status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutRolledBack)),
-			true,
-			api.RolloutRolledBack,
-		},
-		"superseded": {
-			status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutSuperseded)),
-			true,
-			"",
-		},
-		"removed from history": {status(30, api.Rollout{Generation: 30, Phase: api.RolloutInProgress}), true, ""},
-	} {
-		t.Run(name, func(t *testing.T) {
-			ended, how := findOutcome(test.app, 2)
-			phase := api.RolloutPhase("")
-			if how != nil {
-				phase = how.Phase
-			}
-
-			if ended != test.ended || phase != test.phase {
-				t.Errorf("ended is %v and the phase %q, want %v and %q", ended, phase, test.ended, test.phase)
-			}
-		})
 	}
 }
 
@@ -297,7 +238,7 @@ func TestRunProblem(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := findRunProblem(test.job)
-			if (f != nil) != test.warns || (f != nil && f.unfinished != test.unfinished) {
+			if (f != nil) != test.warns || (f != nil && f.isWarning() == test.unfinished) {
 				t.Errorf("the problem is %+v, want a problem: %v, unfinished: %v", f, test.warns, test.unfinished)
 			}
 		})

@@ -23,6 +23,7 @@ func newConfig() resource.Resource {
 		computed:    newRef[*api.Config]("name", "data", "binary_data"),
 		computedMap: newConfigRefs(),
 		follow:      followApps[*api.Config],
+		findDelay:   findLongestPromotionDelay[*api.Config],
 	}
 }
 

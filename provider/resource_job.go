@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // newJob returns clusterd_job. It has all fields of api.JobSpec:
@@ -42,6 +43,7 @@ func newJob() resource.Resource {
 		usesContents:    func(j *api.Job) bool { return len(j.Effective.ContentUses()) > 0 },
 		follow:          followRun,
 		findProblem:     findRunProblem,
+		hasNeverWorked:  hasOnlyFailed,
 		retry:           retryRun,
 		describeBlocker: func(j *api.Job) string { return j.Status.Message },
 	}
@@ -51,86 +53,82 @@ type jobResource = kindResource[*api.Job]
 
 // followRun waits until the run that a change of the job starts has ended.
 func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
-	if written.Spec.Schedule != "" || api.Deref(written.Spec.Suspend) {
+	if !follow.StartsRun(written) {
 		return nil
 	}
 
-	last, f := awaitEnd(ctx, r, written, process[*api.Job]{
-		name:     "the run",
-		progress: formatRunProgress,
-		hasEnded: func(now *api.Job) bool {
-			isSuperseded := now.Meta.Generation > written.Meta.Generation
-			return isSuperseded || api.Deref(findRunOfChange(now)).Phase.HasEnded()
-		},
-		advice: fmt.Sprintf("To wait longer, increase timeouts. To limit later runs, set deadline. "+
-			"To end this one: clusterd job cancel %s -n %s", written.Meta.Name, written.Meta.Namespace),
-	})
+	const advice = "To wait longer, increase timeouts. To limit later runs, set deadline."
 
-	switch {
-	case f != nil:
-		return f
-	case last.Meta.Generation > written.Meta.Generation:
-		return newSupersededFailure("Job "+formatID(&written.Meta), written.Meta.Generation, &last.Meta)
-	}
-
-	return explainRun(last, findRunOfChange(last))
+	return awaitRun(ctx, r, written, follow.RunOfGeneration(written.Meta.Generation), advice)
 }
 
-func formatRunProgress(j *api.Job) string { return cmp.Or(j.Status.Message, "it has not started") }
+// awaitRun waits for the selected run, and returns a failure unless it succeeds. advice is what to do if it takes
+// too long.
+func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow.RunSelector, advice string) *failure {
+	defer r.cluster.waiter.BeginWork()()
 
-// findRunOfChange returns the newest run of a job without a schedule, or nil if the controller
-// has not processed the current generation.
-func findRunOfChange(j *api.Job) *api.Run {
-	if j.Status.ObservedGeneration < j.Meta.Generation {
-		return nil
+	run := process[*api.Job]{
+		name: "the run",
+		progress: func(now *api.Job) string {
+			last, _ := selected(now)
+			return formatRun(now, last)
+		},
+		advice: advice + " To end this run: clusterd job cancel " + job.Meta.Name + " -n " + job.Meta.Namespace,
+	}
+	log := r.newProgressLog(ctx, job)
+
+	end := r.newFollower(ctx, job).Run(ctx, job, selected, func(s follow.RunState) { log(formatRun(s.Job, s.Run)) })
+	if end.Outcome == follow.Failed {
+		return explainRun(end.Job, end.Run)
 	}
 
-	if run := j.Status.LastRun(); run.Name != "" {
-		return &run
+	return run.explain(r, end.Job, end.Outcome, end.Err)
+}
+
+// formatRun returns the progress of a run in one line. run is nil if it has not started.
+func formatRun(job *api.Job, run *api.Run) string {
+	if run == nil || !run.Phase.HasEnded() { // the message of the job names what it waits for
+		return cmp.Or(job.Status.Message, "the run has not started")
+	}
+
+	return fmt.Sprintf("run %s %s: %d of %d pods succeeded, %d failed",
+		run.Name, run.Phase, run.Succeeded, run.Completions, run.Failed)
+}
+
+// hasOnlyFailed reports whether the run of a job that runs once has failed, and none has ever succeeded.
+func hasOnlyFailed(j *api.Job) bool {
+	_, outcome := follow.RunOfGeneration(j.Meta.Generation)(j)
+	return outcome == follow.Failed && follow.StartsRun(j) && j.Status.LastSuccess.IsZero()
+}
+
+// findRunProblem returns that the last run of a job has failed or not ended, or that its next run would lack a
+// config or secret, or nil. For a job that runs once, it is no mere warning: resources that depend on the job must
+// wait until a run has succeeded.
+func findRunProblem(j *api.Job) *failure {
+	run, outcome := follow.RunOfGeneration(j.Meta.Generation)(j)
+	job := "Job " + formatID(&j.Meta)
+
+	switch runsOnce := follow.StartsRun(j); {
+	case runsOnce && outcome == follow.Ongoing:
+		return newFailure(outcome, j.Ref(), job+": the run has not ended", "Current state: "+formatRun(j, run)+".")
+	case runsOnce && outcome == follow.Failed:
+		return explainRun(j, run)
+	case runsOnce:
+	case api.Deref(run).Phase == api.RunFailed:
+		f := explainRun(j, run)
+		f.outcome = follow.NeedsAttention
+
+		return f
+	case j.Status.Missing != nil && j.Status.ObservedGeneration >= j.Meta.Generation:
+		return newMissingContentWarning(job, j.Status.Missing)
 	}
 
 	return nil
 }
 
-// findRunProblem returns that the last run of a job has failed or not ended, or that its next run would lack a
-// config or secret, or nil. For a job that runs once, the failure is unfinished: resources that depend on the job must
-// wait until a run has succeeded.
-func findRunProblem(j *api.Job) *failure {
-	run := findRunOfChange(j)
-
-	runsOnce := j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
-	if !runsOnce {
-		switch {
-		case api.Deref(run).Phase == api.RunFailed:
-			return explainRun(j, run)
-		case j.Status.Missing != nil && j.Status.ObservedGeneration >= j.Meta.Generation:
-			return newMissingContentWarning("Job "+formatID(&j.Meta), j.Status.Missing)
-		}
-
-		return nil
-	}
-
-	if run == nil || !run.Phase.HasEnded() {
-		return &failure{
-			object:     j.Ref(),
-			unfinished: true,
-			summary:    "Job " + formatID(&j.Meta) + ": the run has not ended",
-			detail:     "Current state: " + formatRunProgress(j) + ".",
-		}
-	}
-
-	f := explainRun(j, run)
-	if f != nil {
-		f.unfinished = true
-	}
-
-	return f
-}
-
 // retryRun starts another run of a job whose last run failed.
 func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error) {
-	phase := api.Deref(findRunOfChange(j)).Phase
-	if phase != api.RunFailed && phase != api.RunCancelled {
+	if _, outcome := follow.RunOfGeneration(j.Meta.Generation)(j); outcome != follow.Failed {
 		return j, nil // it is still in progress, or was restarted in the meantime
 	}
 
@@ -142,21 +140,14 @@ func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error)
 	})
 }
 
-// explainRun describes a run that failed or was cancelled. It returns nil for other runs.
+// explainRun describes a run that failed, was cancelled or was skipped.
 func explainRun(job *api.Job, run *api.Run) *failure {
-	problem := &failure{object: job.Ref(), summary: "Job " + formatID(&job.Meta) + ": run " + run.Name}
-	switch run.Phase {
-	case api.RunCancelled:
-		problem.summary += " was cancelled"
-		problem.detail = toSentence(run.Message)
-
-		return problem
-	case api.RunFailed:
-		problem.summary += " failed"
-	default:
-		return nil
+	name := "Job " + formatID(&job.Meta) + ": run " + run.Name
+	if run.Phase != api.RunFailed {
+		return newFailure(follow.Failed, job.Ref(), name+" was "+string(run.Phase), toSentence(run.Message))
 	}
 
+	problem := newFailure(follow.Failed, job.Ref(), name+" failed", "")
 	if run.Cause != nil {
 		problem.detail = strings.Join(explain.CauseLines(run.Cause), "\n") + "\n\n"
 	}

@@ -30,8 +30,6 @@ func findExpiryWarning(n *api.Namespace) *failure {
 		return nil
 	}
 
-	return &failure{
-		summary: "Namespace " + n.Meta.Name + " is near or past its expiry",
-		detail:  toSentence("it " + n.Status.Message),
-	}
+	return newWarning("Namespace "+n.Meta.Name+" is near or past its expiry",
+		toSentence("it "+n.Status.Message))
 }

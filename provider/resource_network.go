@@ -66,18 +66,15 @@ func awaitExternal[O api.Any](
 	last, f := awaitEnd(ctx, r, o, process[O]{
 		name:     "the announcement of its external address",
 		progress: func(o O) string { return cmp.Or(status(o).Message, "the leader chooses a node") },
-		hasEnded: func(o O) bool {
-			isAssigned := slices.Equal(status(o).Addresses(), want.ExternalAddresses())
-			return isAssigned && status(o).Reason != api.ReasonNotAnnounced
-		},
-		advice: "See the log of nodeagent on the node.",
+		advice:   "See the log of nodeagent on the node.",
+	}, func(o O) bool {
+		isAssigned := slices.Equal(status(o).Addresses(), want.ExternalAddresses())
+		return isAssigned && status(o).Reason != api.ReasonNotAnnounced
 	})
 	if f != nil || status(last).Reason == "" {
 		return f
 	}
 
-	return &failure{
-		summary: capitalize(r.formatObject(o.GetMeta())) + ": its external address does not answer",
-		detail:  toSentence(status(last).Message),
-	}
+	return newWarning(capitalize(r.formatObject(o.GetMeta()))+": its external address does not answer",
+		toSentence(status(last).Message))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -86,12 +87,7 @@ func findDrainProblem(n *api.Node) *failure {
 			"set drain.force = true."
 	}
 
-	return &failure{
-		object:     n.Ref(),
-		unfinished: true,
-		summary:    "Node " + n.Meta.Name + ": the drain has not ended",
-		detail:     detail,
-	}
+	return newFailure(follow.Ongoing, n.Ref(), "Node "+n.Meta.Name+": the drain has not ended", detail)
 }
 
 // isDrained reports whether the drain of a node has ended or was not requested.
@@ -108,22 +104,17 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 	last, f := awaitEnd(ctx, r, n, process[*api.Node]{
 		name:     "the drain",
 		progress: formatDrainProgress,
-		hasEnded: func(now *api.Node) bool { return isDrained(now) || api.IsDrainBlocked(now) },
 		advice:   "To continue waiting, apply again, or increase timeouts.",
-	})
+	}, func(now *api.Node) bool { return isDrained(now) || api.IsDrainBlocked(now) })
 
 	switch {
-	case f != nil && f.deleted:
+	case f != nil && f.outcome == follow.Deleted:
 		return nil
 	case f == nil && api.IsDrainBlocked(last):
 		return findDrainProblem(last)
 	case f == nil && last.Spec.Drain == nil:
-		return &failure{
-			pending: true,
-			summary: "The drain of node " + n.Meta.Name + " was cancelled",
-			detail: "By " + last.Meta.WrittenBy + " at " + formatTime(last.Meta.WrittenAt) +
-				". The node accepts pods again.",
-		}
+		return newWarning("The drain of node "+n.Meta.Name+" was cancelled",
+			"By "+last.Meta.WrittenBy+" at "+formatTime(last.Meta.WrittenAt)+". The node accepts pods again.")
 	}
 
 	return f
@@ -180,7 +171,7 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 	switch {
 	case f == nil:
 		return nil
-	case f.pending && ctx.Err() == nil:
+	case f.isWarning() && ctx.Err() == nil:
 		return fmt.Errorf("%s: %s The node was not deleted; apply again to drain and delete it", f.summary, f.detail)
 	}
 

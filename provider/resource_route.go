@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/routewait"
 )
@@ -39,6 +40,9 @@ func newRoute() resource.Resource {
 		}},
 		follow:      followRoute,
 		findProblem: findRouteProblem,
+		hasNeverWorked: func(route *api.Route) bool { // it has yet to get its first certificate
+			return route.Status.Certificate == nil && route.Status.Issuance != nil
+		},
 		retry: func(ctx context.Context, r *routeResource, route *api.Route) (*api.Route, error) {
 			route.Status.Intent.Retry = api.Now()
 			return writeIntent(ctx, r, route, func(*api.Route) bool { return true }) // followRoute waits for it
@@ -59,14 +63,9 @@ func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failu
 	case err != nil && !isExplainedTimeout:
 		return newWatchFailure(object, "the setup of the route", err)
 	case !result.Answers:
-		return &failure{object: route.Ref(), summary: object + " is not ready", detail: result.Problems}
+		return newFailure(follow.Failed, route.Ref(), object+" is not ready", result.Problems)
 	case result.Problems != "":
-		return &failure{
-			object:  route.Ref(),
-			summary: object + " needs attention",
-			detail:  result.Problems,
-			pending: true,
-		}
+		return newFailure(follow.NeedsAttention, route.Ref(), object+" needs attention", result.Problems)
 	}
 
 	return nil
@@ -79,12 +78,8 @@ func findRouteProblem(route *api.Route) *failure {
 		return nil
 	}
 
-	return &failure{
-		object:     route.Ref(),
-		summary:    "Route " + formatID(&route.Meta) + ": " + route.Status.Reason.Words(),
-		detail:     toSentence(route.Status.Message),
-		unfinished: true,
-	}
+	return newFailure(follow.Failed, route.Ref(), "Route "+formatID(&route.Meta)+": "+route.Status.Reason.Words(),
+		toSentence(route.Status.Message))
 }
 
 // newRouteCAData returns the data source clusterd_route_ca.

@@ -62,6 +62,7 @@ func newSecret() resource.Resource {
 		computed:    newRef[*api.Secret]("name", "hash"),
 		computedMap: newSecretRefs(),
 		follow:      followApps[*api.Secret],
+		findDelay:   findLongestPromotionDelay[*api.Secret],
 	}
 }
 

@@ -103,39 +103,31 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 	}
 
 	if api.Is(err, api.NotFound) {
-		return &failure{
-			summary: fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s",
-				formatID(&s.Meta), s.Effective.App, s.Meta.Namespace),
-			detail: "The service works once the app exists. " +
-				"If this configuration creates the app, refer to it: app = clusterd_app." +
-				s.Effective.App + ".name.",
-		}
+		summary := fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s",
+			formatID(&s.Meta), s.Effective.App, s.Meta.Namespace)
+
+		return newWarning(summary, "The service works once the app exists. "+
+			"If this configuration creates the app, refer to it: app = clusterd_app."+s.Effective.App+".name.")
 	}
 
 	if err != nil {
-		return &failure{
-			summary: fmt.Sprintf("Service %s: cannot check the ports of app %s", formatID(&s.Meta), s.Effective.App),
-			detail:  toSentence(err.Error()),
-		}
+		return newWarning("Service "+formatID(&s.Meta)+": cannot check the ports of app "+s.Effective.App,
+			toSentence(err.Error()))
 	}
 
 	ports := app.Effective.AllPorts()
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 		if _, err := s.Effective.TargetPort(name, ports); err != nil {
-			return &failure{
-				summary: fmt.Sprintf("Service %s: port %s has no endpoints", formatID(&s.Meta), name),
-				detail:  fmt.Sprintf("App %s: %s.", s.Effective.App, err),
-			}
+			return newWarning(fmt.Sprintf("Service %s: port %s has no endpoints", formatID(&s.Meta), name),
+				fmt.Sprintf("App %s: %s.", s.Effective.App, err))
 		}
 	}
 
 	// If the namespace cannot be read, only the rules of the app are checked.
 	namespace, _ := client.Of(r.cluster.client, api.Namespaces).Get(ctx, "", s.Meta.Namespace)
 	if problems := explain.FindAccessProblems(s, explain.Backend{App: app, Namespace: namespace}); len(problems) > 0 {
-		return &failure{
-			summary: "Service " + formatID(&s.Meta) + " needs attention",
-			detail:  "Cause: " + problems[0].Message + ".\n" + problems[0].Fix,
-		}
+		return newWarning("Service "+formatID(&s.Meta)+" needs attention",
+			"Cause: "+problems[0].Message+".\n"+problems[0].Fix)
 	}
 
 	return nil

@@ -8,24 +8,19 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // findVolumeProblem returns that a volume is lost, smaller than declared or needs attention, or nil.
 func findVolumeProblem(v *api.Volume) *failure {
 	if v.Status.Phase == api.VolumeLost || v.Status.IsHeld() {
-		return &failure{
-			object:  v.Ref(),
-			summary: "Volume " + formatID(&v.Meta) + ": its data is not available",
-			detail:  toSentence(v.Status.Message),
-		}
+		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+": its data is not available",
+			toSentence(v.Status.Message))
 	}
 
 	if v.Status.HasDriverProblem() {
-		return &failure{
-			object:  v.Ref(),
-			summary: "Volume " + formatID(&v.Meta) + " waits for its driver",
-			detail:  toSentence(v.Status.Message),
-		}
+		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+" waits for its driver",
+			toSentence(v.Status.Message))
 	}
 
 	if api.IsMisplaced(v) {
@@ -33,19 +28,13 @@ func findVolumeProblem(v *api.Volume) *failure {
 	}
 
 	if problem := api.VolumeSizeProblem(v); problem != "" {
-		return &failure{
-			object:  v.Ref(),
-			summary: "Volume " + formatID(&v.Meta) + " has not grown",
-			detail:  toSentence("it "+problem) + " The node will retry.",
-		}
+		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+" has not grown",
+			toSentence("it "+problem)+" The node will retry.")
 	}
 
 	if v.Status.HasWarning() {
-		return &failure{
-			object:  v.Ref(),
-			summary: "Volume " + formatID(&v.Meta) + " needs attention",
-			detail:  toSentence("it " + v.Status.Message),
-		}
+		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+" needs attention",
+			toSentence("it "+v.Status.Message))
 	}
 
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 const (
@@ -51,12 +52,9 @@ func formatMoveProgress(v *api.Volume) string {
 
 // newMoveFailure returns that a volume is not yet on its declared node.
 func newMoveFailure(v *api.Volume) *failure {
-	return &failure{
-		object:     v.Ref(),
-		unfinished: true,
-		summary:    "Volume " + formatID(&v.Meta) + " has not moved to node " + v.Effective.Node,
-		detail:     toSentence(formatMoveProgress(v)) + " The move continues in the cluster.",
-	}
+	return newFailure(follow.Ongoing, v.Ref(),
+		"Volume "+formatID(&v.Meta)+" has not moved to node "+v.Effective.Node,
+		toSentence(formatMoveProgress(v))+" The move continues in the cluster.")
 }
 
 // followMove waits until a volume is on its declared node, and the apps that mount it have recovered.
@@ -102,18 +100,17 @@ func awaitRecovered(ctx context.Context, apps *appResource, before *api.App) *fa
 		_, f = awaitEnd(ctx, apps, app, process[*api.App]{
 			name:     startAfterMove,
 			progress: formatProgress,
-			hasEnded: func(now *api.App) bool {
-				return now.Status.Ready >= min(before.Status.Ready, now.Status.Desired)
-			},
-			advice: "The volume has moved.",
+			advice:   "The volume has moved.",
+		}, func(now *api.App) bool {
+			return now.Status.Ready >= min(before.Status.Ready, now.Status.Desired)
 		})
 	}
 
-	if f == nil || f.deleted {
+	if f == nil || f.outcome == follow.Deleted {
 		return nil
 	}
 
-	f.pending = true
+	f.outcome = follow.NeedsAttention
 
 	return f
 }
@@ -128,14 +125,14 @@ func awaitMoved(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 
 	for !hasMoved(v) {
 		wasStalled := isMoveStalled(v)
-		move.hasEnded = func(v *api.Volume) bool { return hasMoved(v) || isMoveStalled(v) != wasStalled }
+		hasChanged := func(v *api.Volume) bool { return hasMoved(v) || isMoveStalled(v) != wasStalled }
 
 		limited, cancel := context.WithCancel(ctx)
 		if wasStalled {
 			time.AfterFunc(moveStallTimeout, cancel)
 		}
 
-		v, f = awaitEnd(limited, r, v, move)
+		v, f = awaitEnd(limited, r, v, move, hasChanged)
 		hasStalled := limited.Err() != nil && ctx.Err() == nil
 
 		cancel()
@@ -146,11 +143,9 @@ func awaitMoved(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 		case f != nil:
 			return f
 		case v.Status.Move.Step == api.MoveMismatch && hasMoved(v):
-			return &failure{
-				object:  v.Ref(),
-				summary: "Volume " + formatID(&v.Meta) + ": the final comparison of its move has failed",
-				detail:  toSentence(formatMoveProgress(v)),
-			}
+			return newFailure(follow.Failed, v.Ref(),
+				"Volume "+formatID(&v.Meta)+": the final comparison of its move has failed",
+				toSentence(formatMoveProgress(v)))
 		}
 	}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // followRestore waits until a volume that declares its node is restored. Another volume gets its node with a pod,
@@ -21,28 +22,27 @@ func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *a
 	last, fail := awaitEnd(ctx, r, written, process[*api.Volume]{
 		name:     "the restore",
 		progress: func(v *api.Volume) string { return "it " + api.Deref(api.DescribeRestore(v)).Message },
-		hasEnded: func(v *api.Volume) bool {
-			return api.FindPendingRestore(v) == nil || hasFailed(v) || v.Status.Phase == api.VolumeLost
-		},
-		advice: "Pods wait for it. To wait longer, raise timeouts.create.",
+		advice:   "Pods wait for it. To wait longer, raise timeouts.create.",
+	}, func(v *api.Volume) bool {
+		return api.FindPendingRestore(v) == nil || hasFailed(v) || v.Status.Phase == api.VolumeLost
 	})
 
 	switch {
 	case fail != nil:
-		fail.pending = !fail.deleted // an error would replace the volume, and start again
+		if fail.outcome != follow.Deleted {
+			fail.outcome = follow.NeedsAttention // an error would replace the volume, and start again
+		}
+
 		return fail
 	case api.FindPendingRestore(last) == nil:
 		return nil
 	case !hasFailed(last):
-		fail = findVolumeProblem(last)
-		fail.pending = true
-
-		return fail
+		return findVolumeProblem(last) // it is lost, which is a warning
 	}
 
-	return &failure{
-		summary:   "Volume " + formatID(&last.Meta) + " was not restored",
-		detail:    toSentence(last.Status.Backup.Restore.Message),
-		hasNoData: true,
-	}
+	fail = newFailure(follow.Failed, api.Ref{}, "Volume "+formatID(&last.Meta)+" was not restored",
+		toSentence(last.Status.Backup.Restore.Message))
+	fail.hasNoData = true
+
+	return fail
 }

@@ -26,7 +26,7 @@ func TestExpiredTokenEndsWait(t *testing.T) {
 
 	objects := map[string]api.Any{
 		"apps":  &api.App{Kind: "App", Meta: meta, Status: inProgress},
-		"jobs":  &api.Job{Kind: "Job", Meta: meta},
+		"jobs":  &api.Job{Kind: "Job", Meta: meta, Status: api.JobStatus{Intent: api.NewJobIntent()}},
 		"nodes": &api.Node{Kind: "Node", Meta: meta},
 		"pods":  &api.Pod{Kind: "Pod", Meta: meta},
 	}

@@ -75,6 +75,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 	}
 
 	job := &api.Job{Kind: "Job", Meta: meta}
+	requested := &api.Job{Kind: "Job", Meta: meta, Status: api.JobStatus{Intent: api.NewJobIntent()}}
 	scheduled := &api.Job{
 		Kind: "Job",
 		Meta: meta,
@@ -110,10 +111,10 @@ func TestWaitReportsStuckObject(t *testing.T) {
 		want    string
 	}{
 		{"job cancel web", stuck{"jobs": &hanging}, "waiting for the leading server to cancel run web-1"},
-		{"job run web", stuck{"jobs": job}, "waiting for the leading server to start the run of job/default/web"},
+		{"job run web", stuck{"jobs": requested}, "waiting for the leading server to start the run of job/default/web"},
 		{
 			"job run web --wait",
-			stuck{"jobs": job},
+			stuck{"jobs": requested},
 			"waiting for the leading server to start the run of job/default/web",
 		},
 		{"rollout status app/web", stuck{"apps": app(rolling(noImage))}, noImage},
@@ -130,7 +131,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 		},
 		{
 			"restart app/web",
-			stuck{"apps": app(api.AppStatus{ObservedGeneration: 1})},
+			stuck{"apps": app(api.AppStatus{ObservedGeneration: 1, Intent: api.Intent{Restart: api.Now()}})},
 			"waiting for the leading server to start the rollout of app/default/web",
 		},
 		{"node drain w1", stuck{"nodes": node}, "waiting for the leading server to start the drain of node/w1"},
@@ -216,7 +217,7 @@ func TestRolloutStatusEndsWhenSuperseded(t *testing.T) {
 		s.StartTLS()
 		defer s.Close()
 
-		const want = "ended: app/default/web: the rollout of generation 1 was superseded"
+		const want = "ended: app/default/web: the rollout was superseded"
 
 		printed := runFor(t, network.dial, 4*time.Second, []string{"rollout", "status", "app/web"})
 		if !strings.Contains(printed, want) {

@@ -375,7 +375,9 @@ func (x *explanation) hasMessage(message string) bool {
 // addCanary adds that a rollout waits until a user promotes or aborts its canary.
 func (x *explanation) addCanary(a *api.App) {
 	ro := a.Status.Rollout
-	if ro.HeldSince.IsZero() || ro.Phase != api.RolloutInProgress {
+	promotesItself := api.Deref(a.Effective.Update).AutoPromote != ""
+
+	if ro.HeldSince.IsZero() || ro.Phase != api.RolloutInProgress || promotesItself {
 		return
 	}
 

@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 // appCommand is the state of a command that works on one app.
@@ -111,100 +111,92 @@ func (a *appCommand) followSpecChange(ctx context.Context, previousGeneration in
 		written.Meta.Generation,
 	)
 
-	return a.followGeneration(ctx, written.Meta.Generation)
+	return a.followGeneration(ctx, written)
 }
 
-// followGeneration follows the rollout of a generation.
-func (a *appCommand) followGeneration(ctx context.Context, generation int64) error {
-	return a.followRollout(ctx, func(app *api.App) *api.Rollout {
-		if app.Status.ObservedGeneration < generation {
-			return nil
-		}
-
-		// The controller skips a generation that was replaced before it saw it.
-		skipped := &api.Rollout{Generation: generation, Phase: api.RolloutSuperseded}
-		if app.Status.ObservedGeneration > generation {
-			return cmp.Or(app.Status.RolloutOf(generation), skipped)
-		}
-
-		return app.Status.RolloutOf(generation)
-	})
+// followGeneration follows the rollout of a written app.
+func (a *appCommand) followGeneration(ctx context.Context, written *api.App) error {
+	return a.followRollout(ctx, written, follow.OfGeneration(written.Meta.Generation))
 }
 
-// followRollout prints the progress of a rollout until it has ended, or until its canary
-// waits for a promotion. find returns the rollout, or nil if it has not started.
-func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api.Rollout) error {
-	defer a.SetWaiting("")
+// followRollout prints the progress of the selected rollout until it has an outcome, and reports that.
+func (a *appCommand) followRollout(ctx context.Context, app *api.App, selected follow.RolloutSelector) error {
+	return a.reportResult(newFollower(a.Env, a.client).Rollout(ctx, app, selected, a.newProgressPrinter()))
+}
 
-	var (
-		printed string // the last message of the app
-		result  error
-	)
+func newFollower(env *cli.Env, cl *client.Client) follow.Follower {
+	return follow.Follower{Client: cl, NewBackoff: env.NewBackoff}
+}
 
-	err := client.Follow(ctx, client.Of(a.client, api.Apps), a.app, a.NewBackoff(), func(app *api.App) bool {
-		if app == nil || app.Meta.UID != a.app.Meta.UID {
-			result = fmt.Errorf("%s was deleted", a.app.Ref())
-			return true
-		}
+// newProgressPrinter returns a function that prints each new message of the app, or else what the command waits for.
+func (a *appCommand) newProgressPrinter() func(follow.RolloutState) {
+	printed := ""
 
-		rollout := find(app)
-		if rollout != nil && isSettled(rollout) {
-			result = a.reportResult(app, rollout)
-			return true
-		}
+	return func(s follow.RolloutState) {
+		a.SetWaiting(formatRolloutWait(s))
 
-		a.SetWaiting(formatRolloutWait(app, rollout))
-
-		if message := app.Status.Message; message != "" && message != printed {
+		// The last message would repeat the result.
+		if message := s.App.Status.Message; s.Outcome == follow.Ongoing && message != "" && message != printed {
 			fmt.Fprintln(output.EscapeControls(a.Err), message)
 			printed = message
 		}
-
-		return false
-	})
-
-	return cmp.Or(err, result)
-}
-
-// isSettled reports whether a rollout has ended, or waits for a promotion.
-func isSettled(rollout *api.Rollout) bool {
-	return rollout.Phase.Terminal() || !rollout.HeldSince.IsZero()
-}
-
-// reportResult prints the result of a settled rollout, or returns it as an error.
-func (a *appCommand) reportResult(app *api.App, rollout *api.Rollout) error {
-	out := output.EscapeControls(a.result)
-
-	switch {
-	case rollout.Phase == api.RolloutComplete:
-		fmt.Fprintf(out, "%s: generation %d is complete, %d of %d pods are ready\n",
-			app.Ref(), rollout.Generation, app.Status.Ready, api.Desired(app))
-
-		if missing := app.Status.Missing; missing != nil {
-			fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", app.Ref(), missing.Message)
-		}
-	case rollout.Phase == api.RolloutSuperseded:
-		return fmt.Errorf("%s: the rollout of generation %d was superseded by a newer one",
-			app.Ref(), rollout.Generation)
-	case rollout.Phase.Terminal():
-		return errors.New(formatFailure(app, rollout))
-	default: // a canary waits for its promotion
-		fmt.Fprintln(out, app.Status.Message)
 	}
-
-	return nil
 }
 
 // formatRolloutWait returns what the command waits for, or "" if the app's message contains that.
-// rollout is nil if it has not started.
-func formatRolloutWait(app *api.App, rollout *api.Rollout) string {
-	switch {
-	case rollout == nil:
+func formatRolloutWait(s follow.RolloutState) string {
+	switch app := s.App; {
+	case s.Outcome == follow.Done:
+		return "the nodes to route to the pods of " + app.Ref().String()
+	case s.Rollout == nil:
 		return cli.LeadingServer + " to start the rollout of " + app.Ref().String()
 	case app.Status.Message == "":
 		return fmt.Sprintf("the rollout of %s: %d of %d pods are ready", app.Ref(), app.Status.Ready, api.Desired(app))
 	default:
 		return ""
+	}
+}
+
+// reportResult ends the wait for a rollout. It prints the result, or returns it as an error.
+func (a *appCommand) reportResult(end follow.RolloutState) error {
+	a.SetWaiting("")
+
+	app := end.App
+	out := output.EscapeControls(a.result)
+	warnings := output.EscapeControls(a.Err)
+
+	switch end.Outcome {
+	case follow.Done, follow.NeedsAttention:
+		fmt.Fprintf(out, "%s: generation %d is complete, %d of %d pods are ready\n",
+			app.Ref(), end.Rollout.Generation, app.Status.Ready, api.Desired(app))
+
+		if missing := app.Status.Missing; missing != nil {
+			fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), missing.Message)
+		}
+
+		if end.Err != nil {
+			fmt.Fprintf(warnings, "%s: %v\n", app.Ref(), end.Err)
+		}
+	case follow.AwaitsPromotion:
+		fmt.Fprintln(out, app.Status.Message)
+	case follow.Failed, follow.RolledBack:
+		return errors.New(formatFailure(app, end.Rollout))
+	default:
+		return explainEarlyEnd(app.Ref(), "the rollout", end.Outcome, end.Err)
+	}
+
+	return nil
+}
+
+// explainEarlyEnd returns the error of a wait that has ended without the result of a process, such as "the run".
+func explainEarlyEnd(object api.Ref, process string, outcome follow.Outcome, err error) error {
+	switch outcome {
+	case follow.Deleted:
+		return fmt.Errorf("%s was deleted", object)
+	case follow.Superseded:
+		return fmt.Errorf("%s: %s was superseded by a newer change or request", object, process)
+	default:
+		return err
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newSetCommand() *cobra.Command {
@@ -63,7 +64,7 @@ ignore_changes: otherwise the next terraform apply reverts it.`,
 
 			follower := &appCommand{Env: c.Env, client: cl, app: app, result: c.Out}
 
-			return follower.followGeneration(ctx, app.Meta.Generation)
+			return follower.followGeneration(ctx, app)
 		}),
 	}
 }
@@ -183,32 +184,10 @@ func (c commands) deployJob(ctx context.Context, cl *client.Client, name string,
 		return err
 	}
 
-	if written.Spec.Schedule != "" || api.Deref(written.Spec.Suspend) {
+	if !follow.StartsRun(written) {
 		fmt.Fprintf(c.Out, "%s: the next run uses the images\n", written.Ref())
 		return nil
 	}
 
-	follower := runFollower{env: c.Env, jobs: jobs, job: written, find: func(job *api.Job) *api.Run {
-		if job.Meta.Generation > written.Meta.Generation {
-			return &api.Run{
-				Name:    fmt.Sprint("of generation ", written.Meta.Generation),
-				Phase:   api.RunCancelled,
-				Message: job.Meta.WrittenBy + " has changed the job again",
-			}
-		}
-
-		run := job.Status.LastRun()
-		if job.Status.ObservedGeneration < written.Meta.Generation || run.Name == "" {
-			return nil
-		}
-
-		return &run
-	}}
-
-	run, err := follower.awaitState(ctx, func(run api.Run) bool { return run.Phase.HasEnded() })
-	if err != nil {
-		return err
-	}
-
-	return c.reportRun(name, run)
+	return c.followRun(ctx, cl, written, follow.RunOfGeneration(written.Meta.Generation))
 }

@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newJobCommand() *cobra.Command {
@@ -24,9 +23,6 @@ func (c commands) newJobCommand() *cobra.Command {
 
 	return cmd
 }
-
-// runStartTimeout is how long `job run` waits for the leading server to start the run.
-const runStartTimeout = 30 * time.Second
 
 // runJobOptions are the flags of `job run`.
 type runJobOptions struct {
@@ -78,37 +74,45 @@ func (c commands) startRun(ctx context.Context, cl *client.Client, name string, 
 		return err
 	}
 
-	follower := runFollower{env: c.Env, jobs: jobs, job: requested, find: func(job *api.Job) *api.Run {
-		i := slices.IndexFunc(
-			job.Status.Runs,
-			func(r api.Run) bool { return strings.HasSuffix(r.Name, "-"+intent.Run) },
-		)
-		if i < 0 {
-			return nil
+	return c.followRun(ctx, cl, requested, func(job *api.Job) (*api.Run, follow.Outcome) {
+		run, outcome := follow.RunOfIntent(requested.Status.Intent)(job)
+		if !opts.wait && run != nil && outcome == follow.Ongoing {
+			return run, follow.Done // it has started
 		}
 
-		return &job.Status.Runs[i]
-	}}
+		return run, outcome
+	})
+}
 
-	run, err := follower.awaitStart(ctx)
-	if err != nil {
-		return err
-	}
+// followRun shows the progress of the selected run until it has an outcome, and reports that.
+func (c commands) followRun(ctx context.Context, cl *client.Client, job *api.Job, selected follow.RunSelector) error {
+	hasStarted := false
 
-	if opts.wait && !run.Phase.HasEnded() {
-		fmt.Fprintf(output.EscapeControls(c.Err), "run %s started\n", run.Name)
-
-		run, err = follower.awaitState(ctx, func(run api.Run) bool { return run.Phase.HasEnded() })
-		if err != nil {
-			return err
+	end := newFollower(c.Env, cl).Run(ctx, job, selected, func(s follow.RunState) {
+		if s.Run == nil {
+			c.SetWaiting(cli.LeadingServer + " to start the run of " + job.Ref().String())
+			return
 		}
+
+		if s.Outcome == follow.Ongoing && !hasStarted {
+			fmt.Fprintf(output.EscapeControls(c.Err), "run %s started\n", s.Run.Name)
+			hasStarted = true
+		}
+
+		c.SetWaiting(fmt.Sprintf("run %s to end: %s", s.Run.Name, cmp.Or(s.Job.Status.Message, string(s.Run.Phase))))
+	})
+
+	c.SetWaiting("")
+
+	if end.Outcome != follow.Done && end.Outcome != follow.Failed {
+		return explainEarlyEnd(job.Ref(), "the run", end.Outcome, end.Err)
 	}
 
-	return c.reportRun(name, run)
+	return c.reportRun(job.Meta.Name, end.Run)
 }
 
 // reportRun prints the phase of a run and how to see its logs, or returns its failure.
-func (c commands) reportRun(job string, run api.Run) error {
+func (c commands) reportRun(job string, run *api.Run) error {
 	switch run.Phase {
 	case api.RunSkipped:
 		return fmt.Errorf("run %s was skipped: %s", run.Name, run.Message)
@@ -130,61 +134,4 @@ func (c commands) reportRun(job string, run api.Run) error {
 	fmt.Fprintf(c.Out, "run %s %s; to see its logs: %s\n", run.Name, run.Phase, logs)
 
 	return nil
-}
-
-// runFollower waits for the run of a job that a user has requested.
-type runFollower struct {
-	env  *cli.Env
-	jobs *client.Kind[*api.Job]
-	job  *api.Job
-	find func(*api.Job) *api.Run // returns nil if the run has not started
-}
-
-// awaitStart waits until the run has started or was skipped.
-func (f *runFollower) awaitStart(ctx context.Context) (api.Run, error) {
-	startCtx, cancel := context.WithTimeout(ctx, runStartTimeout)
-	defer cancel()
-
-	run, err := f.awaitState(startCtx, func(api.Run) bool { return true })
-	if err != nil && startCtx.Err() != nil && ctx.Err() == nil {
-		return run, fmt.Errorf(
-			"no server started the run within %s: it starts when the cluster has a leader; see clusterd get servers",
-			runStartTimeout)
-	}
-
-	return run, err
-}
-
-// awaitState waits until the run exists and isReached reports true for it.
-func (f *runFollower) awaitState(ctx context.Context, isReached func(api.Run) bool) (run api.Run, err error) {
-	defer f.env.SetWaiting("")
-
-	ref := f.job.Ref()
-	isDeleted := false
-
-	err = client.Follow(ctx, f.jobs, f.job, f.env.NewBackoff(), func(job *api.Job) bool {
-		isDeleted = job == nil
-		if isDeleted {
-			return true
-		}
-
-		f.job = job
-
-		found := f.find(job)
-		if found == nil {
-			f.env.SetWaiting(cli.LeadingServer + " to start the run of " + ref.String())
-			return false
-		}
-
-		run = *found
-		f.env.SetWaiting(fmt.Sprintf("run %s to end: %s", run.Name, cmp.Or(job.Status.Message, string(run.Phase))))
-
-		return isReached(run)
-	})
-
-	if isDeleted {
-		return run, fmt.Errorf("%s was deleted", ref)
-	}
-
-	return run, err
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newRolloutCommand() *cobra.Command {
@@ -45,37 +45,14 @@ if it failed, or if another change superseded it. After a rollback, it stays 1 u
 next change.
 
 The command also ends when a canary is healthy and waits for clusterd rollout promote
-or clusterd rollout abort.`
+or clusterd rollout abort. With update.auto_promote, it continues until the end.`
 	cmd.Example = "  clusterd rollout status web"
 
 	return cmd
 }
 
-// followStatus follows the rollout in progress, or else that of the app's current generation. The
-// result of a rollback is that of the change that it has reverted.
 func (a *appCommand) followStatus(ctx context.Context) error {
-	generation := a.app.Meta.Generation
-
-	return a.followRollout(ctx, func(app *api.App) *api.Rollout {
-		if app.Status.ObservedGeneration < generation {
-			return nil
-		}
-
-		own := app.Status.RolloutOf(generation)
-		if own != nil && own.Phase == api.RolloutSuperseded {
-			return own
-		}
-
-		if app.Status.Rollout.Phase == api.RolloutInProgress {
-			return &app.Status.Rollout
-		}
-
-		if app.Status.HasRolledBack() && app.Status.Rollout.IsRollback() {
-			return &app.Status.History[0]
-		}
-
-		return own
-	})
+	return a.followRollout(ctx, a.app, follow.OfLastChange(a.app))
 }
 
 func (c commands) newRolloutHistoryCommand() *cobra.Command {
@@ -149,21 +126,12 @@ func (a *appCommand) promote(ctx context.Context) error {
 			a.app.Ref(), canary.Generation, formatPhase(canary.Phase))
 	}
 
-	if _, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number }); err != nil {
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number })
+	if err != nil {
 		return err
 	}
 
-	return a.followRollout(ctx, func(app *api.App) *api.Rollout {
-		rollout := app.Status.RolloutOfNumber(canary.Number)
-		if rollout == nil {
-			return nil
-		}
-
-		promoted := *rollout
-		promoted.HeldSince = time.Time{} // the leader has not processed the promotion yet
-
-		return &promoted
-	})
+	return a.followRollout(ctx, written, follow.OfPromotion(written.Status.Intent))
 }
 
 func (c commands) newRolloutAbortCommand() *cobra.Command {

@@ -191,7 +191,7 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 	suffix := c.formatNamespaceFlag()
 
 	a := &appCommand{Env: c.Env, client: cl, app: created, result: c.Err}
-	if err := a.followGeneration(ctx, created.Meta.Generation); err != nil {
+	if err := a.followGeneration(ctx, created); err != nil {
 		if ctx.Err() == nil {
 			err = fmt.Errorf("%w\n%s still exists. To remove it: %s",
 				err, created.Ref(), formatRemoval(svc, app, suffix))

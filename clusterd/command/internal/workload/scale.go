@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newScaleCommand() *cobra.Command {
@@ -85,12 +86,12 @@ only if a tag points to a new image.`
 
 // restart requests a restart, and follows its rollout.
 func (a *appCommand) restart(ctx context.Context) error {
-	now := api.Now()
-	if _, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Restart = now }); err != nil {
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Restart = api.Now() })
+	if err != nil {
 		return err
 	}
 
-	return a.followRollout(ctx, func(app *api.App) *api.Rollout { return app.Status.RolloutOfRestart(now) })
+	return a.followRollout(ctx, written, follow.OfRestart(written.Status.Intent))
 }
 
 // resolveImages resolves the tags of the app's images again, and follows the rollout if a
@@ -117,5 +118,5 @@ func (a *appCommand) resolveImages(ctx context.Context) error {
 	after := api.DigestsOf(written.Spec.PodTemplate, written.Effective.PodTemplate)
 	printChanges(a.Err, diff.Maps(before, after, "digest"))
 
-	return a.followGeneration(ctx, written.Meta.Generation)
+	return a.followGeneration(ctx, written)
 }

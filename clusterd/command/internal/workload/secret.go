@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newSecretCommand() *cobra.Command {
@@ -136,17 +137,12 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 // followVersion follows the app's rollout of a written secret.
 func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) error {
 	of := "secret/" + written.Meta.Name
-	find := func(app *api.App) *api.Rollout {
-		return app.Status.RolloutOfVersion(of, written.Spec.Hash, written.Meta.WrittenAt)
-	}
 
 	a.SetWaiting(cli.LeadingServer + " to publish " + written.Ref().String())
 
 	defer a.SetWaiting("")
 
-	secrets := client.Of(a.client, api.Secrets)
-
-	version, isCurrent, err := client.AwaitVersion(ctx, secrets, written, a.NewBackoff())
+	version, isCurrent, err := client.AwaitVersion(ctx, client.Of(a.client, api.Secrets), written, a.NewBackoff())
 	if err != nil {
 		return err
 	}
@@ -160,24 +156,16 @@ func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) err
 		}
 	}
 
-	current, done := client.WhileCurrent(ctx, secrets, written, a.NewBackoff())
-	defer done()
+	end := follow.Version(ctx, newFollower(a.Env, a.client), api.Secrets, written, a.app, a.newProgressPrinter())
 
-	err = a.followRollout(current, find)
-	if err == nil || !errors.Is(context.Cause(current), client.ErrSuperseded) {
-		return err
+	switch end.Outcome {
+	case follow.Deleted, follow.Unused:
+		fmt.Fprintf(a.Out, "%s: no longer uses the secret\n", a.app.Ref())
+		return nil
+	case follow.Superseded:
+		return fmt.Errorf("%s: the secret got another version before this one was rolled out: see clusterd describe %s",
+			a.app.Ref(), of)
+	default:
+		return a.reportResult(end)
 	}
-
-	// The secret has another version. The rollback of a failed rollout restores the previous one.
-	app, err := client.Of(a.client, api.Apps).Get(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
-	if err != nil {
-		return err
-	}
-
-	if rollout := find(app); rollout != nil && isSettled(rollout) {
-		return a.reportResult(app, rollout)
-	}
-
-	return fmt.Errorf("%s: the secret got another version before this one was rolled out: see clusterd describe %s",
-		a.app.Ref(), of)
 }

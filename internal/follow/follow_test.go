@@ -1,0 +1,143 @@
+package follow
+
+import (
+	"encoding/json"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// newApp returns an app whose controller has seen its generation.
+func newApp(generation int64, current api.Rollout, history ...api.Rollout) *api.App {
+	return &api.App{
+		Meta:   api.Meta{Namespace: "shop", Name: "web", UID: "u1", Generation: generation},
+		Status: api.AppStatus{ObservedGeneration: generation, Rollout: current, History: history},
+	}
+}
+
+func newRollout(generation int64, phase api.RolloutPhase) api.Rollout {
+	return api.Rollout{Number: generation, Generation: generation, Phase: phase}
+}
+
+// newCanary returns an app whose generation 2 has a healthy canary, after a change to the app.
+func newCanary(change func(*api.App)) *api.App {
+	app := newApp(2, newRollout(2, api.RolloutInProgress))
+	app.Status.Rollout.HeldSince = time.Unix(1, 0)
+	change(app)
+
+	return app
+}
+
+func TestOutcomeOfRollout(t *testing.T) {
+	var (
+		second     = OfGeneration(2)
+		lastChange = OfLastChange(newApp(2, api.Rollout{}))
+		restart    = api.Intent{Restart: time.Unix(5, 0)}
+
+		running    = newRollout(2, api.RolloutInProgress)
+		complete   = newRollout(2, api.RolloutComplete)
+		rolledBack = newRollout(2, api.RolloutRolledBack)
+		next       = newRollout(3, api.RolloutInProgress)
+	)
+
+	rollback := func(generation int64, phase api.RolloutPhase) *api.App {
+		return newApp(generation, api.Rollout{Generation: generation, Phase: phase, RollbackOf: 2}, rolledBack)
+	}
+	requested := func(intent api.Intent) *api.App {
+		app := newApp(2, complete)
+		app.Status.Intent = intent
+
+		return app
+	}
+
+	for name, test := range map[string]struct {
+		selected RolloutSelector
+		app      *api.App
+		want     Outcome
+	}{
+		"previous generation":    {second, newApp(1, newRollout(1, api.RolloutComplete)), Ongoing},
+		"in progress":            {second, newApp(2, running), Ongoing},
+		"complete":               {second, newApp(2, complete), Done},
+		"paused":                 {second, newApp(2, newRollout(2, api.RolloutPaused)), Failed},
+		"a later restart":        {second, newApp(2, running, complete), Ongoing},
+		"rollback in progress":   {second, rollback(3, api.RolloutInProgress), RolledBack},
+		"contents were restored": {second, rollback(2, api.RolloutComplete), RolledBack},
+		"superseded":             {second, newApp(3, next, newRollout(2, api.RolloutSuperseded)), Superseded},
+		"never seen":             {second, newApp(3, next), Superseded},
+
+		"canary":          {second, newCanary(func(*api.App) {}), AwaitsPromotion},
+		"promoted canary": {second, newCanary(func(a *api.App) { a.Status.Intent.Promote = 2 }), Ongoing},
+		"aborted canary":  {second, newCanary(func(a *api.App) { a.Status.Intent.Abort = 2 }), Ongoing},
+		"replaced canary": {second, newCanary(func(a *api.App) { a.Meta.Generation++ }), Ongoing},
+		"canary with auto_promote": {
+			second,
+			newCanary(func(a *api.App) { a.Effective.Update = &api.Update{AutoPromote: "1h"} }),
+			Ongoing,
+		},
+
+		"last change, being rolled back": {lastChange, rollback(3, api.RolloutInProgress), Ongoing},
+		"last change, rolled back":       {lastChange, rollback(3, api.RolloutComplete), RolledBack},
+		"last change, never seen":        {lastChange, newApp(3, newRollout(3, api.RolloutComplete)), Superseded},
+
+		"restart, not started": {OfRestart(restart), requested(restart), Ongoing},
+		"restart, replaced":    {OfRestart(restart), requested(api.Intent{Restart: time.Unix(6, 0)}), Superseded},
+		"promotion, forgotten": {OfPromotion(api.Intent{Promote: 2}), newApp(3, next), Superseded},
+		"secret, not used":     {ofVersion("secret/db", "a1", time.Time{}), newApp(2, running), Unused},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if _, got := test.selected(test.app); got != test.want {
+				t.Errorf("got %s, want %s", got, test.want)
+			}
+		})
+	}
+}
+
+func TestOutcomeOfRun(t *testing.T) {
+	intent := api.JobIntent{Run: "mine"}
+	ours := func(phase api.RunPhase) []api.Run { return []api.Run{{Name: "job-mine", Phase: phase}} }
+
+	for name, test := range map[string]struct {
+		selected RunSelector
+		status   api.JobStatus // of generation 2
+		want     Outcome
+	}{
+		"requested": {RunOfIntent(intent), api.JobStatus{Intent: intent}, Ongoing},
+		"running":   {RunOfIntent(intent), api.JobStatus{Runs: ours(api.RunRunning)}, Ongoing},
+		"succeeded": {RunOfIntent(intent), api.JobStatus{Runs: ours(api.RunSucceeded)}, Done},
+		"skipped":   {RunOfIntent(intent), api.JobStatus{Runs: ours(api.RunSkipped)}, Failed},
+		"replaced":  {RunOfIntent(intent), api.JobStatus{Intent: api.JobIntent{Run: "b"}, LastIntent: "b"}, Superseded},
+
+		"earlier run":   {RunOfGeneration(2), api.JobStatus{ObservedGeneration: 1, Runs: ours(api.RunFailed)}, Ongoing},
+		"failed":        {RunOfGeneration(2), api.JobStatus{ObservedGeneration: 2, Runs: ours(api.RunFailed)}, Failed},
+		"changed again": {RunOfGeneration(1), api.JobStatus{ObservedGeneration: 1}, Superseded},
+	} {
+		t.Run(name, func(t *testing.T) {
+			job := &api.Job{Meta: api.Meta{Generation: 2}, Status: test.status}
+			if _, got := test.selected(job); got != test.want {
+				t.Errorf("got %s, want %s", got, test.want)
+			}
+		})
+	}
+}
+
+func TestCompleteRolloutIsDoneWhenServed(t *testing.T) {
+	for want, answer := range map[Outcome]api.ServedAnswer{Done: {Served: true}, NeedsAttention: {Waiting: 1}} {
+		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !strings.HasSuffix(r.URL.Path, "/apps/web/served") {
+				t.Errorf("got a request for %s, want one for served", r.URL.Path)
+			}
+
+			_ = json.NewEncoder(w).Encode(answer)
+		})
+		f := Follower{Client: client.InProcess(server), NewBackoff: func() *client.Backoff { return &client.Backoff{} }}
+		app := newApp(2, newRollout(2, api.RolloutComplete))
+
+		if end := f.Rollout(t.Context(), app, OfGeneration(2), func(RolloutState) {}); end.Outcome != want {
+			t.Errorf("with the answer %+v: got %s (%v), want %s", answer, end.Outcome, end.Err, want)
+		}
+	}
+}
