@@ -40,6 +40,48 @@ func TestBoundsBelowTheDefaults(t *testing.T) {
 	})
 }
 
+func TestQuotaLimitsTheMemoryOfNewPods(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
+		apps := client.Of(c, api.Apps)
+		makeNamespace(t, c, "shop", api.NamespaceSpec{})
+
+		app := newSizedApp("shop", "web", 1, "")
+		app.Spec.Sidecars = map[string]api.Container{"log": {Image: "log:1"}}
+		app.Spec.Init = map[string]api.Init{"migrate": {}}
+		stored := must(apps.Create(t.Context(), app))(t)
+
+		checkNewPod := func(name string, want int64) {
+			t.Helper()
+
+			pod := must(client.Of(c, api.Pods).Create(t.Context(), newPodOf(stored, name)))(t)
+			for container, spec := range pod.Spec.All() {
+				if got := spec.MemoryLimit(); got != want {
+					t.Errorf("%s of %s has a limit of %d, want %d", container, name, got, want)
+				}
+			}
+		}
+
+		checkNewPod("before", 0)
+
+		ns := &api.Namespace{Meta: api.Meta{Name: "shop"}, Spec: api.NamespaceSpec{Quota: &api.Quota{}}}
+
+		warnings := must(client.Of(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings
+		if len(warnings) != 1 || warnings[0].Reason != api.WarnMemoryLimit {
+			t.Errorf("the plan of a quota has the warnings %+v, want %s", warnings, api.WarnMemoryLimit)
+		}
+
+		makeNamespace(t, c, "shop", ns.Spec)
+		checkNewPod("with-quota", 128<<20)
+
+		app.Spec.Limits = &api.Limits{Memory: api.UnlimitedMemory}
+		_, err := apps.Put(t.Context(), app)
+		wantError(t, err, api.Invalid, "cannot be unlimited")
+
+		makeNamespace(t, c, "shop", api.NamespaceSpec{})
+		checkNewPod("after", 0)
+	})
+}
+
 func TestNamespaceLimitsPlacementAndProcesses(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
 		makeNamespace(t, c, "shop", api.NamespaceSpec{

@@ -217,6 +217,9 @@ type Cause struct {
 	OOM       bool     `json:"oom,omitempty" doc:"The kernel killed the container, or one of its processes, for exceeding its memory."`
 	Log       []string `json:"log,omitempty" doc:"Last log lines of the container."`
 
+	NodeOOM     bool `json:"node_oom,omitempty" doc:"Only with oom: the container has no memory limit, so its node ran out of memory."`
+	CheckStatus int  `json:"check_status,omitempty" doc:"Status code with which the program answered the HTTP check that it failed."`
+
 	StorageFull bool   `json:"storage_full,omitempty" doc:"A volume, scratch space or disk to which the container writes was full when it ended."`
 	DataNode    string `json:"data_node,omitempty" doc:"The only node on which the pod can run, because it has the data of a volume."`
 

@@ -14,7 +14,7 @@ type Container struct {
 	Image string `json:"image,omitempty" required:"true" doc:"Image reference, such as nginx:1.27."`
 	Program
 	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, in cores (0.5, 2) or thousandths of a core (100m). When the node is busy, containers share its CPU in proportion to this value." default:"100m"`
-	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota, and scratch space in memory adds to the default." default:"128Mi"`
 	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
 	Ports  map[string]Port `json:"ports,omitempty" doc:"Ports on which the container listens, by name, such as http = 80 or dns = \"53/udp\"."`
 	Health *Health         `json:"health,omitempty" doc:"How to check that the container works."`
@@ -45,7 +45,7 @@ type ContainerSettings struct {
 // Limits are the upper limits for the resources of a container.
 type Limits struct {
 	CPU    CPU    `json:"cpu,omitempty" doc:"Most CPU that the container can use, such as 2 or 500m. By default it can use all idle CPU of the node."`
-	Memory Memory `json:"memory,omitempty" doc:"Memory at which the kernel kills the container, such as 256Mi. Defaults to the reserved memory."`
+	Memory Memory `json:"memory,omitempty" doc:"Memory at which the kernel kills the container, such as 256Mi. unlimited lets it use the free memory of its node, which a namespace with a quota does not allow. Defaults to memory if that is set."`
 	PIDs   *int   `json:"pids,omitempty" doc:"Maximum number of processes and threads. The namespace must allow more than 16384." default:"4096"`
 }
 
@@ -218,7 +218,7 @@ func (l Limits) validate(c Container) error {
 		}
 	}
 
-	if l.Memory != "" {
+	if l.Memory != "" && l.Memory != UnlimitedMemory {
 		reserved := cmp.Or(c.Memory, DefaultMemory)
 		if bytes, err := ParseMemory(string(l.Memory)); err != nil {
 			errs.Add("memory", err)
@@ -234,14 +234,17 @@ func (l Limits) validate(c Container) error {
 
 func (c Container) withDefaults() Container {
 	c.CPU = cmp.Or(c.CPU, DefaultCPU)
-	c.Memory = cmp.Or(c.Memory, DefaultMemory)
 	c.Files = defaultFiles(c.Files)
 	c.Security = new(Deref(c.Security).withDefaults())
 
 	limits := Deref(c.Limits)
-	limits.Memory = cmp.Or(limits.Memory, c.Memory)
+	limits.Memory = cmp.Or(limits.Memory, c.Memory, UnlimitedMemory)
 	limits.PIDs = or(limits.PIDs, DefaultPIDs)
 	c.Limits = &limits
+
+	if c.Memory == "" {
+		c.Memory = c.computeDefaultMemory()
+	}
 
 	if c.Health != nil {
 		c.Health = c.Health.withDefaults()

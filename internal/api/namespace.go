@@ -57,7 +57,7 @@ type Namespace = Declared[NamespaceSpec, NamespaceStatus]
 // NamespaceSpec declares a namespace.
 type NamespaceSpec struct {
 	Description string    `json:"description,omitempty" doc:"Purpose and owner of the namespace, at most 1000 bytes."`
-	Quota       *Quota    `json:"quota,omitempty" doc:"Maximum total of resources that the objects of the namespace can request. Without a quota, nothing is limited. With one, even an empty one, the limits that have a default apply."`
+	Quota       *Quota    `json:"quota,omitempty" doc:"Maximum total of resources that the objects of the namespace can request. Without a quota, nothing is limited. With one, even an empty one, the limits that have a default apply, and containers of new pods that have no memory limit are limited to their reservation."`
 	Defaults    *Defaults `json:"defaults,omitempty" doc:"Values for apps and jobs that do not declare them."`
 	Allow       *Allow    `json:"allow,omitempty" doc:"Privileges that the pods, services and routes of the namespace may use. By default, pods have none over their node or other teams. If you remove one, running pods stay, and new pods that need it are refused."`
 	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods."`
@@ -80,7 +80,7 @@ const DefaultPullAuthPath = "pull_auth"
 // Defaults are the values for apps and jobs that do not declare them.
 type Defaults struct {
 	CPU      CPU    `json:"cpu,omitempty" doc:"CPU of containers without cpu, such as 100m. It applies when an app or job is written; later changes do not affect it."`
-	Memory   Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It applies when an app or job is written; later changes do not affect it."`
+	Memory   Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It is also their limit, unless they set limits.memory. It applies when an app or job is written; later changes do not affect it."`
 	PullAuth string `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for a registry, for pods without pull_auth. It needs the keys registry, username and password: only images of this registry get them. It applies to new pods; a change replaces no pods."`
 }
 

@@ -116,7 +116,7 @@ func (t PodTemplate) ChargePod() Charge {
 
 	return Charge{
 		QuotaCPU:      cpu,
-		QuotaMemory:   max(memory, t.MemoryLimit()),
+		QuotaMemory:   max(memory, t.sumMemoryLimits()),
 		QuotaReplicas: 1,
 		QuotaStorage:  t.sumScratchOnDisk(),
 	}

@@ -60,6 +60,7 @@ func TestChargesDoNotOverflow(t *testing.T) {
 	const most = "1048576Ti"
 
 	app := AppSpec{Replicas: new(16), Update: &Update{Surge: "9223372036854775807"}}
+	app.Memory = most
 	app.Sidecars = map[string]Container{}
 	app.Mounts = map[string]Mount{}
 

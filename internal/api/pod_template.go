@@ -39,7 +39,7 @@ type Init struct {
 	Image string `json:"image,omitempty" doc:"Image reference, such as busybox:1.37. Defaults to the image of the main container."`
 	Program
 	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
-	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. It is also the limit, unless limits.memory is set." default:"128Mi"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota, and scratch space in memory adds to the default." default:"128Mi"`
 	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
 	Ports  map[string]Port `json:"-"`
 	Health *Health         `json:"-"`
@@ -307,32 +307,4 @@ func (t PodTemplate) Requests() (milliCPU, memory int64) {
 	}
 
 	return milliCPU, memory
-}
-
-// MemoryLimit returns how much memory the containers of a pod can use together, or 0 if there is
-// no limit. Init containers run alone. As in Kubernetes, files that a container has written to
-// memory count towards this limit after it has ended.
-func (t PodTemplate) MemoryLimit() int64 {
-	isUnlimited := false
-	limitOf := func(limits *Limits, reserved Memory) int64 {
-		bytes := cmp.Or(Deref(limits).Memory, reserved).Bytes()
-		isUnlimited = isUnlimited || bytes == 0
-
-		return bytes
-	}
-
-	limit := limitOf(t.Limits, t.Memory)
-	for _, c := range t.Sidecars {
-		limit = addAmounts(limit, limitOf(c.Limits, c.Memory))
-	}
-
-	for _, c := range t.Init {
-		limit = max(limit, limitOf(c.Limits, c.Memory))
-	}
-
-	if isUnlimited {
-		return 0
-	}
-
-	return limit
 }

@@ -3,7 +3,6 @@ package explain
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -260,25 +259,28 @@ func mountProblem(v *api.Volume, name string) string {
 	return ""
 }
 
-// addOOMKills adds the ready containers in which the kernel killed processes for memory.
+// addOOMKills adds the running containers in which the kernel killed processes for memory, unless a cause has that.
 // The container keeps running, but the work of these processes is lost.
 func (x *explanation) addOOMKills(p *api.Pod) {
-	for _, name := range slices.Sorted(maps.Keys(p.Status.Containers)) {
+	for _, name := range listOOMKilled(p) {
 		c := p.Status.Containers[name]
-		if c.OOMKills == 0 || !c.Ready || p.Meta.IsDeleting() {
+		isKnown := slices.ContainsFunc(x.Causes, func(known api.ObjectCause) bool {
+			return known.OOM && known.Pod == p.Meta.Name && known.Container == name
+		})
+		isRunning := c.Ready || c.State == api.ContainerRunning
+
+		if isKnown || !isRunning || p.Meta.IsDeleting() {
 			continue
 		}
 
 		x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), api.Cause{
 			Reason:    api.ReasonOutOfMemory,
 			OOM:       true,
+			NodeOOM:   hasNoMemoryLimit(p, name),
 			Pod:       p.Meta.Name,
 			Node:      p.Spec.Node,
 			Container: name,
-			Message: fmt.Sprintf(
-				"the kernel killed processes in container %s for exceeding its memory: %d since the pod started",
-				name, c.OOMKills,
-			),
+			Message:   describeOOMKills(p, name),
 		}, c.OOMKilledAt)
 	}
 }

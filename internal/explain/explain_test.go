@@ -31,7 +31,7 @@ func TestPod(t *testing.T) {
 				}),
 			},
 			api.StateFailing,
-			"out_of_memory: main was killed for exceeding its memory limit: Raise memory",
+			"out_of_memory: main was killed for exceeding its memory limit of 64Mi: Raise memory",
 		},
 		"crash loop": {
 			"w1",
@@ -176,8 +176,36 @@ func TestPod(t *testing.T) {
 				Containers: container(api.ContainerStatus{Ready: true, OOMKills: 12}),
 			},
 			api.StateHealthy,
-			"out_of_memory: the kernel killed processes in container main for exceeding its memory: " +
-				"12 since the pod started: Raise memory",
+			"out_of_memory: a process in container main was killed for exceeding its memory limit of 64Mi " +
+				"(12 since the pod started): Raise memory",
+		},
+		"killed worker of a container that is not ready": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Containers: container(api.ContainerStatus{
+					State:    api.ContainerRunning,
+					Reason:   api.ReasonOutOfMemory,
+					Message:  "a process was killed",
+					OOMKills: 12,
+				}),
+			},
+			api.StateFailing,
+			"out_of_memory: a process was killed: Raise memory",
+		},
+		"unknown host": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Containers: container(api.ContainerStatus{
+					State:       api.ContainerRunning,
+					Reason:      api.ReasonUnhealthy,
+					Message:     "main fails its check",
+					CheckStatus: 400,
+				}),
+			},
+			api.StateFailing,
+			"unhealthy: main fails its check: health.headers",
 		},
 		"done": {"w1", api.PodStatus{Phase: api.PhaseSucceeded}, api.StateEnded, ""},
 	} {
@@ -187,6 +215,8 @@ func TestPod(t *testing.T) {
 				Spec:   api.PodSpec{Node: c.node},
 				Status: c.status,
 			}
+			p.Spec.Memory = "64Mi"
+
 			x := Pod(p, noDependencies)
 			if x.State != c.state || x.Summary == "" {
 				t.Errorf("state is %s with summary %q, want state %s and a summary", x.State, x.Summary, c.state)

@@ -2,6 +2,7 @@ package explain
 
 import (
 	"cmp"
+	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -26,7 +27,15 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 			lastLogs = logs
 		}
 
-		return "Raise memory, or reduce what the program uses." + lastLogs
+		if c.NodeOOM {
+			return "Set memory to what the program needs, so that a node reserves it, or reduce what it uses." + lastLogs
+		}
+
+		return "Raise memory, and limits.memory if it is set, or reduce what the program uses." + lastLogs
+	}
+
+	if fix := fixOfCheckStatus(c.CheckStatus); fix != "" {
+		return fix + logs
 	}
 
 	switch c.Reason {
@@ -134,6 +143,22 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "If this lasts longer than a few seconds, see the log of nodeagent on node " + c.Node + "."
 	case api.ReasonDeadline:
 		return "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
+	}
+
+	return ""
+}
+
+// fixOfCheckStatus returns how to fix an HTTP check that fails with a status code, or "" if the code gives no hint.
+func fixOfCheckStatus(code int) string {
+	switch {
+	case code == http.StatusBadRequest, code == http.StatusForbidden, code == http.StatusMisdirectedRequest:
+		return "The program may accept only its own host names, as with ALLOWED_HOSTS of Django. " +
+			`Send one of them in health.headers, such as headers = { Host = "shop.example.com" }.`
+	case code == http.StatusUnauthorized:
+		return "Check a path that needs no login, or send what the program requires in health.headers."
+	case code >= 300 && code <= 399:
+		return "Check a path that does not redirect, or make the program trust the header X-Forwarded-Proto. " +
+			"If it redirects to its own host name, send that as Host in health.headers."
 	}
 
 	return ""

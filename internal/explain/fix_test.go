@@ -11,6 +11,9 @@ import (
 func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
 	for want, cause := range map[string]api.Cause{
 		"Raise memory":       {Reason: api.ReasonOutOfMemory},
+		"Set memory":         {Reason: api.ReasonDeadline, OOM: true, NodeOOM: true, CheckStatus: 400},
+		"health.headers":     {Reason: api.ReasonDeadline, CheckStatus: 403},
+		"X-Forwarded-Proto":  {Reason: api.ReasonUnhealthy, CheckStatus: 301},
 		"Enlarge the volume": {Reason: api.ReasonCrashLoop, StorageFull: true},
 		"Correct command":    {Reason: api.ReasonCrashLoop},
 		"Only node w2 has":   {Reason: api.ReasonUnschedulable, DataNode: "w2"},

@@ -24,7 +24,7 @@ func PodMessage(p *api.Pod) string {
 	}
 
 	if name, container := blockingContainer(p); container.Last != nil {
-		return name + " " + ExitMessage(*container.Last)
+		return describeExit(p, name, *container.Last)
 	}
 
 	switch {
@@ -44,7 +44,8 @@ func PodMessage(p *api.Pod) string {
 }
 
 // PodCause returns a cause with what is known about the pod: its node, and the container
-// that keeps it from serving.
+// that keeps it from serving. If the pod is ready although the kernel has killed processes in it for memory,
+// the message begins with that.
 func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 	c := &api.Cause{
 		Reason:        reason,
@@ -58,20 +59,70 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 		c.Container = fatal.Container
 		c.ExitCode = fatal.ExitCode
 		c.OOM = fatal.OOM
+		c.NodeOOM = fatal.NodeOOM
+		c.CheckStatus = fatal.CheckStatus
 		c.Log = fatal.Log
 		c.StorageFull = fatal.StorageFull
 
 		return c
 	}
 
-	if name, container := blockingContainer(p); container.Last != nil {
-		code := container.Last.Code
+	name, container := blockingContainer(p)
+	if container.Last != nil {
 		c.Container = name
-		c.ExitCode = &code
+		c.ExitCode = new(container.Last.Code)
 		c.OOM = container.Last.OOM
 	}
 
+	c.CheckStatus = container.CheckStatus
+
+	if container.Reason == api.ReasonOutOfMemory {
+		c.Container = name
+		c.OOM = true
+	}
+
+	if killed := listOOMKilled(p); p.Status.Ready && !c.OOM && len(killed) > 0 {
+		c.Container = killed[0]
+		c.ExitCode = nil
+		c.OOM = true
+		c.Message = describeOOMKills(p, c.Container) + "; " + message
+	}
+
+	c.NodeOOM = c.OOM && hasNoMemoryLimit(p, c.Container)
+
 	return c
+}
+
+// DeadlineCause returns the cause of a rollout that has waited too long for a pod. stall says how far it has come.
+func DeadlineCause(p *api.Pod, stall string) *api.Cause {
+	c := PodCause(p, api.ReasonDeadline, fmt.Sprintf("%s; %s: %s", stall, p.Meta.Name, PodMessage(p)))
+	if c.OOM && !p.Status.Ready {
+		c.Message = PodMessage(p) + "; " + stall
+	}
+
+	return c
+}
+
+// listOOMKilled returns the containers of a pod in which the kernel has killed processes for memory, sorted.
+func listOOMKilled(p *api.Pod) (names []string) {
+	for name, c := range p.Status.Containers {
+		if c.OOMKills > 0 {
+			names = append(names, name)
+		}
+	}
+
+	slices.Sort(names)
+
+	return names
+}
+
+func describeOOMKills(p *api.Pod, container string) string {
+	return fmt.Sprintf("%s (%d since the pod started)",
+		p.Spec.All()[container].DescribeOOMKill(container), p.Status.Containers[container].OOMKills)
+}
+
+func hasNoMemoryLimit(p *api.Pod, container string) bool {
+	return p.Spec.All()[container].MemoryLimit() == 0
 }
 
 // PodFailure returns why a pod failed.
@@ -112,7 +163,7 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	reason := cmp.Or(container.Reason, st.Reason)
 	message := cmp.Or(container.Message, st.Message)
 	if exit := container.Last; exit != nil && message == "" {
-		message = name + " " + ExitMessage(*exit)
+		message = describeExit(p, name, *exit)
 		if exit.OOM {
 			reason = api.ReasonOutOfMemory
 		}
@@ -127,7 +178,7 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 
 	c := PodCause(p, reason, cmp.Or(message, "waiting: "+reason.Words()))
 	c.Container = name
-	if c.ExitCode != nil || reason == api.ReasonUnhealthy {
+	if c.ExitCode != nil || reason == api.ReasonUnhealthy || reason == api.ReasonOutOfMemory {
 		return c, api.StateFailing
 	}
 
@@ -159,11 +210,20 @@ func blockingContainer(p *api.Pod) (name string, status api.ContainerStatus) {
 	return name, status
 }
 
+// describeExit returns how a container of a pod ended, with its name.
+func describeExit(p *api.Pod, name string, e api.Exit) string {
+	if e.OOM {
+		return name + " was killed " + p.Spec.All()[name].ExplainOOMKill()
+	}
+
+	return name + " " + ExitMessage(e)
+}
+
 // ExitMessage returns how a container ended, such as "exited with code 1".
 func ExitMessage(e api.Exit) string {
 	switch {
 	case e.OOM:
-		return "was killed for exceeding its memory limit"
+		return "was killed for lack of memory"
 	case e.Signal != 0:
 		return fmt.Sprintf("was killed by signal %d (exit code %d)", e.Signal, e.Code)
 	case e.At.IsZero() && e.Code == 0: // the container runtime has no record of it

@@ -37,7 +37,7 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 				"log":     {State: api.ContainerWaiting, Last: &api.Exit{Code: 137, OOM: true}},
 				"main":    {},
 			},
-			"log was killed for exceeding its memory limit",
+			"log was killed for exceeding its memory limit of 16Mi",
 			"log",
 		},
 		{
@@ -65,7 +65,7 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 					Node: "w1",
 					PodTemplate: api.PodTemplate{
 						Init:     map[string]api.Init{"migrate": {}},
-						Sidecars: map[string]api.Container{"log": {}},
+						Sidecars: map[string]api.Container{"log": {Memory: "16Mi"}},
 					},
 				},
 				Status: api.PodStatus{Phase: api.PhaseRunning, Containers: c.containers},
@@ -85,5 +85,41 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 				t.Errorf("problem is %+v, want message %q of container %q", problem, c.want, c.container)
 			}
 		})
+	}
+}
+
+// A pod that passes its checks can still fail a rollout, and its killed workers are the likely reason.
+func TestKillInAReadyPodComesFirstInItsCause(t *testing.T) {
+	pod := &api.Pod{Status: api.PodStatus{
+		Ready:      true,
+		Containers: map[string]api.ContainerStatus{"main": {Ready: true, OOMKills: 3}},
+	}}
+	pod.Spec.Memory = "128Mi"
+	pod.Spec.Limits = &api.Limits{Memory: api.UnlimitedMemory}
+
+	const want = "a process in container main was killed for exceeding its reserved memory of 128Mi " +
+		"while the node had no more (3 since the pod started); no progress"
+
+	if c := PodCause(pod, api.ReasonDeadline, "no progress"); c.Message != want || !c.OOM || !c.NodeOOM {
+		t.Errorf("got %+v, want a kill by the node with the message %q", c, want)
+	}
+}
+
+func TestKillComesBeforeTheDeadline(t *testing.T) {
+	for reason, want := range map[api.Reason]string{
+		api.ReasonUnhealthy:   "no progress; web-1: it fails",
+		api.ReasonOutOfMemory: "it fails; no progress",
+	} {
+		pod := &api.Pod{
+			Meta: api.Meta{Name: "web-1"},
+			Status: api.PodStatus{
+				Message:    "it fails",
+				Containers: map[string]api.ContainerStatus{"main": {Reason: reason}},
+			},
+		}
+
+		if got := DeadlineCause(pod, "no progress").Message; got != want {
+			t.Errorf("%s: got %q, want %q", reason, got, want)
+		}
 	}
 }

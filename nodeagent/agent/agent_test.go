@@ -322,6 +322,7 @@ func TestExec(t *testing.T) {
 	for query, want := range map[string]string{
 		"command=echo&command=a&command=b":                           "a b\n//0",
 		"command=/toolbox&command=warn%3Doops&command=exit%3D3":      "/oops\n/3",
+		"command=/toolbox&command=oom":                               "//137 a process in container main was killed",
 		"command=cat&stdin=true":                                     "typed//0",
 		"command=cat":                                                "//0",
 		"command=/toolbox&command=size&tty=true":                     "100x40\n//0",

@@ -92,10 +92,44 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		_, exit.MissingProgram = errors.AsType[*runtime.MissingProgramError](err)
 	}
 
+	if err == nil && code != 0 && a.awaitOOMKill(ctx, view.UID, name, run.OOMKills, code) {
+		exit.Error = run.Resources().DescribeOOMKill(name) +
+			"; commands share the memory of their container: raise memory, or run the command as a job"
+	}
+
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	sendExit(ctx, frames, exit)
 
 	return nil
+}
+
+// awaitOOMKill reports whether the kernel has killed more than the known number of a container's processes for memory.
+// Runtimes count a kill up to a second after the process has ended, so it waits if the exit code is that of SIGKILL.
+func (a *Agent) awaitOOMKill(ctx context.Context, uid, container string, known, exitCode int) bool {
+	const (
+		exitKilled = 128 + 9
+		countDelay = 3 * time.Second
+	)
+
+	ctx, cancel := stall.WithTimeout(ctx, countDelay)
+	defer cancel()
+
+	for {
+		view, _, changed := a.pods.View(uid)
+		if view.Containers[container].OOMKills > known {
+			return true
+		}
+
+		if exitCode != exitKilled {
+			return false
+		}
+
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
 }
 
 // checkRuntimeAnswers fails while the node reports that its runtime is down, because a command would wait for that

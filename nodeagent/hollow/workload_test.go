@@ -2,11 +2,13 @@ package hollow_test
 
 import (
 	"errors"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
 
@@ -34,9 +36,70 @@ func TestKilledWorkersAreReported(t *testing.T) {
 			t.Errorf("after two minutes: %+v, want 30 to 42 kills and no restart", m)
 		}
 
-		const want = "a process in container main was killed: the container exceeded its memory limit of 64Mi"
+		const want = "a process in container main was killed for exceeding its memory limit of 64Mi"
 		if got := c.events("web-1"); strings.Count(got, want) != 1 {
 			t.Errorf("events are\n%s\nwant exactly one about the killed process", got)
+		}
+	})
+}
+
+// A master process that loses its workers only fails its check.
+func TestKilledWorkerComesBeforeTheFailedCheck(t *testing.T) {
+	run(t, func(c *cluster) {
+		const kill = "a process in container main was killed for exceeding its memory limit of 64Mi; "
+
+		c.rt.AddImage("large:1", fake.Image{Script: []string{"oom-child", "forever"}})
+		c.create("web-1", func(s *api.PodSpec) {
+			healthy(s)
+			s.Image = "large:1"
+		})
+		c.after(time.Minute)
+
+		st := c.get("web-1").Status
+		if st.Reason != api.ReasonOutOfMemory || !strings.HasPrefix(st.Message, kill+"main fails its health check") {
+			t.Errorf("while it runs: got %s and %q, want the kill and then the check", st.Reason, st.Message)
+		}
+
+		c.after(20 * time.Minute)
+
+		f := api.Deref(c.get("web-1").Status.Fatal)
+		if !f.OOM || f.NodeOOM || !strings.HasPrefix(f.Message, kill) || strings.Contains(f.Message, "more time") {
+			t.Errorf("after restarts: got %+v, want the kill first, and no advice about time", f)
+		}
+	})
+}
+
+func TestOldKillIsNotBlamedForAFailedCheck(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.rt.AddImage("old:1", fake.Image{Script: []string{"listen", "oom-child", "wait=15m", "deaf", "forever"}})
+		c.create("web-1", func(s *api.PodSpec) {
+			healthy(s)
+			s.Image = "old:1"
+		})
+		c.after(15*time.Minute + 10*time.Second)
+
+		if st := c.get("web-1").Status; st.Reason != api.ReasonUnhealthy {
+			t.Errorf("got %s and %q, want %s", st.Reason, st.Message, api.ReasonUnhealthy)
+		}
+	})
+}
+
+func TestStatusCodeOfAFailedCheckIsReported(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.stop()
+		c.node.Check = func() error { return &probe.StatusError{Code: http.StatusBadRequest} }
+		c.start()
+		c.create("web-1", healthy)
+		c.after(10 * time.Second)
+
+		if got := c.get("web-1").Status.Containers["main"]; got.CheckStatus != http.StatusBadRequest {
+			t.Errorf("while it runs: got %+v, want the status code 400", got)
+		}
+
+		c.after(3 * time.Minute)
+
+		if got := api.Deref(c.get("web-1").Status.Fatal); got.CheckStatus != http.StatusBadRequest {
+			t.Errorf("after restarts: got %+v, want the status code 400", got)
 		}
 	})
 }

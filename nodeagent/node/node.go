@@ -151,6 +151,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("routes", n.routes),
 		daemon.WithName("edge", n.edge),
 		daemon.WithName("pods", daemon.Func(n.runAgent)),
+		daemon.WithName("OOM scores", daemon.Func(n.updateOOMScores)),
 		daemon.WithName("backups", n.backups),
 		daemon.WithName("credentials", daemon.Func(n.keepCredentials)),
 		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge.SetNodeShutdown, n.log)),

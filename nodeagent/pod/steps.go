@@ -1,6 +1,7 @@
 package pod
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -286,7 +287,7 @@ func (w *worker) newContainer(
 	s plan.Step, mounts []runtime.Mount, contents map[string]string,
 ) (runtime.Container, error) {
 	spec := w.pod.Spec.All()[s.Container]
-	limits := plan.EffectiveLimits(spec)
+	limits := api.Deref(spec.Limits)
 	imageEnv := w.observed.Images[spec.Image].Image.Env
 	podEnv := describePod(&w.pod, w.observed.IP, w.cfg.NodeIP)
 	podCPU, _ := w.pod.Spec.Requests()
@@ -307,8 +308,8 @@ func (w *worker) newContainer(
 		CPU:            spec.CPU.Milli(),
 		CPULimit:       limits.CPU.Milli(),
 		Memory:         spec.Memory.Bytes(),
-		MemoryLimit:    limits.Memory.Bytes(),
-		PIDLimit:       int64(*limits.PIDs),
+		MemoryLimit:    spec.MemoryLimit(),
+		PIDLimit:       int64(cmp.Or(api.Deref(limits.PIDs), api.DefaultPIDs)),
 		PodCPU:         podCPU,
 		PodMemoryLimit: w.pod.Spec.MemoryLimit(),
 		Ulimits:        newUlimits(spec.Ulimits),

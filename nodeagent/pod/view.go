@@ -29,6 +29,15 @@ type Run struct {
 	Completed bool // an init container that has succeeded
 	// OOMKills counts its processes that the kernel killed for memory, over all runs.
 	OOMKills int
+
+	PID         int        // of its first process, while it runs
+	Memory      api.Memory // reserved
+	MemoryLimit api.Memory
+}
+
+// Resources returns a container with the memory settings of the run.
+func (r Run) Resources() api.Container {
+	return api.Container{Memory: r.Memory, Limits: &api.Limits{Memory: r.MemoryLimit}}
 }
 
 type views struct {

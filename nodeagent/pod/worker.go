@@ -304,6 +304,10 @@ func (w *worker) updateView() {
 			Completed: record.Completed,
 			Running:   w.observed.Runs[id].State == runtime.Running,
 			OOMKills:  w.record.OOMKills[name].Total,
+
+			PID:         w.observed.Runs[id].PID,
+			Memory:      c.Memory,
+			MemoryLimit: api.Deref(c.Limits).Memory,
 		}
 	}
 

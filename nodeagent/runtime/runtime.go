@@ -78,7 +78,7 @@ type Container struct {
 
 	CPU         int64 // reserved share of the CPU, in thousandths of a core; 0: none
 	CPULimit    int64 // in thousandths of a core; 0: no limit
-	Memory      int64 // reserved memory in bytes
+	Memory      int64 // reserved memory in bytes; 0: it is killed first if the node runs out
 	MemoryLimit int64 // in bytes; 0: no limit
 	PIDLimit    int64 // processes and threads; 0: no limit
 	// PodCPU is the share of the whole pod in relation to other pods, in thousandths of a core. 0: the default.

@@ -116,10 +116,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	stall := fmt.Sprintf("no progress for %s: %s", deadline, progress)
 
 	if len(unhealthy) > 0 {
-		pod := unhealthy[0]
-		message := fmt.Sprintf("%s; %s: %s", stall, pod.Meta.Name, explain.PodMessage(pod))
-
-		return explain.PodCause(pod, api.ReasonDeadline, message), recheck
+		return explain.DeadlineCause(unhealthy[0], stall), recheck
 	}
 
 	if refusal := p.app.Status.Refused; refusal != nil {

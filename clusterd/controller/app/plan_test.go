@@ -74,6 +74,8 @@ func addDefaults(raw json.RawMessage) api.AppSpec {
 		panic(err)
 	}
 
+	s.Memory = cmp.Or(s.Memory, "128Mi") // golden files have revisions, which would follow the default of the limit
+
 	return s.WithDefaults()
 }
 

@@ -218,9 +218,8 @@ func (p *planner) describeDeadline(run *api.Run, active []*api.Pod) *api.Cause {
 			p.specOf(run).Deadline.D(), run.Succeeded, run.Completions),
 	}
 	if len(active) > 0 {
-		c.Pod = active[0].Meta.Name
-		c.Node = active[0].Spec.Node
-		c.Message += "; " + c.Pod + " " + describeActive(active[0])
+		pod := active[0]
+		c = explain.PodCause(pod, c.Reason, c.Message+"; "+pod.Meta.Name+" "+describeActive(pod))
 	}
 
 	return c

@@ -9,7 +9,6 @@
 package compose
 
 import (
-	"fmt"
 	"io/fs"
 	"slices"
 	"strings"
@@ -43,7 +42,6 @@ type Route struct {
 
 // Defaults for what Compose does not limit.
 const (
-	defaultMemory  api.Memory = "512Mi"
 	defaultSize    api.Memory = "1Gi"
 	defaultScratch api.Memory = "64Mi"
 )
@@ -220,24 +218,10 @@ func (c *converter) convertServices() {
 
 // reportDefaults reports what Docker gives each container without a key, and clusterd does not.
 func (c *converter) reportDefaults() {
-	var unlimited []string
-	for _, s := range c.services {
-		if s.hasDefaultMemory {
-			unlimited = append(unlimited, s.node.Name)
-		}
-	}
-
-	memory := ""
-	if len(unlimited) > 0 {
-		memory = fmt.Sprintf("the memory of %s is reserved and limited to %s: set memory to what each needs. Also, ",
-			strings.Join(unlimited, ", "), defaultMemory)
-	}
-
-	c.result.Report(c.root.Get("services").Position, "unlike on Docker, %s"+
-		"containers reserve CPU, have limits for processes and disk, lose files outside of mounts at each restart, "+
+	c.result.Report(c.root.Get("services").Position, "unlike on Docker, containers reserve CPU and memory, "+
+		"have limits for processes and disk, lose files outside of mounts at each restart, "+
 		"lack NET_RAW, MKNOD, setuid and names such as shop-web-1, have other modes in mounts, "+
-		`and all apps of the cluster can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`,
-		memory)
+		`and all apps of the cluster can connect to them: see "Defaults" in the guide "Coming from Docker Compose"`)
 }
 
 // reportRest reports all keys that were not used.

@@ -21,13 +21,12 @@ type service struct {
 	node *node
 	name string // of its objects
 
-	isJob            bool // it is meant to end, or another service waits for that
-	needsHealth      bool // another service waits for its health
-	hasDefaultMemory bool
-	dependencies     []dependency
-	aliases          []string
-	ports            []port
-	mounts           map[string]mount // by target
+	isJob        bool // it is meant to end, or another service waits for that
+	needsHealth  bool // another service waits for its health
+	dependencies []dependency
+	aliases      []string
+	ports        []port
+	mounts       map[string]mount // by target
 
 	spec    api.AppSpec
 	retries int // of a job

@@ -118,12 +118,7 @@ func (s *service) readMemory(reservation, limit *node) {
 			}
 		})
 	} else if s.spec.Memory != "" {
-		reservation.Report("is also the limit here: to allow more, set limits.memory")
-	}
-
-	if s.spec.Memory == "" {
-		s.spec.Memory = defaultMemory
-		s.hasDefaultMemory = true
+		ensure(&s.spec.Limits).Memory = api.UnlimitedMemory
 	}
 }
 

@@ -56,10 +56,7 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 
 // convertResources sets what a container reserves and may use. As in Kubernetes, a limit is the default of a request.
 func (c *converter) convertResources(n *node, container *api.Container) {
-	const (
-		minMemory     = 4 << 20
-		generousLimit = 1 << 30
-	)
+	const minMemory = 4 << 20
 
 	requests := n.Get("resources", "requests")
 	limits := api.Limits{
@@ -71,11 +68,8 @@ func (c *converter) convertResources(n *node, container *api.Container) {
 	container.Memory = cmp.Or(readSize(requests.Get("memory"), minMemory), limits.Memory)
 
 	switch {
-	case limits.Memory == "":
-		limits.Memory = api.Memory(api.Size(max(generousLimit, 2*container.Memory.Bytes())))
-		c.result.Report(importer.Position{File: n.File, Line: n.Line},
-			"the container has no memory limit, and gets %s: set memory and limits.memory to what it needs",
-			limits.Memory)
+	case limits.Memory == "" && container.Memory != "":
+		limits.Memory = api.UnlimitedMemory
 	case limits.Memory.Bytes() == container.Memory.Bytes():
 		limits.Memory = ""
 	}

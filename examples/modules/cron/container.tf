@@ -44,10 +44,9 @@ variable "cpu" {
 }
 
 variable "memory" {
-  description = "Memory reserved for each pod, which is also its limit."
+  description = "Memory reserved for each pod, which is also its limit. By default, a pod reserves 128Mi and has no limit."
   type        = string
-  default     = "128Mi"
-  nullable    = false
+  default     = null
 }
 
 variable "env" {

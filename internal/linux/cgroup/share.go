@@ -36,12 +36,12 @@ func WeighCPU(root, group string, milliCPU int64) error {
 
 // LimitMemoryIfUnused is LimitMemory, but keeps the previous limit while the cgroup uses more than the new one.
 // Version 2 would kill processes then.
-func LimitMemoryIfUnused(root, group string, limit int64) error {
+func LimitMemoryIfUnused(root, group string, limit int64, swap Swap) error {
 	if UsesMore(root, group, limit) {
 		return nil
 	}
 
-	return LimitMemory(root, group, strconv.FormatInt(limit, 10), IgnoreSwap)
+	return LimitMemory(root, group, strconv.FormatInt(limit, 10), swap)
 }
 
 // UsesMore reports whether a cgroup of version 2 uses more bytes of memory than a limit.

@@ -29,7 +29,7 @@ func TestLowerMemoryLimitKillsNothing(t *testing.T) {
 		createFile(t, filepath.Join(root, "a/memory.current"), used)
 		createFile(t, filepath.Join(root, "a/memory.max"), "max")
 
-		if err := LimitMemoryIfUnused(root, "/a", 4096); err != nil {
+		if err := LimitMemoryIfUnused(root, "/a", 4096, IgnoreSwap); err != nil {
 			t.Fatal(err)
 		}
 

@@ -39,7 +39,7 @@ type Size struct {
 // Exit is the result of a process.
 type Exit struct {
 	Code  int    `json:"code"`
-	Error string `json:"error,omitempty"` // why the process could not start or be waited for
+	Error string `json:"error,omitempty"` // why the process could not start or be waited for, or was killed
 	// MissingProgram is true if the container does not have the program. Code 127 has other causes, too.
 	MissingProgram bool `json:"missing_program,omitempty"`
 }

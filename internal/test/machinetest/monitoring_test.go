@@ -42,9 +42,10 @@ func TestMonitoring(t *testing.T) {
 		return len(p.query(t, "up == 1")) == 3
 	})
 
-	const mounts = "  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n"
+	// Some panels need a volume, or a memory limit.
+	const settings = "  memory  = \"64Mi\"\n  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n"
 
-	demo := strings.Replace(guide[2].Text, "  ports ", mounts+"  ports ", 1) + `
+	demo := strings.Replace(guide[2].Text, "  ports ", settings+"  ports ", 1) + `
 resource "clusterd_volume" "data" {
   name                = "data"
   size                = "16Mi"

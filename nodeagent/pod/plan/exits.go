@@ -115,6 +115,10 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		eventReason = api.ReasonExited
 	}
 
+	if reason == api.ReasonOutOfMemory { // more time to start does not help
+		c.Termination.Advice = ""
+	}
+
 	p.addWarning(eventReason, "%s%s", message, c.Termination.Advice)
 
 	failures := c.Failures + 1
@@ -139,6 +143,7 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		cause.Message += "; " + cmp.Or(p.observed.StartErrors[name].Advice, "check its command and image")
 	} else {
 		p.addExitDetails(cause, exit)
+		cause.CheckStatus = c.Termination.CheckStatus
 
 		if failures > 1 {
 			cause.Message = fmt.Sprintf("%s, %d times in a row", message, failures)
@@ -180,7 +185,7 @@ func (p *planner) countOOMKills(name string) {
 		p.requeueAt(reportAt)
 	default:
 		if !r.Exit.OOM {
-			p.addWarning(api.ReasonOutOfMemory, "%s", p.describeOOMKill(name))
+			p.addWarning(api.ReasonOutOfMemory, "%s", p.spec(name).DescribeOOMKill(name))
 			p.plan.Events[len(p.plan.Events)-1].Count = unreported
 		}
 
@@ -231,7 +236,8 @@ func (p *planner) recordMainExit(r runtime.Status) {
 
 // addExitDetails adds to a cause what is known about the end of its container.
 func (s *state) addExitDetails(cause *api.Cause, exit *api.Exit) {
-	cause.OOM = exit.OOM
+	cause.OOM = cause.Reason == api.ReasonOutOfMemory
+	cause.NodeOOM = cause.OOM && s.spec(cause.Container).MemoryLimit() == 0
 	cause.ExitCode = &exit.Code
 	cause.Log = s.observed.LogTails[cause.Container]
 	cause.StorageFull = len(s.observed.FullMounts[cause.Container]) > 0
@@ -269,18 +275,26 @@ func (p *planner) clearFatal(name string, reasons ...api.Reason) {
 
 // describeExit returns why a run ended.
 func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, message string) {
-	termination := s.container(name).Termination
-	switch {
-	case r.Exit.OOM:
-		return api.ReasonOutOfMemory, fmt.Sprintf("%s was killed%s for exceeding %s",
-			name, formatDuration(r), describeMemoryLimit(s.spec(name)))
-	case !termination.RequestedAt.IsZero():
-		return cmp.Or(termination.Reason, api.ReasonUnhealthy), fmt.Sprintf("%s was restarted%s: %s%s",
-			name, formatDuration(r), termination.Message, s.describeFullMounts(name))
+	spec := s.spec(name)
+	if r.Exit.OOM {
+		return api.ReasonOutOfMemory, fmt.Sprintf("%s was killed%s %s", name, formatDuration(r), spec.ExplainOOMKill())
 	}
 
-	return api.ReasonCrashLoop, fmt.Sprintf("%s exited with code %d%s%s",
-		name, r.Exit.Code, formatDuration(r), s.describeFullMounts(name))
+	reason = api.ReasonCrashLoop
+	message = fmt.Sprintf("%s exited with code %d%s", name, r.Exit.Code, formatDuration(r))
+
+	termination := s.container(name).Termination
+	if !termination.RequestedAt.IsZero() {
+		reason = cmp.Or(termination.Reason, api.ReasonUnhealthy)
+		message = fmt.Sprintf("%s was restarted%s: %s", name, formatDuration(r), termination.Message)
+	}
+
+	if termination.Reason == "" && s.hasRecentOOMKill(name) {
+		reason = api.ReasonOutOfMemory
+		message = spec.DescribeOOMKill(name) + "; " + message
+	}
+
+	return reason, message + s.describeFullMounts(name)
 }
 
 // formatDuration returns how long a run lasted, such as " after 2.5s".

@@ -72,6 +72,7 @@ type CheckResults struct {
 	Passed   bool   `json:"passed,omitempty"`   // the last check passed
 	Failures int    `json:"failures,omitempty"` // in a row
 	Error    string `json:"error,omitempty"`    // of the last failure
+	Status   int    `json:"status,omitempty"`   // HTTP status code of the last failure, if it had one
 }
 
 func (r *CheckResults) add(err error) {
@@ -81,17 +82,26 @@ func (r *CheckResults) add(err error) {
 	}
 
 	*r = CheckResults{Failures: r.Failures + 1, Error: err.Error()}
+	if answer, ok := errors.AsType[statusError](err); ok {
+		r.Status = answer.StatusCode()
+	}
+}
+
+// statusError is the error of an HTTP check that the program has answered.
+type statusError interface {
+	error
+	StatusCode() int
 }
 
 // startupTime is how long a program may take until it answers a health check, unless the
 // container declares a start check. Then failed checks cause a restart.
 const startupTime = 5 * time.Minute
 
-// rejection is an error of a check that will not succeed only because the program gets more
-// time to start, such as an HTTP answer 404.
+// rejection is an error of a check that can tell whether the check still fails if the program gets more
+// time to start, as after an HTTP answer 404.
 type rejection interface {
 	error
-	IsRejection()
+	IsRejection() bool
 }
 
 // AddCheckResult records the result of a check of the current run, which was started at
@@ -107,7 +117,8 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 		return
 	}
 
-	_, isRejected := errors.AsType[rejection](err)
+	answer, isAnswer := errors.AsType[rejection](err)
+	isRejected := isAnswer && answer.IsRejection()
 	c.Answered = c.Answered || c.Healthy || isRejected || err == nil
 
 	if kind == checkStart {
@@ -212,6 +223,7 @@ func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Terminat
 	t = Termination{
 		RequestedAt: now,
 		Message:     fmt.Sprintf("%d %s checks failed in a row: %s", failed.Failures, kind, failed.Error),
+		CheckStatus: failed.Status,
 	}
 	if !c.Answered && !c.Healthy {
 		t.Advice = "; if it needs more time to start, " + advice
@@ -311,8 +323,8 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	p.setContainer(name, c)
 }
 
-// describeFailingCheck returns which check a running container fails, or "".
-func (s *state) describeFailingCheck(name string) string {
+// describeFailingCheck returns which check a running container fails, or "", and its HTTP status code, or 0.
+func (s *state) describeFailingCheck(name string) (message string, status int) {
 	const format = "%s fails its %s check: %s"
 
 	c := s.container(name)
@@ -321,13 +333,13 @@ func (s *state) describeFailingCheck(name string) string {
 	switch {
 	case !c.hasStarted(h):
 		if c.Start.Failures >= min(thresholdOf(h.Start), crashLoopFailures) {
-			return fmt.Sprintf(format, name, checkStart, c.Start.Error)
+			return fmt.Sprintf(format, name, checkStart, c.Start.Error), c.Start.Status
 		}
 	case ready != nil && !c.Healthy && c.Ready.Failures >= thresholdOf(ready):
-		return fmt.Sprintf(format, name, kindOf(h, checkReady), c.Ready.Error)
+		return fmt.Sprintf(format, name, kindOf(h, checkReady), c.Ready.Error), c.Ready.Status
 	}
 
-	return ""
+	return "", 0
 }
 
 // scheduleChecks runs the health checks of a running container that are due.

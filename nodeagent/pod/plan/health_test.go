@@ -15,8 +15,8 @@ var errRefused = errors.New("refused") // as of a program that is starting
 // answer404 is the error of a program that has started.
 type answer404 struct{}
 
-func (answer404) Error() string { return "answered 404 Not Found" }
-func (answer404) IsRejection()  {}
+func (answer404) Error() string     { return "answered 404 Not Found" }
+func (answer404) IsRejection() bool { return true }
 
 // Within the grace period, failures make a pod not ready but do not restart it.
 func TestFailuresInGracePeriod(t *testing.T) {

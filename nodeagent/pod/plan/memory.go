@@ -1,12 +1,6 @@
 package plan
 
-import (
-	"cmp"
-	"fmt"
-	"time"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-)
+import "time"
 
 // oomReportInterval is the minimum time between two reports of killed processes of a
 // container. A worker process that is killed and restarted in a loop must not load the
@@ -34,40 +28,17 @@ func (k *OOMKills) add(attempt, kills int) {
 	k.Seen = max(kills, k.Seen)
 }
 
-// describeOOMKill returns the same text for each kill, so that repeated events are
-// counted and not listed one by one.
-func (s *state) describeOOMKill(name string) string {
-	if EffectiveLimits(s.spec(name)).Memory.Bytes() > 0 {
-		return fmt.Sprintf("a process in container %s was killed: the container exceeded %s",
-			name, describeMemoryLimit(s.spec(name)))
+// oomBlameTime is how long a killed process counts as the cause of its container's failure. It covers startupTime,
+// and the checks that then fail until the restart.
+const oomBlameTime = 2 * startupTime
+
+// hasRecentOOMKill reports whether the kernel has killed a process of the current run, and the container has not
+// worked for long since. A master process that loses its workers fails its checks or exits, and does not say why.
+func (s *state) hasRecentOOMKill(name string) bool {
+	kills := s.record.OOMKills[name]
+	if kills.Seen == 0 || kills.Attempt != s.container(name).Attempt {
+		return false
 	}
 
-	return fmt.Sprintf("a process in container %s was killed: the node ran out of memory", name)
-}
-
-// describeMemoryLimit returns what a container has exceeded when the kernel kills it. One that may use more than it
-// has reserved is also killed below its own limit, at the limit of all pods of the node.
-func describeMemoryLimit(c api.Container) string {
-	limit := EffectiveLimits(c).Memory
-	text := fmt.Sprintf("its memory limit of %s", limit)
-
-	if reserved := c.Memory.Bytes(); reserved > 0 && reserved < limit.Bytes() {
-		text += fmt.Sprintf(", or its reserved memory of %s while the node had no more", c.Memory)
-	}
-
-	return text
-}
-
-// EffectiveLimits returns the resource limits of a container. Without a memory limit,
-// the reserved memory is the limit. Without a process limit, the default one stops fork
-// bombs.
-func EffectiveLimits(c api.Container) api.Limits {
-	l := api.Deref(c.Limits)
-	l.Memory = cmp.Or(l.Memory, c.Memory)
-	if l.PIDs == nil {
-		n := api.DefaultPIDs
-		l.PIDs = &n
-	}
-
-	return l
+	return !s.record.WasReady || s.now.Sub(kills.ReportedAt) < oomBlameTime
 }

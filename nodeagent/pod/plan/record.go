@@ -95,7 +95,8 @@ type ContainerRecord struct {
 type Termination struct {
 	RequestedAt time.Time `json:"requested_at,omitzero"` // zero: the run keeps running
 	Message     string    `json:"message,omitempty"`
-	Advice      string    `json:"advice,omitempty"` // for the end of the message
+	Advice      string    `json:"advice,omitempty"`       // for the end of the message
+	CheckStatus int       `json:"check_status,omitempty"` // HTTP status code of the check that has failed
 	// Reason is empty for a failed health check.
 	Reason api.Reason `json:"reason,omitempty"`
 	Killed bool       `json:"killed,omitempty"` // SIGKILL was sent

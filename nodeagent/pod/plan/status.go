@@ -1,9 +1,11 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -147,6 +149,7 @@ func (p *planner) updateEndedStatus() {
 		c.PID = 0
 		c.Reason = ""
 		c.Message = ""
+		c.CheckStatus = 0
 		c.Last = p.container(name).LastExit
 		st.Containers[name] = c
 	}
@@ -204,10 +207,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		st.Image = r.Image
 		st.Ready = c.Healthy
 
-		if failing := s.describeFailingCheck(name); failing != "" {
-			st.Reason = api.ReasonUnhealthy
-			st.Message = failing
-		}
+		st.Reason, st.Message, st.CheckStatus = s.explainRunning(name)
 	case created && r.State == runtime.Exited:
 		st.State = api.ContainerExited
 		st.Restarts = c.Attempt
@@ -238,6 +238,25 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 	}
 
 	return st
+}
+
+// explainRunning returns what is wrong with a running container, if anything, and the HTTP status code of
+// its failing check.
+func (s *state) explainRunning(name string) (reason api.Reason, message string, checkStatus int) {
+	var problems []string
+
+	if !s.container(name).Healthy && s.hasRecentOOMKill(name) {
+		reason = api.ReasonOutOfMemory
+		problems = append(problems, s.spec(name).DescribeOOMKill(name))
+	}
+
+	failing, checkStatus := s.describeFailingCheck(name)
+	if failing != "" {
+		reason = cmp.Or(reason, api.ReasonUnhealthy)
+		problems = append(problems, failing)
+	}
+
+	return reason, strings.Join(problems, "; "), checkStatus
 }
 
 // describeWait returns which container another one waits for.

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -83,8 +84,25 @@ type RejectedError struct{ Message string }
 
 func (e *RejectedError) Error() string { return e.Message }
 
-// IsRejection marks the error for package plan.
-func (e *RejectedError) IsRejection() {}
+// IsRejection reports to package plan that more time to start does not help.
+func (e *RejectedError) IsRejection() bool { return true }
+
+// StatusError is the error of an HTTP check that the program has answered with a status code that fails it.
+type StatusError struct {
+	Code int
+	Note string // follows the status in the message; may be empty
+}
+
+// Error has the standard text of the code, because the program can write any text into its answer.
+func (e *StatusError) Error() string {
+	return strings.TrimSpace(fmt.Sprintf("answered %d %s", e.Code, http.StatusText(e.Code))) + e.Note
+}
+
+// IsRejection reports whether more time to start does not help. A program that is starting may answer 503.
+func (e *StatusError) IsRejection() bool { return e.Code != http.StatusServiceUnavailable }
+
+// StatusCode returns the code for package plan.
+func (e *StatusError) StatusCode() int { return e.Code }
 
 // Dialer is the Prober for real pods. It connects from the node.
 type Dialer struct{}
@@ -125,15 +143,78 @@ func checkTCP(ctx context.Context, t Target) error {
 // answer of a pod could take more than 100 MB of the agent's memory.
 const maxAnswerSize = 64 << 10
 
-// checkHTTP accepts status codes from 200 to 399. It does not follow redirects, which may
-// lead anywhere, and opens a new connection for each check, like a new client.
+// maxRedirects is how many redirects a check follows, as in Kubernetes.
+const maxRedirects = 10
+
+// checkHTTP accepts status codes from 200 to 399. It follows redirects within the program, because frameworks
+// send these before any code of the app runs. Other redirects, as to a single sign-on, pass without a request.
 func checkHTTP(ctx context.Context, t Target) error {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, t.origin()+t.HTTP, nil)
+	path := t.HTTP
+	note := ""
+
+	for redirects := 0; ; redirects++ {
+		resp, err := sendRequest(ctx, t, path)
+		if err != nil {
+			return err
+		}
+
+		// The default Host is the address of the pod, which frameworks refuse with these codes.
+		if resp.StatusCode == http.StatusBadRequest || resp.StatusCode == http.StatusForbidden {
+			note += " (the program may require a Host in health.headers)"
+		}
+
+		if resp.StatusCode < 200 || resp.StatusCode > 399 {
+			return &StatusError{Code: resp.StatusCode, Note: note}
+		}
+
+		next, isRedirect := findRedirect(resp)
+
+		switch {
+		case !isRedirect:
+			return nil
+		case next.Scheme == "https" && next.RequestURI() == resp.Request.URL.RequestURI():
+			return &StatusError{Code: resp.StatusCode, Note: ", a redirect to the same path on HTTPS"}
+		case !isLocal(next, resp.Request):
+			return nil
+		case redirects == maxRedirects:
+			return &StatusError{Code: resp.StatusCode, Note: fmt.Sprintf(" after %d redirects", maxRedirects)}
+		}
+
+		path = next.RequestURI()
+		note = " after a redirect"
+	}
+}
+
+// findRedirect returns the URL to which an answer redirects. That of a relative redirect has no scheme and no host.
+func findRedirect(resp *http.Response) (next *url.URL, ok bool) {
+	location := resp.Header.Get("Location")
+	if resp.StatusCode < 300 || location == "" {
+		return nil, false
+	}
+
+	requested := url.URL{Path: resp.Request.URL.Path, RawPath: resp.Request.URL.RawPath}
+	next, err := requested.Parse(location)
+
+	return next, err == nil && next.Opaque == ""
+}
+
+// isLocal reports whether a URL leads to the program that has answered a request.
+func isLocal(u *url.URL, r *http.Request) bool {
+	asked := url.URL{Host: r.Host}
+	hasPort := slices.Contains([]string{"", asked.Port(), r.URL.Port()}, u.Port())
+
+	return u.Host == "" || (strings.EqualFold(u.Hostname(), asked.Hostname()) && hasPort)
+}
+
+// sendRequest requests a path from the target on a new connection, like a new client. The body of the answer is closed.
+func sendRequest(ctx context.Context, t Target, path string) (*http.Response, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, t.origin()+path, nil)
 	if err != nil {
-		return errors.New(sensitive.Mark(err.Error())) // it quotes the URL
+		return nil, errors.New(sensitive.Mark(err.Error())) // it quotes the URL
 	}
 
 	r.Header.Set("User-Agent", "clusterd-health")
+	r.Header.Set("X-Forwarded-Proto", "https") // as from the edge, so that the program does not redirect to HTTPS
 
 	for name, value := range t.Headers {
 		r.Header.Set(name, value)
@@ -148,23 +229,13 @@ func checkHTTP(ctx context.Context, t Target) error {
 
 	resp, err := transport.RoundTrip(r)
 	if err != nil {
-		return describeRequestError(ctx, err)
+		return nil, describeRequestError(ctx, err)
 	}
 	defer resp.Body.Close()
 
-	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // only the status counts
+	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // only the status and the header count
 
-	// The program can write any text into resp.Status.
-	answer := strings.TrimSpace(fmt.Sprintf("answered %d %s", resp.StatusCode, http.StatusText(resp.StatusCode)))
-
-	switch {
-	case resp.StatusCode >= 200 && resp.StatusCode <= 399:
-		return nil
-	case resp.StatusCode == http.StatusServiceUnavailable: // also means that the program is starting
-		return errors.New(answer)
-	}
-
-	return &RejectedError{answer}
+	return resp, nil
 }
 
 // newTransport returns the transport for one request to a host, which may have a port.

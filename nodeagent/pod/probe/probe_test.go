@@ -29,9 +29,6 @@ import (
 func TestDialer(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/ok", func(w http.ResponseWriter, r *http.Request) {})
-	mux.HandleFunc("/moved", func(w http.ResponseWriter, r *http.Request) {
-		http.Redirect(w, r, "/broken", http.StatusFound)
-	})
 	mux.HandleFunc("/broken", func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusBadGateway) })
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	mux.HandleFunc("/raw", func(w http.ResponseWriter, r *http.Request) {
@@ -50,7 +47,6 @@ func TestDialer(t *testing.T) {
 		want   string // part of the error; empty: healthy
 	}{
 		"success":        {target: Target{Port: open, HTTP: "/ok"}},
-		"redirect":       {target: Target{Port: open, HTTP: "/moved"}},
 		"TCP":            {target: Target{Port: open}},
 		"error":          {Target{Port: open, HTTP: "/broken"}, "/broken: answered 502 Bad Gateway"},
 		"closed":         {Target{Port: closed, HTTP: "/ok"}, "connection refused"},
@@ -60,6 +56,7 @@ func TestDialer(t *testing.T) {
 			Target{Port: open, HTTP: "/raw?line=HTTP/1.1+500+pw"},
 			"/raw?«line=HTTP/1.1+500+pw»: answered 500 Internal Server Error",
 		},
+		"unknown host":       {Target{Port: open, HTTP: "/raw?line=HTTP/1.1+400+No"}, "a Host in health.headers"},
 		"malformed response": {Target{Port: open, HTTP: "/raw?line=pw"}, `"pw"»`},
 	} {
 		t.Run(name, func(t *testing.T) { checkProbe(t, test.target, test.want) })
@@ -71,6 +68,47 @@ func TestDialer(t *testing.T) {
 	err := Dialer{}.Probe(ctx, Target{IP: "127.0.0.1", Port: open, HTTP: "/slow"})
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("error without an answer = %v, want %v", err, context.DeadlineExceeded)
+	}
+}
+
+func TestCheckAsksAsAVisitor(t *testing.T) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/ok", func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("/broken/", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	mux.Handle("/loop", http.RedirectHandler("/loop", http.StatusFound))
+	mux.HandleFunc("/forced", func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Forwarded-Proto") != "https" {
+			http.Redirect(w, r, "https://"+r.Host+r.RequestURI, http.StatusMovedPermanently)
+		}
+	})
+	mux.HandleFunc("/{$}", func(w http.ResponseWriter, r *http.Request) {
+		http.Redirect(w, r, r.Header.Get("To"), http.StatusFound)
+	})
+
+	srv := httptest.NewServer(mux)
+	defer srv.Close()
+
+	const toHTTPS = "a redirect to the same path on HTTPS"
+
+	for name, test := range map[string]struct {
+		path, header, value string
+		want                string // part of the error; empty: healthy
+	}{
+		"trusts the header":     {"/forced", "Accept", "*/*", ""},
+		"own header wins":       {"/forced?a=b", "x-forwarded-proto", "http", "301 Moved Permanently, " + toHTTPS},
+		"canonical host":        {"/", "To", "https://www.example.com", toHTTPS},
+		"slash":                 {"/broken", "Accept", "*/*", "502 Bad Gateway after a redirect"},
+		"login page":            {"/", "To", "https://shop.example.com/ok?next=/", ""},
+		"broken login page":     {"/", "To", "https://SHOP.example.com/broken/", "502 Bad Gateway after a redirect"},
+		"single sign-on":        {"/", "To", "https://login.example.com/?next=shop", ""},
+		"path of another host":  {"/", "To", "//other.example.com/broken/", ""},
+		"path of another port":  {"/", "To", "http://shop.example.com:1/broken/", ""},
+		"redirects without end": {"/loop", "Accept", "*/*", "302 Found after 10 redirects"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			headers := map[string]string{"Host": "shop.example.com", test.header: test.value}
+			checkProbe(t, Target{Port: portOf(srv.Listener), HTTP: test.path, Headers: headers}, test.want)
+		})
 	}
 }
 
@@ -281,7 +319,7 @@ func TestRefusedConnectionNamesListeners(t *testing.T) {
 		PID:  os.Getpid(),
 		HTTP: "/",
 	}
-	if _, isRejected := errors.AsType[*RejectedError](Dialer{}.Probe(t.Context(), target)); !isRejected {
+	if answer, ok := errors.AsType[*StatusError](Dialer{}.Probe(t.Context(), target)); !ok || !answer.IsRejection() {
 		t.Error("an answer 404 does not count as rejected")
 	}
 

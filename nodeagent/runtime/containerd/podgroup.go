@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/oomscore"
 )
 
 // podGroup returns the cgroup of all pods, or one below it.
@@ -63,18 +64,11 @@ func (r *Runtime) limitPod(ctx context.Context, c client.Container) (pod string,
 	return pod, podgroup.Limit(r.config.podGroup(pod), milliCPU, memory)
 }
 
-// withOOMScore makes the kernel kill the process that exceeds its reserved memory most, when all pods together
-// have used up theirs. The kernel adds the score to the usage, in thousandths of the limit. It also keeps a
-// container from inheriting the protection of the daemons.
-func (c Config) withOOMScore(reserved int64) oci.SpecOpts {
+// withOOMScore sets the score with which a container starts. It also keeps the container from inheriting the
+// protection of the daemons.
+func (c Config) withOOMScore(memory oomscore.Memory) oci.SpecOpts {
 	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
-		score := 1000
-		if c.PodsMemory > 0 {
-			score = max(2, 1000-int(1000*reserved/c.PodsMemory))
-		}
-
-		s.Process.OOMScoreAdj = &score
-
+		s.Process.OOMScoreAdj = new(oomscore.Compute(memory, c.PodsMemory))
 		return nil
 	}
 }

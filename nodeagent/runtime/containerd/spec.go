@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/podgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/oomscore"
 )
 
 // Limits for open files of containers without ulimits.nofile. Programs start with the first and
@@ -92,7 +93,8 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		opts = append(opts, oci.WithRlimit(&specs.POSIXRlimit{Type: l.Name, Soft: l.Soft, Hard: l.Hard}))
 	}
 
-	opts = append(opts, withLimits(c), withSharedRoot(c.Mounts), r.config.withOOMScore(c.Memory))
+	memory := oomscore.Memory{Reserved: c.Memory, Limit: c.MemoryLimit}
+	opts = append(opts, withLimits(c), withSharedRoot(c.Mounts), r.config.withOOMScore(memory))
 	opts = append(opts, securityOpts(c.Security, r.appArmor)...)
 
 	return append(opts, withUserNamespace(c.Sandbox), withMountOwners(c.Mounts, c.Sandbox))

@@ -141,6 +141,7 @@ func TestSystemdGetsTheLimitsOfEachUnit(t *testing.T) {
 		all + " CPUWeight":      uint64(200),
 		all + " TasksMax":       uint64(900),
 		all + " MemoryMax":      uint64(4096),
+		all + " MemorySwapMax":  uint64(0),
 		pod + " CPUWeight":      uint64(50),
 		pod + " MemoryMax":      uint64(1024),
 		pod + " MemorySwapMax":  uint64(0),

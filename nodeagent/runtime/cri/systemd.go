@@ -97,6 +97,7 @@ func (d systemdDriver) listLimits(c *record, group string, processes int64) map[
 
 	if d.podsMemory > 0 && !cgroup.UsesMore(cgroup.Root, d.path(""), d.podsMemory) {
 		set(d.unit(""), "MemoryMax", d.podsMemory)
+		set(d.unit(""), "MemorySwapMax", 0)
 	}
 
 	if c.PodCPU > 0 {

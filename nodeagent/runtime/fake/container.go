@@ -33,7 +33,7 @@ type container struct {
 	listening  bool
 	commands   int // exit code of commands; 0: they work normally
 	ignoreTerm bool
-	oom        bool // a child process was killed because memory ran out
+	oomAt      time.Time // when a child process was last killed because memory ran out
 	termCode   int
 	termDelay  time.Duration
 	log        *logfile.Writer
@@ -316,7 +316,7 @@ func (c *container) step(verb, value string) {
 	case "files":
 		c.disk.Files += int64(atoi(value))
 	case "oom-child":
-		c.oom = true
+		c.oomAt = time.Now()
 		c.status.OOMKills++
 		c.rt.notify(c.spec.ID)
 	case "exit":
@@ -365,7 +365,8 @@ func (c *container) end(exit runtime.Exit) {
 		c.log.Close()
 	}
 
-	if c.oom && exit.Code != 0 {
+	const oomWindow = 10 * time.Second // as in the real runtimes
+	if time.Since(c.oomAt) < oomWindow && exit.Code != 0 {
 		exit.OOM = true
 	}
 

@@ -32,6 +32,7 @@ func (r *Runtime) Exec(
 		in:     streams.Stdin,
 		resize: streams.Resize,
 		env:    env,
+		onOOM:  func() { r.countOOMKill(id) },
 	}
 	if p.out == nil {
 		p.out = io.Discard
@@ -65,12 +66,24 @@ func (r *Runtime) prepareExec(id string, command []string) (env []string, code i
 	return c.spec.Env, c.commands, nil
 }
 
+// countOOMKill counts a command that the kernel has killed for memory.
+func (r *Runtime) countOOMKill(id string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if c, err := r.get(id); err == nil {
+		c.status.OOMKills++
+		r.notify(id)
+	}
+}
+
 // process is a simulated command.
 type process struct {
 	in       io.Reader
 	out, err io.Writer
 	resize   <-chan runtime.Size
 	env      []string
+	onOOM    func()
 }
 
 func (p *process) run(ctx context.Context, command []string) (int, error) {
@@ -127,6 +140,9 @@ func (p *process) steps(ctx context.Context, script []string) (int, error) {
 					return 0, err
 				}
 			}
+		case "oom":
+			p.onOOM()
+			return exitKilled, nil
 		case "line":
 			if p.in != nil {
 				text, _ := bufio.NewReader(p.in).ReadString('\n')

@@ -35,6 +35,14 @@ func (g *Group) ReadUsage() (runtime.Usage, error) {
 	return usage, nil
 }
 
+// ReadRSS returns the RSS of ReadUsage, and reads less.
+func (g *Group) ReadRSS() (int64, error) {
+	var usage runtime.Usage
+	err := g.readMemory(&usage)
+
+	return usage.RSS, err
+}
+
 func (g *Group) readCPU(usage *runtime.Usage) error {
 	if path, isLegacy := g.legacy["cpu"]; isLegacy {
 		return g.readLegacyCPU(path, usage)

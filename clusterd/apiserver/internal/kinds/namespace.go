@@ -44,6 +44,10 @@ var namespaceRules = Rules{
 		p.warnFewerBackups(was, ns.Spec.Backup)
 		p.warnReadableKeys(was, ns)
 
+		if err := p.warnMemoryLimits(run.base, previous, ns); err != nil {
+			return err
+		}
+
 		return p.warnLongFreeze(run.base, ns.Spec.Backup, "")
 	},
 }

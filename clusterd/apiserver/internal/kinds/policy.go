@@ -97,6 +97,7 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 type policyCheck struct {
 	namespace string
 	allow     api.Allow
+	hasQuota  bool
 	errs      api.Errors
 }
 
@@ -106,7 +107,9 @@ func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
 		return nil, err
 	}
 
-	return &policyCheck{namespace: namespace, allow: api.Deref(api.Deref(ns).Effective.Allow)}, nil
+	settings := api.Deref(ns).Effective
+
+	return &policyCheck{namespace: namespace, allow: api.Deref(settings.Allow), hasQuota: settings.Quota != nil}, nil
 }
 
 // require adds an error for the field unless it is allowed. privilege names what the field asks for, such as

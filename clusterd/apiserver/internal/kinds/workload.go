@@ -45,7 +45,7 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 		return nil, err
 	}
 
-	c := policyCheck{namespace: o.Meta.Namespace, allow: api.Deref(ns.Allow)}
+	c := policyCheck{namespace: o.Meta.Namespace, allow: api.Deref(ns.Allow), hasQuota: ns.Quota != nil}
 
 	return digests, t.postponeBlocked(c.checkBounds(o, &declared))
 }

@@ -73,7 +73,11 @@ func LimitAll(group string, memory int64) error {
 		return nil
 	}
 
-	return cgroup.LimitMemoryIfUnused(cgroup.Root, group, memory)
+	// A container without a limit would fill the swap space, and stall the machine. Version 1 limits memory
+	// and swap together, and would refuse to raise the limit later.
+	forbidsSwap := CanLimitSwap() && cgroup.IsUnified(cgroup.Root)
+
+	return cgroup.LimitMemoryIfUnused(cgroup.Root, group, memory, cgroup.Swap(forbidsSwap))
 }
 
 // ComputeProcesses returns the most processes and threads of all pods together: three quarters of what the

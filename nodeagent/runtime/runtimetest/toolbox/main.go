@@ -75,6 +75,7 @@ var steps = map[string]func(value string){
 	"write":       func(v string) { report(os.WriteFile(v, []byte("x"), 0o600)) },
 	"link":        link,
 	"fork":        fork,
+	"workers":     startWorkers,
 	"exhaust":     exhaustPIDs,
 	"flood":       flood,
 	"id":          func(string) { fmt.Printf("%d:%d\n", os.Getuid(), os.Getgid()) },
@@ -217,6 +218,21 @@ func fork(v string) {
 			fmt.Println(err)
 			return
 		}
+	}
+}
+
+// startWorkers starts a number of children, and waits until each uses a number of bytes, as in 4,1048576.
+func startWorkers(v string) {
+	count, bytes, _ := strings.Cut(v, ",")
+
+	for range number(count) {
+		c := exec.Command(os.Args[0], "use=0,"+bytes, "print=started", "forever")
+		out, err := c.StdoutPipe()
+		report(err)
+		report(c.Start())
+
+		_, err = bufio.NewReader(out).ReadString('\n')
+		report(err)
 	}
 }
 

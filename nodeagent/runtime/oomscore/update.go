@@ -1,0 +1,106 @@
+//go:build linux
+
+package oomscore
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
+)
+
+// Update sets the score of a running container from what it uses now. pid is its first process, and pod the UID of its
+// pod. A container that has ended is not an error.
+//
+// The kernel compares processes, not containers. Without this, many small workers that together are far above
+// their reservation would outlive a neighbour with one process within its own.
+func Update(pod string, pid int, m Memory, total int64) error {
+	if !m.canExceedReservation() {
+		return nil
+	}
+
+	err := update(pod, pid, m, total)
+	if hasEnded(err) {
+		return nil
+	}
+
+	return err
+}
+
+func update(pod string, pid int, m Memory, total int64) error {
+	group, err := stats.OfProcess(pid)
+	if err != nil {
+		return err
+	}
+
+	// The process may have ended, and its ID belong to a daemon now. The names of systemd have _ in place of -.
+	if !strings.Contains(strings.ReplaceAll(group.Path("memory"), "_", "-"), pod) {
+		return nil
+	}
+
+	used, err := group.ReadRSS()
+	if err != nil {
+		return err
+	}
+
+	if used > m.Reserved {
+		m.Others = max(0, used-findLargestRSS(group.ListPIDs()))
+	}
+
+	score := Compute(m, total)
+	if current, err := readScore(pid); err != nil || current == score {
+		return err
+	}
+
+	for _, process := range group.ListPIDs() {
+		if err := replaceScore(int(process), score); err != nil && !hasEnded(err) {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// findLargestRSS returns the most resident memory of any of the processes, in bytes.
+func findLargestRSS(pids []uint32) (largest int64) {
+	for _, pid := range pids {
+		var size, resident int64 // in pages; 0 if the process has ended
+
+		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+		_, _ = fmt.Sscan(string(text), &size, &resident)
+
+		largest = max(largest, resident*int64(os.Getpagesize()))
+	}
+
+	return largest
+}
+
+// replaceScore sets the score of a process, unless it is meant to be killed first.
+func replaceScore(pid, score int) error {
+	if current, err := readScore(pid); err != nil || current == unreserved {
+		return err
+	}
+
+	return os.WriteFile(scoreFile(pid), []byte(strconv.Itoa(score)), 0)
+}
+
+func readScore(pid int) (int, error) {
+	text, err := os.ReadFile(scoreFile(pid))
+	if err != nil {
+		return 0, err
+	}
+
+	return strconv.Atoi(strings.TrimSpace(string(text)))
+}
+
+func scoreFile(pid int) string { return fmt.Sprintf("/proc/%d/oom_score_adj", pid) }
+
+// hasEnded reports whether an error is about a process or a cgroup that no longer exists.
+func hasEnded(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) || errors.Is(err, syscall.ENODEV)
+}
