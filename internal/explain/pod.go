@@ -81,16 +81,27 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 		c.OOM = true
 	}
 
-	if killed := listOOMKilled(p); p.Status.Ready && !c.OOM && len(killed) > 0 {
-		c.Container = killed[0]
-		c.ExitCode = nil
-		c.OOM = true
-		c.Message = describeOOMKills(p, c.Container) + "; " + message
-	}
-
 	c.NodeOOM = c.OOM && hasNoMemoryLimit(p, c.Container)
 
+	if p.Status.Ready && !c.OOM {
+		BlameOOMKills(c, p)
+	}
+
 	return c
+}
+
+// BlameOOMKills begins a cause with the processes that the kernel has killed for memory in its pod, if there are any.
+func BlameOOMKills(c *api.Cause, p *api.Pod) {
+	killed := listOOMKilled(p)
+	if len(killed) == 0 {
+		return
+	}
+
+	c.Container = killed[0]
+	c.ExitCode = nil
+	c.OOM = true
+	c.NodeOOM = hasNoMemoryLimit(p, c.Container)
+	c.Message = describeOOMKills(p, c.Container) + "; " + c.Message
 }
 
 // DeadlineCause returns the cause of a rollout that has waited too long for a pod. stall says how far it has come.

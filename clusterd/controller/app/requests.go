@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // A rollout is judged by the requests that its pods get through routes. The monitor asks the edges, and the planner
@@ -200,6 +201,7 @@ func describeComparison(c verdict.Comparison, pods []*api.Pod) *api.Cause {
 	if i := slices.IndexFunc(pods, func(pod *api.Pod) bool { return pod.Meta.Name == c.Example.Pod }); i >= 0 {
 		cause.Pod = pods[i].Meta.Name
 		cause.Node = pods[i].Spec.Node
+		explain.BlameOOMKills(cause, pods[i])
 	}
 
 	return cause
