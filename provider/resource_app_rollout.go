@@ -95,7 +95,7 @@ func findRolloutProblem(a *api.App) *failure {
 		trigger := cmp.Or(rollout.Reason, "change of its contents")
 
 		return newFailure(outcome, a.Ref(), app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
-			strings.Join(explain.CauseLines(rollout.Cause), "\n")+
+			strings.Join(explain.FailureLines(rollout.Cause), "\n")+
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.")
 	case outcome == follow.Ongoing:
 		// The apply of a config or secret waits for the rollout of its change.
@@ -236,7 +236,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	cause := "The cluster recorded no cause."
 	if failed.Cause != nil {
-		cause = strings.Join(explain.CauseLines(failed.Cause), "\n")
+		cause = strings.Join(explain.FailureLines(failed.Cause), "\n")
 	}
 
 	now := formatReadyPods(a)

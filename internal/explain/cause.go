@@ -26,6 +26,21 @@ func CauseLines(c *api.Cause) []string {
 	return lines
 }
 
+// FailureLines is CauseLines for the error of an apply or a command. It adds the fix if that is a setting which the
+// cause does not name. Other fixes depend on the pod, and clusterd why has them.
+func FailureLines(c *api.Cause) []string {
+	lines := CauseLines(c)
+	if !c.OOM && c.CheckStatus == 0 && c.Reason != api.ReasonRequestsFailed {
+		return lines
+	}
+
+	if fix := fixOf(*c, nil); fix != "" {
+		lines = append(lines, "", "Fix: "+fix)
+	}
+
+	return lines
+}
+
 // listDetails returns where a cause happened, and with which exit code.
 func listDetails(c *api.Cause) (details []string) {
 	switch {

@@ -209,7 +209,7 @@ func formatFailure(app *api.App, ro *api.Rollout) string {
 
 	lines := []string{first}
 	if ro.Cause != nil {
-		lines = append(lines, explain.CauseLines(ro.Cause)...)
+		lines = append(lines, explain.FailureLines(ro.Cause)...)
 	}
 
 	return strings.Join(lines, "\n")

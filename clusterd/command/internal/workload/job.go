@@ -119,7 +119,7 @@ func (c commands) reportRun(job string, run *api.Run) error {
 	case api.RunFailed, api.RunCancelled:
 		lines := []string{fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message)}
 		if run.Cause != nil {
-			lines = append(lines, explain.CauseLines(run.Cause)...)
+			lines = append(lines, explain.FailureLines(run.Cause)...)
 		}
 
 		return errors.New(strings.Join(lines, "\n"))
