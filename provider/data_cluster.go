@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/datasource"
@@ -92,12 +93,11 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 		capacity.add(total.CPU.Milli(), total.Memory.Bytes(), int64(total.Pods))
 	}
 
-	for _, p := range listAll(ctx, c, api.Pods, "", nil, diags) {
-		if ready[p.Spec.Node] && !p.Status.Phase.HasEnded() {
-			cpu, memory := p.Spec.Requests()
-			reserved.add(cpu, memory, 1)
-		}
-	}
+	pods := slices.DeleteFunc(listAll(ctx, c, api.Pods, "", nil, diags), func(p *api.Pod) bool {
+		return !ready[p.Spec.Node] || p.Status.Phase.HasEnded()
+	})
+	cpu, memory := api.SumReserved(pods)
+	reserved.add(cpu, memory, int64(len(pods)))
 
 	view.Capacity = capacity.toView()
 	view.Reserved = reserved.toView()

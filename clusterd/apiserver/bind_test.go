@@ -158,6 +158,71 @@ func TestBatchIsAtomic(t *testing.T) {
 	})
 }
 
+// TestBindBorrowsOneReservation checks that two pods share a reservation until one of them has ended, and no others.
+func TestBindBorrowsOneReservation(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		ctx := t.Context()
+		pods := client.Of(c, api.Pods)
+		makeNode(t, c, "w1", "1", "1Gi")
+
+		create := func(name, app string, memory api.Memory) *api.Pod {
+			pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
+			pod.Spec = api.PodSpec{App: app, Revision: name, MayBorrow: true}
+			pod.Spec.Container = api.Container{Image: "n:1", CPU: "100m", Memory: memory}
+
+			return must(pods.Create(ctx, pod))(t)
+		}
+		borrow := func(lender *api.Pod, names ...string) error {
+			var writes []api.BatchWrite
+			for _, name := range names {
+				binding := api.Binding{Namespace: "default", Pod: name, Node: "w1", Lender: lender.Meta.UID}
+				writes = append(writes, api.BatchWrite{Bind: &binding})
+			}
+
+			_, err := c.Batch(ctx, writes)
+
+			return err
+		}
+
+		old := create("old", "web", "600Mi")
+		next := create("next", "web", "700Mi")
+		create("third", "web", "600Mi")
+		create("huge", "web", "1100Mi")
+		create("stranger", "other", "600Mi")
+		create("small", "other", "300Mi")
+		bindPod(t, c, "old", "w1")
+
+		wantCode(t, borrow(old, "stranger"), api.Conflict)
+		wantCode(t, borrow(old, "huge"), api.Conflict)
+		wantCode(t, borrow(old, "next", "third"), api.Conflict)
+
+		if err := borrow(old, "next"); err != nil {
+			t.Fatal(err)
+		}
+
+		wantCode(t, borrow(old, "third"), api.Conflict)
+		wantCode(t, borrow(next, "third"), api.Conflict)
+		bindPod(t, c, "small", "w1")
+
+		forged := must(pods.Get(ctx, "default", "small"))(t)
+		forged.Spec.Lender = next.Meta.UID
+		_, err := pods.Put(ctx, forged)
+		wantCode(t, err, api.Invalid)
+
+		_, err = c.Batch(ctx, []api.BatchWrite{{Delete: &api.BatchDelete{Ref: old.Ref(), Final: true}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		wantCode(t, tryBind(t, c, "stranger", "w1"), api.Conflict)
+		wantCode(t, borrow(old, "third"), api.Conflict)
+
+		if err := borrow(next, "third"); err != nil {
+			t.Errorf("a former borrower cannot lend: %v", err)
+		}
+	})
+}
+
 // TestConcurrentBindsNeverOvercommit checks that concurrent schedulers fill the nodes exactly.
 func TestConcurrentBindsNeverOvercommit(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {

@@ -62,6 +62,35 @@ func planApp(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
 	return p
 }
 
+// stalledPlanner finds room for all pods, but not beside the old ones.
+type stalledPlanner struct{ fakePlanner }
+
+func (stalledPlanner) Place(context.Context, api.Any, api.PodPolicy, []*api.Volume, bool) (*api.PlanPlacement, error) {
+	return &api.PlanPlacement{Wanted: 1, Fits: 1, Stalled: "no node fits"}, nil
+}
+
+func TestPlanWarnsAboutAStalledRolloutOnlyIfPodsAreReplaced(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		s.objects.Planner = stalledPlanner{}
+
+		put(t, s, "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx:1"}}`, 201)
+
+		apps := client.Of(c, api.Apps)
+		app := must(apps.Get(t.Context(), "default", "web"))(t)
+		app.Status.Replicas = 1
+		must(apps.PutStatus(t.Context(), app))(t)
+
+		if got := planApp(t, c, `{"image":"nginx:1"}`).Warnings; len(got) > 0 {
+			t.Errorf("got the warnings %+v without a change, want none", got)
+		}
+
+		got := planApp(t, c, `{"image":"nginx:2"}`).Warnings
+		if len(got) != 1 || got[0].Reason != api.WarnNoRoom || got[0].Path != "spec.update" {
+			t.Errorf("got the warnings %+v, want one about room for the rollout", got)
+		}
+	})
+}
+
 func TestPlanWarnsAboutNodesThatGetNoPod(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.objects.Planner = fakePlanner(0)

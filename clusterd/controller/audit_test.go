@@ -20,7 +20,8 @@ import (
 // auditor checks every revision of the cluster, as the API stored it. These must never happen:
 // - pods beyond the limit of their owner on nodes that are not dead: replicas and surge of an app, one
 // per ordinal, one per node, parallelism of a run
-// - more requests on a node than its capacity
+// - more requests on a node than its capacity, where a pod and the one that it replaces may count as the larger one
+// - a pod that shares its reservation with two others
 // - more charges in a namespace than its quota
 // - a pod whose phase goes back or whose node changes
 // - pods of one run with different specs
@@ -38,6 +39,10 @@ type auditor struct {
 	charges    map[string]api.Charge // charges by namespace at the previous revision
 	known      map[string]*api.Pod   // all pods that ever existed, by UID
 
+	// onlyRolloutsStop is true if no drain, preemption or user stops pods. Then these must never happen, either:
+	// - a stop that leaves an app fewer ready pods than min_available
+	// - a stop of the last ready pod that the user has not chosen
+	onlyRolloutsStop bool
 }
 
 func newAuditor(fail func(format string, args ...any)) *auditor {
@@ -79,7 +84,7 @@ func (audit *auditor) apply(set api.ChangeSet) {
 	audit.mu.Lock()
 	defer audit.mu.Unlock()
 
-	var created []*api.Pod
+	var created, stopped []*api.Pod
 	for i, w := range set.Writes {
 		storeIn(audit.apps, api.Apps, w)
 		storeIn(audit.jobs, api.Jobs, w)
@@ -91,6 +96,10 @@ func (audit *auditor) apply(set api.ChangeSet) {
 		if pod, isPod := w.Object.(*api.Pod); isPod {
 			if previous := audit.known[pod.Meta.UID]; previous != nil {
 				audit.checkChange(previous, pod)
+
+				if isServing(previous) && pod.Meta.IsDeleting() {
+					stopped = append(stopped, pod)
+				}
 			} else {
 				created = append(created, pod)
 			}
@@ -100,8 +109,9 @@ func (audit *auditor) apply(set api.ChangeSet) {
 
 		endsTransaction := i+1 == len(set.Writes) || set.Writes[i+1].Revision != w.Revision
 		if endsTransaction && !set.IsComplete {
-			audit.check(created)
+			audit.check(created, stopped)
 			created = nil
+			stopped = nil
 		}
 	}
 }
@@ -126,7 +136,7 @@ func (audit *auditor) checkChange(previous, p *api.Pod) {
 	}
 }
 
-func (audit *auditor) check(created []*api.Pod) {
+func (audit *auditor) check(created, stopped []*api.Pod) {
 	for _, p := range created {
 		switch {
 		case p.Spec.App != "":
@@ -136,8 +146,40 @@ func (audit *auditor) check(created []*api.Pod) {
 		}
 	}
 
+	if audit.onlyRolloutsStop {
+		for _, p := range stopped {
+			audit.checkStop(p)
+		}
+	}
+
 	audit.checkNodes()
 	audit.checkQuotas()
+}
+
+func isServing(p *api.Pod) bool { return p.Status.Ready && !p.Meta.IsDeleting() }
+
+// checkStop checks that an app can spare a ready pod that was asked to stop.
+func (audit *auditor) checkStop(p *api.Pod) {
+	app := audit.apps[p.Meta.Namespace+"/"+p.Spec.App]
+	update := api.Deref(app.Spec.Update)
+
+	if update.Strategy == api.StrategyRecreate {
+		return
+	}
+
+	ready, _ := audit.listSiblings(func(o *api.Pod) bool {
+		return o.Meta.Namespace == p.Meta.Namespace && o.Spec.App == p.Spec.App && isServing(o)
+	})
+
+	// This reads the declared spec, so that it does not depend on the defaults being right.
+	mayStopLast := update.Surge == "0" || update.MinAvailable != nil || app.Spec.WritesData()
+
+	switch least := api.MinAvailable(app); {
+	case len(ready) == 0 && !mayStopLast:
+		audit.fail("%s was stopped as the last ready pod of its app", p.Meta.Name)
+	case len(ready) < least:
+		audit.fail("%s was stopped and left %d ready pods, min_available is %d", p.Meta.Name, len(ready), least)
+	}
 }
 
 // listSiblings returns the matching pods that have not ended, and those of them on nodes that are alive.
@@ -251,6 +293,13 @@ func (audit *auditor) checkNodes() {
 		used[p.Spec.Node] = use{u.cpu + cpu, u.memory + memory, u.pods + 1}
 	}
 
+	for lender, borrower := range audit.findLoans() {
+		lentCPU, lentMemory := lender.Spec.Requests()
+		cpu, memory := borrower.Spec.Requests()
+		u := used[lender.Spec.Node]
+		used[lender.Spec.Node] = use{u.cpu - min(cpu, lentCPU), u.memory - min(memory, lentMemory), u.pods}
+	}
+
 	for name, u := range used {
 		n := audit.nodes["/"+name]
 		if n == nil {
@@ -262,6 +311,36 @@ func (audit *auditor) checkNodes() {
 				u.cpu, u.memory, u.pods, name, has)
 		}
 	}
+}
+
+// findLoans returns the borrowers by their lenders, of the pods that have not ended. It checks that each replaces its
+// lender, and that no pod has two loans.
+func (audit *auditor) findLoans() map[*api.Pod]*api.Pod {
+	borrowers := map[*api.Pod]*api.Pod{}
+	hasLoan := map[*api.Pod]bool{}
+
+	for _, p := range audit.pods {
+		lender := audit.known[p.Spec.Lender]
+		if lender == nil || audit.pods[lender.Meta.Namespace+"/"+lender.Meta.Name] != lender ||
+			lender.Status.Phase.HasEnded() || p.Status.Phase.HasEnded() {
+			continue
+		}
+
+		isSameApp := lender.Meta.Namespace == p.Meta.Namespace && lender.Spec.App == p.Spec.App
+		if !isSameApp || lender.Spec.Node != p.Spec.Node || lender.Spec.Revision == p.Spec.Revision {
+			audit.fail("%s borrows from %s, which it does not replace", p.Meta.Name, lender.Meta.Name)
+		}
+
+		if hasLoan[p] || hasLoan[lender] {
+			audit.fail("%s and %s share their reservation with a third pod", p.Meta.Name, lender.Meta.Name)
+		}
+
+		hasLoan[p] = true
+		hasLoan[lender] = true
+		borrowers[lender] = p
+	}
+
+	return borrowers
 }
 
 // checkQuotas checks that charges do not grow beyond a quota. They may exceed it after it was lowered.
@@ -319,7 +398,7 @@ func (audit *auditor) sumCharges(namespace string) (sum api.Charge) {
 
 // startAudit checks the cluster, and the containers on the machines if there are any, until the
 // returned function is called.
-func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
+func (tc *testCluster) startAudit(machines []*simulatedNode, options ...func(*auditor)) (stop func()) {
 	var mu sync.Mutex
 	isReported := map[string]bool{}
 	audit := newAuditor(func(format string, args ...any) { // reports each failure once
@@ -331,6 +410,10 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 			tc.t.Error(m)
 		}
 	})
+
+	for _, apply := range options {
+		apply(audit)
+	}
 
 	ctx, cancel := context.WithCancel(tc.ctx)
 	var wg sync.WaitGroup

@@ -41,11 +41,16 @@ func (s *Scheduler) bind(ctx context.Context, decisions placement.Decisions) err
 				UID:       d.Pod.Meta.UID,
 				Node:      d.Node,
 			}
+			if d.Lender != nil {
+				writes[i].Bind.Lender = d.Lender.Meta.UID
+			}
 		}
 
 		revision, err := s.client.Batch(ctx, writes)
 		if err == nil {
 			s.recordBinds(decisions, revision)
+			s.recordLoans(ctx, decisions)
+
 			return nil
 		}
 
@@ -76,6 +81,26 @@ func (s *Scheduler) recordBinds(decisions placement.Decisions, revision int64) {
 			s.queue.remove(uid)
 			s.boundAt[uid] = revision
 		}
+	}
+}
+
+// recordLoans records an event with each pod that borrows a reservation, and with its app.
+func (s *Scheduler) recordLoans(ctx context.Context, decisions placement.Decisions) {
+	for _, d := range decisions {
+		if d.Lender == nil {
+			continue
+		}
+
+		e := api.Event{
+			Reason: api.ReasonBorrowed,
+			By:     eventSource,
+			Message: fmt.Sprintf("%s fits no node, and borrows the reservation of %s on node %s: "+
+				"if memory runs out there, it is killed first", d.Pod.Meta.Name, d.Lender.Meta.Name, d.Node),
+		}
+
+		// The change is made, so a lost event is not an error.
+		_ = s.client.RecordEvent(ctx, d.Pod.Ref(), e)
+		_ = s.client.RecordEvent(ctx, api.Apps.Ref(d.Pod.Meta.Namespace, d.Pod.Spec.App), e)
 	}
 }
 

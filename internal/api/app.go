@@ -80,8 +80,18 @@ func MinAvailable(a *App) int {
 }
 
 // CountUnavailable returns how many of total pods the default of min_available lets stop: one, unless max_parallel
-// is set. Call it on a declared spec, because the default of max_parallel must not loosen drains.
-func (s AppSpec) CountUnavailable(total int) int { return Deref(s.Update).CountParallel(total) }
+// is set, and never the last one if its replacement may run beside it. Call it on a declared spec, because the default
+// of max_parallel must not loosen drains.
+func (s AppSpec) CountUnavailable(total int) int {
+	update := Deref(s.Update)
+	parallel := update.CountParallel(total)
+
+	if update.Strategy == StrategyRecreate || cmp.Or(update.Surge, s.defaultSurge()).IsNone() {
+		return parallel
+	}
+
+	return min(parallel, max(0, total-1))
+}
 
 // MaxReplicas is the maximum number of pods of one app.
 const MaxReplicas = 10000

@@ -68,6 +68,7 @@ type Binding struct {
 	Pod       string `json:"pod"`
 	UID       string `json:"uid"`
 	Node      string `json:"node"`
+	Lender    string `json:"lender,omitempty"` // see PodSpec.Lender
 }
 
 // BatchAnswer is the response to a batch that was written.

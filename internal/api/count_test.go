@@ -59,6 +59,26 @@ func FuzzCount(f *testing.F) {
 	})
 }
 
+func TestMinAvailableKeepsTheLastPodUnlessItMustStopFirst(t *testing.T) {
+	for name, c := range map[string]struct {
+		spec AppSpec
+		want int
+	}{
+		"one replica": {AppSpec{}, 1},
+		"autoscaled":  {AppSpec{Scale: &Scale{Max: 4}}, 1},
+		"one wave":    {AppSpec{Replicas: new(3), Update: &Update{MaxParallel: "100%"}}, 1},
+		"no replicas": {AppSpec{Replicas: new(0)}, 0},
+		"no surge":    {AppSpec{Update: &Update{Surge: "0"}}, 0},
+		"recreate":    {AppSpec{Update: &Update{Strategy: StrategyRecreate}}, 0},
+		"stateful":    {AppSpec{Stateful: &Stateful{}}, 0},
+	} {
+		app := &App{Spec: c.spec, Effective: c.spec.WithDefaults(), Status: AppStatus{Desired: 1}}
+		if got := MinAvailable(app); got != c.want {
+			t.Errorf("%s: min_available = %d, want %d", name, got, c.want)
+		}
+	}
+}
+
 // TestWavesDoNotLoosenMinAvailable checks the default of min_available, and that only a number of surge pods
 // reserves quota.
 func TestWavesDoNotLoosenMinAvailable(t *testing.T) {

@@ -41,7 +41,7 @@ var Pods = &Kind[*Pod]{
 // Pod is one instance of an app or job. It stays on one node.
 type Pod = Derived[PodSpec, PodStatus]
 
-// PodSpec is written by the controller of its owner, except Node, which the scheduler writes
+// PodSpec is written by the controller of its owner, except Node and Lender, which the scheduler writes
 // once.
 type PodSpec struct {
 	PodTemplate
@@ -58,6 +58,9 @@ type PodSpec struct {
 	Target      string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
 	HostNode    string            `json:"host_node,omitempty" doc:"The only node on which the pod may be placed, because earlier pods have written to a host directory there."`
 	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
+
+	MayBorrow bool   `json:"may_borrow,omitempty" doc:"No ready pod of the app may stop to make room for this one. If it fits no node, it borrows the reservation of a pod of another revision."`
+	Lender    string `json:"lender,omitempty" doc:"UID of the pod whose reserved CPU and memory this one borrows. It is set together with the node. Until one of the two has ended, they reserve as much as the larger one, and this one is killed first if the node runs out of memory."`
 
 	VolumeIDs     map[string]string `json:"volume_ids,omitempty" doc:"IDs of the data of the pod's volumes, by name. They are set together with the node, and the pod never gets other data."`
 	VolumeDrivers map[string]string `json:"volume_drivers,omitempty" doc:"Drivers of those of the pod's volumes that have one, by name. They are set together with the node."`
@@ -102,6 +105,28 @@ func (s PodSpec) Member() string {
 // app have the name of their ordinal, which stays when they are replaced.
 func (s PodSpec) ChooseHostname(name string) string {
 	return cmp.Or(s.Hostname, s.Member(), name)
+}
+
+// SumReserved returns the CPU in thousandths of a core and the memory in bytes that pods reserve together. What one of
+// them borrows from another counts once.
+func SumReserved(pods []*Pod) (cpu, memory int64) {
+	byUID := make(map[string]*Pod, len(pods))
+	for _, pod := range pods {
+		byUID[pod.Meta.UID] = pod
+	}
+
+	for _, pod := range pods {
+		var lentCPU, lentMemory int64
+		if lender := byUID[pod.Spec.Lender]; pod.Spec.Lender != "" && lender != nil {
+			lentCPU, lentMemory = lender.Spec.Requests()
+		}
+
+		podCPU, podMemory := pod.Spec.Requests()
+		cpu += max(0, podCPU-lentCPU)
+		memory += max(0, podMemory-lentMemory)
+	}
+
+	return cpu, memory
 }
 
 // Phase is the phase of a pod's lifecycle. It never goes back.

@@ -87,6 +87,7 @@ const (
 	ReasonPodFailed    Reason = "pod_failed"    // a pod of a run has failed
 	ReasonPodMoved     Reason = "pod_moved"     // a pod of a run is evicted from its node
 
+	ReasonBorrowed      Reason = "borrowed"       // a pod borrows the reservation of the pod that it replaces
 	ReasonPreempted     Reason = "preempted"      // a pod makes room for one of a higher priority
 	ReasonPodLost       Reason = "lost"           // the node of a pod is gone
 	ReasonPodDrained    Reason = "drained"        // a drain stops a pod at its deadline

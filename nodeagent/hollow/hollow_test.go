@@ -193,13 +193,16 @@ func (c *cluster) create(name string, change func(*api.PodSpec)) {
 		h.Threshold = new(3)
 	}
 
+	lender := p.Spec.Lender // only the bind may set it
+	p.Spec.Lender = ""
+
 	got, err := c.pods.Create(c.Context(), p)
 	if err != nil {
 		c.Fatal(err)
 	}
 
 	_, err = c.client.Batch(c.Context(), []api.BatchWrite{
-		{Bind: &api.Binding{Namespace: "default", Pod: name, UID: got.Meta.UID, Node: "w1"}},
+		{Bind: &api.Binding{Namespace: "default", Pod: name, UID: got.Meta.UID, Node: "w1", Lender: lender}},
 	})
 	if err != nil {
 		c.Fatal(err)

@@ -23,6 +23,10 @@ func (n *Node) updateOOMScores(ctx context.Context) error {
 				}
 
 				memory := oomscore.Memory{Reserved: run.Memory.Bytes(), Limit: run.Resources().MemoryLimit()}
+				if run.Borrowing {
+					memory.Reserved = 0
+				}
+
 				if err := oomscore.Update(uid, run.PID, memory, n.status.Allocatable.Memory.Bytes()); err != nil {
 					n.log.Warn("OOM score not updated", "container", run.ID, "error", err)
 				}

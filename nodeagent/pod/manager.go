@@ -89,6 +89,11 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 
 		for _, w := range m.unstarted {
+			// This is only known now, because lists and checkpoints may have a borrower before its lender.
+			if lender := m.pods[w.pod.Spec.Lender]; lender != nil {
+				w.lenderRemoved = lender.removed
+			}
+
 			goroutines.Go(func() { m.runWorker(ctx, w) })
 		}
 

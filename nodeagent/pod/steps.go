@@ -323,6 +323,10 @@ func (w *worker) newContainer(
 	}
 	c.Security.ForbidsRoot = w.pod.Spec.Policy.ForbidsRoot
 
+	if w.lenderRemoved != nil {
+		c.Memory = 0 // the lender still uses it, so the kernel must kill this container first
+	}
+
 	if w.pod.Spec.OnIsolation == api.StopIsolated {
 		c.Lease = w.cfg.LeaseFile
 	}

@@ -47,6 +47,9 @@ type worker struct {
 	// refusedSetting is why the sandbox could not be created as declared. The pod then has none.
 	refusedSetting error
 
+	// lenderRemoved is nil unless the pod borrows the reservation of another one on the node.
+	lenderRemoved <-chan struct{}
+
 	filler      filler
 	identity    identityRenewal
 	status      statusReport
@@ -186,6 +189,8 @@ func (w *worker) run(agentCtx context.Context) (finished bool) {
 		case <-ctx.Done():
 		case <-w.wake:
 		case <-timer.C:
+		case <-w.lenderRemoved:
+			w.lenderRemoved = nil
 		}
 	}
 
@@ -301,6 +306,7 @@ func (w *worker) updateView() {
 			ID:        id,
 			Image:     c.Image,
 			Attempt:   record.Attempt,
+			Borrowing: w.lenderRemoved != nil,
 			Completed: record.Completed,
 			Running:   w.observed.Runs[id].State == runtime.Running,
 			OOMKills:  w.record.OOMKills[name].Total,

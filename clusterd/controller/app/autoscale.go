@@ -249,7 +249,7 @@ func (p *Plan) dropUnplacedReplicas(app *api.App, s workload.State) {
 func (p *Plan) countPlaced(pods []*api.Pod) int {
 	placed := workload.Filter(pods, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
 
-	n := len(placed)
+	n := len(placed) - countLoans(placed) // two pods that share a reservation have room for one replica
 	if !p.StartsRollout {
 		return n
 	}

@@ -43,13 +43,59 @@ func (m *model) hasRoomFor(pod *api.Pod) bool {
 			continue
 		}
 
-		used++
-		if other.Spec.Image == "large" {
-			used++
+		used += sizeOf(other)
+		if lender := m.findLender(other); lender != nil {
+			used -= min(sizeOf(other), sizeOf(lender))
 		}
 	}
 
 	return m.room == 0 || used <= m.room
+}
+
+func sizeOf(pod *api.Pod) int {
+	if pod.Spec.Image == "large" {
+		return 2
+	}
+
+	return 1
+}
+
+// findLender returns the pod from which another one borrows, or nil if it has none that has not ended.
+func (m *model) findLender(pod *api.Pod) *api.Pod {
+	for _, other := range m.pods {
+		if other.Meta.UID == pod.Spec.Lender && !workload.HasEnded(other) {
+			return other
+		}
+	}
+
+	return nil
+}
+
+// tryBorrow gives a pod a lender with which it has room, as the scheduler does. It returns whether there is one.
+func (m *model) tryBorrow(pod *api.Pod) bool {
+	if !pod.Spec.MayBorrow {
+		return false
+	}
+
+	for _, lender := range m.listRunning() {
+		isLent := slices.ContainsFunc(m.pods, func(other *api.Pod) bool {
+			return !workload.HasEnded(other) && m.findLender(other) == lender
+		})
+		isReplaced := lender.Spec.Node != "" && lender.Spec.Revision != pod.Spec.Revision
+
+		if !isReplaced || isLent || m.findLender(lender) != nil {
+			continue
+		}
+
+		pod.Spec.Lender = lender.Meta.UID
+		if m.hasRoomFor(pod) {
+			return true
+		}
+
+		pod.Spec.Lender = ""
+	}
+
+	return false
 }
 
 func (m *model) listRunning() []*api.Pod { return newPodSets(m.pods, "").running() }

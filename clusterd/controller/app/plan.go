@@ -74,6 +74,10 @@ func (p Plan) String() string {
 			fmt.Fprintf(&b, " on %s", pod.Spec.Target)
 		}
 
+		if pod.Spec.MayBorrow {
+			b.WriteString(" (may borrow)")
+		}
+
 		if pod.Spec.Wake != nil {
 			fmt.Fprintf(&b, " (awaited, preferably on %s)", pod.Spec.Wake.Node)
 		}

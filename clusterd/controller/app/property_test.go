@@ -317,9 +317,16 @@ func (m *model) stepPod(i, fault int) {
 	st := &pod.Status
 	crash := &api.Cause{Reason: "crash_loop", Message: "exits"}
 
+	isBarred := fault == unschedulable || m.isDrained(pod.Spec.Target)
+
+	hasRoom := m.hasRoomFor(&pod)
+	if pod.Spec.Node == "" && !isBarred && !hasRoom && !workload.HasEnded(&pod) {
+		hasRoom = m.tryBorrow(&pod)
+	}
+
 	switch {
 	case workload.HasEnded(&pod):
-	case pod.Spec.Node == "" && (fault == unschedulable || m.isDrained(pod.Spec.Target) || !m.hasRoomFor(&pod)):
+	case pod.Spec.Node == "" && (isBarred || !hasRoom):
 		st.Reason = "unschedulable"
 		st.Message = "no node fits: 1 is cordoned"
 		st.AwaitsCapacity = true

@@ -210,6 +210,7 @@ func (p *planner) createPod(rev revision, node string) {
 			Contents:    rev.contents,
 			Target:      node,
 			HostNode:    rev.findHostNode(0),
+			MayBorrow:   p.mayBorrow(rev),
 			Policy:      p.state.Policy, // for AssignNodes, which comes before admission
 		},
 	})

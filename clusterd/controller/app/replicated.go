@@ -35,7 +35,7 @@ func (p *replicated) updatePods(parallel int) {
 	p.updateGroup(podGroup{
 		revision:     p.target,
 		current:      current,
-		replaced:     append(evicted, p.sortOutdated(parallel)...),
+		replaced:     append(evicted, sortLendersFirst(p.sortOutdated(parallel), current)...),
 		desired:      p.desired,
 		parallel:     parallel,
 		minAvailable: p.minAvailable,
@@ -188,6 +188,7 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 
 		if lacksRoom {
 			early = g.parallel - max(0, g.desired-len(g.current)-len(g.replaced))
+			p.recreateToBorrow(g)
 		}
 	}
 

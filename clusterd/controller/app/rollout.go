@@ -253,6 +253,8 @@ func (p *planner) waitForContent(missing *api.Cause) {
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
 // app pauses failed rollouts, or the API refuses the rollback.
 func (p *planner) failRollout(c *api.Cause) {
+	c = mentionLoan(c, p.pods.all)
+
 	refusal := p.state.Refused[batch.RefOf(api.Apps, p.app)]
 	if refusal != nil {
 		withRefusal := *c

@@ -20,7 +20,8 @@ import (
 // The kernel compares processes, not containers. Without this, many small workers that together are far above
 // their reservation would outlive a neighbour with one process within its own.
 func Update(pod string, pid int, m Memory, total int64) error {
-	if !m.canExceedReservation() {
+	// Such a score changes only once: a container starts without a reservation while its pod borrows one.
+	if score, _ := readScore(pid); score == protected && !m.canExceedReservation() {
 		return nil
 	}
 
@@ -53,12 +54,14 @@ func update(pod string, pid int, m Memory, total int64) error {
 	}
 
 	score := Compute(m, total)
-	if current, err := readScore(pid); err != nil || current == score {
+
+	previous, err := readScore(pid)
+	if err != nil || previous == score {
 		return err
 	}
 
 	for _, process := range group.ListPIDs() {
-		if err := replaceScore(int(process), score); err != nil && !hasEnded(err) {
+		if err := replaceScore(int(process), previous, score); err != nil && !hasEnded(err) {
 			return err
 		}
 	}
@@ -80,9 +83,10 @@ func findLargestRSS(pids []uint32) (largest int64) {
 	return largest
 }
 
-// replaceScore sets the score of a process, unless it is meant to be killed first.
-func replaceScore(pid, score int) error {
-	if current, err := readScore(pid); err != nil || current == unreserved {
+// replaceScore sets the score of a process, unless it is meant to be killed before the others of its container, which
+// have the previous score.
+func replaceScore(pid, previous, score int) error {
+	if current, err := readScore(pid); err != nil || (current == unreserved && previous != unreserved) {
 		return err
 	}
 

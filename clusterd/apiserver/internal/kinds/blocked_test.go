@@ -50,6 +50,7 @@ var finalRejections = map[string]int{
 	"checkVolumeUpdate":    1,
 	"admitDriver":          1,
 	"keepSubnet":           1,
+	"checkLenderUnchanged": 1,
 	"admitBackup":          1,
 	"readBaseVersion":      1,
 	"readRolloutDigests":   1,

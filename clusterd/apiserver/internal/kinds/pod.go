@@ -53,6 +53,10 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 		return err
 	}
 
+	if err := checkLenderUnchanged(old, pod); err != nil {
+		return err
+	}
+
 	if err := checkPlacement(t, old, o, pod); err != nil {
 		return err
 	}

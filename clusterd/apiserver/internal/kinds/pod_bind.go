@@ -51,6 +51,15 @@ func BindPod(t *Txn, b api.Binding) error {
 	pod.Meta = *o.Meta
 	pod.Spec.Node = b.Node
 
+	if b.Lender != "" {
+		pod.Spec.Lender = b.Lender
+
+		o.Spec, err = setField(o.Spec, b.Lender, "lender")
+		if err != nil {
+			return fmt.Errorf("decode spec of %s: %w", ref, err)
+		}
+	}
+
 	if err := checkPlacement(t, old, o, &pod); err != nil {
 		return err
 	}
@@ -144,12 +153,30 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 	request := state.Load{CPU: cpu, Memory: memory, Pods: 1}
 
 	used := t.Snapshot().LoadOf(name).Plus(t.boundLoad[name])
-	if shortage := describeShortage(node.Status.Allocatable, used, request); shortage != "" {
+	shortage := describeShortage(node.Status.Allocatable, used, request)
+
+	// Loans are rare, and finding them takes a look at each pod of the node.
+	if shortage != "" || pod.Spec.Lender != "" {
+		loans := findLoans(t, name)
+
+		borrowed, err := loans.computeBorrowed(pod, request)
+		if err != nil {
+			return state.Conflict(api.Conflict, o.Ref(), "cannot borrow on node %s: %s", name, err)
+		}
+
+		shortage = describeShortage(node.Status.Allocatable, used.Minus(loans.sum()), request.Minus(borrowed))
+	}
+
+	if shortage != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
 
 	if err := bindVolumes(t, o, pod); err != nil {
 		return err
+	}
+
+	if pod.Spec.Lender != "" {
+		t.borrowers[pod.Spec.Lender] = request
 	}
 
 	t.boundLoad[name] = t.boundLoad[name].Plus(request)

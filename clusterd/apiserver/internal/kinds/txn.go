@@ -49,6 +49,7 @@ type Txn struct {
 	*state.Txn
 	admission   *Admission
 	boundLoad   map[string]state.Load // by node: requests of bound pods minus those of removed pods
+	borrowers   map[string]state.Load // requests of bound pods that borrow, by the UID of their lender
 	removedPods map[string]bool       // by key; a pod may be created again under the same key
 	hostPorts   map[hostPort]string   // value: the pod that was bound with the port
 	createdPods map[string]api.Charge // quota used by pods that this transaction creates, by key of their app or job
@@ -78,6 +79,7 @@ func (a *Admission) newTxn(t *state.Txn, known digestResults) *Txn {
 		rulesOf:     RulesOf,
 		Digests:     ImageDigests{results: known},
 		boundLoad:   map[string]state.Load{},
+		borrowers:   map[string]state.Load{},
 		removedPods: map[string]bool{},
 		hostPorts:   map[hostPort]string{},
 		createdPods: map[string]api.Charge{},

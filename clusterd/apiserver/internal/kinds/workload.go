@@ -160,6 +160,7 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 	}
 
 	p.warnInsufficientRoom(cmp.Or(countField, "spec.image"))
+	p.warnStalledRollout()
 	p.warnSkippedNodes()
 
 	return nil
@@ -308,6 +309,19 @@ func (p *Plan) warnInsufficientRoom(field string) {
 		Summary: fmt.Sprintf("%d of %d pods fit now", placement.Fits, placement.Wanted),
 		Message: placement.Message,
 	})
+}
+
+// warnStalledRollout adds a warning if the write replaces pods, and the first new one has no room beside those that
+// must keep running.
+func (p *Plan) warnStalledRollout() {
+	if stalled := api.Deref(p.Placement).Stalled; stalled != "" && p.Rolls != nil {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnNoRoom,
+			Path:    "spec.update",
+			Summary: "The rollout would fail: no new pod fits beside the old ones",
+			Message: stalled,
+		})
+	}
 }
 
 // warnImages adds a warning for each image tag that does not exist or could not be resolved to a

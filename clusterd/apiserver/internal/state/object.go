@@ -30,6 +30,12 @@ func (l Load) Minus(m Load) Load {
 	return Load{CPU: l.CPU - m.CPU, Memory: l.Memory - m.Memory, Pods: l.Pods - m.Pods}
 }
 
+// Overlap returns the CPU and memory that l and m have in common, if one borrows from the other. Each pod still needs
+// its own place.
+func (l Load) Overlap(m Load) Load {
+	return Load{CPU: min(l.CPU, m.CPU), Memory: min(l.Memory, m.Memory)}
+}
+
 // Object is the value of a key in the store. It is immutable: change a Copy. Spec, effective
 // and status stay bytes as their writers sent them, so a server never drops a field that it
 // does not know.
@@ -47,6 +53,7 @@ type Object struct {
 	// decode the object.
 	Index   []string        // names of its entries in the indexes of the kind, "" for none; nil while it is written
 	Load    Load            // what a pod reserves
+	Lender  string          // UID of the pod from which a pod that has not ended borrows its reservation
 	Uses    []api.VolumeUse // volumes of a pod that has not ended
 	Ports   []api.Port      // ports of the node that a pod with host_network uses
 	Charge  api.Charge      // quota that the object uses in its namespace
@@ -210,6 +217,7 @@ func (o *Object) deriveFrom(typed api.Any) {
 	}
 
 	o.Load = Load{}
+	o.Lender = ""
 	o.Uses = nil
 	o.Ports = nil
 
@@ -235,6 +243,7 @@ func (o *Object) deriveFromPod(pod *api.Pod) {
 
 	cpu, memory := pod.Spec.Requests()
 	o.Load = Load{CPU: cpu, Memory: memory, Pods: 1}
+	o.Lender = pod.Spec.Lender
 	o.Uses = pod.Spec.Uses()
 	o.Ports = pod.Spec.NodePorts()
 }

@@ -187,7 +187,7 @@ func printPlan(w io.Writer, ref api.Ref, p api.WritePlan) {
 		fmt.Fprintf(w, "  %s\n", q)
 	}
 
-	if at := p.Placement; at != nil && at.Fits == at.Wanted {
+	if at := p.Placement; at != nil && at.Fits == at.Wanted && at.Stalled == "" {
 		fmt.Fprintf(w, "\nAll %d pods fit.\n", at.Wanted)
 	}
 

@@ -2,6 +2,9 @@ package placement
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -16,6 +19,8 @@ type Workload struct {
 	needs     []api.NodeCapability
 	pods      int
 	isPerNode bool
+	// mustKeep is how many ready pods keep running until a new one is ready beside them.
+	mustKeep int
 }
 
 // NewWorkload returns the workload of an app, or of one run of a job. policy is that of its namespace.
@@ -32,6 +37,13 @@ func NewWorkload(o api.Any, policy api.PodPolicy) (w Workload, err error) {
 		}
 		if v.Effective.Scale != nil {
 			w.pods = v.Effective.Scale.MinAwake()
+		}
+
+		switch update := api.Deref(v.Effective.Update); {
+		case update.Canary != nil:
+			w.mustKeep = api.Desired(v)
+		case update.Strategy == api.StrategyRolling && !update.Surge.IsNone():
+			w.mustKeep = api.MinAvailable(v)
 		}
 	case *api.Job:
 		w = Workload{
@@ -109,7 +121,41 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		s.SetPod(pod)
 	}
 
+	if out.Fits == wanted && w.mustKeep > 0 {
+		out.Stalled = s.explainStall(r, existing, w.mustKeep)
+	}
+
 	return out
+}
+
+// explainStall returns why the first pod of a rollout gets no node beside mustKeep ready pods, or "".
+func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep int) string {
+	// The controller stops pods in the order of their names.
+	pods := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
+		return strings.Compare(b.Meta.Name, a.Meta.Name)
+	})
+
+	for _, pod := range pods {
+		if pod.Status.Ready && !pod.Meta.IsDeleting() && mustKeep > 0 {
+			mustKeep--
+			continue
+		}
+
+		s.RemovePod(pod.Meta.UID)
+		defer s.SetPod(pod)
+	}
+
+	c := s.newClass(r)
+	if s.chooseNode(c) >= 0 {
+		return ""
+	}
+
+	lender, hint := s.findLender(c)
+	if lender != nil {
+		return ""
+	}
+
+	return c.message + hint
 }
 
 // countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again.

@@ -44,6 +44,8 @@ type Decision struct {
 	Pod     *api.Pod
 	Node    string // "" if the pod fits none
 	Message string // why it fits none
+	// Lender is the pod on Node whose reservation the pod borrows, or nil.
+	Lender *api.Pod
 	// AwaitsCapacity is true if the pod would fit without other pods.
 	AwaitsCapacity bool
 	// AwaitsNode is true if the pod would fit a node that is not ready now.
@@ -61,6 +63,10 @@ type Decision struct {
 }
 
 func (d Decision) String() string {
+	if d.Lender != nil {
+		return fmt.Sprintf("~ %s on %s, borrows from %s", d.Pod.Meta.Name, d.Node, d.Lender.Meta.Name)
+	}
+
 	if d.Node != "" {
 		return fmt.Sprintf("~ %s on %s", d.Pod.Meta.Name, d.Node)
 	}
@@ -107,6 +113,7 @@ type class struct {
 	constraints  []constraint
 	searches     int // calls of findNode
 	ranking      ranking
+	replaced     []placement // bound pods of the app's other revisions; nil until listLenders needs them
 
 	isFull         bool // the last pod of the class fits no node
 	refusals       []Refusal
@@ -191,7 +198,7 @@ func (s *State) chooseNode(c *class) int {
 //
 // A class that fits no node is not checked again: within a plan, resources only become less, and only the start of
 // pods that the class waits for can help. A pod may preempt others of a lower priority. The resources are then
-// reserved for it until the end of the plan.
+// reserved for it until the end of the plan. Borrowing is the last resort, because the borrower may run out of memory.
 func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (decisions Decisions) {
 	classes := map[string]*class{}
 	waiting := map[string][]*class{} // by the key of the pods that they wait for
@@ -219,30 +226,43 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		hasRoom := rooms.releaseFor(pod.Pod)
 		c.isFull = c.isFull && !hasRoom
 
-		if i := s.chooseNode(c); i >= 0 {
-			limit--
-			s.place(pod.Pod.Meta.UID, pod.request, i, pod.Pod)
+		d := p.decide(c, pod)
+		decisions = append(decisions, d)
 
-			for _, key := range []string{pod.app, pod.revision} {
-				for _, c := range waiting[key] {
-					c.isFull = false
-					c.isHopeless = false
-				}
+		if d.Node == "" {
+			if hasRoom && d.Nominated == "" {
+				rooms.hold(ordinalOf(pod.Pod))
 			}
 
-			decisions = append(decisions, Decision{Pod: pod.Pod, Node: s.nodes[i].name})
 			continue
 		}
 
-		d := p.decidePending(c, pod)
-		decisions = append(decisions, d)
+		limit--
 
-		if hasRoom && d.Nominated == "" {
-			rooms.hold(ordinalOf(pod.Pod))
+		for _, key := range []string{pod.app, pod.revision} {
+			for _, c := range waiting[key] {
+				c.isFull = false
+				c.isHopeless = false
+			}
 		}
 	}
 
 	return decisions
+}
+
+// decide places a pod, or returns why it has to wait.
+func (p *preemption) decide(c *class, pod Candidate) Decision {
+	if i := p.chooseNode(c); i >= 0 {
+		p.place(pod.Pod.Meta.UID, pod.request, i, pod.Pod)
+		return Decision{Pod: pod.Pod, Node: p.nodes[i].name}
+	}
+
+	d := p.decidePending(c, pod)
+	if d.AwaitsCapacity && pod.Pod.Spec.MayBorrow {
+		return p.borrow(c, d)
+	}
+
+	return d
 }
 
 // decidePending returns the decision for a pod that fits no node. It preempts other pods if that makes room.

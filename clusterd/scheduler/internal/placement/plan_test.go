@@ -38,7 +38,9 @@ type given struct {
 type givenPod struct {
 	Name, App, Revision, Node, CPU, Memory string
 	Target                                 string // node of a pod of a per_node app
-	Count                                  int    // number of pods like this one
+	Lender                                 string // name
+	MayBorrow                              bool
+	Count                                  int // number of pods like this one
 	Placement                              *api.Placement
 	Mounts                                 map[string]api.Mount
 	Ports                                  map[string]api.Port
@@ -59,6 +61,11 @@ func (g givenPod) build(name string) *api.Pod {
 
 	pod.Spec.Target = g.Target
 	pod.Spec.Revision = g.Revision
+	pod.Spec.MayBorrow = g.MayBorrow
+	if g.Lender != "" {
+		pod.Spec.Lender = givenPod{}.build(g.Lender).Meta.UID
+	}
+
 	pod.Status.Ready = g.Ready
 	if g.Deleting {
 		pod.Meta.DeletedAt = new(time.Time)

@@ -174,13 +174,20 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	o = option{node: i, highest: -1}
 
 	free := p.loads[i].free // after the pods have stopped
+	isGone := map[string]bool{}
+	stop := func(x placement) {
+		freed := p.computeFreed(x, isGone)
+		free.add(+1, &freed)
+		isGone[x.pod.Meta.UID] = true
+	}
+
 	var preemptible []placement
 	for _, uid := range p.onNode[i] {
 		other := p.placed[uid]
 		switch {
 		case other.priority >= r.priority || p.isProtected(other):
 		case other.isLeaving() || p.isPreempted[uid]:
-			free.add(+1, &other.resources)
+			stop(other)
 		default:
 			preemptible = append(preemptible, other)
 		}
@@ -207,7 +214,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	for !free.covers(&r.resources) && len(preemptible) > 0 {
 		next := slices.MinFunc(preemptible, compareCost)
 		preemptible = slices.DeleteFunc(preemptible, func(x placement) bool { return x.pod == next.pod })
-		free.add(+1, &next.resources)
+		stop(next)
 
 		o.pods = append(o.pods, next)
 		if next.pod.Status.Ready {
@@ -220,11 +227,13 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	}
 
 	for k := len(o.pods) - 1; k >= 0; k-- { // keep pods that need not stop after all, the most costly first
+		freed := p.computeFreed(o.pods[k], isGone)
 		without := free
-		without.add(-1, &o.pods[k].resources)
+		without.add(-1, &freed)
 
 		if without.covers(&r.resources) {
 			free = without
+			delete(isGone, o.pods[k].pod.Meta.UID)
 			o.pods = slices.Delete(o.pods, k, k+1)
 		}
 	}

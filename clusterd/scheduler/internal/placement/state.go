@@ -10,7 +10,8 @@
 //
 // Invariants: a pod is placed only on a node that passes all filters. The request of a pod counts from the
 // decision until the pod has ended. Equal states and pods lead to equal decisions. A pod that fits no node
-// gets a message that counts nodes per reason. Only pods of a lower priority are preempted.
+// gets a message that counts nodes per reason. Only pods of a lower priority are preempted. A pod takes part in one
+// loan at a time.
 package placement
 
 import (
@@ -26,6 +27,10 @@ type State struct {
 	index map[string]int // by name
 	nodes []node
 	loads []load
+
+	// borrowers has the UIDs of placed pods by that of their lender, which may have ended. A lender has several only
+	// while the state has learned of a new one, but not yet of the end of the previous one.
+	borrowers map[string][]string
 
 	placed  map[string]placement // by pod UID
 	counts  map[string]*podCount // by app, revision, port or anti-affinity term, see the functions that return keys
@@ -78,6 +83,7 @@ type placement struct {
 	node int
 	*request
 	pod       *api.Pod // nil if the pod does not exist, as in a forecast
+	lender    string   // UID of the pod whose reservation it borrows while both are placed, or ""
 	isEvicted bool     // it was asked to stop, but its status may not show that yet
 	isAwaited bool     // a pod of a higher priority waits until it is bound, to preempt it
 }
@@ -130,6 +136,7 @@ func NewStateWithoutVolumes() *State {
 		failures: map[string]map[int]int{},
 		demands:  map[string]map[string]resources{},
 
+		borrowers:    map[string][]string{},
 		rooms:        map[ordinal]*room{},
 		occupants:    map[ordinal]int{},
 		volumeOwners: map[string]string{},
@@ -280,7 +287,7 @@ func (s *State) SetPod(pod *api.Pod) Changes {
 	}
 
 	p, isKnown := s.placed[uid]
-	if isKnown && p.node == s.indexOf(pod.Spec.Node) { // the request of a pod never changes
+	if isKnown && p.node == s.indexOf(pod.Spec.Node) && p.lender == pod.Spec.Lender { // its request never changes
 		var changes Changes
 		if p.isAwaited {
 			changes = VictimBound
@@ -309,6 +316,7 @@ func (s *State) RemovePod(uid string) Changes {
 	delete(s.placed, uid)
 	s.count(p, -1)
 	s.countOccupant(p, -1)
+	s.countLoans(uid, p, -1)
 
 	return RoomFreed | PodsChanged
 }
@@ -333,8 +341,13 @@ func (s *State) MarkEvicted(uid string) {
 // place counts a pod on node i. The pods of a revision share one request, because there may be many.
 func (s *State) place(uid string, r *request, i int, pod *api.Pod) {
 	p := placement{node: i, request: r, pod: pod}
+	if pod != nil {
+		p.lender = pod.Spec.Lender
+	}
+
 	s.count(p, +1)
 	s.countOccupant(p, +1)
+	s.countLoans(uid, p, +1)
 
 	if c := s.counts[r.revision]; c.shared == nil {
 		c.shared = r

@@ -1,0 +1,84 @@
+package app
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// On full nodes, an old pod stops first while min_available allows that, because the new pod then really has its
+// memory. Otherwise the new pod borrows the reservation of an old one, which the scheduler chooses. See decision 17.
+
+// mayBorrow reports whether a new pod of a revision has to run beside the pods of other revisions, even if no node
+// has room for it.
+func (p *planner) mayBorrow(rev revision) bool {
+	if p.countCanary() == 0 && (p.update.Surge.IsNone() || p.Status.Ready > p.minAvailable) {
+		return false
+	}
+
+	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name }
+
+	return slices.ContainsFunc(p.pods.outdated, isOther) || slices.ContainsFunc(p.pods.current, isOther)
+}
+
+// recreateToBorrow stops the pods without a node that were created while a ready pod could still stop for them, if
+// none can any more. Their successors may borrow.
+func (p *planner) recreateToBorrow(g podGroup) {
+	if !p.mayBorrow(g.revision) {
+		return
+	}
+
+	for _, pod := range g.current {
+		if workload.IsUnschedulable(pod) && !pod.Spec.MayBorrow {
+			p.stopPod(pod, api.ReasonUnschedulable, "fits no node, and its successor may borrow a reservation")
+		}
+	}
+}
+
+// countLoans returns how many of the pods borrow from one of the others.
+func countLoans(pods []*api.Pod) int {
+	isLender := findLenders(pods)
+	return len(workload.Filter(pods, func(pod *api.Pod) bool { return isLender[pod.Meta.UID] }))
+}
+
+// findLenders returns the UIDs of the pods from which the given ones have borrowed.
+func findLenders(borrowers []*api.Pod) map[string]bool {
+	isLender := map[string]bool{}
+	for _, pod := range borrowers {
+		if pod.Spec.Lender != "" {
+			isLender[pod.Spec.Lender] = true
+		}
+	}
+
+	return isLender
+}
+
+// sortLendersFirst moves the pods to the front from which one of the borrowers borrows, so that loans end soon.
+func sortLendersFirst(pods, borrowers []*api.Pod) []*api.Pod {
+	isLender := findLenders(borrowers)
+	lenders := workload.Filter(pods, func(pod *api.Pod) bool { return isLender[pod.Meta.UID] })
+	others := workload.Filter(pods, func(pod *api.Pod) bool { return !isLender[pod.Meta.UID] })
+
+	return append(lenders, others...)
+}
+
+// mentionLoan returns the cause with a second way out, if its pod was killed for memory while it borrowed. More memory
+// for the pod would then only make it worse.
+func mentionLoan(c *api.Cause, pods []*api.Pod) *api.Cause {
+	i := slices.IndexFunc(pods, func(pod *api.Pod) bool { return pod.Meta.Name == c.Pod })
+	if !c.OOM || i < 0 || pods[i].Spec.Lender == "" {
+		return c
+	}
+
+	j := slices.IndexFunc(pods, func(pod *api.Pod) bool { return pod.Meta.UID == pods[i].Spec.Lender })
+	if j < 0 {
+		return c
+	}
+
+	withLoan := *c
+	withLoan.Message += "; its node may have run out of memory, because the pod borrowed the reservation of " +
+		pods[j].Meta.Name + ": free memory there, or set update = { surge = 0 } to stop old pods first"
+
+	return &withLoan
+}
