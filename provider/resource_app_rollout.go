@@ -94,9 +94,13 @@ func findRolloutProblem(a *api.App) *failure {
 	case outcome == follow.RolledBack && isContentRollback(a, rollout):
 		trigger := cmp.Or(rollout.Reason, "change of its contents")
 
-		return newFailure(outcome, a.Ref(), app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
+		return newFailure(
+			outcome,
+			a.Ref(),
+			app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
 			strings.Join(explain.FailureLines(rollout.Cause), "\n")+
-				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.")
+				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
+		)
 	case outcome == follow.Ongoing:
 		// The apply of a config or secret waits for the rollout of its change.
 		if reason := api.Deref(rollout).Reason; reason != "" && reason != api.ReasonRestart {

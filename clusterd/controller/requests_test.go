@@ -93,7 +93,13 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 			if r.failed {
 				count.Failed = 1
 				count.Paths = 0b111
-				item.LastFailure = api.FailedRequest{Method: "GET", Path: "/cart", Status: 500, App: "web", Pod: r.pod.Meta.Name}
+				item.LastFailure = api.FailedRequest{
+					Method: "GET",
+					Path:   "/cart",
+					Status: 500,
+					App:    "web",
+					Pod:    r.pod.Meta.Name,
+				}
 			}
 
 			if last := len(item.Seconds) - 1; last >= 0 && item.Seconds[last].Age == count.Age {
@@ -164,7 +170,10 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 					t.Errorf("got %q, want the request, and the log without the query", text)
 				}
 
-				tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", c.more), 2*time.Minute), api.RolloutComplete)
+				tc.requirePhase(
+					tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", c.more), 2*time.Minute),
+					api.RolloutComplete,
+				)
 			})
 		})
 	}
@@ -206,8 +215,16 @@ func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
 		v.change(func() { v.isSilent = true })
 		time.Sleep(55 * time.Second)
 
-		if st := tc.getApp("web").Status; st.Updated != 1 || st.Ready != 5 || !strings.Contains(st.Message, "waits for more") {
-			t.Errorf("got %d new and %d ready pods, and %q; want 1 beside all old ones, and why", st.Updated, st.Ready, st.Message)
+		if st := tc.getApp(
+			"web",
+		).Status; st.Updated != 1 || st.Ready != 5 ||
+			!strings.Contains(st.Message, "waits for more") {
+			t.Errorf(
+				"got %d new and %d ready pods, and %q; want 1 beside all old ones, and why",
+				st.Updated,
+				st.Ready,
+				st.Message,
+			)
 		}
 
 		tc.requirePhase(tc.waitForRollout("web", generation, 20*time.Second), api.RolloutComplete)
@@ -222,7 +239,11 @@ func TestHeldCanaryIsStillJudged(t *testing.T) {
 		time.Sleep(90 * time.Second)
 
 		v.change(func() { v.fails = func(p *api.Pod) bool { return strings.HasPrefix(p.Spec.Image, "good:2") } })
-		tc.requireFailure(tc.waitForRollout("web", generation, 30*time.Second), api.RolloutRolledBack, api.ReasonRequestsFailed)
+		tc.requireFailure(
+			tc.waitForRollout("web", generation, 30*time.Second),
+			api.RolloutRolledBack,
+			api.ReasonRequestsFailed,
+		)
 	})
 }
 
@@ -230,11 +251,21 @@ func TestFailingRouteIsExplainedUntilRepaired(t *testing.T) {
 	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
 		isFailing := func(kind api.Info) bool {
 			var x api.Explanation
-			if err := tc.client.Call(tc.ctx, http.MethodGet, client.Path(kind, tc.ns, "web")+"/why", nil, nil, &x); err != nil {
+			if err := tc.client.Call(
+				tc.ctx,
+				http.MethodGet,
+				client.Path(kind, tc.ns, "web")+"/why",
+				nil,
+				nil,
+				&x,
+			); err != nil {
 				t.Fatal(err)
 			}
 
-			return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed }) &&
+			return slices.ContainsFunc(
+				x.Causes,
+				func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed },
+			) &&
 				x.State != api.StateHealthy
 		}
 

@@ -47,7 +47,10 @@ func TestOnlyDeclaredMemoryIsALimit(t *testing.T) {
 					c.Memory, c.MemoryLimit(), err, tc.reserved, tc.limit)
 			}
 
-			if again := Clone(c).withDefaults(); !reflect.DeepEqual(again.Limits, c.Limits) || again.Memory != c.Memory {
+			if again := Clone(
+				c,
+			).withDefaults(); !reflect.DeepEqual(again.Limits, c.Limits) ||
+				again.Memory != c.Memory {
 				t.Errorf("with defaults twice: got %+v, want %+v", again, c)
 			}
 

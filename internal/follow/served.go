@@ -40,8 +40,10 @@ func (f Follower) Served(ctx context.Context, kind api.Info, m *api.Meta) (Outco
 // explainUnserved returns the cause of a wait that has timed out, and the way out.
 func explainUnserved(answer api.ServedAnswer) error {
 	if answer.Waiting == 0 {
-		return errors.New("the leader has not updated the endpoints in time, and the change takes effect once it has; " +
-			"an administrator can check the servers with clusterd get servers")
+		return errors.New(
+			"the leader has not updated the endpoints in time, and the change takes effect once it has; " +
+				"an administrator can check the servers with clusterd get servers",
+		)
 	}
 
 	names := strings.Join(answer.Nodes, ", ")

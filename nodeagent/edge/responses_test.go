@@ -136,7 +136,10 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 		t.Errorf("got %+v, want 3 requests with 2 failures of one path", sum)
 	}
 
-	if got := f.proxy.ReadResponses(api.ResponsesQuery{ListFailing: true}).Failing; len(got) != 1 || got[0] != shopRoute {
+	if got := f.proxy.ReadResponses(
+		api.ResponsesQuery{ListFailing: true},
+	).Failing; len(got) != 1 ||
+		got[0] != shopRoute {
 		t.Errorf("got the failing routes %v, want %s", got, shopRoute)
 	}
 }

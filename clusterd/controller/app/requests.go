@@ -126,7 +126,11 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		v := m.findVerdict(app)
 		isFinal := v.Level == verdict.Worse
 		if comparison.Level > v.Level || (comparison.Level < v.Level && isComplete && !isFinal) {
-			v = workload.RequestVerdict{AppUID: app.Meta.UID, Rollout: app.Status.Rollout.Number, Level: comparison.Level}
+			v = workload.RequestVerdict{
+				AppUID:  app.Meta.UID,
+				Rollout: app.Status.Rollout.Number,
+				Level:   comparison.Level,
+			}
 			hasChanged = true
 		}
 

@@ -75,7 +75,12 @@ func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error 
 	const maxLines = 10
 
 	var tail api.LogTail
-	if err := m.readFromAgent(r.Context(), node, "/v1/pods/"+url.PathEscape(pod.Meta.UID)+"/log-tail", &tail); err != nil {
+	if err := m.readFromAgent(
+		r.Context(),
+		node,
+		"/v1/pods/"+url.PathEscape(pod.Meta.UID)+"/log-tail",
+		&tail,
+	); err != nil {
 		return err
 	}
 

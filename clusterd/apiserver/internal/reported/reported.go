@@ -31,7 +31,12 @@ const (
 var textFields = []string{"Message", "EdgeFailure", "Log"}
 
 // itemLimits has the fields whose lists have another limit than maxItems.
-var itemLimits = map[string]int{"Problems": 16, "Networks": 256, "ExternalAddresses": 1024, "Seconds": api.ResponseSeconds}
+var itemLimits = map[string]int{
+	"Problems":          16,
+	"Networks":          256,
+	"ExternalAddresses": 1024,
+	"Seconds":           api.ResponseSeconds,
+}
 
 var reasonPattern = regexp.MustCompile(`^[a-z0-9_]{0,64}$`)
 

@@ -79,7 +79,11 @@ func TestCompare(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.rollout.Revision = "new"
-			items := []api.Responses{{Revision: "new", Seconds: c.own}, {Revision: "old", Seconds: c.old}, {Seconds: c.podless}}
+			items := []api.Responses{
+				{Revision: "new", Seconds: c.own},
+				{Revision: "old", Seconds: c.old},
+				{Seconds: c.podless},
+			}
 
 			if got := Compare(c.rollout, items); got.Level != c.want {
 				t.Errorf("got %+v, want the level %d", got, c.want)
@@ -211,7 +215,12 @@ func TestGoodReleasesPass(t *testing.T) {
 		}
 	}
 
-	t.Logf("%d of %d releases were rolled back, and they waited %.1f s on average", rolledBack, releases, waited/float64(releases))
+	t.Logf(
+		"%d of %d releases were rolled back, and they waited %.1f s on average",
+		rolledBack,
+		releases,
+		waited/float64(releases),
+	)
 
 	if rolledBack > releases/1000 {
 		t.Errorf("want at most %d rollbacks", releases/1000)
