@@ -42,7 +42,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 			continue
 		}
 
-		switch f := followVersion(ctx, r, written, app); {
+		switch f := followVersion(ctx, r, written, app, unserved != nil); {
 		case f == nil:
 		case f.outcome == follow.NeedsAttention:
 			unserved = f
@@ -100,14 +100,23 @@ func newRemovedKeyNotice(content string, app *api.App, at string) *failure {
 }
 
 // followVersion waits until one app has rolled out a written config or secret.
-func followVersion[O api.Any](ctx context.Context, r *kindResource[O], written O, app *api.App) *failure {
+func followVersion[O api.Any](
+	ctx context.Context,
+	r *kindResource[O],
+	written O,
+	app *api.App,
+	skipsServed bool,
+) *failure {
 	defer r.cluster.waiter.BeginWork()()
 
 	meta := written.GetMeta()
 	content := r.formatObject(meta)
 	apps := &appResource{kind: api.Apps, cluster: r.cluster}
 
-	end := follow.Version(ctx, apps.newFollower(ctx, app), r.kind, written, app, newRolloutLog(ctx, apps, app))
+	follower := apps.newFollower(ctx, app)
+	follower.SkipsServed = skipsServed
+
+	end := follow.Version(ctx, follower, r.kind, written, app, newRolloutLog(ctx, apps, app))
 
 	switch end.Outcome {
 	case follow.Deleted, follow.Unused:

@@ -24,6 +24,7 @@ type visitors struct {
 	fails    func(pod *api.Pod) bool
 	requests []visit
 	isSilent bool // no edge answers
+	faults   faults
 }
 
 type visit struct {
@@ -92,7 +93,7 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 			item := byRevision[revision]
 			if r.failed {
 				count.Failed = 1
-				count.Paths = 0b111
+				count.FailedPaths = 0b111
 				item.LastFailure = api.FailedRequest{
 					Method: "GET",
 					Path:   "/cart",
@@ -128,7 +129,7 @@ const visitedSpec = `{"image":"good:%s","ports":{"http":"8080"},"health":{"http"
 func runVisitedCluster(t *testing.T, more string, f func(*testCluster, *visitors)) {
 	v := &visitors{fails: failsWithTag500}
 
-	runCluster(t, 2, v.wrap, func(tc *testCluster) {
+	runFaultyCluster(t, 2, &v.faults, v.wrap, func(tc *testCluster) {
 		tc.putSpec(api.Services.Info(), "web", `{"app":"web","ports":{"http":{"port":80}}}`)
 		tc.putSpec(api.Routes.Info(), "web", `{"service":"web","hosts":["web.test"],"http":"only"}`)
 		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "1", more), time.Minute), api.RolloutComplete)
@@ -177,6 +178,30 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRetryOfPausedReleaseFailsAgain(t *testing.T) {
+	const more = `,"stateful":{}`
+
+	runVisitedCluster(t, more, func(tc *testCluster, _ *visitors) {
+		failed := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", more), time.Minute)
+		tc.requireFailure(failed, api.RolloutPaused, api.ReasonRequestsFailed)
+		time.Sleep(api.ResponseSeconds * time.Second) // the edges forget the healthy revision
+
+		app := tc.getApp("web")
+		app.Status.Intent.Restart = api.Now()
+
+		if _, err := client.Of(tc.client, api.Apps).PutPart(tc.ctx, app, "intent"); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(20 * time.Second)
+		tc.requireFailure(
+			tc.getApp("web").Status.RolloutOfNumber(failed.Number+1),
+			api.RolloutPaused,
+			api.ReasonRequestsFailed,
+		)
+	})
 }
 
 func TestReleaseIsNotHeldBack(t *testing.T) {
@@ -228,6 +253,25 @@ func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
 		}
 
 		tc.requirePhase(tc.waitForRollout("web", generation, 20*time.Second), api.RolloutComplete)
+	})
+}
+
+// The new pod fails requests while no leader runs, and is old enough to replace the other one when the next starts.
+func TestNewLeaderAsksEdgesBeforeItContinues(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
+		v.change(func() { v.isSilent = true })
+
+		generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, "500", ""))
+		time.Sleep(4 * time.Second)
+		v.faults.deaths.Notify()
+		time.Sleep(10 * time.Second)
+
+		v.change(func() { v.isSilent = false })
+		tc.requireFailure(
+			tc.waitForRollout("web", generation, 5*time.Second),
+			api.RolloutRolledBack,
+			api.ReasonRequestsFailed,
+		)
 	})
 }
 

@@ -78,7 +78,8 @@ type Rollout struct {
 	Failed       int               `json:"failed,omitempty" doc:"Number of its pods that failed permanently and were replaced. If it exceeds failure_budget, the rollout has failed."`
 	CrashedAt    time.Time         `json:"crashed_at,omitzero" doc:"Only with initial_grace_period, which counts from here: when the first of its pods was in a crash loop."`
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
-	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. It waits for a minute from here."`
+	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
+	Suspicions   int               `json:"suspicions,omitempty" doc:"Number of times that it has waited because of its error rate. It does so at most five times."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`
 	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
@@ -217,6 +218,7 @@ type Cause struct {
 	OOM       bool     `json:"oom,omitempty" doc:"The kernel killed the container, or one of its processes, for exceeding its memory."`
 	Log       []string `json:"log,omitempty" doc:"Last log lines of the container."`
 
+	Borrowed    bool `json:"borrowed,omitempty" doc:"Only with oom: the pod had borrowed the reservation of the pod that it replaces."`
 	NodeOOM     bool `json:"node_oom,omitempty" doc:"Only with oom: the container has no memory limit, so its node ran out of memory."`
 	CheckStatus int  `json:"check_status,omitempty" doc:"Status code with which the program answered the HTTP check that it failed."`
 

@@ -74,6 +74,23 @@ type Responses struct {
 	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Empty for the requests that found no ready pod."`
 	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
+	Silence     Silence         `json:"silence,omitzero" doc:"Only for an app: pods of the revision that get requests, and do not answer."`
+}
+
+// Silence describes the pods that do not answer now. Times are rounded up.
+type Silence struct {
+	RefusingSeconds int `json:"refusing_seconds,omitempty" doc:"Longest time for which a pod has refused all connections to a port."`
+	HangingSeconds  int `json:"hanging_seconds,omitempty" doc:"Longest time since the first request to a pod that has open ones, and has never answered."`
+	Hanging         int `json:"hanging,omitempty" doc:"Number of those open requests."`
+}
+
+// Plus returns the silence of the pods of both.
+func (s Silence) Plus(other Silence) Silence {
+	s.RefusingSeconds = max(s.RefusingSeconds, other.RefusingSeconds)
+	s.HangingSeconds = max(s.HangingSeconds, other.HangingSeconds)
+	s.Hanging += other.Hanging
+
+	return s
 }
 
 // ResponseCount has the requests of one second.
@@ -82,8 +99,14 @@ type ResponseCount struct {
 	Requests int `json:"requests" doc:"Number of requests with a result."`
 	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, or without a response."`
 	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
-	Paths    int `json:"paths,omitempty" doc:"Only for a route: a bit for the hash of each path that has failed. All are set if the failure concerns the whole site."`
-	Clients  int `json:"clients,omitempty" doc:"Only for a route: a bit for the hash of each client whose request has failed."`
+
+	Clients       int `json:"clients,omitempty" doc:"A bit for the hash of each client."`
+	FailedClients int `json:"failed_clients,omitempty" doc:"A bit for the hash of each client whose request has failed."`
+	FailedPaths   int `json:"failed_paths,omitempty" doc:"A bit for the hash of the first segment of each path that has failed. All are set if the failure concerns the whole site."`
+
+	Sticky              int `json:"sticky,omitempty" doc:"Only for an app: requests that followed a sticky cookie, which the other fields omit. A client counts with one success and one failure in 10 seconds."`
+	StickyFailed        int `json:"sticky_failed,omitempty" doc:"Those that have failed."`
+	StickyFailedClients int `json:"sticky_failed_clients,omitempty" doc:"A bit for the hash of each of their clients."`
 }
 
 // Plus returns the requests of both. It has the age of c.
@@ -91,8 +114,12 @@ func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Requests += other.Requests
 	c.Failed += other.Failed
 	c.Refused += other.Refused
-	c.Paths |= other.Paths
 	c.Clients |= other.Clients
+	c.FailedClients |= other.FailedClients
+	c.FailedPaths |= other.FailedPaths
+	c.Sticky += other.Sticky
+	c.StickyFailed += other.StickyFailed
+	c.StickyFailedClients |= other.StickyFailedClients
 
 	return c
 }

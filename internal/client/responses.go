@@ -9,27 +9,26 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// ReadResponses returns how the recent requests of apps and routes have ended at all edges, by object. isComplete is
-// false if an edge has not answered.
+// ReadResponses returns how the recent requests of apps and routes have ended at all edges, by object. silent is the
+// number of edges that have not answered.
 func (c *Client) ReadResponses(
 	ctx context.Context, objects []api.Ref,
-) (byObject map[api.Ref][]api.Responses, isComplete bool, err error) {
+) (byObject map[api.Ref][]api.Responses, silent int, err error) {
 	byObject = map[api.Ref][]api.Responses{}
-	isComplete = true
 
 	for chunk := range slices.Chunk(objects, api.MaxResponsesObjects) {
 		answer, err := c.askEdges(ctx, api.ResponsesQuery{Objects: chunk})
 		if err != nil {
-			return nil, false, err
+			return nil, 0, err
 		}
 
-		isComplete = isComplete && len(answer.Unreachable) == 0
+		silent = max(silent, len(answer.Unreachable))
 		for _, item := range answer.Items {
 			byObject[item.Object] = append(byObject[item.Object], item)
 		}
 	}
 
-	return byObject, isComplete, nil
+	return byObject, silent, nil
 }
 
 // ListFailingRoutes returns the routes for which most recent requests have failed at one edge or more.

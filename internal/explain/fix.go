@@ -27,11 +27,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 			lastLogs = logs
 		}
 
-		if c.NodeOOM {
-			return "Set memory to what the program needs, so that a node reserves it, or reduce what it uses." + lastLogs
-		}
-
-		return "Raise memory, and limits.memory if it is set, or reduce what the program uses." + lastLogs
+		return fixOfOOM(c) + lastLogs
 	}
 
 	if fix := fixOfCheckStatus(c.CheckStatus); fix != "" {
@@ -50,8 +46,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonUnhealthy:
 		return "Check that the program answers the health check, and that health has the right port and path." + logs
 	case api.ReasonRequestsFailed:
-		return "Correct the program, its env or its port. If it is meant to answer with errors, like a maintenance " +
-			"page, set update.check_requests = false." + logs
+		return "Correct the program, its env or its port. " + requestCheckFix + logs
 	case api.ReasonIdentityUnavailable:
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
@@ -146,6 +141,26 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	}
 
 	return ""
+}
+
+const requestCheckFix = "If it is meant to answer with errors, like a maintenance page, set update.check_requests = false."
+
+// fixOfOOM returns how to fix a kill for memory.
+func fixOfOOM(c api.Cause) (fix string) {
+	switch {
+	case c.Borrowed: // more memory for the pod would only make a full node fuller
+		fix = "Free memory on the node, reduce what the program uses, or set update = { surge = 0 } to stop old pods first."
+	case c.NodeOOM:
+		fix = "Set memory to what the program needs, so that a node reserves it, or reduce what it uses."
+	default:
+		fix = "Raise memory, and limits.memory if it is set, or reduce what the program uses."
+	}
+
+	if c.Reason == api.ReasonRequestsFailed {
+		fix += " " + requestCheckFix
+	}
+
+	return fix
 }
 
 // fixOfCheckStatus returns how to fix an HTTP check that fails with a status code, or "" if the code gives no hint.

@@ -93,7 +93,7 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 // BlameOOMKills begins a cause with the processes that the kernel has killed for memory in its pod, if there are any.
 func BlameOOMKills(c *api.Cause, p *api.Pod) {
 	killed := listOOMKilled(p)
-	if len(killed) == 0 {
+	if len(killed) == 0 || c.Reason == api.ReasonNotStopping { // an old pod may have lost a worker weeks ago
 		return
 	}
 

@@ -44,7 +44,7 @@ func (f Follower) awaitOutcome(
 }
 
 func (f Follower) confirmServed(ctx context.Context, s RolloutState) RolloutState {
-	if s.Outcome == Done {
+	if s.Outcome == Done && !f.SkipsServed {
 		s.Outcome, s.Err = f.Served(ctx, api.Apps.Info(), &s.App.Meta)
 	}
 

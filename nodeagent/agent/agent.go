@@ -253,6 +253,12 @@ func (a *Agent) Handler() http.Handler { return a.mux }
 // Pods returns the state of the node's pods, by UID.
 func (a *Agent) Pods() map[string]pod.View { return a.pods.Views() }
 
+// PodsChanged returns a channel that is closed when the result of Pods changes.
+func (a *Agent) PodsChanged() <-chan struct{} {
+	_, _, changed := a.pods.View("")
+	return changed
+}
+
 // Lease returns how long the node may still run stateful pods. ok is false if no pod
 // needs the lease.
 func (a *Agent) Lease() (left time.Duration, ok bool) {

@@ -6,7 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
+	"slices"
 	"syscall"
 	"time"
 
@@ -16,69 +16,107 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
-// ReadResponses returns how the recent requests of routes and apps have ended.
+// ReadResponses returns how the recent requests of routes and apps have ended, and which pods do not answer.
 func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
-	return p.responses.Read(query)
+	answer := p.responses.Read(query)
+
+	for _, b := range p.table.Load().backends {
+		if b.outside != "" || !slices.Contains(query.Objects, b.appRef()) {
+			continue
+		}
+
+		for _, pod := range b.pods.List() {
+			if silence := pod.CheckSilence(); silence != (api.Silence{}) {
+				answer.Items = addSilence(
+					answer.Items,
+					api.Responses{Object: b.appRef(), Revision: pod.Revision, Silence: silence},
+				)
+			}
+		}
+	}
+
+	return answer
+}
+
+// addSilence adds the silence of one pod to the item of its revision.
+func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
+	for i, item := range items {
+		if item.Object == pod.Object && item.Revision == pod.Revision {
+			items[i].Silence = item.Silence.Plus(pod.Silence)
+			return items
+		}
+	}
+
+	return slices.Insert(items, 0, pod) // servers accept only the first revisions
 }
 
 // recordAttempt counts the result of an attempt for the revision of its pod, if it says something about that.
 func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.Response, err error) {
-	// Revisions are comparable only by requests whose pod was chosen at random. Otherwise one client could stick to a
-	// new pod, and send it requests that fail everywhere. A retry is one that has failed already.
-	pod := s.sent.pod
-	if pod.ID == s.stickyID || s.sent.retries > 0 || s.sent.backend.outside != "" {
+	if s.sent.retries > 0 || s.sent.backend.outside != "" { // a retry has failed elsewhere, and is no random request
 		return
 	}
 
-	var failure *responses.Failure
+	result := responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSticky: s.sent.pod.ID == s.stickyID}
 
 	switch failed := classify(ctx, err, s.req.body, s.sent.backend); {
-	case failed == nil && resp.StatusCode >= http.StatusInternalServerError:
-		failure = describeFailure(s.req, s.sent, resp.StatusCode, "")
+	case failed == nil && isServerError(resp.StatusCode):
+		result.Failure = describeFailure(s.req, s.sent, resp.StatusCode, "")
 	case failed == nil:
 	case errors.Is(err, syscall.ECONNREFUSED):
-		failure = describeFailure(s.req, s.sent, 0, api.ReasonConnectionRefused)
-	case failed.status < http.StatusInternalServerError, upstream.IsOutOfReach(err):
+		result.Failure = describeFailure(s.req, s.sent, 0, api.ReasonConnectionRefused)
+	case !isServerError(failed.status), upstream.IsOutOfReach(err):
 		return // the fault of the client, or of a node
 	default:
-		failure = describeFailure(s.req, s.sent, 0, api.Reason(failed.reason))
+		result.Failure = describeFailure(s.req, s.sent, 0, api.Reason(failed.reason))
 	}
 
-	s.picker.proxy.responses.Add(s.sent.backend.appRef(), pod.Revision, began, failure)
+	s.picker.proxy.responses.Add(s.sent.backend.appRef(), s.sent.pod.Revision, result)
 }
 
 // recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
 // set.
 func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status int, failed *failure) {
-	ref := api.Routes.Ref(route.namespace, route.name)
+	object := api.Routes.Ref(route.namespace, route.name)
+	result := responses.Request{At: time.Now(), Client: limit.ClientKey(req.client), URL: req.in.RequestURI}
 
 	switch {
 	case failed == errNoReadyPods: // the app has a problem of its own, or no replicas as declared
-		failure := describeFailure(req, sent, 0, api.Reason(failed.reason))
-		p.responses.Add(sent.backend.appRef(), "", time.Now(), failure)
-	case failed != nil && failed != errDraining && failed.status >= http.StatusInternalServerError:
-		failure := describeFailure(req, sent, 0, api.Reason(failed.reason))
+		object = sent.backend.appRef()
+		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
+	case failed != nil && failed != errDraining && isServerError(failed.status):
+		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
 
 		// A client can choose a request that takes too long, or that breaks the connection.
-		failure.IsGeneral = failure.IsGeneral || (failed != errTimeout && failed.reason != errPodFailed.reason)
-		p.responses.Add(ref, "", time.Now(), failure)
-	case failed != nil || sent.backend == nil: // redirects and refusals of the edge say nothing about the site
-	case status >= http.StatusInternalServerError:
-		p.responses.Add(ref, "", time.Now(), describeFailure(req, sent, status, ""))
-	default:
-		p.responses.Add(ref, "", time.Now(), nil)
+		if failed != errTimeout && failed.reason != errPodFailed.reason {
+			result.Failure.IsGeneral = true
+		}
+	case failed != nil || sent.backend == nil:
+		return // redirects and refusals of the edge say nothing about the site
+	case isServerError(status):
+		result.Failure = describeFailure(req, sent, status, "")
 	}
+
+	p.responses.Add(object, "", result)
+}
+
+// isServerError reports whether a status is the fault of the server. Two of the 5xx answer an unknown method or
+// version, which any client can send.
+func isServerError(status int) bool {
+	return status >= http.StatusInternalServerError &&
+		status != http.StatusNotImplemented && status != http.StatusHTTPVersionNotSupported
 }
 
 // describeFailure returns a request that has failed with a status or for a reason. It omits the query, which often
 // contains tokens.
 func describeFailure(req *request, sent delivery, status int, reason api.Reason) *responses.Failure {
-	failure := &responses.Failure{Client: limit.ClientKey(req.client)}
+	failure := &responses.Failure{}
 	failure.Method = req.in.Method
 	failure.Path = req.in.URL.EscapedPath()
 	failure.Status = status
 	failure.Reason = reason
-	failure.IsGeneral = strings.Trim(failure.Path, "/") == ""
+
+	isVisit := req.in.Method == http.MethodGet || req.in.Method == http.MethodHead
+	failure.IsGeneral = isVisit && failure.Path == "/" && req.in.URL.RawQuery == ""
 
 	if sent.backend != nil {
 		failure.App = sent.backend.appName()

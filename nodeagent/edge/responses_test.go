@@ -4,8 +4,10 @@ package edge
 
 import (
 	"math/bits"
+	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -72,7 +74,7 @@ func TestBothRevisionsGetEachPathOfAnAlternatingClient(t *testing.T) {
 	}
 }
 
-func TestStickyClientCountsOnlyOnceForRevision(t *testing.T) {
+func TestStickyRequestsAreCountedApart(t *testing.T) {
 	f := start(t)
 	f.setPaths(`"/": {"sticky": true}`)
 	f.startRevisions()
@@ -81,8 +83,12 @@ func TestStickyClientCountsOnlyOnceForRevision(t *testing.T) {
 	cookie, _, _ := strings.Cut(first.Get("Set-Cookie"), ";")
 	f.count(20, "GET /broken | Cookie: "+cookie, "Pod")
 
-	if sum, _ := f.sumResponses(webApp, first.Get("Pod")); sum.Requests != 1 || sum.Failed != 0 {
-		t.Errorf("got %+v, want only the first request", sum)
+	if sum, _ := f.sumResponses(
+		webApp,
+		first.Get("Pod"),
+	); sum.Requests != 1 || sum.Failed != 0 ||
+		sum.StickyFailed == 0 {
+		t.Errorf("got %+v, want only the first request, and sticky failures", sum)
 	}
 
 	f.expect("GET /broken -> 500 | Set-Cookie:")
@@ -112,6 +118,70 @@ func TestRefusedConnectionCountsForRevisionDespiteRetry(t *testing.T) {
 	}
 }
 
+func (f *fixture) readSilence(revision string) api.Silence {
+	for _, item := range f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{webApp}}).Items {
+		if item.Revision == revision {
+			return item.Silence
+		}
+	}
+
+	return api.Silence{}
+}
+
+func TestRefusingPodIsReportedUntilItListens(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+
+	address := testkit.FreeAddress(t)
+	late := newEndpoint("late", must(net.ResolveTCPAddr("tcp", address)))
+	late.Revision = "new"
+	f.setService("web", late, f.startPod("old", echo))
+	f.count(50, "GET /", "Pod")
+
+	if got := f.readSilence("new"); got.RefusingSeconds == 0 {
+		t.Errorf("got %+v, want a pod that refuses", got)
+	}
+
+	f.startPodOn(must(net.Listen("tcp", address)), "late", echo)
+	testkit.Eventually(t, "the pod listens", func() bool { return f.readSilence("new") == api.Silence{} })
+
+	if got := f.count(50, "GET /", "Pod"); got["late"] == 0 {
+		t.Errorf("requests went to %v, want the pod back before its ejection ends", got)
+	}
+}
+
+func TestOpenRequestsDoNotChooseTheRevision(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+
+	release := make(chan struct{})
+	slow := f.startPod("slow", func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/open" {
+			<-release
+		}
+	})
+	slow.Revision = "old"
+	f.setService("web", slow)
+
+	var open sync.WaitGroup
+	defer open.Wait()
+	defer close(release)
+
+	open.Go(func() { f.send("GET /open") })
+	testkit.Eventually(t, "the request hangs", func() bool { return f.readSilence("old").Hanging == 1 })
+
+	// By pending requests, the slow pod would get a quarter.
+	f.setService("web", slow, f.startPod("other", echo))
+
+	if got := f.count(800, "GET /", "Pod"); got["slow"] < 300 {
+		t.Errorf("requests went to %v, want about half to each", got)
+	}
+
+	if got := f.readSilence("old"); got.Hanging != 0 {
+		t.Errorf("got %+v, want no silence of a pod that has answered", got)
+	}
+}
+
 func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 	f := start(t)
 	f.setService("cart")
@@ -132,7 +202,7 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 		return sum.Requests >= 3 && podless.Failed == 1
 	})
 
-	if sum.Requests != 3 || sum.Failed != 2 || bits.OnesCount(uint(sum.Paths)) != 1 {
+	if sum.Requests != 3 || sum.Failed != 2 || bits.OnesCount(uint(sum.FailedPaths)) != 1 {
 		t.Errorf("got %+v, want 3 requests with 2 failures of one path", sum)
 	}
 

@@ -68,7 +68,7 @@ func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCo
 	maps.Copy(h, resp.Header)
 
 	// A client that sticks to a failing pod would stay there, and its failures would not count against a rollout.
-	if w.match.rule.cookie != "" && resp.StatusCode < http.StatusInternalServerError {
+	if w.match.rule.cookie != "" && !isServerError(resp.StatusCode) {
 		w.match.rule.setStickyCookie(w.out, w.req, pod.ID)
 	}
 

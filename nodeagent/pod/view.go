@@ -11,6 +11,7 @@ import (
 type View struct {
 	Ref        api.Ref
 	UID        string
+	Lender     string // UID of the pod whose reservation it has borrowed; that may be gone
 	App        string // empty for the pod of a job
 	IP         string
 	Phase      api.Phase

@@ -292,6 +292,7 @@ func (w *worker) updateView() {
 	v := View{
 		Ref:        w.pod.Ref(),
 		UID:        w.pod.Meta.UID,
+		Lender:     w.pod.Spec.Lender,
 		App:        w.pod.Spec.App,
 		IP:         w.record.Status.IP,
 		Phase:      w.record.Status.Phase,

@@ -13,6 +13,11 @@ import (
 // mayBorrow reports whether a new pod of a revision has to run beside the pods of other revisions, even if no node
 // has room for it.
 func (p *planner) mayBorrow(rev revision) bool {
+	// A pod of the last healthy revision replaces no canary, and would be killed before it.
+	if rev.name != p.target.name || p.rollout.Phase != api.RolloutInProgress {
+		return false
+	}
+
 	if p.countCanary() == 0 && (p.update.Surge.IsNone() || p.Status.Ready > p.minAvailable) {
 		return false
 	}
@@ -63,8 +68,7 @@ func sortLendersFirst(pods, borrowers []*api.Pod) []*api.Pod {
 	return append(lenders, others...)
 }
 
-// mentionLoan returns the cause with a second way out, if its pod was killed for memory while it borrowed. More memory
-// for the pod would then only make it worse.
+// mentionLoan returns the cause with the lender, if its pod was killed for memory while it borrowed.
 func mentionLoan(c *api.Cause, pods []*api.Pod) *api.Cause {
 	i := slices.IndexFunc(pods, func(pod *api.Pod) bool { return pod.Meta.Name == c.Pod })
 	if !c.OOM || i < 0 || pods[i].Spec.Lender == "" {
@@ -77,8 +81,8 @@ func mentionLoan(c *api.Cause, pods []*api.Pod) *api.Cause {
 	}
 
 	withLoan := *c
-	withLoan.Message += "; its node may have run out of memory, because the pod borrowed the reservation of " +
-		pods[j].Meta.Name + ": free memory there, or set update = { surge = 0 } to stop old pods first"
+	withLoan.Borrowed = true
+	withLoan.Message += "; the pod had borrowed the reservation of " + pods[j].Meta.Name + ", so it is killed first if its node runs out of memory"
 
 	return &withLoan
 }

@@ -147,7 +147,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
 	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
-	state.Requests = c.requests.findVerdict(app)
+	state.Requests = c.requests.findVerdict(snap, app)
 	c.demand.observe(snap, app, &state)
 
 	var nextScale time.Duration

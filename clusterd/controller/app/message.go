@@ -82,9 +82,11 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		message = ro.Reason + ": " + message
 	}
 
-	if p.awaitsRequests {
-		return api.ReasonRollingOut, fmt.Sprintf("%s; the new pods fail more requests than the others, "+
-			"so it waits for more until %s", message, ro.SuspectSince.Add(maxRequestsWait).UTC().Format(time.RFC3339))
+	switch {
+	case p.awaitsRequests && p.state.Requests.IsPending:
+		return api.ReasonRollingOut, message + "; waits for the edges to report its requests"
+	case p.awaitsRequests:
+		return api.ReasonRollingOut, message + "; waits for more requests, because the new pods have failed or not answered some"
 	}
 
 	if end := ro.CrashedAt.Add(p.initialGrace); p.initialGrace > 0 && p.now.Before(end) {

@@ -1,11 +1,14 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,11 +31,15 @@ const (
 	intervalPerNode  = 2 * time.Millisecond
 	heldInterval     = 2 * time.Second
 
-	// maxRequestsWait is how long a suspicious rollout waits for a conclusive verdict.
+	// maxRequestsWait is how long a suspicious rollout waits for a conclusive verdict. Each wait renews the deadline,
+	// so an error rate that comes and goes may cause only maxSuspicions of them.
 	maxRequestsWait = time.Minute
-	// listenGrace is how long a pod without a health check may refuse connections. It ends before maxRequestsWait,
-	// or the old pods would stop for pods that never listen.
-	listenGrace = 50 * time.Second
+	maxSuspicions   = 5
+	// A pod may refuse connections for listenGrace if it has no health check, and else for checkedListenGrace.
+	// The wait outlasts that by listenMargin, or the old pods would stop for pods that never listen.
+	listenGrace        = maxRequestsWait - listenMargin
+	checkedListenGrace = 20 * time.Second
+	listenMargin       = 10 * time.Second
 	// logTimeout is how long a rollback waits for the log lines of its cause.
 	logTimeout = time.Second
 )
@@ -54,7 +61,7 @@ type requestMonitor struct {
 	changed wait.Signal
 
 	askedAt  time.Time
-	verdicts atomic.Pointer[map[api.Ref]workload.RequestVerdict] // only those that are not verdict.NoWorse
+	verdicts atomic.Pointer[map[api.Ref]workload.RequestVerdict]
 }
 
 // newLoop returns the loop that asks the edges while an app behind a route rolls out.
@@ -85,13 +92,17 @@ func (m *requestMonitor) source() reconcile.Source {
 }
 
 // findVerdict returns the last verdict about the current rollout of an app.
-func (m *requestMonitor) findVerdict(app *api.App) workload.RequestVerdict {
-	v := api.Deref(m.verdicts.Load())[app.Ref()]
-	if v.AppUID != app.Meta.UID || v.Rollout != app.Status.Rollout.Number {
+func (m *requestMonitor) findVerdict(snap *reconcile.Snapshot, app *api.App) workload.RequestVerdict {
+	if !isJudged(app) || !isRouted(snap, app) {
 		return workload.RequestVerdict{}
 	}
 
-	return v
+	number := app.Status.Rollout.Number
+	if v := api.Deref(m.verdicts.Load())[app.Ref()]; v.AppUID == app.Meta.UID && v.Rollout == number {
+		return v
+	}
+
+	return workload.RequestVerdict{AppUID: app.Meta.UID, Rollout: number, IsPending: true}
 }
 
 func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
@@ -110,7 +121,7 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 
 	m.askedAt = time.Now()
 
-	responses, isComplete, err := r.Client.ReadResponses(ctx, reconcile.ListRefs(api.Apps, apps...))
+	responses, silent, err := r.Client.ReadResponses(ctx, reconcile.ListRefs(api.Apps, apps...))
 	if err != nil {
 		return 0, err
 	}
@@ -118,32 +129,25 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 	verdicts := map[api.Ref]workload.RequestVerdict{}
 	hasChanged := false
 
+	var logReads sync.WaitGroup
+
 	for _, app := range apps {
-		pods := reconcile.By(snap, api.Pods, "app", app.Meta.Namespace, app.Meta.Name)
-		comparison := verdict.Compare(summarizeRollout(app, pods, api.Now()), responses[app.Ref()])
+		last := m.findVerdict(snap, app)
+		next := judgeRollout(snap, app, responses[app.Ref()])
+		next.Silent = silent
 
-		// The edge that is silent now may be the one that has seen the errors.
-		v := m.findVerdict(app)
-		isFinal := v.Level == verdict.Worse
-		if comparison.Level > v.Level || (comparison.Level < v.Level && isComplete && !isFinal) {
-			v = workload.RequestVerdict{
-				AppUID:  app.Meta.UID,
-				Rollout: app.Status.Rollout.Number,
-				Level:   comparison.Level,
-			}
-			hasChanged = true
+		// An edge that has just fallen silent may be the one that has seen the errors.
+		if last.Level == verdict.Worse || (silent > last.Silent && next.Level <= last.Level) {
+			next = last
+		} else if next.Level == verdict.Worse {
+			logReads.Go(func() { next.Cause.Log = readLogTail(ctx, r, app.Meta.Namespace, next.Cause.Pod) })
 		}
 
-		if v.Level == verdict.Worse && !isFinal {
-			v.Cause = describeComparison(comparison, pods)
-			v.Cause.Log = readLogTail(ctx, r, app.Meta.Namespace, v.Cause.Pod)
-		}
-
-		if v.Level != verdict.NoWorse {
-			verdicts[app.Ref()] = v
-		}
+		verdicts[app.Ref()] = next
+		hasChanged = hasChanged || next != last
 	}
 
+	logReads.Wait()
 	m.verdicts.Store(&verdicts)
 
 	if hasChanged {
@@ -151,6 +155,29 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 	}
 
 	return interval, nil
+}
+
+// judgeRollout returns the verdict about the rollout of an app.
+func judgeRollout(snap *reconcile.Snapshot, app *api.App, responses []api.Responses) workload.RequestVerdict {
+	pods := reconcile.By(snap, api.Pods, "app", app.Meta.Namespace, app.Meta.Name)
+	ro := summarizeRollout(app, pods, api.Now())
+	comparison := verdict.Compare(ro, responses)
+
+	v := workload.RequestVerdict{
+		AppUID:  app.Meta.UID,
+		Rollout: app.Status.Rollout.Number,
+		Level:   comparison.Level,
+	}
+
+	if comparison.Basis == verdict.Refusing {
+		v.Wait = time.Duration(ro.MaxRefusingSeconds)*time.Second + listenMargin
+	}
+
+	if v.Level == verdict.Worse {
+		v.Cause = describeComparison(comparison, ro, pods)
+	}
+
+	return v
 }
 
 // chooseInterval returns the time between two questions to the edges.
@@ -171,38 +198,94 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 	ageOf := func(t time.Time) int { return int(now.Unix() - t.Unix()) }
 
 	update := api.Deref(app.Effective.Update)
+	health := app.Effective.Health
+	st := &app.Status
+	healthy := st.LastHealthy()
+	changed := cmp.Or(st.RolloutOfNumber(healthy.Number+1), &st.Rollout)
+
 	ro := verdict.Rollout{
-		Revision:    app.Status.Rollout.Revision,
-		StartAge:    ageOf(app.Status.Rollout.StartedAt) + 1, // a pod may be ready within that second
-		HealthyAge:  ageOf(app.Status.LastHealthy().EndedAt),
-		StopsFirst:  update.Surge.IsNone() || update.Strategy == api.StrategyRecreate,
-		IsUnchecked: app.Effective.Health == nil,
+		Revision:    st.Rollout.Revision,
+		StartAge:    ageOf(st.Rollout.StartedAt) + 1, // a pod may be ready within that second
+		Healthy:     healthy.Revision,
+		HealthyAge:  ageOf(healthy.EndedAt),
+		ChangedAge:  ageOf(changed.StartedAt),
+		HasOthers:   len(workload.Ready(newPodSets(pods, st.Rollout.Revision).outdated)) > 0,
+		StopsFirst:  update.Surge.IsNone() || update.Strategy == api.StrategyRecreate || api.MinAvailable(app) == 0,
+		IsUnchecked: health.Readiness() == nil && api.Deref(health).Start == nil,
+		IsRetry:     isRetry(st),
 	}
 
-	sets := newPodSets(pods, ro.Revision)
-	ro.HasOthers = len(workload.Ready(sets.outdated)) > 0
-	ro.MayBeStarting = ro.IsUnchecked && !slices.ContainsFunc(workload.Ready(sets.current), func(pod *api.Pod) bool {
-		return now.Sub(pod.Status.ReadyAt) >= listenGrace
-	})
+	grace := checkedListenGrace
+
+	switch {
+	case ro.IsUnchecked && ro.HasOthers:
+		grace = listenGrace
+	case ro.IsUnchecked: // a rollback would double the outage of a program that is only slow to start
+		grace = max(listenGrace, update.Deadline.D())
+	}
+
+	ro.MaxRefusingSeconds = int(grace.Seconds())
 
 	return ro
 }
 
+// isRetry reports whether the rollout only restarts pods that have failed their requests, and were not rolled back.
+// terraform apply does that for a paused rollout.
+func isRetry(st *api.AppStatus) bool {
+	last := &st.History[0] // a judged app has a complete rollout there at least
+
+	return last.Phase == api.RolloutPaused && api.Deref(last.Cause).Reason == api.ReasonRequestsFailed &&
+		last.Generation == st.Rollout.Generation && maps.Equal(last.Contents, st.Rollout.Contents)
+}
+
 // describeComparison returns the cause of a rollout whose revision is worse. pods are those of its app.
-func describeComparison(c verdict.Comparison, pods []*api.Pod) *api.Cause {
-	others := "the others"
-	if c.IsWithPast {
-		others = "the previous ones in their last minutes"
+func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Pod) *api.Cause {
+	const byErrors = "%d of %d requests to the new pods failed (%s), and %d of %d to %s"
+
+	cause := &api.Cause{Reason: api.ReasonRequestsFailed}
+
+	switch c.Basis {
+	case verdict.Concurrent:
+		cause.Message = fmt.Sprintf(
+			byErrors,
+			c.New.Failed,
+			c.New.Requests,
+			c.Example,
+			c.Others.Failed,
+			c.Others.Requests,
+			"the others",
+		)
+	case verdict.Past:
+		cause.Message = fmt.Sprintf(
+			byErrors,
+			c.New.Failed,
+			c.New.Requests,
+			c.Example,
+			c.Others.Failed,
+			c.Others.Requests,
+			"the previous ones in their last minutes",
+		)
+	case verdict.Retry:
+		cause.Message = fmt.Sprintf("%d of %d requests to the restarted pods failed again (%s)",
+			c.New.Failed, c.New.Requests, c.Example)
+	case verdict.Hanging:
+		cause.Message = fmt.Sprintf("the new pods have answered no request for %d seconds and have %d open ones, "+
+			"while the others answer", c.Silence.HangingSeconds-1, c.Silence.Hanging)
+	case verdict.Refusing:
+		cause.Message = fmt.Sprintf(
+			"a new pod has refused the connections of a route for %d seconds",
+			ro.MaxRefusingSeconds,
+		)
+		if ro.IsUnchecked {
+			cause.Message += "; if it needs more time to start, declare a health check"
+		}
 	}
 
-	cause := &api.Cause{
-		Reason: api.ReasonRequestsFailed,
-		Message: fmt.Sprintf("%d of %d requests to the new pods failed (%s), and %d of %d to %s",
-			c.New.Failed, c.New.Requests, c.Example, c.Others.Failed, c.Others.Requests, others),
+	// The name comes from an edge, and must not lead to the log of another app. Requests that hang name no pod.
+	isExample := func(pod *api.Pod) bool {
+		return pod.Meta.Name == c.Example.Pod || (c.Basis == verdict.Hanging && pod.Spec.Revision == ro.Revision)
 	}
-
-	// The name comes from an edge, and must not lead to the log of another app.
-	if i := slices.IndexFunc(pods, func(pod *api.Pod) bool { return pod.Meta.Name == c.Example.Pod }); i >= 0 {
+	if i := slices.IndexFunc(pods, isExample); i >= 0 {
 		cause.Pod = pods[i].Meta.Name
 		cause.Node = pods[i].Spec.Node
 		explain.BlameOOMKills(cause, pods[i])
@@ -249,29 +332,37 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		v = workload.RequestVerdict{}
 	}
 
-	if v.Level == verdict.Worse {
+	// A new leader has no verdict yet. The new pods may have failed all requests while there was none.
+	catchUp := p.state.CatchUpLeft(ro.StartedAt)
+	isSuspicious := v.Level == verdict.Suspicious || (v.IsPending && !ro.SuspectSince.IsZero())
+
+	switch {
+	case v.Level == verdict.Worse:
 		return v.Cause, false
-	}
-
-	if v.Level == verdict.Suspicious && ro.SuspectSince.IsZero() {
+	case v.IsPending && catchUp > 0:
+		p.requeue(catchUp)
+		return nil, true
+	case isSuspicious && ro.SuspectSince.IsZero() && v.Wait > 0:
 		ro.SuspectSince = p.now
-	}
-
-	if ro.SuspectSince.IsZero() {
+	case isSuspicious && ro.SuspectSince.IsZero() && ro.Suspicions < maxSuspicions:
+		ro.SuspectSince = p.now
+		ro.Suspicions++
+	case ro.SuspectSince.IsZero():
 		return nil, false
 	}
 
-	end := ro.SuspectSince.Add(maxRequestsWait)
-	if v.Level == verdict.Suspicious && p.now.Before(end) {
-		p.requeue(end.Sub(p.now))
-		return nil, true
-	}
+	end := ro.SuspectSince.Add(max(v.Wait, maxRequestsWait))
 
 	// The wait does not count against the deadline.
-	ro.ProgressAt = selectLatest(ro.ProgressAt, slices.MinFunc([]time.Time{end, p.now}, time.Time.Compare))
-
-	if v.Level == verdict.NoWorse {
+	switch {
+	case !isSuspicious:
 		ro.SuspectSince = time.Time{}
+		ro.ProgressAt = p.now
+	case p.now.Before(end):
+		p.requeue(end.Sub(p.now))
+		return nil, true
+	default:
+		ro.ProgressAt = selectLatest(ro.ProgressAt, end)
 	}
 
 	return nil, false

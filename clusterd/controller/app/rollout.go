@@ -232,6 +232,7 @@ func (p *planner) completeRollout() {
 	ro.Phase = api.RolloutComplete
 	ro.Upgraded = nil
 	ro.SuspectSince = time.Time{}
+	ro.Suspicions = 0
 	ro.EndedAt = p.now
 	ro.HeldSince = time.Time{}
 	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",

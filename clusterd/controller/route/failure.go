@@ -66,14 +66,14 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 		}
 	}
 
-	responses, isComplete, err := r.Client.ReadResponses(ctx, listRefs(routes))
+	responses, _, err := r.Client.ReadResponses(ctx, listRefs(routes))
 	if err != nil {
 		return err
 	}
 
 	for _, route := range routes {
 		next := *route
-		next.Status.Failure = computeFailure(route, responses[route.Ref()], isComplete, api.Now())
+		next.Status.Failure = computeFailure(route, responses[route.Ref()], api.Now())
 
 		if isFailing(&next) == isFailing(route) {
 			continue
@@ -95,17 +95,23 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	return nil
 }
 
-// computeFailure returns the part failure of a route's status. isComplete is false if an edge has not answered.
-func computeFailure(route *api.Route, items []api.Responses, isComplete bool, now time.Time) api.RouteFailure {
+// computeFailure returns the part failure of a route's status.
+func computeFailure(route *api.Route, items []api.Responses, now time.Time) api.RouteFailure {
 	var responses api.Responses
 	if i := slices.IndexFunc(items, func(item api.Responses) bool { return item.Revision == "" }); i >= 0 {
 		responses = items[i]
 	}
 
-	fails, sum := verdict.JudgeRoute(responses.Seconds, isFailing(route))
+	// An earlier route may have had this name.
+	age := int(now.Sub(route.Meta.CreatedAt).Seconds())
+	seconds := slices.DeleteFunc(slices.Clone(responses.Seconds), func(s api.ResponseCount) bool { return s.Age > age })
+
+	fails, sum := verdict.JudgeRoute(seconds, isFailing(route))
 
 	switch {
-	case fails == isFailing(route), sum.Requests == 0 && !isComplete: // silence is no repair
+	case route.Status.Reason == api.ReasonNoReplicas: // as declared
+		return api.RouteFailure{}
+	case fails == isFailing(route), sum.Requests == 0: // a site without visitors, or a silent edge, shows no repair
 		return route.Status.Failure
 	case !fails:
 		return api.RouteFailure{}

@@ -48,7 +48,7 @@ func TestGoodReleases(t *testing.T) {
 	sent, failed := stop()
 	t.Logf("%d of %d requests failed", failed, sent)
 
-	if failed < sent/100 {
-		t.Error("want more failures than 1 %, because of the outages")
+	if failed < 2*sent/100 {
+		t.Error("want more failures than 2 %, or the outages have missed the rollouts")
 	}
 }

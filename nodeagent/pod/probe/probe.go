@@ -158,11 +158,6 @@ func checkHTTP(ctx context.Context, t Target) error {
 			return err
 		}
 
-		// The default Host is the address of the pod, which frameworks refuse with these codes.
-		if resp.StatusCode == http.StatusBadRequest || resp.StatusCode == http.StatusForbidden {
-			note += " (the program may require a Host in health.headers)"
-		}
-
 		if resp.StatusCode < 200 || resp.StatusCode > 399 {
 			return &StatusError{Code: resp.StatusCode, Note: note}
 		}

@@ -56,7 +56,7 @@ func TestDialer(t *testing.T) {
 			Target{Port: open, HTTP: "/raw?line=HTTP/1.1+500+pw"},
 			"/raw?«line=HTTP/1.1+500+pw»: answered 500 Internal Server Error",
 		},
-		"unknown host":       {Target{Port: open, HTTP: "/raw?line=HTTP/1.1+400+No"}, "a Host in health.headers"},
+		"unknown host":       {Target{Port: open, HTTP: "/raw?line=HTTP/1.1+400+No"}, "answered 400 Bad Request"},
 		"malformed response": {Target{Port: open, HTTP: "/raw?line=pw"}, `"pw"»`},
 	} {
 		t.Run(name, func(t *testing.T) { checkProbe(t, test.target, test.want) })

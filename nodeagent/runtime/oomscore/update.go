@@ -49,6 +49,10 @@ func update(pod string, pid int, m Memory, total int64) error {
 		return err
 	}
 
+	if m.IsLent {
+		m.Reserved = max(m.Reserved, used)
+	}
+
 	if used > m.Reserved {
 		m.Others = max(0, used-findLargestRSS(group.ListPIDs()))
 	}

@@ -96,7 +96,7 @@ func Await(
 // may be the repair. That cause comes first only if the route is healthy otherwise.
 func omitFailedRequests(x *api.Explanation) {
 	isOfRequests := func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed }
-	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.Summary == x.Causes[0].Message {
+	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.State == api.StateFailing {
 		x.State = api.StateHealthy
 	}
 

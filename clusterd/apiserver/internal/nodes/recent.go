@@ -93,6 +93,7 @@ type responseSums struct {
 type responseSum struct {
 	byAge       [api.ResponseSeconds]api.ResponseCount
 	lastFailure api.FailedRequest
+	silence     api.Silence
 }
 
 // add adds the report of one node. It ignores what was not asked for.
@@ -126,9 +127,12 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 			if count.Age < api.ResponseSeconds {
 				count.Failed = min(count.Failed, count.Requests)
 				count.Refused = min(count.Refused, count.Failed)
+				count.StickyFailed = min(count.StickyFailed, count.Sticky)
 				sum.byAge[count.Age] = count.Plus(sum.byAge[count.Age])
 			}
 		}
+
+		sum.silence = sum.silence.Plus(item.Silence)
 
 		isNewer := sum.lastFailure.Method == "" || item.LastFailure.Age < sum.lastFailure.Age
 		if item.LastFailure.Method != "" && isNewer {
@@ -152,6 +156,7 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 				Revision:    revision,
 				Seconds:     slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond),
 				LastFailure: sum.lastFailure,
+				Silence:     sum.silence,
 			})
 		}
 	}
@@ -159,4 +164,4 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 	return answer
 }
 
-func isIdleSecond(c api.ResponseCount) bool { return c.Requests == 0 }
+func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Sticky == 0 }

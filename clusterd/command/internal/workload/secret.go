@@ -117,6 +117,9 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 	}
 
 	var failures []error
+
+	follower := newFollower(c.Env, cl)
+
 	for _, app := range apps {
 		switch {
 		case app.Effective.NamedVersion(of) != "":
@@ -126,8 +129,8 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 				app.Ref(),
 			)
 		case len(app.Effective.FollowedUses(of)) > 0 && !app.Meta.IsDeleting():
-			follower := &appCommand{Env: c.Env, client: cl, app: app, result: c.Out}
-			failures = append(failures, follower.followVersion(ctx, written))
+			command := &appCommand{Env: c.Env, client: cl, app: app, result: c.Out}
+			failures = append(failures, command.followVersion(ctx, &follower, written))
 		}
 	}
 
@@ -135,7 +138,7 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 }
 
 // followVersion follows the app's rollout of a written secret.
-func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) error {
+func (a *appCommand) followVersion(ctx context.Context, follower *follow.Follower, written *api.Secret) error {
 	of := "secret/" + written.Meta.Name
 
 	a.SetWaiting(cli.LeadingServer + " to publish " + written.Ref().String())
@@ -156,7 +159,10 @@ func (a *appCommand) followVersion(ctx context.Context, written *api.Secret) err
 		}
 	}
 
-	end := follow.Version(ctx, newFollower(a.Env, a.client), api.Secrets, written, a.app, a.newProgressPrinter())
+	end := follow.Version(ctx, *follower, api.Secrets, written, a.app, a.newProgressPrinter())
+	if end.Outcome == follow.NeedsAttention {
+		follower.SkipsServed = true
+	}
 
 	switch end.Outcome {
 	case follow.Deleted, follow.Unused:

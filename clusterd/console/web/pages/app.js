@@ -126,7 +126,7 @@ function describe(app, why) {
   const { updated, ready, desired } = app.status
   const are = n => (n === 1 ? 'is' : 'are')
 
-  if (r.held_since) return ['The canary is healthy and waits to be promoted.']
+  if (r.held_since) return ['The canary is healthy, and not promoted yet.']
   if (r.phase === 'in_progress') return [`Rolling out: ${updated} of ${plural(desired, 'pod')} ${are(updated)} new.`]
 
   if (why?.state === 'healthy' && app.status.reason === 'sleeping') {

@@ -5,6 +5,7 @@ package verdict
 
 import (
 	"math"
+	"math/bits"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -36,6 +37,15 @@ const (
 	minOverlap = 20
 	// minRecent is the fewest last requests of other revisions that can show the start of an outage.
 	minRecent = 3
+	// minStickyClients is how many sticky clients must have failures until their requests count.
+	minStickyClients = 5
+
+	// maxHangSeconds is how long a revision may answer nothing while the others do.
+	maxHangSeconds = 30
+	// proofSeconds is how long a pod that was slow to listen gets to answer minOverlap requests.
+	proofSeconds = 5
+	// recentSeconds is the number of last seconds that show how the other revisions do now.
+	recentSeconds = 10
 )
 
 // Rollout is what the verdict needs to know about one. Ages are in seconds, like api.ResponseCount.Age.
@@ -43,69 +53,158 @@ type Rollout struct {
 	Revision string
 	// StartAge is the age of its start. Earlier requests to its revision belong to an earlier attempt.
 	StartAge int
-	// HealthyAge is the age of the end of the last complete rollout. Earlier failures may be those of a bad release.
-	HealthyAge int
+
+	// Healthy is the revision of the last complete rollout. It was the declared one from HealthyAge until ChangedAge.
+	Healthy                string
+	HealthyAge, ChangedAge int
+
 	// HasOthers is true while a pod of another revision is ready.
 	HasOthers bool
 	// StopsFirst is true if old pods stop before their replacements start.
 	StopsFirst bool
-	// IsUnchecked is true without a health check. Pods then get requests before they listen, so refused connections
-	// count only if no response has followed.
+	// IsUnchecked is true without a health check. Pods then get requests before they listen, so only
+	// MaxRefusingSeconds limits their refused connections.
 	IsUnchecked bool
-	// MayBeStarting is true while such refusals are not conclusive yet.
-	MayBeStarting bool
+	// IsRetry is true if the other pods run the same version, which has failed this verdict.
+	IsRetry bool
+	// MaxRefusingSeconds is how long a pod may refuse all connections to a port.
+	MaxRefusingSeconds int
 }
 
-// Comparison is the verdict about a rollout, with the requests on which it rests.
+// Basis is what a verdict rests on.
+type Basis int
+
+const (
+	Concurrent Basis = iota // requests to all revisions in the same seconds
+	Past                    // earlier requests to the last healthy revision
+	Refusing                // a pod that refuses connections
+	Hanging                 // pods that have answered no request
+	Retry                   // its own error rate, since the others are known to be broken
+)
+
+// Comparison is the verdict about a rollout, with its evidence.
 type Comparison struct {
 	Level       Level
+	Basis       Basis
 	New, Others api.ResponseCount
-	IsWithPast  bool              // Others has requests from before the new pods got theirs
 	Example     api.FailedRequest // of the new revision
+	Silence     api.Silence       // of the new revision
 }
 
 // Compare returns whether the revision of a rollout fails more requests than the others. items are those of its app.
 func Compare(ro Rollout, items []api.Responses) Comparison {
-	var own, others timeline
-	var example api.FailedRequest
+	var own, others, past timeline
+	var ownItem api.Responses
 
 	for _, item := range items {
 		switch item.Revision {
 		case ro.Revision:
 			own.add(item.Seconds, 0, ro.StartAge)
-			example = item.LastFailure
-		case "": // without a ready pod. Later ones are the gap that the rollout itself has made
-			others.add(item.Seconds, ro.StartAge+1, ro.HealthyAge)
+			ownItem = item
+		case "": // without a ready pod. Earlier and later ones are the gaps of rollouts, not an outage
+			past.add(item.Seconds, ro.ChangedAge+1, ro.HealthyAge)
+		case ro.Healthy:
+			past.add(item.Seconds, 0, len(past))
+			fallthrough
 		default:
-			others.add(item.Seconds, 0, max(ro.HealthyAge, ro.StartAge))
+			others.add(item.Seconds, 0, len(others))
 		}
 	}
 
+	c := judgeSilence(ro, ownItem.Silence, &own, &others)
+
 	if ro.IsUnchecked {
-		own.forgiveRefusals()
+		own.omitRefusals()
+		others.omitRefusals()
+		past.omitRefusals()
 	}
 
-	c := compareConcurrent(&own, &others)
+	// One client could stick to a new pod, and send it requests that would fail everywhere.
+	if countBits(own.sum(len(own)).StickyFailedClients) >= minStickyClients {
+		own.includeSticky()
+		others.includeSticky()
+	}
+
+	past.includeSticky()
+
+	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
+		c = byErrors
+	}
+
+	c.Example = ownItem.LastFailure
+	c.Silence = ownItem.Silence
+
+	return c
+}
+
+// judgeSilence returns the verdict about new pods that do not answer, or have only just begun to.
+func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Comparison {
+	all, recent := own.sum(len(own)), others.sum(recentSeconds)
+	answers := all.Requests + all.Sticky - all.Refused
+
+	// A port on which no version listens is no fault of this one.
+	newest := max(0, slices.IndexFunc(others[:], hasRequests))
+	isNewRefusal := silence.RefusingSeconds > 0 && others.sum(newest+recentSeconds).Refused == 0
+
+	// If a dependency hangs, the others answer nothing either.
+	hangsAlone := silence.Hanging > 0 && answers == 0 && recent.Requests-recent.Failed >= minFailed
+
+	c := Comparison{New: all, Others: recent}
+
+	switch {
+	case isNewRefusal && silence.RefusingSeconds > ro.MaxRefusingSeconds:
+		c.Level, c.Basis = Worse, Refusing
+	case hangsAlone && silence.HangingSeconds > maxHangSeconds && silence.Hanging >= minFailed:
+		c.Level, c.Basis = Worse, Hanging
+	case isNewRefusal:
+		c.Level, c.Basis = Suspicious, Refusing
+	case hangsAlone:
+		c.Level, c.Basis = Suspicious, Hanging
+	case own.sum(proofSeconds).Refused > 0 && answers < minOverlap && recent.Refused == 0:
+		c.Level, c.Basis = Suspicious, Refusing // its start has used up healthy_for
+	}
+
+	return c
+}
+
+// compareErrors returns the verdict about the error rate of the new revision.
+func compareErrors(ro Rollout, own, others, past *timeline) Comparison {
+	if ro.IsRetry {
+		return judgeRetry(own.sum(len(own)))
+	}
+
+	c := compareConcurrent(own, others)
 
 	// The past cannot tell a worse revision from an outage that has just begun. So it decides only where the revisions
 	// do not serve together. Elsewhere, the next requests to the others will show which it is.
 	isPastUseful := ro.HasOthers || ro.StopsFirst
-	if c.Level != Worse && c.New.Requests < minOverlap && isPastUseful {
-		past := compareWithPast(&own, &others)
-		if ro.HasOthers {
-			past.Level = min(past.Level, Suspicious)
-		}
-
-		if past.Level > c.Level {
-			c = past
-		}
+	if c.Level == Worse || c.New.Requests >= minOverlap || !isPastUseful {
+		return c
 	}
 
-	if ro.MayBeStarting && c.New.Refused > 0 {
-		c.Level = min(c.Level, Suspicious)
+	withPast := compareWithPast(own, past)
+	if ro.HasOthers {
+		withPast.Level = min(withPast.Level, Suspicious)
 	}
 
-	c.Example = example
+	if withPast.Level > c.Level {
+		return withPast
+	}
+
+	return c
+}
+
+// judgeRetry returns the verdict about a version that has failed before. Compared with itself, it would always pass.
+func judgeRetry(own api.ResponseCount) Comparison {
+	c := Comparison{Basis: Retry, New: own}
+
+	switch {
+	case errorRate(own) < 2*minExcess:
+	case own.Failed >= minFailed:
+		c.Level = Worse
+	default:
+		c.Level = Suspicious
+	}
 
 	return c
 }
@@ -122,27 +221,45 @@ func (t *timeline) add(seconds []api.ResponseCount, minAge, maxAge int) {
 	}
 }
 
-// forgiveRefusals removes the refused connections that a pod has followed with a response.
-func (t *timeline) forgiveRefusals() {
-	hasAnswered := false
+// sum returns the requests of the last seconds.
+func (t *timeline) sum(seconds int) (sum api.ResponseCount) {
+	for _, s := range t[:min(seconds, len(t))] {
+		sum = sum.Plus(s)
+	}
+
+	return sum
+}
+
+func (t *timeline) omitRefusals() {
 	for age, s := range t {
-		hasAnswered = hasAnswered || s.Requests > s.Refused
-		if hasAnswered {
-			t[age] = api.ResponseCount{Requests: s.Requests - s.Refused, Failed: s.Failed - s.Refused}
-		}
+		t[age].Requests -= s.Refused
+		t[age].Failed -= s.Refused
+		t[age].Refused = 0
 	}
 }
+
+func (t *timeline) includeSticky() {
+	for age, s := range t {
+		t[age].Requests += s.Sticky
+		t[age].Failed += s.StickyFailed
+		t[age].FailedClients |= s.StickyFailedClients
+	}
+}
+
+func hasRequests(c api.ResponseCount) bool { return c.Requests > 0 }
+
+func countBits(set int) int { return bits.OnesCount(uint(set)) }
 
 // compareConcurrent compares the requests of the same periods. Sums over the whole rollout would blame the new
 // revision for an outage that begins when it has most of the pods (Simpson's paradox).
 func compareConcurrent(own, others *timeline) (c Comparison) {
-	newest := slices.IndexFunc(others[:], func(s api.ResponseCount) bool { return s.Requests > 0 })
+	newest := slices.IndexFunc(others[:], hasRequests)
 	if newest < 0 {
 		return c
 	}
 
 	var (
-		test           ratioTest
+		periods        [][2]api.ResponseCount
 		excess         float64 // failures beyond those at the rate of the others
 		mine, baseline api.ResponseCount
 	)
@@ -156,7 +273,7 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		}
 
 		if mine.Requests > 0 {
-			test.add(mine, baseline, maxPeriodRatio)
+			periods = append(periods, [2]api.ResponseCount{mine, baseline})
 			excess += float64(mine.Failed) - float64(mine.Requests)*errorRate(baseline)
 			c.New = c.New.Plus(mine)
 			c.Others = c.Others.Plus(baseline)
@@ -166,16 +283,23 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		baseline = api.ResponseCount{}
 	}
 
-	if excess >= minExcess*float64(c.New.Requests) {
-		c.Level = test.decide(c.New.Failed)
+	if excess < minExcess*float64(c.New.Requests) {
+		return c
 	}
+
+	var test ratioTest
+	for _, period := range periods {
+		test.add(period[0], period[1], maxPeriodRatio)
+	}
+
+	c.Level = test.decide(c.New.Failed)
 
 	return c
 }
 
-// compareWithPast compares all requests of the new revision with the last minutes of the others.
+// compareWithPast compares all requests of the new revision with the last minutes of the healthy one.
 func compareWithPast(own, others *timeline) Comparison {
-	c := Comparison{IsWithPast: true}
+	c := Comparison{Basis: Past}
 
 	// The last requests show an outage that has begun shortly before the release, which may be its repair.
 	worstRecent := 0.0
@@ -189,7 +313,11 @@ func compareWithPast(own, others *timeline) Comparison {
 		}
 	}
 
-	if rate := errorRate(c.New); rate > 2*worstRecent && rate >= worstRecent+minExcess {
+	// Nothing is random here: a client can save its broken requests for the new pod. So the failures must reach
+	// several clients, if the site has them.
+	isSpread := countBits(c.New.FailedClients) >= min(minSpread, countBits(c.New.Clients))
+
+	if rate := errorRate(c.New); isSpread && rate > 2*worstRecent && rate >= worstRecent+minExcess {
 		var test ratioTest
 		test.add(c.New, c.Others, math.Inf(1))
 		c.Level = test.decide(c.New.Failed)

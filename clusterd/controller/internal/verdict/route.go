@@ -1,8 +1,6 @@
 package verdict
 
 import (
-	"math/bits"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -47,7 +45,7 @@ func JudgeRoute(seconds []api.ResponseCount, wasFailing bool) (isFailing bool, s
 
 	isMost := 2*sum.Failed > sum.Requests && sum.Failed >= minFailed
 	isLasting := oldestFailure-newestFailure >= minFailingSeconds
-	isSpread := max(bits.OnesCount(uint(sum.Paths)), bits.OnesCount(uint(sum.Clients))) >= minSpread
+	isSpread := max(countBits(sum.FailedPaths), countBits(sum.FailedClients)) >= minSpread
 
 	return isMost && isLasting && isSpread, sum
 }

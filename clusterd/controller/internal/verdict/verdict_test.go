@@ -30,62 +30,90 @@ func refused(newest, oldest int) []api.ResponseCount {
 func TestCompare(t *testing.T) {
 	type seconds = []api.ResponseCount
 
-	beside := Rollout{StartAge: 30, HealthyAge: 1000, HasOthers: true}
-	alone := Rollout{StartAge: 30, HealthyAge: 1000, StopsFirst: true}
-	unchecked := Rollout{StartAge: 30, HealthyAge: 1000, HasOthers: true, IsUnchecked: true}
-	starting := Rollout{StartAge: 30, HealthyAge: 1000, HasOthers: true, IsUnchecked: true, MayBeStarting: true}
+	beside := Rollout{HasOthers: true}
+	alone := Rollout{StopsFirst: true}
+	unchecked := Rollout{HasOthers: true, IsUnchecked: true}
 	clean := answered(0, 180, 10, 0)
+	stopped := answered(5, 180, 20, 0)
+	sticky := func(failed, clients int) seconds {
+		return repeat(0, 10, api.ResponseCount{Sticky: 5, StickyFailed: failed, StickyFailedClients: clients})
+	}
+	failedFor := func(clients, failedClients int) seconds {
+		return repeat(0, 2, api.ResponseCount{Requests: 20, Failed: 10, Clients: clients, FailedClients: failedClients})
+	}
 
 	for name, c := range map[string]struct {
-		rollout           Rollout
-		own, old, podless seconds
-		want              Level
+		rollout                       Rollout
+		own, old, podless, rolledBack seconds
+		silence                       api.Silence
+		want                          Level
 	}{
-		"no requests":            {beside, nil, nil, nil, NoWorse},
-		"no errors":              {beside, answered(0, 5, 10, 0), clean, nil, NoWorse},
-		"all requests fail":      {beside, answered(0, 2, 10, 10), clean, nil, Worse},
-		"a first failure":        {beside, answered(0, 1, 1, 1), clean, nil, Suspicious},
-		"four failures":          {beside, answered(0, 4, 1, 1), answered(0, 180, 100, 0), nil, Suspicious},
-		"a few points more":      {beside, answered(0, 30, 100, 4), answered(0, 180, 100, 0), nil, NoWorse},
-		"a repair":               {beside, answered(0, 5, 10, 5), answered(0, 180, 10, 10), nil, NoWorse},
-		"a second broken path":   {beside, answered(0, 4, 10, 10), answered(0, 180, 10, 5), nil, Worse},
-		"an earlier attempt":     {beside, answered(30, 40, 10, 10), clean, nil, NoWorse},
-		"one second is no proof": {beside, answered(0, 1, 5000, 5000), answered(0, 180, 5000, 2000), nil, Suspicious},
-		"an outage of both": {
-			beside, answered(0, 5, 10, 10), slices.Concat(answered(0, 5, 10, 10), answered(5, 180, 20, 0)), nil, NoWorse,
-		},
+		"no requests":            {rollout: beside},
+		"no errors":              {rollout: beside, own: answered(0, 5, 10, 0), old: clean},
+		"all requests fail":      {rollout: beside, own: answered(0, 2, 10, 10), old: clean, want: Worse},
+		"a first failure":        {rollout: beside, own: answered(0, 1, 1, 1), old: clean, want: Suspicious},
+		"four failures":          {rollout: beside, own: answered(0, 4, 1, 1), old: answered(0, 180, 100, 0), want: Suspicious},
+		"a few points more":      {rollout: beside, own: answered(0, 30, 100, 4), old: answered(0, 180, 100, 0)},
+		"a repair":               {rollout: beside, own: answered(0, 5, 10, 5), old: answered(0, 180, 10, 10)},
+		"a second broken path":   {rollout: beside, own: answered(0, 4, 10, 10), old: answered(0, 180, 10, 5), want: Worse},
+		"an earlier attempt":     {rollout: beside, own: answered(30, 40, 10, 10), old: clean},
+		"one second is no proof": {rollout: beside, own: answered(0, 1, 5000, 5000), old: answered(0, 180, 5000, 2000), want: Suspicious},
+
+		"an outage of both": {rollout: beside, own: answered(0, 5, 10, 10), old: slices.Concat(answered(0, 5, 10, 10), stopped)},
 		"an outage when most pods are new": {
-			beside,
-			slices.Concat(answered(0, 5, 18, 18), answered(5, 10, 2, 0)),
-			slices.Concat(answered(0, 5, 2, 2), answered(5, 180, 18, 0)),
-			nil, NoWorse,
+			rollout: beside,
+			own:     slices.Concat(answered(0, 5, 18, 18), answered(5, 10, 2, 0)),
+			old:     slices.Concat(answered(0, 5, 2, 2), stopped),
 		},
 		"an outage after the last old pod": {
-			alone, slices.Concat(answered(0, 3, 20, 20), answered(3, 8, 10, 0)), answered(3, 180, 10, 0), nil, NoWorse,
+			rollout: alone,
+			own:     slices.Concat(answered(0, 3, 20, 20), answered(3, 8, 10, 0)),
+			old:     answered(3, 180, 10, 0),
 		},
-		"old pod stopped first":          {alone, answered(0, 1, 20, 20), answered(5, 180, 20, 0), answered(1, 5, 20, 20), Worse},
-		"old pod has yet to be asked":    {beside, answered(0, 1, 20, 20), answered(1, 180, 20, 0), nil, Suspicious},
-		"old pod had just begun to fail": {alone, answered(0, 3, 20, 20), slices.Concat(answered(5, 6, 20, 20), answered(6, 180, 20, 0)), nil, NoWorse},
-		"old pod had crashed":            {alone, answered(0, 3, 20, 10), answered(60, 180, 20, 0), answered(3, 60, 20, 20), NoWorse},
-		"failures of an earlier release": {
-			Rollout{StartAge: 10, HealthyAge: 15, StopsFirst: true},
-			answered(0, 2, 20, 10), slices.Concat(answered(5, 15, 20, 0), answered(15, 30, 20, 20)), nil, Worse,
+
+		"old pod stopped first":       {rollout: alone, own: answered(0, 1, 20, 20), old: stopped, podless: answered(1, 5, 20, 20), want: Worse},
+		"old pod has yet to be asked": {rollout: beside, own: answered(0, 1, 20, 20), old: stopped, want: Suspicious},
+		"old pod had begun to fail":   {rollout: alone, own: answered(0, 3, 20, 20), old: slices.Concat(answered(4, 5, 20, 20), stopped)},
+		"old pod had crashed":         {rollout: alone, own: answered(0, 3, 20, 10), old: answered(90, 180, 20, 0), podless: answered(3, 90, 20, 20)},
+		"retry during a rollback": {
+			rollout:    alone,
+			own:        answered(0, 2, 20, 20),
+			old:        answered(40, 180, 20, 0),
+			podless:    answered(2, 40, 20, 20),
+			rolledBack: answered(33, 35, 20, 20),
+			want:       Worse,
 		},
-		"wrong port":                {beside, refused(0, 6), clean, nil, Worse},
-		"slow start without check":  {starting, refused(0, 20), clean, nil, Suspicious},
-		"has begun to listen":       {unchecked, slices.Concat(answered(0, 1, 1, 0), refused(1, 20)), clean, nil, NoWorse},
-		"never listens":             {unchecked, refused(0, 20), clean, nil, Worse},
-		"errors after a slow start": {starting, slices.Concat(answered(0, 2, 10, 10), refused(2, 5)), clean, nil, Worse},
+		"one of many clients fails alone": {rollout: alone, own: failedFor(0b1111, 0b1), old: stopped},
+		"the only client fails":           {rollout: alone, own: failedFor(0b1, 0b1), old: stopped, want: Worse},
+
+		"one sticky client fails":  {rollout: beside, own: sticky(5, 0b1), old: sticky(0, 0)},
+		"many sticky clients fail": {rollout: beside, own: sticky(5, 0b11111), old: sticky(0, 0), want: Worse},
+
+		"wrong port":                    {rollout: beside, own: refused(0, 6), old: clean, want: Worse},
+		"slow start":                    {rollout: unchecked, own: refused(0, 20), old: clean, silence: api.Silence{RefusingSeconds: 20}, want: Suspicious},
+		"has just begun to listen":      {rollout: unchecked, own: slices.Concat(answered(0, 1, 1, 0), refused(1, 20)), old: clean, want: Suspicious},
+		"has listened for a while":      {rollout: unchecked, own: refused(5, 20), old: clean},
+		"errors after a slow start":     {rollout: unchecked, own: slices.Concat(answered(0, 2, 10, 10), refused(2, 5)), old: clean, want: Worse},
+		"a second port never listens":   {rollout: unchecked, own: answered(0, 30, 10, 0), old: clean, silence: api.Silence{RefusingSeconds: 51}, want: Worse},
+		"it did not in the old version": {rollout: unchecked, old: refused(0, 180), silence: api.Silence{RefusingSeconds: 51}},
+
+		"slow first requests": {rollout: beside, old: clean, silence: api.Silence{Hanging: 50, HangingSeconds: 20}, want: Suspicious},
+		"all requests hang":   {rollout: beside, old: clean, silence: api.Silence{Hanging: 50, HangingSeconds: 31}, want: Worse},
+		"a dependency hangs":  {rollout: beside, old: answered(30, 180, 10, 0), silence: api.Silence{Hanging: 50, HangingSeconds: 31}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c.rollout.Revision = "new"
-			items := []api.Responses{
-				{Revision: "new", Seconds: c.own},
-				{Revision: "old", Seconds: c.old},
-				{Seconds: c.podless},
-			}
+			ro := c.rollout
+			ro.Revision, ro.Healthy = "new", "old"
+			ro.StartAge, ro.ChangedAge, ro.HealthyAge = 30, 40, 1000
+			ro.MaxRefusingSeconds = 50
 
-			if got := Compare(c.rollout, items); got.Level != c.want {
+			got := Compare(ro, []api.Responses{
+				{Revision: "new", Seconds: c.own, Silence: c.silence},
+				{Revision: "old", Seconds: c.old},
+				{Revision: "bad", Seconds: c.rolledBack},
+				{Seconds: c.podless},
+			})
+			if got.Level != c.want {
 				t.Errorf("got %+v, want the level %d", got, c.want)
 			}
 		})
@@ -152,7 +180,7 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 			}
 		}
 
-		ro := Rollout{Revision: "new", StartAge: int(now) + 1, HealthyAge: 1000, HasOthers: oldPods > 0}
+		ro := Rollout{Revision: "new", Healthy: "old", StartAge: int(now) + 1, HasOthers: oldPods > 0}
 		ro.StopsFirst = r.stopsFirst
 
 		switch level := Compare(ro, items).Level; {
@@ -251,7 +279,7 @@ func TestBadReleasesFail(t *testing.T) {
 		{replicas: 1, rate: 1, share: 1, wantPercent: 75},
 		{replicas: 12, rate: 1, share: 1, wantPercent: 75},
 		{replicas: 1, rate: 1, share: 0.5, wantPercent: 40},
-		{replicas: 1, rate: 0.2, share: 1}, // too little traffic
+		{replicas: 1, rate: 0.2, share: 1}, // too little traffic: only logged
 	} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(2, 2))
@@ -284,12 +312,16 @@ func TestBadReleasesFail(t *testing.T) {
 
 func TestJudgeRoute(t *testing.T) {
 	failing := func(newest, oldest, paths, clients int) []api.ResponseCount {
-		return repeat(newest, oldest, api.ResponseCount{Requests: 2, Failed: 2, Paths: paths, Clients: clients})
+		return repeat(
+			newest,
+			oldest,
+			api.ResponseCount{Requests: 2, Failed: 2, FailedPaths: paths, FailedClients: clients},
+		)
 	}
 
 	var rare []api.ResponseCount
 	for age := 0; age < api.ResponseSeconds; age += 30 {
-		rare = append(rare, api.ResponseCount{Age: age, Requests: 1, Failed: 1, Paths: 0b111})
+		rare = append(rare, api.ResponseCount{Age: age, Requests: 1, Failed: 1, FailedPaths: 0b111})
 	}
 
 	for name, c := range map[string]struct {
@@ -303,10 +335,9 @@ func TestJudgeRoute(t *testing.T) {
 		"a scanner repeats one path": {failing(0, 180, 1, 1), false, false},
 		"a burst":                    {failing(0, 5, 0b111, 0b111), false, false},
 		"after a long healthy time":  {slices.Concat(failing(0, 20, 0b111, 1), answered(20, 180, 2, 0)), false, true},
-		"a third does not begin it":  {repeat(0, 60, api.ResponseCount{Requests: 3, Failed: 1, Paths: 0b111}), false, false},
-		"a third does not end it":    {repeat(0, 60, api.ResponseCount{Requests: 3, Failed: 1, Paths: 0b111}), true, true},
+		"a third does not begin it":  {repeat(0, 60, api.ResponseCount{Requests: 3, Failed: 1, FailedPaths: 0b111}), false, false},
+		"a third does not end it":    {repeat(0, 60, api.ResponseCount{Requests: 3, Failed: 1, FailedPaths: 0b111}), true, true},
 		"repaired":                   {slices.Concat(answered(0, 10, 2, 0), failing(10, 180, 0b111, 1)), true, false},
-		"no more visitors":           {nil, true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got, sum := JudgeRoute(c.seconds, c.wasFailing); got != c.want {

@@ -66,6 +66,12 @@ type RequestVerdict struct {
 	Rollout int64 // its number
 	Level   verdict.Level
 	Cause   *api.Cause // only for verdict.Worse
+	// Wait is only set while a new pod refuses connections: how long the rollout must be able to wait for it.
+	Wait time.Duration
+	// IsPending is true until all edges have answered this leader once.
+	IsPending bool
+	// Silent is the number of edges that had not answered.
+	Silent int
 }
 
 // catchUpTime is how long agents may need to report the statuses that have changed while no leader ran.

@@ -1,12 +1,14 @@
 // Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
-// Clients cannot choose the keys, so memory is bounded by the declared objects: 6 kB for one that is always busy.
+// Clients cannot choose the keys, so memory is bounded by the declared objects: 12 kB for one that is always busy.
 package responses
 
 import (
 	"cmp"
+	"encoding/binary"
 	"hash/crc32"
+	"hash/maphash"
 	"net/netip"
 	"slices"
 	"strings"
@@ -23,13 +25,26 @@ const (
 	maxText = 100
 	// failingSeconds is the shortest time over which the leader judges a route.
 	failingSeconds = 30
+	// stickySeconds is the time in which a sticky client counts with one success and one failure.
+	stickySeconds = 10
 )
 
-// Failure is a request that has failed.
+// Request is a request that has a result.
+type Request struct {
+	At     time.Time
+	Client netip.Addr
+	// URL is its path and query. Only a hash is kept.
+	URL string
+	// IsSticky is true if its cookie has chosen the pod.
+	IsSticky bool
+	// Failure is nil if it has succeeded.
+	Failure *Failure
+}
+
+// Failure is how a request has failed.
 type Failure struct {
 	api.FailedRequest
 
-	Client netip.Addr
 	// IsGeneral is true if the failure does not depend on the path, or is one of the home page.
 	IsGeneral bool
 }
@@ -50,12 +65,20 @@ type record struct {
 	seconds  []second // oldest first
 	failure  api.FailedRequest
 	failedAt int64
+
+	// worked has the hashes of URLs that have succeeded, each in the place that its hash selects.
+	worked [32]uint32
+	// counted has a bit for each sticky client and result that has counted in the period countedIn.
+	counted   [16]uint64
+	countedIn int64
 }
 
 // second is an api.ResponseCount in less memory.
 type second struct {
 	at                                        int64
-	requests, failed, refused, paths, clients int32
+	requests, failed, refused                 int32
+	clients, failedClients, failedPaths       int32
+	sticky, stickyFailed, stickyFailedClients int32
 }
 
 // epoch is a full second of the wall clock, so that the seconds of all edges begin together. Times are measured from
@@ -67,16 +90,19 @@ var epoch = func() time.Time {
 
 func toSecond(t time.Time) int64 { return int64(t.Sub(epoch) / time.Second) }
 
-// Add counts a request of a route, or of the revision of an app, in the second of at. failure is nil if it has
-// succeeded.
-func (h *History) Add(object api.Ref, revision string, at time.Time, failure *Failure) {
-	now := toSecond(at)
+var urlSeed = maphash.MakeSeed()
+
+// Add counts a request of a route, or of the revision of an app.
+func (h *History) Add(object api.Ref, revision string, req Request) {
+	at := toSecond(req.At)
+	client := hashClient(req.Client)
+	url := uint32(maphash.String(urlSeed, req.URL))
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.records == nil || now-h.sweptAt > api.ResponseSeconds {
-		h.sweep(now)
+	if h.records == nil || at-h.sweptAt > api.ResponseSeconds {
+		h.sweep(at)
 	}
 
 	r := h.records[key{object, revision}]
@@ -85,32 +111,84 @@ func (h *History) Add(object api.Ref, revision string, at time.Time, failure *Fa
 		h.records[key{object, revision}] = r
 	}
 
-	s := r.findSecond(now)
-	s.requests++
+	s := r.findSecond(at)
+	worked := &r.worked[url%uint32(len(r.worked))]
 
-	if failure == nil {
-		return
+	switch {
+	case req.IsSticky:
+		r.addSticky(s, client, req.Failure != nil)
+	case req.Failure == nil:
+		s.requests++
+		s.clients |= toBit(client)
+		*worked = url
+	default:
+		s.addFailure(client, *req.Failure, *worked == url)
 	}
 
-	s.failed++
-	s.paths |= hash([]byte(failure.Path))
-	s.clients |= hash(failure.Client.AsSlice())
+	if req.Failure != nil {
+		r.failedAt = at
+		r.failure = req.Failure.FailedRequest
+		r.failure.Method = clip(r.failure.Method)
+		r.failure.Path = clip(r.failure.Path)
+	}
+}
 
-	if failure.IsGeneral {
-		s.paths = 1<<hashBits - 1
+// addFailure counts a failed request. If its URL has worked before, the site has changed: no scanner has found it.
+func (s *second) addFailure(client uint32, failure Failure, hasWorked bool) {
+	s.requests++
+	s.failed++
+	s.clients |= toBit(client)
+	s.failedClients |= toBit(client)
+
+	// A scanner varies the end of a broken path, as in /item/1 and /item/2.
+	segment, _, _ := strings.Cut(strings.TrimPrefix(failure.Path, "/"), "/")
+	s.failedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
+
+	if failure.IsGeneral || hasWorked {
+		s.failedPaths = 1<<hashBits - 1
 	}
 
 	if failure.Reason == api.ReasonConnectionRefused {
 		s.refused++
 	}
-
-	r.failedAt = now
-	r.failure = failure.FailedRequest
-	r.failure.Method = clip(failure.Method)
-	r.failure.Path = clip(failure.Path)
 }
 
-func hash(b []byte) int32 { return 1 << (crc32.ChecksumIEEE(b) % hashBits) }
+// addSticky counts a request whose client has chosen the pod, unless that client has counted recently. Its weight
+// then does not grow with the number of its requests.
+func (r *record) addSticky(s *second, client uint32, hasFailed bool) {
+	if period := s.at / stickySeconds; period > r.countedIn {
+		r.countedIn = period
+		clear(r.counted[:])
+	}
+
+	i := 2 * client
+	if hasFailed {
+		i++
+	}
+
+	word, bit := &r.counted[i/64%uint32(len(r.counted))], uint64(1)<<(i%64)
+	if *word&bit != 0 {
+		return
+	}
+
+	*word |= bit
+	s.sticky++
+
+	if hasFailed {
+		s.stickyFailed++
+		s.stickyFailedClients |= toBit(client)
+	}
+}
+
+// hashClient returns the same hash on all edges.
+func hashClient(client netip.Addr) uint32 {
+	address := client.As16()
+	folded := binary.BigEndian.Uint64(address[:8]) ^ binary.BigEndian.Uint64(address[8:])
+
+	return uint32(folded * 0x9e3779b97f4a7c15 >> 32) // Fibonacci hashing
+}
+
+func toBit(hash uint32) int32 { return 1 << (hash % hashBits) }
 
 // clip copies the text, because a part of it would keep the whole request line in memory.
 func clip(s string) string { return strings.Clone(s[:min(len(s), maxText)]) }
@@ -157,7 +235,7 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 	now := toSecond(time.Now())
 
 	for k, r := range h.records {
-		if isAsked[k.object] {
+		if isAsked[k.object] && now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds {
 			answer.Items = append(answer.Items, r.export(k, now))
 		}
 
@@ -167,6 +245,12 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 			answer.Failing = append(answer.Failing, k.object)
 		}
 	}
+
+	// Servers accept only some revisions of an app, so those with the newest requests come first.
+	slices.SortFunc(
+		answer.Items,
+		func(a, b api.Responses) int { return cmp.Compare(a.Seconds[0].Age, b.Seconds[0].Age) },
+	)
 
 	return answer
 }
@@ -184,8 +268,14 @@ func (r *record) export(k key, now int64) api.Responses {
 			Requests: int(s.requests),
 			Failed:   int(s.failed),
 			Refused:  int(s.refused),
-			Paths:    int(s.paths),
-			Clients:  int(s.clients),
+
+			Clients:       int(s.clients),
+			FailedClients: int(s.failedClients),
+			FailedPaths:   int(s.failedPaths),
+
+			Sticky:              int(s.sticky),
+			StickyFailed:        int(s.stickyFailed),
+			StickyFailedClients: int(s.stickyFailedClients),
 		})
 	}
 

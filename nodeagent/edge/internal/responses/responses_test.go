@@ -1,6 +1,9 @@
 package responses
 
 import (
+	"math/bits"
+	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,11 +17,11 @@ func TestHistoryIsBoundedAndSorted(t *testing.T) {
 	web := api.Apps.Ref("shop", "web")
 	now := time.Now()
 
-	h.Add(gone, "a", now.Add(-time.Hour), nil)
+	h.Add(gone, "a", Request{At: now.Add(-time.Hour)})
 
 	for age := 1000; age >= 0; age -= 2 {
-		h.Add(web, "a", now.Add(-time.Duration(age)*time.Second), nil)
-		h.Add(web, "a", now.Add(-time.Duration(age+1)*time.Second), &Failure{}) // a slow request
+		h.Add(web, "a", Request{At: now.Add(-time.Duration(age) * time.Second)})
+		h.Add(web, "a", Request{At: now.Add(-time.Duration(age+1) * time.Second)}) // a slow request
 	}
 
 	if got := len(h.records[key{web, "a"}].seconds); len(h.records) != 1 || got > api.ResponseSeconds+1 {
@@ -30,5 +33,56 @@ func TestHistoryIsBoundedAndSorted(t *testing.T) {
 		if s.Age < seconds[max(i-1, 0)].Age || s.Age >= api.ResponseSeconds {
 			t.Fatalf("got the age %d at index %d, want rising ages below %d", s.Age, i, api.ResponseSeconds)
 		}
+	}
+}
+
+func sumSeconds(h *History, ref api.Ref) (sum api.ResponseCount) {
+	for _, s := range h.Read(api.ResponsesQuery{Objects: []api.Ref{ref}}).Items[0].Seconds {
+		sum = sum.Plus(s)
+	}
+
+	return sum
+}
+
+func TestStickyClientWeighsTheSameWithAnyNumberOfRequests(t *testing.T) {
+	var h History
+
+	web := api.Apps.Ref("shop", "web")
+	now := time.Now()
+
+	for i := range 1000 {
+		client := netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 2)})
+		h.Add(web, "a", Request{At: now, Client: client, IsSticky: true})
+		h.Add(web, "a", Request{At: now, Client: client, IsSticky: true, Failure: &Failure{}})
+	}
+
+	if got := sumSeconds(&h, web); got.Requests != 0 || got.Sticky != 4 || got.StickyFailed != 2 {
+		t.Errorf("got %+v, want one sticky success and failure for each of two clients", got)
+	}
+}
+
+func TestFailureConcernsSiteIfItsURLHasWorked(t *testing.T) {
+	var h History
+
+	route := api.Routes.Ref("shop", "web")
+	fail := func(url string) int {
+		path, _, _ := strings.Cut(url, "?")
+		h.Add(
+			route,
+			"",
+			Request{At: time.Now(), URL: url, Failure: &Failure{FailedRequest: api.FailedRequest{Path: path}}},
+		)
+
+		return bits.OnesCount(uint(sumSeconds(&h, route).FailedPaths))
+	}
+
+	h.Add(route, "", Request{At: time.Now(), URL: "/item/1"})
+
+	if got := max(fail("/item/2"), fail("/item/3"), fail("/item/1?id='")); got != 1 {
+		t.Errorf("a scanner has failures on %d paths, want 1", got)
+	}
+
+	if got := fail("/item/1"); got != hashBits {
+		t.Errorf("a URL that has worked counts as %d paths, want all", got)
 	}
 }

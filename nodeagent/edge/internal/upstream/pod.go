@@ -40,6 +40,7 @@ type Pod struct {
 	ejectedAt atomic.Pointer[time.Time]
 	busy      atomic.Pointer[busyPeriod]
 	isRemoved atomic.Bool
+	silence   silence
 
 	mu     sync.Mutex
 	idle   []*http1Conn // oldest first
@@ -77,11 +78,15 @@ func (p *Pod) RoundTrip(
 func (p *Pod) send(
 	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
 ) (resp *http.Response, err error) {
+	p.silence.recordRequest()
+
 	if isHTTP2 || p.pool.needsTransport() {
 		resp, err = p.roundTripTransport(ctx, req, isHTTP2, informer)
 	} else {
 		resp, err = p.roundTripHTTP1(ctx, req, informer)
 	}
+
+	p.silence.recordResult(err)
 
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
 		p.eject()

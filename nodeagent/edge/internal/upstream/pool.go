@@ -140,6 +140,10 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 
 	pod := p.byID[stickyID]
 	if pod == nil || computePenalty(pod, failed) > penaltyBusy {
+		pod = p.pickAtRandom(failed)
+	}
+
+	if pod == nil {
 		pod = p.pickNext(failed)
 	}
 
@@ -148,15 +152,31 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	return pod
 }
 
+// pickAtRandom returns a pod whose revision only chance has chosen, or nil if there is one revision, or the pod has
+// a penalty. Revisions are compared by their errors. If they took turns, one could get all requests for the broken one
+// of two paths. If their pending requests decided, a client could steer its errors by keeping a request open.
+func (p *Pool) pickAtRandom(failed []*Pod) *Pod {
+	if !p.isMixed {
+		return nil
+	}
+
+	first, second := p.pods[rand.N(len(p.pods))], p.pods[rand.N(len(p.pods))]
+
+	switch {
+	case computePenalty(first, failed) != penaltyNone:
+		return nil
+	case second.Revision != first.Revision || computePenalty(second, failed) != penaltyNone:
+		return first
+	case second.pending.Load() < first.pending.Load():
+		return second
+	}
+
+	return first
+}
+
 // pickNext compares the next pod in turn with a random one, and returns the one with fewer
 // pending requests ("the power of two choices").
 func (p *Pool) pickNext(failed []*Pod) *Pod {
-	// Revisions are compared by their errors. Taking turns, one of them could get all requests for the broken one of
-	// two paths that a client alternates.
-	if p.isMixed {
-		p.next = rand.N(len(p.pods))
-	}
-
 	best := p.pods[rand.N(len(p.pods))]
 	least := computePenalty(best, failed)
 	for range p.pods {

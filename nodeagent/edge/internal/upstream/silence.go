@@ -1,0 +1,76 @@
+//go:build linux
+
+package upstream
+
+import (
+	"errors"
+	"net"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// silence tracks whether a pod answers at all. The results of requests cannot show that: a pod that refuses
+// connections is ejected and gets few, and those to a pod that hangs have no result yet.
+type silence struct {
+	askedAt     atomic.Pointer[time.Time] // first request
+	hasAnswered atomic.Bool
+	refusedAt   atomic.Pointer[time.Time] // first refusal since the last connection; nil if that was accepted
+	isProbing   atomic.Bool
+}
+
+func (s *silence) recordRequest() {
+	if s.askedAt.Load() == nil {
+		s.askedAt.Store(new(time.Now()))
+	}
+}
+
+// recordResult only reads after a response in the usual case, so that requests do not contend for the pod's memory.
+func (s *silence) recordResult(err error) {
+	switch {
+	case err == nil && (!s.hasAnswered.Load() || s.refusedAt.Load() != nil):
+		s.hasAnswered.Store(true)
+		s.refusedAt.Store(nil)
+	case err != nil && errors.Is(err, syscall.ECONNREFUSED):
+		s.refusedAt.CompareAndSwap(nil, new(time.Now()))
+	}
+}
+
+// CheckSilence returns for how long the pod has not answered. If it refuses connections, it also tries one in the
+// background. So a pod that was only slow to start needs no visitor to show that, and gets requests again at once.
+func (p *Pod) CheckSilence() (s api.Silence) {
+	secondsSince := func(t *time.Time) int { return int(time.Since(*t)/time.Second) + 1 }
+
+	if at := p.silence.refusedAt.Load(); at != nil {
+		s.RefusingSeconds = secondsSince(at)
+
+		if p.silence.isProbing.CompareAndSwap(false, true) {
+			go p.probePort()
+		}
+	}
+
+	open := int(p.pending.Load())
+	if at := p.silence.askedAt.Load(); at != nil && open > 0 && !p.silence.hasAnswered.Load() {
+		s.HangingSeconds = secondsSince(at)
+		s.Hanging = open
+	}
+
+	return s
+}
+
+func (p *Pod) probePort() {
+	defer p.silence.isProbing.Store(false)
+
+	c, err := net.DialTimeout("tcp", p.Address.String(), time.Second)
+	if err == nil {
+		_ = c.Close() // nothing was written
+		p.ejectedAt.Store(nil)
+	}
+
+	// Without an answer, the node may be dead, which says nothing about the program.
+	if !errors.Is(err, syscall.ECONNREFUSED) {
+		p.silence.refusedAt.Store(nil)
+	}
+}
