@@ -14,7 +14,7 @@ type Container struct {
 	Image string `json:"image,omitempty" required:"true" doc:"Image reference, such as nginx:1.27."`
 	Program
 	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, in cores (0.5, 2) or thousandths of a core (100m). When the node is busy, containers share its CPU in proportion to this value." default:"100m"`
-	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota, and scratch space in memory adds to the default." default:"128Mi"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota. Without a limit, scratch space in memory adds to the reservation, unless this value covers it." default:"128Mi"`
 	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
 	Ports  map[string]Port `json:"ports,omitempty" doc:"Ports on which the container listens, by name, such as http = 80 or dns = \"53/udp\"."`
 	Health *Health         `json:"health,omitempty" doc:"How to check that the container works."`
@@ -242,9 +242,7 @@ func (c Container) withDefaults() Container {
 	limits.PIDs = or(limits.PIDs, DefaultPIDs)
 	c.Limits = &limits
 
-	if c.Memory == "" {
-		c.Memory = c.computeDefaultMemory()
-	}
+	c.Memory = c.computeReservation()
 
 	if c.Health != nil {
 		c.Health = c.Health.withDefaults()

@@ -13,7 +13,7 @@ import (
 // and about a restart after three times as many failures. The checks start, ready and live
 // replace it for one purpose each.
 type Health struct {
-	HTTP        string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS. Redirects to the same host are followed."`
+	HTTP        string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS, or a permanent one to another host. Redirects to the same host are followed."`
 	HTTPS       *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
 	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". X-Forwarded-Proto defaults to https. They are not secret: every reader of the pod sees them."`
 	TCP         *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
@@ -33,7 +33,7 @@ type Health struct {
 
 // Check is one way to check a container.
 type Check struct {
-	HTTP      string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS. Redirects to the same host are followed."`
+	HTTP      string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS, or a permanent one to another host. Redirects to the same host are followed."`
 	HTTPS     *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
 	Headers   map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". X-Forwarded-Proto defaults to https. They are not secret: every reader of the pod sees them."`
 	TCP       *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`

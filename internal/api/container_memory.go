@@ -11,25 +11,25 @@ const UnlimitedMemory Memory = "unlimited"
 // MemoryLimit returns the bytes at which the kernel kills the container, or 0 if it has no limit.
 func (c Container) MemoryLimit() int64 { return cmp.Or(Deref(c.Limits).Memory, c.Memory).Bytes() }
 
-// computeDefaultMemory returns the reservation of a container that declares none.
+// computeReservation returns the memory that a container reserves. Its limits must have their defaults.
 //
-// Without a limit, it includes the scratch space in memory. Killing a process does not free its files, so the kernel
+// Without a limit, that covers the scratch space in memory. Killing a process does not free its files, so the kernel
 // would go on to kill the container's neighbours.
-func (c Container) computeDefaultMemory() Memory {
-	if c.MemoryLimit() > 0 {
-		return DefaultMemory
-	}
-
+func (c Container) computeReservation() Memory {
 	const most = 1 << 50 // fits no node; a larger sum could be no valid amount, and count as 0
 
-	bytes := DefaultMemory.Bytes()
+	var scratch int64
 	for _, m := range c.Mounts {
 		if Deref(m.Memory) {
-			bytes = addAmounts(bytes, m.Scratch.Bytes())
+			scratch = addAmounts(scratch, m.Scratch.Bytes())
 		}
 	}
 
-	return Memory(Size(min(bytes, most)))
+	if c.MemoryLimit() > 0 || scratch <= c.Memory.Bytes() {
+		return cmp.Or(c.Memory, DefaultMemory)
+	}
+
+	return Memory(Size(min(addAmounts(cmp.Or(c.Memory, DefaultMemory).Bytes(), scratch), most)))
 }
 
 // ExplainOOMKill returns why the kernel kills a process of the container for memory. The text follows "was killed".

@@ -33,6 +33,10 @@ func TestOnlyDeclaredMemoryIsALimit(t *testing.T) {
 			Container{Memory: "1Gi", Limits: &Limits{Memory: UnlimitedMemory}}, "1Gi", 0,
 			"for exceeding its reserved memory of 1Gi while the node had no more",
 		},
+		"scratch space beyond the declared memory": {
+			Container{Memory: "32Mi", Limits: &Limits{Memory: UnlimitedMemory}, ContainerSettings: scratch}, "96Mi", 0,
+			"for exceeding its reserved memory of 96Mi while the node had no more",
+		},
 		"scratch space in memory": {
 			Container{ContainerSettings: scratch}, "192Mi", 0,
 			"for exceeding its reserved memory of 192Mi while the node had no more",

@@ -39,7 +39,7 @@ type Init struct {
 	Image string `json:"image,omitempty" doc:"Image reference, such as busybox:1.37. Defaults to the image of the main container."`
 	Program
 	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
-	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota, and scratch space in memory adds to the default." default:"128Mi"`
+	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota. Without a limit, scratch space in memory adds to the reservation, unless this value covers it." default:"128Mi"`
 	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
 	Ports  map[string]Port `json:"-"`
 	Health *Health         `json:"-"`

@@ -30,7 +30,7 @@ func CauseLines(c *api.Cause) []string {
 // cause does not name. Other fixes depend on the pod, and clusterd why has them.
 func FailureLines(c *api.Cause) []string {
 	lines := CauseLines(c)
-	if !c.OOM && c.CheckStatus == 0 && c.Reason != api.ReasonRequestsFailed {
+	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && c.Reason != api.ReasonRequestsFailed {
 		return lines
 	}
 

@@ -7,54 +7,103 @@ import (
 	"maps"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/oomscore"
 )
 
-// oomScoreInterval is how often the OOM scores follow the usage of containers.
-const oomScoreInterval = 10 * time.Second
+const (
+	// The OOM scores follow the usage of containers each oomScoreInterval. They do so at once if the machine has lost
+	// growthPercent of the memory for pods since then, or many small processes would fill it with their first scores.
+	oomScoreInterval = 10 * time.Second
+	growthInterval   = 250 * time.Millisecond
+	growthPercent    = 2
+)
 
 // updateOOMScores keeps the OOM scores of the running containers up to date until ctx ends.
 func (n *Node) updateOOMScores(ctx context.Context) error {
-	var lenders map[string]bool
+	var (
+		updatedAt     time.Time
+		mostAvailable int64 // since then
+		replaced      map[string]bool
+	)
 
-	tick := time.Tick(oomScoreInterval)
+	step := n.status.Allocatable.Memory.Bytes() * growthPercent / 100
 
-	for {
-		changed := n.agent.PodsChanged()
-		pods := n.agent.Pods()
-
-		// A borrower may fill the node within seconds, so a loan does not wait for the tick.
-		if now := findLenders(pods); !maps.Equal(now, lenders) {
-			lenders = now
-			n.setOOMScores(pods, lenders)
-		}
-
+	for interval := oomScoreInterval; ; {
 		select {
-		case <-changed:
-		case <-tick:
-			n.setOOMScores(n.agent.Pods(), lenders)
+		case <-n.agent.PodsChanged():
+		case <-time.After(interval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
+		pods := n.agent.Pods()
+		available := readAvailableMemory()
+		mostAvailable = max(mostAvailable, available)
+
+		now := findReplaced(pods)
+		if mostAvailable-available > step || time.Since(updatedAt) >= oomScoreInterval || !maps.Equal(now, replaced) {
+			n.setOOMScores(pods, now)
+			updatedAt, mostAvailable, replaced = time.Now(), available, now
+		}
+
+		interval = oomScoreInterval
+		if canExceedReservation(pods) {
+			interval = growthInterval
+		}
 	}
 }
 
-// findLenders returns the UIDs of the pods whose reservation another pod borrows.
-func findLenders(pods map[string]pod.View) map[string]bool {
-	lenders := map[string]bool{}
+// readAvailableMemory returns the bytes that the machine could give to programs, or 0 if that is unknown.
+func readAvailableMemory() int64 {
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return 0
+	}
 
+	info, _ := proc.Meminfo() // it is empty after an error
+
+	return int64(api.Deref(info.MemAvailableBytes))
+}
+
+func canExceedReservation(pods map[string]pod.View) bool {
 	for _, view := range pods {
-		if view.Containers[api.MainContainer].Borrowing {
-			lenders[view.Lender] = true
+		for _, run := range view.Containers {
+			if run.Running && run.Resources().MemoryLimit() != run.Memory.Bytes() {
+				return true
+			}
 		}
 	}
 
-	return lenders
+	return false
 }
 
-func (n *Node) setOOMScores(pods map[string]pod.View, lenders map[string]bool) {
+// findReplaced returns the UIDs of the running pods beside which a newer one of their app has another revision.
+func findReplaced(pods map[string]pod.View) map[string]bool {
+	appOf := func(v pod.View) api.Ref { return api.Apps.Ref(v.Ref.Namespace, v.App) }
+	newest := map[api.Ref]pod.View{}
+
+	for _, view := range pods {
+		if view.App != "" && !view.Phase.HasEnded() && view.CreatedAt.After(newest[appOf(view)].CreatedAt) {
+			newest[appOf(view)] = view
+		}
+	}
+
+	replaced := map[string]bool{}
+
+	for uid, view := range pods {
+		if view.App != "" && view.Phase == api.PhaseRunning && view.Revision != newest[appOf(view)].Revision {
+			replaced[uid] = true
+		}
+	}
+
+	return replaced
+}
+
+func (n *Node) setOOMScores(pods map[string]pod.View, replaced map[string]bool) {
 	for uid, view := range pods {
 		for _, run := range view.Containers {
 			if !run.Running {
@@ -62,9 +111,9 @@ func (n *Node) setOOMScores(pods map[string]pod.View, lenders map[string]bool) {
 			}
 
 			memory := oomscore.Memory{
-				Reserved: run.Memory.Bytes(),
-				Limit:    run.Resources().MemoryLimit(),
-				IsLent:   lenders[uid],
+				Reserved:   run.Memory.Bytes(),
+				Limit:      run.Resources().MemoryLimit(),
+				IsReplaced: replaced[uid],
 			}
 			if run.Borrowing {
 				memory.Reserved = 0

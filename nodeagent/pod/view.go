@@ -3,6 +3,7 @@ package pod
 import (
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -11,8 +12,9 @@ import (
 type View struct {
 	Ref        api.Ref
 	UID        string
-	Lender     string // UID of the pod whose reservation it has borrowed; that may be gone
 	App        string // empty for the pod of a job
+	Revision   string
+	CreatedAt  time.Time
 	IP         string
 	Phase      api.Phase
 	Containers map[string]Run

@@ -292,7 +292,8 @@ func (w *worker) updateView() {
 	v := View{
 		Ref:        w.pod.Ref(),
 		UID:        w.pod.Meta.UID,
-		Lender:     w.pod.Spec.Lender,
+		Revision:   w.pod.Spec.Revision,
+		CreatedAt:  w.pod.Meta.CreatedAt,
 		App:        w.pod.Spec.App,
 		IP:         w.record.Status.IP,
 		Phase:      w.record.Status.Phase,

@@ -35,7 +35,7 @@ func (p *replicated) updatePods(parallel int) {
 	p.updateGroup(podGroup{
 		revision:     p.target,
 		current:      current,
-		replaced:     append(evicted, sortLendersFirst(p.sortOutdated(parallel), current)...),
+		replaced:     append(evicted, p.sortProvenLast(sortLendersFirst(p.sortOutdated(parallel), current))...),
 		desired:      p.desired,
 		parallel:     parallel,
 		minAvailable: p.minAvailable,
@@ -160,6 +160,23 @@ func (p *replicated) sortOutdated(parallel int) []*api.Pod {
 	return append(evicted, stay...)
 }
 
+// sortProvenLast moves the pods of the last healthy revision to the end. Those of a superseded rollout may be ready,
+// and about to crash.
+func (p *replicated) sortProvenLast(pods []*api.Pod) []*api.Pod {
+	isProven := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
+	return append(slices.DeleteFunc(slices.Clone(pods), isProven), workload.Filter(pods, isProven)...)
+}
+
+// mayRecover reports whether a replaced pod that is not ready is the app's best chance to serve again. It may only
+// have restarted, and its replacement may never become ready.
+func (p *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
+	_, isEvicted := p.evictions[pod]
+	isProven := pod.Spec.Revision == p.healthy.name && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
+	isInTheWay := p.Status.Refused != nil || slices.ContainsFunc(g.current, workload.IsUnschedulable)
+
+	return p.Status.Ready == 0 && isProven && !isEvicted && !isInTheWay
+}
+
 // stopReplaced stops pods that are replaced. Pods that are not ready go first: as many as there are
 // extra pods in the group, or blocked replacements that have no room yet. Then ready pods that are not
 // needed any more follow, or that have to make room.
@@ -168,6 +185,10 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 	slices.SortStableFunc(unready, compareWorth)
 
 	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
+		if blocked <= 0 && p.surge > 0 && p.mayRecover(pod, g) {
+			continue
+		}
+
 		reason, message := p.evictions.whyReplaced(pod)
 		p.stopPod(pod, reason, message+", not ready")
 		blocked--

@@ -147,7 +147,8 @@ const maxAnswerSize = 64 << 10
 const maxRedirects = 10
 
 // checkHTTP accepts status codes from 200 to 399. It follows redirects within the program, because frameworks
-// send these before any code of the app runs. Other redirects, as to a single sign-on, pass without a request.
+// send these before any code of the app runs. For the same reason, a permanent redirect to a canonical host
+// fails. A temporary one to another host, as to a single sign-on, passes without a request.
 func checkHTTP(ctx context.Context, t Target) error {
 	path := t.HTTP
 	note := ""
@@ -169,6 +170,8 @@ func checkHTTP(ctx context.Context, t Target) error {
 			return nil
 		case next.Scheme == "https" && next.RequestURI() == resp.Request.URL.RequestURI():
 			return &StatusError{Code: resp.StatusCode, Note: ", a redirect to the same path on HTTPS"}
+		case !isLocal(next, resp.Request) && isPermanent(resp.StatusCode):
+			return &StatusError{Code: resp.StatusCode, Note: ", a permanent redirect to another host"}
 		case !isLocal(next, resp.Request):
 			return nil
 		case redirects == maxRedirects:
@@ -178,6 +181,10 @@ func checkHTTP(ctx context.Context, t Target) error {
 		path = next.RequestURI()
 		note = " after a redirect"
 	}
+}
+
+func isPermanent(status int) bool {
+	return status == http.StatusMovedPermanently || status == http.StatusPermanentRedirect
 }
 
 // findRedirect returns the URL to which an answer redirects. That of a relative redirect has no scheme and no host.

@@ -76,6 +76,7 @@ func TestCheckAsksAsAVisitor(t *testing.T) {
 	mux.HandleFunc("/ok", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("/broken/", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
 	mux.Handle("/loop", http.RedirectHandler("/loop", http.StatusFound))
+	mux.Handle("/up", http.RedirectHandler("https://www.example.com/up/", http.StatusMovedPermanently))
 	mux.HandleFunc("/forced", func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Forwarded-Proto") != "https" {
 			http.Redirect(w, r, "https://"+r.Host+r.RequestURI, http.StatusMovedPermanently)
@@ -97,6 +98,7 @@ func TestCheckAsksAsAVisitor(t *testing.T) {
 		"trusts the header":     {"/forced", "Accept", "*/*", ""},
 		"own header wins":       {"/forced?a=b", "x-forwarded-proto", "http", "301 Moved Permanently, " + toHTTPS},
 		"canonical host":        {"/", "To", "https://www.example.com", toHTTPS},
+		"canonical URL":         {"/up", "Accept", "*/*", "a permanent redirect to another host"},
 		"slash":                 {"/broken", "Accept", "*/*", "502 Bad Gateway after a redirect"},
 		"login page":            {"/", "To", "https://shop.example.com/ok?next=/", ""},
 		"broken login page":     {"/", "To", "https://SHOP.example.com/broken/", "502 Bad Gateway after a redirect"},

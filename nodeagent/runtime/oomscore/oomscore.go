@@ -20,9 +20,9 @@ const (
 type Memory struct {
 	Reserved int64
 	Limit    int64 // 0: no limit
-	// IsLent is true while a replacement borrows the reservation. Update then takes what the container uses for
-	// reserved, or one that is far above its reservation would be killed before the replacement.
-	IsLent bool
+	// IsReplaced is true while a replacement runs on the same node. Update then takes what the container uses for
+	// reserved. Otherwise one that is far above its reservation would be killed for a release that may not work.
+	IsReplaced bool
 	// Others is what the container uses beside its largest process. It is 0 in a new container.
 	Others int64
 }

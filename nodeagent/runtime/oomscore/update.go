@@ -44,12 +44,12 @@ func update(pod string, pid int, m Memory, total int64) error {
 		return nil
 	}
 
-	used, err := group.ReadRSS()
+	used, err := group.ReadUnreclaimable()
 	if err != nil {
 		return err
 	}
 
-	if m.IsLent {
+	if m.IsReplaced {
 		m.Reserved = max(m.Reserved, used)
 	}
 

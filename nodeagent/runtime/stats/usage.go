@@ -35,12 +35,19 @@ func (g *Group) ReadUsage() (runtime.Usage, error) {
 	return usage, nil
 }
 
-// ReadRSS returns the RSS of ReadUsage, and reads less.
-func (g *Group) ReadRSS() (int64, error) {
-	var usage runtime.Usage
-	err := g.readMemory(&usage)
+// ReadUnreclaimable returns the bytes of anonymous and shared memory, which the kernel cannot free like the page cache.
+func (g *Group) ReadUnreclaimable() (sum int64, err error) {
+	text, err := os.ReadFile(g.file("memory", "memory.stat"))
 
-	return usage.RSS, err
+	for line := range strings.Lines(string(text)) {
+		switch key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+		case "anon", "rss", "shmem": // the first two are the same in versions 2 and 1
+			bytes, _ := strconv.ParseInt(value, 10, 64)
+			sum += bytes
+		}
+	}
+
+	return sum, err
 }
 
 func (g *Group) readCPU(usage *runtime.Usage) error {

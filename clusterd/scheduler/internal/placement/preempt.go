@@ -60,6 +60,13 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 		return "", nil
 	}
 
+	// A release that can borrow must not take another app down for its few seconds with an additional pod.
+	if best.violations > 0 && pod.Pod.Spec.MayBorrow {
+		if lender, _ := p.findLender(c); lender != nil {
+			return "", nil
+		}
+	}
+
 	for _, victim := range best.pods {
 		p.isPreempted[victim.pod.Meta.UID] = true
 		if victim.pod.Status.Ready {
