@@ -245,7 +245,10 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	now := formatReadyPods(a)
 	if outcome == follow.RolledBack && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
-		now += fmt.Sprintf(", %d of them with the previous version; the others follow", a.Status.Updated)
+		now += fmt.Sprintf(
+			"; the failed version still runs in %d, until the rollback ends",
+			a.Status.Ready-a.Status.Updated,
+		)
 	}
 
 	return newFailure(outcome, a.Ref(), summary, fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next))

@@ -135,8 +135,11 @@ type FailedRequest struct {
 	Pod    string `json:"pod,omitempty" doc:"Pod to which it was sent."`
 }
 
-// ReasonConnectionRefused is the reason of a request whose pod does not listen on the port.
-const ReasonConnectionRefused Reason = "connection_refused"
+// Reasons of a FailedRequest on which decisions depend. The others are those of the access log.
+const (
+	ReasonConnectionRefused Reason = "connection_refused" // its pod does not listen on the port
+	ReasonNoReadyPods       Reason = "no_ready_pods"      // its service has no pod for it
+)
 
 // String returns the request and its result, such as "GET /cart: 500".
 func (r FailedRequest) String() string {
@@ -150,5 +153,6 @@ const FailurePart = "failure"
 type RouteFailure struct {
 	Since   time.Time `json:"since,omitzero" doc:"When the cluster has noticed it."`
 	App     string    `json:"app,omitempty" doc:"App whose request has failed last, at that time."`
+	Reason  Reason    `json:"reason,omitempty" doc:"Why that request got no response, such as no_ready_pods. Missing if a pod has answered it."`
 	Message string    `json:"message,omitempty" doc:"Numbers and an example of that time, for people."`
 }

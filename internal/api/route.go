@@ -34,9 +34,13 @@ var Routes = &Kind[*Route]{
 				return r.Status.Certificate.NotAfter.UTC().Format(time.DateOnly)
 			},
 		},
-		{Name: "REASON", Of: func(r *Route) string { return dash(string(r.Status.Reason)) }},
+		{Name: "REASON", Of: routeReasonColumn},
 		{Name: "AGE", Of: func(r *Route) string { return Age(r.Meta.CreatedAt) }},
-		{Name: "MESSAGE", Wide: true, Of: func(r *Route) string { return r.Status.Message }},
+		{
+			Name: "MESSAGE",
+			Wide: true,
+			Of:   func(r *Route) string { return cmp.Or(r.Status.Message, r.Status.Failure.Message) },
+		},
 	},
 }
 
@@ -197,6 +201,14 @@ type RouteStatus struct {
 	Trust              TrustStatus       `json:"trust,omitzero" doc:"State of the secrets and configs with users and certificate authorities."`
 	Failure            RouteFailure      `json:"failure,omitzero" doc:"Set while most requests of the route fail."`
 	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
+}
+
+func routeReasonColumn(r *Route) string {
+	if r.Status.Reason == "" && !r.Status.Failure.Since.IsZero() {
+		return string(ReasonRequestsFailed)
+	}
+
+	return dash(string(r.Status.Reason))
 }
 
 // RouteIntent has the requests of users for a route.

@@ -63,6 +63,9 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 	report := Report{Undecided: map[api.Ref]bool{}}
 	affected := map[string][]string{} // apps by node
+	isCovered := map[api.Ref]bool{}   // apps that have a problem, or wait for a node with one
+
+	var podless []*api.Route
 
 	for _, o := range cluster.Objects {
 		meta := o.GetMeta()
@@ -80,7 +83,13 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Job:
 			report.add(api.Jobs, meta, findJobProblem(o))
 		case *api.Route:
-			report.add(api.Routes, meta, findCertificateProblem(o, now), findRouteProblem(o))
+			report.add(api.Routes, meta, findCertificateProblem(o, now))
+
+			if o.Status.Failure.Reason == api.ReasonNoReadyPods && o.Status.Reason == api.ReasonPodsNotReady {
+				podless = append(podless, o)
+			} else {
+				report.add(api.Routes, meta, findRouteProblem(o))
+			}
 		case *api.Volume:
 			if node := nodes[o.Status.Node]; node != nil && node.Status.Health.Gone() {
 				report.Undecided[api.Volumes.Ref(meta.Namespace, meta.Name)] = true
@@ -95,6 +104,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
 			health := assessApp(o, pods[ref], down, now)
 			report.add(api.Apps, meta, health.problem)
+			isCovered[ref] = health.problem != nil || len(health.waitsFor) > 0
 
 			if health.isUndecided {
 				report.Undecided[ref] = true
@@ -103,6 +113,14 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			for _, node := range health.waitsFor {
 				affected[node] = append(affected[node], meta.Namespace+"/"+meta.Name)
 			}
+		}
+	}
+
+	// A route without pods fails because of its app or a node, which has the problem.
+	for _, route := range podless {
+		app := api.Apps.Ref(route.Meta.Namespace, route.Status.Failure.App)
+		if !isCovered[app] {
+			report.add(api.Routes, &route.Meta, findRouteProblem(route))
 		}
 	}
 

@@ -74,7 +74,9 @@ func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) 
 	return node
 }
 
-func tallyPods(pods []*api.Pod, down map[string]api.Problem, now time.Time) (tally podTally) {
+// tallyPods sorts the pods of an app. Those from before settledAt, when its last rollout has ended, have had their time
+// to start.
+func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time.Time) (tally podTally) {
 	firstDown := ""
 	if len(down) > 0 && slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Status.AwaitsNode }) {
 		firstDown = slices.Min(slices.Collect(maps.Keys(down)))
@@ -87,7 +89,8 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, now time.Time) (tal
 	for _, p := range pods {
 		node := findAwaitedNode(p, down, firstDown)
 		failure := findFailure(p)
-		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0
+		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0 &&
+			!p.Meta.CreatedAt.Before(settledAt)
 
 		switch {
 		case node != "":
@@ -125,7 +128,7 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 		return appHealth{}
 	}
 
-	tally := tallyPods(pods, down, now)
+	tally := tallyPods(pods, down, ro.EndedAt, now)
 	isRolling := ro.Phase == api.RolloutInProgress && ro.HeldSince.IsZero()
 	isChanging := isRolling || st.ObservedGeneration < a.Meta.Generation
 	isShort := st.Ready < desired

@@ -150,6 +150,19 @@ func TestListProblems(t *testing.T) {
 			[]string{`route r "status":{"failure":{"since":"2026-03-01T00:00:00Z"}}`},
 			"route_failing:requests_failed",
 		},
+		"route of an app that is still starting": {
+			[]string{`route r "status":{"reason":"pods_not_ready","failure":{"since":"2026-03-01T00:00:00Z","app":"web","reason":"no_ready_pods"}}`},
+			"route_failing:requests_failed",
+		},
+		"new pod of a complete rollout fails its check": {
+			[]string{
+				app(`"ready":1,"rollout":{"phase":"complete","ended_at":"2026-03-02T11:59:30Z"}`),
+				pod("w1", `"ready":true`),
+				`pod p "meta":{"created_at":"2026-03-02T11:59:00Z"},"spec":{"app":"web","node":"w1"},"status":{"reason":"unhealthy"}`,
+				`route r "status":{"reason":"pods_not_ready","failure":{"since":"2026-03-01T00:00:00Z","app":"web","reason":"no_ready_pods"}}`,
+			},
+			"app_degraded:unhealthy",
+		},
 		"route without service": {
 			[]string{`route r "status":{"reason":"service_missing"}`},
 			"route_failing:service_missing",

@@ -2,7 +2,11 @@
 
 package edge
 
-import "net/http"
+import (
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
 
 // errorHeader has the reason in the error responses of the edge itself.
 const errorHeader = "Clusterd-Error"
@@ -165,7 +169,7 @@ var (
 	}
 	errNoReadyPods = &failure{
 		status:  http.StatusServiceUnavailable,
-		reason:  "no_ready_pods",
+		reason:  string(api.ReasonNoReadyPods),
 		message: "The service has no ready pod.",
 	}
 	errOverloaded = &failure{

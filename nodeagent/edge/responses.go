@@ -76,13 +76,9 @@ func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.
 // recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
 // set.
 func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status int, failed *failure) {
-	object := api.Routes.Ref(route.namespace, route.name)
 	result := responses.Request{At: time.Now(), Client: limit.ClientKey(req.client), URL: req.in.RequestURI}
 
 	switch {
-	case failed == errNoReadyPods: // the app has a problem of its own, or no replicas as declared
-		object = sent.backend.appRef()
-		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
 
@@ -96,7 +92,11 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 		result.Failure = describeFailure(req, sent, status, "")
 	}
 
-	p.responses.Add(object, "", result)
+	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
+
+	if failed == errNoReadyPods { // an outage of the previous version, which its repair need not match
+		p.responses.Add(sent.backend.appRef(), "", result)
+	}
 }
 
 // isServerError reports whether a status is the fault of the server. Two of the 5xx answer an unknown method or

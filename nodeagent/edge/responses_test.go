@@ -188,7 +188,7 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 	f.setPaths(`"/cart": {"service": "cart"}, "/closed": {"respond": {"status": 503}}`)
 	f.startRevisions()
 
-	for _, path := range []string{"/closed", "/cart", "/broken", "/", "/broken"} {
+	for _, path := range []string{"/closed", "/broken", "/", "/broken"} {
 		f.send("GET " + path)
 	}
 
@@ -197,9 +197,7 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 
 	testkit.Eventually(t, "all requests are counted", func() bool {
 		sum, _ = f.sumResponses(shopRoute, "")
-		podless, _ := f.sumResponses(api.Apps.Ref("team", "cart"), "")
-
-		return sum.Requests >= 3 && podless.Failed == 1
+		return sum.Requests >= 3
 	})
 
 	if sum.Requests != 3 || sum.Failed != 2 || bits.OnesCount(uint(sum.FailedPaths)) != 1 {
@@ -212,4 +210,12 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 		got[0] != shopRoute {
 		t.Errorf("got the failing routes %v, want %s", got, shopRoute)
 	}
+
+	f.send("GET /cart")
+	testkit.Eventually(t, "a request without a pod counts for its route and its app", func() bool {
+		route, _ := f.sumResponses(shopRoute, "")
+		app, _ := f.sumResponses(api.Apps.Ref("team", "cart"), "")
+
+		return route.Failed == 3 && app.Failed == 1
+	})
 }

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,8 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// failureInterval is the time between two questions to the edges.
-const failureInterval = 10 * time.Second
+// The time between two questions to the edges. It is short while a route fails, because someone waits for its repair.
+const (
+	failureInterval = 10 * time.Second
+	repairInterval  = 2 * time.Second
+)
+
+// repairSeconds is how long a route remains failing after a release if it gets no requests.
+const repairSeconds = 5
 
 var (
 	allRoutes     = reconcile.NewSubset(api.Routes, func(*api.Route) bool { return true })
@@ -40,13 +47,18 @@ func newFailureLoop() reconcile.Loop {
 				return 0, nil
 			}
 
-			if left := failureInterval - time.Since(askedAt); left > 0 {
+			interval := failureInterval
+			if !failingRoutes.IsEmpty(r.Snapshot) {
+				interval = repairInterval
+			}
+
+			if left := interval - time.Since(askedAt); left > 0 {
 				return left, nil
 			}
 
 			askedAt = time.Now()
 
-			return failureInterval, updateFailures(ctx, r)
+			return interval, updateFailures(ctx, r)
 		},
 	}
 }
@@ -72,8 +84,20 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	}
 
 	for _, route := range routes {
+		var last api.Responses
+		if items := responses[route.Ref()]; len(items) > 0 {
+			last = items[0]
+		}
+
+		app := reconcile.Get(
+			r.Snapshot,
+			api.Apps,
+			route.Meta.Namespace,
+			cmp.Or(route.Status.Failure.App, last.LastFailure.App),
+		)
+
 		next := *route
-		next.Status.Failure = computeFailure(route, responses[route.Ref()], api.Now())
+		next.Status.Failure = computeFailure(route, app, last, api.Now())
 
 		if isFailing(&next) == isFailing(route) {
 			continue
@@ -95,24 +119,41 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	return nil
 }
 
-// computeFailure returns the part failure of a route's status.
-func computeFailure(route *api.Route, items []api.Responses, now time.Time) api.RouteFailure {
-	var responses api.Responses
-	if i := slices.IndexFunc(items, func(item api.Responses) bool { return item.Revision == "" }); i >= 0 {
-		responses = items[i]
+// computeFailure returns the part failure of a route's status. app is that of the failures, or nil.
+func computeFailure(route *api.Route, app *api.App, responses api.Responses, now time.Time) api.RouteFailure {
+	current := route.Status.Failure
+
+	// Requests without a pod are no fault while the app has no replicas as declared, or once it has pods again.
+	reason := current.Reason
+	if responses.LastFailure.Method != "" {
+		reason = responses.LastFailure.Reason
 	}
 
-	// An earlier route may have had this name.
-	age := int(now.Sub(route.Meta.CreatedAt).Seconds())
-	seconds := slices.DeleteFunc(slices.Clone(responses.Seconds), func(s api.ResponseCount) bool { return s.Age > age })
+	if reason == api.ReasonNoReadyPods && route.Status.Reason != api.ReasonPodsNotReady {
+		return api.RouteFailure{}
+	}
 
+	// An earlier route may have had this name. A release since the failures began may be their repair.
+	since := route.Meta.CreatedAt
+	releasedAt := api.Deref(app).Status.Rollout.EndedAt
+
+	isReleased := releasedAt.After(current.Since) && releasedAt.After(since)
+	if isReleased {
+		since = releasedAt
+	}
+
+	age := int(now.Sub(since).Seconds())
+	seconds := slices.DeleteFunc(
+		slices.Clone(responses.Seconds),
+		func(s api.ResponseCount) bool { return s.Age >= age },
+	)
 	fails, sum := verdict.JudgeRoute(seconds, isFailing(route))
 
 	switch {
-	case route.Status.Reason == api.ReasonNoReplicas: // as declared
-		return api.RouteFailure{}
-	case fails == isFailing(route), sum.Requests == 0: // a site without visitors, or a silent edge, shows no repair
-		return route.Status.Failure
+	case fails == isFailing(route):
+		return current
+	case sum.Requests == 0 && (!isReleased || age < repairSeconds): // a lack of visitors shows no repair
+		return current
 	case !fails:
 		return api.RouteFailure{}
 	}
@@ -120,6 +161,7 @@ func computeFailure(route *api.Route, items []api.Responses, now time.Time) api.
 	return api.RouteFailure{
 		Since:   now,
 		App:     responses.LastFailure.App,
+		Reason:  responses.LastFailure.Reason,
 		Message: fmt.Sprintf("%d of %d requests failed (%s)", sum.Failed, sum.Requests, responses.LastFailure),
 	}
 }

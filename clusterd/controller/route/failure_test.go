@@ -1,0 +1,51 @@
+package route
+
+import (
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestComputeFailure(t *testing.T) {
+	now := time.Unix(10_000, 0)
+	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
+
+	// failures returns one failed request for each age from newest up to a minute.
+	failures := func(newest int, reason api.Reason) api.Responses {
+		r := api.Responses{LastFailure: api.FailedRequest{Method: "GET", Path: "/", Reason: reason}}
+		for age := newest; age < 60; age++ {
+			r.Seconds = append(r.Seconds, api.ResponseCount{Age: age, Requests: 1, Failed: 1, FailedPaths: 0b111})
+		}
+
+		return r
+	}
+
+	failing := api.RouteFailure{Since: ago(30)}
+
+	for name, c := range map[string]struct {
+		status                api.RouteStatus
+		createdAt, releasedAt time.Time
+		responses             api.Responses
+		want                  bool
+	}{
+		"fails":                    {responses: failures(0, ""), want: true},
+		"an earlier route failed":  {createdAt: ago(5), responses: failures(6, "")},
+		"no more visitors":         {status: api.RouteStatus{Failure: failing}, want: true},
+		"no replicas":              {status: api.RouteStatus{Failure: failing, Reason: api.ReasonNoReplicas}, responses: failures(0, api.ReasonNoReadyPods)},
+		"no ready pod":             {status: api.RouteStatus{Reason: api.ReasonPodsNotReady}, responses: failures(0, api.ReasonNoReadyPods), want: true},
+		"has pods again":           {status: api.RouteStatus{Failure: failing}, responses: failures(1, api.ReasonNoReadyPods)},
+		"repaired by a release":    {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(7, "")},
+		"stays repaired":           {releasedAt: ago(8), responses: failures(9, "")},
+		"the release did not help": {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(0, ""), want: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			route := &api.Route{Meta: api.Meta{CreatedAt: c.createdAt}, Status: c.status}
+			app := &api.App{Status: api.AppStatus{Rollout: api.Rollout{EndedAt: c.releasedAt}}}
+
+			if got := computeFailure(route, app, c.responses, now); got.Since.IsZero() == c.want {
+				t.Errorf("got %+v, want a failure: %t", got, c.want)
+			}
+		})
+	}
+}
