@@ -135,7 +135,7 @@ type PlanPlacement struct {
 	Message string            `json:"message,omitempty" doc:"Why the others would not fit."`
 	Reasons []PlacementReason `json:"reasons,omitempty" doc:"The same reasons as a list."`
 	Skipped string            `json:"skipped,omitempty" doc:"Only for per_node apps: how many nodes get no pod because they lack a capability, and which one."`
-	Stalled string            `json:"stalled,omitempty" doc:"Why a rollout could not start its first new pod beside the pods that must keep running, although all pods would fit after it."`
+	Stalled string            `json:"stalled,omitempty" doc:"Why a rollout could not start a new pod beside the pods that must keep running, although all pods would fit after it."`
 	// Nodes is set only if it is requested.
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Only with ?nodes=true: why the pod cannot run on a node, by node. Empty for nodes where it can."`
 }

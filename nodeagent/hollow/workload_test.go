@@ -92,11 +92,16 @@ func TestStatusCodeOfAFailedCheckIsReported(t *testing.T) {
 		c.create("web-1", healthy)
 		c.after(10 * time.Second)
 
-		if got := c.get("web-1").Status.Containers["main"]; got.CheckStatus != http.StatusBadRequest {
-			t.Errorf("while it runs: got %+v, want the status code 400", got)
+		// A rollout may reach its deadline at any time, also during a restart.
+		for range 120 {
+			if got := c.get("web-1").Status.Containers["main"]; got.CheckStatus != http.StatusBadRequest {
+				t.Fatalf("got %+v, want the status code 400", got)
+			}
+
+			c.after(time.Second)
 		}
 
-		c.after(3 * time.Minute)
+		c.after(time.Minute)
 
 		if got := api.Deref(c.get("web-1").Status.Fatal); got.CheckStatus != http.StatusBadRequest {
 			t.Errorf("after restarts: got %+v, want the status code 400", got)

@@ -130,6 +130,8 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		Reason:    reason,
 		Message:   message,
 		NotBefore: at.Add(delay),
+
+		CheckStatus: c.Termination.CheckStatus,
 	})
 
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart

@@ -74,6 +74,8 @@ type ContainerRecord struct {
 	LastExit  *api.Exit  `json:"last_exit,omitempty"`
 	Reason    api.Reason `json:"reason,omitempty"` // why the last run ended
 	Message   string     `json:"message,omitempty"`
+	// CheckStatus is the HTTP status code of the check for which the last run was restarted.
+	CheckStatus int `json:"check_status,omitempty"`
 	// Completed is whether an init container has succeeded.
 	Completed bool `json:"completed,omitempty"`
 	Healthy   bool `json:"healthy,omitempty"`

@@ -237,6 +237,11 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		}
 	}
 
+	// A deadline may pass before the next run has failed its checks.
+	if !st.Ready && c.Failures > 0 {
+		st.CheckStatus = cmp.Or(st.CheckStatus, c.CheckStatus)
+	}
+
 	return st
 }
 

@@ -311,7 +311,7 @@ func (p *Plan) warnInsufficientRoom(field string) {
 	})
 }
 
-// warnStalledRollout adds a warning if the write replaces pods, and the first new one has no room beside those that
+// warnStalledRollout adds a warning if the write replaces pods, and a new one has no room beside those that
 // must keep running.
 func (p *Plan) warnStalledRollout() {
 	if stalled := api.Deref(p.Placement).Stalled; stalled != "" && p.Rolls != nil {

@@ -122,14 +122,15 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	}
 
 	if out.Fits == wanted && w.mustKeep > 0 {
-		out.Stalled = s.explainStall(r, existing, w.mustKeep)
+		out.Stalled = s.explainStall(r, existing, w.mustKeep, wanted)
 	}
 
 	return out
 }
 
-// explainStall returns why the first pod of a rollout gets no node beside mustKeep ready pods, or "".
-func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep int) string {
+// explainStall returns why a rollout gets no node for a pod that it needs before an old one may stop, or "".
+// mustKeep is the number of pods that stay ready, and wanted that of all new ones.
+func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep, wanted int) string {
 	// The controller stops pods in the order of their names.
 	pods := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
 		return strings.Compare(b.Meta.Name, a.Meta.Name)
@@ -145,17 +146,33 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep 
 		defer s.SetPod(pod)
 	}
 
+	// If the rollout also adds replicas, new pods must make up the rest of mustKeep first.
 	c := s.newClass(r)
-	if s.chooseNode(c) >= 0 {
-		return ""
+
+	for n := range min(mustKeep+1, wanted) {
+		planned := &api.Pod{}
+		planned.Meta.UID = fmt.Sprintf("%s %d", forecastRevision, n)
+
+		node := s.chooseNode(c)
+		if node < 0 {
+			lender, hint := s.findLender(c)
+			if lender == nil && n > 0 {
+				return c.message + hint + ". Add the replicas in an apply of their own, or lower update.min_available"
+			}
+
+			if lender == nil {
+				return c.message + hint
+			}
+
+			node = s.index[lender.Spec.Node]
+			planned.Spec.Lender = lender.Meta.UID
+		}
+
+		s.place(planned.Meta.UID, c.request, node, planned)
+		defer s.RemovePod(planned.Meta.UID)
 	}
 
-	lender, hint := s.findLender(c)
-	if lender != nil {
-		return ""
-	}
-
-	return c.message + hint
+	return ""
 }
 
 // countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again.

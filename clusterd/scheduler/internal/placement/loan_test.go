@@ -60,14 +60,17 @@ func TestForecastFindsStalledRollouts(t *testing.T) {
 		nodes     []string // with an old pod each
 		placement *api.Placement
 		update    api.Update
+		replicas  int // of 250Mi; by default one of 700Mi for each node
 		want      string
 	}{
-		"borrows":          {nodes: []string{"w1"}},
-		"canary borrows":   {nodes: []string{"w1", "w2"}, update: api.Update{Canary: new(1)}},
-		"last pod":         {nodes: []string{"w1"}, placement: onePer, want: stopFirst},
-		"no surge":         {nodes: []string{"w1"}, placement: onePer, update: api.Update{Surge: "0"}},
-		"may be down":      {nodes: []string{"w1"}, placement: onePer, update: api.Update{MinAvailable: new(0)}},
-		"one pod to spare": {nodes: []string{"w1", "w2"}, placement: onePer},
+		"adds replicas":     {nodes: []string{"w1"}, replicas: 4, want: "apply of their own"},
+		"adds few replicas": {nodes: []string{"w1"}, replicas: 3},
+		"borrows":           {nodes: []string{"w1"}},
+		"canary borrows":    {nodes: []string{"w1", "w2"}, update: api.Update{Canary: new(1)}},
+		"last pod":          {nodes: []string{"w1"}, placement: onePer, want: stopFirst},
+		"no surge":          {nodes: []string{"w1"}, placement: onePer, update: api.Update{Surge: "0"}},
+		"may be down":       {nodes: []string{"w1"}, placement: onePer, update: api.Update{MinAvailable: new(0)}},
+		"one pod to spare":  {nodes: []string{"w1", "w2"}, placement: onePer},
 		"canary": {
 			nodes:     []string{"w1", "w2"},
 			placement: onePer,
@@ -90,6 +93,12 @@ func TestForecastFindsStalledRollouts(t *testing.T) {
 			spec := api.AppSpec{Replicas: new(len(c.nodes)), Update: &c.update}
 			spec.Memory = "700Mi"
 			spec.Placement = c.placement
+
+			if c.replicas > 0 {
+				spec.Replicas = &c.replicas
+				spec.Memory = "250Mi"
+			}
+
 			app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: spec}
 			app.Effective = spec.WithDefaults()
 
