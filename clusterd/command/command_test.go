@@ -485,7 +485,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		"Job":         {"suspended", "next"},
 		"Pod":         {"Container main"},
 		"Service":     {"web.default.svc.cluster.local", "STATE"},
-		"Endpoints":   {"addresses = [", "    pod   = \"web-"},
+		"Endpoints":   {"addresses = [", "    pod      = \"web-"},
 		"Volume":      {"16Mi", "phase", "pending"},
 		"Node":        {"allocatable"},
 		"Namespace":   {"Spec"},

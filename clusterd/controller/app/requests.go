@@ -240,31 +240,15 @@ func isRetry(st *api.AppStatus) bool {
 
 // describeComparison returns the cause of a rollout whose revision is worse. pods are those of its app.
 func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Pod) *api.Cause {
-	const byErrors = "%d of %d requests to the new pods failed (%s), and %d of %d to %s"
-
 	cause := &api.Cause{Reason: api.ReasonRequestsFailed}
+	counts := fmt.Sprintf("%d of %d requests to the new pods failed (%s), and %d of %d",
+		c.New.Failed, c.New.Requests, c.Example, c.Others.Failed, c.Others.Requests)
 
 	switch c.Basis {
 	case verdict.Concurrent:
-		cause.Message = fmt.Sprintf(
-			byErrors,
-			c.New.Failed,
-			c.New.Requests,
-			c.Example,
-			c.Others.Failed,
-			c.Others.Requests,
-			"the others",
-		)
+		cause.Message = counts + " to the others"
 	case verdict.Past:
-		cause.Message = fmt.Sprintf(
-			byErrors,
-			c.New.Failed,
-			c.New.Requests,
-			c.Example,
-			c.Others.Failed,
-			c.Others.Requests,
-			"the previous ones in their last minutes",
-		)
+		cause.Message = counts + " to the previous ones in their last minutes"
 	case verdict.Retry:
 		cause.Message = fmt.Sprintf("%d of %d requests to the restarted pods failed again (%s)",
 			c.New.Failed, c.New.Requests, c.Example)
@@ -272,10 +256,7 @@ func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Po
 		cause.Message = fmt.Sprintf("the new pods have answered no request for %d seconds and have %d open ones, "+
 			"while the others answer", c.Silence.HangingSeconds-1, c.Silence.Hanging)
 	case verdict.Refusing:
-		cause.Message = fmt.Sprintf(
-			"a new pod has refused the connections of a route for %d seconds",
-			ro.MaxRefusingSeconds,
-		)
+		cause.Message = fmt.Sprintf("a new pod has refused connections for %d seconds", ro.MaxRefusingSeconds)
 		if ro.IsUnchecked {
 			cause.Message += "; if it needs more time to start, declare a health check"
 		}

@@ -89,12 +89,8 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 			last = items[0]
 		}
 
-		app := reconcile.Get(
-			r.Snapshot,
-			api.Apps,
-			route.Meta.Namespace,
-			cmp.Or(route.Status.Failure.App, last.LastFailure.App),
-		)
+		name := cmp.Or(route.Status.Failure.App, last.LastFailure.App)
+		app := reconcile.Get(r.Snapshot, api.Apps, route.Meta.Namespace, name)
 
 		next := *route
 		next.Status.Failure = computeFailure(route, app, last, api.Now())
@@ -143,10 +139,8 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	}
 
 	age := int(now.Sub(since).Seconds())
-	seconds := slices.DeleteFunc(
-		slices.Clone(responses.Seconds),
-		func(s api.ResponseCount) bool { return s.Age >= age },
-	)
+	isEarlier := func(s api.ResponseCount) bool { return s.Age >= age }
+	seconds := slices.DeleteFunc(slices.Clone(responses.Seconds), isEarlier)
 	fails, sum := verdict.JudgeRoute(seconds, isFailing(route))
 
 	switch {

@@ -48,9 +48,8 @@ func TestLeaders(t *testing.T) {
 		w.waitForWrites(t, 200)
 		outage := w.LongestOutage(at)
 
-		if now := c.leader(t); now == leader {
-			t.Errorf("%s is still the leader", leader)
-		}
+		// Writes continue before the new leader has stored the roles of the servers.
+		testkit.Eventually(t, "another server is the leader", func() bool { return c.leader(t) != leader })
 
 		repair(leader)
 		c.waitForServers(t, 3)

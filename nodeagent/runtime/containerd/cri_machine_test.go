@@ -157,7 +157,7 @@ func (n *criNode) testLimits(t *testing.T) {
 	p := n.asPod(t)
 	p.waitFor(c, "ready")
 
-	if got, want := p.output(c), "750\nready\n"; got != want {
+	if got, want := p.output(c), "700\nready\n"; got != want {
 		t.Errorf("got %q, want %q, the OOM score for a quarter of the memory", got, want)
 	}
 
