@@ -104,6 +104,9 @@ type computedAttribute[O api.Any] struct {
 	// the attributes absentBy.
 	isAbsent func(O) bool
 	absentBy []string
+
+	// plan, which may be nil, returns the planned value instead of these rules.
+	plan func(change[O]) tftypes.Value
 }
 
 // writeOnlyHandler plans and reads the write-only attributes of a kind.

@@ -266,16 +266,6 @@ func TestPlanChecksWhatIsKnown(t *testing.T) {
 	}
 }
 
-// putNamespace creates or replaces a namespace.
-func (c *cluster) putNamespace(t *testing.T, name string, spec api.NamespaceSpec) {
-	t.Helper()
-
-	namespace := &api.Namespace{Meta: api.Meta{Name: name}, Spec: spec}
-	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), namespace); err != nil {
-		t.Error(err)
-	}
-}
-
 // change applies the change from a state to a configuration, or the deletion if config is nil.
 func (p *plugin) change(
 	kind string,

@@ -233,6 +233,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 	current, err := getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 	switch {
 	case api.Is(err, api.NotFound):
+		r.noteEdits(prior, nil)
 		return tftypes.NewValue(state.Type(), nil)
 	case err != nil:
 		r.addError(diags, "Cannot read "+r.formatObject(&api.Meta{Namespace: ref.Namespace, Name: ref.Name}), err)
@@ -265,6 +266,8 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 			r.cluster.problems.Store(current.Ref(), f)
 		}
 	}
+
+	r.noteEdits(prior, current.GetMeta())
 
 	return r.buildState(current, prior, state.Type())
 }

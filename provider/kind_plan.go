@@ -52,7 +52,7 @@ func (r *kindResource[O]) ModifyPlan(
 
 	o, dec := r.readObject(plan)
 	c := change[O]{plan: plan, prior: prior, planned: o, previous: previous, unknown: dec.Unknown}
-	r.planComputed(plan, prior, o, previous)
+	r.planComputed(c)
 
 	if m := r.computedMap; m != nil {
 		plan[m.name] = m.plan(ctx, r, c)
@@ -93,6 +93,10 @@ func (r *kindResource[O]) ModifyPlan(
 	}
 
 	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, &resp.Diagnostics)
+
+	if !isReplaced {
+		r.warnOfReverts(ctx, c, config, &resp.Diagnostics)
+	}
 }
 
 // setNamespace sets the provider's namespace in a resource that has none.
@@ -113,7 +117,10 @@ func (r *kindResource[O]) setNamespace(plan, prior, config hcl.Attributes) {
 
 // planComputed plans the id and the other computed attributes. It sets those that follow
 // from the plan, keeps those that no change affects, and marks the others as unknown.
-func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O) {
+func (r *kindResource[O]) planComputed(c change[O]) {
+	plan, prior := c.plan, c.prior
+	o, previous := c.planned, c.previous
+
 	meta := o.GetMeta()
 	isNamespaceKnown := meta.Namespace != "" || !r.isNamespaced()
 	if meta.Name != "" && isNamespaceKnown {
@@ -131,6 +138,11 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o, previous O
 	isSameObject := prior != nil && formatID(previous.GetMeta()) == formatID(meta)
 
 	for name, attribute := range r.computed {
+		if attribute.plan != nil {
+			plan[name] = attribute.plan(c)
+			continue
+		}
+
 		switch value := attribute.value(o); {
 		case !areKnown(plan, attribute.derivedFrom):
 			plan[name] = hcl.UnknownString()

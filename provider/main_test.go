@@ -111,6 +111,16 @@ func isRollingOut(app *api.App) bool {
 	return !rollout.Phase.Terminal() && rollout.HeldSince.IsZero()
 }
 
+// putNamespace creates or replaces a namespace.
+func (c *cluster) putNamespace(t *testing.T, name string, spec api.NamespaceSpec) {
+	t.Helper()
+
+	namespace := &api.Namespace{Meta: api.Meta{Name: name}, Spec: spec}
+	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), namespace); err != nil {
+		t.Error(err)
+	}
+}
+
 // writeApp changes an app without Terraform.
 func (c *cluster) writeApp(t *testing.T, namespace, name string, change func(*api.App)) {
 	t.Helper()

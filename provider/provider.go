@@ -186,7 +186,7 @@ func (p *clusterdProvider) Configure(
 		return
 	}
 
-	shared.connect(ctx, config, "terraform-provider-clusterd/"+p.version, resp)
+	shared.connect(ctx, config, api.ProviderProgram+"/"+p.version, resp)
 }
 
 // readDependencyTimeout returns the value of dependency_timeout, of its environment variable, or the default.

@@ -23,6 +23,7 @@ type cluster struct {
 
 	caches   sync.Map // *objectCache by kind and namespace
 	problems sync.Map // api.Ref → *failure: problems of objects without changes
+	edited   sync.Map // api.Ref → hcl.Attributes: states before the refresh, see noteEdits
 
 	inventory inventory // objects in the state and the plan
 

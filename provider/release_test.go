@@ -40,6 +40,8 @@ type releasedResource struct {
 	kind  string
 	base  attrs // part of each configuration
 	state attrs // nil before the first apply
+
+	warnings string // of the last response
 }
 
 func newReleasedResource(t *testing.T, c *cluster, kind, name string) *releasedResource {
@@ -71,6 +73,8 @@ func (r *releasedResource) decode(v *tfprotov6.DynamicValue, diags []*tfprotov6.
 			r.t.Fatal(formatDiagnostics(diags))
 		}
 	}
+
+	r.warnings = formatDiagnostics(diags)
 
 	value, err := v.Unmarshal(r.schema.ResourceSchemas[r.kind].ValueType())
 	if err != nil {
@@ -142,8 +146,7 @@ func (r *releasedResource) converge(config attrs) {
 	r.requireEmptyPlan(config)
 }
 
-// requireEmptyPlan refreshes the state, and checks that the plan has no changes.
-func (r *releasedResource) requireEmptyPlan(config attrs) {
+func (r *releasedResource) refresh() {
 	r.t.Helper()
 
 	resp, err := r.server.ReadResource(r.t.Context(), &tfprotov6.ReadResourceRequest{
@@ -155,6 +158,12 @@ func (r *releasedResource) requireEmptyPlan(config attrs) {
 	}
 
 	r.state = r.decode(resp.NewState, resp.Diagnostics)
+}
+
+// requireEmptyPlan refreshes the state, and checks that the plan has no changes.
+func (r *releasedResource) requireEmptyPlan(config attrs) {
+	r.t.Helper()
+	r.refresh()
 
 	for name, planned := range r.planChange(config) {
 		if !planned.Equal(r.state[name]) {
@@ -177,6 +186,8 @@ func TestReleases(t *testing.T) {
 	t.Run("planned digests", func(t *testing.T) { testPlannedDigests(t, c, registry) })
 	t.Run("deploy after the plan", func(t *testing.T) { testDeployAfterPlan(t, c, registry) })
 	t.Run("refs of a config", func(t *testing.T) { testConfigRefs(t, c) })
+	t.Run("revision", func(t *testing.T) { testRevision(t, c, registry) })
+	t.Run("reverts", func(t *testing.T) { testReverts(t, c) })
 	t.Run("kept values", func(t *testing.T) { testKeptValues(t, c) })
 }
 

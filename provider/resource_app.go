@@ -35,6 +35,7 @@ func newApp() resource.Resource {
 			"on_create_failure": newCreateFailureAttribute("app whose first rollout failed"),
 			ignoreImageChanges:  ignoreImageChangesAttribute,
 		},
+		computed:    newRevision(),
 		computedMap: newImageDigests[*api.App](),
 		renameDoc: "To rename an app behind a service without downtime, " +
 			"set `lifecycle { create_before_destroy = true }`: the new app is then ready before the old one stops.",

@@ -121,6 +121,10 @@ func (r *kindResource[O]) buildUpdatedState(written O, plan hcl.Attributes, t tf
 		state[name] = plan[name]
 	}
 
+	if planned, ok := plan[revisionAttribute]; ok && planned.IsKnown() {
+		state[revisionAttribute] = planned
+	}
+
 	digests := maps.Clone(hcl.GetAttributes(state[imageDigests]))
 	for container, digest := range hcl.GetAttributes(plan[imageDigests]) {
 		if digest.IsKnown() {

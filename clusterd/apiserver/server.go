@@ -129,11 +129,8 @@ const (
 	DefaultServices = "10.96.0.0/16"
 )
 
-// Limits of the records of changes.
-const (
-	changesRetention = 30 * 24 * time.Hour
-	maxChangesSize   = 32 << 20 // bytes of all records together
-)
+// maxChangesSize limits the bytes of all records of changes together.
+const maxChangesSize = 32 << 20
 
 // Config configures a Server. Everything but Name is optional.
 type Config struct {
@@ -306,7 +303,7 @@ func (s *Server) initState(networks ipam.Networks) {
 		Committer: s.committer,
 		IsLeader:  s.leadership.IsLeader,
 		Log:       s.log,
-		Retention: changesRetention,
+		Retention: api.ChangeRetention,
 		MaxBytes:  maxChangesSize,
 	})
 

@@ -174,6 +174,43 @@ func TestFailedRollbackIsNotRolledBack(t *testing.T) {
 	})
 }
 
+// TestRevisionKeepsItsDefaults checks that all pods of a revision get the defaults that its namespace had at first.
+func TestRevisionKeepsItsDefaults(t *testing.T) {
+	for _, onFailure := range []string{"rollback", "pause"} {
+		runCluster(t, 2, nil, func(tc *testCluster) {
+			setDefault := func(memory api.Memory) {
+				ns := &api.Namespace{Meta: api.Meta{Name: tc.ns}}
+				ns.Spec.Defaults = &api.Defaults{Memory: memory}
+
+				if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			setDefault("96Mi")
+			tc.completeApp("web", `{"image":"good:1"}`)
+			setDefault("64Mi")
+			tc.completeApp("web", `{"image":"good:1","replicas":2}`)
+
+			update := `"update":{"deadline":"30s","on_failure":"` + onFailure + `"}`
+			tc.rollOut("web", `{"image":"never:1","replicas":2,`+update+`}`, 2*time.Minute)
+			tc.machine["w1"].turnOff()
+			time.Sleep(2 * time.Minute)
+
+			pods, _, err := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)
+			if ready := tc.getApp("web").Status.Ready; err != nil || ready != 2 {
+				t.Fatalf("%s: got %d ready pods and %v, want 2", onFailure, ready, err)
+			}
+
+			for _, pod := range pods {
+				if pod.Status.Ready && pod.Spec.Memory != "96Mi" {
+					t.Errorf("%s: pod %s has %s, want 96Mi", onFailure, pod.Meta.Name, pod.Spec.Memory)
+				}
+			}
+		})
+	}
+}
+
 func TestUnschedulableRolloutFailsEarly(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)

@@ -210,7 +210,7 @@ func (s AppSpec) defaultSurge() Count {
 func (s AppSpec) Revision(contents map[string]string, restarted time.Time) string {
 	t := s.PodTemplate
 	if s.Stateful != nil {
-		t = t.withoutVolumeSizes()
+		t = t.WithoutVolumeSizes()
 	}
 
 	return shortHash(struct {
@@ -220,8 +220,8 @@ func (s AppSpec) Revision(contents map[string]string, restarted time.Time) strin
 	}{t, contents, restarted})
 }
 
-// withoutVolumeSizes returns the template with the same size for all volumes of ordinals.
-func (t PodTemplate) withoutVolumeSizes() PodTemplate {
+// WithoutVolumeSizes returns the template with the same size for all volumes of ordinals.
+func (t PodTemplate) WithoutVolumeSizes() PodTemplate {
 	t = Clone(t)
 	for _, mounts := range t.AllMounts() {
 		for at, m := range mounts {

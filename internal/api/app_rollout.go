@@ -62,6 +62,7 @@ type Rollout struct {
 	Phase        RolloutPhase      `json:"phase" doc:"Phase of the rollout: in_progress, complete, rolled_back, paused, failed or superseded."`
 	Image        string            `json:"image,omitempty" doc:"Declared image of the main container."`
 	Images       map[string]string `json:"images,omitempty" doc:"Digests of the images of its pods, by declared reference. Unknown digests are missing."`
+	Defaults     Defaults          `json:"defaults,omitzero" doc:"CPU and memory that its pods got from the defaults of the namespace."`
 	Contents     map[string]string `json:"contents,omitempty" doc:"Versions of the configs and secrets that its pods use."`
 	Restarted    time.Time         `json:"restarted,omitzero" doc:"Requested restart that the rollout contains."`
 	ContentsHash string            `json:"contents_hash,omitempty" doc:"Hash of the versions of configs and secrets and of the restart that were current when it started. A rollback keeps earlier versions until these change again."`

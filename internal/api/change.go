@@ -1,6 +1,18 @@
 package api
 
-import "time"
+import (
+	"strings"
+	"time"
+)
+
+// ChangeRetention is how long changes are recorded.
+const ChangeRetention = 30 * 24 * time.Hour
+
+// ProviderProgram is the name of the Terraform provider in its User-Agent.
+const ProviderProgram = "terraform-provider-clusterd"
+
+// IsProvider reports whether a program with its version, such as clusterd/1.0, is the Terraform provider.
+func IsProvider(program string) bool { return strings.HasPrefix(program, ProviderProgram+"/") }
 
 // ChangeVerb is what a user did to an object.
 type ChangeVerb string
@@ -32,6 +44,11 @@ type RecordedChange struct {
 	Origin   *Origin       `json:"origin,omitempty" doc:"Run that made the change."`
 	Fields   []FieldChange `json:"fields,omitempty" doc:"Changed fields of the spec, and labels. Only for updates and rollbacks."`
 	More     int           `json:"more,omitempty" doc:"Number of changed fields that are missing in fields, because there are too many."`
+}
+
+// IsEdit reports whether a user made the change outside Terraform.
+func (c RecordedChange) IsEdit() bool {
+	return strings.HasPrefix(c.By, "user:") && !IsProvider(c.Program)
 }
 
 // FieldChange is the change of one field.

@@ -79,8 +79,8 @@ const DefaultPullAuthPath = "pull_auth"
 
 // Defaults are the values for apps and jobs that do not declare them.
 type Defaults struct {
-	CPU      CPU    `json:"cpu,omitempty" doc:"CPU of containers without cpu, such as 100m. It applies when an app or job is written; later changes do not affect it."`
-	Memory   Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It is also their limit, unless they set limits.memory. It applies when an app or job is written; later changes do not affect it."`
+	CPU      CPU    `json:"cpu,omitempty" doc:"CPU of containers without cpu, such as 100m. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
+	Memory   Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It is also their limit, unless they set limits.memory. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
 	PullAuth string `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for a registry, for pods without pull_auth. It needs the keys registry, username and password: only images of this registry get them. It applies to new pods; a change replaces no pods."`
 }
 

@@ -45,6 +45,7 @@ type Meta struct {
 	DeletedAt  *time.Time        `json:"deleted_at,omitempty" readOnly:"true" doc:"When the deletion was requested. A controller completes it."`
 	WrittenBy  string            `json:"written_by,omitempty" readOnly:"true" doc:"User or node that last changed the spec."`
 	WrittenAt  time.Time         `json:"written_at,omitzero" readOnly:"true" doc:"When the spec was last changed."`
+	EditedAt   time.Time         `json:"edited_at,omitzero" readOnly:"true" doc:"When a user last updated the object with another program than the Terraform provider."`
 	Origin     *Origin           `json:"origin,omitempty" readOnly:"true" doc:"Run that last changed the spec. Missing if the client sent none."`
 	WriteID    string            `json:"write_id,omitempty" readOnly:"true" doc:"Idempotency key of the last write. A repeated write with the same key returns the first result."`
 	Claim      Claim             `json:"claim,omitempty" readOnly:"true" doc:"Identifies the resource that manages the object. Deletes with another claim have no effect."`

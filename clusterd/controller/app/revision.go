@@ -35,7 +35,7 @@ func readRevision(ro *api.Rollout) revision {
 		return revision{}
 	}
 
-	return newRevision(spec.WithDefaults().Pinned(ro.Images), ro)
+	return newRevision(spec.In(&ro.Defaults).WithDefaults().Pinned(ro.Images), ro)
 }
 
 // isComplete reports whether all configs and secrets that the pods of the revision use exist.

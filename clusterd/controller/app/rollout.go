@@ -64,6 +64,7 @@ func (p *Plan) startRollout(app *api.App, s workload.State) {
 		Phase:        api.RolloutInProgress,
 		Image:        app.Spec.Image,
 		Images:       api.DigestsOf(app.Spec.PodTemplate, spec.PodTemplate),
+		Defaults:     api.DefaultsOf(app.Spec.PodTemplate, spec.PodTemplate),
 		Contents:     resolved.Contents,
 		Restarted:    restart,
 		ContentsHash: contentsHash,
@@ -269,7 +270,7 @@ func (p *planner) failRollout(c *api.Cause) {
 	ro.HeldSince = time.Time{}
 
 	healthy := p.Status.LastHealthy()
-	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro.Images)
+	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
 	declared := api.Deref(p.app.Spec.Update).OnFailure
@@ -346,13 +347,14 @@ func newRollback(healthy, failed api.Rollout, now time.Time) api.Rollout {
 	return rollback
 }
 
-// isDeclared reports whether an earlier rollout had the declared spec and the same image digests.
+// isDeclared reports whether an earlier rollout had the declared spec, and the same image digests and defaults.
 // Restoring its spec would then change nothing.
-func isDeclared(earlier *api.Rollout, app *api.App, images map[string]string) bool {
+func isDeclared(earlier *api.Rollout, app *api.App, current *api.Rollout) bool {
 	var spec api.AppSpec
 	if err := json.Unmarshal(earlier.Spec, &spec); err != nil {
 		return true // there is nothing to restore
 	}
 
-	return reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, images)
+	return reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, current.Images) &&
+		earlier.Defaults == current.Defaults
 }

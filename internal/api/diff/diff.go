@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -39,6 +40,51 @@ func Specs(before, after json.RawMessage, path string) []api.Change {
 // Maps is Specs for two maps of strings, such as the digests of images.
 func Maps(before, after map[string]string, path string) []api.Change {
 	return Specs(encodeMap(before), encodeMap(after), path)
+}
+
+// Flatten returns the values of a spec by the paths that Specs uses, both objects and their fields.
+func Flatten(spec json.RawMessage, path string) map[string]json.RawMessage {
+	all := map[string]json.RawMessage{path: spec}
+
+	fields, _ := decodeFields(spec)
+	for name, value := range fields {
+		maps.Copy(all, Flatten(value, api.FieldPath(path, name)))
+	}
+
+	return all
+}
+
+// maxValue limits the bytes that FormatValue returns.
+const maxValue = 200
+
+// FormatValue returns a JSON value as text: a string without quotes, and everything else as JSON.
+// Equal values have the same text, whichever program has encoded them.
+func FormatValue(raw json.RawMessage) string {
+	value, err := decodeValue(raw)
+	if err != nil {
+		return ""
+	}
+
+	if text, ok := value.(string); ok || value == nil {
+		return Shorten(text, maxValue)
+	}
+
+	var text strings.Builder
+
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(value) // it was just decoded
+
+	return Shorten(strings.TrimSpace(text.String()), maxValue)
+}
+
+// Shorten returns text with at most limit bytes, which end with … if some are missing.
+func Shorten(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+
+	return strings.ToValidUTF8(text[:limit-len("…")], "") + "…"
 }
 
 // diffField returns the differences of one field. Its value is nil where it is not set.

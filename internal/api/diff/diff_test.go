@@ -58,3 +58,11 @@ func TestMaps(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestFormatValueIgnoresTheEncoder(t *testing.T) {
+	const want = `[{"a":"x && y","b":1}]`
+
+	if got := FormatValue([]byte(`[ {"b": 1, "a": "x \u0026\u0026 y"} ]`)); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -113,8 +113,8 @@ func testCanary(t *testing.T, c *cluster) {
 	only("nginx:2.0")
 
 	lines := m.planChanges(t)
-	if !slices.EqualFunc(lines, []string{"~ image ", "~ image_digests ", `~ "main" `}, strings.HasPrefix) {
-		t.Errorf("after the abort the plan has the changes %q, want only the aborted image and its digest", lines)
+	if !slices.EqualFunc(lines, []string{"~ image ", "~ image_digests ", `~ "main" `, "~ revision "}, strings.HasPrefix) {
+		t.Errorf("after the abort the plan has the changes %q, want only image, digest and revision", lines)
 	}
 
 	m.write(t, formatServedApp("canary", "nginx:2.0", 3, port, more))

@@ -24,7 +24,6 @@ import (
 const (
 	maxFields    = 50  // of one object
 	maxAllFields = 200 // of all objects of a transaction
-	maxValue     = 200 // bytes of a field's value
 	maxPath      = 200 // bytes
 	maxProgram   = 64  // bytes
 )
@@ -75,7 +74,7 @@ func Record(t *state.Txn) int {
 	r := record{
 		At:      t.Now,
 		By:      t.By.String(),
-		Program: shorten(program, maxProgram),
+		Program: diff.Shorten(program, maxProgram),
 		Origin:  t.By.Origin,
 		Changes: found,
 	}
@@ -228,9 +227,9 @@ func (c *change) addFields(old, next *state.Object) {
 			c.More++
 		default:
 			c.Fields = append(c.Fields, api.FieldChange{
-				Path: shorten(d.Path, maxPath),
-				Old:  formatValue(d.From),
-				New:  formatValue(d.To),
+				Path: diff.Shorten(d.Path, maxPath),
+				Old:  diff.FormatValue(d.From),
+				New:  diff.FormatValue(d.To),
 			})
 		}
 	}
@@ -242,30 +241,6 @@ func marshalLabels(o *state.Object) json.RawMessage {
 	}
 
 	return state.Marshal(o.Meta.Labels)
-}
-
-// formatValue returns a JSON value as text: a string without quotes, and everything else as JSON.
-func formatValue(value json.RawMessage) string {
-	var text string
-	if json.Unmarshal(value, &text) != nil {
-		var compact bytes.Buffer
-		if json.Compact(&compact, value) != nil {
-			return ""
-		}
-
-		text = compact.String()
-	}
-
-	return shorten(text, maxValue)
-}
-
-// shorten returns text with at most limit bytes, which end with … if some are missing.
-func shorten(text string, limit int) string {
-	if len(text) <= limit {
-		return text
-	}
-
-	return strings.ToValidUTF8(text[:limit-len("…")], "") + "…"
 }
 
 // newKey returns the key of a new record. Keys begin with the time until a distant moment, so the

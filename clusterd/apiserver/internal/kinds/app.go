@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -24,11 +23,36 @@ var appRules = Rules{
 			app := o.(*api.App)
 			return app.Spec.PodTemplate, app.Effective.PodTemplate
 		},
-		applyDefaults: func(o api.Any, defaults *api.Defaults) {
-			app := o.(*api.App)
-			app.Effective = api.Clone(app.Spec).In(defaults).WithDefaults()
-		},
+		applyDefaults: applyAppDefaults,
 	},
+}
+
+// applyAppDefaults gives an app the current defaults of its namespace only if its pods are replaced anyway. Otherwise
+// a change of replicas would restart it, which no plan could foresee if the same apply changes the defaults.
+func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
+	app := o.(*api.App)
+	app.Effective = app.Spec.Resolve(defaults, nil)
+
+	previous, err := state.View[*api.App](old)
+	if err != nil || previous == nil || in.Takeover.isReplacement() {
+		return err
+	}
+
+	if restored := previous.Status.RolloutOfNumber(in.RestoreRollout); in.RestoreRollout != 0 && restored != nil {
+		app.Effective = app.Spec.Resolve(&restored.Defaults, nil)
+		return nil
+	}
+
+	declared := previous.Spec.PodTemplate
+	effective := previous.Effective.PodTemplate
+	kept := app.Spec.Resolve(new(api.DefaultsOf(declared, effective)), nil)
+	revision := kept.Pinned(api.DigestsOf(declared, effective)).TemplateRevision()
+
+	if revision == previous.Effective.TemplateRevision() && !app.Spec.NeedsNewDefaults(declared) {
+		app.Effective = kept
+	}
+
+	return nil
 }
 
 func admitApp(t *Txn, old, o *state.Object, in *Write) error {
@@ -163,7 +187,7 @@ func (p *Plan) addRollout(old, next *api.App) {
 		return
 	}
 
-	if old.Effective.Revision(nil, time.Time{}) == next.Effective.Revision(nil, time.Time{}) {
+	if old.Effective.TemplateRevision() == next.Effective.TemplateRevision() {
 		return
 	}
 

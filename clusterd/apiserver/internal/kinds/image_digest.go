@@ -118,7 +118,10 @@ func readCurrentDigests(
 		return digests, false, nil
 	}
 
-	return digests, state.SameJSON(state.Marshal(effective), state.Marshal(template.Pinned(digests))), nil
+	current := state.Marshal(effective.WithoutVolumeSizes())
+	next := state.Marshal(template.Pinned(digests).WithoutVolumeSizes())
+
+	return digests, state.SameJSON(current, next), nil
 }
 
 // resolveAllAgain returns the current digests of all images. It fails if one is unknown, because the

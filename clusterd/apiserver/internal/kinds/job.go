@@ -18,9 +18,11 @@ var jobRules = Rules{
 			job := o.(*api.Job)
 			return job.Spec.PodTemplate, job.Effective.PodTemplate
 		},
-		applyDefaults: func(o api.Any, defaults *api.Defaults) {
+		applyDefaults: func(o api.Any, _ *state.Object, _ *Write, defaults *api.Defaults) error {
 			job := o.(*api.Job)
 			job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
+
+			return nil
 		},
 	},
 }

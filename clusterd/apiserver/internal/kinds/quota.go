@@ -202,7 +202,10 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 	}
 
 	rules := t.rulesOf(in.Kind)
-	rules.workload.applyDefaults(typed, ns.Defaults)
+	if err := rules.workload.applyDefaults(typed, old, in, ns.Defaults); err != nil {
+		return nil, err
+	}
+
 	o.SetCharge(typed)
 
 	others := sumOtherCharges(t, in.Meta.Namespace, o.Key)

@@ -155,6 +155,10 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 
 	RecordWriter(t, o)
 
+	if t.By.Role == state.RoleUser && !api.IsProvider(t.By.Program) {
+		o.Meta.EditedAt = t.Now
+	}
+
 	if err := applyTakeover(t, o, in.Takeover); err != nil {
 		return nil, err
 	}

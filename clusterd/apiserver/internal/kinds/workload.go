@@ -19,13 +19,14 @@ type workloadRules struct {
 	// getTemplates returns the pod templates of the spec and of the effective spec.
 	getTemplates func(o api.Any) (declared, effective api.PodTemplate)
 	// applyDefaults sets the effective spec, with the namespace's defaults for containers without cpu or memory.
-	applyDefaults func(o api.Any, defaults *api.Defaults)
+	// o has the spec of the write, and old is the stored object or nil.
+	applyDefaults func(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error
 	// planPods adds the rollout or run that a write starts. It returns the field that declares the number of pods.
 	planPods func(run *dryRun, next api.Any, p *Plan) (countField string, err error)
 }
 
 // admitPodTemplate applies the defaults and checks the bounds of a workload's namespace. It returns the digests of the
-// images. Later changes of the defaults apply when the spec is written again.
+// images.
 func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[string]string, err error) {
 	ns, err := readNamespace(t, o.Meta.Namespace)
 	if err != nil {
@@ -33,7 +34,10 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 	}
 
 	workload := t.rulesOf(o.Kind).workload
-	workload.applyDefaults(in.Typed, ns.Defaults)
+	if err := workload.applyDefaults(in.Typed, old, in, ns.Defaults); err != nil {
+		return nil, err
+	}
+
 	declared, effective := workload.getTemplates(in.Typed)
 
 	digests, err = resolveDigests(t, old, in, effective)

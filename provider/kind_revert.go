@@ -1,0 +1,144 @@
+package provider
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/revert"
+)
+
+// A plan warns if it reverts an edit: a change that a user made outside Terraform. See decision 114.
+
+// noteEdits keeps the state from before the refresh if its object was edited recently. current is nil if the object
+// no longer exists. Only the plans of these objects read the records of changes, which the server has to scan.
+// Apply does not refresh, so it does not repeat the warning.
+func (r *kindResource[O]) noteEdits(state hcl.Attributes, current *api.Meta) {
+	if current == nil || time.Since(current.EditedAt) < api.ChangeRetention {
+		r.cluster.edited.Store(r.getStateRef(state), state)
+	}
+}
+
+// warnOfReverts adds one warning for all edits that a change reverts. It quotes no values, because the provider
+// cannot see which of them are sensitive.
+func (r *kindResource[O]) warnOfReverts(
+	ctx context.Context, c change[O], config hcl.Attributes, diags *diag.Diagnostics,
+) {
+	meta := c.planned.GetMeta()
+
+	noted, isEdited := r.cluster.edited.Load(r.getRef(meta))
+	if !isEdited {
+		return
+	}
+
+	history := r.readHistory(ctx, meta)
+	summary := capitalize(r.formatObject(meta)) + ": this plan reverts a change made outside Terraform"
+
+	if c.prior == nil {
+		if len(history) > 0 && history[0].Verb == api.ChangeDelete && history[0].IsEdit() {
+			diags.AddWarning(summary, fmt.Sprintf("%s deleted it at %s.\n\nTo keep it deleted, remove the resource.",
+				history[0].By, formatTime(history[0].At)))
+		}
+
+		return
+	}
+
+	edits := revert.Find(history, r.readVersions(ctx, c, noted.(hcl.Attributes), config))
+	if len(edits) > 0 {
+		diags.AddWarning(summary, describeEdits(edits))
+	}
+}
+
+// readHistory returns the recorded changes of an object, newest first.
+func (r *kindResource[O]) readHistory(ctx context.Context, m *api.Meta) []api.RecordedChange {
+	query := url.Values{"kind": {r.kind.Plural}, "namespace": {m.Namespace}, "name": {m.Name}, "limit": {"1000"}}
+
+	var found api.RecordedChanges
+
+	// The check of the planned write reports why the cluster does not answer.
+	_ = r.cluster.callForPlan(ctx, func(ctx context.Context) error {
+		return r.cluster.client.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found)
+	})
+
+	return found.Items
+}
+
+// readVersions returns the fields of an object before the refresh, after it, and in the plan.
+func (r *kindResource[O]) readVersions(
+	ctx context.Context, c change[O], unrefreshed, config hcl.Attributes,
+) revert.Versions {
+	v := revert.Versions{
+		Current: listFields(c.previous),
+		Planned: listFields(c.planned),
+		IsUnknown: func(field string) bool {
+			if strings.HasPrefix(field, "labels") {
+				field = "meta." + field
+			}
+
+			return c.unknown.overlap(r.toAttributePath(field))
+		},
+	}
+
+	v.Seen = v.Current
+	if isImported := unrefreshed["id"].IsNull(); !isImported {
+		seen, _ := r.readObject(unrefreshed)
+		v.Seen = listFields(seen)
+	}
+
+	if r.kind.Name != api.Secrets.Name || c.plan["hash"].IsKnown() {
+		return v
+	}
+
+	// The hash stands for the values of a secret, and only the cluster can compute it.
+	if keepsData(c.prior, config) {
+		v.Planned["hash"] = v.Current["hash"] // only generated values change
+		return v
+	}
+
+	secret, _, _ := r.readKnown(c.plan, c.prior, config)
+	if stored, err := r.dryRun(ctx, secret); err == nil {
+		v.Planned = listFields(stored)
+	}
+
+	return v
+}
+
+// listFields returns the spec and the labels of an object by the paths that the records of changes use.
+func listFields(o api.Any) map[string]json.RawMessage {
+	spec, _ := json.Marshal(o.GetSpec()) // all types of the API can be marshaled
+	labels, _ := json.Marshal(o.GetMeta().Labels)
+
+	fields := diff.Flatten(spec, "")
+	maps.Copy(fields, diff.Flatten(labels, "labels"))
+
+	return fields
+}
+
+// describeEdits returns who changed which fields, and how to keep them.
+func describeEdits(edits []revert.Edit) string {
+	var lines []string
+
+	advice := "To keep it, put it into the configuration, or add the attribute to ignore_changes."
+
+	for _, e := range edits {
+		if i := slices.Index(e.Fields, "hash"); i >= 0 {
+			e.Fields[i] = "the values"
+			advice = "To keep it, put it into the configuration, or remove data_wo and binary_data_wo."
+		}
+
+		lines = append(lines, fmt.Sprintf("%s changed %s at %s.", e.By, strings.Join(e.Fields, ", "), formatTime(e.At)))
+	}
+
+	return strings.Join(lines, "\n") + "\n\n" + advice
+}

@@ -1,0 +1,79 @@
+package provider
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+)
+
+const revisionAttribute = "revision"
+
+// newRevision returns the attribute revision of an app. See decision 114.
+func newRevision() map[string]computedAttribute[*api.App] {
+	return map[string]computedAttribute[*api.App]{revisionAttribute: {
+		doc: "Short hash of the pod template. A plan shows it as known after apply if the update replaces the pods. " +
+			"Unlike the revision of a pod, it leaves out restarts, " +
+			"and configs and secrets that the app refers to by name instead of `refs`.",
+		value: func(a *api.App) string { return a.Effective.TemplateRevision() },
+		plan:  planRevision,
+	}}
+}
+
+// listRevisionInputs returns the attributes from which the revision follows.
+var listRevisionInputs = sync.OnceValue(func() []string {
+	template := hcl.BuildAttributes(reflect.TypeFor[api.PodTemplate]())
+	return slices.Collect(maps.Keys(template))
+})
+
+// anyDefaults stands for the defaults of every namespace, because no container can declare these values.
+var anyDefaults = api.Defaults{CPU: "default", Memory: "default"}
+
+// planRevision returns the revision in the state if the change keeps the pods, and else an unknown value.
+//
+// It must not ask the cluster. Terraform plans again during apply, and fails if a known value has changed because of
+// another resource or a person.
+func planRevision(c change[*api.App]) tftypes.Value {
+	isNew := c.prior == nil || formatID(&c.planned.Meta) != formatID(&c.previous.Meta)
+	if isNew || c.unknown.includeAny(listRevisionInputs()) || !c.plan["stateful"].IsKnown() {
+		return hcl.UnknownString()
+	}
+
+	resumesRollout := hcl.IsSet(c.prior[unfinished]) && !hcl.IsSet(c.plan[unfinished])
+	if resumesRollout || !hasSamePods(c) {
+		return hcl.UnknownString()
+	}
+
+	return c.prior[revisionAttribute]
+}
+
+// hasSamePods reports whether the planned spec keeps the pods, whatever the defaults of the namespace are.
+func hasSamePods(c change[*api.App]) bool {
+	planned := c.planned.Spec
+	previous := c.previous.Spec
+	needsOrdinals := planned.Stateful != nil && previous.Stateful == nil
+
+	switch {
+	case reflect.DeepEqual(planned, previous): // spares a plan without changes the hashes
+		return true
+	case needsOrdinals, planned.NeedsNewDefaults(previous.PodTemplate):
+		return false
+	}
+
+	digests := readDigests(&previous.PodTemplate, c.prior)
+	revisionOf := func(s api.AppSpec, d *api.Defaults) string { return s.Resolve(d, digests).TemplateRevision() }
+
+	if revisionOf(planned, &anyDefaults) == revisionOf(previous, &anyDefaults) {
+		return true
+	}
+
+	// The change may only declare the cpu or memory that the pods have by default.
+	current, _ := c.prior.GetString(revisionAttribute)
+
+	return revisionOf(planned, nil) == current
+}
