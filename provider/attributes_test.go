@@ -416,6 +416,7 @@ var attributeCases = map[string]*attributeCase{
 		base: `{"name": "walked", "url": {"secret": "hooks/chat"}}`,
 		changes: []string{
 			`{"url": {"secret": "hooks/other"}, "heartbeat": {"secret": "hooks/ping"}}`,
+			`{"namespaces": ["shop", "shop-*"]}`,
 			`{"labels": {"team": "shop"}, "adopt": true, "timeouts": {"delete": "1m"}}`,
 		},
 		replacements: []string{`{"name": "walked2"}`},

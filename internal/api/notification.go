@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -13,9 +14,12 @@ var Notifications = &Kind[*Notification]{
 	Plural:  "notifications",
 	Aliases: []string{"notification"},
 	Scope:   Cluster,
-	Doc:     "A webhook, such as one of Slack or Mattermost, that gets a message when a problem has lasted two minutes, and when it ends. It reports the problems of all namespaces, so the default roles have no access to it.",
+	Doc:     "A webhook, such as one of Slack or Mattermost, that gets a message when a problem has lasted two minutes, and when it ends. It can report the problems of all namespaces, so the default roles have no access to it.",
 	Columns: []Column[*Notification]{
 		{Name: "URL", Of: func(n *Notification) string { return n.Spec.URL.Secret }},
+		{Name: "NAMESPACES", Of: func(n *Notification) string {
+			return cmp.Or(strings.Join(n.Spec.Namespaces, ","), "all")
+		}},
 		{Name: "HEARTBEAT", Of: func(n *Notification) string { return dash(Deref(n.Spec.Heartbeat).Secret) }},
 		{Name: "LAST SENT", Of: func(n *Notification) string { return Age(n.Status.SentAt) }},
 		{Name: "AGE", Of: func(n *Notification) string { return Age(n.Meta.CreatedAt) }},
@@ -30,6 +34,14 @@ type Notification = Declared[NotificationSpec, NotificationStatus]
 type NotificationSpec struct {
 	URL       SecretURL  `json:"url" doc:"Webhook to which the leader posts JSON. It gets a test message when the notification is created, and when its secret changes."`
 	Heartbeat *SecretURL `json:"heartbeat,omitempty" doc:"URL that the leader calls with GET each minute. A service that misses the calls can report that the whole cluster is down."`
+
+	Namespaces []string `json:"namespaces,omitzero" doc:"Namespaces whose problems are sent, or patterns such as shop-* for the previews of shop. Problems of nodes and servers are then left out, and an app that waits for a node is reported itself. Default: all problems of the cluster."`
+}
+
+// Includes reports whether the problems of a namespace are sent. Those of the cluster have the namespace "".
+func (s NotificationSpec) Includes(namespace string) bool {
+	matches := func(entry string) bool { return MatchesNamespace(entry, namespace) }
+	return s.Namespaces == nil || slices.ContainsFunc(s.Namespaces, matches)
 }
 
 // SecretURL is a URL that is stored in a secret, because it is a credential.
@@ -62,6 +74,15 @@ func (s NotificationSpec) Validate() error {
 
 	if s.Heartbeat != nil {
 		errs.Add("heartbeat.secret", s.Heartbeat.checkSecret())
+	}
+
+	// A list that an expression leaves empty must not send the problems of all teams to one of them.
+	if s.Namespaces != nil && len(s.Namespaces) == 0 {
+		errs.Addf("namespaces", "must not be empty: name a namespace, or omit it to get all problems of the cluster")
+	}
+
+	for i, entry := range s.Namespaces {
+		errs.Add(index("namespaces", i), checkNamespaceOrPattern(entry))
 	}
 
 	return errs.Err()

@@ -38,6 +38,8 @@ type Report struct {
 	// Undecided has the objects that are not healthy, and have no problem of their own: their pods are starting, or
 	// the problem of a node covers them. An earlier problem of such an object has not ended.
 	Undecided map[api.Ref]bool
+	// Covered has the problems of apps that wait for a node, for readers who do not get the problems of nodes.
+	Covered []api.Problem
 }
 
 // ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
@@ -108,6 +110,10 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 			if health.isUndecided {
 				report.Undecided[ref] = true
+			}
+
+			if len(health.waitsFor) > 0 {
+				report.Covered = append(report.Covered, describeCovered(o, down[slices.Min(health.waitsFor)]))
 			}
 
 			for _, node := range health.waitsFor {
@@ -193,6 +199,22 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 		p.Message = "is not ready"
 	default:
 		return nil
+	}
+
+	return p
+}
+
+// describeCovered returns the problem of an app that waits for a node with a problem.
+func describeCovered(a *api.App, ofNode api.Problem) api.Problem {
+	p := api.Problem{
+		Object:  api.Apps.Ref(a.Meta.Namespace, a.Meta.Name),
+		Reason:  api.ReasonAppDegraded,
+		Cause:   ofNode.Reason,
+		Message: "is degraded: it waits for a node that " + ofNode.Message,
+	}
+	if a.Status.Ready == 0 {
+		p.Reason = api.ReasonAppUnavailable
+		p.Message = "is unavailable: it waits for a node that " + ofNode.Message
 	}
 
 	return p

@@ -165,7 +165,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		alerts = repeatOpen(alerts)
 	}
 
-	p := computePlan(readState(r, alerts), api.Now())
+	p := computePlan(readState(r, alerts).limitTo(n.Spec), api.Now())
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 

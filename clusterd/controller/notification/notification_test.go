@@ -62,6 +62,64 @@ func TestAlertsOfAnApp(t *testing.T) {
 	}
 }
 
+// TestNamespaces changes the namespaces of a notification while the apps of three namespaces wait for a dead node.
+func TestNamespaces(t *testing.T) {
+	node := &api.Node{Meta: api.Meta{Name: "w1"}}
+	node.Status.Health.Verdict = api.VerdictDead
+	outage := explain.Cluster{Objects: []api.Any{node}}
+
+	for _, namespace := range []string{"search", "shop", "shop-pr-1"} {
+		meta := api.Meta{Namespace: namespace, Name: "db"}
+		app := &api.App{Meta: meta, Effective: api.AppSpec{Replicas: new(1)}}
+		pod := &api.Pod{Meta: meta, Spec: api.PodSpec{App: "db", Node: "w1"}}
+		outage.Objects = append(outage.Objects, app, pod)
+	}
+
+	s := state{self: self}
+	now := start
+
+	for _, step := range []struct {
+		namespaces []string
+		cluster    explain.Cluster
+		want       string
+	}{
+		{nil, outage, "! firing node/w1: node_down\n"},
+		{[]string{"shop"}, outage, "! firing app/shop/db: app_unavailable\n"},
+		{[]string{"shop", "shop-*"}, outage, "! firing app/shop-pr-1/db: app_unavailable\n"},
+		{[]string{"shop"}, outage, ""},
+		{[]string{"shop"}, explain.Cluster{}, "! resolved app/shop/db: app_unavailable\n"},
+	} {
+		var got strings.Builder
+
+		for range 4 {
+			now = now.Add(time.Minute)
+			s.report = explain.ListProblems(step.cluster, now)
+
+			p := computePlan(s.limitTo(api.NotificationSpec{Namespaces: step.namespaces}), now)
+			s.alerts = p.delivered
+			got.WriteString(p.String())
+
+			text := newPost("", "ops", p.notices, false).Text
+			if step.namespaces != nil && strings.Contains(text, "search") {
+				t.Errorf("namespaces %q: %q names another team", step.namespaces, text)
+			}
+		}
+
+		if got.String() != step.want {
+			t.Errorf("namespaces %q: got %q, want %q", step.namespaces, got.String(), step.want)
+		}
+	}
+}
+
+func TestInvalidNamespaces(t *testing.T) {
+	for _, namespaces := range [][]string{{}, {""}, {"*"}, {"shop*"}} {
+		spec := api.NotificationSpec{URL: api.SecretURL{Secret: "hooks/chat"}, Namespaces: namespaces}
+		if spec.Validate() == nil {
+			t.Errorf("namespaces %q: got no error, want one", namespaces)
+		}
+	}
+}
+
 func TestManyProblemsHideNoNode(t *testing.T) {
 	s := state{self: self}
 

@@ -35,6 +35,21 @@ type state struct {
 	gone   map[api.Ref]bool // objects of alerts that are deleted
 }
 
+// limitTo returns the state with only the namespaces of a notification. The alerts of a namespace that was removed
+// end without a message: they are not resolved, and the webhook may now belong to another team.
+func (s state) limitTo(spec api.NotificationSpec) state {
+	if spec.Namespaces == nil {
+		return s
+	}
+
+	isForeign := func(p api.Problem) bool { return p.Object != s.self && !spec.Includes(p.Object.Namespace) }
+
+	s.alerts = slices.DeleteFunc(slices.Clone(s.alerts), func(a api.Alert) bool { return isForeign(a.Problem) })
+	s.report.Problems = slices.DeleteFunc(slices.Concat(s.report.Problems, s.report.Covered), isForeign)
+
+	return s
+}
+
 // noticeState is what a message says about a problem.
 type noticeState string
 
