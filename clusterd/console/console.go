@@ -89,11 +89,9 @@ func (c *Console) Handler() http.Handler {
 	mux.Handle("GET /console/feed", c.requireSession(c.serveTab))
 	mux.Handle("GET /console/exec", c.requireSession(c.serveExec))
 	mux.Handle("POST /console/hcl", c.requireSession(serveHCL))
-	mux.Handle("POST /console/parse", c.requireSession(serveParse))
 
 	for _, allowed := range []string{
 		"GET /v1/",
-		"POST /v1/namespaces/{namespace}/{kind}/{name}/plan",
 		// Restart, promote and run. They change no declared spec, so the next Terraform plan is empty.
 		"PUT /v1/namespaces/{namespace}/{kind}/{name}/intent",
 	} {

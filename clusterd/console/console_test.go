@@ -52,7 +52,6 @@ func TestConsole(t *testing.T) {
 	t.Run("session", func(t *testing.T) { testSession(t, r) })
 	t.Run("shell", func(t *testing.T) { testShell(t, r) })
 	t.Run("keys", func(t *testing.T) { testKeys(t, r) })
-	t.Run("plan", func(t *testing.T) { testPlan(t, r) })
 	t.Run("actions", func(t *testing.T) { testActions(t, r, c.Client()) })
 	t.Run("tabs", func(t *testing.T) { testTabs(t, r) })
 	t.Run("one namespace", func(t *testing.T) { testOneNamespace(t, r.browser, c) })
@@ -262,7 +261,6 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"app-failing", "/apps/shop/mailer", "exited with code 1"},
 		{"history", "/apps/shop/checkout?tab=history", "Rollout 1"},
 		{"logs", "/apps/shop/mailer?tab=logs", "about to exit"},
-		{"plan-change", "/apps/shop/web?tab=plan", "Copy HCL to commit"},
 		{"apps", "/apps", "shop/web"},
 		{"jobs", "/jobs", "0 3 * * *"},
 		{"job", "/jobs/data/report", "Run now"},
@@ -276,7 +274,6 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"volume", "/volumes/data/archive", "1.0Gi"},
 		{"images", "/images", "shop/tool"},
 		{"changes", "/changes", "checkout"},
-		{"plan", "/plan", "terraform show -json"},
 	} {
 		themes := []string{"dark"}
 		if imageDir != "" {
@@ -521,52 +518,6 @@ func testKeys(t *testing.T, r *runningConsole) {
 	r.await(t, `location.pathname.startsWith('/pods/shop/web-') && !document.querySelector('dialog[open]')`)
 	r.press(t, "?")
 	r.awaitText(t, "All keys")
-}
-
-// testPlan plans a change of an app, and drops a Terraform plan on the page.
-func testPlan(t *testing.T, r *runningConsole) {
-	watchErrors(t, r.browser)
-	r.open(t, "/apps/shop/web?tab=plan")
-	r.await(t, `document.querySelector('textarea')?.value.includes('acme/web:1.4.0')`)
-
-	const edit = `(() => {
-		const field = document.querySelector('textarea')
-		field.value = field.value.replace('1.4.0', '1.5.0')
-		field.dispatchEvent(new Event('input', { bubbles: true }))
-	})()`
-
-	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](edit)); err != nil {
-		t.Fatal(err)
-	}
-
-	_, err := chromedp.Run(r.browser, chromedp.Evaluate[any](`document.querySelector('form').requestSubmit()`))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	r.awaitText(t, "Replaces 6 pods")
-
-	const plan = `{"resource_changes": [{
-		"address": "clusterd_app.cart", "mode": "managed", "type": "clusterd_app",
-		"change": {"actions": ["update"], "before": {}, "after": {
-			"id": "shop/cart", "claim": "x.1", "name": "cart", "namespace": "shop",
-			"image": "acme/cart:4.0.0", "replicas": 4, "command": null
-		}}
-	}]}`
-
-	file := filepath.Join(t.TempDir(), "plan.json")
-	if err := os.WriteFile(file, []byte(plan), 0o600); err != nil {
-		t.Fatal(err)
-	}
-
-	r.visit(t, "/plan")
-
-	if err := chromedp.Do(r.browser, chromedp.SendKeys("input[type=file]", file)); err != nil {
-		t.Fatal(err)
-	}
-
-	r.awaitText(t, "4 pods would be replaced")
-	r.awaitText(t, "acme/cart:4.0.0")
 }
 
 // testActions restarts an app and runs a job.

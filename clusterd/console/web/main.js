@@ -8,7 +8,6 @@ import { Changes } from './pages/changes.js'
 import { Job, Node, Pod, Route, Service, Volume } from './pages/details.js'
 import { AppList, ImageList, JobList, NodeList, RouteList, ServiceList, VolumeList } from './pages/lists.js'
 import { Overview } from './pages/overview.js'
-import { PlanFile } from './pages/plan.js'
 import { Keys, Search, menu } from './pages/search.js'
 
 // Pages by the parts of the address.
@@ -22,7 +21,6 @@ const pages = {
   volumes: VolumeList,
   images: ImageList,
   changes: Changes,
-  plan: PlanFile,
   'apps/': App,
   'jobs/': Job,
   'services/': Service,
@@ -64,7 +62,7 @@ function useKeys(open) {
     let isGoing = false
 
     const press = event => {
-      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.('input, textarea, select, dialog')) {
+      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.('input, select, dialog')) {
         return
       }
 

@@ -4,7 +4,7 @@ import { call } from './session.js'
 import { useLoaded } from './ui.js'
 
 // toHCL returns the resource blocks of objects.
-export const toHCL = objects => call('POST', '/console/hcl', objects.map(keepDeclared))
+const toHCL = objects => call('POST', '/console/hcl', objects.map(keepDeclared))
 
 function keepDeclared({ kind, meta, spec }) {
   const { name, namespace, labels } = meta

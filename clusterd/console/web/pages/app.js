@@ -1,8 +1,8 @@
-import { html, useEffect, useRef, useState } from '../vendor/preact.js'
+import { html, useState } from '../vendor/preact.js'
 import { cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, splitSummary, words } from '../lib/format.js'
-import { HCL, toHCL, useHCL } from '../lib/hcl.js'
-import { call, get, objectPath } from '../lib/session.js'
+import { HCL, useHCL } from '../lib/hcl.js'
+import { get, objectPath } from '../lib/session.js'
 import {
   ActionButton,
   Age,
@@ -19,14 +19,12 @@ import {
 import { ChangeList } from './changes.js'
 import { Logs } from './logs.js'
 import { Causes } from './overview.js'
-import { Effects } from './plan.js'
 import { Plots } from './plots.js'
 
 const tabs = [
   ['', 'Now'],
   ['logs', 'Logs', 'l'],
   ['history', 'History', 'h'],
-  ['plan', 'Plan a change', 'p'],
 ]
 
 export function App({ namespace, name }) {
@@ -79,7 +77,6 @@ function renderTab(tab, app, pods, why) {
 
   if (tab === 'logs') return html`<${Logs} namespace=${namespace} app=${name} containers=${containers} />`
   if (tab === 'history') return html`<${History} app=${app} />`
-  if (tab === 'plan') return html`<${PlanChange} app=${app} />`
 
   return html`
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
@@ -429,60 +426,5 @@ function History({ app }) {
         </${Panel}>
       `,
     )}
-  `
-}
-
-// PlanChange shows what a change of the declaration would do. It never writes.
-function PlanChange({ app }) {
-  const [text, setText] = useState('')
-  const [result, setResult] = useState({})
-  const original = useRef('') // to keep an edited text when the app changes
-
-  useEffect(() => {
-    toHCL([app]).then(
-      ([t]) => {
-        const previous = original.current
-        original.current = t
-        setText(now => (now === previous ? t : now))
-      },
-      error => setResult({ error }),
-    )
-  }, [app.meta.uid, app.meta.generation])
-
-  const plan = async event => {
-    event.preventDefault()
-    setResult({ busy: true })
-
-    try {
-      const object = await call('POST', '/console/parse', text)
-      const meta = { ...object.meta, namespace: object.meta.namespace ?? app.meta.namespace }
-      const path = objectPath('apps', meta.namespace, meta.name)
-      const effects = await call('POST', path + '/plan?nodes=true', { ...object, meta })
-
-      setResult({ effects })
-    } catch (error) {
-      setResult({ error })
-    }
-  }
-
-  return html`
-    <form onSubmit=${plan}>
-      <${Panel}
-        title="Change the declaration"
-        note="Nothing is written."
-        more=${html`<${Copy} text=${text}>Copy HCL to commit</${Copy}> <button class="primary">Plan</button>`}
-      >
-        <textarea
-          class="hcl"
-          aria-label="Declaration"
-          spellcheck=${false}
-          rows=${Math.min(40, text.split('\n').length + 2)}
-          value=${text}
-          onInput=${e => setText(e.target.value)}
-        ></textarea>
-      </${Panel}>
-    </form>
-    <${Failure} error=${result.error} />
-    ${result.effects && html`<${Effects} effects=${result.effects} />`}
   `
 }

@@ -14,7 +14,6 @@ export const menu = [
   ['volumes', 'Volumes', 'v'],
   ['images', 'Images', 'i'],
   ['changes', 'Changes', 'c'],
-  ['plan', 'Plan file', 'f'],
 ]
 
 const kinds = [
@@ -130,7 +129,6 @@ const keys = [
   ['j  k', 'Next or previous row'],
   ['l', 'Logs'],
   ['h', 'History'],
-  ['p', 'Plan a change'],
   ['s', 'Shell'],
   ['t', 'Light or dark theme'],
   ['?', 'All keys'],
