@@ -21,7 +21,7 @@ const maxPods = 220
 // Machine returns the status of this machine as a node. cpu and memory are what pods may
 // reserve, as an amount ("2", "500m", "4Gi") or as a share of the machine ("33%").
 func Machine(cpu, memory string) (api.NodeStatus, error) {
-	bytes, err := readTotalMemory()
+	bytes, _, err := ReadMemory()
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
@@ -85,21 +85,21 @@ func ParseShare(flag, text string, all int64, parse func(string) (int64, error))
 	return n, nil
 }
 
-// readTotalMemory returns the memory of the machine in bytes.
-func readTotalMemory() (int64, error) {
+// ReadMemory returns the bytes of memory that the machine has, and those that it could give to programs now.
+func ReadMemory() (total, available int64, err error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
-		return 0, fmt.Errorf("read the size of the memory: %w", err)
+		return 0, 0, fmt.Errorf("read the size of the memory: %w", err)
 	}
 
 	info, err := proc.Meminfo()
 	if err != nil {
-		return 0, fmt.Errorf("read the size of the memory: %w", err)
+		return 0, 0, fmt.Errorf("read the size of the memory: %w", err)
 	}
 
 	if info.MemTotalBytes == nil {
-		return 0, errors.New("/proc/meminfo has no line MemTotal")
+		return 0, 0, errors.New("/proc/meminfo has no line MemTotal")
 	}
 
-	return int64(*info.MemTotalBytes), nil
+	return int64(*info.MemTotalBytes), int64(api.Deref(info.MemAvailableBytes)), nil
 }

@@ -7,9 +7,8 @@ import (
 	"maps"
 	"time"
 
-	"github.com/prometheus/procfs"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/oomscore"
 )
@@ -41,7 +40,7 @@ func (n *Node) updateOOMScores(ctx context.Context) error {
 		}
 
 		pods := n.agent.Pods()
-		available := readAvailableMemory()
+		_, available, _ := agent.ReadMemory() // after an error, only the interval applies
 		mostAvailable = max(mostAvailable, available)
 
 		now := findReplaced(pods)
@@ -51,28 +50,21 @@ func (n *Node) updateOOMScores(ctx context.Context) error {
 		}
 
 		interval = oomScoreInterval
-		if canExceedReservation(pods) {
+		if hasBurstableContainer(pods) {
 			interval = growthInterval
 		}
 	}
 }
 
-// readAvailableMemory returns the bytes that the machine could give to programs, or 0 if that is unknown.
-func readAvailableMemory() int64 {
-	proc, err := procfs.NewDefaultFS()
-	if err != nil {
-		return 0
-	}
-
-	info, _ := proc.Meminfo() // it is empty after an error
-
-	return int64(api.Deref(info.MemAvailableBytes))
+// getMemory returns the declared memory of a container.
+func getMemory(run pod.Run) oomscore.Memory {
+	return oomscore.Memory{Reserved: run.Memory.Bytes(), Limit: run.Resources().MemoryLimit()}
 }
 
-func canExceedReservation(pods map[string]pod.View) bool {
+func hasBurstableContainer(pods map[string]pod.View) bool {
 	for _, view := range pods {
 		for _, run := range view.Containers {
-			if run.Running && run.Resources().MemoryLimit() != run.Memory.Bytes() {
+			if run.Running && getMemory(run).CanExceedReservation() {
 				return true
 			}
 		}
@@ -110,11 +102,9 @@ func (n *Node) setOOMScores(pods map[string]pod.View, replaced map[string]bool) 
 				continue
 			}
 
-			memory := oomscore.Memory{
-				Reserved:   run.Memory.Bytes(),
-				Limit:      run.Resources().MemoryLimit(),
-				IsReplaced: replaced[uid],
-			}
+			memory := getMemory(run)
+			memory.IsReplaced = replaced[uid]
+
 			if run.Borrowing {
 				memory.Reserved = 0
 			}

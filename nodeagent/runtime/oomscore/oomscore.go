@@ -27,15 +27,15 @@ type Memory struct {
 	Others int64
 }
 
-// canExceedReservation reports whether the limit lets the container use more than it has reserved.
-func (m Memory) canExceedReservation() bool { return m.Limit == 0 || m.Limit > m.Reserved }
+// CanExceedReservation reports whether the limit lets the container use more than it has reserved.
+func (m Memory) CanExceedReservation() bool { return m.Limit == 0 || m.Limit > m.Reserved }
 
 // Compute returns the score for the processes of a container. total is the limit of all pods in bytes, or 0.
 func Compute(m Memory, total int64) int {
 	switch {
 	case m.Reserved == 0 || total == 0:
 		return unreserved
-	case !m.canExceedReservation():
+	case !m.CanExceedReservation():
 		return protected
 	}
 

@@ -21,7 +21,7 @@ import (
 // their reservation would outlive a neighbour with one process within its own.
 func Update(pod string, pid int, m Memory, total int64) error {
 	// Such a score changes only once: a container starts without a reservation while its pod borrows one.
-	if score, _ := readScore(pid); score == protected && !m.canExceedReservation() {
+	if score, _ := readScore(pid); score == protected && !m.CanExceedReservation() {
 		return nil
 	}
 
