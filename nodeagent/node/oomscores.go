@@ -25,8 +25,8 @@ const (
 func (n *Node) updateOOMScores(ctx context.Context) error {
 	var (
 		updatedAt     time.Time
-		mostAvailable int64 // since then
-		replaced      map[string]bool
+		mostAvailable int64               // since then
+		scored        map[string]pod.View // the pods at that time
 	)
 
 	step := n.status.Allocatable.Memory.Bytes() * growthPercent / 100
@@ -43,10 +43,9 @@ func (n *Node) updateOOMScores(ctx context.Context) error {
 		_, available, _ := agent.ReadMemory() // after an error, only the interval applies
 		mostAvailable = max(mostAvailable, available)
 
-		now := findReplaced(pods)
-		if mostAvailable-available > step || time.Since(updatedAt) >= oomScoreInterval || !maps.Equal(now, replaced) {
-			n.setOOMScores(pods, now)
-			updatedAt, mostAvailable, replaced = time.Now(), available, now
+		if mostAvailable-available > step || time.Since(updatedAt) >= oomScoreInterval || hasNewRoles(scored, pods) {
+			n.setOOMScores(pods, findReplaced(pods))
+			updatedAt, mostAvailable, scored = time.Now(), available, pods
 		}
 
 		interval = oomScoreInterval
@@ -71,6 +70,26 @@ func hasBurstableContainer(pods map[string]pod.View) bool {
 	}
 
 	return false
+}
+
+// hasNewRoles reports whether other pods borrow or are replaced than before. If their scores waited for the interval,
+// the only pod of an app would still be the kernel's first victim after its loan has ended.
+func hasNewRoles(before, now map[string]pod.View) bool {
+	return !maps.Equal(findReplaced(before), findReplaced(now)) ||
+		!maps.Equal(findBorrowers(before), findBorrowers(now))
+}
+
+// findBorrowers returns the UIDs of the pods that borrow the reservation of another one.
+func findBorrowers(pods map[string]pod.View) map[string]bool {
+	borrowers := map[string]bool{}
+
+	for uid, view := range pods {
+		if view.Containers[api.MainContainer].Borrowing {
+			borrowers[uid] = true
+		}
+	}
+
+	return borrowers
 }
 
 // findReplaced returns the UIDs of the running pods beside which a newer one of their app has another revision.

@@ -29,3 +29,14 @@ func TestOnlyRunningPodsWithReplacementAreProtected(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestScoresFollowTheEndOfALoan(t *testing.T) {
+	pods := func(isBorrowing bool) map[string]pod.View {
+		return map[string]pod.View{"new": {Containers: map[string]pod.Run{api.MainContainer: {Borrowing: isBorrowing}}}}
+	}
+
+	during, after := hasNewRoles(pods(true), pods(true)), hasNewRoles(pods(true), pods(false))
+	if during || !after {
+		t.Errorf("got an update during the loan: %t, at its end: %t, want one only at its end", during, after)
+	}
+}
