@@ -20,8 +20,20 @@ import (
 func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	answer := p.responses.Read(query)
 
+	apps := map[api.Ref]bool{}
+	for _, ref := range query.Objects {
+		if ref.Kind == api.Apps.Name {
+			apps[ref] = true
+		}
+	}
+
+	if len(apps) == 0 {
+		return answer
+	}
+
+	// The table has no index by app, because a service can get another app without a new table.
 	for _, b := range p.table.Load().backends {
-		if b.outside != "" || !slices.Contains(query.Objects, b.appRef()) {
+		if b.outside != "" || !apps[b.appRef()] {
 			continue
 		}
 

@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"hash/maphash"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -52,13 +53,9 @@ type Failure struct {
 // History is safe for concurrent use. Its zero value is empty.
 type History struct {
 	mu      sync.Mutex
-	records map[key]*record
+	records map[api.Ref]map[string]*record // by object and revision
+	failed  map[api.Ref]*record            // those of routes with a recent failure
 	sweptAt int64
-}
-
-type key struct {
-	object   api.Ref
-	revision string
 }
 
 type record struct {
@@ -105,10 +102,14 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 		h.sweep(at)
 	}
 
-	r := h.records[key{object, revision}]
+	r := h.records[object][revision]
 	if r == nil {
+		if h.records[object] == nil {
+			h.records[object] = map[string]*record{}
+		}
+
 		r = &record{}
-		h.records[key{object, revision}] = r
+		h.records[object][revision] = r
 	}
 
 	s := r.findSecond(at)
@@ -130,6 +131,10 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 		r.failure = req.Failure.FailedRequest
 		r.failure.Method = clip(r.failure.Method)
 		r.failure.Path = clip(r.failure.Path)
+
+		if object.Kind == api.Routes.Name {
+			h.failed[object] = r
+		}
 	}
 }
 
@@ -211,22 +216,32 @@ func (r *record) findSecond(at int64) *second {
 
 // sweep forgets the routes and revisions without recent requests.
 func (h *History) sweep(now int64) {
-	kept := map[key]*record{}
-	for k, r := range h.records {
-		if now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds {
-			kept[k] = r
+	if h.records == nil {
+		h.records = map[api.Ref]map[string]*record{}
+		h.failed = map[api.Ref]*record{}
+	}
+
+	for object, revisions := range h.records {
+		maps.DeleteFunc(revisions, func(_ string, r *record) bool { return !r.isRecent(now) })
+
+		if len(revisions) == 0 {
+			delete(h.records, object)
 		}
 	}
 
-	h.records = kept
+	maps.DeleteFunc(h.failed, func(_ api.Ref, r *record) bool { return now-r.failedAt >= api.ResponseSeconds })
 	h.sweptAt = now
 }
 
-// Read answers a query.
+func (r *record) isRecent(now int64) bool {
+	return now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds
+}
+
+// Read answers a query. Requests wait meanwhile, so it visits only the records that it may need.
 func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
-	isAsked := map[api.Ref]bool{}
+	asked := map[api.Ref]bool{} // an object that is named twice must not count twice
 	for _, ref := range query.Objects {
-		isAsked[ref] = true
+		asked[ref] = true
 	}
 
 	h.mu.Lock()
@@ -234,15 +249,20 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 
 	now := toSecond(time.Now())
 
-	for k, r := range h.records {
-		if isAsked[k.object] && now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds {
-			answer.Items = append(answer.Items, r.export(k, now))
+	for object := range asked {
+		for revision, r := range h.records[object] {
+			if r.isRecent(now) {
+				answer.Items = append(answer.Items, r.export(object, revision, now))
+			}
 		}
+	}
 
+	if query.ListFailing {
 		// If more routes fail, the order of the map lets each be named sooner or later.
-		isListed := query.ListFailing && k.object.Kind == api.Routes.Name && r.mostlyFails(now)
-		if isListed && len(answer.Failing) < api.MaxResponsesObjects {
-			answer.Failing = append(answer.Failing, k.object)
+		for route, r := range h.failed {
+			if len(answer.Failing) < api.MaxResponsesObjects && r.mostlyFails(now) {
+				answer.Failing = append(answer.Failing, route)
+			}
 		}
 	}
 
@@ -255,8 +275,8 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 	return answer
 }
 
-func (r *record) export(k key, now int64) api.Responses {
-	out := api.Responses{Object: k.object, Revision: k.revision}
+func (r *record) export(object api.Ref, revision string, now int64) api.Responses {
+	out := api.Responses{Object: object, Revision: revision}
 
 	for _, s := range slices.Backward(r.seconds) {
 		if now-s.at >= api.ResponseSeconds {

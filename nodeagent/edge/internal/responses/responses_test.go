@@ -24,7 +24,7 @@ func TestHistoryIsBoundedAndSorted(t *testing.T) {
 		h.Add(web, "a", Request{At: now.Add(-time.Duration(age+1) * time.Second)}) // a slow request
 	}
 
-	if got := len(h.records[key{web, "a"}].seconds); len(h.records) != 1 || got > api.ResponseSeconds+1 {
+	if got := len(h.records[web]["a"].seconds); len(h.records) != 1 || got > api.ResponseSeconds+1 {
 		t.Errorf("got %d records and %d seconds, want 1 and about %d", len(h.records), got, api.ResponseSeconds)
 	}
 
