@@ -15,6 +15,9 @@ const ReasonRequestsFailed Reason = "requests_failed"
 // ResponseSeconds is the number of seconds for which edges remember the results of requests.
 const ResponseSeconds = 180
 
+// RouteSeconds is the shortest time over which a route is judged. Edges preselect the failing routes by it.
+const RouteSeconds = 30
+
 // MaxResponsesObjects limits the objects of a ResponsesQuery, and the failing routes that one edge names.
 const MaxResponsesObjects = 100
 

@@ -27,6 +27,10 @@ const (
 	minExcess       = 0.05
 	conclusiveRatio = 10_000
 
+	// maxRetryRate is the error rate from which a retry fails. It has no baseline, so this is higher than minExcess
+	// to leave room for the errors that the app always has.
+	maxRetryRate = 0.1
+
 	// maxPeriodRatio is the most evidence of one period. If an outage begins within the second in which a new pod
 	// gets its first requests, the others have answered most of theirs before it. That must not decide alone.
 	maxPeriodRatio = 300
@@ -42,8 +46,12 @@ const (
 
 	// maxHangSeconds is how long a revision may answer nothing while the others do.
 	maxHangSeconds = 30
-	// proofSeconds is how long a pod that was slow to listen gets to answer minOverlap requests.
-	proofSeconds = 5
+	// minHanging is how many of its requests must be open then, and minAnswered how many the others must have served.
+	minHanging  = 5
+	minAnswered = 5
+	// proofSeconds is how long a pod that was slow to listen gets to answer proofRequests.
+	proofSeconds  = 5
+	proofRequests = 20
 	// recentSeconds is the number of last seconds that show how the other revisions do now.
 	recentSeconds = 10
 )
@@ -111,6 +119,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 		}
 	}
 
+	// This needs the refused connections and the separate sticky requests, which the next steps change.
 	c := judgeSilence(ro, ownItem.Silence, &own, &others)
 
 	if ro.IsUnchecked {
@@ -147,20 +156,20 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 	isNewRefusal := silence.RefusingSeconds > 0 && others.sum(newest+recentSeconds).Refused == 0
 
 	// If a dependency hangs, the others answer nothing either.
-	hangsAlone := silence.Hanging > 0 && answers == 0 && recent.Requests-recent.Failed >= minFailed
+	hangsAlone := silence.Hanging > 0 && answers == 0 && recent.Requests-recent.Failed >= minAnswered
 
 	c := Comparison{New: all, Others: recent}
 
 	switch {
 	case isNewRefusal && silence.RefusingSeconds > ro.MaxRefusingSeconds:
 		c.Level, c.Basis = Worse, Refusing
-	case hangsAlone && silence.HangingSeconds > maxHangSeconds && silence.Hanging >= minFailed:
+	case hangsAlone && silence.HangingSeconds > maxHangSeconds && silence.Hanging >= minHanging:
 		c.Level, c.Basis = Worse, Hanging
 	case isNewRefusal:
 		c.Level, c.Basis = Suspicious, Refusing
 	case hangsAlone:
 		c.Level, c.Basis = Suspicious, Hanging
-	case own.sum(proofSeconds).Refused > 0 && answers < minOverlap && recent.Refused == 0:
+	case own.sum(proofSeconds).Refused > 0 && answers < proofRequests && recent.Refused == 0:
 		c.Level, c.Basis = Suspicious, Refusing // its start has used up healthy_for
 	}
 
@@ -199,7 +208,7 @@ func judgeRetry(own api.ResponseCount) Comparison {
 	c := Comparison{Basis: Retry, New: own}
 
 	switch {
-	case errorRate(own) < 2*minExcess:
+	case errorRate(own) < maxRetryRate:
 	case own.Failed >= minFailed:
 		c.Level = Worse
 	default:

@@ -5,9 +5,10 @@ import (
 )
 
 const (
-	// A route is judged by its last routeSeconds, or by as many more as it takes to have routeRequests.
-	routeSeconds  = 30
+	// A route is judged by its last api.RouteSeconds, or by as many more as it takes to have routeRequests.
 	routeRequests = 10
+	// minRouteFailed is the fewest failed requests that can be an outage.
+	minRouteFailed = 5
 	// minFailingSeconds is how long failures must last. A burst is no outage.
 	minFailingSeconds = 15
 	// minSpread is how many paths or clients must have failures. One client that repeats one path may be a scanner
@@ -24,7 +25,7 @@ func JudgeRoute(seconds []api.ResponseCount, wasFailing bool) (isFailing bool, s
 
 	for _, s := range seconds {
 		isRepaired := s.Age >= recoverySeconds && sum.Failed == 0 && sum.Requests >= routeRequests
-		if isRepaired || (s.Age >= routeSeconds && sum.Requests >= routeRequests) {
+		if isRepaired || (s.Age >= api.RouteSeconds && sum.Requests >= routeRequests) {
 			break
 		}
 
@@ -43,7 +44,7 @@ func JudgeRoute(seconds []api.ResponseCount, wasFailing bool) (isFailing bool, s
 		return 4*sum.Failed > sum.Requests, sum
 	}
 
-	isMost := 2*sum.Failed > sum.Requests && sum.Failed >= minFailed
+	isMost := 2*sum.Failed > sum.Requests && sum.Failed >= minRouteFailed
 	isLasting := oldestFailure-newestFailure >= minFailingSeconds
 	isSpread := max(countBits(sum.FailedPaths), countBits(sum.FailedClients)) >= minSpread
 

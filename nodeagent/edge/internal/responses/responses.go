@@ -24,8 +24,6 @@ const (
 	hashBits = 30
 	// maxText limits the method and the path of an example.
 	maxText = 100
-	// failingSeconds is the shortest time over which the leader judges a route.
-	failingSeconds = 30
 	// stickySeconds is the time in which a sticky client counts with one success and one failure.
 	stickySeconds = 10
 )
@@ -307,8 +305,8 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 	return out
 }
 
-// mostlyFails reports whether most requests have failed since any second that is at least failingSeconds ago. If that
-// is true for the sum of all edges, it is true for one of them.
+// mostlyFails reports whether most requests have failed since any second that is at least api.RouteSeconds ago.
+// If that is true for the sum of all edges, it is true for one of them.
 func (r *record) mostlyFails(now int64) bool {
 	if r.failure == (api.FailedRequest{}) || now-r.failedAt >= api.ResponseSeconds {
 		return false
@@ -316,7 +314,7 @@ func (r *record) mostlyFails(now int64) bool {
 
 	var requests, failed int64
 	for _, s := range slices.Backward(r.seconds) {
-		if now-s.at >= failingSeconds && 2*failed > requests {
+		if now-s.at >= api.RouteSeconds && 2*failed > requests {
 			return true
 		}
 
