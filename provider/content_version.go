@@ -36,13 +36,15 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 
 	var superseded, pending, unserved *failure
 
+	follower := r.newFollower(ctx, written)
+
 	for _, app := range users {
 		if at := findUnusableKey(listUses(r, written, app), stored); isCurrent && at != "" {
 			pending = newRemovedKeyNotice(object, app, at)
 			continue
 		}
 
-		switch f := followVersion(ctx, r, written, app, unserved != nil); {
+		switch f := followVersion(ctx, r, written, app, &follower); {
 		case f == nil:
 		case f.outcome == follow.NeedsAttention:
 			unserved = f
@@ -105,16 +107,13 @@ func followVersion[O api.Any](
 	r *kindResource[O],
 	written O,
 	app *api.App,
-	skipsServed bool,
+	follower *follow.Follower,
 ) *failure {
 	defer r.cluster.waiter.BeginWork()()
 
 	meta := written.GetMeta()
 	content := r.formatObject(meta)
 	apps := &appResource{kind: api.Apps, cluster: r.cluster}
-
-	follower := apps.newFollower(ctx, app)
-	follower.SkipsServed = skipsServed
 
 	end := follow.Version(ctx, follower, r.kind, written, app, newRolloutLog(ctx, apps, app))
 

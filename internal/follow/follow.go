@@ -37,9 +37,10 @@ type Follower struct {
 	Client *client.Client
 	// NewBackoff returns how a wait continues while the cluster does not respond.
 	NewBackoff func() *client.Backoff
-	// SkipsServed makes a complete rollout Done at once. Set it for the further apps of a change after one was not
-	// served in time, or a node that hangs costs that time for each of them.
-	SkipsServed bool
+
+	// skipsServed makes a complete rollout Done at once. It is set after one app of a change was not served in time,
+	// or a node that hangs would cost that time for each of them.
+	skipsServed bool
 }
 
 // Until calls check with each state of an object, beginning with o, while it returns Ongoing. It returns the last

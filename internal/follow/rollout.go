@@ -26,7 +26,7 @@ type RolloutSelector func(*api.App) (*api.Rollout, Outcome)
 func (f Follower) Rollout(
 	ctx context.Context, app *api.App, selected RolloutSelector, report func(RolloutState),
 ) RolloutState {
-	return f.confirmServed(ctx, f.awaitOutcome(ctx, app, selected, report))
+	return confirmServed(ctx, &f, f.awaitOutcome(ctx, app, selected, report))
 }
 
 func (f Follower) awaitOutcome(
@@ -43,17 +43,19 @@ func (f Follower) awaitOutcome(
 	return s
 }
 
-func (f Follower) confirmServed(ctx context.Context, s RolloutState) RolloutState {
-	if s.Outcome == Done && !f.SkipsServed {
+// confirmServed waits until the nodes serve a complete rollout. f remembers if they do not.
+func confirmServed(ctx context.Context, f *Follower, s RolloutState) RolloutState {
+	if s.Outcome == Done && !f.skipsServed {
 		s.Outcome, s.Err = f.Served(ctx, api.Apps.Info(), &s.App.Meta)
+		f.skipsServed = s.Outcome == NeedsAttention
 	}
 
 	return s
 }
 
-// Version is Follower.Rollout for an app's rollout of a written config or secret.
+// Version is Follower.Rollout for an app's rollout of a written config or secret. Use one follower for all its apps.
 func Version[O api.Any](
-	ctx context.Context, f Follower, kind *api.Kind[O], written O, app *api.App, report func(RolloutState),
+	ctx context.Context, f *Follower, kind *api.Kind[O], written O, app *api.App, report func(RolloutState),
 ) RolloutState {
 	meta := written.GetMeta()
 	selected := ofVersion(strings.ToLower(kind.Name)+"/"+meta.Name, api.VersionOf(written), meta.WrittenAt)
@@ -63,13 +65,13 @@ func Version[O api.Any](
 
 	s := f.awaitOutcome(current, app, selected, report)
 	if s.Err == nil || !errors.Is(context.Cause(current), client.ErrSuperseded) {
-		return f.confirmServed(ctx, s)
+		return confirmServed(ctx, f, s)
 	}
 
 	// A rollback also writes another version: the previous one. The watch of the app may not have shown the failure yet.
 	if now, err := client.Of(f.Client, api.Apps).Get(ctx, app.Meta.Namespace, app.Meta.Name); err == nil {
 		if rollout, outcome := selected(now); outcome != Ongoing {
-			return f.confirmServed(ctx, RolloutState{App: now, Rollout: rollout, Outcome: outcome})
+			return confirmServed(ctx, f, RolloutState{App: now, Rollout: rollout, Outcome: outcome})
 		}
 	}
 

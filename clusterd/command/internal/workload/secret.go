@@ -159,10 +159,7 @@ func (a *appCommand) followVersion(ctx context.Context, follower *follow.Followe
 		}
 	}
 
-	end := follow.Version(ctx, *follower, api.Secrets, written, a.app, a.newProgressPrinter())
-	if end.Outcome == follow.NeedsAttention {
-		follower.SkipsServed = true
-	}
+	end := follow.Version(ctx, follower, api.Secrets, written, a.app, a.newProgressPrinter())
 
 	switch end.Outcome {
 	case follow.Deleted, follow.Unused:
