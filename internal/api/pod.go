@@ -107,28 +107,6 @@ func (s PodSpec) ChooseHostname(name string) string {
 	return cmp.Or(s.Hostname, s.Member(), name)
 }
 
-// SumReserved returns the CPU in thousandths of a core and the memory in bytes that pods reserve together. What one of
-// them borrows from another counts once.
-func SumReserved(pods []*Pod) (cpu, memory int64) {
-	byUID := make(map[string]*Pod, len(pods))
-	for _, pod := range pods {
-		byUID[pod.Meta.UID] = pod
-	}
-
-	for _, pod := range pods {
-		var lentCPU, lentMemory int64
-		if lender := byUID[pod.Spec.Lender]; pod.Spec.Lender != "" && lender != nil {
-			lentCPU, lentMemory = lender.Spec.Requests()
-		}
-
-		podCPU, podMemory := pod.Spec.Requests()
-		cpu += max(0, podCPU-lentCPU)
-		memory += max(0, podMemory-lentMemory)
-	}
-
-	return cpu, memory
-}
-
 // Phase is the phase of a pod's lifecycle. It never goes back.
 type Phase string
 

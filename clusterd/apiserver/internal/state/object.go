@@ -13,28 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
-// Load is what pods reserve on a node. Pods that have ended reserve nothing.
-type Load struct {
-	CPU    int64 // millicores
-	Memory int64 // bytes
-	Pods   int
-}
-
-// Plus returns the sum of l and m.
-func (l Load) Plus(m Load) Load {
-	return Load{CPU: l.CPU + m.CPU, Memory: l.Memory + m.Memory, Pods: l.Pods + m.Pods}
-}
-
-// Minus returns l without m.
-func (l Load) Minus(m Load) Load {
-	return Load{CPU: l.CPU - m.CPU, Memory: l.Memory - m.Memory, Pods: l.Pods - m.Pods}
-}
-
-// Overlap returns the CPU and memory that l and m have in common, if one borrows from the other. Each pod still needs
-// its own place.
-func (l Load) Overlap(m Load) Load {
-	return Load{CPU: min(l.CPU, m.CPU), Memory: min(l.Memory, m.Memory)}
-}
+// Load is what pods reserve on a node.
+type Load = api.Load
 
 // Object is the value of a key in the store. It is immutable: change a Copy. Spec, effective
 // and status stay bytes as their writers sent them, so a server never drops a field that it

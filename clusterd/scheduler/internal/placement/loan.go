@@ -13,10 +13,12 @@ import (
 
 // overlap returns what two pods have in common if one borrows from the other. Each still needs its own place.
 func (r *resources) overlap(other *resources) resources {
-	return resources{
-		resourceCPU:    min(r[resourceCPU], other[resourceCPU]),
-		resourceMemory: min(r[resourceMemory], other[resourceMemory]),
-	}
+	shared := r.toLoad().Overlap(other.toLoad())
+	return resources{resourceCPU: shared.CPU, resourceMemory: shared.Memory}
+}
+
+func (r *resources) toLoad() api.Load {
+	return api.Load{CPU: r[resourceCPU], Memory: r[resourceMemory]}
 }
 
 // listPartners returns the UIDs of the placed pods with which a pod shares a reservation.
