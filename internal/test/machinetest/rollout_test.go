@@ -112,8 +112,10 @@ func testCanary(t *testing.T, c *cluster) {
 	c.must(t, "rollout", "abort", "app/canary")
 	only("nginx:2.0")
 
+	aborted := []string{"~ image ", "~ image_digests ", `~ "main" `, "~ revision "}
+
 	lines := m.planChanges(t)
-	if !slices.EqualFunc(lines, []string{"~ image ", "~ image_digests ", `~ "main" `, "~ revision "}, strings.HasPrefix) {
+	if !slices.EqualFunc(lines, aborted, strings.HasPrefix) {
 		t.Errorf("after the abort the plan has the changes %q, want only image, digest and revision", lines)
 	}
 
