@@ -572,7 +572,7 @@ func (w *attributeTest) checkConflict(base map[string]json.RawMessage, change st
 	w.state = w.refresh()
 }
 
-// checkImports checks that an import by ID and by identity has no planned changes.
+// checkImports checks that an import by ID and by identity plans only a new claim.
 func (w *attributeTest) checkImports() {
 	w.Helper()
 
@@ -611,7 +611,10 @@ func (w *attributeTest) checkImports() {
 		after := getAttributes(planned)
 		for _, a := range p.getSchema(w.getResourceType()).Block.Attributes {
 			_, declared := findJSONField(w.kind.Spec, a.Name)
-			if (declared || a.Computed) && !slices.Contains(w.configOnly, a.Name) && !after[a.Name].Equal(was[a.Name]) {
+			isStored := (declared || a.Computed) && !slices.Contains(w.configOnly, a.Name)
+			wantsSame := a.Name != "claim"
+
+			if isStored && after[a.Name].Equal(was[a.Name]) != wantsSame {
 				w.Errorf("after an import by %s, %s is %s and planned as %s", how, a.Name, was[a.Name], after[a.Name])
 			}
 		}

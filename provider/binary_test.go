@@ -74,9 +74,9 @@ func (w *workspace) write(name, content string) {
 func (w *workspace) terraform(args ...string) (output string, code int) {
 	w.t.Helper()
 
-	cmd := exec.CommandContext(w.t.Context(), getProgram(), append(args, "-no-color")...)
+	cmd := exec.CommandContext(w.t.Context(), getProgram(), args...)
 	cmd.Dir = w.dir
-	cmd.Env = append(os.Environ(), "TF_INPUT=0")
+	cmd.Env = append(os.Environ(), "TF_INPUT=0", "TF_CLI_ARGS=-no-color")
 	for k, v := range w.env {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
@@ -171,7 +171,7 @@ import {
 }`, ns))
 
 	out := w.run(0, "plan", "-generate-config-out=generated.tf")
-	if !strings.Contains(out, "3 to import, 0 to add, 0 to change, 0 to destroy") {
+	if !isOnlyImport(out, 3) {
 		t.Errorf("the generated configuration plans changes:\n%s\n%s",
 			out, readFile(t, filepath.Join(w.dir, "generated.tf")))
 	}

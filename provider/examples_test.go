@@ -169,7 +169,7 @@ func checkImportable(t *testing.T, c *cluster, kind, id string) {
 		TypeName:     kind,
 		CurrentState: resp.ImportedResources[0].State,
 	})
-	if err != nil || len(read.Diagnostics) > 0 {
+	if err != nil || hasError(formatDiagnostics(read.Diagnostics)) {
 		t.Fatalf("read of the imported %s %s: %s (%v)", kind, id, formatDiagnostics(read.Diagnostics), err)
 	}
 

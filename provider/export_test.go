@@ -13,6 +13,7 @@ func (s *Server) MissDeadline() {
 // ShareClient makes a configured provider use the client of another one, and thus its connection.
 func (s *Server) ShareClient(other *Server) {
 	s.provider.cluster.client = other.provider.cluster.client
+	s.provider.cluster.identity.Store(other.provider.cluster.identity.Load())
 }
 
 // Disconnect closes the idle connections of the provider, which the end of its process does otherwise.

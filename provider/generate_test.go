@@ -91,9 +91,8 @@ func testExistingObjects(t *testing.T, c *cluster) {
 		t.Helper()
 
 		out, _ := w.terraform(append([]string{"plan"}, args...)...)
-		want := fmt.Sprintf("%d to import, 0 to add, 0 to change, 0 to destroy", count)
-		if !strings.Contains(out, want) {
-			t.Errorf("the plan for existing objects does not contain %q:\n%s", want, out)
+		if !isOnlyImport(out, count) {
+			t.Errorf("the plan does not import %d objects without changes:\n%s", count, out)
 		}
 
 		for _, file := range files {
@@ -142,7 +141,7 @@ func checkNetworkExport(t *testing.T, c *cluster) {
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("network.tf", c.runCommand(t, "export hcl --import network/cluster"))
 
-	if out, _ := w.terraform("plan"); !strings.Contains(out, "1 to import, 0 to add, 0 to change, 0 to destroy") {
+	if out, _ := w.terraform("plan"); !isOnlyImport(out, 1) {
 		t.Errorf("the plan for the exported network has changes:\n%s", out)
 	}
 }

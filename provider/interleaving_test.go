@@ -281,6 +281,14 @@ func (s *tfState) checkPlan(c change) *savedPlan {
 		s.t.Fatalf("the plan creates an object that exists, and has the diagnostics %q", p.diagnostics)
 	}
 
+	if isReplacement && !c.adopts && p.previous.claim != before.Claim {
+		if !hasError(p.diagnostics) || !strings.Contains(p.diagnostics, "removed {") {
+			s.t.Fatalf("the plan replaces the object of the other state, and has the diagnostics %q", p.diagnostics)
+		}
+
+		return nil
+	}
+
 	if !hasError(p.diagnostics) {
 		return p
 	}

@@ -47,8 +47,8 @@ type kindResource[O api.Any] struct {
 	// findDelay returns how long the cluster holds up a change on purpose, which extends the default timeout. It may
 	// be nil.
 	findDelay func(context.Context, *kindResource[O], O) time.Duration
-	// hasNeverWorked reports whether the first rollout, run or setup of an object has failed, and none has succeeded.
-	// It may be nil.
+	// hasNeverWorked reports whether the first rollout, run or setup of an object has failed or not ended, and none
+	// has succeeded. It may be nil.
 	hasNeverWorked func(O) bool
 	// findWarning returns a warning about an object that apply has just written, or nil.
 	findWarning func(context.Context, *kindResource[O], O) *failure
@@ -177,15 +177,16 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 	attrs["adopt"] = schema.BoolAttribute{
 		Optional: true,
 		MarkdownDescription: "Take over an existing object of this name that another configuration manages, " +
-			"instead of failing. The other configuration can then no longer delete it. " +
+			"instead of failing. The other configuration can then no longer change or delete it. " +
 			"A resource that replaces another one of the same state does not need this. Default: `false`.",
 	}
 	attrs["claim"] = schema.StringAttribute{
 		Computed: true,
 		MarkdownDescription: "Identifies this resource as the manager of the object. " +
-			"Destroying the resource deletes the object only while the object has this claim, " +
-			"so a replacement can take over from its predecessor.",
+			"The resource updates and deletes the object only while the object has this claim. " +
+			"The first apply after an import gives it a new one.",
 	}
+	attrs[clusterID] = clusterIDAttribute
 	attrs["timeouts"] = schema.DynamicAttribute{
 		Optional: true,
 		MarkdownDescription: "How long apply waits, as durations such as `45s` or `10m`. " +
@@ -328,8 +329,15 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 		out[m.name] = m.value(o)
 	}
 
-	if imported := prior["id"].IsNull(); imported || !prior["claim"].IsKnown() {
+	switch isImported := prior["id"].IsNull(); {
+	case isImported:
+		out["claim"] = newPendingClaim(o.GetMeta())
+	case !prior["claim"].IsKnown():
 		out["claim"] = newClaimValue(o.GetMeta())
+	}
+
+	if !hcl.IsSet(prior[clusterID]) {
+		out[clusterID] = hcl.NewString(r.cluster.getID())
 	}
 
 	return tftypes.NewValue(t, map[string]tftypes.Value(out))

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"strings"
 	"sync"
 
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -13,11 +15,121 @@ import (
 )
 
 // Every resource has a claim on its object. The claim is stored in the state and in the
-// object. A delete with the object's claim always deletes it, and one with another claim never does.
+// object. A resource neither updates nor deletes an object that another state has claimed, see findOwnership.
 //
 // With create_before_destroy, or when a resource is renamed without a moved block, Terraform can
 // create the new resource while the previous one still has the object. The new resource then takes
 // the object over and gives it the next claim, see kind_replacement.go.
+
+// ownership is the relation of a resource in the state to the object with its name.
+type ownership int
+
+const (
+	owned      ownership = iota // the object has the claim of the resource
+	claimable                   // the object is the resource's, and gets a new claim with the next update
+	superseded                  // a replacement of the resource has the object
+	foreign                     // another state has taken the object over, or somebody else has created it again
+)
+
+// pendingPrefix marks the claim of a resource that has yet to take its object over. The claim of the object follows
+// it. An import cannot write a claim itself, because it is part of a plan.
+const pendingPrefix = "pending:"
+
+func newPendingClaim(m *api.Meta) tftypes.Value {
+	return hcl.NewString(pendingPrefix + string(m.Claim))
+}
+
+// findOwnership compares the claim of a resource with its object. Refresh, plan, update and delete all decide by it.
+func (r *kindResource[O]) findOwnership(claim api.Claim, m *api.Meta) ownership {
+	hasJoinedAgain := r.isNode() && m.Claim == ""
+
+	switch {
+	case claim == m.Claim:
+		return owned
+	case claim == pendingPrefix+m.Claim, claim.IsAheadOf(m), hasJoinedAgain:
+		return claimable
+	case claim.IsRelated(m.Claim):
+		return superseded
+	}
+
+	return foreign
+}
+
+// canDelete reports whether destroying the resource deletes the object.
+func (o ownership) canDelete() bool { return o == owned || o == claimable }
+
+// refreshClaim marks a claim in the state that the next update must change, so that the plan has that update.
+//
+// A superseded resource is either the previous one of a replacement, which is still to be destroyed. Or Terraform
+// was interrupted before it saved the replacement. A refresh cannot distinguish the two, but Terraform plans an
+// update only for a resource that stays.
+func (r *kindResource[O]) refreshClaim(prior hcl.Attributes, m *api.Meta) {
+	switch claim := getClaim(prior); r.findOwnership(claim, m) {
+	case owned:
+	case claimable:
+		prior["claim"] = newPendingClaim(m)
+	case superseded:
+		prior["claim"] = hcl.NewString(string(claim.Superseded()))
+	case foreign:
+		r.cluster.problems.Store(r.getRef(m), newWarning(r.describeForeign(m, prior)))
+	}
+}
+
+// isAdopting reports whether an update turns adopt on. One that was left on from the creation does not count:
+// two such states would take the object from each other with every apply.
+func isAdopting(plan, prior hcl.Attributes) bool {
+	mayAdopt := !plan["adopt"].IsKnown() || plan.GetBool("adopt", false)
+	return mayAdopt && !prior.GetBool("adopt", false)
+}
+
+// planUpdate checks that a resource may update its object.
+func planUpdate[O api.Any](ctx context.Context, r *kindResource[O], c change[O], diags *diag.Diagnostics) {
+	var now O
+
+	ref := r.getStateRef(c.prior)
+	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+		now, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
+		return err
+	})
+
+	switch {
+	case err != nil: // apply reports it
+	case r.findOwnership(getClaim(c.prior), now.GetMeta()) != foreign:
+	case isAdopting(c.plan, c.prior):
+		warnOfAdoption(r, c.planned, now, diags)
+	default:
+		summary, detail := r.describeForeign(now.GetMeta(), c.prior)
+		diags.AddError(summary, detail+" If this is terraform destroy, add -refresh=false.")
+	}
+}
+
+// describeForeign returns the diagnostic of a resource whose object is foreign.
+func (r *kindResource[O]) describeForeign(m *api.Meta, state hcl.Attributes) (summary, detail string) {
+	summary = " is managed by another configuration"
+	cause := "Another Terraform state has imported, adopted or recreated it"
+
+	if m.Claim == "" {
+		summary = " is no longer the object of this resource"
+		cause = "It was deleted, and created again without Terraform"
+	}
+
+	wayBack := "set adopt = true"
+	if state.GetBool("adopt", false) {
+		wayBack = "run terraform state rm for this resource, and apply with adopt = true"
+	}
+
+	return capitalize(r.formatObject(m)) + summary,
+		cause + ", so this resource neither changes nor deletes it. " + describeLastWrite(m) + `
+
+To give it up, replace the resource with:
+
+  removed {
+    from = ` + r.getResourceType() + `.NAME
+    lifecycle { destroy = false }
+  }
+
+To take it back, ` + wayBack + "."
+}
 
 // inventory has what the provider learned in this run about the objects in the state and
 // in the configuration. Terraform sends them in any order.
@@ -102,12 +214,12 @@ func findForPlan[O api.Any](ctx context.Context, r *kindResource[O], ref api.Ref
 	return now, err == nil && !now.GetMeta().IsDeleting()
 }
 
-// planClaim returns the planned claim. It stays the same, unless an interrupted apply has
-// already replaced the resource: then the update stores the claim of the object.
-func planClaim(prior hcl.Attributes) tftypes.Value {
+// planClaim returns the planned claim. It stays the same, unless refreshClaim has marked it or the update may adopt.
+func planClaim(plan, prior hcl.Attributes) tftypes.Value {
 	claim := getClaim(prior)
-	isSuperseded := claim == claim.Superseded()
-	if prior == nil || isSuperseded {
+	isMarked := claim == claim.Superseded() || strings.HasPrefix(string(claim), pendingPrefix)
+
+	if prior == nil || isMarked || isAdopting(plan, prior) {
 		return hcl.UnknownString()
 	}
 

@@ -34,6 +34,7 @@ const (
 // Operations, as named in the attribute timeouts.
 const (
 	operationCreate = "create"
+	operationRead   = "read" // has no timeout
 	operationUpdate = "update"
 	operationDelete = "delete"
 )
@@ -64,7 +65,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	plan := hcl.GetAttributes(req.Plan.Raw)
 
 	declared, ok := r.readDeclared(plan, nil, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
-	if !ok {
+	if !ok || !r.checkCluster(ctx, operationCreate, plan, resp.Private, &resp.Diagnostics) {
 		return
 	}
 
@@ -90,6 +91,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
 	r.setIdentity(ctx, resp.Identity, written.GetMeta(), &resp.Diagnostics)
 	storeObjectRef(ctx, resp.Private, r.getRef(written.GetMeta()), &resp.Diagnostics)
+	r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
 
 	if r.shouldWait(plan) {
 		r.followCreation(ctx, written, source, plan, resp)
@@ -212,12 +214,24 @@ func completeWrite[O any](ctx context.Context, write func(context.Context) (O, e
 
 // Read refreshes the state, the identity and the private data.
 func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
-	ref := r.getStateRef(hcl.GetAttributes(req.State.Raw))
+	prior := hcl.GetAttributes(req.State.Raw)
+	ref := r.getStateRef(prior)
 	r.setIdentity(ctx, resp.Identity, &api.Meta{Namespace: ref.Namespace, Name: ref.Name}, &resp.Diagnostics)
+
+	// This comes first: an object that another cluster lacks would count as deleted, and be created there.
+	if r.cluster.hasClient() && !r.checkCluster(ctx, operationRead, prior, req.Private, &resp.Diagnostics) {
+		return
+	}
+
+	if r.cluster.isLost(prior) {
+		resp.State.RemoveResource(ctx)
+		return
+	}
 
 	resp.State.Raw = r.readState(ctx, req.State.Raw, &resp.Diagnostics)
 	if !resp.State.Raw.IsNull() {
 		storeObjectRef(ctx, resp.Private, ref, &resp.Diagnostics)
+		r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
 	}
 }
 
@@ -239,12 +253,6 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 		r.addError(diags, "Cannot read "+r.formatObject(&api.Meta{Namespace: ref.Namespace, Name: ref.Name}), err)
 		return state
 	}
-
-	if isImported := prior["id"].IsNull(); isImported {
-		checkRename(r, ref, markRecreated, diags)
-	}
-
-	refreshClaim(r, prior, current.GetMeta(), diags)
 
 	if r.canResume() {
 		prior[unfinished] = hcl.NullString()
@@ -269,6 +277,12 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 
 	r.noteEdits(prior, current.GetMeta())
 
+	if isImported := prior["id"].IsNull(); isImported {
+		checkImport(r, current.GetMeta(), diags)
+	} else {
+		r.refreshClaim(prior, current.GetMeta()) // last, because its warning replaces the problems of the object
+	}
+
 	return r.buildState(current, prior, state.Type())
 }
 
@@ -279,7 +293,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	prior := hcl.GetAttributes(req.State.Raw)
 
 	declared, ok := r.readDeclared(plan, prior, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
-	if !ok {
+	if !ok || !r.checkCluster(ctx, operationUpdate, prior, req.Private, &resp.Diagnostics) {
 		return
 	}
 
@@ -291,12 +305,22 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	writer := r.withDigests(declared, previous, plan, prior)
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(plan, operationUpdate, rolloutTimeout), func() (err error) {
-		written, err = writer.replaceObject(ctx, declared, previous)
+		written, err = writer.replaceObject(ctx, declared, previous, plan, prior)
 		return err
 	})
+	if errors.Is(err, errForeign) {
+		resp.Diagnostics.AddError(r.describeForeign(written.GetMeta(), prior))
+		return
+	}
+
 	if err != nil {
 		r.addError(&resp.Diagnostics, "Cannot update "+r.formatObject(declared.GetMeta()), err)
 		return
+	}
+
+	// A rollback does not undo a takeover, so the state needs the new claim even if it keeps its other values.
+	if !plan["claim"].IsKnown() {
+		resp.Diagnostics.Append(resp.State.SetAttribute(ctx, path.Root("claim"), string(written.GetMeta().Claim))...)
 	}
 
 	r.recordWrite(ctx, written, "object updated")
@@ -338,10 +362,13 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	resp.State.Raw = r.buildUpdatedState(written, plan, resp.State.Raw.Type())
 }
 
+// errForeign is returned with an object that the resource may not update.
+var errForeign = errors.New("another resource has taken it over")
+
 // replaceObject writes o if the object still has the declaration that the plan was made
 // from. It does not compare generations: an automatic rollback increases them without a
 // change that the author would see. Images that were deployed since the plan stay.
-func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O) (next O, err error) {
+func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O, plan, prior hcl.Attributes) (next O, err error) {
 	for {
 		now, err := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 		switch {
@@ -354,12 +381,19 @@ func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O) (next O, 
 				formatTime(*now.GetMeta().DeletedAt))
 		}
 
+		owner := r.findOwnership(getClaim(prior), now.GetMeta())
+		needsClaim := owner == claimable || owner == foreign
+		takesOver := needsClaim && !plan["claim"].IsKnown() // without a refresh, the plan keeps the claim
+
 		o, was := mergeDeployedImages(o, was, now)
+		isWritten := hasSameDeclaration(now, o)
 
 		switch {
-		case hasSameDeclaration(now, o):
+		case owner == foreign && !isAdopting(plan, prior):
+			return now, errForeign
+		case isWritten && !takesOver:
 			return now, nil
-		case !hasSameDeclaration(now, was):
+		case !isWritten && !hasSameDeclaration(now, was):
 			return next, fmt.Errorf(
 				"it was changed by %s at %s, after the plan was made: "+
 					"plan again to review that change before it is overwritten",
@@ -368,7 +402,11 @@ func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O) (next O, 
 		}
 
 		next, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
-			return r.objects.Replace(ctx, o, now.GetMeta().Generation)
+			if takesOver {
+				return r.objects.Adopt(ctx, o, now.GetMeta())
+			}
+
+			return r.objects.ReplaceClaimed(ctx, o, now.GetMeta())
 		})
 		if !api.Is(err, api.Precondition) {
 			return next, err
@@ -383,10 +421,23 @@ func hasSameDeclaration[O api.Any](a, b O) bool {
 
 // hasSameSpec reports whether the specs of two objects are equal as JSON.
 func hasSameSpec[O api.Any](a, b O) bool {
-	specA, errA := json.Marshal(a.GetSpec())
-	specB, errB := json.Marshal(b.GetSpec())
+	specA, errA := marshalSpec(a)
+	specB, errB := marshalSpec(b)
 
 	return errA == nil && errB == nil && bytes.Equal(specA, specB)
+}
+
+// marshalSpec returns a spec as JSON. The expiry of a token is in UTC, as in the state: another client may have
+// written it with a time zone, which must not count as a change since the plan.
+func marshalSpec(o api.Any) ([]byte, error) {
+	if token, ok := o.(*api.Token); ok {
+		spec := token.Spec
+		spec.ExpiresAt = spec.ExpiresAt.UTC()
+
+		return json.Marshal(spec)
+	}
+
+	return json.Marshal(o.GetSpec())
 }
 
 // Delete deletes the object and waits until it no longer exists.
@@ -395,6 +446,10 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 
 	object, _ := r.readObject(state)
 	if !r.requireClient(&resp.Diagnostics) {
+		return
+	}
+
+	if !r.checkCluster(ctx, operationDelete, state, req.Private, &resp.Diagnostics) {
 		return
 	}
 
@@ -410,7 +465,7 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(state, operationDelete, deleteTimeout), func() (err error) {
 		if wasEmpty {
-			if err := checkStillEmpty(ctx, r.cluster, m); err != nil {
+			if err := checkStillEmpty(ctx, r, m); err != nil {
 				return err
 			}
 		}
@@ -430,7 +485,7 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 }
 
 // deleteObject deletes the object that m names, and waits until it no longer exists. An
-// object with another claim than meta is not deleted, and its metadata is returned.
+// object that the claim in meta does not own is not deleted, and its metadata is returned.
 func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kept *api.Meta, err error) {
 	current, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
 	if api.Is(err, api.NotFound) {
@@ -441,14 +496,16 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 		return nil, err
 	}
 
-	claim := meta.Claim
-	if r.isUnclaimedNode(current.GetMeta()) {
-		claim = ""
+	owner := r.findOwnership(meta.Claim, current.GetMeta())
+	if owner == foreign && r.checkHandover != nil {
+		return current.GetMeta(), r.checkHandover(ctx, r, current)
 	}
 
-	if current.GetMeta().Claim != claim {
-		return r.keepObject(ctx, current, claim)
+	if !owner.canDelete() {
+		return current.GetMeta(), nil
 	}
+
+	claim := current.GetMeta().Claim
 
 	if r.prepareDeletion != nil {
 		if err := r.prepareDeletion(ctx, r, current); err != nil {
@@ -471,18 +528,6 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 	}
 
 	return nil, awaitGone(ctx, r, now)
-}
-
-// keepObject is deleteObject for an object that no longer has the claim of the resource.
-func (r *kindResource[O]) keepObject(ctx context.Context, current O, claim api.Claim) (kept *api.Meta, err error) {
-	isAdopted := !claim.IsRelated(current.GetMeta().Claim)
-	if isAdopted && r.checkHandover != nil {
-		if err := r.checkHandover(ctx, r, current); err != nil {
-			return nil, err
-		}
-	}
-
-	return current.GetMeta(), nil
 }
 
 // errDeletionCancelled ends the wait for a deletion that a user has cancelled.

@@ -53,6 +53,8 @@ func planCreate[O api.Any](
 	isLocked := isProtected(r.kind, now) && !now.GetMeta().IsUnprotected(time.Now())
 
 	switch {
+	case isReplacement && !adopts && isTakenFromState(r, now.GetMeta()):
+		diags.AddError(r.describeForeign(now.GetMeta(), plan))
 	case isReplacement && isLocked && !adopts:
 		addProtectedFromReplacement(r, now.GetMeta(), diags)
 	case isReplacement, isUnmanaged(r, now):
@@ -80,6 +82,25 @@ func planCreate[O api.Any](
 
 	if !isLocked {
 		noteReplacement(ctx, r, now, known, isReplacement)
+	}
+}
+
+// isTakenFromState reports whether the state has resources for an object, and it is foreign to all of them.
+func isTakenFromState[O api.Any](r *kindResource[O], m *api.Meta) bool {
+	claims := r.cluster.inventory.get(r.getRef(m)).claims
+	isValid := func(claim api.Claim) bool { return r.findOwnership(claim, m) != foreign }
+
+	return len(claims) > 0 && !slices.ContainsFunc(claims, isValid)
+}
+
+// checkImport checks the import of an object, and warns if a state has claimed it.
+func checkImport[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
+	checkRename(r, r.getRef(m), markRecreated, diags)
+
+	if m.Claim != "" {
+		diags.AddWarning("The next apply takes "+r.formatObject(m)+" over from its previous state",
+			describeLastWrite(m)+" Until that apply, the previous state can still change and delete it. "+
+				"If it still has the resource, replace that with a removed block with destroy = false.")
 	}
 }
 
@@ -171,10 +192,12 @@ func checkExisting[O api.Any](
 		effect += ": it generates new values, and loses those of clusterd secret set"
 	}
 
-	diags.AddAttributeWarning(path.Root("name"), summary, describeOwner(m)+"\n"+
-		"- If this resource is tainted, apply replaces the object. terraform untaint keeps it.\n"+
+	diags.AddAttributeWarning(path.Root("name"), summary, describeLastWrite(m)+"\n"+
+		"- If this resource is tainted, as after a failed first apply, apply replaces the object. "+
+		"terraform untaint keeps it.\n"+
 		"- If it was renamed, add a moved block. Without one, apply "+effect+".\n"+
-		"- If another configuration or a user has the object, apply fails. Import it, or set adopt = true.")
+		"- If another configuration or a user has the object, apply fails. Import it, or set adopt = true. "+
+		`To work with others, use the same backend: see the guide "A teammate and CI".`)
 }
 
 // checkRename records one half of a rename: that the plan deletes an object, or that it has a new resource for
@@ -298,13 +321,13 @@ func takeEmptyMark(ctx context.Context, private privateData, diags *diag.Diagnos
 }
 
 // checkStillEmpty refuses to delete data that a volume did not have when its deletion was planned.
-func checkStillEmpty(ctx context.Context, c *cluster, m *api.Meta) error {
-	v, err := client.Of(c.client, api.Volumes).Get(ctx, m.Namespace, m.Name)
+func checkStillEmpty[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta) error {
+	v, err := client.Of(r.cluster.client, api.Volumes).Get(ctx, m.Namespace, m.Name)
 
 	switch {
 	case api.Is(err, api.NotFound):
 		return nil
-	case err == nil && v.Meta.Claim == m.Claim && hasData(v):
+	case err == nil && r.findOwnership(m.Claim, &v.Meta).canDelete() && hasData(v):
 		return errors.New("it got data after the plan was made: plan again; " +
 			"if the resource was only renamed, add a moved block")
 	}

@@ -3,6 +3,7 @@ package provider_test
 import (
 	"encoding/json"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
@@ -22,15 +23,17 @@ func TestPlanOfTaintedResource(t *testing.T) {
 	const (
 		silent  = "^$"
 		untaint = `^error .*protected from deletion: Its first apply has failed.*terraform untaint`
-		another = "already exists.*: Another Terraform state may manage"
+		another = "(?s)already exists.*another configuration"
 	)
 
 	for name, test := range map[string]struct{ kind, image, want string }{
-		"failed-app":  {"clusterd_app", "cannot-start:1", silent},
-		"failed-job":  {"clusterd_job", "cannot-start:1", silent},
-		"protected":   {"clusterd_app", "cannot-start:1", untaint},
-		"healthy-app": {"clusterd_app", "nginx:1", another},
-		"ended-job":   {"clusterd_job", "exit-0:1", another},
+		"failed-app":     {"clusterd_app", "cannot-start:1", silent},
+		"failed-job":     {"clusterd_job", "cannot-start:1", silent},
+		"unfinished-job": {"clusterd_job", "nginx:1", silent},
+		"unfinished-app": {"clusterd_app", "nginx:1", silent},
+		"protected":      {"clusterd_app", "cannot-start:1", untaint},
+		"healthy-app":    {"clusterd_app", "nginx:1", another},
+		"ended-job":      {"clusterd_job", "exit-0:1", another},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -41,6 +44,14 @@ func TestPlanOfTaintedResource(t *testing.T) {
 				config["deletion_protection"] = tftypes.NewValue(tftypes.Bool, name == "protected")
 			} else {
 				config["retries"] = newNumber(0)
+			}
+
+			if strings.HasPrefix(name, "unfinished") {
+				config["timeouts"] = newStringObject("create", "100ms")
+			}
+
+			if name == "unfinished-app" {
+				config["update"] = newStringObject("healthy_for", "1h")
 			}
 
 			first, _ := newPlugin(t, c.buildSettings())

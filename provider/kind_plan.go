@@ -34,6 +34,12 @@ func (r *kindResource[O]) ModifyPlan(
 	config := hcl.GetAttributes(req.Config.Raw)
 	previous, _ := r.readObject(prior)
 
+	r.cluster.identifyForPlan(ctx)
+
+	if !r.cluster.checkSame(ctx, prior, req.Private, &resp.Diagnostics) {
+		return
+	}
+
 	if plan == nil {
 		planDestroy(ctx, r, prior, resp.Private, &resp.Diagnostics)
 		return
@@ -90,6 +96,8 @@ func (r *kindResource[O]) ModifyPlan(
 		planCreate(ctx, r, o, plan, readObjectRef(ctx, req.Private), dec.Unknown, &resp.Diagnostics)
 	case isReplaced: // Terraform drops the warnings when it plans the create of a replacement
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
+	default:
+		planUpdate(ctx, r, c, &resp.Diagnostics)
 	}
 
 	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, &resp.Diagnostics)
@@ -127,7 +135,9 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 		plan["id"] = hcl.NewString(formatID(meta))
 	}
 
-	plan["claim"] = planClaim(prior)
+	plan["claim"] = planClaim(plan, prior)
+	plan[clusterID] = r.cluster.planID(prior)
+
 	if r.canResume() {
 		plan[unfinished] = hcl.NullString()
 		if prior != nil && !plan.GetBool("wait", true) {

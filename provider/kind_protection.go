@@ -56,8 +56,16 @@ func planDeletion[O api.Any](
 		now, err = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name) // apply reports an error
 	}
 
-	if !now.IsNil() && now.GetMeta().Claim != getClaim(prior) {
-		return deleted // the object stays
+	if !now.IsNil() {
+		owner := r.findOwnership(getClaim(prior), now.GetMeta())
+		if owner == foreign {
+			summary, detail := r.describeForeign(now.GetMeta(), prior)
+			diags.AddWarning(summary+", and will not be deleted", detail)
+		}
+
+		if !owner.canDelete() {
+			return deleted
+		}
 	}
 
 	if isProtected(r.kind, object) && !isUnprotected(ctx, r, meta) {

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -37,16 +38,14 @@ func storeObjectRef(ctx context.Context, private privateData, ref api.Ref, diags
 	diags.Append(private.SetKey(ctx, objectKey, value)...)
 }
 
-// hasOnlyObjectRef reports whether private data, as the framework encodes it, is just the result of storeObjectRef.
-func hasOnlyObjectRef(encoded []byte, ref api.Ref) bool {
-	var (
-		values map[string][]byte
-		stored api.Ref
-	)
+// isPrivateDataCurrent reports whether private data, as the framework encodes it, is just the result of storeObjectRef
+// and storeDescription.
+func (c *cluster) isPrivateDataCurrent(encoded []byte, ref api.Ref) bool {
+	object, _ := json.Marshal(ref) // strings can be marshaled
+	description, _ := json.Marshal(c.describe())
+	current, _ := json.Marshal(map[string][]byte{objectKey: object, clusterKey: description})
 
-	isOneValue := json.Unmarshal(encoded, &values) == nil && len(values) == 1
-
-	return isOneValue && json.Unmarshal(values[objectKey], &stored) == nil && stored == ref
+	return bytes.Equal(encoded, current)
 }
 
 // readObjectRef returns the result of storeObjectRef, or the zero value.

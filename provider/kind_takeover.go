@@ -130,7 +130,7 @@ func takeOver[O api.Any](
 	}
 
 	written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
-		return r.objects.Adopt(ctx, o, meta.Generation)
+		return r.objects.Adopt(ctx, o, meta)
 	})
 	if unmanaged {
 		return written, created, err // nobody else declared it
@@ -143,12 +143,6 @@ func takeOver[O api.Any](
 func isUnmanaged[O api.Any](r *kindResource[O], o O) bool {
 	isCreatedByCluster := r.isNode() || isDefaultNamespace(r.getRef(o.GetMeta()))
 	return isCreatedByCluster && o.GetMeta().Claim == ""
-}
-
-// isUnclaimedNode reports whether m is that of a node that no resource has written. A resource that has it in its
-// state still manages it: the machine has joined again, or a snapshot from before the creation was restored.
-func (r *kindResource[O]) isUnclaimedNode(m *api.Meta) bool {
-	return r.isNode() && m.Claim == ""
 }
 
 // isDefaultNamespace reports whether ref is the namespace that the cluster has created. It is
@@ -191,7 +185,7 @@ func warnOfKept[O api.Any](r *kindResource[O], claim api.Claim, kept *api.Meta, 
 		return // the plan has shown that it stays
 	}
 
-	detail := "Another resource has taken it over and manages it now. "
+	detail := "Another resource or a user has taken it over. "
 	if claim.IsRelated(kept.Claim) {
 		detail = "A replacement of this resource took it over in an earlier apply. " +
 			"If the state has no such resource, because that apply failed or was killed, " +
@@ -199,25 +193,4 @@ func warnOfKept[O api.Any](r *kindResource[O], claim api.Claim, kept *api.Meta, 
 	}
 
 	diags.AddWarning(capitalize(r.formatObject(kept))+" was not deleted", detail+describeLastWrite(kept))
-}
-
-// refreshClaim compares the claim in the state with the claim of the object.
-//
-// A later claim of the same lineage belongs to a replacement. Either the replacement is in
-// the state, and this is the previous resource, which is still to be destroyed. Or Terraform
-// was interrupted before it saved the state. A refresh cannot distinguish the two, so it only
-// marks the claim as superseded. Terraform plans an update only for a resource that stays,
-// and that update stores the claim of the object.
-func refreshClaim[O api.Any](r *kindResource[O], prior hcl.Attributes, m *api.Meta, diags *diag.Diagnostics) {
-	switch claim := getClaim(prior); {
-	case claim == "" || claim == m.Claim || r.isUnclaimedNode(m):
-	case claim.IsRelated(m.Claim):
-		prior["claim"] = hcl.NewString(string(claim.Superseded()))
-	default:
-		diags.AddWarning(capitalize(r.formatObject(m))+" is managed by another configuration",
-			fmt.Sprintf("A resource in another Terraform state has adopted it. It was last written by %s at %s. "+
-				"Remove it from this configuration: destroying it here does not delete the object. "+
-				"To take it back, run terraform state rm for this resource, and apply with adopt = true.",
-				m.WrittenBy, formatTime(m.WrittenAt)))
-	}
 }

@@ -12,6 +12,7 @@
 //   - An attribute has the name of the API field. Null means the server's default.
 //   - The state holds only what was declared, so a plan after an apply is empty.
 //   - The diagnostics of a plan depend only on its resource and on the cluster.
+//   - A resource changes only its own object (kind_claim.go), in its own cluster (provider_identity.go).
 //   - An update fails if the object changed after the plan was made.
 //   - An object whose apply failed stays in the state, and the state never
 //     contains changes that the cluster does not have.

@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -17,6 +18,11 @@ type cluster struct {
 	ca        []byte         // CA certificates of the cluster in PEM; empty: the system's
 	namespace string         // default namespace; "" while it is unknown
 	location  string         // of the Terraform state, see locateState
+
+	identity atomic.Pointer[api.MyCluster] // nil until the cluster has answered, see identify
+	name     string                        // that clusterd login or clusterd dev has for the cluster; may be empty
+	address  string                        // of the first server in the provider's configuration
+	lostID   string                        // value of envLostCluster
 
 	hasStrictPlans bool           // rejections that other objects can resolve fail the plan
 	waiter         blocked.Waiter // repeats them during apply

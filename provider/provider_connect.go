@@ -1,9 +1,9 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"net/http"
 	"os"
 	"time"
 
@@ -42,6 +42,10 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 		return
 	}
 
+	c.name = cmp.Or(conn.Name, conn.Config.DevCluster)
+	c.address = c.client.Address()
+	c.lostID = os.Getenv(envLostCluster)
+
 	// Report a refused login once, and not for each resource. After other errors, the next request tries again.
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
@@ -62,8 +66,7 @@ func (c *cluster) warnIfPassive(ctx context.Context, diags *diag.Diagnostics) {
 	ctx, cancel := context.WithTimeout(ctx, passiveTimeout)
 	defer cancel()
 
-	var me api.Me
-	if err := c.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err == nil && me.Cluster.Passive {
+	if identity, err := c.identify(ctx); err == nil && identity.Passive {
 		diags.AddWarning("The cluster is passive", api.PassiveWarning)
 	}
 }

@@ -62,9 +62,8 @@ func checkQueryGenerates(t *testing.T, c *cluster, atLeast int) {
 	}
 
 	count := strings.Count(generated, "\nimport {")
-	want := fmt.Sprintf("%d to import, 0 to add, 0 to change, 0 to destroy", count)
 
-	if out, _ := w.terraform("plan"); count < atLeast || !strings.Contains(out, want) {
+	if out, _ := w.terraform("plan"); count < atLeast || !isOnlyImport(out, count) {
 		t.Errorf("the plan does not import at least %d objects without changes:\n%s", atLeast, out)
 	}
 }

@@ -44,7 +44,7 @@ func newApp() resource.Resource {
 		follow:       followRollout,
 		findDelay:    getPromotionDelay,
 		hasNeverWorked: func(a *api.App) bool {
-			return a.Status.Rollout.Phase == api.RolloutFailed && a.Status.LastHealthy() == nil
+			return a.Status.LastHealthy() == nil // its first rollout has failed, or apply has given up waiting for it
 		},
 		findProblem: findRolloutProblem,
 		retry:       retryRollout,

@@ -45,8 +45,14 @@ resource "clusterd_app" "web" {
 			resource.TestCheckResourceAttr(web, "namespace", ns),
 			resource.TestCheckNoResourceAttr(web, "replicas"),
 			resource.TestCheckNoResourceAttr(web, "cpu")),
-		{ResourceName: web, ImportState: true, ImportStateVerify: true},
-		{ResourceName: web, ImportState: true, ImportStateId: "web", ImportStateVerify: true},
+		{ResourceName: web, ImportState: true, ImportStateVerify: true, ImportStateVerifyIgnore: []string{"claim"}},
+		{
+			ResourceName:            web,
+			ImportState:             true,
+			ImportStateId:           "web",
+			ImportStateVerify:       true,
+			ImportStateVerifyIgnore: []string{"claim"},
+		},
 		{
 			ResourceName:  web,
 			ImportState:   true,

@@ -43,7 +43,7 @@ func newJob() resource.Resource {
 		usesContents:    func(j *api.Job) bool { return len(j.Effective.ContentUses()) > 0 },
 		follow:          followRun,
 		findProblem:     findRunProblem,
-		hasNeverWorked:  hasOnlyFailed,
+		hasNeverWorked:  hasNeverSucceeded,
 		retry:           retryRun,
 		describeBlocker: func(j *api.Job) string { return j.Status.Message },
 	}
@@ -95,10 +95,12 @@ func formatRun(job *api.Job, run *api.Run) string {
 		run.Name, run.Phase, run.Succeeded, run.Completions, run.Failed)
 }
 
-// hasOnlyFailed reports whether the run of a job that runs once has failed, and none has ever succeeded.
-func hasOnlyFailed(j *api.Job) bool {
+// hasNeverSucceeded reports whether the run of a job that runs once has failed or not ended, and none has succeeded.
+func hasNeverSucceeded(j *api.Job) bool {
 	_, outcome := follow.RunOfGeneration(j.Meta.Generation)(j)
-	return outcome == follow.Failed && follow.StartsRun(j) && j.Status.LastSuccess.IsZero()
+	isUnfinished := outcome == follow.Failed || outcome == follow.Ongoing
+
+	return isUnfinished && follow.StartsRun(j) && j.Status.LastSuccess.IsZero()
 }
 
 // findRunProblem returns that the last run of a job has failed or not ended, or that its next run would lack a

@@ -58,7 +58,12 @@ func jobLifecycle(t *testing.T, c *cluster, ns string) scenario {
 	return scenario{steps: []resource.TestStep{
 		step("", plancheck.ResourceActionCreate, runs(1, "mend-1"),
 			resource.TestCheckResourceAttr(jobAddress, "id", ns+"/mend")),
-		{ResourceName: jobAddress, ImportState: true, ImportStateVerify: true},
+		{
+			ResourceName:            jobAddress,
+			ImportState:             true,
+			ImportStateVerify:       true,
+			ImportStateVerifyIgnore: []string{"claim"},
+		},
 		step("keep = 3", plancheck.ResourceActionUpdate, runs(1, "mend-1")),
 		step("keep = 3\n  triggers = { schema = 1 }", plancheck.ResourceActionUpdate, runs(2, "mend-3")),
 		step("keep = 3\n  triggers = { schema = 2 }", plancheck.ResourceActionUpdate, runs(3, "mend-4")),

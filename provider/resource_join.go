@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
@@ -15,6 +16,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringplanmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/types"
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -40,6 +42,7 @@ type joinResourceModel struct {
 	Version       types.String `tfsdk:"version"`
 	TTL           types.String `tfsdk:"ttl"`
 	ID            types.String `tfsdk:"id"`
+	ClusterID     types.String `tfsdk:"cluster_id"`
 	ExpiresAt     types.String `tfsdk:"expires_at"`
 	UserData      types.String `tfsdk:"user_data"`
 }
@@ -109,6 +112,7 @@ func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *r
 				Computed:            true,
 				MarkdownDescription: "Name of the join token in the cluster.",
 			},
+			clusterID: clusterIDAttribute,
 			"expires_at": schema.StringAttribute{
 				Computed:            true,
 				MarkdownDescription: "When the join token expires, in RFC 3339 format.",
@@ -188,13 +192,41 @@ func checkNodeLabels(labels map[string]string) error {
 	return fmt.Errorf("label %s: %s", strings.TrimPrefix(first.Path, "meta.labels."), first.Message)
 }
 
+// ModifyPlan satisfies resource.ResourceWithModifyPlan. It checks and plans the cluster.
+func (r *joinResource) ModifyPlan(
+	ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse,
+) {
+	plan := hcl.GetAttributes(req.Plan.Raw)
+	prior := hcl.GetAttributes(req.State.Raw)
+	r.cluster.identifyForPlan(ctx)
+
+	if !r.cluster.checkSame(ctx, prior, req.Private, &resp.Diagnostics) || plan == nil {
+		return
+	}
+
+	plan[clusterID] = r.cluster.planID(prior)
+	resp.Plan.Raw = tftypes.NewValue(resp.Plan.Raw.Type(), map[string]tftypes.Value(plan))
+}
+
+// checkCluster returns whether the cluster has answered, and is that of the resource. Otherwise it adds an error.
+func (r *joinResource) checkCluster(
+	ctx context.Context, values tftypes.Value, private privateData, diags *diag.Diagnostics,
+) bool {
+	if _, err := r.cluster.identify(ctx); err != nil {
+		diags.AddError("Cannot identify the cluster", toSentence(err.Error()))
+		return false
+	}
+
+	return r.cluster.checkSame(ctx, hcl.GetAttributes(values), private, diags)
+}
+
 // Create creates the token. It first writes the user data, so that an error leaves no token behind.
 func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
 	var m joinResourceModel
 	resp.Diagnostics.Append(req.Plan.Get(ctx, &m)...)
 
 	token := r.cluster.generateJoinToken(&resp.Diagnostics)
-	if resp.Diagnostics.HasError() {
+	if resp.Diagnostics.HasError() || !r.checkCluster(ctx, req.Plan.Raw, resp.Private, &resp.Diagnostics) {
 		return
 	}
 
@@ -232,10 +264,12 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 	}
 
 	m.ID = types.StringValue(token.ID)
+	m.ClusterID = types.StringValue(r.cluster.getID())
 	m.Version = types.StringValue(config.Version)
 	m.ExpiresAt = types.StringValue(formatRFC3339(spec.ExpiresAt))
 	m.UserData = types.StringValue(userData)
 	resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
+	r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
 }
 
 // renderUserData returns the user data. It first sets the servers and the version of the cluster in config, if that
@@ -268,8 +302,20 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 	return cloudinit.Render(*config)
 }
 
-// Read keeps the state, also after the token was used, has expired or was removed.
-func (*joinResource) Read(context.Context, resource.ReadRequest, *resource.ReadResponse) {}
+// Read checks the cluster. It keeps the state, also after the token was used, has expired or was removed.
+func (r *joinResource) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
+	state := hcl.GetAttributes(req.State.Raw)
+	r.cluster.identifyForPlan(ctx)
+
+	if r.cluster.isLost(state) {
+		resp.State.RemoveResource(ctx)
+		return
+	}
+
+	if r.cluster.checkSame(ctx, state, req.Private, &resp.Diagnostics) {
+		r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
+	}
+}
 
 // Update keeps the state. Only the sensitivity of an argument can change without a replacement.
 func (*joinResource) Update(context.Context, resource.UpdateRequest, *resource.UpdateResponse) {}
@@ -278,7 +324,7 @@ func (*joinResource) Update(context.Context, resource.UpdateRequest, *resource.U
 func (r *joinResource) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
 	r.cluster.requireClient(&resp.Diagnostics)
 
-	if resp.Diagnostics.HasError() {
+	if resp.Diagnostics.HasError() || !r.checkCluster(ctx, req.State.Raw, req.Private, &resp.Diagnostics) {
 		return
 	}
 

@@ -63,7 +63,7 @@ func prepareNode(
 
 	n.Spec.Drain = declared.Spec.Drain
 
-	n, err = r.objects.Replace(ctx, n, n.Meta.Generation)
+	n, err = r.objects.ReplaceClaimed(ctx, n, &n.Meta)
 	if err != nil {
 		return nil, fmt.Errorf("request the drain: %w", err)
 	}
@@ -151,13 +151,17 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		next := *n
 		next.Spec.Drain = &api.Drain{}
 
-		now, err := r.objects.Replace(ctx, &next, n.Meta.Generation)
+		now, err := r.objects.ReplaceClaimed(ctx, &next, &n.Meta)
 		if api.Is(err, api.Precondition) {
 			now, err = r.objects.Get(ctx, "", n.Meta.Name)
 		}
 
 		if err != nil {
 			return fmt.Errorf("request the drain: %w", err)
+		}
+
+		if now.Meta.Claim != n.Meta.Claim {
+			return fmt.Errorf("%w: plan again", errForeign)
 		}
 
 		n = now

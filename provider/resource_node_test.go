@@ -61,7 +61,7 @@ func TestNode(t *testing.T) {
 			ResourceName:            w9,
 			ImportState:             true,
 			ImportStateVerify:       true,
-			ImportStateVerifyIgnore: []string{"timeouts", "wait"},
+			ImportStateVerifyIgnore: []string{"claim", "timeouts", "wait"},
 		},
 		step(`  labels   = { zone = "b" }
   cordoned = true`, plancheck.ResourceActionUpdate),

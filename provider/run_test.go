@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
 )
 
@@ -25,7 +24,7 @@ func testKeepRun(t *testing.T, c *cluster) {
 	w.run(0, "fmt", "-check", "-diff")
 
 	out := w.run(0, "plan")
-	if !strings.Contains(out, "5 to import, 0 to add, 0 to change, 0 to destroy") {
+	if !isOnlyImport(out, 5) {
 		t.Errorf("the configuration of clusterd run plans changes:\n%s", out)
 	}
 

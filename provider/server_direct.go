@@ -158,10 +158,12 @@ func (t *directType) accept(
 	return &tfprotov6.ValidateResourceConfigResponse{}
 }
 
-// read refreshes a resource whose private data and identity are up to date, unlike those of an import.
+// read refreshes a resource of this cluster whose private data and identity are up to date, unlike those of an import.
 func (t *directType) read(ctx context.Context, req *tfprotov6.ReadResourceRequest) *tfprotov6.ReadResourceResponse {
 	state, ok := t.decode(req.CurrentState)
-	if !ok {
+
+	c := t.provider.cluster
+	if !ok || c.getID() == "" || c.isElsewhere(hcl.GetAttributes(state)) {
 		return nil
 	}
 
@@ -172,7 +174,7 @@ func (t *directType) read(ctx context.Context, req *tfprotov6.ReadResourceReques
 	identity := encodeIdentity(ref, &diags)
 	known := api.Deref(cmp.Or(api.Deref(req.CurrentIdentity).IdentityData, identity))
 
-	if !bytes.Equal(known.MsgPack, api.Deref(identity).MsgPack) || !hasOnlyObjectRef(req.Private, ref) {
+	if !bytes.Equal(known.MsgPack, api.Deref(identity).MsgPack) || !c.isPrivateDataCurrent(req.Private, ref) {
 		return nil
 	}
 
@@ -207,6 +209,10 @@ func (t *directType) plan(
 	prior, exists := t.decode(req.PriorState)
 	if !exists || t.hasWriteOnly || t.provider.cluster == nil {
 		return nil
+	}
+
+	if t.provider.cluster.isElsewhere(hcl.GetAttributes(prior)) {
+		return nil // the error needs the private data
 	}
 
 	proposed, stays := t.decode(req.ProposedNewState)

@@ -89,6 +89,11 @@ func testTeamGuide(t *testing.T, shared *cluster) {
 	run(newComputer(), clone+"TOKEN=$(cat ci.token)\n"+job, "… Apply complete! Resources: 0 added, 0 changed, …")
 	run(teammate, applyTwice, "… Error: Error acquiring the state lock …")
 
+	elsewhere := newComputer(
+		"CLUSTERD_ADDR="+shared.URL(), "CLUSTERD_TOKEN="+shared.Token(), "CLUSTERD_CACERT="+shared.CAFile())
+	run(elsewhere, clone+"terraform init\nterraform plan",
+		"… Error: The state belongs to another cluster … "+c.URL()+" … "+shared.URL()+" …")
+
 	run(teammate, "mkdir unshared\ncp main.tf unshared\ncd unshared\nterraform init\nterraform plan",
 		"… Error: Volume default/uploads already exists, and is protected from deletion … "+
 			"Another Terraform state may manage this object. … moved block: … import it: … clusterd unprotect …")

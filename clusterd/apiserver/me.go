@@ -23,7 +23,7 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 		Admin:        r.By.Role == state.RoleSystem || r.By.Rights.Allows(adminRight),
 		Namespaces:   auth.ReadableNamespaces(r.By, snap),
 		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Nodes}),
-		Cluster:      a.cluster,
+		Cluster:      a.describeCluster(snap),
 	}
 	me.Cluster.Passive = snap.IsPassive()
 
@@ -38,4 +38,14 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(me))
 
 	return nil
+}
+
+// describeCluster returns the ID, name and version of the cluster.
+func (a *authenticator) describeCluster(snap *state.Snapshot) api.MyCluster {
+	cluster := a.cluster
+	if ns := snap.Get(state.Namespaces.Key("", api.DefaultNamespace)); ns != nil {
+		cluster.ID = api.ClusterID(ns.Meta)
+	}
+
+	return cluster
 }

@@ -107,9 +107,12 @@ func TestMe(t *testing.T) {
 func checkMe(t *testing.T, want api.Me, body []byte) {
 	t.Helper()
 
-	want.Cluster = api.MyCluster{Name: "prod", Version: "1.2.3"}
 	var got api.Me
-	if err := json.Unmarshal(body, &got); err != nil || !reflect.DeepEqual(got, want) {
+
+	err := json.Unmarshal(body, &got)
+	want.Cluster = api.MyCluster{ID: got.Cluster.ID, Name: "prod", Version: "1.2.3"}
+
+	if err != nil || got.Cluster.ID == "" || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %s (%v), want %+v", body, err, want)
 	}
 }

@@ -56,7 +56,12 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 		return err
 	}
 
-	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(s.authenticator.cluster))
+	snap, err := r.Latest(s.cache)
+	if err != nil {
+		return err
+	}
+
+	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(s.authenticator.describeCluster(snap)))
 
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // TestTakeover checks for each kind that users declare that the previous Terraform resource cannot
-// delete an object which its replacement or another state has taken over.
+// update or delete an object which its replacement or another state has taken over.
 func TestTakeover(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		for _, k := range api.Kinds {
@@ -44,13 +44,13 @@ func TestTakeover(t *testing.T) {
 			put("?replaces=someone.1", http.StatusPreconditionFailed)
 
 			second := put("?replaces="+string(first.Claim), http.StatusOK)
-			if second.Claim != first.Claim.Next() || second.UID != first.UID ||
+			if !second.Claim.IsRelated(first.Claim) || !second.Claim.IsAheadOf(&first) || second.UID != first.UID ||
 				second.Generation != first.Generation+1 {
 				t.Errorf("%s: meta before the replacement: %+v, after it: %+v", i.Name, first, second)
 			}
 
 			third := put("?adopt=true", http.StatusOK)
-			if third.Claim.IsRelated(second.Claim) || third.Claim == "" {
+			if third.Claim.IsRelated(second.Claim) || !third.Claim.IsAheadOf(&second) {
 				t.Errorf("%s: claim before the adoption: %q, after it: %q, want a new lineage",
 					i.Name, second.Claim, third.Claim)
 			}
@@ -59,7 +59,12 @@ func TestTakeover(t *testing.T) {
 				t.Errorf("%s: a normal write changed the claim %s to %s", i.Name, third.Claim, kept.Claim)
 			}
 
+			put("?claim="+string(third.Claim), http.StatusOK)
+
 			for _, claim := range []api.Claim{first.Claim, second.Claim, ""} {
+				put("?claim="+string(claim), http.StatusPreconditionFailed)
+				put("?adopt=true&claim="+string(claim), http.StatusPreconditionFailed)
+
 				if m := requestMeta(t, s, "DELETE", path+"?claim="+string(claim), "", http.StatusOK); m.IsDeleting() {
 					t.Errorf("%s: a delete with the previous claim %q was not ignored", i.Name, claim)
 				}

@@ -762,6 +762,7 @@ func testRole(t *testing.T) {
 expires      2\d{3}-.*Z
 cluster      https://.*
 fingerprint  [0-9a-f]{64}
+cluster_id   [a-z2-7]{8}
 version      .*
 namespaces   default
 may          read,logs pods in default

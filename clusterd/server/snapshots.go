@@ -124,14 +124,12 @@ func (s snapshotSource) StoreSize() (int64, error) {
 
 // ClusterID returns the beginning of the UID by which IsSameCluster compares clusters.
 func (s snapshotSource) ClusterID(ctx context.Context) (string, error) {
-	const length = 8
-
 	namespace, err := client.Of(s.server.system, api.Namespaces).Get(ctx, "", api.DefaultNamespace)
 	if err != nil {
 		return "", fmt.Errorf("identify the cluster: %w", err)
 	}
 
-	return namespace.Meta.UID[:min(length, len(namespace.Meta.UID))], nil
+	return api.ClusterID(&namespace.Meta), nil
 }
 
 // Role never returns the leader's role in a passive cluster, because only the leader uploads.

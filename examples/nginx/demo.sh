@@ -53,6 +53,11 @@ print_notice() { echo "${bold}No container runs: the nodes are simulated, becaus
 start() {
 	trap '[ $? = 0 ] || echo "To start from scratch: make demo-down demo" >&2' EXIT
 	cd "$here"
+
+	# The state may be left from a cluster that was removed without make demo-down. The current ID has no effect.
+	CLUSTERD_LOST_CLUSTER=$(sed -n 's/.*"cluster_id": *"\([^"]*\)".*/\1/p' terraform.tfstate 2>/dev/null | head -n 1)
+	export CLUSTERD_LOST_CLUSTER
+
 	if [ -z "$obstacle" ]; then start_real; else start_simulated; fi
 }
 

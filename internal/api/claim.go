@@ -7,13 +7,33 @@ import (
 )
 
 // Claim identifies the resource that manages an object, such as a resource in a Terraform
-// state. It has the form LINEAGE.NUMBER. A replacement of the resource gets the next number; a
-// resource of another state that adopts the object starts a new lineage. Objects without a
+// state. It has the form LINEAGE.NUMBER. A replacement of the resource keeps the lineage; a
+// resource of another state that adopts or imports the object starts a new one. Objects without a
 // claim were created by the system, or by clients without claims.
+//
+// The lineage begins with the UID of the object, and the number is a revision of the store, which a restore never
+// reuses. So a client can tell a claim that a restore has undone from one that another state has ended.
 type Claim string
 
-// Next returns the claim of the resource that replaces the holder of c.
-func (c Claim) Next() Claim { return Claim(c.lineage() + "." + strconv.Itoa(c.number()+1)) }
+// NewClaim returns the claim of a new lineage for an object, at a revision of the store.
+func NewClaim(m *Meta, revision int64) Claim {
+	return Claim(m.UID + "-" + NewUID()[:8]).Next(max(revision, m.Claim.number()+1))
+}
+
+// Next returns the claim of the resource that replaces the holder of c, at a revision of the store.
+func (c Claim) Next(revision int64) Claim {
+	return Claim(c.lineage() + "." + strconv.FormatInt(max(revision, c.number()+1), 10))
+}
+
+// IsAheadOf reports whether c was given after the claim that an object has, or to an object that now has none.
+// That is the case after the restore of an earlier snapshot.
+func (c Claim) IsAheadOf(m *Meta) bool {
+	if m.Claim == "" {
+		return strings.HasPrefix(string(c), m.UID+"-")
+	}
+
+	return c.number() > m.Claim.number()
+}
 
 func (c Claim) lineage() string {
 	lineage, _, _ := strings.Cut(string(c), ".")
@@ -21,9 +41,9 @@ func (c Claim) lineage() string {
 }
 
 // number returns the number of the claim, or 0 if it has none.
-func (c Claim) number() int {
+func (c Claim) number() int64 {
 	_, number, _ := strings.Cut(string(c), ".")
-	n, _ := strconv.Atoi(number)
+	n, _ := strconv.ParseInt(number, 10, 64)
 
 	return n
 }

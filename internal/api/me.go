@@ -16,7 +16,15 @@ type Me struct {
 
 // MyCluster describes a cluster to its users.
 type MyCluster struct {
+	ID      string `json:"id" doc:"ID of the cluster. A restore keeps it, and a new cluster has another one."`
 	Name    string `json:"name,omitempty" doc:"Name of the cluster, as its servers configure it."`
 	Version string `json:"version" doc:"Version of the server that responds."`
 	Passive bool   `json:"passive,omitempty" doc:"The cluster was restored from a snapshot, and has not been activated."`
+}
+
+// ClusterID returns the ID of a cluster: the beginning of the UID of its default namespace, which is never deleted.
+func ClusterID(defaultNamespace *Meta) string {
+	const length = 8
+
+	return defaultNamespace.UID[:min(length, len(defaultNamespace.UID))]
 }

@@ -48,7 +48,7 @@ type Meta struct {
 	EditedAt   time.Time         `json:"edited_at,omitzero" readOnly:"true" doc:"When a user last updated the object with another program than the Terraform provider."`
 	Origin     *Origin           `json:"origin,omitempty" readOnly:"true" doc:"Run that last changed the spec. Missing if the client sent none."`
 	WriteID    string            `json:"write_id,omitempty" readOnly:"true" doc:"Idempotency key of the last write. A repeated write with the same key returns the first result."`
-	Claim      Claim             `json:"claim,omitempty" readOnly:"true" doc:"Identifies the resource that manages the object. Deletes with another claim have no effect."`
+	Claim      Claim             `json:"claim,omitempty" readOnly:"true" doc:"Identifies the resource that manages the object. Writes with another claim fail, and deletes have no effect."`
 
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero" readOnly:"true" doc:"Until when the object can be deleted despite its deletion_protection."`
 }

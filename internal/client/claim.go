@@ -24,9 +24,16 @@ func (k *Kind[O]) ReplaceResource(ctx context.Context, o O, generation int64, cl
 	return k.send(ctx, o.GetMeta(), "", ifMatch(generation), query, o.WithKind(k.kind.Name))
 }
 
-// Adopt replaces spec and labels, and makes another resource the manager of the object.
-func (k *Kind[O]) Adopt(ctx context.Context, o O, generation int64) (O, error) {
-	return k.send(ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"adopt": {"true"}}, o.WithKind(k.kind.Name))
+// ReplaceClaimed replaces spec and labels if the object still has the generation and the claim in read.
+func (k *Kind[O]) ReplaceClaimed(ctx context.Context, o O, read *api.Meta) (O, error) {
+	query := url.Values{"claim": {string(read.Claim)}}
+	return k.send(ctx, o.GetMeta(), "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
+}
+
+// Adopt is ReplaceClaimed, and makes another resource the manager of the object.
+func (k *Kind[O]) Adopt(ctx context.Context, o O, read *api.Meta) (O, error) {
+	query := url.Values{"claim": {string(read.Claim)}, "adopt": {"true"}}
+	return k.send(ctx, o.GetMeta(), "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
 }
 
 // NoteReplacement records that a Terraform plan replaces the resource that manages an object.

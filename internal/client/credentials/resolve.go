@@ -96,6 +96,8 @@ func (s Settings) devCluster() string {
 
 // Connection is a cluster with the credentials for it.
 type Connection struct {
+	// Name is the name under which clusterd login has stored the cluster. Only Resolve sets it, if there is one.
+	Name string
 	// Config has addresses, TLS and credentials.
 	Config client.Config
 	// CA has the trusted certificates in PEM format. Empty means the system's authorities.
@@ -116,6 +118,7 @@ func Resolve(s Settings, base client.Config) (*Connection, error) {
 		return nil, err
 	}
 
+	conn.Name = name
 	token := cmp.Or(s.Token, s.getenv(EnvToken))
 
 	login := s.Login

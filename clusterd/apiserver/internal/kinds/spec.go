@@ -1,6 +1,7 @@
 package kinds
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -14,7 +15,8 @@ import (
 // Precondition restricts which state of an object PutSpec may change.
 type Precondition struct {
 	CreateOnly bool
-	Generation int64 // required generation; 0 accepts any
+	Generation int64      // required generation; 0 accepts any
+	Claim      *api.Claim // required claim; nil accepts any
 }
 
 // PutSpec creates an object, or replaces its spec and labels.
@@ -55,7 +57,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 		).BlockedBy(api.BlockedDeleting, ref)
 	}
 
-	if err := checkTakeover(old, in.Takeover); err != nil {
+	if err := checkClaim(old, cmp.Or(in.Takeover.Replaced, pre.Claim)); err != nil {
 		return nil, false, err
 	}
 
@@ -114,7 +116,7 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 		o.Meta.UID = api.NewUID()
 	}
 
-	o.Meta.Claim = chooseClaim(in)
+	o.Meta.Claim = chooseClaim(t, o.Meta, in)
 	RecordWriter(t, o)
 
 	if err := AdmitSpec(t, nil, o, in); err != nil {
@@ -170,7 +172,8 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 			return nil, err
 		}
 
-		if changesImages && state.SameJSON(old.Spec, o.Spec) && state.SameJSON(old.Effective, o.Effective) {
+		changesOnlyImages := changesImages && o.Meta.Claim == old.Meta.Claim && state.SameJSON(old.Spec, o.Spec)
+		if changesOnlyImages && state.SameJSON(old.Effective, o.Effective) {
 			return old, nil // the object has these digests already
 		}
 	} else if !sameMeta {

@@ -23,25 +23,20 @@ type Takeover struct {
 
 func (o Takeover) isReplacement() bool { return o.Replaced != nil }
 
-func newClaim() api.Claim { return api.Claim(api.NewUID()).Next() }
-
 // chooseClaim returns the claim of a new object. It is empty unless the client requests one: a
 // client that keeps no claims, such as the CLI, could not name the claim when it deletes the object.
-func chooseClaim(in *Write) api.Claim {
+func chooseClaim(t *Txn, m *api.Meta, in *Write) api.Claim {
 	if !in.Takeover.Adopt || in.Kind.Info.Derived {
 		return ""
 	}
 
-	return newClaim()
+	return api.NewClaim(m, t.Base().Revision)
 }
 
-// checkTakeover refuses to take over an object that another resource has taken over in the meantime.
-func checkTakeover(old *state.Object, by Takeover) error {
-	if !by.isReplacement() {
-		return nil
-	}
-
-	if *by.Replaced != old.Meta.Claim {
+// checkClaim refuses to write an object that another resource has taken over in the meantime. The generation does
+// not show that, because a takeover need not change the spec. A nil claim accepts any.
+func checkClaim(old *state.Object, claim *api.Claim) error {
+	if claim != nil && *claim != old.Meta.Claim {
 		return state.Conflict(api.Precondition, old.Ref(), "was taken over by another resource since it was read: %s",
 			DescribeLastWrite(old))
 	}
@@ -53,9 +48,9 @@ func checkTakeover(old *state.Object, by Takeover) error {
 func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 	switch {
 	case by.isReplacement():
-		o.Meta.Claim = o.Meta.Claim.Next()
+		o.Meta.Claim = o.Meta.Claim.Next(t.Base().Revision)
 		if *by.Replaced == "" {
-			o.Meta.Claim = newClaim()
+			o.Meta.Claim = api.NewClaim(o.Meta, t.Base().Revision)
 		}
 
 		if replace := t.rulesOf(o.Kind).replace; replace != nil {
@@ -64,7 +59,7 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 			}
 		}
 	case by.Adopt:
-		o.Meta.Claim = newClaim()
+		o.Meta.Claim = api.NewClaim(o.Meta, t.Base().Revision)
 	case by.Release:
 		o.Meta.Claim = ""
 	default:

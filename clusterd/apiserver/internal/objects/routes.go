@@ -37,6 +37,10 @@ var (
 	writeHeaders    = []httpapi.Param{requestID, fence}
 	ownershipParams = []httpapi.Param{
 		{
+			Name: "claim",
+			Doc:  "Change an existing object only if it has this claim, or no claim if the value is empty.",
+		},
+		{
 			Name: "replaces",
 			Doc: "Claim that the object must have. The writer replaces the resource with this claim: " +
 				"the object gets the next claim, apps restart, jobs run again, and secrets are generated again.",

@@ -108,7 +108,7 @@ func parseDigests(r *httpapi.Request, in *kinds.Write) error {
 	return nil
 }
 
-// parsePrecondition parses the headers If-None-Match: * and If-Match: GENERATION.
+// parsePrecondition parses the headers If-None-Match: * and If-Match: GENERATION, and the parameter claim.
 func parsePrecondition(r *httpapi.Request) (pre kinds.Precondition, err error) {
 	if v := r.Header.Get("If-None-Match"); v != "" {
 		if v != "*" {
@@ -125,6 +125,8 @@ func parsePrecondition(r *httpapi.Request) (pre kinds.Precondition, err error) {
 				"If-Match must be the generation of the object when it was read, got %q", v)
 		}
 	}
+
+	pre.Claim = parseClaim(r, "claim")
 
 	return pre, nil
 }
@@ -248,7 +250,7 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 	d := kinds.Deletion{
 		UID:        r.URL.Query().Get("uid"),
 		Generation: pre.Generation,
-		Claim:      parseClaim(r, "claim"),
+		Claim:      pre.Claim,
 		Final:      r.Flag("final"),
 		Force:      r.Flag("force"),
 	}

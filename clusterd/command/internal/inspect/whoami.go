@@ -52,6 +52,7 @@ func formatMe(me api.Me, address, fingerprint string) []string {
 		"expires", cmp.Or(formatUTC(me.ExpiresAt), "never"),
 		"cluster", strings.TrimSpace(me.Cluster.Name+" "+address),
 		"fingerprint", fingerprint,
+		"cluster_id", me.Cluster.ID,
 		"version", me.Cluster.Version,
 		"namespaces", cmp.Or(strings.Join(me.Namespaces, ", "), "none"))
 	if me.Admin {

@@ -34,7 +34,7 @@ func (c commands) newRunCommand() *cobra.Command {
 		Long: `Run an image as a new app, wait until it is healthy, and print the Terraform
 configuration that keeps it. With --port, the app also gets a service.
 
-The configuration imports the running app, so the first terraform apply changes nothing.
+The configuration imports the running app, so the first terraform apply restarts nothing.
 It is the only output on stdout. Arguments after -- replace those of the image.`,
 		Example: `  clusterd run nginx:1.27 --port 80
   clusterd run redis:7 --name cache --port 6379 -- --maxmemory 100mb
