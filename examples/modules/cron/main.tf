@@ -1,15 +1,16 @@
 resource "clusterd_job" "this" {
   namespace   = var.namespace
   name        = var.name
+  labels      = var.labels
   image       = var.image
   command     = var.command
   args        = var.args
   schedule    = var.schedule
   time_zone   = var.time_zone
-  concurrency = "forbid"
+  concurrency = var.concurrency
   retries     = var.retries
   deadline    = var.deadline
-  keep        = 5
+  keep        = var.keep
   cpu         = var.cpu
   memory      = var.memory
   env         = var.env
@@ -22,4 +23,29 @@ resource "clusterd_job" "this" {
   identities  = var.identities
 
   ignore_image_changes = var.ignore_image_changes
+
+  placement           = var.placement
+  init                = var.init
+  sidecars            = var.sidecars
+  ports               = var.ports
+  health              = var.health
+  stop                = var.stop
+  restart             = var.restart
+  limits              = var.limits
+  pull                = var.pull
+  hostname            = var.hostname
+  working_dir         = var.working_dir
+  init_process        = var.init_process
+  sysctls             = var.sysctls
+  ulimits             = var.ulimits
+  host_network        = var.host_network
+  host_users          = var.host_users
+  deletion_protection = var.deletion_protection
+  adopt               = var.adopt
+  timeouts            = var.timeouts
+  catch_up            = var.catch_up
+  completions         = var.completions
+  parallelism         = var.parallelism
+  suspend             = var.suspend
+  security            = var.security
 }

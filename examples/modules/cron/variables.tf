@@ -38,3 +38,47 @@ variable "deadline" {
   default     = "30m"
   nullable    = false
 }
+
+variable "concurrency" {
+  description = "What happens if the previous run is still in progress: allow, forbid or replace."
+  type        = string
+  default     = "forbid"
+  nullable    = false
+}
+
+variable "keep" {
+  description = "Number of finished runs to keep."
+  type        = number
+  default     = 5
+  nullable    = false
+}
+
+variable "catch_up" {
+  description = "How late a scheduled run may start."
+  type        = string
+  default     = null
+}
+
+variable "completions" {
+  description = "Number of pods that must succeed."
+  type        = number
+  default     = null
+}
+
+variable "parallelism" {
+  description = "Maximum number of pods of a run at the same time."
+  type        = number
+  default     = null
+}
+
+variable "suspend" {
+  description = "Start no new runs."
+  type        = bool
+  default     = null
+}
+
+variable "security" {
+  description = "User and privileges of the container."
+  type        = any
+  default     = null
+}

@@ -44,3 +44,171 @@ variable "memory" {
   type        = string
   default     = "512Mi"
 }
+
+variable "labels" {
+  description = "Labels of all objects of the module."
+  type        = map(string)
+  default     = null
+}
+
+variable "placement" {
+  description = "On which nodes the pods run."
+  type        = any
+  default     = null
+}
+
+variable "update" {
+  description = "How changes are rolled out."
+  type        = any
+  default     = null
+}
+
+variable "init" {
+  description = "Init containers by name."
+  type        = any
+  default     = null
+}
+
+variable "sidecars" {
+  description = "Sidecars by name."
+  type        = any
+  default     = null
+}
+
+variable "ports" {
+  description = "Ports of the container by name, such as metrics = 9102."
+  type        = map(string)
+  default     = null
+}
+
+variable "health" {
+  description = "Health checks."
+  type        = any
+  default     = null
+}
+
+variable "stop" {
+  description = "How containers are stopped."
+  type        = any
+  default     = null
+}
+
+variable "restart" {
+  description = "How containers are restarted."
+  type        = any
+  default     = null
+}
+
+variable "limits" {
+  description = "Upper limits for the resources of the container."
+  type        = any
+  default     = null
+}
+
+variable "env" {
+  description = "Environment variables."
+  type        = map(string)
+  default     = null
+}
+
+variable "secrets" {
+  description = "Environment variables from secrets."
+  type        = map(string)
+  default     = null
+}
+
+variable "configs" {
+  description = "Environment variables from configs."
+  type        = map(string)
+  default     = null
+}
+
+variable "files" {
+  description = "Files by absolute path."
+  type        = any
+  default     = null
+}
+
+variable "mounts" {
+  description = "Storage by absolute path."
+  type        = any
+  default     = null
+}
+
+variable "identities" {
+  description = "Signed tokens for clouds, Vault and the API by name."
+  type        = any
+  default     = null
+}
+
+variable "pull" {
+  description = "When a node pulls the image."
+  type        = string
+  default     = null
+}
+
+variable "sysctls" {
+  description = "Kernel parameters of the pods."
+  type        = map(string)
+  default     = null
+}
+
+variable "ulimits" {
+  description = "Limits for the processes of the container."
+  type        = map(string)
+  default     = null
+}
+
+variable "timeouts" {
+  description = "How long apply waits."
+  type        = any
+  default     = null
+}
+
+variable "security" {
+  description = "User and privileges of the container."
+  type        = any
+  default     = null
+}
+
+variable "args" {
+  description = "Arguments of the program."
+  type        = list(string)
+  default     = null
+}
+
+variable "pull_auth" {
+  description = "Secret with the credentials of the registry."
+  type        = string
+  default     = null
+}
+
+variable "access" {
+  description = "Access rules of the pods."
+  type        = any
+  default     = null
+}
+
+variable "host_network" {
+  description = "Use the network of the node."
+  type        = bool
+  default     = null
+}
+
+variable "wait" {
+  description = "Wait for the rollout."
+  type        = bool
+  default     = null
+}
+
+variable "allow" {
+  description = "Further privileges of the namespace, such as tolerate and max_priority for placement."
+  type        = any
+  default     = null
+}
+
+variable "quota" {
+  description = "Quota of the namespace."
+  type        = any
+  default     = null
+}

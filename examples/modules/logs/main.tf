@@ -43,22 +43,48 @@ locals {
 # Pods of other namespaces must not read the logs, so the collector has its own.
 resource "clusterd_namespace" "this" {
   name        = var.namespace
+  labels      = var.labels
   description = "Collects the logs of all containers."
-  allow       = { host_paths = [local.directory] }
+  allow       = merge({ host_paths = [local.directory] }, var.allow)
+
+  quota = var.quota
 }
 
 resource "clusterd_app" "this" {
   namespace = clusterd_namespace.this.name
   name      = var.name
+  labels    = var.labels
   image     = var.image
   per_node  = true
   cpu       = var.cpu
   memory    = var.memory
-  secrets   = var.authorization == null ? {} : { AUTHORIZATION = var.authorization }
-  security  = { user = "0", read_only_root = true }
-  files     = { "/etc/otelcol-contrib/config.yaml" = { content = yamlencode(local.config) } }
-  mounts = {
+  secrets   = merge(var.authorization == null ? {} : { AUTHORIZATION = var.authorization }, var.secrets)
+  security  = merge({ user = "0", read_only_root = true }, var.security)
+  files     = merge({ "/etc/otelcol-contrib/config.yaml" = { content = yamlencode(local.config) } }, var.files)
+  mounts = merge({
     "/var/log/pods"    = { host = local.directory, read_only = true }
     "/var/lib/otelcol" = { scratch = "64Mi" }
-  }
+  }, var.mounts)
+
+  placement    = var.placement
+  update       = var.update
+  init         = var.init
+  sidecars     = var.sidecars
+  ports        = var.ports
+  health       = var.health
+  stop         = var.stop
+  restart      = var.restart
+  limits       = var.limits
+  env          = var.env
+  configs      = var.configs
+  identities   = var.identities
+  pull         = var.pull
+  sysctls      = var.sysctls
+  ulimits      = var.ulimits
+  timeouts     = var.timeouts
+  args         = var.args
+  pull_auth    = var.pull_auth
+  access       = var.access
+  host_network = var.host_network
+  wait         = var.wait
 }

@@ -35,6 +35,7 @@ resource "clusterd_job" "backup" {
   for_each  = toset(local.has_backup ? ["backup", "archive"] : [])
   namespace = var.namespace
   name      = "${var.name}-${each.key}"
+  labels    = var.labels
   image     = var.image
   pull_auth = var.pull_auth
   access    = { from = [], to = local.destinations }
@@ -51,6 +52,9 @@ resource "clusterd_job" "backup" {
   # The checks go on while one of them makes a backup.
   concurrency = "allow"
   deadline    = "24h"
+
+  placement = var.placement
+  pull      = var.pull
 
   depends_on = [clusterd_job.setup]
 }

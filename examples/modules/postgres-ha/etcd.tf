@@ -16,20 +16,24 @@ resource "clusterd_volume" "etcd" {
   count               = 3
   namespace           = var.namespace
   name                = "${local.etcd_name}-${count.index}"
+  labels              = var.labels
   size                = local.etcd_storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
   backup              = { enabled = false } # an older state could elect a standby that lacks commits
+
+  driver = var.driver
 }
 
 resource "clusterd_app" "etcd" {
   namespace    = var.namespace
   name         = local.etcd_name
+  labels       = var.labels
   image        = var.image
   pull_auth    = var.pull_auth
   replicas     = 3
   stateful     = { on_isolation = "keep" }
-  placement    = { one_per = "node" }
+  placement    = merge({ one_per = "node" }, var.placement)
   access       = { from = ["${var.name}:2379"], to = [] }
   memory       = "192Mi"
   security     = local.security
@@ -43,5 +47,8 @@ resource "clusterd_app" "etcd" {
   health       = { port = "health", http = "/health", timeout = "3s" }
 
   deletion_protection = var.deletion_protection
-  depends_on          = [clusterd_volume.etcd]
+
+  pull = var.pull
+
+  depends_on = [clusterd_volume.etcd]
 }

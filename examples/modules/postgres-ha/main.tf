@@ -2,12 +2,14 @@
 resource "clusterd_secret" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   generate  = { password = { length = 32, version = var.password_version } }
 }
 
 resource "clusterd_secret" "members" {
   namespace = var.namespace
   name      = "${var.name}-members"
+  labels    = var.labels
   generate = {
     ca_key = { length = 64, charset = "hex" } # see scripts/certificate.sh
     stanza = { length = 12, charset = "hex" } # marks the backups as those of this module
@@ -73,43 +75,47 @@ resource "clusterd_volume" "data" {
   count               = 3
   namespace           = var.namespace
   name                = "${var.name}-data-${count.index}"
+  labels              = var.labels
   size                = var.storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
   # A restored volume would send its older history into the archive.
   backup = local.has_backup ? { enabled = false } : null
+
+  driver = var.driver
 }
 
 resource "clusterd_app" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   image     = var.image
   pull_auth = var.pull_auth
   replicas  = 3
   stateful  = { on_isolation = "keep" } # Patroni demotes a primary that is cut off
-  placement = { one_per = "node" }
+  placement = merge({ one_per = "node" }, var.placement)
   access    = { from = concat(local.clients, formatlist("%s:5432", local.jobs), formatlist("%s:8432", local.jobs)), to = local.destinations }
   cpu       = var.cpu
   memory    = var.memory
   security  = local.security
-  ports     = { postgres = 5432, patroni = 8008 }
+  ports     = merge({ postgres = 5432, patroni = 8008 }, var.ports)
   command   = ["bash", "/scripts/patroni.sh"]
-  secrets   = merge(local.member_secrets, local.backup_secrets)
-  mounts    = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, memory = true } }) # for parallel queries
+  secrets   = merge(local.member_secrets, local.backup_secrets, var.secrets)
+  mounts    = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, memory = true } }, var.mounts) # for parallel queries
 
   env = merge(local.server_env, local.etcd_env, {
     PATRONI_NAME                       = "${var.name}-$(CLUSTERD_ORDINAL)"
     PATRONI_RESTAPI_CONNECT_ADDRESS    = "$(CLUSTERD_POD_IP):8008" # Patroni would cache a name for 10 minutes
     PATRONI_POSTGRESQL_CONNECT_ADDRESS = "${local.own_host}:5432"
     PATRONICTL_CONFIG_FILE             = "/etc/patroni.yml"
-  })
+  }, var.env)
 
   files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["patroni.sh"], local.scripts["clone.sh"], local.scripts["fetch-wal.sh"], {
     "/etc/patroni.yml"         = { content = yamlencode(local.patroni) }
     "/etc/patroni-shared.json" = { content = jsonencode(local.patroni_shared) }
-  })
+  }, var.files)
 
-  init = {
+  init = merge({
     create = {
       command  = ["bash", "/scripts/create.sh"]
       cpu      = var.cpu
@@ -122,7 +128,7 @@ resource "clusterd_app" "this" {
         "/etc/parameters.conf" = { content = join("", [for name, value in local.parameters : "${name} = '${replace(value, "'", "''")}'\n"]) }
       })
     }
-  }
+  }, var.init)
 
   sidecars = merge(local.backup_sidecars, {
     metrics = {
@@ -135,40 +141,75 @@ resource "clusterd_app" "this" {
       env      = { DATA_SOURCE_NAME = "host=/run/postgresql user=metrics dbname=postgres sslmode=disable" }
       mounts   = local.socket_mounts
     }
-  })
+  }, var.sidecars)
 
-  health = {
+  health = merge({
     port    = "patroni"
     timeout = "3s"
     ready   = { https = true, http = "/read-only?lag=64MB", timeout = "10s" } # a slow primary keeps its clients
     live    = { https = true, http = "/liveness", interval = "5s", threshold = 6 }
     primary = { https = true, http = "/primary" }
-  }
+  }, var.health)
 
   # After a checkpoint, the primary stops and hands over sooner.
-  stop = { pre_stop = ["timeout", "60", "psql", "-qc", "CHECKPOINT"], grace_period = "120s" }
+  stop = merge({ pre_stop = ["timeout", "60", "psql", "-qc", "CHECKPOINT"], grace_period = "120s" }, var.stop)
 
   # healthy_for gives Patroni the time to make a new standby synchronous.
-  update              = { healthy_for = "10s", deadline = local.deadline }
-  timeouts            = { create = local.deadline }
+  update              = merge({ healthy_for = "10s", deadline = local.deadline }, var.update)
+  timeouts            = merge({ create = local.deadline }, var.timeouts)
   deletion_protection = var.deletion_protection
-  depends_on          = [clusterd_app.etcd, clusterd_volume.data]
+
+  restart    = var.restart
+  limits     = var.limits
+  configs    = var.configs
+  identities = var.identities
+  pull       = var.pull
+  sysctls    = var.sysctls
+  ulimits    = var.ulimits
+
+  depends_on = [clusterd_app.etcd, clusterd_volume.data]
+}
+
+locals {
+  service_keys = ["ports", "aliases", "affinity", "ip", "ipv6", "external", "external_ip", "external_ipv6", "keep_client_address"]
+  service      = merge({ for key in local.service_keys : key => null }, var.service)
+  read_service = merge({ for key in local.service_keys : key => null }, var.read_service)
 }
 
 resource "clusterd_service" "primary" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   app       = clusterd_app.this.name
   pods      = "primary"
-  ports     = { postgres = { port = 5432, target = "postgres" } }
+  ports     = merge({ postgres = { port = 5432, target = "postgres" } }, local.service.ports)
+
+  aliases             = local.service.aliases
+  affinity            = local.service.affinity
+  ip                  = local.service.ip
+  ipv6                = local.service.ipv6
+  external            = local.service.external
+  external_ip         = local.service.external_ip
+  external_ipv6       = local.service.external_ipv6
+  keep_client_address = local.service.keep_client_address
 }
 
 resource "clusterd_service" "standby" {
   namespace = var.namespace
   name      = "${var.name}-read"
+  labels    = var.labels
   app       = clusterd_app.this.name
   pods      = "standby"
-  ports     = { postgres = { port = 5432, target = "postgres" } }
+  ports     = merge({ postgres = { port = 5432, target = "postgres" } }, local.read_service.ports)
+
+  aliases             = local.read_service.aliases
+  affinity            = local.read_service.affinity
+  ip                  = local.read_service.ip
+  ipv6                = local.read_service.ipv6
+  external            = local.read_service.external
+  external_ip         = local.read_service.external_ip
+  external_ipv6       = local.read_service.external_ipv6
+  keep_client_address = local.read_service.keep_client_address
 }
 
 locals {
@@ -180,6 +221,7 @@ locals {
 resource "clusterd_job" "setup" {
   namespace = var.namespace
   name      = "${var.name}-setup"
+  labels    = var.labels
   image     = var.image
   pull_auth = var.pull_auth
   access    = { from = [], to = local.destinations }
@@ -191,4 +233,7 @@ resource "clusterd_job" "setup" {
   files     = merge(local.job_files, local.scripts["setup.sh"])
   retries   = 2
   timeouts  = { create = "24h", update = "24h" }
+
+  placement = var.placement
+  pull      = var.pull
 }

@@ -2,6 +2,7 @@
 resource "clusterd_secret" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   generate  = { password = { length = 32, version = var.password_version } }
 }
 
@@ -22,6 +23,7 @@ locals {
 resource "clusterd_volume" "this" {
   namespace           = var.namespace
   name                = "${var.name}-data-0"
+  labels              = var.labels
   size                = var.storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
@@ -29,11 +31,15 @@ resource "clusterd_volume" "this" {
   from                = var.from
   # A copy is consistent without the checkpoint. With it, the database starts sooner.
   before_copy = ["bash", "-c", "PGPASSWORD=$POSTGRES_PASSWORD psql -h 127.0.0.1 -U \"$POSTGRES_USER\" -d postgres -c CHECKPOINT"]
+
+  driver = var.driver
+  node   = var.node
 }
 
 resource "clusterd_app" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   image     = var.image
   pull_auth = var.pull_auth
   access    = var.access
@@ -41,27 +47,58 @@ resource "clusterd_app" "this" {
   replicas  = 1
   cpu       = var.cpu
   memory    = var.memory
-  ports     = { postgres = 5432 }
-  env       = { POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }
-  secrets   = { POSTGRES_PASSWORD = "${clusterd_secret.this.name}/password" }
-  mounts    = { "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }
+  ports     = merge({ postgres = 5432 }, var.ports)
+  env       = merge({ POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }, var.env)
+  secrets   = merge({ POSTGRES_PASSWORD = "${clusterd_secret.this.name}/password" }, var.secrets)
+  mounts    = merge({ "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }, var.mounts)
   # The image sets the password only when it creates the data. start.sh also sets it for
   # existing data.
   command = ["bash", "-c", file("${path.module}/start.sh")]
-  health = {
+  health = merge({
     exec         = ["pg_isready", "-h", "127.0.0.1", "-U", var.user]
     interval     = "2s"
     timeout      = "5s"
     grace_period = "60s"
-  }
-  stop                = { signal = "SIGINT", grace_period = "60s" } # fast shutdown: closes sessions and writes a checkpoint
+  }, var.health)
+  stop                = merge({ signal = "SIGINT", grace_period = "60s" }, var.stop) # fast shutdown: closes sessions and writes a checkpoint
   deletion_protection = var.deletion_protection
-  depends_on          = [clusterd_volume.this] # destroyed after the app
+
+  placement  = var.placement
+  update     = var.update
+  init       = var.init
+  sidecars   = var.sidecars
+  restart    = var.restart
+  limits     = var.limits
+  configs    = var.configs
+  files      = var.files
+  identities = var.identities
+  pull       = var.pull
+  sysctls    = var.sysctls
+  ulimits    = var.ulimits
+  timeouts   = var.timeouts
+  security   = var.security
+
+  depends_on = [clusterd_volume.this] # destroyed after the app
+}
+
+locals {
+  service_keys = ["ports", "aliases", "affinity", "ip", "ipv6", "external", "external_ip", "external_ipv6", "keep_client_address"]
+  service      = merge({ for key in local.service_keys : key => null }, var.service)
 }
 
 resource "clusterd_service" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   app       = clusterd_app.this.name
-  ports     = { postgres = { port = 5432, target = "postgres" } }
+  ports     = merge({ postgres = { port = 5432, target = "postgres" } }, local.service.ports)
+
+  aliases             = local.service.aliases
+  affinity            = local.service.affinity
+  ip                  = local.service.ip
+  ipv6                = local.service.ipv6
+  external            = local.service.external
+  external_ip         = local.service.external_ip
+  external_ipv6       = local.service.external_ipv6
+  keep_client_address = local.service.keep_client_address
 }

@@ -3,6 +3,7 @@
 resource "clusterd_secret" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   generate = {
     password = { length = 32, version = var.password_version }
     member   = { length = 32 }
@@ -14,9 +15,14 @@ resource "clusterd_volume" "this" {
   count               = 3
   namespace           = var.namespace
   name                = "${var.name}-data-${count.index}"
+  labels              = var.labels
   size                = var.storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
+
+  driver = var.driver
+
+  backup = var.backup
 }
 
 locals {
@@ -44,24 +50,25 @@ locals {
 resource "clusterd_app" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
   image     = var.image
   pull_auth = var.pull_auth
   access    = merge(var.access, { from = local.from })
   stateful  = {}
   replicas  = 3
-  placement = { one_per = "node" }
+  placement = merge({ one_per = "node" }, var.placement)
   cpu       = var.cpu
   memory    = var.memory
-  ports     = { redis = 6379 }
+  ports     = merge({ redis = 6379 }, var.ports)
   command   = ["bash", "/scripts/redis.sh"]
-  env       = { PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }
-  secrets   = merge(local.secrets, { PASSWORD = clusterd_secret.this.refs["password"] })
-  files     = local.files
-  mounts    = local.mounts
+  env       = merge({ PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }, var.env)
+  secrets   = merge(local.secrets, { PASSWORD = clusterd_secret.this.refs["password"] }, var.secrets)
+  files     = merge(local.files, var.files)
+  mounts    = merge(local.mounts, var.mounts)
   security  = local.security
 
   # A sidecar stops after Redis, so it can still hand the role over.
-  sidecars = {
+  sidecars = merge({
     sentinel = {
       image    = var.image
       command  = ["bash", "/scripts/sentinel.sh"]
@@ -72,24 +79,53 @@ resource "clusterd_app" "this" {
       mounts   = local.mounts
       security = local.security
     }
-  }
+  }, var.sidecars)
 
-  health = {
+  health = merge({
     exec    = ["bash", "/scripts/ready.sh"]
     timeout = "5s"
     primary = { exec = ["bash", "/scripts/primary.sh"] }
-  }
+  }, var.health)
 
-  stop                = { pre_stop = ["bash", "/scripts/handover.sh"], grace_period = "60s" }
+  stop                = merge({ pre_stop = ["bash", "/scripts/handover.sh"], grace_period = "60s" }, var.stop)
   deletion_protection = var.deletion_protection
-  depends_on          = [clusterd_volume.this] # destroyed after the app
+
+  update     = var.update
+  init       = var.init
+  restart    = var.restart
+  limits     = var.limits
+  configs    = var.configs
+  identities = var.identities
+  pull       = var.pull
+  sysctls    = var.sysctls
+  ulimits    = var.ulimits
+  timeouts   = var.timeouts
+
+  depends_on = [clusterd_volume.this] # destroyed after the app
+}
+
+locals {
+  service_keys = ["ports", "aliases", "affinity", "ip", "ipv6", "external", "external_ip", "external_ipv6", "keep_client_address"]
+  service      = merge({ for key in local.service_keys : key => null }, var.service)
+  read_service = merge({ for key in local.service_keys : key => null }, var.read_service)
+  services     = { primary = local.service, standby = local.read_service }
 }
 
 resource "clusterd_service" "this" {
   for_each  = { primary = var.name, standby = "${var.name}-read" }
   namespace = var.namespace
   name      = each.value
+  labels    = var.labels
   app       = clusterd_app.this.name
   pods      = each.key
-  ports     = { redis = { port = 6379 } }
+  ports     = merge({ redis = { port = 6379 } }, local.services[each.key].ports)
+
+  aliases             = local.services[each.key].aliases
+  affinity            = local.services[each.key].affinity
+  ip                  = local.services[each.key].ip
+  ipv6                = local.services[each.key].ipv6
+  external            = local.services[each.key].external
+  external_ip         = local.services[each.key].external_ip
+  external_ipv6       = local.services[each.key].external_ipv6
+  keep_client_address = local.services[each.key].keep_client_address
 }

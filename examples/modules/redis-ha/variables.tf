@@ -81,3 +81,157 @@ variable "access" {
     error_message = "access.from can open only the port 6379."
   }
 }
+
+variable "labels" {
+  description = "Labels of all objects of the module."
+  type        = map(string)
+  default     = null
+}
+
+variable "placement" {
+  description = "On which nodes the pods run."
+  type        = any
+  default     = null
+}
+
+variable "update" {
+  description = "How changes are rolled out."
+  type        = any
+  default     = null
+}
+
+variable "init" {
+  description = "Init containers by name."
+  type        = any
+  default     = null
+}
+
+variable "sidecars" {
+  description = "Sidecars by name."
+  type        = any
+  default     = null
+}
+
+variable "ports" {
+  description = "Ports of the container by name, such as metrics = 9102."
+  type        = map(string)
+  default     = null
+}
+
+variable "health" {
+  description = "Health checks."
+  type        = any
+  default     = null
+}
+
+variable "stop" {
+  description = "How containers are stopped."
+  type        = any
+  default     = null
+}
+
+variable "restart" {
+  description = "How containers are restarted."
+  type        = any
+  default     = null
+}
+
+variable "limits" {
+  description = "Upper limits for the resources of the container."
+  type        = any
+  default     = null
+}
+
+variable "env" {
+  description = "Environment variables."
+  type        = map(string)
+  default     = null
+}
+
+variable "secrets" {
+  description = "Environment variables from secrets."
+  type        = map(string)
+  default     = null
+}
+
+variable "configs" {
+  description = "Environment variables from configs."
+  type        = map(string)
+  default     = null
+}
+
+variable "files" {
+  description = "Files by absolute path."
+  type        = any
+  default     = null
+}
+
+variable "mounts" {
+  description = "Storage by absolute path."
+  type        = any
+  default     = null
+}
+
+variable "identities" {
+  description = "Signed tokens for clouds, Vault and the API by name."
+  type        = any
+  default     = null
+}
+
+variable "pull" {
+  description = "When a node pulls the image."
+  type        = string
+  default     = null
+}
+
+variable "sysctls" {
+  description = "Kernel parameters of the pods."
+  type        = map(string)
+  default     = null
+}
+
+variable "ulimits" {
+  description = "Limits for the processes of the container."
+  type        = map(string)
+  default     = null
+}
+
+variable "timeouts" {
+  description = "How long apply waits."
+  type        = any
+  default     = null
+}
+
+variable "driver" {
+  description = "CSI driver that provides the volumes."
+  type        = any
+  default     = null
+}
+
+variable "backup" {
+  description = "Backups of the volumes. Default: the namespace's."
+  type        = any
+  default     = null
+}
+
+variable "service" {
+  description = "Further attributes of the service of the primary, as in clusterd_service."
+  type        = any
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setsubtract(keys(var.service), local.service_keys)) == 0
+    error_message = "service accepts only these keys: ${join(", ", local.service_keys)}."
+  }
+}
+
+variable "read_service" {
+  description = "Further attributes of the service of the standbys, as in clusterd_service."
+  type        = any
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setsubtract(keys(var.read_service), local.service_keys)) == 0
+    error_message = "read_service accepts only these keys: ${join(", ", local.service_keys)}."
+  }
+}

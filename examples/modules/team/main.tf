@@ -1,16 +1,16 @@
-locals {
-  # The keys that var.allow may have.
-  allow_keys = [
-    "hosts", "host_paths", "capabilities", "node_ports", "external", "max_priority", "tolerate", "max_pids",
-    "root", "nodes_without_user_namespaces", "registries", "access",
-  ]
-}
-
 resource "clusterd_namespace" "this" {
   name        = var.name
+  labels      = var.labels
   description = var.description
   quota       = var.quota
   defaults    = merge({ cpu = "100m", memory = "128Mi" }, var.defaults)
   allow       = var.allow
   access      = var.access
+
+  previews      = var.previews
+  backup        = var.backup
+  expires_after = var.expires_after
+  force_destroy = var.force_destroy
+  adopt         = var.adopt
+  timeouts      = var.timeouts
 }

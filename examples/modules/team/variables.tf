@@ -40,8 +40,8 @@ variable "allow" {
   type        = any
   default     = null
   validation {
-    condition     = alltrue([for key in try(keys(var.allow), []) : contains(local.allow_keys, key)])
-    error_message = "allow accepts only these keys: ${join(", ", local.allow_keys)}."
+    condition     = alltrue([for key in try(keys(var.allow), []) : contains(var.allow_keys, key)])
+    error_message = "allow accepts only these keys: ${join(", ", var.allow_keys)}."
   }
   validation {
     condition     = alltrue([for p in try(var.allow.host_paths, null) == null ? [] : var.allow.host_paths : p != "/" && !startswith(p, "/etc") && !startswith(p, "/var/lib")])
@@ -49,8 +49,60 @@ variable "allow" {
   }
 }
 
+variable "allow_keys" {
+  description = "The keys that allow may have. A wrapper can offer its teams fewer, or others such as urls and devices."
+  type        = list(string)
+  nullable    = false
+  default = [
+    "hosts", "host_paths", "capabilities", "node_ports", "external", "max_priority", "tolerate", "max_pids",
+    "root", "nodes_without_user_namespaces", "registries", "access",
+  ]
+}
+
 variable "access" {
   description = "Default access rules of the team's apps and jobs. A list that is not set allows every peer."
+  type        = any
+  default     = null
+}
+
+variable "labels" {
+  description = "Labels of all objects of the module."
+  type        = map(string)
+  default     = null
+}
+
+variable "previews" {
+  description = "Make the namespace the template of previews."
+  type        = any
+  default     = null
+}
+
+variable "backup" {
+  description = "Backups of all volumes that declare none."
+  type        = any
+  default     = null
+}
+
+variable "expires_after" {
+  description = "Delete the namespace this long after its last change."
+  type        = string
+  default     = null
+}
+
+variable "force_destroy" {
+  description = "Delete the objects in the namespace with it."
+  type        = bool
+  default     = null
+}
+
+variable "adopt" {
+  description = "Take over objects that already exist."
+  type        = bool
+  default     = null
+}
+
+variable "timeouts" {
+  description = "How long apply waits."
   type        = any
   default     = null
 }

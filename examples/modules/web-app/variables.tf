@@ -58,3 +58,59 @@ variable "hosts" {
   default     = []
   nullable    = false
 }
+
+variable "update" {
+  description = "How changes are rolled out."
+  type        = any
+  default     = null
+}
+
+variable "wait" {
+  description = "Wait for the rollout."
+  type        = bool
+  default     = null
+}
+
+variable "on_create_failure" {
+  description = "keep or delete a new app whose first rollout failed."
+  type        = string
+  default     = null
+}
+
+variable "stateful" {
+  description = "Give each pod a stable ordinal and its own volumes."
+  type        = any
+  default     = null
+}
+
+variable "security" {
+  description = "User and privileges of the container."
+  type        = any
+  default     = null
+  validation {
+    condition     = length(setintersection(try(keys(var.security), []), ["read_only_root", "drop", "add", "privileged"])) == 0
+    error_message = "security must not set read_only_root, drop, add or privileged: a web-app has a read-only root file system and no capabilities."
+  }
+}
+
+variable "service" {
+  description = "Further attributes of the service, as in clusterd_service."
+  type        = any
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setsubtract(keys(var.service), local.service_keys)) == 0
+    error_message = "service accepts only these keys: ${join(", ", local.service_keys)}."
+  }
+}
+
+variable "route" {
+  description = "Further attributes of the route, as in clusterd_route."
+  type        = any
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = length(setsubtract(keys(var.route), local.route_keys)) == 0
+    error_message = "route accepts only these keys: ${join(", ", local.route_keys)}."
+  }
+}

@@ -101,3 +101,123 @@ variable "access" {
   type        = any
   default     = null
 }
+
+variable "labels" {
+  description = "Labels of all objects of the module."
+  type        = map(string)
+  default     = null
+}
+
+variable "placement" {
+  description = "On which nodes the pods run."
+  type        = any
+  default     = null
+}
+
+variable "init" {
+  description = "Init containers by name."
+  type        = any
+  default     = null
+}
+
+variable "sidecars" {
+  description = "Sidecars by name."
+  type        = any
+  default     = null
+}
+
+variable "ports" {
+  description = "Ports of the container by name, such as metrics = 9102."
+  type        = map(string)
+  default     = null
+}
+
+variable "health" {
+  description = "Health checks."
+  type        = any
+  default     = null
+}
+
+variable "stop" {
+  description = "How containers are stopped."
+  type        = any
+  default     = null
+}
+
+variable "restart" {
+  description = "How containers are restarted."
+  type        = any
+  default     = null
+}
+
+variable "limits" {
+  description = "Upper limits for the resources of the container."
+  type        = any
+  default     = null
+}
+
+variable "pull" {
+  description = "When a node pulls the image."
+  type        = string
+  default     = null
+}
+
+variable "hostname" {
+  description = "Host name of the pods."
+  type        = string
+  default     = null
+}
+
+variable "working_dir" {
+  description = "Directory in which the program starts."
+  type        = string
+  default     = null
+}
+
+variable "init_process" {
+  description = "Run an init process as PID 1."
+  type        = bool
+  default     = null
+}
+
+variable "sysctls" {
+  description = "Kernel parameters of the pods."
+  type        = map(string)
+  default     = null
+}
+
+variable "ulimits" {
+  description = "Limits for the processes of the container."
+  type        = map(string)
+  default     = null
+}
+
+variable "host_network" {
+  description = "Use the network of the node."
+  type        = bool
+  default     = null
+}
+
+variable "host_users" {
+  description = "Run without a user namespace."
+  type        = bool
+  default     = null
+}
+
+variable "deletion_protection" {
+  description = "Protect the app or job from deletion."
+  type        = bool
+  default     = null
+}
+
+variable "adopt" {
+  description = "Take over objects that already exist."
+  type        = bool
+  default     = null
+}
+
+variable "timeouts" {
+  description = "How long apply waits."
+  type        = any
+  default     = null
+}

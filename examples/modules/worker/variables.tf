@@ -30,3 +30,33 @@ variable "overlap" {
   default     = true
   nullable    = false
 }
+
+variable "update" {
+  description = "How changes are rolled out."
+  type        = any
+  default     = null
+}
+
+variable "wait" {
+  description = "Wait for the rollout."
+  type        = bool
+  default     = null
+}
+
+variable "on_create_failure" {
+  description = "keep or delete a new app whose first rollout failed."
+  type        = string
+  default     = null
+}
+
+variable "stateful" {
+  description = "Give each pod a stable ordinal and its own volumes."
+  type        = any
+  default     = null
+}
+
+variable "security" {
+  description = "User and privileges of the container."
+  type        = any
+  default     = null
+}

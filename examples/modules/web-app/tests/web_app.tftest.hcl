@@ -52,3 +52,13 @@ run "passes_on_access" {
     error_message = "The module changes the access rules."
   }
 }
+
+run "refuses_unknown_keys_and_privileges" {
+  command = plan
+  variables {
+    service  = { alias = ["shop"] }
+    route    = { path = {} }
+    security = { read_only_root = false }
+  }
+  expect_failures = [var.service, var.route, var.security]
+}
