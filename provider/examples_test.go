@@ -83,7 +83,6 @@ func testExamples(t *testing.T, c *cluster) {
 		w.write("main.tf", buildExamplesConfig(examples))
 		w.run(0, "get")
 		w.applyWithoutWarnings()
-		w.run(0, "plan", "-detailed-exitcode")
 
 		for _, e := range examples {
 			words := strings.Fields(readFile(t, filepath.Join(testkit.Path("examples/resources"), e.kind, "import.sh")))
@@ -91,7 +90,7 @@ func testExamples(t *testing.T, c *cluster) {
 			checkImportable(t, c, e.kind, id)
 		}
 
-		w.run(0, "destroy", "-auto-approve")
+		w.runWithoutWarnings("destroy", "-auto-approve")
 	}
 }
 

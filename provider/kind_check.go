@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"strings"
 	"time"
 
@@ -22,18 +23,28 @@ import (
 // A new resource gets no warning about a missing object, because the same apply usually creates both.
 
 // checkWrite asks the cluster what a planned write would do, and adds its errors and warnings at the
-// attributes they are about.
-func (r *kindResource[O]) checkWrite(ctx context.Context, plan, prior, config hcl.Attributes, diags *diag.Diagnostics) {
+// attributes they are about. renamed is the object that the resource had under its previous name, or the zero value.
+func (r *kindResource[O]) checkWrite(
+	ctx context.Context, plan, prior, config hcl.Attributes, renamed api.Ref, diags *diag.Diagnostics,
+) {
 	if r.isNamespaced() && !plan["namespace"].IsKnown() {
 		return
 	}
 
 	o, unknown, isValid := r.readKnown(plan, prior, config)
 
+	query := url.Values{}
+
+	isRenamed := renamed.Name != "" && renamed != r.getRef(o.GetMeta())
+	if isRenamed {
+		query.Set("replaces", renamed.Name)
+		query.Set("replaces_namespace", renamed.Namespace)
+	}
+
 	var p api.WritePlan
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
-		p, err = r.objects.Plan(ctx, o, nil)
+		p, err = r.objects.Plan(ctx, o, query)
 		return err
 	})
 	if api.Is(err, api.Denied) && len(unknown) > 0 {
@@ -57,7 +68,11 @@ func (r *kindResource[O]) checkWrite(ctx context.Context, plan, prior, config hc
 
 	for _, w := range p.Warnings {
 		isAboutUnknown := w.Path != "" && unknown.overlap(r.toAttributePath(w.Path))
-		isExpected := w.Missing && prior == nil && !r.isStrictError(w)
+
+		// A module renames its secrets with its app. A move to a misspelt namespace must warn, though: apply
+		// would delete the object, and fail to create it.
+		isLikeNew := prior == nil || (isRenamed && w.Blocker == nil)
+		isExpected := w.Missing && isLikeNew && !r.isStrictError(w)
 
 		if !isAboutUnknown && !isExpected && !unknown.includeAny(listInputs(w)) {
 			r.addPlanWarning(diags, w)

@@ -69,9 +69,18 @@ func (r *kindResource[O]) ModifyPlan(
 		resp.RequiresReplace = append(resp.RequiresReplace, path.Root("namespace"))
 	}
 
+	// Terraform plans a replacement twice: as a change, and then as a create with the previous private data.
+	var replaced api.Ref
+	if prior == nil {
+		replaced = readObjectRef(ctx, req.Private)
+	}
+
 	isReplaced := prior != nil && formatID(previous.GetMeta()) != formatID(o.GetMeta())
 	if isReplaced {
-		planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
+		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
+		if !deleted.IsNil() {
+			replaced = r.getRef(deleted.GetMeta())
+		}
 
 		if resp.Diagnostics.HasError() {
 			return
@@ -93,14 +102,14 @@ func (r *kindResource[O]) ModifyPlan(
 
 	switch {
 	case prior == nil:
-		planCreate(ctx, r, o, plan, readObjectRef(ctx, req.Private), dec.Unknown, &resp.Diagnostics)
+		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
 	case isReplaced: // Terraform drops the warnings when it plans the create of a replacement
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
 	}
 
-	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, &resp.Diagnostics)
+	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, replaced, &resp.Diagnostics)
 
 	if !isReplaced {
 		r.warnOfReverts(ctx, c, config, &resp.Diagnostics)

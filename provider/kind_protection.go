@@ -83,7 +83,7 @@ func planDeletion[O api.Any](
 	}
 
 	if !now.IsNil() {
-		checkContained(ctx, r, now.GetMeta(), diags)
+		checkContained(ctx, r, now, diags)
 	}
 
 	return now
@@ -101,47 +101,73 @@ func planDestroy[O api.Any](
 }
 
 // checkContained checks the deletion of a namespace. It adds an error if one of its objects cannot be
-// deleted, such as a protected volume, and otherwise warns of them. Apply would fail only after it
-// had destroyed the resources that refer to the namespace.
-func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
-	if r.kind.Name != api.Namespaces.Name || isDefaultNamespace(r.getRef(m)) {
+// deleted, such as a protected volume, and warns of those that the plan does not destroy. Apply would fail only
+// after it had destroyed the resources that refer to the namespace.
+func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, diags *diag.Diagnostics) {
+	m := o.GetMeta()
+
+	ns, isNamespace := any(o).(*api.Namespace)
+	if !isNamespace || isDefaultNamespace(r.getRef(m)) {
 		return
 	}
 
 	refusal := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		return r.objects.CheckDelete(ctx, m.Namespace, m.Name, m.UID, m.Claim)
 	})
-
-	switch {
-	case isNotEmpty(refusal):
-		diags.AddWarning("Namespace "+m.Name+" is deleted only if it is empty by then",
-			toSentence(refusal.Error())+"\n\nApply waits for the objects that this plan destroys, "+
-				"and fails if others remain. If the resource was only renamed, add a moved block.")
-
-		if volumes, _ := listDataOfApps(ctx, r.cluster, m.Name); len(volumes) > 0 { // a token need not read volumes
-			diags.AddWarning("Deleting namespace "+m.Name+" also deletes the data of stateful apps",
-				"It contains "+explain.FormatObjectNames(volumes)+", without deletion_protection. "+
-					"To keep the data, keep the namespace.")
-		}
-
-		return
-	case api.Is(refusal, api.Conflict): // apply reports all other errors
+	if api.Is(refusal, api.Conflict) && !isNotEmpty(refusal) { // apply reports all other errors
 		diags.AddError("Cannot delete "+r.formatObject(m),
 			toSentence(refusal.Error())+" Nothing was changed. "+r.formatMovedAdvice())
 
 		return
 	}
 
-	contained, err := listContained(ctx, r.cluster, m.Name)
+	isDisposable := ns.Spec.PreviewOf != "" || ns.Spec.ExpiresAfter != ""
+
+	// Two states can have the same location, such as in the containers of a CI service. That must not hide what
+	// force_destroy deletes. Without it, the cluster refuses the deletion.
+	trustsLocation := isDisposable || !api.Deref(ns.Spec.ForceDestroy)
+
+	var others []api.Ref
+
+	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+		others, err = client.ListContainedFunc(ctx, r.cluster.client, m.Name, func(object *api.Meta) bool {
+			isOfSameState := trustsLocation && object.Claim != "" && object.ClaimedFrom == m.ClaimedFrom
+			return !isOfSameState && api.AppOfVolume(object) == ""
+		})
+
+		return err
+	})
+
+	const advice = "\n\nApply waits for the objects that this plan destroys, and fails if others remain. " +
+		"If the resource was only renamed, add a moved block."
+
+	notEmpty := "Namespace " + m.Name + " is deleted only if it is empty by then"
 
 	switch {
+	case err != nil && isNotEmpty(refusal):
+		diags.AddWarning(notEmpty, toSentence(refusal.Error())+advice)
 	case err != nil:
 		diags.AddWarning("Cannot list the objects in namespace "+m.Name,
 			toSentence(err.Error())+" They may be deleted with it.")
-	case len(contained) > 0:
-		diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+explain.FormatKindCounts(contained),
-			"It contains "+explain.FormatObjectNames(contained)+". Objects that this plan does not show "+
-				"belong to other configurations, users or apps, and will be lost. To keep them, keep the namespace.")
+	case len(others) == 0:
+	case isNotEmpty(refusal):
+		diags.AddWarning(notEmpty, "It contains "+explain.FormatObjectNames(others)+
+			", created in another directory or workspace, or without Terraform. "+
+			"To delete all objects with it, first apply force_destroy = true."+advice)
+	default:
+		diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+explain.FormatKindCounts(others),
+			"It contains "+explain.FormatObjectNames(others)+". Objects that this plan does not show "+
+				"belong to other configurations or users, and will be lost. To keep them, keep the namespace.")
+	}
+
+	if isDisposable {
+		return
+	}
+
+	if volumes, _ := listDataOfApps(ctx, r.cluster, m.Name); len(volumes) > 0 { // a token need not read volumes
+		diags.AddWarning("Deleting namespace "+m.Name+" also deletes the data of stateful apps",
+			"It contains "+explain.FormatObjectNames(volumes)+", without deletion_protection. "+
+				"To keep the data, keep the namespace.")
 	}
 }
 

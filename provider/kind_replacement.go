@@ -93,13 +93,15 @@ func hasNote[O api.Any](ctx context.Context, r *kindResource[O], o, now O) (bool
 	}), err
 }
 
-// locateState returns the working directory and the workspace of this run. They are all that a
+// locateState returns a hash of the working directory and the workspace of this run. They are all that a
 // provider learns about which state it works for.
 func locateState() string {
 	dir, _ := os.Getwd() // without it, the configuration still has to match
 	workspace := writeorigin.Detect(os.Getenv, readSelectedWorkspace()).Workspace
 
-	return dir + "\n" + cmp.Or(workspace, "default")
+	sum := sha256.Sum256([]byte(dir + "\n" + cmp.Or(workspace, "default")))
+
+	return hex.EncodeToString(sum[:8])
 }
 
 // computeFingerprint returns a hash of the location of the state and of the declared configuration

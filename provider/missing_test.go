@@ -189,6 +189,16 @@ resource "clusterd_config" "ours" {
 	}
 	w.write("main.tf", config("shared", false))
 	w.run(0, "apply", "-auto-approve")
+	w.runWithoutWarnings("plan", "-destroy")
+
+	other := newWorkspace(t, c.provider(), c.Env())
+	other.write("main.tf", `
+resource "clusterd_config" "other" {
+  namespace = "shared"
+  name      = "other-state"
+  data      = { a = "1" }
+}`)
+	other.run(0, "apply", "-auto-approve")
 
 	_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
 		Meta: api.Meta{Namespace: "shared", Name: "theirs"},
@@ -208,7 +218,8 @@ resource "clusterd_config" "ours" {
 	}
 
 	w.write("main.tf", config("renamed", false))
-	checkWarning("still contains config ours, config theirs", "plan")
+	checkWarning("It contains config/other-state, config/theirs, created in", "plan")
+	other.run(0, "destroy", "-auto-approve")
 
 	w.write("main.tf", config("shared", false))
 

@@ -4,9 +4,9 @@ package provider_test
 
 import (
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,25 +14,51 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// modules has the variables for each module in examples/modules.
-var modules = map[string]string{
-	"team":     "  name        = \"module-team\"\n  description = \"Whoever is on call.\"\n  quota       = { cpu = \"2\", memory = \"2Gi\", replicas = 20 }\n",
-	"web-app":  "  hosts = [\"module.test\"]\n  name  = \"web\"\n  image = \"nginx:1.0\"\n",
-	"worker":   "  name  = \"worker\"\n  image = \"nginx:1.0\"\n",
-	"cron":     "  name     = \"cron\"\n  image    = \"nginx:1.0\"\n  schedule = \"15 2 * * *\"\n",
-	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
-	"csi-s3":   "  bucket = \"volumes\"\n  image  = \"nginx:1.0\"\n",
-	"postgres": "  name                = \"db\"\n  deletion_protection = false\n",
-	"redis-ha": "  name                = \"redis\"\n  deletion_protection = false\n",
+// newModulesWorkspace returns a workspace with a copy of the modules, which calls their examples.
+func (c *cluster) newModulesWorkspace(t *testing.T) *workspace {
+	t.Helper()
 
-	"postgres-ha": "  name  = \"ha\"\n  image = \"postgres-ha:17\"\n",
+	w := newWorkspace(t, c.provider(), c.Env())
+	if err := os.CopyFS(w.dir, os.DirFS(testkit.Path("examples/modules"))); err != nil {
+		t.Fatal(err)
+	}
+
+	w.write("platform.tf", fmt.Sprintf("provider \"clusterd\" {\nalias = \"platform\"\ntoken = %q\n}\n", c.Token()))
+
+	for _, name := range listModules(t) {
+		call := fmt.Sprintf("module %[1]q {\nsource = \"./%[1]s/examples/complete\"\n", name)
+		if createsNamespace(name) {
+			call += "providers = { clusterd = clusterd.platform }\n"
+		}
+
+		w.write(name+".tf", call+"}\n")
+	}
+
+	w.run(0, "get")
+
+	return w
 }
 
-// misspellings has a variable with a misspelt key for each module, and the error of the provider. The modules logs
-// and csi-s3 pass on no nested value, and postgres-ha checks its keys itself.
+// editExample replaces a text in the example of a module.
+func (w *workspace) editExample(module, pattern, replacement string) {
+	w.t.Helper()
+
+	file := filepath.Join(module, "examples/complete/main.tf")
+	before := readFile(w.t, filepath.Join(w.dir, file))
+
+	after := regexp.MustCompile(pattern).ReplaceAllString(before, replacement)
+	if after == before {
+		w.t.Fatalf("%s does not contain %s", file, pattern)
+	}
+
+	w.write(file, after)
+}
+
+// misspellings has a variable with a misspelt key for each module, and its error.
 var misspellings = map[string]struct{ variable, want string }{
 	"team":     {`defaults = { memroy = "1Gi" }`, "Invalid defaults.memroy"},
 	"web-app":  {`access = { form = ["api"] }`, "Invalid access.form"},
@@ -40,21 +66,18 @@ var misspellings = map[string]struct{ variable, want string }{
 	"cron":     {`files = { "/a" = { content = "a", mod = "0400" } }`, `Invalid files["/a"].mod`},
 	"postgres": {`access = { too = ["api"] }`, "Invalid access.too"},
 	"redis-ha": {`access = { fron = ["api"] }`, "Invalid access.fron"},
+	"logs":     {`update = { deadlin = "1m" }`, "Invalid update.deadlin"},
+	"csi-s3":   {`security = { usr = "0" }`, "Invalid security.usr"},
+
+	"postgres-ha": {`limits = { memroy = "1Gi" }`, "Invalid limits.memroy"},
 }
 
 // checkMisspeltKeys checks that no module drops a key that it does not know.
 func (c *cluster) checkMisspeltKeys(t *testing.T) {
-	w := newWorkspace(t, c.provider(), c.Env())
-	if err := os.CopyFS(filepath.Join(w.dir, "modules"), os.DirFS(testkit.Path("examples/modules"))); err != nil {
-		t.Fatal(err)
-	}
-
+	w := c.newModulesWorkspace(t)
 	for name, m := range misspellings {
-		call := fmt.Sprintf("module %[1]q {\nsource = \"./modules/%[1]s\"\n%s%s\n}", name, modules[name], m.variable)
-		w.write(name+".tf", call)
+		w.editExample(name, `source = .*\n`, "${0}"+m.variable)
 	}
-
-	w.run(0, "get")
 
 	out := flattenOutput(w.run(1, "plan"))
 	for name, m := range misspellings {
@@ -85,41 +108,20 @@ func (c *cluster) createDeployerToken(t *testing.T, namespace string) string {
 	return user.Reveal()
 }
 
-// testModules runs the tests of each module. It also applies, plans and destroys all modules in
-// one configuration. The role deployer is sufficient, except for the module that creates a
+// testModules runs the tests of each module. The role deployer is sufficient, except for the modules that create a
 // namespace.
 func testModules(t *testing.T, c *cluster) {
-	dirs, err := filepath.Glob(testkit.Path("examples/modules/*/main.tf"))
-	if err != nil || len(dirs) != len(modules) {
-		t.Fatalf("there are test variables for %d modules, and the modules %v (%v)", len(modules), dirs, err)
-	}
-
-	caller := newWorkspace(t, c.provider(), c.Env())
-	var calls strings.Builder
-	for name, variables := range modules {
-		source := os.DirFS(testkit.Path("examples/modules/" + name))
-		if err := os.CopyFS(filepath.Join(caller.dir, name), source); err != nil {
-			t.Fatal(err)
-		}
-
-		if name == "postgres-ha" {
-			continue // its jobs and servers have one image, which here either ends or serves; machine tests apply it
-		}
-
-		if createsNamespace(name) {
-			variables += "  providers = { clusterd = clusterd.platform }\n"
-		}
-
-		fmt.Fprintf(&calls, "module %[1]q {\n  source = \"./%[1]s\"\n%[2]s}\n", name, variables)
-	}
-
-	fmt.Fprintf(&calls, "provider \"clusterd\" {\n  alias = \"platform\"\n  token = %q\n}\n", c.Token())
-
-	for name := range modules {
+	for _, name := range listModules(t) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 
-			own := &workspace{t: t, dir: filepath.Join(caller.dir, name), env: maps.Clone(caller.env)}
+			own := newWorkspace(t, c.provider(), c.Env())
+			own.dir = filepath.Join(own.dir, name)
+
+			if err := os.CopyFS(own.dir, os.DirFS(testkit.Path("examples/modules/"+name))); err != nil {
+				t.Fatal(err)
+			}
+
 			own.env["CLUSTERD_NAMESPACE"] = c.createNamespace(t)
 			if !createsNamespace(name) {
 				own.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, own.env["CLUSTERD_NAMESPACE"])
@@ -142,17 +144,45 @@ func testModules(t *testing.T, c *cluster) {
 		t.Parallel()
 		c.checkMisspeltKeys(t)
 	})
+}
 
-	t.Run("called", func(t *testing.T) {
-		t.Parallel()
-		w := &workspace{t: t, dir: caller.dir, env: maps.Clone(caller.env)}
-		w.env["CLUSTERD_NAMESPACE"] = c.createNamespace(t)
-		w.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, w.env["CLUSTERD_NAMESPACE"])
-		c.grantHosts(t, w.env["CLUSTERD_NAMESPACE"], "module.test")
-		w.write("main.tf", calls.String())
-		w.run(0, "get")
-		w.applyWithoutWarnings()
-		w.run(0, "plan", "-detailed-exitcode")
-		w.run(0, "destroy", "-auto-approve")
-	})
+// startImitatingCluster starts a cluster on which any image can be a server, a job or an init container.
+func startImitatingCluster(t *testing.T, shared *cluster) *cluster {
+	t.Helper()
+
+	return &cluster{
+		Cluster:  testcluster.Start(t, testcluster.Config{Nodes: 3, ImitatesWorkloads: true}),
+		provider: shared.provider,
+	}
+}
+
+// testModuleExamples applies the examples of all modules, renames those of teams with strict_plans, and destroys
+// them. No step may warn.
+func testModuleExamples(t *testing.T, shared *cluster) {
+	c := startImitatingCluster(t, shared)
+	ns := c.createNamespace(t)
+	c.grantHosts(t, ns, "shop.example.com")
+
+	w := c.newModulesWorkspace(t)
+	w.env["CLUSTERD_NAMESPACE"] = ns
+	w.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, ns)
+	w.write("main.tf", `provider "clusterd" { strict_plans = true }`)
+	w.applyWithoutWarnings()
+
+	for _, name := range slices.DeleteFunc(listModules(t), createsNamespace) {
+		w.editExample(name, `\n  name += "`, "${0}new-")
+	}
+
+	w.applyWithoutWarnings()
+
+	other := c.newModulesWorkspace(t)
+	other.env = w.env
+	other.write("main.tf", `provider "clusterd" { strict_plans = true }`)
+
+	out := flattenOutput(other.run(1, "plan", "-target=module.web-app"))
+	if !strings.Contains(out, `/new-web" already has this host, port or address`) {
+		t.Errorf("another state: got %s, want a conflict with new-web", out)
+	}
+
+	w.runWithoutWarnings("destroy", "-auto-approve")
 }

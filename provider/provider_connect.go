@@ -31,6 +31,7 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 	conn, err := credentials.Resolve(given, client.Config{
 		UserAgent: userAgent,
 		Origin:    writeorigin.Detect(os.Getenv, readSelectedWorkspace()),
+		Location:  locateState(),
 	})
 	if err == nil {
 		c.ca = conn.CA

@@ -5,7 +5,6 @@ package provider_test
 import (
 	"context"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -83,26 +82,31 @@ func testMissingObjects(t *testing.T, c *cluster) {
 	}
 }
 
-// unannounced ends the only expected warning. It needs action: no test node is in the network of the examples.
-const unannounced = "its external address does not answer"
-
-// applyWithoutWarnings applies the workspace, and fails the test if Terraform prints a warning.
-func (w *workspace) applyWithoutWarnings() {
+// runWithoutWarnings runs a plan, apply or destroy, and fails the test if it fails or prints a warning.
+func (w *workspace) runWithoutWarnings(args ...string) {
 	w.t.Helper()
 
-	out := w.run(0, "apply", "-auto-approve")
-	if guidetest.HasWarning(regexp.MustCompile("Warning: .*"+unannounced).ReplaceAllString(out, "")) {
-		w.t.Errorf("terraform apply warns:\n%s", out)
+	out := w.run(0, args...)
+	if warnings := guidetest.ListWarnings(out); len(warnings) > 0 {
+		w.t.Errorf("terraform %s: got the warnings %q, want none:\n%s", args[0], warnings, out)
 	}
 }
 
-// applyWithoutWarnings is like apply, but fails the test if the creation of a resource has a warning.
+// applyWithoutWarnings applies the workspace, and checks that the next plan is empty. Neither may warn.
+func (w *workspace) applyWithoutWarnings() {
+	w.t.Helper()
+
+	w.runWithoutWarnings("apply", "-auto-approve")
+	w.runWithoutWarnings("plan", "-detailed-exitcode")
+}
+
+// applyWithoutWarnings is like apply, but fails the test if a step or the final destroy has a warning.
 func applyWithoutWarnings(t *testing.T, steps ...resource.TestStep) {
 	t.Helper()
 	applyThrough(t, func(s *server) tfprotov6.ProviderServer { return quietServer{s, t} }, resource.TestCase{}, steps)
 }
 
-// quietServer is a provider that fails the test if the plan or the apply of a new resource has a diagnostic.
+// quietServer is a provider that fails the test if a refresh, plan or apply has a diagnostic.
 type quietServer struct {
 	*server
 	test *testing.T
@@ -113,7 +117,7 @@ func (s quietServer) PlanResourceChange(
 ) (*tfprotov6.PlanResourceChangeResponse, error) {
 	resp, err := s.server.PlanResourceChange(ctx, req)
 	if err == nil {
-		s.checkCreate("plan of "+req.TypeName, req.PriorState, resp.Diagnostics)
+		s.checkQuiet("plan of "+req.TypeName, resp.Diagnostics)
 	}
 
 	return resp, err
@@ -124,17 +128,27 @@ func (s quietServer) ApplyResourceChange(
 ) (*tfprotov6.ApplyResourceChangeResponse, error) {
 	resp, err := s.server.ApplyResourceChange(ctx, req)
 	if err == nil {
-		s.checkCreate("apply of "+req.TypeName, req.PriorState, resp.Diagnostics)
+		s.checkQuiet("apply of "+req.TypeName, resp.Diagnostics)
 	}
 
 	return resp, err
 }
 
-func (s quietServer) checkCreate(step string, prior *tfprotov6.DynamicValue, diags []*tfprotov6.Diagnostic) {
-	isNew, _ := prior.IsNull() // Terraform sends valid values
-	isUnexpected := func(d *tfprotov6.Diagnostic) bool { return !strings.HasSuffix(d.Summary, unannounced) }
+func (s quietServer) ReadResource(
+	ctx context.Context, req *tfprotov6.ReadResourceRequest,
+) (*tfprotov6.ReadResourceResponse, error) {
+	resp, err := s.server.ReadResource(ctx, req)
+	if err == nil {
+		s.checkQuiet("refresh of "+req.TypeName, resp.Diagnostics)
+	}
 
-	if isNew && slices.ContainsFunc(diags, isUnexpected) {
-		s.test.Errorf("first %s: got %s, want no diagnostics", step, formatDiagnostics(diags))
+	return resp, err
+}
+
+func (s quietServer) checkQuiet(step string, diags []*tfprotov6.Diagnostic) {
+	isUnexpected := func(d *tfprotov6.Diagnostic) bool { return !guidetest.IsExpectedWarning(d.Summary) }
+
+	if slices.ContainsFunc(diags, isUnexpected) {
+		s.test.Errorf("%s: got %s, want no diagnostics", step, formatDiagnostics(diags))
 	}
 }

@@ -123,6 +123,9 @@ func (s *Server) identify(w http.ResponseWriter, r *request, rt httpapi.Route) (
 // maxRequestID is the maximum length of an idempotency key in bytes.
 const maxRequestID = 128
 
+// maxLocation is the maximum length of the location of a state in bytes.
+const maxLocation = 64
+
 // parseCallerHeaders sets the fields of r.By that come from headers.
 func parseCallerHeaders(r *request) (err error) {
 	r.By.Program = r.UserAgent()
@@ -130,6 +133,11 @@ func parseCallerHeaders(r *request) (err error) {
 	r.By.RequestID = r.Header.Get(api.HeaderRequestID)
 	if len(r.By.RequestID) > maxRequestID {
 		return api.Errorf(api.BadRequest, "%s is longer than %d bytes", api.HeaderRequestID, maxRequestID)
+	}
+
+	r.By.Location = r.Header.Get(api.HeaderLocation)
+	if len(r.By.Location) > maxLocation {
+		return api.Errorf(api.BadRequest, "%s is longer than %d bytes", api.HeaderLocation, maxLocation)
 	}
 
 	r.By.Origin, err = origin.Parse(r.Header.Get(api.HeaderOrigin))

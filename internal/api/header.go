@@ -5,6 +5,7 @@ const (
 	HeaderRequestID = "Clusterd-Request-Id" // idempotency key: a repeated write returns the first result
 	HeaderFence     = "Clusterd-Fence"      // revision of the leader's fencing key: writes of a former leader fail
 	HeaderOrigin    = "Clusterd-Origin"     // run that makes the write, see package origin
+	HeaderLocation  = "Clusterd-Location"   // stored in Meta.ClaimedFrom
 	HeaderRevision  = "Clusterd-Revision"   // revision of the state that the response shows
 
 	HeaderAllowStale = "Clusterd-Allow-Stale" // true: the caller accepts the last known state, see Stale

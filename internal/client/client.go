@@ -48,6 +48,7 @@ type Config struct {
 	TLS       *tls.Config // must verify the cluster's CA
 	UserAgent string      // name of this program, stored in meta.written_by
 	Origin    api.Origin  // run that this program belongs to, stored in meta.origin
+	Location  string      // of the Terraform state, stored in meta.claimed_from
 	// DevCluster is the name of the local cluster that Addresses belong to, if any. Calls
 	// then fail within a second if that cluster no longer runs.
 	DevCluster string
@@ -67,6 +68,7 @@ type Client struct {
 	tokens     TokenSource
 	userAgent  string
 	origin     string // header
+	location   string
 	fence      func() int64
 	onWrite    func(revision int64, err error)
 	devCluster string
@@ -82,6 +84,7 @@ func New(cfg Config) (*Client, error) {
 		tokens:     cfg.Tokens,
 		userAgent:  cmp.Or(cfg.UserAgent, "clusterd"),
 		origin:     origin.Format(cfg.Origin),
+		location:   cfg.Location,
 		devCluster: cfg.DevCluster,
 		waiting:    cfg.Waiting,
 	}
@@ -419,6 +422,10 @@ func (c *Client) newRequest(ctx context.Context, r Request, at target, idempoten
 
 	if idempotencyKey != "" {
 		req.Header.Set(api.HeaderRequestID, idempotencyKey)
+
+		if c.location != "" {
+			req.Header.Set(api.HeaderLocation, c.location)
+		}
 
 		if c.origin != "" {
 			req.Header.Set(api.HeaderOrigin, c.origin)

@@ -11,14 +11,21 @@ import (
 // ListContained lists the objects that are lost when a namespace is deleted: those that
 // users declared, and the volumes of stateful apps. It leaves out objects that are being
 // deleted already.
-func ListContained(ctx context.Context, c *Client, namespace string) (refs []api.Ref, err error) {
+func ListContained(ctx context.Context, c *Client, namespace string) ([]api.Ref, error) {
+	return ListContainedFunc(ctx, c, namespace, func(*api.Meta) bool { return true })
+}
+
+// ListContainedFunc is like ListContained, but lists only the objects that match.
+func ListContainedFunc(
+	ctx context.Context, c *Client, namespace string, matches func(*api.Meta) bool,
+) (refs []api.Ref, err error) {
 	for _, kind := range api.Kinds {
 		info := kind.Info()
 		if info.Scope != api.Namespaced || info.Derived {
 			continue
 		}
 
-		ofKind, err := listRefs(ctx, c, info, namespace)
+		ofKind, err := listRefs(ctx, c, info, namespace, matches)
 		if err != nil {
 			return nil, err
 		}
@@ -29,8 +36,10 @@ func ListContained(ctx context.Context, c *Client, namespace string) (refs []api
 	return refs, nil
 }
 
-// listRefs returns the objects of one kind in a namespace that are not being deleted.
-func listRefs(ctx context.Context, c *Client, kind api.Info, namespace string) (refs []api.Ref, err error) {
+// listRefs returns the matching objects of one kind in a namespace that are not being deleted.
+func listRefs(
+	ctx context.Context, c *Client, kind api.Info, namespace string, matches func(*api.Meta) bool,
+) (refs []api.Ref, err error) {
 	query := url.Values{}
 
 	for {
@@ -49,7 +58,7 @@ func listRefs(ctx context.Context, c *Client, kind api.Info, namespace string) (
 		}
 
 		for _, object := range page.Items {
-			if !object.Meta.IsDeleting() {
+			if !object.Meta.IsDeleting() && matches(&object.Meta) {
 				refs = append(refs, api.Ref{Kind: kind.Name, Namespace: namespace, Name: object.Meta.Name})
 			}
 		}

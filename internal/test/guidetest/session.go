@@ -34,7 +34,7 @@ type Session struct {
 var fileLanguages = []string{"hcl", "html", "nginx", "sql", "ts"}
 
 // fileComment matches the first line of a block that is a file.
-var fileComment = regexp.MustCompile(`^(?:#|//|--|<!--) ([\w-]+\.\w+)(?: -->)?\n`)
+var fileComment = regexp.MustCompile(`^(?:#|//|--|<!--) ([\w-]+(?:\.\w+)+)(?: -->)?\n`)
 
 // blockTimeout is how long the commands of one block may take.
 const blockTimeout = 5 * time.Minute
@@ -103,16 +103,6 @@ func (s *Session) run(t *testing.T, b Block, want string) {
 	}
 }
 
-// createsOnly matches the output of a Terraform apply that only creates resources, such as a first one.
-var createsOnly = regexp.MustCompile(`Apply complete! Resources: [1-9]\d* added, 0 changed, 0 destroyed`)
-
-// HasWarning reports whether terraform apply has printed a warning about its plan or its changes. Earlier warnings
-// are about the installation of the provider.
-func HasWarning(out string) bool {
-	_, applied, _ := strings.Cut(out, " will perform the following actions:")
-	return strings.Contains(applied, "Warning: ")
-}
-
 // findProblem returns how the output and the error of commands differ from the guide, or "".
 func findProblem(want, out string, err error) string {
 	wantsError := strings.Contains(want, "Error: ")
@@ -124,8 +114,10 @@ func findProblem(want, out string, err error) string {
 		return "the guide shows an error, but the commands succeeded"
 	case want != "" && !Matches(want, out):
 		return "the guide shows\n" + want
-	case createsOnly.MatchString(out) && HasWarning(out) && !strings.Contains(want, "Warning: "):
-		return "an apply that only creates resources printed a warning, which the guide does not show"
+	}
+
+	if warnings := ListWarnings(out); len(warnings) > strings.Count(want, "Warning: ") {
+		return fmt.Sprintf("Terraform printed warnings that the guide does not show: %q", warnings)
 	}
 
 	return ""

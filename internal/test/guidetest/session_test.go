@@ -68,3 +68,24 @@ func TestSession(t *testing.T) {
 		"```text", "Error: no", "```", "",
 	}, "\n")))
 }
+
+func TestWarningsThatTheGuideDoesNotShowAreProblems(t *testing.T) {
+	const plan = "Terraform will perform the following actions:\n"
+
+	for _, c := range []struct {
+		name, shown, output string
+		want                bool
+	}{
+		{"destroy", "", plan + "Warning: Not empty\nDestroy complete!", true},
+		{"empty plan", "", "No changes.\nWarning: No pods", true},
+		{"shown", "… Warning: Not empty", plan + "Warning: Not empty", false},
+		{"one more", "… Warning: Not empty …", plan + "Warning: Not empty\nWarning: No pods", true},
+		{"expected", "", plan + "Warning: Provider development overrides are in effect", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if got := findProblem(c.shown, c.output, nil); (got != "") != c.want {
+				t.Errorf("got the problem %q, want one: %t", got, c.want)
+			}
+		})
+	}
+}

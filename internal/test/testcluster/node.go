@@ -3,7 +3,6 @@ package testcluster
 import (
 	"context"
 	"path/filepath"
-	"testing"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -29,13 +28,15 @@ type Node struct {
 }
 
 // newNode joins a node to the cluster. It does not start it.
-func newNode(t testing.TB, name string, servers []string, token, dir string, log hclog.Logger) (*Node, error) {
+func (c *Cluster) newNode(name string, servers []string, token string) (*Node, error) {
+	t := c.t
+
 	parsed, err := pki.ParseJoinToken(token)
 	if err != nil {
 		return nil, err
 	}
 
-	n := &Node{name: name, log: log.Named(name)}
+	n := &Node{name: name, log: c.log.Named(name)}
 
 	cfg := hollow.MemberConfig{
 		Servers: servers,
@@ -44,9 +45,11 @@ func newNode(t testing.TB, name string, servers []string, token, dir string, log
 		Proxied: true,
 		Node: hollow.Config{
 			Name:     name,
-			Logs:     filepath.Join(dir, name, "logs"),
-			Contents: filepath.Join(dir, name, "contents"),
+			Logs:     filepath.Join(c.dir, name, "logs"),
+			Contents: filepath.Join(c.dir, name, "contents"),
 			Log:      n.log,
+
+			ImitatesWorkloads: c.cfg.ImitatesWorkloads,
 		},
 	}
 

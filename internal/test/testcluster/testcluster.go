@@ -49,6 +49,8 @@ type Config struct {
 	Snapshots server.Snapshots
 	// Lacks has the capabilities that nodes do not have, by node.
 	Lacks map[string]api.MissingCapabilities
+	// ImitatesWorkloads lets jobs and init containers succeed with any ordinary image, see hollow.Config.
+	ImitatesWorkloads bool
 	// Log receives all logs. By default they go to the file named by CLUSTERD_TEST_LOG, if
 	// it is set.
 	Log hclog.Logger
@@ -231,7 +233,7 @@ func (c *Cluster) AddNode(name string) *Node {
 func (c *Cluster) JoinNode(name string, servers []string, token string) *Node {
 	c.t.Helper()
 
-	n, err := newNode(c.t, name, servers, token, c.dir, c.log)
+	n, err := c.newNode(name, servers, token)
 	if err != nil {
 		c.t.Fatalf("join %s: %v", name, err)
 	}

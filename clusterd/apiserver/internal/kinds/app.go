@@ -161,7 +161,7 @@ func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 		return "", err
 	}
 
-	if err := p.warnAboutData(run.base, old, app); err != nil {
+	if err := p.warnAboutData(run, old, app); err != nil {
 		return "", err
 	}
 

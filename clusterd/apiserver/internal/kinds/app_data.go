@@ -14,7 +14,9 @@ import (
 
 // warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore. old may
 // be nil.
-func (p *Plan) warnAboutData(snap *state.Snapshot, old, app *api.App) error {
+func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
+	snap := run.base
+
 	before, err := listDataMounts(snap, old)
 	if err != nil {
 		return err
@@ -26,7 +28,7 @@ func (p *Plan) warnAboutData(snap *state.Snapshot, old, app *api.App) error {
 	}
 
 	p.warnLeftData(app, before, after)
-	p.warnInheritedData(snap, app, subtractMounts(after, before))
+	p.warnInheritedData(run, app, subtractMounts(after, before))
 	p.warnOtherHostWriters(snap, app, subtractMounts(after, before))
 
 	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
@@ -115,14 +117,16 @@ func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
 }
 
 // warnInheritedData warns of new mounts whose ordinals get the volumes of a deleted app.
-func (p *Plan) warnInheritedData(snap *state.Snapshot, app *api.App, added []dataMount) {
+func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
 	for _, m := range added {
 		if m.Size == "" || !m.mayHaveData() {
 			continue
 		}
 
 		owner := cmp.Or(api.AppOfVolume(&m.volume.Meta), app.Meta.Name)
-		if owner != app.Meta.Name && snap.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
+		isOwn := owner == app.Meta.Name || run.Replaces == api.Apps.Ref(app.Meta.Namespace, owner)
+
+		if !isOwn && run.base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
 			p.warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec." + m.field,

@@ -47,6 +47,8 @@ type PlanOptions struct {
 	Planner      Planner // may be nil: then the plan has no placement
 	ResolveTrust TrustResolver
 	EachNode     bool // the placement covers each node, and registries are not queried
+	// Replaces is an object of the same kind that is deleted before the write, as in a rename. It may be zero.
+	Replaces api.Ref
 }
 
 // PlanWrite returns what a write would do on the latest state. The revision may be 0 if it would be rejected.
@@ -94,18 +96,23 @@ func (p *Plan) markMissing(snap *state.Snapshot, by state.Caller) {
 // dryRun is what the transaction of a planned write has found.
 type dryRun struct {
 	PlanOptions
-	txn     *Txn // has ended; for reads of what it has staged
-	by      state.Caller
-	base    *state.Snapshot // before the write
-	old     *state.Object   // nil if the write creates the object
-	next    *state.Object   // nil if the write is rejected
-	blocked []*api.Error    // rejections that other objects can resolve
-	quota   []api.QuotaEffect
+	txn      *Txn // has ended; for reads of what it has staged
+	by       state.Caller
+	base     *state.Snapshot // before the write
+	old      *state.Object   // nil if the write creates the object
+	next     *state.Object   // nil if the write is rejected
+	replaced *state.Object   // nil unless the plan has left out the object of Replaces
+	blocked  []*api.Error    // rejections that other objects can resolve
+	quota    []api.QuotaEffect
 	workloadState
 }
 
 // stage stages a write, and records what it would do.
 func (d *dryRun) stage(t *Txn, in *Write) (err error) {
+	if err := d.removeReplaced(t, in); err != nil {
+		return err
+	}
+
 	t.isPlan = true
 	t.Digests.NoQueries = d.EachNode
 
@@ -120,6 +127,30 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 	}
 
 	return err
+}
+
+// removeReplaced makes t continue on a state without the replaced object, so that its hosts, ports, addresses,
+// volumes and quota are free.
+func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
+	// Without the permission, a caller could guess which object of another team has a host or port.
+	if d.Replaces.Name == "" || !auth.CanRead(d.by, d.Replaces) {
+		return nil
+	}
+
+	d.replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
+	if d.replaced == nil {
+		return nil
+	}
+
+	// A namespace still has its objects. The plan of its deletion reports that.
+	if err := releaseResources(t, d.replaced); err != nil && !api.Is(err, api.Conflict) {
+		return err
+	}
+
+	t.Remove(d.replaced.Key)
+	t.Txn = state.NewTxn(t.Result(), d.by)
+
+	return nil
 }
 
 // oldSpec returns the spec before the write, which is empty for a new object.

@@ -117,6 +117,7 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 	}
 
 	o.Meta.Claim = chooseClaim(t, o.Meta, in)
+	o.Meta.ClaimedFrom = t.By.Location
 	RecordWriter(t, o)
 
 	if err := AdmitSpec(t, nil, o, in); err != nil {
@@ -163,6 +164,10 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 
 	if err := applyTakeover(t, o, in.Takeover); err != nil {
 		return nil, err
+	}
+
+	if !o.Meta.Claim.IsRelated(old.Meta.Claim) {
+		o.Meta.ClaimedFrom = t.By.Location
 	}
 
 	if !sameSpec {

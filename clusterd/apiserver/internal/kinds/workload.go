@@ -158,6 +158,11 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 		return nil
 	}
 
+	if run.replaced != nil { // under its name, the forecast counts the room of its pods as free
+		next.GetMeta().Namespace = run.replaced.Meta.Namespace
+		next.GetMeta().Name = run.replaced.Meta.Name
+	}
+
 	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.shared, run.EachNode)
 	if err != nil {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)

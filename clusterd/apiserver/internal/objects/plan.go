@@ -63,6 +63,7 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p kinds.Plan, revis
 		Planner:      h.Planner,
 		ResolveTrust: h.ResolveTrust,
 		EachNode:     r.Flag("nodes"),
+		Replaces:     r.Kind.Ref(r.URL.Query().Get("replaces_namespace"), r.URL.Query().Get("replaces")),
 	})
 
 	return p, cmp.Or(revision, h.Cache.Revision()), err

@@ -34,6 +34,10 @@ var (
 		Doc: "Run that makes the write, stored as meta.origin: workspace, run, " +
 			"commit and url in the form of a query string, such as run=42&commit=3f2c1d0.",
 	}
+	locationParam = httpapi.Param{
+		Name: api.HeaderLocation,
+		Doc:  "Location of the writer's Terraform state, stored as meta.claimed_from with a new claim.",
+	}
 	writeHeaders    = []httpapi.Param{requestID, fence}
 	ownershipParams = []httpapi.Param{
 		{
@@ -183,7 +187,9 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 			Summary:    "Create one object, or replace its spec and labels",
 			In:         k.Info.Object,
 			Query:      append([]httpapi.Param{httpapi.DryRunParam, digestParam}, ownershipParams...),
-			Header:     append([]httpapi.Param{httpapi.IfAbsentHeader, ifMatch, originParam}, writeHeaders...),
+			Header: append(
+				[]httpapi.Param{httpapi.IfAbsentHeader, ifMatch, originParam, locationParam}, writeHeaders...,
+			),
 		},
 		h.deleteRoute(k, one),
 		{
@@ -227,6 +233,8 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Out:        reflect.TypeFor[api.WritePlan](),
 			Query: []httpapi.Param{
 				{Name: "nodes", Doc: "true: also return for each node whether a pod could run there."},
+				{Name: "replaces", Doc: "Name of an object of this kind that is deleted first, as in a rename."},
+				{Name: "replaces_namespace", Doc: "Namespace of that object."},
 				{
 					Name: "only_images",
 					Doc: "true: for an app or job, return only the current digests of the images, " +

@@ -46,6 +46,7 @@ type Caller struct {
 	Address   netip.Addr  // from which it connects; invalid in this process
 	Program   string      // User-Agent
 	Origin    *api.Origin // run that the caller belongs to; nil if unknown
+	Location  string      // of its Terraform state, see api.Meta.ClaimedFrom
 	RequestID string      // idempotency key
 	Fence     int64       // fencing token: revision that the fence key must have; 0 for none
 }

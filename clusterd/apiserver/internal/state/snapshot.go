@@ -17,6 +17,8 @@ type Snapshot struct {
 	objects  *btree.BTreeG[*Object]
 	indexes  *btree.BTreeG[indexEntry]
 	loads    *btree.BTreeG[NodeLoad]
+
+	cloning sync.Mutex // cloning a tree writes to it, and plans clone the snapshot that the committer has, too
 }
 
 // indexEntry refers from a value of an indexed field to one object that has it.
@@ -189,6 +191,9 @@ func (s *Snapshot) LoadOf(node string) Load {
 // freeze returns a copy that does not change with s. It shares all nodes of the trees that
 // do not change.
 func (s *Snapshot) freeze() *Snapshot {
+	s.cloning.Lock()
+	defer s.cloning.Unlock()
+
 	return &Snapshot{
 		Revision: s.Revision,
 		objects:  s.objects.Clone(),

@@ -64,6 +64,21 @@ func (t *Txn) Snapshot() *Snapshot { return t.group.snapshot() }
 // It is immutable, so it may be used after the plan.
 func (t *Txn) Base() *Snapshot { return t.group.base }
 
+// Result returns the state of the cluster as a commit of the transaction would leave it.
+func (t *Txn) Result() *Snapshot {
+	result := t.Snapshot().freeze()
+
+	for key, o := range t.Staged {
+		if o == nil {
+			result.remove(key)
+		} else {
+			result.put(o.stored())
+		}
+	}
+
+	return result
+}
+
 // Missing returns the error for an object that does not exist, see Snapshot.Missing.
 func (t *Txn) Missing(ref api.Ref) error { return t.group.base.Missing(ref) }
 

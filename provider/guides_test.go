@@ -1,0 +1,94 @@
+//go:build !race
+
+package provider_test
+
+import (
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// guidesWithMachines have commands that need real machines. The values are sections that are not applied.
+var guidesWithMachines = map[string][]string{
+	"README.md":                  nil,
+	"docs/guides/first-app.md":   nil,
+	"docs/guides/monitoring.md":  nil,
+	"docs/guides/networks.md":    nil,
+	"docs/guides/own-code.md":    nil,
+	"docs/guides/quick-start.md": {"Network settings"}, // needs Let's Encrypt
+	"docs/guides/shop.md":        nil,
+	"docs/guides/stateful.md":    nil,
+	"docs/guides/storage.md":     nil,
+}
+
+var (
+	// resourceBlock matches a resource or data source, and captures its address.
+	resourceBlock = regexp.MustCompile(`(?ms)^((?:resource|data) "clusterd_\w+" "\w+") \{\n.*?^\}\n`)
+	// readersInput matches the files and variables that the reader of a guide provides.
+	readersInput = regexp.MustCompile(`\bfile\("[^"]+"\)|\bvar\.\w+`)
+)
+
+// testGuideResources applies and destroys the resources of guidesWithMachines. No step may warn.
+func testGuideResources(t *testing.T, shared *cluster) {
+	for guide, skipped := range guidesWithMachines {
+		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
+			t.Parallel()
+
+			c := startImitatingCluster(t, shared)
+			c.loadImage(t, api.DefaultNamespace, "web", "code")
+
+			w := newWorkspace(t, c.provider(), c.Env())
+			for _, config := range listConfigs(t, guide, skipped) {
+				w.write("main.tf", readersInput.ReplaceAllString(config, `"of the reader"`))
+				w.applyWithoutWarnings()
+			}
+
+			volumes, _, err := client.Of(c.Client(), api.Volumes).List(t.Context(), api.DefaultNamespace, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			for _, v := range volumes {
+				c.runCommand(t, "unprotect volume/"+v.Meta.Name)
+			}
+
+			w.runWithoutWarnings("destroy", "-auto-approve")
+		})
+	}
+}
+
+// listConfigs returns the resources of a guide as configurations. One that is declared again starts the next.
+func listConfigs(t *testing.T, guide string, skipped []string) (configs []string) {
+	t.Helper()
+
+	resources := map[string]string{}
+	join := func() string { return strings.Join(slices.Sorted(maps.Values(resources)), "") }
+
+	for _, b := range guidetest.Blocks(t, testkit.Path(guide)) {
+		if slices.Contains(skipped, b.Section) {
+			continue
+		}
+
+		for _, match := range resourceBlock.FindAllStringSubmatch(b.Text, -1) {
+			if resources[match[1]] != "" {
+				configs = append(configs, join())
+			}
+
+			resources[match[1]] = match[0]
+		}
+	}
+
+	if len(resources) == 0 {
+		t.Fatal("the guide has no resources")
+	}
+
+	return append(configs, join())
+}
