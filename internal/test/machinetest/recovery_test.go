@@ -78,6 +78,9 @@ func TestRecoverWholeCluster(t *testing.T) {
 		return nil
 	})
 
+	// The plan would warn of the backups that the passive cluster has refused.
+	c.must(t, "volume", "backup", "db")
+
 	newToken := "export CLUSTERD_TOKEN=" + c.clientEnv()["CLUSTERD_TOKEN"] + "\n"
 	shop.Follow(t, []guidetest.Block{{Language: "sh", Text: newToken + "terraform plan -detailed-exitcode"}})
 
