@@ -145,6 +145,9 @@ type record struct {
 	recreated bool        // the plan creates or imports a resource for the object, and it replaces no other
 	loss      string      // what is lost because the plan deletes the object, see describeLoss
 	takesOver bool        // this apply has taken the object over, or is about to
+
+	kept    *keptObject // set once the plan is known to keep the object
+	threats []threat    // changes of this plan that would break it
 }
 
 // update changes the record of an object, and returns a copy.

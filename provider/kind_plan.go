@@ -93,6 +93,8 @@ func (r *kindResource[O]) ModifyPlan(
 			problem.(*failure).addWarning(&resp.Diagnostics)
 		}
 
+		r.cluster.noteKept(ctx, r.getRef(o.GetMeta()), nil, &resp.Diagnostics)
+
 		return
 	}
 
@@ -113,6 +115,7 @@ func (r *kindResource[O]) ModifyPlan(
 
 	if !isReplaced {
 		r.warnOfReverts(ctx, c, config, &resp.Diagnostics)
+		r.checkWriteEffects(ctx, c, config, &resp.Diagnostics)
 	}
 }
 

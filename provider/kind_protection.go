@@ -84,6 +84,7 @@ func planDeletion[O api.Any](
 
 	if !now.IsNil() {
 		checkContained(ctx, r, now, diags)
+		r.checkDeletionEffects(ctx, now.GetMeta(), diags)
 	}
 
 	return now
@@ -131,7 +132,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		others, err = client.ListContainedFunc(ctx, r.cluster.client, m.Name, func(object *api.Meta) bool {
-			isOfSameState := trustsLocation && object.Claim != "" && object.ClaimedFrom == m.ClaimedFrom
+			isOfSameState := trustsLocation && object.Claim != "" && isSameState(object.ClaimedFrom, m.ClaimedFrom)
 			return !isOfSameState && api.AppOfVolume(object) == ""
 		})
 
@@ -152,7 +153,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 	case len(others) == 0:
 	case isNotEmpty(refusal):
 		diags.AddWarning(notEmpty, "It contains "+explain.FormatObjectNames(others)+
-			", created in another directory or workspace, or without Terraform. "+
+			", created by another state, or without Terraform. "+
 			"To delete all objects with it, first apply force_destroy = true."+advice)
 	default:
 		diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+explain.FormatKindCounts(others),

@@ -2,12 +2,10 @@ package provider
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"os"
 	"slices"
 	"strings"
 
@@ -16,7 +14,6 @@ import (
 	"github.com/hashicorp/terraform-plugin-log/tflog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	writeorigin "github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
 )
 
 // When Terraform creates a resource, it passes the provider nothing about the one that this replaces.
@@ -91,17 +88,6 @@ func hasNote[O api.Any](ctx context.Context, r *kindResource[O], o, now O) (bool
 		unknown, _, _ := strings.Cut(n.Fingerprint, ":")
 		return n.Claim == m.Claim && n.Fingerprint == computeFingerprint(r, o, strings.Fields(unknown))
 	}), err
-}
-
-// locateState returns a hash of the working directory and the workspace of this run. They are all that a
-// provider learns about which state it works for.
-func locateState() string {
-	dir, _ := os.Getwd() // without it, the configuration still has to match
-	workspace := writeorigin.Detect(os.Getenv, readSelectedWorkspace()).Workspace
-
-	sum := sha256.Sum256([]byte(dir + "\n" + cmp.Or(workspace, "default")))
-
-	return hex.EncodeToString(sum[:8])
 }
 
 // computeFingerprint returns a hash of the location of the state and of the declared configuration

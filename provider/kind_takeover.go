@@ -176,7 +176,7 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 }
 
 const replacementAdvice = "A replacement with create_before_destroy needs a plan of the last 7 days, " +
-	"made in the same directory and workspace with a token that may write the object: plan again here. " +
+	"made with the same backend or directory, and a token that may write the object: plan again here. " +
 	"If the resource is tainted, terraform untaint keeps the object."
 
 // warnOfKept warns that a delete has left its object, which has another claim than the resource had.

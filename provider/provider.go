@@ -24,8 +24,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/datasource"
@@ -130,8 +128,8 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 			"strict_plans": schema.BoolAttribute{
 				Optional: true,
 				MarkdownDescription: "Fail a plan with a change that the cluster rejects until another object " +
-					"changes, such as `allow` or `quota` of the namespace. " +
-					"For configurations that do not manage their namespace. Default: `false`.",
+					"changes, such as `allow` or `quota` of the namespace, or with one that breaks other objects. " +
+					"Default: `false`.",
 			},
 			"dependency_timeout": schema.StringAttribute{
 				Optional: true,
@@ -220,15 +218,4 @@ func (s settings) findUnknown() string {
 	}
 
 	return ""
-}
-
-// readSelectedWorkspace returns the workspace that the user has selected with terraform workspace
-// select, or "" if that is unknown. Terraform starts the provider in its own working directory.
-func readSelectedWorkspace() string {
-	b, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("TF_DATA_DIR"), ".terraform"), "environment"))
-	if err != nil {
-		return ""
-	}
-
-	return strings.TrimSpace(string(b))
 }

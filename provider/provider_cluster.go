@@ -19,12 +19,14 @@ type cluster struct {
 	namespace string         // default namespace; "" while it is unknown
 	location  string         // of the Terraform state, see locateState
 
+	claimedFrom string // meta.claimed_from of the objects that this run creates
+
 	identity atomic.Pointer[api.MyCluster] // nil until the cluster has answered, see identify
 	name     string                        // that clusterd login or clusterd dev has for the cluster; may be empty
 	address  string                        // of the first server in the provider's configuration
 	lostID   string                        // value of envLostCluster
 
-	hasStrictPlans bool           // rejections that other objects can resolve fail the plan
+	hasStrictPlans bool           // rejections that other objects can resolve, and effects, fail the plan
 	waiter         blocked.Waiter // repeats them during apply
 
 	caches   sync.Map // *objectCache by kind and namespace

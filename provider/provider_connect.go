@@ -28,10 +28,12 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 		CAFile:        s.CAFile.ValueString(),
 	}
 
+	c.claimedFrom = c.location + "." + identifyBlock(s)
+
 	conn, err := credentials.Resolve(given, client.Config{
 		UserAgent: userAgent,
 		Origin:    writeorigin.Detect(os.Getenv, readSelectedWorkspace()),
-		Location:  locateState(),
+		Location:  c.claimedFrom,
 	})
 	if err == nil {
 		c.ca = conn.CA

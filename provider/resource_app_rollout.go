@@ -111,6 +111,11 @@ func findRolloutProblem(a *api.App) *failure {
 			"Current state: "+formatProgress(a)+".")
 	case outcome == follow.Failed:
 		return explainRollout(a, rollout)
+	case a.Status.Ready == 0 && api.Desired(a) > 0 && !a.Effective.CanSleep(): // one that can may be waking
+		return newWarning(app+" has no ready pod", fmt.Sprintf("Current state: %s. Details: clusterd why app/%s -n %s",
+			formatProgress(a), a.Meta.Name, a.Meta.Namespace))
+	case a.Status.CannotHeal != nil:
+		return newWarning(app+" cannot replace its pods", toSentence(a.Status.CannotHeal.Message))
 	case a.Status.Missing != nil:
 		return newMissingContentWarning(app, a.Status.Missing)
 	case a.Status.Unrouted:

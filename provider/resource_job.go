@@ -123,6 +123,8 @@ func findRunProblem(j *api.Job) *failure {
 		return f
 	case j.Status.Missing != nil && j.Status.ObservedGeneration >= j.Meta.Generation:
 		return newMissingContentWarning(job, j.Status.Missing)
+	case j.Status.CannotHeal != nil:
+		return newWarning(job+" cannot start its next run", toSentence(j.Status.CannotHeal.Message))
 	}
 
 	return nil

@@ -59,6 +59,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/drivers"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/events"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -79,6 +80,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -175,12 +177,13 @@ type Config struct {
 	IsReachable func(ctx context.Context, address string) bool
 	// Keys are the shared keys of a new cluster. For an existing cluster, only their root key is used.
 	// By default, Open creates keys that are lost when the server stops.
-	Keys     *keys.Set
-	SpoolDir string        // directory for temporary files of uploads; defaults to that of the system
-	Planner  Planner       // nil: plans do not predict whether pods fit on nodes
-	Registry Registry      // nil: only digests of loaded images are found
-	Logins   LoginVerifier // nil: only pods can log in
-	Lease    time.Duration // duration of a node's run lease; defaults to LeaseDefault
+	Keys      *keys.Set
+	SpoolDir  string             // directory for temporary files of uploads; defaults to that of the system
+	Planner   Planner            // nil: plans do not predict whether pods fit on nodes
+	Simulator scenario.Simulator // nil: the effects of changes leave out placement
+	Registry  Registry           // nil: only digests of loaded images are found
+	Logins    LoginVerifier      // nil: only pods can log in
+	Lease     time.Duration      // duration of a node's run lease; defaults to LeaseDefault
 
 	Metrics http.Handler // serves GET /metrics; nil: not found
 	Meter   Meter        // measures requests
@@ -362,6 +365,12 @@ func (s *Server) initHandlers() {
 		Log:            s.log,
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,
+		Effects: &effects.Finder{
+			Cache:     s.cache,
+			Admission: s.admission,
+			Vault:     s.Vault(0),
+			Simulator: s.cfg.Simulator,
+		},
 	}
 }
 
@@ -588,6 +597,9 @@ func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 func (s *Server) Vault(fence int64) *certificates.Vault {
 	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
 }
+
+// Effects returns what the controllers need to find the workloads that cannot heal.
+func (s *Server) Effects() *effects.Finder { return s.objects.Effects }
 
 // Drivers returns what the controllers need to call CSI drivers.
 func (s *Server) Drivers() *drivers.Broker { return s.drivers }

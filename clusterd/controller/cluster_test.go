@@ -71,10 +71,11 @@ func runFaultyCluster(
 		tunnels := &agentTunnels{agents: map[string]http.Handler{}}
 
 		server, err := apiserver.Open(ctx, apiserver.Config{
-			PodsCIDR: "10.128.0.0/9",
-			Log:      hclog.NewNullLogger(),
-			Registry: images,
-			Tunnels:  tunnels,
+			PodsCIDR:  "10.128.0.0/9",
+			Log:       hclog.NewNullLogger(),
+			Registry:  images,
+			Tunnels:   tunnels,
+			Simulator: scheduler.Simulator{},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -189,6 +190,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 			Leases:    tc.server.Leases(),
 			Vault:     tc.server.Vault(0),
 			Drivers:   tc.server.Drivers(),
+			Healing:   tc.server.Effects(),
 			Now:       tc.now,
 			Log:       log,
 			Webhooks:  &tc.webhooks,

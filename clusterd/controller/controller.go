@@ -1,6 +1,6 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token, image and
-// notification.
+// service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token, image,
+// healing and notification.
 //
 // Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/app"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/csi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/healing"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/image"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/job"
@@ -54,6 +55,7 @@ type Config struct {
 	Signals   health.Source
 	Leases    node.Leases
 	Drivers   csi.Drivers
+	Healing   healing.Finder   // if nil, no status says that a workload cannot heal
 	Vault     route.Vault      // its writes must carry the fence of the leader
 	Now       func() time.Time // clock of the schedules; if nil, that of the machine
 	Log       hclog.Logger
@@ -86,6 +88,10 @@ func Run(ctx context.Context, cfg Config) error {
 
 	if cfg.Scheduler != nil {
 		loops = append(loops, move.NewLoop(cfg.Scheduler))
+	}
+
+	if cfg.Healing != nil {
+		loops = append(loops, healing.NewLoop(cfg.Healing))
 	}
 
 	var wg sync.WaitGroup

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
@@ -492,6 +493,7 @@ func (s *diskSim) causeAccident() {
 func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 	server, err := apiserver.Open(s.ctx, apiserver.Config{
 		Store:           store,
+		Simulator:       scheduler.Simulator{},
 		Keys:            s.keys,
 		Tunnels:         &s.tunnels,
 		ResetServers:    isRestored,

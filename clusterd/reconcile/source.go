@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"context"
+	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -11,11 +12,22 @@ type Source struct {
 	kind   string
 	signal <-chan struct{}
 	refs   func(*Snapshot, api.Any) []api.Ref
+	isSame func(was, is api.Any) bool // may be nil
 }
 
 // On returns a Source that enqueues the result of refs for each changed object, in its old and in its new state.
 func On[O api.Any](k *api.Kind[O], refs func(*Snapshot, O) []api.Ref) Source {
 	return Source{kind: k.Name, refs: func(s *Snapshot, o api.Any) []api.Ref { return refs(s, o.(O)) }}
+}
+
+// OnChange is like On, but ignores the updates of an object that leave the result of part deeply equal.
+func OnChange[O api.Any](k *api.Kind[O], part func(O) any, refs func(*Snapshot, O) []api.Ref) Source {
+	s := On(k, refs)
+	s.isSame = func(was, is api.Any) bool {
+		return was.GetMeta().UID == is.GetMeta().UID && reflect.DeepEqual(part(was.(O)), part(is.(O)))
+	}
+
+	return s
 }
 
 // OnActivation returns a Source that enqueues all objects of a kind when a passive cluster was activated.
@@ -79,6 +91,10 @@ func ListRefs[O api.Any](k *api.Kind[O], objects ...O) (refs []api.Ref) {
 func (s Source) enqueueChanged(snap *Snapshot, changes Changes, q *queue) {
 	for _, c := range changes {
 		if c.kind != s.kind {
+			continue
+		}
+
+		if isUpdate := c.was != nil && c.is != nil; isUpdate && s.isSame != nil && s.isSame(c.was, c.is) {
 			continue
 		}
 

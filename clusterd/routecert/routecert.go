@@ -140,3 +140,8 @@ func Check(pair api.KeyPair, hosts []string, now time.Time) (*api.Certificate, e
 		RenewAt:     leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3).Truncate(time.Second),
 	}, nil
 }
+
+// FromSecret returns the certificate in the values of a secret that a route names in tls.secret.
+func FromSecret(values map[string]string) api.KeyPair {
+	return api.KeyPair{Chain: values["tls.crt"], Key: values["tls.key"]}
+}

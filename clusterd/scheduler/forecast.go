@@ -114,3 +114,6 @@ func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (
 
 	return &plan.Rebalance, nil
 }
+
+// Simulator implements scenario.Simulator with the filters and scores of the scheduler. It has no state.
+type Simulator = placement.Simulator

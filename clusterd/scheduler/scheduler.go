@@ -325,17 +325,7 @@ func (s *Scheduler) plan() placement.Decisions {
 func (s *Scheduler) countPreemptible(app string, ready int) int {
 	namespace, name, _ := strings.Cut(app, "/")
 
-	a := reconcile.Get(s.snapshot, api.Apps, namespace, name)
-	if a == nil {
-		return ready
-	}
-
-	update := api.Deref(a.Effective.Update)
-	if update.MinAvailable == nil {
-		return a.Spec.CountUnavailable(api.Desired(a))
-	}
-
-	return ready - *update.MinAvailable
+	return placement.CountPreemptible(reconcile.Get(s.snapshot, api.Apps, namespace, name), ready)
 }
 
 // reactivate plans pods again whose decisions were not applied.

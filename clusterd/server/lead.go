@@ -79,6 +79,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 				Leases:    s.api.Leases(),
 				Vault:     s.api.Vault(fence),
 				Drivers:   s.api.Drivers(),
+				Healing:   s.api.Effects(),
 				Log:       s.log,
 
 				ClusterName: s.cfg.Cluster,

@@ -30,6 +30,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/login"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -211,6 +212,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Issuer:       issuer{s.creds},
 		Tunnels:      tunnels{s.hub},
 		Planner:      s.planner,
+		Simulator:    scheduler.Simulator{},
 		Registry:     images,
 		Logins:       &login.Verifier{Cluster: addresses, Log: s.log.Named("login")},
 		Keys:         s.creds.current.Load().set,

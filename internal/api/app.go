@@ -17,7 +17,7 @@ var Apps = &Kind[*App]{
 	Aliases: []string{"app"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"intent", "wake"},
+	Parts:   []string{"intent", "wake", CannotHealPart},
 	Doc:     "Runs identical pods, replaces those that fail, scales them and rolls out changes.",
 	Columns: []Column[*App]{
 		{Name: "READY", Of: readyPodsColumn},

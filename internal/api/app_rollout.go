@@ -21,7 +21,7 @@ const (
 // Terminal reports whether the rollout has ended.
 func (p RolloutPhase) Terminal() bool { return p != "" && p != RolloutInProgress }
 
-// AppStatus is written by the app controller, except Intent and Wake.
+// AppStatus is written by the app controller, except Intent, Wake and CannotHeal.
 type AppStatus struct {
 	ObservedGeneration int64     `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
 	Desired            int       `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require."`
@@ -44,6 +44,8 @@ type AppStatus struct {
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`
 	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests or scale.min = 0, but no route leads to it."`
+
+	CannotHeal *HealingProblem `json:"cannot_heal,omitempty" doc:"Why its next pod would not start. Running pods are not affected."`
 }
 
 // Intent has the requests of users about an app's rollouts that do not change its spec. They
@@ -227,4 +229,13 @@ type Cause struct {
 	DataNode    string `json:"data_node,omitempty" doc:"The only node on which the pod can run, because it has the data of a volume."`
 
 	VolumeProblem Reason `json:"volume_problem,omitempty" doc:"Why the pod cannot use a volume on any node, as in the status of pods."`
+}
+
+// ReadSpec returns the effective spec that was rolled out. ok is false if the rollout is nil or has none.
+func (r *Rollout) ReadSpec() (spec AppSpec, ok bool) {
+	if r == nil || json.Unmarshal(r.Spec, &spec) != nil {
+		return AppSpec{}, false
+	}
+
+	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true
 }

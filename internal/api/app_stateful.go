@@ -114,3 +114,28 @@ func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node)
 	return fmt.Sprintf("app %s/%s needs %s (min_available), and is missing %s", app.Meta.Namespace, app.Meta.Name,
 		countOf(needed, "ready member"), strings.Join(missing[:min(len(missing), maxNames)], ", "))
 }
+
+// WithOrdinalVolumes returns the template with the volumes of an ordinal, and the sizes of these
+// volumes by name.
+func (t PodTemplate) WithOrdinalVolumes(ordinal int) (PodTemplate, map[string]Memory) {
+	t = Clone(t)
+	sizes := map[string]Memory{}
+	for _, mounts := range t.AllMounts() {
+		for path, m := range mounts {
+			if m.Size == "" {
+				continue
+			}
+
+			size := m.Size
+			m.Volume = VolumeOfOrdinal(m.Volume, ordinal)
+			m.Size = ""
+			mounts[path] = m
+
+			if size.Bytes() > sizes[m.Volume].Bytes() {
+				sizes[m.Volume] = size
+			}
+		}
+	}
+
+	return t, sizes
+}

@@ -174,3 +174,12 @@ func (t PodTemplate) HasUserNamespace() bool {
 
 	return true
 }
+
+// IsRootUser reports whether a value of security.user names root. The node checks other names, which only the image
+// can resolve.
+func IsRootUser(user string) bool {
+	name, _, _ := strings.Cut(user, ":")
+	id, err := strconv.Atoi(name)
+
+	return name == "root" || (err == nil && id == 0)
+}

@@ -17,7 +17,7 @@ var Jobs = &Kind[*Job]{
 	Aliases: []string{"job"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"intent"},
+	Parts:   []string{"intent", CannotHealPart},
 	Doc:     "Runs pods to completion, once for each change or on a schedule, with retries and a history of runs.",
 	Columns: []Column[*Job]{
 		{Name: "SCHEDULE", Of: func(j *Job) string { return dash(scheduleColumn(j)) }},
@@ -200,7 +200,7 @@ const (
 // HasEnded reports whether the run has ended.
 func (p RunPhase) HasEnded() bool { return p != "" && p != RunRunning }
 
-// JobStatus is written by the job controller, except Intent.
+// JobStatus is written by the job controller, except Intent and CannotHeal.
 type JobStatus struct {
 	ObservedGeneration int64     `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
 	Reason             Reason    `json:"reason,omitempty" doc:"What the job does or waits for: run_in_progress, run_blocked, run_failed, suspend, deleting, quota, store_full or refused. Empty if it waits for its schedule, or if its last run succeeded."`
@@ -217,6 +217,8 @@ type JobStatus struct {
 	ScheduledUntil time.Time `json:"scheduled_until,omitzero" doc:"All scheduled times up to this one have been handled: each has a run or was skipped."`
 	LastIntent     string    `json:"last_intent,omitempty" doc:"The last intent for which a run was started."`
 	Intent         JobIntent `json:"intent,omitzero" doc:"Requests of users."`
+
+	CannotHeal *HealingProblem `json:"cannot_heal,omitempty" doc:"Why its next pod would not start. Running pods are not affected."`
 }
 
 // RunSpec is the effective spec of one generation of a job.

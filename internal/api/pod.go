@@ -190,7 +190,8 @@ type ContainerStatus struct {
 	Image     string    `json:"image,omitempty" doc:"Digest of the running image."`
 	Last      *Exit     `json:"last,omitempty" doc:"How the previous run of the container ended."`
 
-	CheckStatus int `json:"check_status,omitempty" doc:"Status code with which the program answers the HTTP check that it fails."`
+	RootImage   bool `json:"root_image,omitempty" doc:"Its image runs as root unless security.user names another user."`
+	CheckStatus int  `json:"check_status,omitempty" doc:"Status code with which the program answers the HTTP check that it fails."`
 
 	OOMKills    int       `json:"oom_kills,omitempty" doc:"Number of processes that the kernel killed for exceeding the container's memory limit or reservation, since the pod started. The container may keep running without them."`
 	OOMKilledAt time.Time `json:"oom_killed_at,omitzero" doc:"When such a kill was last reported."`

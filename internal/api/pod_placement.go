@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -183,4 +184,15 @@ func Selects(want, have string, present bool) bool {
 	}
 
 	return false
+}
+
+// FindEvictingTaint returns a taint of the node that evicts running pods with the placement, or "".
+func (s NodeSpec) FindEvictingTaint(p *Placement) string {
+	taints := maps.Clone(s.Taints)
+	maps.DeleteFunc(taints, func(_, taint string) bool {
+		_, effect := SplitTaint(taint)
+		return effect != NoExecute
+	})
+
+	return Untolerated(taints, Deref(p).Tolerate)
 }

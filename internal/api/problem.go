@@ -19,6 +19,7 @@ const (
 	ReasonAppUnavailable Reason = "app_unavailable" // no pod is ready, or all keep crashing
 	ReasonAppDegraded    Reason = "app_degraded"    // some pods are not ready, or keep crashing
 	ReasonNoPrimary      Reason = "no_primary"      // no member passes health.primary
+	ReasonCannotHeal     Reason = "cannot_heal"     // the next pod of an app or job would not start
 	ReasonJobFailed      Reason = "job_failed"      // the last run that has ended has failed
 	ReasonJobStuck       Reason = "job_stuck"       // a run cannot start, or hangs
 

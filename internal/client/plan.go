@@ -21,3 +21,9 @@ func (k *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (plan api.Wri
 func (k *Kind[O]) DryRun(ctx context.Context, o O) (O, error) {
 	return k.send(ctx, o.GetMeta(), "", nil, url.Values{"dry_run": {"true"}}, o)
 }
+
+// ComputeEffects returns which other objects some changes would break. It changes nothing.
+func (c *Client) ComputeEffects(ctx context.Context, proposal api.Proposal) (effects api.Effects, err error) {
+	err = c.Call(ctx, http.MethodPost, "/v1/effects", nil, proposal, &effects)
+	return effects, err
+}

@@ -141,6 +141,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
 	}
 
+	x.addCannotHeal(st.CannotHeal)
 	x.addMajority(a)
 
 	for _, route := range deps.Routes {
@@ -253,6 +254,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	// The run's cause covers pods that ended, or other pods have replaced them.
 	isCovered := func(p *api.Pod) bool { return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name }
 	x.addPods(slices.DeleteFunc(slices.Clone(pods), isCovered))
+	x.addCannotHeal(st.CannotHeal)
 
 	return x.Explanation
 }

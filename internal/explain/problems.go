@@ -83,7 +83,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Notification:
 			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
 		case *api.Job:
-			report.add(api.Jobs, meta, findJobProblem(o))
+			report.add(api.Jobs, meta, cmp.Or(findJobProblem(o), describeCannotHeal(o.Status.CannotHeal, "run")))
 		case *api.Route:
 			report.add(api.Routes, meta, findCertificateProblem(o, now))
 
@@ -105,7 +105,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.App:
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
 			health := assessApp(o, pods[ref], down, now)
-			report.add(api.Apps, meta, health.problem)
+			report.add(api.Apps, meta, health.problem, findHealingProblem(o, health.problem))
 			isCovered[ref] = health.problem != nil || len(health.waitsFor) > 0
 
 			if health.isUndecided {

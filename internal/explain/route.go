@@ -77,7 +77,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	}
 
 	x.addPods(s.Pods)
-	x.addRuleWarnings(r.Effective, s)
+
+	for _, problem := range FindRuleProblems(r, s) {
+		x.addWarning(problem)
+	}
 
 	if s.Revoked != nil {
 		const fix = "The route keeps serving. " +
@@ -250,19 +253,28 @@ func (x *explanation) addEdgesWithoutAgent(s RouteState) {
 	}
 }
 
-// addRuleWarnings adds the rules of a route that can serve no client.
-func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
+// FindRuleProblems returns the rules of a route that can serve no client. It reads only Services and Backends of s.
+func FindRuleProblems(r *api.Route, s RouteState) (problems []api.ObjectCause) {
+	add := func(problem api.ObjectCause) {
+		if problem.Reason != "" {
+			problems = append(problems, problem)
+		}
+	}
+
+	route := api.Routes.Ref(r.Meta.Namespace, r.Meta.Name)
+	spec := r.Effective
+
 	rules := spec.Rules()
 	for _, key := range slices.Sorted(maps.Keys(rules)) {
 		if isRedirectLoop(spec, key) {
-			x.addWarning(newCause(x.Ref, api.ReasonRedirectLoop, fmt.Sprintf("the rule %q redirects to itself", key),
+			add(newCause(route, api.ReasonRedirectLoop, fmt.Sprintf("the rule %q redirects to itself", key),
 				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
 		}
 
 		if page := api.Deref(rules[key].Errors); page.Service != "" {
-			ref := api.Services.Ref(x.Ref.Namespace, page.Service)
+			ref := api.Services.Ref(route.Namespace, page.Service)
 			rule := api.RoutePath{RouteSettings: api.RouteSettings{Port: page.Port}}
-			x.addWarning(checkService(ref, s.Services[page.Service], rule))
+			add(checkService(ref, s.Services[page.Service], rule))
 		}
 
 		weights := rules[key].Weights()
@@ -271,10 +283,12 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 
 			port, err := rules[key].SelectPort(api.Deref(service).Effective)
 			if err == nil && weights[name] > 0 {
-				x.addWarning(checkPublicAccess(service, port, s.Backends[name]))
+				add(checkPublicAccess(service, port, s.Backends[name]))
 			}
 		}
 	}
+
+	return problems
 }
 
 // isRedirectLoop reports whether a rule matches the target of its redirect, and no other rule can

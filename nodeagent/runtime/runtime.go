@@ -246,6 +246,7 @@ type Image struct {
 	StopSignal string
 	Env        []string // variables of its containers, as KEY=value
 	Check      ImageCheck
+	IsRoot     bool // it names no user, or root
 	IsPulled   bool // it came from a registry, so it may be private
 }
 

@@ -97,18 +97,6 @@ func (p *planner) contentsAfterRestore(t api.PodTemplate) map[string]string {
 	return contents
 }
 
-// listRolloutContents returns the versions that the rollouts of an app used: those of the complete rollouts,
-// newest first, and then those of the current rollout.
-func listRolloutContents(app *api.App) (versions []map[string]string) {
-	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
-		if r.Phase == api.RolloutComplete {
-			versions = append(versions, r.Contents)
-		}
-	}
-
-	return append(versions, app.Status.Rollout.Contents)
-}
-
 // restoreContents returns the writes that declare earlier versions of configs and secrets again. The
 // preconditions require that nobody has changed them in the meantime.
 func restoreContents(

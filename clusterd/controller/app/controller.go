@@ -142,7 +142,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	}
 
 	state := workload.NewState(r, pods, api.Now())
-	state.Resolve = workload.NewResolver(snap, r.Ref.Namespace, listRolloutContents(app))
+	state.Resolve = workload.NewResolver(snap, r.Ref.Namespace, app.Status.ListRolloutContents())
 	state.IsHealthyElsewhere = func(of, version string) bool { return isHealthyElsewhere(snap, app, of, version) }
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }

@@ -60,10 +60,8 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 		return n.Spec.Refuses(n.Meta.Labels, placement) == ""
 	}
 
-	required := api.Deref(placement)
-
-	return n.Spec.Drain == nil && api.SelectsAll(required.Require, n.Meta.Labels) &&
-		api.Untolerated(workload.EvictingTaints(n), required.Tolerate) == ""
+	return n.Spec.Drain == nil && api.SelectsAll(api.Deref(placement).Require, n.Meta.Labels) &&
+		n.Spec.FindEvictingTaint(placement) == ""
 }
 
 // perNode plans the pods of a per_node app.

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"encoding/json"
 	"slices"
 	"time"
 
@@ -30,12 +29,12 @@ func newRevision(spec api.AppSpec, ro *api.Rollout) revision {
 
 // readRevision returns the revision of an earlier rollout. Its name is "" if the rollout is nil or has no spec.
 func readRevision(ro *api.Rollout) revision {
-	var spec api.AppSpec
-	if err := json.Unmarshal(api.Deref(ro).Spec, &spec); err != nil {
+	spec, ok := ro.ReadSpec()
+	if !ok {
 		return revision{}
 	}
 
-	return newRevision(spec.In(&ro.Defaults).WithDefaults().Pinned(ro.Images), ro)
+	return newRevision(spec, ro)
 }
 
 // isComplete reports whether all configs and secrets that the pods of the revision use exist.

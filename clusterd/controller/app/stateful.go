@@ -283,7 +283,7 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 
 		p.Status.Epoch = epoch
 
-		template, sizes := withOrdinalVolumes(rev.template, n)
+		template, sizes := rev.template.WithOrdinalVolumes(n)
 		p.planVolumes(sizes)
 
 		if p.mustAvoidMembers(n) && !p.hasLocalData(template) {

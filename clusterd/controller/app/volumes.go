@@ -13,31 +13,6 @@ import (
 // The volume is created with the first pod of its ordinal, grows when the size in the app grows, and
 // is kept when the app is deleted. It is protected, unless the app sets deletion_protection = false.
 
-// withOrdinalVolumes returns the template with the volumes of an ordinal, and the sizes of these
-// volumes by name.
-func withOrdinalVolumes(t api.PodTemplate, ordinal int) (api.PodTemplate, map[string]api.Memory) {
-	t = api.Clone(t)
-	sizes := map[string]api.Memory{}
-	for _, mounts := range t.AllMounts() {
-		for path, m := range mounts {
-			if m.Size == "" {
-				continue
-			}
-
-			size := m.Size
-			m.Volume = api.VolumeOfOrdinal(m.Volume, ordinal)
-			m.Size = ""
-			mounts[path] = m
-
-			if size.Bytes() > sizes[m.Volume].Bytes() {
-				sizes[m.Volume] = size
-			}
-		}
-	}
-
-	return t, sizes
-}
-
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
 func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
@@ -133,7 +108,7 @@ func (p *stateful) growVolumes() {
 
 	for n := range p.desired {
 		if p.podOf[n] != nil {
-			_, sizes := withOrdinalVolumes(p.target.template, n)
+			_, sizes := p.target.template.WithOrdinalVolumes(n)
 			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return p.state.Volumes[name] == nil })
 			p.planVolumes(sizes)
 		}
@@ -143,7 +118,7 @@ func (p *stateful) growVolumes() {
 // findRefusal returns why the API refuses the pod of an ordinal, or a volume that the pod needs and
 // that does not exist. It returns nil if the pod can be created.
 func (p *stateful) findRefusal(template api.PodTemplate, ordinal int, pod string) *api.Cause {
-	_, sizes := withOrdinalVolumes(template, ordinal)
+	_, sizes := template.WithOrdinalVolumes(ordinal)
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil && p.state.Volumes[name] == nil {
 			return c

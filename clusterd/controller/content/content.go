@@ -230,7 +230,7 @@ func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 		}
 	}
 
-	if last := workload.DeletedVersion(s.Versions); last != nil && s.Hash == "" && len(s.UsedBy) > 0 {
+	if last := api.DeletedVersion(s.Versions); last != nil && s.Hash == "" && len(s.UsedBy) > 0 {
 		s.Needed[last.Spec.Hash] = true
 	}
 

@@ -151,7 +151,7 @@ func (c *controller) reconcile(
 	case stepSign:
 		err = u.sign(ctx)
 	case stepCopy:
-		err = u.install(toKeyPair(s.Secret), s.listHosts())
+		err = u.install(routecert.FromSecret(s.Secret), s.listHosts())
 	}
 
 	if err != nil {

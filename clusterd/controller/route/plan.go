@@ -133,13 +133,9 @@ func hasOutlivedAccount(s state, now time.Time) bool {
 	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c)) && isForTheseHosts
 }
 
-func toKeyPair(secret map[string]string) api.KeyPair {
-	return api.KeyPair{Chain: secret["tls.crt"], Key: secret["tls.key"]}
-}
-
 func planSecret(p plan, s state, now time.Time) plan {
 	name := s.Route.Effective.TLS.Secret
-	pair := toKeyPair(s.Secret)
+	pair := routecert.FromSecret(s.Secret)
 	checked, err := routecert.Check(pair, s.listHosts(), now)
 
 	switch {

@@ -89,6 +89,10 @@ func (p *planner) updateContainerStatuses() {
 		c.Restarts = max(c.Restarts, old[name].Restarts)
 		c.OOMKills = p.record.OOMKills[name].Reported
 		c.OOMKilledAt = p.record.OOMKills[name].ReportedAt
+
+		// A restarted agent does not look at the images of the containers that it adopts.
+		isRootImage := p.observed.Images[p.spec(name).Image].Image.IsRoot
+		c.RootImage = old[name].RootImage || (isRootImage && c.State != api.ContainerWaiting)
 		st.Containers[name] = c
 
 		// The last container with a reason determines that of the pod. That is the main

@@ -15,6 +15,7 @@ import (
 	"github.com/distribution/reference"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -105,6 +106,7 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		StopSignal: spec.Config.StopSignal,
 		Env:        spec.Config.Env,
 		Check:      check,
+		IsRoot:     spec.Config.User == "" || api.IsRootUser(spec.Config.User),
 		IsPulled:   isPulled,
 	}
 	s.described.Store(digest, described)

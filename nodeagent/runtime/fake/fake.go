@@ -345,6 +345,7 @@ func (image Image) describe(reference string) runtime.Image {
 		Size:       cmp.Or(image.Size, 1<<20),
 		StopSignal: image.StopSignal,
 		Check:      image.Check,
+		IsRoot:     true,
 	}
 }
 

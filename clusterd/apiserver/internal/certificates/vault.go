@@ -116,8 +116,12 @@ func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[str
 		return nil, err
 	}
 
-	secret, err := v.openSource(snap.Get, namespace, "secret/"+name)
+	return v.ReadSecretIn(snap, namespace, name)
+}
 
+// ReadSecretIn is like ReadSecret, for a snapshot.
+func (v *Vault) ReadSecretIn(snap *state.Snapshot, namespace, name string) (map[string]string, error) {
+	secret, err := v.openSource(snap.Get, namespace, "secret/"+name)
 	return secret.values, err
 }
 

@@ -49,8 +49,12 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 			CreatedAt:  t.Now,
 		},
 	}
-	if err := chargeContent(t, owner, o, c); err != nil {
-		return err
+
+	// Only the dry run of a guess has no hash, see mayBeGuess. The quota would reveal the size of the stored values.
+	if c.Hash != "" {
+		if err := chargeContent(t, owner, o, c); err != nil {
+			return err
+		}
 	}
 
 	RecordWriter(t, o)

@@ -40,11 +40,7 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 	// Controllers create pods from templates that were checked, but the namespace may have lost privileges
 	// since. As in Kubernetes, that applies to new pods, and running ones stay.
 	if old == nil || t.By.Role == state.RoleUser {
-		if err := t.postponeBlocked(applyPodBounds(t, o, pod)); err != nil {
-			return err
-		}
-
-		if err := checkPodPolicy(t, pod.Ref(), pod.Spec.PodTemplate); err != nil {
+		if err := applyNamespaceRules(t, o, pod); err != nil {
 			return err
 		}
 	}
@@ -78,6 +74,15 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 	}
 
 	return chargePod(t, o, pod)
+}
+
+// applyNamespaceRules gives a pod the bounds of its namespace, and refuses what that does not allow.
+func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
+	if err := t.postponeBlocked(applyPodBounds(t, o, pod)); err != nil {
+		return err
+	}
+
+	return checkPodPolicy(t, pod.Ref(), pod.Spec.PodTemplate)
 }
 
 // releasePod frees the resources of a removed pod for the following writes of the transaction.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -148,7 +147,7 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 	if c.allow.ForPods().ForbidsRoot {
 		const escalation, setting = "privilege escalation to root", "root = true"
 
-		c.require(path+"user", !isRoot(security.User), "running as root", setting)
+		c.require(path+"user", !api.IsRootUser(security.User), "running as root", setting)
 
 		if api.Deref(security.Privileged) { // which makes false the default of no_new_privileges
 			c.require(path+"privileged", false, escalation, setting)
@@ -182,15 +181,6 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 		c.require(field, slices.Contains(c.allow.Devices, device),
 			"the device "+device, fmt.Sprintf("devices = [%q]", device))
 	}
-}
-
-// isRoot reports whether a value of security.user names root. The node checks other names, which only the image
-// can resolve.
-func isRoot(user string) bool {
-	name, _, _ := strings.Cut(user, ":")
-	id, err := strconv.Atoi(name)
-
-	return name == "root" || (err == nil && id == 0)
 }
 
 // allowsCapability reports whether containers may add a capability, given without CAP_.

@@ -98,15 +98,21 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 
 	t.WriteGuard(quotaGuard(ref.Namespace))
 
-	if fields := r.compare(ref.Namespace, ns.Quota, sumOtherCharges(t, ref.Namespace, r.key)); fields != nil {
-		e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
-			BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
-		e.Fields = fields
+	return t.postponeBlocked(r.check(ref, ns.Quota, sumOtherCharges(t, ref.Namespace, r.key)))
+}
 
-		return t.postponeBlocked(e)
+// check returns the result of compare as a rejection of ref, or nil.
+func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) error {
+	fields := r.compare(ref.Namespace, quota, others)
+	if fields == nil {
+		return nil
 	}
 
-	return nil
+	e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
+		BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
+	e.Fields = fields
+
+	return e
 }
 
 func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }

@@ -79,7 +79,10 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 
 	if isGuess { // nothing may depend on whether this version exists
 		concealed.Spec.Hash = ""
-	} else if err := putContent(t, in, version, values); err != nil {
+		version.Hash = ""
+	}
+
+	if err := putContent(t, in, version, values); err != nil {
 		return nil, err
 	}
 

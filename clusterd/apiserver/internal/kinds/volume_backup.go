@@ -108,7 +108,7 @@ func (c *policyCheck) checkBackup(backup *api.Backup, location string) {
 
 	if check := backup.Check; check != nil {
 		c.checkRegistry("backup.check.image", check.Image)
-		c.require("backup.check.user", !isRoot(check.User) || !c.allow.ForPods().ForbidsRoot,
+		c.require("backup.check.user", !api.IsRootUser(check.User) || !c.allow.ForPods().ForbidsRoot,
 			"running as root", "root = true")
 	}
 }

@@ -1,5 +1,6 @@
 // Package objects serves the endpoints that every kind of object has: read, write, watch, batch,
-// plan and explain. It also serves the actions of namespaces and volumes, rebalance, and the versions of contents.
+// plan and explain. It also serves the effects of changes, the actions of namespaces and volumes, rebalance, and the
+// versions of contents.
 package objects
 
 import (
@@ -9,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
@@ -27,6 +29,7 @@ type Handler struct {
 	Connections  *auth.Connections
 	Planner      kinds.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
 	ResolveTrust kinds.TrustResolver
+	Effects      *effects.Finder
 	Log          hclog.Logger
 
 	// AskEdges returns which nodes serve the current revision of a route.

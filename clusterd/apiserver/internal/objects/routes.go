@@ -67,6 +67,7 @@ func (h *Handler) Routes() (all []httpapi.Route) {
 		h.namespaceRoutes(),
 		h.rebalanceRoutes(),
 		h.batchRoutes(),
+		h.effectRoutes(),
 		h.volumeRoutes(),
 		h.contentRoutes(),
 	)

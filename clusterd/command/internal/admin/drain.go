@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -21,6 +22,8 @@ func (c commands) newDrainCommand() *cobra.Command {
 		volumes  string
 		noWait   bool
 		force    bool
+		isDryRun bool
+		labels   []string
 	)
 
 	cmd := &cobra.Command{
@@ -39,14 +42,33 @@ new node. With --volumes wait the volumes stay, as for a reboot, and their pods 
 stopped until the node takes pods again.
 
 The command waits until no pod is left. If you interrupt it, the drain continues;
-clusterd node undrain cancels it.`,
+clusterd node undrain cancels it.
+
+--dry-run changes nothing. It names the apps and jobs that would lose pods, or could not
+replace one, and exits with 1 if there are any. It accepts several nodes, and --label.
+With --volumes wait, it shows what the loss of the nodes would do.`,
 		Example: `  clusterd node drain w2
   clusterd node drain w2 --volumes wait
-  clusterd node drain w2 --deadline 1h --no-wait`,
-		Args:              cobra.ExactArgs(1),
+  clusterd node drain w2 --deadline 1h --no-wait
+  clusterd node drain --dry-run w1 w2
+  clusterd node drain --dry-run --label zone=a --volumes wait`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			switch isForSeveral := len(args) > 1 || len(labels) > 0; {
+			case !isForSeveral:
+				return cobra.ExactArgs(1)(cmd, args)
+			case !isDryRun:
+				return errors.New("several nodes and --label need --dry-run: drain one node after the other")
+			}
+
+			return nil
+		},
 		ValidArgsFunction: c.completeNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			start := func(n *api.Node) bool { return startDrain(n, deadline, volumes, force) }
+
+			if isDryRun {
+				return c.printDrainEffects(ctx, cl, args, labels, start)
+			}
 
 			n, err := c.updateNode(ctx, cl, args[0], start)
 			if err != nil {
@@ -66,6 +88,8 @@ clusterd node undrain cancels it.`,
 	cmd.Flags().StringVar(&volumes, "volumes", "", "move, or wait to leave the volumes on the node (default move)")
 	cmd.Flags().BoolVar(&force, "force", false, "stop members of stateful apps even if that costs their quorum")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
+	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the drain would break")
+	cmd.Flags().StringSliceVarP(&labels, "label", "l", nil, "with --dry-run: the nodes with this label, as key=value")
 
 	return cmd
 }

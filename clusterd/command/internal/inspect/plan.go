@@ -147,7 +147,24 @@ func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, pl
 	defer cl.Close()
 
 	path := client.Path(kind.Info(), ref.Namespace, ref.Name) + "/plan"
+
 	err = cl.Call(ctx, http.MethodPost, path, nil, object, &plan)
+	if err != nil || len(plan.Errors) > 0 || plan.FindRejection() != nil || !api.CanBreakOthers(ref.Kind) {
+		return ref, plan, err
+	}
+
+	change, err := api.ProposePut(ref, object.Meta.Labels, object.Spec)
+	if err != nil {
+		return ref, plan, err
+	}
+
+	effects, err := cl.ComputeEffects(ctx, api.Proposal{Changes: []api.ProposedChange{change}})
+	if effects.Count() > 0 {
+		plan.Warnings = append(plan.Warnings, api.PlanWarning{
+			Summary: "The change breaks other objects",
+			Message: strings.Join(effects.Lines(len(effects.Items)), "\n"),
+		})
+	}
 
 	return ref, plan, err
 }

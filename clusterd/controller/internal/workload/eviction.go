@@ -2,7 +2,6 @@ package workload
 
 import (
 	"fmt"
-	"maps"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -47,7 +46,7 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 		}, true
 	}
 
-	if taint := api.Untolerated(EvictingTaints(n), api.Deref(pod.Spec.Placement).Tolerate); taint != "" {
+	if taint := n.Spec.FindEvictingTaint(pod.Spec.Placement); taint != "" {
 		return Eviction{
 			Reason:   NodeTainted,
 			Message:  fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint),
@@ -107,15 +106,4 @@ func (s State) StaysForMove(pod *api.Pod) bool {
 	n := s.Nodes[pod.Spec.Node]
 
 	return n != nil && api.StaysForMove(n, volumes)
-}
-
-// EvictingTaints returns the taints of a node that evict running pods.
-func EvictingTaints(n *api.Node) map[string]string {
-	taints := maps.Clone(n.Spec.Taints)
-	maps.DeleteFunc(taints, func(_, taint string) bool {
-		_, effect := api.SplitTaint(taint)
-		return effect != api.NoExecute
-	})
-
-	return taints
 }

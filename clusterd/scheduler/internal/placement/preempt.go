@@ -13,6 +13,20 @@ import (
 // may be.
 type Allowance func(app string, ready int) int
 
+// CountPreemptible returns the Allowance of an app, which may be nil.
+func CountPreemptible(a *api.App, ready int) int {
+	if a == nil {
+		return ready
+	}
+
+	update := api.Deref(a.Effective.Update)
+	if update.MinAvailable == nil {
+		return a.Spec.CountUnavailable(api.Desired(a))
+	}
+
+	return ready - *update.MinAvailable
+}
+
 // preemption makes room for pods of a higher priority within one plan.
 type preemption struct {
 	*State

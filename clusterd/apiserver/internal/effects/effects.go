@@ -1,0 +1,153 @@
+// Package effects finds out what a change would break, and which workloads cannot heal. See decision 112.
+//
+// It has no rules of its own. It asks admission, the scheduler and the checks of routes for the faults of a snapshot,
+// once with the change and once without. The effects are the faults that are new.
+//
+// Invariants: it reads only immutable snapshots, so it holds up no write. Equal snapshots give equal results. The
+// message of a fault tells no more than the status of its object would.
+package effects
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Finder finds the faults of snapshots.
+type Finder struct {
+	Cache     *state.Cache
+	Admission *kinds.Admission
+	Vault     *certificates.Vault
+	Simulator scenario.Simulator // if nil, placement is not checked
+}
+
+// fault is something that is broken in one snapshot.
+type fault struct {
+	faultKey
+	missing int // pods; more of them are a new fault
+	summary string
+	message string
+}
+
+// faultKey identifies a fault in both snapshots. An object that is broken in one way can still break in another.
+type faultKey struct {
+	object api.Ref
+	effect api.EffectReason
+	cause  api.Reason
+	detail string // distinguishes faults with the same cause, such as by their field
+}
+
+// Compute returns what the changes that a transaction has staged would break, as far as its caller may know.
+func (f *Finder) Compute(t *kinds.Txn) (api.Effects, error) {
+	before := f.newView(t.Base())
+	after := before.at(t.Result())
+	checked := findScope(t.Staged, before, after)
+
+	faults := after.findFaults(checked)
+	if len(faults) == 0 {
+		return api.Effects{}, after.err
+	}
+
+	known := map[faultKey]fault{}
+	for _, x := range before.findFaults(checked) {
+		known[x.faultKey] = x
+	}
+
+	faults = slices.DeleteFunc(faults, func(x fault) bool {
+		previous, isKnown := known[x.faultKey]
+		return isKnown && x.missing <= previous.missing
+	})
+
+	var effects api.Effects
+
+	for _, x := range keepWorst(faults) {
+		if !auth.CanRead(t.By, x.object) {
+			effects.Hidden++
+			continue
+		}
+
+		effects.Items = append(effects.Items, api.Effect{
+			Object:      x.object,
+			ClaimedFrom: after.getStored(x.object).Meta.ClaimedFrom,
+			Reason:      x.effect,
+			Summary:     x.summary,
+			Message:     x.message,
+		})
+	}
+
+	return effects, after.err
+}
+
+// FindHealingProblems returns the apps and jobs of a namespace whose next pod would not start, with the cause.
+func (f *Finder) FindHealingProblems(ctx context.Context, namespace string) (map[api.Ref]api.Cause, error) {
+	snap, err := f.Cache.Latest(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	v := f.newView(snap)
+	causes := map[api.Ref]api.Cause{}
+
+	for _, x := range keepWorst(v.findLastingFaults(v.readScenario(namespace))) {
+		if x.effect == api.EffectCannotHeal {
+			causes[x.object] = api.Cause{Reason: x.cause, Message: x.message}
+		}
+	}
+
+	return causes, v.err
+}
+
+// bySeverity has the worst effect first.
+var bySeverity = []api.EffectReason{
+	api.EffectPodsLost, api.EffectUnserved, api.EffectSecretLost, api.EffectCannotHeal, api.EffectMayNotHeal,
+}
+
+// keepWorst returns the first of the worst faults of each object, sorted by severity and name.
+func keepWorst(faults []fault) (worst []fault) {
+	slices.SortStableFunc(faults, func(a, b fault) int {
+		return cmp.Or(
+			slices.Index(bySeverity, a.effect)-slices.Index(bySeverity, b.effect),
+			strings.Compare(a.object.Namespace, b.object.Namespace),
+			strings.Compare(a.object.Name, b.object.Name),
+			strings.Compare(a.object.Kind, b.object.Kind),
+		)
+	})
+
+	isListed := map[api.Ref]bool{}
+
+	for _, x := range faults {
+		if !isListed[x.object] {
+			isListed[x.object] = true
+			worst = append(worst, x)
+		}
+	}
+
+	return worst
+}
+
+// findFaults returns the faults within a scope.
+func (v view) findFaults(s scope) (faults []fault) {
+	if s.hasPlacement {
+		cluster := v.readScenario("")
+		faults = append(v.findLastingFaults(cluster), v.simulate(cluster)...)
+		faults = append(faults, v.findRoutesWithoutEdge()...)
+	} else {
+		for _, namespace := range s.workloads {
+			faults = append(faults, v.findLastingFaults(v.readScenario(namespace))...)
+		}
+	}
+
+	for _, namespace := range s.routes {
+		faults = append(faults, v.findRouteFaults(namespace)...)
+	}
+
+	return append(faults, v.findLostSecrets(s.secrets)...)
+}

@@ -1,0 +1,134 @@
+package effects
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+// newUnservedFault returns that a route or service fails requests. at is its field with the problem, or "".
+func newUnservedFault(object api.Ref, at string, problem api.ObjectCause) fault {
+	return fault{
+		faultKey: faultKey{
+			object: object,
+			effect: api.EffectUnserved,
+			cause:  problem.Reason,
+			detail: at + " " + problem.Ref.String(),
+		},
+		summary: "would fail requests",
+		message: problem.Message,
+	}
+}
+
+// findRouteFaults returns the faults of the services and routes of a namespace, and of other routes that use it.
+func (v view) findRouteFaults(namespace string) (faults []fault) {
+	authService := []byte(`"` + namespace + `/`)
+	mayUseNamespace := func(o *state.Object) bool {
+		return o.Meta.Namespace == namespace || bytes.Contains(o.Effective, authService) // much faster than decoding
+	}
+
+	for _, route := range listFunc(v, api.Routes, "", mayUseNamespace) {
+		faults = append(faults, v.checkRoute(route)...)
+	}
+
+	for _, service := range list(v, api.Services, namespace) {
+		for _, problem := range explain.FindAccessProblems(service, v.readBackend(service)) {
+			faults = append(faults, newUnservedFault(api.Services.Ref(namespace, service.Meta.Name), "", problem))
+		}
+	}
+
+	return faults
+}
+
+func (v view) checkRoute(route *api.Route) (faults []fault) {
+	namespace := route.Meta.Namespace
+	ref := api.Routes.Ref(namespace, route.Meta.Name)
+	observed := explain.RouteState{Services: map[string]*api.Service{}, Backends: map[string]explain.Backend{}}
+
+	for _, name := range route.Effective.ServiceNames() {
+		if service := get(v, api.Services, namespace, name); service != nil {
+			observed.Services[name] = service
+			observed.Backends[name] = v.readBackend(service)
+		}
+	}
+
+	problems := explain.FindServiceProblems(route, observed.Services)
+	for _, problem := range append(problems, explain.FindRuleProblems(route, observed)...) {
+		faults = append(faults, newUnservedFault(ref, "", problem))
+	}
+
+	protections, err := kinds.ObserveProtections(v.snap, route, v.Vault.ResolveTrust)
+	v.fail(err)
+
+	for _, problem := range protections.FindProblems(route) {
+		faults = append(faults, newUnservedFault(ref, problem.At, problem.ObjectCause))
+	}
+
+	// Without this, a repair would count as a fault: a service that gets its port back may have no ready pod yet.
+	faults = slices.DeleteFunc(faults, func(x fault) bool {
+		return x.cause == api.ReasonPodsNotReady || x.cause == api.ReasonNoReplicas
+	})
+
+	if message := v.checkCertificate(route); message != "" {
+		faults = append(faults, fault{
+			faultKey: faultKey{object: ref, effect: api.EffectSecretLost},
+			summary:  "would have no usable certificate in its secret",
+			message:  message,
+		})
+	}
+
+	return faults
+}
+
+// checkCertificate returns why the secret in tls.secret of a route cannot be used, or "".
+func (v view) checkCertificate(route *api.Route) string {
+	name := api.Deref(route.Effective.TLS).Secret
+	if name == "" {
+		return ""
+	}
+
+	values, err := v.Vault.ReadSecretIn(v.snap, route.Meta.Namespace, name)
+	v.fail(err)
+
+	if values == nil {
+		return "secret " + name + " does not exist"
+	}
+
+	if _, err := routecert.Check(routecert.FromSecret(values), route.Effective.Hosts, api.Now()); err != nil {
+		return "secret " + name + " cannot be used: " + err.Error()
+	}
+
+	return ""
+}
+
+func (v view) readBackend(s *api.Service) explain.Backend {
+	return explain.Backend{
+		App:       get(v, api.Apps, s.Meta.Namespace, s.Spec.App),
+		Namespace: get(v, api.Namespaces, "", s.Meta.Namespace),
+	}
+}
+
+// findRoutesWithoutEdge returns all routes if no node serves them.
+func (v view) findRoutesWithoutEdge() (faults []fault) {
+	network, err := v.snap.Network()
+	v.fail(err)
+
+	isEdge := func(n *api.Node) bool { return network.Effective.IsEdge(n.Meta.Labels) }
+	if slices.ContainsFunc(listFunc(v, api.Nodes, "", isStaying), isEdge) {
+		return nil
+	}
+
+	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes, see edge.nodes of the network"}
+
+	v.snap.Each(state.Routes.Prefix(""), "", func(route *state.Object) bool {
+		faults = append(faults, newUnservedFault(route.Ref(), "", api.ObjectCause{Cause: cause}))
+		return true
+	})
+
+	return faults
+}

@@ -1,0 +1,59 @@
+package effects
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// scope is what some changes can break. It keeps the cost of a team's change from growing with the cluster.
+type scope struct {
+	hasPlacement bool             // the nodes that pods can get have changed, so all workloads compete anew
+	workloads    []string         // namespaces whose apps and jobs are checked
+	routes       []string         // namespaces whose services, and the routes that use them, are checked
+	secrets      map[api.Ref]bool // whose other users are checked
+}
+
+// findScope returns the scope of the staged changes, which lead from before to after.
+func findScope(staged map[string]*state.Object, before, after view) scope {
+	s := scope{secrets: map[api.Ref]bool{}}
+
+	for key, next := range staged {
+		o := cmp.Or(before.snap.Get(key), next)
+		if o == nil {
+			continue
+		}
+
+		switch namespace := o.Meta.Namespace; o.Kind {
+		case state.Nodes:
+			s.hasPlacement = true
+		case state.Namespaces:
+			name := o.Meta.Name
+			losesNodes := after.readPolicy(name).RequiresUserNamespace && !before.readPolicy(name).RequiresUserNamespace
+
+			s.hasPlacement = s.hasPlacement || losesNodes
+			s.workloads = append(s.workloads, name)
+			s.routes = append(s.routes, name)
+		case state.Services:
+			s.routes = append(s.routes, namespace)
+		case state.Volumes:
+			s.workloads = append(s.workloads, namespace)
+		case state.Configs, state.Secrets:
+			s.workloads = append(s.workloads, namespace)
+			s.routes = append(s.routes, namespace)
+		}
+
+		if o.Kind == state.Secrets {
+			s.secrets[o.Ref()] = true
+		}
+	}
+
+	slices.Sort(s.workloads)
+	slices.Sort(s.routes)
+	s.workloads = slices.Compact(s.workloads)
+	s.routes = slices.Compact(s.routes)
+
+	return s
+}

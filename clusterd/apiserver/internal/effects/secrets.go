@@ -1,0 +1,100 @@
+package effects
+
+import (
+	"bytes"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+)
+
+// secretUse is a reference to the current version of a secret. Unlike a pod, its user keeps no earlier one.
+type secretUse struct {
+	user    api.Ref
+	secret  api.Ref
+	keys    []string // that it reads; one that was missing before a change is no new fault
+	summary string   // what happens without them
+}
+
+// findLostSecrets returns the volumes, drivers and settings of the cluster that lack one of the secrets, or a key.
+func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
+	if len(secrets) == 0 {
+		return nil
+	}
+
+	for _, use := range v.listSecretUses() {
+		if !secrets[use.secret] {
+			continue
+		}
+
+		add := func(problem string) {
+			message := "secret " + use.secret.Namespace + "/" + use.secret.Name + " " + problem
+			faults = append(faults, fault{
+				faultKey: faultKey{object: use.user, effect: api.EffectSecretLost, detail: message},
+				summary:  use.summary,
+				message:  message,
+			})
+		}
+
+		secret := get(v, api.Secrets, use.secret.Namespace, use.secret.Name)
+		if secret == nil {
+			add("does not exist")
+		}
+
+		for _, key := range use.keys {
+			if !slices.Contains(api.Deref(secret).Effective.Keys, key) {
+				add("has no key " + key)
+			}
+		}
+	}
+
+	return faults
+}
+
+func (v view) listSecretUses() (uses []secretUse) {
+	add := func(user api.Ref, secret, summary string, keys ...string) {
+		ref := api.ResolveSecret(user.Namespace, secret)
+		uses = append(uses, secretUse{user: user, secret: ref, keys: keys, summary: summary})
+	}
+
+	for _, volume := range listFunc(v, api.Volumes, "", isStaying) {
+		ref := api.Volumes.Ref(volume.Meta.Namespace, volume.Meta.Name)
+
+		if backup := volume.Effective.Backup; backup.IsEnabled() {
+			add(ref, backup.Secret, "would get no more backups", backupKeys...)
+		}
+
+		if driver := volume.Effective.Driver; driver != nil {
+			add(ref, driver.Secret, "could no longer be mounted")
+		}
+	}
+
+	mayBeDriver := func(o *state.Object) bool { return isStaying(o) && bytes.Contains(o.Effective, []byte(`"driver"`)) }
+	for _, app := range listFunc(v, api.Apps, "", mayBeDriver) {
+		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
+		add(ref, api.Deref(app.Effective.Driver).Secret, "could no longer mount volumes")
+	}
+
+	for _, n := range list(v, api.Notifications, "") {
+		ref := api.Notifications.Ref("", n.Meta.Name)
+		add(ref, n.Effective.URL.Secret, "would send no more alerts", api.SecretURLKey)
+		add(ref, api.Deref(n.Effective.Heartbeat).Secret, "would send no more heartbeats", api.SecretURLKey)
+	}
+
+	for _, network := range list(v, api.Networks, "") {
+		ref := api.Networks.Ref("", network.Meta.Name)
+		zones := api.Deref(network.Effective.ACME).DNS
+
+		for _, domain := range slices.Sorted(maps.Keys(zones)) {
+			zone := zones[domain]
+			add(ref, zone.Secret, "would get no more certificates for "+domain, zone.ListSecretKeys()...)
+		}
+	}
+
+	return uses
+}
+
+// backupKeys are those of restic.SecretKeys that a backup cannot do without, once it has used them.
+var backupKeys = []string{restic.PasswordKey, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}

@@ -1,0 +1,221 @@
+package effects
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// readScenario returns all nodes, and the other objects of a namespace, or of all if it is "".
+func (v view) readScenario(namespace string) scenario.Cluster {
+	c := scenario.Cluster{
+		Nodes:   list(v, api.Nodes, ""),
+		Volumes: list(v, api.Volumes, namespace),
+		Pods:    list(v, api.Pods, namespace),
+	}
+	podsOf := groupByOwner(c.Pods)
+
+	for _, app := range listFunc(v, api.Apps, namespace, isStaying) {
+		m := &app.Meta
+		hasVolume := func(name string) bool { return get(v, api.Volumes, m.Namespace, name) != nil }
+
+		w := scenario.OfApp(app, podsOf[api.Apps.Ref(m.Namespace, m.Name)], v.readPolicy(m.Namespace), hasVolume)
+		if w != nil {
+			c.Workloads = append(c.Workloads, w)
+		}
+	}
+
+	for _, job := range listFunc(v, api.Jobs, namespace, isStaying) {
+		m := &job.Meta
+		if w := scenario.OfJob(job, podsOf[api.Jobs.Ref(m.Namespace, m.Name)], v.readPolicy(m.Namespace)); w != nil {
+			c.Workloads = append(c.Workloads, w)
+		}
+	}
+
+	return c
+}
+
+func groupByOwner(pods []*api.Pod) map[api.Ref][]*api.Pod {
+	podsOf := map[api.Ref][]*api.Pod{}
+
+	for _, pod := range pods {
+		owner := api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App)
+		if pod.Spec.Job != "" {
+			owner = api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job)
+		}
+
+		podsOf[owner] = append(podsOf[owner], pod)
+	}
+
+	return podsOf
+}
+
+// newHealingFault returns that the next pod of a workload would not start.
+func newHealingFault(w *scenario.Workload, cause api.Reason, detail, message string) fault {
+	summary := "could no longer replace its pods"
+	if w.Wanted == 0 {
+		summary = "could no longer start a pod"
+	}
+
+	return fault{
+		faultKey: faultKey{object: w.Ref, effect: api.EffectCannotHeal, cause: cause, detail: detail},
+		summary:  summary,
+		message:  message,
+	}
+}
+
+// findLastingFaults returns why the next pods of workloads would not start, whatever the load and health of the nodes.
+func (v view) findLastingFaults(c scenario.Cluster) (faults []fault) {
+	var unplaceable map[api.Ref]string
+	if v.Simulator != nil && len(c.Workloads) > 0 {
+		unplaceable = v.Simulator.FindUnplaceable(c)
+	}
+
+	admission := v.Admission.NewPodChecker(v.snap)
+
+	for _, w := range c.Workloads {
+		faults = append(faults, v.findRefusals(admission, w)...)
+		faults = append(faults, findRootImages(w)...)
+
+		if missing := v.findMissingContent(w); missing != nil {
+			faults = append(faults, newHealingFault(w, missing.Reason, "", missing.Message))
+		}
+
+		if message := unplaceable[w.Ref]; message != "" {
+			faults = append(faults, newHealingFault(w, api.ReasonUnschedulable, "ever", message))
+		}
+	}
+
+	return faults
+}
+
+// simulate returns the workloads that lack pods, or room for a replacement, once all drains have ended.
+func (v view) simulate(c scenario.Cluster) (faults []fault) {
+	if v.Simulator == nil {
+		return nil
+	}
+
+	outcomes := v.Simulator.Simulate(c)
+
+	for _, w := range c.Workloads {
+		outcome, isBroken := outcomes[w.Ref]
+		if !isBroken {
+			continue
+		}
+
+		// An app that lacks pods cannot heal either. Otherwise a change that gives it room for some would break it.
+		faults = append(faults, newHealingFault(w, api.ReasonUnschedulable, "now", outcome.Message))
+
+		if outcome.Missing > 0 {
+			faults = append(faults, fault{
+				faultKey: faultKey{object: w.Ref, effect: api.EffectPodsLost},
+				missing:  outcome.Missing,
+				summary:  fmt.Sprintf("would be left with %d of %d pods", w.Wanted-outcome.Missing, w.Wanted),
+				message:  outcome.Message,
+			})
+		}
+	}
+
+	return faults
+}
+
+// findRefusals returns a fault for each field for which admission would refuse the next pod of a workload.
+func (v view) findRefusals(admission kinds.PodChecker, w *scenario.Workload) (faults []fault) {
+	slot := w.Slots[0]
+
+	rejections, err := admission.Check(v.getStored(w.Ref), *slot.Next, slot.Current != nil)
+	v.fail(err)
+
+	for _, rejection := range rejections {
+		cause := api.ReasonRefused
+
+		switch rejection.Blocker.Reason {
+		case api.BlockedQuota:
+			cause = api.ReasonQuota
+		case api.BlockedMissing:
+			cause = api.ReasonMissingSecret
+		}
+
+		for _, field := range rejection.Fields {
+			message := field.Message
+			if cause == api.ReasonRefused {
+				message = "its " + strings.TrimPrefix(field.Path, "spec.") + " is refused, because " + message
+			}
+
+			faults = append(faults, newHealingFault(w, cause, field.Path, message))
+		}
+	}
+
+	return faults
+}
+
+// findRootImages returns the containers that a node would refuse to start as root. Only nodes read the user of an
+// image, so this relies on what they have reported for earlier pods.
+func findRootImages(w *scenario.Workload) (faults []fault) {
+	next := &w.Slots[0].Next.Spec
+	if !next.Policy.ForbidsRoot {
+		return nil
+	}
+
+	const fix = "allow.root of the namespace forbids: set security.user to another user, such as 10001"
+
+	containers := next.All()
+
+	for _, name := range slices.Sorted(maps.Keys(containers)) {
+		c := containers[name]
+		if api.Deref(c.Security).User != "" {
+			continue // admission checks it
+		}
+
+		i := slices.IndexFunc(w.Pods, func(pod *api.Pod) bool {
+			state := pod.Status.Containers[name].State
+			return state != "" && state != api.ContainerWaiting && pod.Spec.All()[name].Image == c.Image
+		})
+
+		switch image := "the image of container " + name; {
+		case i < 0:
+			unsure := newHealingFault(w, api.ReasonRefused, name, image+" may run as root, which "+fix)
+			unsure.effect = api.EffectMayNotHeal
+			unsure.summary = "might no longer start a pod"
+			faults = append(faults, unsure)
+		case w.Pods[i].Status.Containers[name].RootImage:
+			faults = append(faults, newHealingFault(w, api.ReasonRefused, name, image+" runs as root, which "+fix))
+		}
+	}
+
+	return faults
+}
+
+// findMissingContent returns the config, secret or key of which the next pod of a workload has no version, or nil.
+func (v view) findMissingContent(w *scenario.Workload) *api.Cause {
+	source := api.ContentSource{
+		Namespace: w.Ref.Namespace,
+		Find:      v.find,
+		ListVersions: func(of string) (versions []*api.Content) {
+			v.snap.EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
+				if o.Meta.Namespace != w.Ref.Namespace {
+					return true
+				}
+
+				if version, isDecoded := v.decode(o).(*api.Content); isDecoded {
+					versions = append(versions, version)
+				}
+
+				return true
+			})
+
+			return versions
+		},
+	}
+	if w.App != nil {
+		source.Used = w.App.Status.ListRolloutContents()
+	}
+
+	return source.Resolve(w.Slots[0].Next.Spec.PodTemplate).Missing
+}

@@ -1,0 +1,117 @@
+package objects
+
+import (
+	"fmt"
+	"net/http"
+	"reflect"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (h *Handler) effectRoutes() []httpapi.Route {
+	return []httpapi.Route{
+		{
+			Pattern:    "POST /v1/effects",
+			Permission: api.VerbPlan,
+			Serve:      h.serveEffects,
+			Summary: "Compute which other objects some changes of namespaces, nodes, services, configs, secrets " +
+				"and volumes would break. Nothing is written",
+			In:  reflect.TypeFor[api.Proposal](),
+			Out: reflect.TypeFor[api.Effects](),
+		},
+	}
+}
+
+// serveEffects handles POST /v1/effects. The caller must be allowed to plan each change.
+func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error {
+	if r.By.Role != state.RoleUser {
+		return api.Errorf(api.Denied, "only users may ask for the effects of a change")
+	}
+
+	proposal, err := httpapi.DecodeBody[api.Proposal](w, r, api.MaxBatch, strictjson.Check)
+	if err != nil {
+		return err
+	}
+
+	if n := len(proposal.Changes) + len(proposal.Given); len(proposal.Changes) == 0 || n > api.MaxProposedChanges {
+		return state.InvalidField(api.Ref{}, "changes", "must have 1 to %d entries, got %d", api.MaxProposedChanges, n)
+	}
+
+	snap, err := r.Latest(h.Cache)
+	if err != nil {
+		return err
+	}
+
+	given := h.Admission.BeginProposal(snap, r.By)
+	if err := stageProposed(given, "given", proposal.Given); err != nil {
+		return err
+	}
+
+	changed := h.Admission.BeginProposal(given.Result(), r.By)
+	if err := stageProposed(changed, "changes", proposal.Changes); err != nil {
+		return err
+	}
+
+	effects, err := h.Effects.Compute(changed)
+	if err != nil {
+		return fmt.Errorf("compute effects: %w", err)
+	}
+
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(effects))
+
+	return nil
+}
+
+// stageProposed authorizes and stages the changes in a field of a proposal.
+func stageProposed(t *kinds.Txn, field string, changes []api.ProposedChange) error {
+	for i, change := range changes {
+		if err := stageProposedChange(t, change); err != nil {
+			return addErrorPath(fmt.Sprintf("%s[%d]", field, i), err)
+		}
+	}
+
+	return nil
+}
+
+func stageProposedChange(t *kinds.Txn, change api.ProposedChange) error {
+	if (change.Put == nil) == (change.Delete == nil) {
+		return api.Errorf(api.BadRequest, "must set exactly one of put and delete")
+	}
+
+	if change.Delete != nil {
+		k, err := state.FindKind(change.Delete.Kind)
+		if err != nil {
+			return err
+		}
+
+		return kinds.ProposeDeletion(t, k, *change.Delete)
+	}
+
+	k, ref, err := parseRef(change.Put)
+	if err != nil {
+		return err
+	}
+
+	if k.Info.Derived {
+		return api.Errorf(api.BadRequest, "must be an object that users declare, got %s", ref)
+	}
+
+	action := auth.Action{Verb: api.VerbPlan, Kind: k, Namespace: ref.Namespace, Name: ref.Name}
+	if err := auth.Authorize(t.By, action); err != nil {
+		return err
+	}
+
+	in, err := kinds.ParseSpec(k, ref.Namespace, ref.Name, change.Put)
+	if err != nil {
+		return err
+	}
+
+	_, _, err = kinds.PutSpec(t, in, kinds.Precondition{})
+
+	return err
+}

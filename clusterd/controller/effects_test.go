@@ -1,0 +1,283 @@
+package controller
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// TestEffectsNameWhatCannotHeal makes random changes to random clusters. After each, it deletes every pod and runs
+// every job. Exactly the workloads that then get no pod must have been named beforehand. The status must list no
+// others, and all of them unless nodes are only closed. Agents, controllers and moves are real.
+func TestEffectsNameWhatCannotHeal(t *testing.T) {
+	skipIfRacing(t)
+	t.Parallel()
+
+	runSeeds(t, 6, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			s := &effectSim{diskSim: startEmptyDiskSim(t, seed, 2+int(seed%3))}
+			defer s.stop()
+
+			s.populate()
+
+			for range 4 {
+				s.checkChange(s.chooseChange())
+			}
+		})
+	})
+}
+
+// effectSim is one run of TestEffectsNameWhatCannotHeal.
+type effectSim struct {
+	*diskSim
+	workloads []api.Ref // that can replace their pods
+	isClosed  bool      // a node was cordoned or drained
+}
+
+// randomChange is a write, or a deletion if spec is "".
+type randomChange struct {
+	ref    api.Ref
+	labels map[string]string
+	spec   string
+}
+
+const looseAllow = `"tolerate":["pool"],"max_priority":90,"capabilities":["NET_ADMIN"]`
+
+func (s *effectSim) pick(choices ...string) string { return choices[s.rng.IntN(len(choices))] }
+
+func (s *effectSim) chooseLabels() map[string]string {
+	return map[string]string{"zone": s.pick("a", "b"), "disk": s.pick("ssd", "ssd", "hdd")}
+}
+
+func (s *effectSim) populate() {
+	for _, node := range s.nodes {
+		s.changeNode(node.name, func(n *api.Node) { n.Meta.Labels = s.chooseLabels() })
+	}
+
+	s.apply(randomChange{ref: api.Namespaces.Ref("", s.ns), spec: `{"allow":{` + looseAllow + `}}`})
+	s.putSpec(api.Configs.Info(), "flags", `{"data":{"a":"1","b":"2"}}`)
+	s.putSpec(api.Secrets.Info(), "keys", `{"data":{"a":"1","b":"2"}}`)
+	s.putSpec(api.Volumes.Info(), "files", `{"size":"1Gi"}`)
+	s.putSpec(api.Volumes.Info(), "reports", `{"size":"1Gi","deletion_protection":false}`)
+
+	for i := range 5 {
+		name := fmt.Sprint("app", i)
+		mode := s.pick(`"replicas":1`, `"replicas":2`, `"replicas":2,"stateful":{}`, `"per_node":true`,
+			`"replicas":2,"stateful":{},"mounts":{"/data":{"volume":"`+name+`","size":"1Gi"}}`)
+
+		if i == 0 {
+			mode = `"mounts":{"/files":{"volume":"files"}}`
+		}
+
+		s.applyApp(name, s.chooseSpec("good:1", mode))
+		s.workloads = append(s.workloads, api.Apps.Ref(s.ns, name))
+	}
+
+	for i, mounts := range []string{"", `,"mounts":{"/reports":{"volume":"reports"}}`} {
+		name := fmt.Sprint("job", i)
+		s.applyJob(name, s.chooseSpec("exit-0-after-1s:1", `"schedule":"0 0 1 6 *","retries":0`+mounts))
+		s.workloads = append(s.workloads, api.Jobs.Ref(s.ns, name))
+	}
+
+	time.Sleep(time.Minute)
+	s.remove(s.findBroken())
+}
+
+func (s *effectSim) chooseSpec(image, mode string) string {
+	placement := s.pick("", "", `"require":{"disk":"ssd"}`, `"require":{"zone":"a"}`, `"tolerate":["pool"]`,
+		`"priority":80`)
+	if strings.Contains(mode, "replicas") {
+		placement = s.pick(placement, placement, `"one_per":"node"`, `"one_per":"zone"`)
+	}
+
+	security := s.pick("", `"user":"1000"`, `"user":"1000"`, `"add":["NET_ADMIN"]`)
+	contents := s.pick("", `,"configs":{"A":"flags/a"}`, `,"configs":{"B":"flags/b"}`, `,"secrets":{"B":"keys/b"}`)
+
+	return fmt.Sprintf(`{"image":%q,%s,"placement":{%s},"security":{%s}%s}`,
+		s.pick("", "registry.example.com/")+image, mode, placement, security, contents)
+}
+
+func (s *effectSim) chooseChange() randomChange {
+	nodes, _, err := client.Of(s.client, api.Nodes).List(s.ctx, "", nil)
+	s.check(err)
+
+	switch n := s.rng.IntN(10); {
+	case n < 2 || len(nodes) == 0:
+		return randomChange{ref: api.Namespaces.Ref("", s.ns), spec: s.pick(
+			`{}`,
+			`{"allow":{"max_priority":40,"tolerate":["pool"]}}`,
+			`{"allow":{"root":false,`+looseAllow+`}}`,
+			`{"allow":{"registries":["registry.example.com"],`+looseAllow+`}}`,
+			`{"allow":{`+looseAllow+`},"quota":{"replicas":1}}`,
+			`{"allow":{`+looseAllow+`},"defaults":{"pull_auth":"keys"}}`,
+		)}
+	case n == 2:
+		ref := api.ContentRef(s.ns, s.pick("config/flags", "secret/keys"))
+		return randomChange{ref: ref, spec: s.pick("", `{"data":{"a":"1"}}`)}
+	case n == 3:
+		return randomChange{ref: api.Volumes.Ref(s.ns, "reports")}
+	}
+
+	node := nodes[s.rng.IntN(len(nodes))]
+	change := randomChange{ref: node.Ref(), labels: node.Meta.Labels, spec: s.pick(
+		"", `{}`, `{}`, `{"cordoned":true}`, shortDrain, shortDrain,
+		`{"drain":{"deadline":"30s","force":true,"volumes":"wait"}}`,
+		`{"taints":{"pool":"x:no_schedule"}}`, `{"taints":{"pool":"x:no_execute"}}`,
+	)}
+
+	if change.spec == `{}` {
+		change.labels = s.chooseLabels()
+		delete(change.labels, s.pick("zone", "disk", ""))
+	}
+
+	return change
+}
+
+const shortDrain = `{"drain":{"deadline":"30s","force":true}}`
+
+func (s *effectSim) propose(c randomChange) api.ProposedChange {
+	if c.spec == "" {
+		return api.ProposedChange{Delete: &c.ref}
+	}
+
+	put, err := api.ProposePut(c.ref, c.labels, json.RawMessage(c.spec))
+	s.check(err)
+
+	return put
+}
+
+func (s *effectSim) apply(c randomChange) {
+	kind, err := api.Lookup(c.ref.Kind)
+	s.check(err)
+
+	path := client.Path(kind.Info(), c.ref.Namespace, c.ref.Name)
+
+	if c.spec != "" {
+		s.isClosed = s.isClosed || strings.Contains(c.spec, "drain") || strings.Contains(c.spec, "cordoned")
+		s.check(s.client.Call(s.ctx, http.MethodPut, path, nil, s.propose(c).Put, nil))
+
+		return
+	}
+
+	if c.ref.Kind == api.Nodes.Name { // as the provider does
+		n, err := client.Of(s.client, api.Nodes).Get(s.ctx, "", c.ref.Name)
+		s.check(err)
+
+		if n.Spec.Drain == nil {
+			s.apply(randomChange{ref: c.ref, labels: c.labels, spec: shortDrain})
+			time.Sleep(2 * time.Minute)
+		}
+	}
+
+	// A volume on a deleted node needs force, and has no working user.
+	err = s.client.Call(s.ctx, http.MethodDelete, path, map[string][]string{"force": {"true"}}, nil, nil)
+	if !api.Is(err, api.NotFound) {
+		s.check(err)
+	}
+}
+
+func (s *effectSim) checkChange(c randomChange) {
+	effects, err := s.client.ComputeEffects(s.ctx, api.Proposal{Changes: []api.ProposedChange{s.propose(c)}})
+	s.check(err)
+	s.t.Logf("change %v of %d workloads: %v", c, len(s.workloads), effects.Items)
+
+	named := map[api.Ref]bool{}
+	for _, e := range effects.Items {
+		named[e.Object] = true
+	}
+
+	s.apply(c)
+	time.Sleep(90 * time.Second)
+
+	isListed := map[api.Ref]bool{}
+	isExempt := map[api.Ref]bool{}
+
+	for _, ref := range s.workloads {
+		if ref.Kind == api.Jobs.Name {
+			isListed[ref] = s.getJob(ref.Name).Status.CannotHeal != nil
+			continue
+		}
+
+		st := s.getApp(ref.Name).Status
+		isListed[ref] = st.CannotHeal != nil
+		isExempt[ref] = st.Desired == 0 || st.Ready < st.Desired // it wants no pod, or has another problem
+	}
+
+	broken := s.findBroken()
+	if !maps.Equal(named, broken) {
+		s.dump()
+		s.t.Fatalf("the effects named %v, but %v get no pod", named, broken)
+	}
+
+	for ref, got := range isListed {
+		mayBeMissing := broken[ref] && (s.isClosed || isExempt[ref])
+		if got != broken[ref] && !mayBeMissing {
+			s.t.Fatalf("%s: got cannot_heal %v, want %v", ref, got, broken[ref])
+		}
+	}
+
+	s.remove(broken)
+}
+
+// findBroken deletes the pods of each app one after the other, and runs each job. It returns those that get no pod.
+func (s *effectSim) findBroken() map[api.Ref]bool {
+	broken := map[api.Ref]bool{}
+	left := map[api.Ref][]*api.Pod{}
+	start := api.Now()
+
+	for _, ref := range s.workloads {
+		if ref.Kind == api.Apps.Name {
+			left[ref] = s.listPodsOf(ref.Name)
+			continue
+		}
+
+		job := s.getJob(ref.Name)
+		job.Status.Intent = api.NewJobIntent()
+
+		_, err := client.Of(s.client, api.Jobs).PutPart(s.ctx, job, "intent")
+		s.check(err)
+	}
+
+	for round := range len(s.nodes) {
+		for _, pods := range left {
+			if round < len(pods) {
+				m := pods[round].Meta
+				_ = client.Of(s.client, api.Pods).Delete(s.ctx, s.ns, m.Name, m.UID) // a surplus one may be gone
+			}
+		}
+
+		time.Sleep(25 * time.Second)
+
+		for ref := range left {
+			if st := s.getApp(ref.Name).Status; st.Ready < max(st.Desired, 1) {
+				broken[ref] = true
+			}
+		}
+	}
+
+	for _, ref := range s.workloads {
+		if ref.Kind == api.Jobs.Name && s.getJob(ref.Name).Status.LastSuccess.Before(start) {
+			broken[ref] = true
+		}
+	}
+
+	return broken
+}
+
+func (s *effectSim) remove(broken map[api.Ref]bool) {
+	for ref := range broken {
+		s.apply(randomChange{ref: ref})
+	}
+
+	s.workloads = slices.DeleteFunc(s.workloads, func(ref api.Ref) bool { return broken[ref] })
+	time.Sleep(20 * time.Second)
+}

@@ -1,0 +1,156 @@
+// Package healing reports the apps and jobs whose next pod would not start, before they lose one. It writes the part
+// cannot_heal of their status. The API server finds them, with the checks that also give the effects of a change.
+package healing
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+)
+
+// A check reads a whole namespace. Resting restFactor times as long afterwards limits all checks to 5 % of a core,
+// however busy the cluster is. maxRest is for a check that has only waited, such as for the store.
+const (
+	restFactor = 19
+	maxRest    = 10 * time.Second
+)
+
+// Finder finds the workloads that cannot heal.
+type Finder interface {
+	// FindHealingProblems returns the causes for the apps and jobs of a namespace in the latest state of the cluster.
+	FindHealingProblems(ctx context.Context, namespace string) (map[api.Ref]api.Cause, error)
+}
+
+// NewLoop returns the controller, which checks one namespace at a time.
+func NewLoop(finder Finder) reconcile.Loop {
+	return reconcile.Loop{
+		Name: "healing",
+		Watch: []reconcile.Source{
+			reconcile.OnChange(api.Apps, selectOfApp, listOwnNamespace),
+			reconcile.OnChange(api.Jobs, selectOfJob, listOwnNamespace),
+			reconcile.OnChange(api.Volumes, selectOfVolume, listOwnNamespace),
+			reconcile.OnChange(api.Configs, selectGeneration, listOwnNamespace),
+			reconcile.OnChange(api.Secrets, selectGeneration, listOwnNamespace),
+			reconcile.OnChange(api.Namespaces, selectGeneration, listItself),
+			reconcile.OnChange(api.Nodes, selectOfNode, listAllNamespaces),
+		},
+		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			start := time.Now()
+
+			causes, err := finder.FindHealingProblems(ctx, r.Ref.Namespace)
+			if err != nil {
+				return 0, fmt.Errorf("check the workloads of namespace %s: %w", r.Ref.Namespace, err)
+			}
+
+			rest := min(time.Since(start)*restFactor, maxRest)
+
+			if err := writeProblems(ctx, r, causes); err != nil {
+				return 0, err
+			}
+
+			_ = wait.Sleep(ctx, rest) // the loop ends with ctx, too
+
+			return 0, nil
+		},
+	}
+}
+
+// These select what the checks depend on. Most writes of a status change none of it.
+
+func selectGeneration[O api.Any](o O) any { return o.GetMeta().Generation }
+
+func selectOfApp(a *api.App) any {
+	st := &a.Status
+	return []any{a.Meta.Generation, st.Desired, st.Replicas, st.Rollout.Number, st.Rollout.Phase, st.Rollout.HeldSince}
+}
+
+func selectOfJob(j *api.Job) any { return []any{j.Meta.Generation, j.Status.LastRun().Phase} }
+
+func selectOfVolume(v *api.Volume) any {
+	return []any{v.Meta.Generation, v.Meta.IsDeleting(), v.Status.Node}
+}
+
+func selectOfNode(n *api.Node) any {
+	return []any{n.Meta.Generation, n.Meta.Labels, n.Status.Allocatable, n.Status.Lacks}
+}
+
+func listOwnNamespace[O api.Any](_ *reconcile.Snapshot, o O) []api.Ref {
+	return []api.Ref{{Namespace: o.GetMeta().Namespace}}
+}
+
+func listItself(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
+	return []api.Ref{{Namespace: ns.Meta.Name}}
+}
+
+func listAllNamespaces(snap *reconcile.Snapshot, _ *api.Node) (refs []api.Ref) {
+	for _, ns := range reconcile.List(snap, api.Namespaces, "") {
+		refs = append(refs, api.Ref{Namespace: ns.Meta.Name})
+	}
+
+	return refs
+}
+
+// writeProblems updates the apps and jobs of a namespace.
+func writeProblems(ctx context.Context, r *reconcile.Request, causes map[api.Ref]api.Cause) error {
+	for _, app := range reconcile.List(r.Snapshot, api.Apps, r.Ref.Namespace) {
+		var cause api.Cause
+
+		// A first rollout reports for itself, and may wait for objects of the same apply. A per_node app without
+		// nodes wants no pod.
+		if app.Status.LastHealthy() != nil && api.DesiredAwake(app) > 0 {
+			cause = causes[batch.RefOf(api.Apps, app)]
+		}
+
+		if problem, isChanged := updateProblem(app.Status.CannotHeal, cause); isChanged {
+			next := &api.App{Meta: app.Meta, Status: api.AppStatus{CannotHeal: problem}}
+			if err := writePart(ctx, r, api.Apps, next); err != nil {
+				return err
+			}
+		}
+	}
+
+	for _, job := range reconcile.List(r.Snapshot, api.Jobs, r.Ref.Namespace) {
+		var cause api.Cause
+		if job.Effective.NeedsNewPods() { // a single run reports for itself
+			cause = causes[batch.RefOf(api.Jobs, job)]
+		}
+
+		if problem, isChanged := updateProblem(job.Status.CannotHeal, cause); isChanged {
+			next := &api.Job{Meta: job.Meta, Status: api.JobStatus{CannotHeal: problem}}
+			if err := writePart(ctx, r, api.Jobs, next); err != nil {
+				return err
+			}
+		}
+	}
+
+	return nil
+}
+
+// updateProblem returns the problem for a cause, or nil for the zero value. previous may be nil.
+func updateProblem(previous *api.HealingProblem, cause api.Cause) (next *api.HealingProblem, isChanged bool) {
+	if cause.Reason == "" {
+		return nil, previous != nil
+	}
+
+	next = &api.HealingProblem{Reason: cause.Reason, Message: cause.Message, Since: api.Now()}
+	if previous != nil {
+		next.Since = previous.Since
+	}
+
+	return next, *next != api.Deref(previous)
+}
+
+func writePart[O api.Any](ctx context.Context, r *reconcile.Request, k *api.Kind[O], o O) error {
+	_, err := client.Of(r.Client, k).PutPart(ctx, o, api.CannotHealPart)
+	if err != nil && !batch.IsGone(err) {
+		return fmt.Errorf("write the status of %s: %w", batch.RefOf(k, o), err)
+	}
+
+	return nil
+}

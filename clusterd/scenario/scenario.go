@@ -1,0 +1,176 @@
+// Package scenario describes a cluster that need not exist, so that the API server can ask the scheduler about it.
+package scenario
+
+import (
+	"cmp"
+	"maps"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Simulator predicts what the scheduler would do in a cluster. It changes none of its arguments.
+type Simulator interface {
+	// Simulate ends the drains and evictions of a cluster. It returns the workloads that then lack pods, or could not
+	// replace one.
+	Simulate(Cluster) map[api.Ref]Outcome
+	// FindUnplaceable returns the workloads whose next pod no node could take, even if all were ready, open and
+	// empty, each with the cause. It does not read Cluster.Pods.
+	FindUnplaceable(Cluster) map[api.Ref]string
+}
+
+// Cluster has the objects on which placement depends.
+type Cluster struct {
+	Nodes     []*api.Node // one that is being deleted is drained first
+	Volumes   []*api.Volume
+	Pods      []*api.Pod
+	Workloads []*Workload
+}
+
+// Outcome is how a workload ends up in a simulation.
+type Outcome struct {
+	Missing int    // wanted pods without a node; 0 if only a replacement would have none
+	Message string // why
+}
+
+// Workload is an app or job with the pods that its controller would create.
+type Workload struct {
+	Ref   api.Ref
+	App   *api.App   // nil for a job
+	Pods  []*api.Pod // also those that have ended
+	Slots []Slot     // at least one
+	// Wanted is how many pods must run all the time. It is 0 for jobs, and for sleeping and per_node apps.
+	Wanted int
+}
+
+// Slot is the place of one replica.
+type Slot struct {
+	Current *api.Pod // nil if no pod has a node
+	Next    *api.Pod // would replace it; slots with equal pods share it
+}
+
+// IsPerNode reports whether the nodes determine the number of pods.
+func (w *Workload) IsPerNode() bool { return w.App != nil && api.Deref(w.App.Effective.PerNode) }
+
+// OfJob returns the workload of a job with its pods, or nil if it needs no further pod.
+func OfJob(job *api.Job, pods []*api.Pod, policy api.PodPolicy) *Workload {
+	isRunning := job.Status.LastRun().Phase == api.RunRunning
+	if !isRunning && !job.Effective.NeedsNewPods() {
+		return nil
+	}
+
+	slot := Slot{Next: &api.Pod{
+		Meta: api.Meta{Namespace: job.Meta.Namespace, Name: job.Meta.Name},
+		Spec: api.PodSpec{PodTemplate: job.Effective.PodTemplate, Job: job.Meta.Name, Policy: policy},
+	}}
+	if running := listRunning(pods); len(running) > 0 {
+		slot.Current = running[0]
+	}
+
+	return &Workload{Ref: api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), Pods: pods, Slots: []Slot{slot}}
+}
+
+// OfApp returns the workload of an app with its pods, or nil if it is stopped. hasVolume reports whether a volume of
+// its namespace exists.
+func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(name string) bool) *Workload {
+	w := &Workload{Ref: api.Apps.Ref(app.Meta.Namespace, app.Meta.Name), App: app, Pods: pods}
+	if !w.IsPerNode() {
+		if api.DesiredAwake(app) == 0 {
+			return nil
+		}
+
+		w.Wanted = api.Desired(app)
+	}
+
+	spec, rollout := chooseSpec(app)
+	next := &api.Pod{
+		Meta: api.Meta{Namespace: app.Meta.Namespace, Name: app.Meta.Name},
+		Spec: api.PodSpec{PodTemplate: spec.PodTemplate, App: app.Meta.Name, Revision: rollout.Revision, Policy: policy},
+	}
+
+	hostNodes := &api.Rollout{}
+	if spec.StaysWithHost() {
+		hostNodes = rollout
+	}
+
+	next.Spec.HostNode = hostNodes.HostNode(0)
+	running := listRunning(pods)
+
+	if spec.Stateful == nil {
+		w.Slots = make([]Slot, max(len(running), w.Wanted, 1))
+		for i := range w.Slots {
+			w.Slots[i].Next = next
+		}
+
+		for i, pod := range running {
+			w.Slots[i].Current = pod
+		}
+
+		return w
+	}
+
+	w.Slots = make([]Slot, max(w.Wanted, 1))
+	for ordinal := range w.Slots {
+		member := newMember(*next, ordinal, hasVolume)
+		member.Spec.HostNode = hostNodes.HostNode(ordinal)
+		member.Spec.HasPeers = spec.MostReplicas() > 1
+		w.Slots[ordinal].Next = member
+	}
+
+	for _, pod := range running {
+		if ordinal := api.Deref(pod.Spec.Ordinal); ordinal < len(w.Slots) {
+			w.Slots[ordinal].Current = pod
+		}
+	}
+
+	return w
+}
+
+// chooseSpec returns the effective spec and the rollout from which an app replaces a lost pod. While a rollout waits
+// for a person, those are the last healthy ones.
+func chooseSpec(app *api.App) (api.AppSpec, *api.Rollout) {
+	current := &app.Status.Rollout
+	isHeld := current.Phase == api.RolloutInProgress && !current.HeldSince.IsZero() && !current.Promoted
+	isStopped := isHeld || current.Phase == api.RolloutFailed || current.Phase == api.RolloutPaused
+
+	if isStopped && current.Generation == app.Meta.Generation {
+		healthy := cmp.Or(app.Status.LastHealthy(), current)
+		if spec, ok := healthy.ReadSpec(); ok && healthy.Revision != current.Revision {
+			return spec, healthy
+		}
+	}
+
+	return app.Effective, current
+}
+
+// newMember returns the pod of an ordinal of a stateful app.
+func newMember(pod api.Pod, ordinal int, hasVolume func(name string) bool) *api.Pod {
+	template, sizes := pod.Spec.WithOrdinalVolumes(ordinal)
+
+	// The controller creates a missing volume with the pod, so it restricts nothing.
+	for _, mounts := range template.AllMounts() {
+		maps.DeleteFunc(mounts, func(_ string, m api.Mount) bool {
+			return sizes[m.Volume] != "" && !hasVolume(m.Volume)
+		})
+	}
+
+	pod.Spec.PodTemplate = template
+	pod.Spec.Ordinal = &ordinal
+	pod.Spec.OnIsolation = api.AutoIsolated
+
+	return &pod
+}
+
+// IsRunning reports whether a pod has a node, and is meant to stay there.
+func IsRunning(pod *api.Pod) bool {
+	return pod.Spec.Node != "" && !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded()
+}
+
+func listRunning(pods []*api.Pod) (running []*api.Pod) {
+	for _, pod := range pods {
+		if IsRunning(pod) {
+			running = append(running, pod)
+		}
+	}
+
+	return running
+}

@@ -1,0 +1,245 @@
+package placement
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Simulator implements scenario.Simulator. Each call builds a State of its own, so it holds up no decision.
+type Simulator struct{}
+
+// simulation is a cluster whose drains and evictions end at once.
+type simulation struct {
+	*State
+	nodeOf    map[string]*api.Node
+	appOf     map[string]*api.App // by owner
+	replicaOf map[string]*replica // by the UID of its pod
+	replicas  []*replica
+}
+
+// replica is a slot of a workload during a simulation.
+type replica struct {
+	workload *scenario.Workload
+	next     *api.Pod
+	request  *request // of next
+	name     string   // of next
+	uid      string   // of its pod, which is not placed if the replica has none
+	isWanted bool     // it must have a pod all the time
+	problem  string   // why it has none
+	// isStranded is true if its volume finds no node to move to. problem has the cause.
+	isStranded bool
+}
+
+// Simulate implements scenario.Simulator.
+func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
+	s := newSimulation(c)
+
+	// Pods with data have the fewest nodes to choose from.
+	s.moveVolumes(c.Volumes)
+	s.schedule(s.replicas)
+
+	outcomes := map[api.Ref]scenario.Outcome{}
+	others := &preemption{State: s.State}
+
+	for _, r := range s.replicas {
+		outcome := outcomes[r.workload.Ref]
+		isSurplus := !r.isWanted && r.workload.Wanted > 0
+
+		switch {
+		case r.isWanted && !s.IsPlaced(r.uid):
+			outcome.Missing++
+			outcome.Message = r.problem
+		case outcome.Message == "" && !isSurplus:
+			outcome.Message = others.explainNoReplacement(r)
+		}
+
+		if outcome.Message != "" {
+			outcomes[r.workload.Ref] = outcome
+		}
+	}
+
+	return outcomes
+}
+
+// newSimulation returns a cluster without the pods that have to leave their nodes.
+func newSimulation(c scenario.Cluster) *simulation {
+	s := &simulation{
+		State:     NewState(),
+		nodeOf:    map[string]*api.Node{},
+		appOf:     map[string]*api.App{},
+		replicaOf: map[string]*replica{},
+	}
+
+	for _, n := range c.Nodes {
+		s.nodeOf[n.Meta.Name] = n
+		s.SetNode(n)
+		s.nodes[s.index[n.Meta.Name]].draining = nil // after the deadline, it takes no pod that waits for a move
+	}
+
+	for _, v := range c.Volumes {
+		idle := *v
+		idle.Status.Move = api.VolumeMove{} // moveVolumes decides again
+		s.SetVolume(&idle)
+	}
+
+	for _, pod := range c.Pods {
+		if scenario.IsRunning(pod) && mayStay(pod, s.nodeOf[pod.Spec.Node]) {
+			s.SetPod(pod)
+		}
+	}
+
+	for _, w := range c.Workloads {
+		s.addReplicas(w)
+	}
+
+	return s
+}
+
+// mayStay reports whether a pod keeps running on its node, which may be nil.
+func mayStay(pod *api.Pod, n *api.Node) bool {
+	if n == nil || n.Effective.Drain != nil || n.Spec.FindEvictingTaint(pod.Spec.Placement) != "" {
+		return false
+	}
+
+	// Only the pods of per_node apps follow the labels.
+	return pod.Spec.Target == "" || api.SelectsAll(api.Deref(pod.Spec.Placement).Require, n.Meta.Labels)
+}
+
+func (s *simulation) addReplicas(w *scenario.Workload) {
+	var staying, vacant []*replica
+
+	requests := map[*api.Pod]*request{}
+	nodes := map[string]int{}
+
+	for _, slot := range w.Slots {
+		if slot.Current != nil {
+			nodes[slot.Current.Spec.Node]++
+		}
+	}
+
+	for i, slot := range w.Slots {
+		if requests[slot.Next] == nil {
+			requests[slot.Next] = newRequest(slot.Next)
+		}
+
+		r := &replica{workload: w, next: slot.Next, request: requests[slot.Next], name: api.OrdinalName(w.Ref.Name, i)}
+		if slot.Current != nil && s.IsPlaced(slot.Current.Meta.UID) {
+			r.uid = slot.Current.Meta.UID
+			staying = append(staying, r)
+
+			continue
+		}
+
+		r.uid = fmt.Sprint(w.Ref, "-", i)
+		vacant = append(vacant, r)
+
+		// The app controller lets no drained member join another one, if each had a node of its own.
+		isDrained := slot.Current != nil && api.Deref(s.nodeOf[slot.Current.Spec.Node]).Effective.Drain != nil
+		isAlone := r.request.isMember && len(nodes) == len(w.Slots)
+
+		if isDrained && isAlone && r.request.onePer == "" && s.findDataNode(r.request) == "" {
+			r.request.onePer = api.DomainNode
+			r.request.key += " alone"
+		}
+	}
+
+	// During a rollout or a drain there are more pods than wanted. Those that stay count first.
+	for i, r := range append(staying, vacant...) {
+		r.isWanted = i < w.Wanted
+		s.replicas = append(s.replicas, r)
+		s.replicaOf[r.uid] = r
+	}
+
+	if w.App != nil {
+		s.appOf[OwnerOf(w.Slots[0].Next)] = w.App
+		s.SetApp(nil, w.App)
+	}
+}
+
+// schedule gives the wanted replicas without a pod a new one, or records why that fits no node.
+func (s *simulation) schedule(replicas []*replica) {
+	allowance := func(app string, ready int) int { return CountPreemptible(s.appOf[app], ready) }
+
+	// This ends, because each round places a pod, or removes one for another of a higher priority.
+	for hasChanged := true; hasChanged; {
+		hasChanged = false
+
+		for _, d := range s.Plan(slices.Values(s.listCandidates(replicas)), math.MaxInt, allowance) {
+			s.replicaOf[d.Pod.Meta.UID].problem = d.Message
+			d.Pod.Spec.Node = d.Node // only a bound pod can be preempted
+			hasChanged = hasChanged || d.Node != "" || len(d.Preempted) > 0
+
+			for _, victim := range d.Preempted {
+				s.RemovePod(victim.Meta.UID)
+			}
+		}
+	}
+}
+
+// listCandidates returns new pods for the wanted replicas that have none, in the order of the scheduler's queue.
+func (s *simulation) listCandidates(replicas []*replica) (candidates []Candidate) {
+	for _, r := range replicas {
+		if !r.isWanted || r.isStranded || s.IsPlaced(r.uid) {
+			continue
+		}
+
+		pod := *r.next
+		pod.Meta.Name = r.name
+		pod.Meta.UID = r.uid
+		candidates = append(candidates, Candidate{Pod: &pod, request: r.request})
+	}
+
+	slices.SortFunc(candidates, Compare)
+
+	return candidates
+}
+
+// explainNoReplacement returns why the next pod of a replica would get no node once its current one is lost, or "".
+func (p *preemption) explainNoReplacement(r *replica) string {
+	if r.isStranded {
+		return r.problem
+	}
+
+	current, isPlaced := p.placed[r.uid]
+	if isPlaced {
+		p.count(current, -1)
+		defer p.count(current, +1)
+
+		if p.fitsNode(r.request, current.node) {
+			return ""
+		}
+	}
+
+	c := p.newClass(r.request)
+
+	// A per_node app wants no pod on a node that takes none, so it is broken only without any node.
+	if (r.workload.IsPerNode() && len(c.candidates) > 0) || p.chooseNode(c) >= 0 {
+		return ""
+	}
+
+	if c.awaitsCapacity && p.hasLowerPriority(r.request.priority) {
+		p.sortPods()
+
+		if _, canPreempt := p.chooseOption(c, ""); canPreempt {
+			return ""
+		}
+	}
+
+	return c.message
+}
+
+// fitsNode reports whether a pod fits node i. Unlike a class, it usually looks at no other node.
+func (s *State) fitsNode(r *request, i int) bool {
+	c := &class{request: r}
+	if r.maxSkew > 0 {
+		c = s.newClass(r) // the skew counts only domains with a candidate
+	}
+
+	reason, _ := s.findVolumeProblem(r)
+
+	return reason == "" && s.newQuery(c).findRefusal(i) < 0
+}

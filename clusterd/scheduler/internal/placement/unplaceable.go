@@ -1,0 +1,86 @@
+package placement
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// FindUnplaceable implements scenario.Simulator.
+func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
+	s := NewState()
+	isLeaving := map[string]bool{}
+
+	for _, n := range c.Nodes {
+		isLeaving[n.Meta.Name] = n.Meta.IsDeleting() || api.Deref(n.Effective.Drain).Volumes == api.DrainMovesVolumes
+		if n.Meta.IsDeleting() {
+			continue
+		}
+
+		s.SetNode(n)
+
+		open := &s.nodes[s.index[n.Meta.Name]]
+		open.closed = ""
+		open.freeDisk = 0
+	}
+
+	// Of a volume, only its node lasts. Holds and drivers have problems of their own.
+	for _, v := range c.Volumes {
+		lasting := &api.Volume{Meta: v.Meta}
+		lasting.Effective.Node = v.Effective.Node
+
+		if v.Effective.Node == "" && !isLeaving[v.Status.Node] {
+			lasting.Status.Node = v.Status.Node
+		}
+
+		s.SetVolume(lasting)
+	}
+
+	causes := map[api.Ref]string{}
+
+	for _, w := range c.Workloads {
+		if cause := s.explainUnplaceable(w); cause != "" {
+			causes[w.Ref] = cause
+		}
+	}
+
+	return causes
+}
+
+// explainUnplaceable returns why a state without pods has no node for a pod of a workload, or "".
+func (s *State) explainUnplaceable(w *scenario.Workload) string {
+	var r *request
+
+	for i, slot := range w.Slots {
+		if i > 0 && slot.Next == w.Slots[i-1].Next {
+			continue
+		}
+
+		r = newRequest(slot.Next)
+		r.affinity = nil // other pods come and go
+
+		node, hasNode := s.index[api.Deref(slot.Current).Spec.Node]
+		if hasNode && s.fitsNode(r, node) {
+			continue
+		}
+
+		if c := s.newClass(r); s.chooseNode(c) < 0 {
+			return c.message
+		}
+	}
+
+	if r.onePer == "" && len(r.ports) == 0 {
+		return ""
+	}
+
+	// Pods that exclude each other need as many nodes as they have now.
+	r.mounts = nil
+	r.hostNode = ""
+	running := slices.DeleteFunc(slices.Clone(w.Slots), func(slot scenario.Slot) bool { return slot.Current == nil })
+
+	c := s.newClass(r)
+	s.countFitting(c, min(len(running), w.Wanted))
+
+	return c.message
+}

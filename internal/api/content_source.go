@@ -1,0 +1,93 @@
+package api
+
+// ContentSource gives access to the configs and secrets of a namespace, and to their versions.
+type ContentSource struct {
+	Namespace string
+	// Used has the versions that earlier pods have used, the preferred ones first.
+	Used []map[string]string
+	// Find returns an object, or nil.
+	Find func(Ref) Any
+	// ListVersions returns the versions of a config or secret, such as config/web.
+	ListVersions func(of string) []*Content
+}
+
+// Resolve finds the versions for the pods of a template. Unless the template names one, it prefers the declared
+// version. If that lacks a key which the template needs, it tries the used versions, and then the version at which
+// the config or secret was deleted.
+func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
+	return ResolveContents(t, func(of string) []ContentCandidate {
+		if named := t.NamedVersion(of); named != "" {
+			return s.findVersion(of, named)
+		}
+
+		candidates := s.findDeclared(of)
+		for _, contents := range s.Used {
+			candidates = append(candidates, s.findVersion(of, contents[of])...)
+		}
+
+		if v := DeletedVersion(s.ListVersions(of)); v != nil {
+			candidates = append(candidates, v.Spec.Candidate())
+		}
+
+		return candidates
+	})
+}
+
+// findVersion returns a version if it exists.
+func (s ContentSource) findVersion(of, hash string) []ContentCandidate {
+	v, exists := s.Find(Contents.Ref(s.Namespace, ContentName(of, hash))).(*Content)
+	if !exists {
+		return nil
+	}
+
+	return []ContentCandidate{v.Spec.Candidate()}
+}
+
+// findDeclared returns the current version of a config or secret if that exists.
+func (s ContentSource) findDeclared(of string) []ContentCandidate {
+	var declared ContentCandidate
+
+	switch o := s.Find(ContentRef(s.Namespace, of)).(type) {
+	case *Config:
+		declared = o.Spec.Content(of).Candidate()
+	case *Secret:
+		declared.Hash = o.Spec.Hash
+		if stored := s.findVersion(of, o.Spec.Hash); stored != nil {
+			declared = stored[0]
+		}
+	default:
+		return nil
+	}
+
+	declared.Declared = true
+
+	return []ContentCandidate{declared}
+}
+
+// DeletedVersion returns the version at which a config or secret was last deleted, or nil.
+func DeletedVersion(versions []*Content) (last *Content) {
+	for _, v := range versions {
+		at := v.Status.DeletedAt
+		if at.IsZero() {
+			continue
+		}
+
+		if last == nil || at.After(last.Status.DeletedAt) {
+			last = v
+		}
+	}
+
+	return last
+}
+
+// ListRolloutContents returns the versions that the rollouts of an app used: those of the complete rollouts,
+// newest first, and then those of the current rollout.
+func (s *AppStatus) ListRolloutContents() (versions []map[string]string) {
+	for r := range s.rollouts {
+		if r.Phase == RolloutComplete {
+			versions = append(versions, r.Contents)
+		}
+	}
+
+	return append(versions, s.Rollout.Contents)
+}

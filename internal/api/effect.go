@@ -1,0 +1,108 @@
+package api
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// MaxProposedChanges limits the changes of one Proposal.
+const MaxProposedChanges = 1000
+
+// Proposal is the body of POST /v1/effects: changes that are judged together, and not made.
+type Proposal struct {
+	Changes []ProposedChange `json:"changes" doc:"Writes and deletions, at most 1000 with those in given."`
+	Given   []ProposedChange `json:"given,omitempty" doc:"Changes that count as made before. Their own effects are left out."`
+}
+
+// ProposedChange is one write or deletion. Exactly one field must be set.
+type ProposedChange struct {
+	Put    json.RawMessage `json:"put,omitempty" doc:"A whole object. It is created, or its spec and labels are replaced."`
+	Delete *Ref            `json:"delete,omitempty" doc:"An object that is deleted, even if it is protected or in use. A node is drained first."`
+}
+
+// ProposePut returns the change that writes the spec and the labels of an object.
+func ProposePut(ref Ref, labels map[string]string, spec any) (ProposedChange, error) {
+	meta := Meta{Namespace: ref.Namespace, Name: ref.Name, Labels: labels}
+
+	object, err := json.Marshal(map[string]any{"kind": ref.Kind, "meta": meta, "spec": spec})
+	if err != nil {
+		return ProposedChange{}, fmt.Errorf("encode %s: %w", ref, err)
+	}
+
+	return ProposedChange{Put: object}, nil
+}
+
+// Effects are what a Proposal would break. What is already broken in the same way is left out.
+type Effects struct {
+	Items  []Effect `json:"items,omitempty" doc:"One effect for each broken object that the caller may read. Lost pods come first."`
+	Hidden int      `json:"hidden,omitempty" doc:"Number of broken objects that the caller may not read."`
+}
+
+// Effect is how a change breaks one object.
+type Effect struct {
+	Object      Ref          `json:"object" doc:"Object that would break."`
+	ClaimedFrom string       `json:"claimed_from,omitempty" doc:"Its meta.claimed_from."`
+	Reason      EffectReason `json:"reason" doc:"Type of the effect, for programs." enum:"pods_lost,cannot_heal,may_not_heal,unserved,secret_lost"`
+	Summary     string       `json:"summary" doc:"What happens, for people. It continues the name of the object."`
+	Message     string       `json:"message" doc:"The cause, for people."`
+}
+
+// EffectReason is the type of an Effect.
+type EffectReason string
+
+// Types of effects.
+const (
+	EffectPodsLost   EffectReason = "pods_lost"    // pods of an app stop, and get no replacement
+	EffectCannotHeal EffectReason = "cannot_heal"  // the next pod of an app or job would not start
+	EffectMayNotHeal EffectReason = "may_not_heal" // that depends on an image which no pod has run yet
+	EffectUnserved   EffectReason = "unserved"     // a route or service would fail requests
+	EffectSecretLost EffectReason = "secret_lost"  // backups, mounts, certificates or alerts would lack credentials
+)
+
+// CanBreakOthers reports whether the cluster computes the effects of changing an object of this kind, such as "Node".
+func CanBreakOthers(kind string) bool {
+	switch kind {
+	case Namespaces.Name, Nodes.Name, Services.Name, Configs.Name, Secrets.Name, Volumes.Name:
+		return true
+	}
+
+	return false
+}
+
+// Subject returns the broken object for a sentence, such as "app shop/web".
+func (e Effect) Subject() string { return strings.Replace(e.Object.String(), "/", " ", 1) }
+
+func (e Effect) String() string { return e.Subject() + " " + e.Summary + ": " + e.Message }
+
+// Count returns the number of broken objects.
+func (e Effects) Count() int { return len(e.Items) + e.Hidden }
+
+// Lines returns the effects for people. Beyond the first detailed ones, it only names the objects.
+func (e Effects) Lines(detailed int) (lines []string) {
+	const maxNames = 100
+
+	var names []string
+
+	for i, effect := range e.Items {
+		if i < detailed {
+			lines = append(lines, effect.String())
+		} else {
+			names = append(names, effect.Subject())
+		}
+	}
+
+	if more := len(names) - maxNames; more > 0 {
+		names = append(names[:maxNames], fmt.Sprintf("and %d more", more))
+	}
+
+	if len(names) > 0 {
+		lines = append(lines, "also broken: "+strings.Join(names, ", "))
+	}
+
+	if e.Hidden > 0 {
+		lines = append(lines, countOf(e.Hidden, "object")+" that your token may not read would break")
+	}
+
+	return lines
+}

@@ -1,0 +1,45 @@
+package explain
+
+import (
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// findHealingProblem returns that an app could not replace a pod, or nil. other is its other problem, or nil. Once the
+// app lacks pods, that one says more.
+func findHealingProblem(a *api.App, other *api.Problem) *api.Problem {
+	switch api.Deref(other).Reason {
+	case api.ReasonAppUnavailable, api.ReasonAppDegraded:
+		return nil
+	}
+
+	return describeCannotHeal(a.Status.CannotHeal, "pod")
+}
+
+// describeCannotHeal returns the problem that the next "pod" or "run" would not start. It is nil for nil.
+func describeCannotHeal(p *api.HealingProblem, next string) *api.Problem {
+	if p == nil {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonCannotHeal,
+		Cause:   p.Reason,
+		Since:   p.Since,
+		Message: "cannot start its next " + next,
+		Detail:  p.Message,
+	}
+}
+
+// addCannotHeal adds why the next pod would not start, unless a pod already fails for that reason. p may be nil.
+func (x *explanation) addCannotHeal(p *api.HealingProblem) {
+	if p == nil || slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == p.Reason }) {
+		return
+	}
+
+	c := newCause(x.Ref, api.ReasonCannotHeal, "its next pod would not start: "+p.Message,
+		"Correct that before a pod is needed. To see who has changed what: clusterd changes")
+	c.Since = p.Since
+	x.addWarning(c)
+}

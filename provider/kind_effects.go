@@ -1,0 +1,243 @@
+package provider
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+)
+
+// The cluster computes which other objects a change would break, see decision 112. Those of other states are reported
+// at once. One of this state may be destroyed or repaired by the same plan, so its effect is reported only when its
+// own resource has been planned, too. Nothing waits: whichever of the two comes second reports it, so the plan has
+// the same diagnostics in any order.
+
+const (
+	maxDetailedEffects = 10 // that a diagnostic explains; it only names the others
+	maxSeparateThreats = 3  // of one change that get a diagnostic each; more are folded into one
+)
+
+// proposal is a planned write or deletion that can break other objects.
+type proposal struct {
+	change  api.ProposedChange
+	subject string // such as "Draining node w1"
+	// claimedFrom is that of the changed object. A colleague may have applied the same state from another directory.
+	claimedFrom string
+	// isTargeted is set if the change is often planned with -target, which hides the other resources.
+	isTargeted bool
+
+	own        []api.Effect // on the objects of this state
+	isReported atomic.Bool  // they were reported together
+}
+
+// threat is the effect of a proposal on an object of this state.
+type threat struct {
+	*proposal
+	effect api.Effect
+}
+
+// keptObject is an object that a plan neither destroys nor renames.
+type keptObject struct {
+	update *api.ProposedChange // nil if it does not change
+}
+
+// checkDeletionEffects reports what the deletion of an object would break.
+func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, m *api.Meta, diags *diag.Diagnostics) {
+	if !api.CanBreakOthers(r.kind.Name) || diags.HasError() {
+		return
+	}
+
+	r.cluster.checkEffects(ctx, &proposal{
+		change:      api.ProposedChange{Delete: new(r.getRef(m))},
+		subject:     "Deleting " + r.formatObject(m),
+		claimedFrom: m.ClaimedFrom,
+	}, diags)
+}
+
+// checkWriteEffects reports what a create or an update would break, and whether other changes still break its object.
+func (r *kindResource[O]) checkWriteEffects(
+	ctx context.Context, c change[O], config hcl.Attributes, diags *diag.Diagnostics,
+) {
+	if diags.HasError() || !c.plan["id"].IsKnown() {
+		return
+	}
+
+	o, _, isValid := r.readKnown(c.plan, c.prior, config)
+	m := o.GetMeta()
+	ref := r.getRef(m)
+
+	put, err := api.ProposePut(ref, m.Labels, o.GetSpec())
+	if err != nil || !isValid {
+		return // apply checks it again, with all values
+	}
+
+	r.cluster.noteKept(ctx, ref, &put, diags)
+
+	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
+	if !api.CanBreakOthers(ref.Kind) || !mayExist || r.hasUnknownEffects(config) {
+		return
+	}
+
+	var now O
+
+	err = r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+		now, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
+		return err
+	})
+	if err != nil {
+		return // a new object breaks nothing, and checkWrite has reported a cluster that does not answer
+	}
+
+	p := &proposal{change: put, subject: "Changing " + r.formatObject(m)}
+	if now.GetMeta().Claim == getClaim(c.prior) { // an adopted object still names its previous state
+		p.claimedFrom = now.GetMeta().ClaimedFrom
+	}
+
+	if n, isNode := any(o).(*api.Node); isNode && n.Spec.Drain != nil {
+		p.subject = "Draining " + r.formatObject(m)
+		p.isTargeted = true
+	}
+
+	r.cluster.checkEffects(ctx, p, diags)
+}
+
+// hasUnknownEffects reports whether the effects depend on a value that is known only after apply. Without it, a label,
+// port or key would seem to be removed.
+func (r *kindResource[O]) hasUnknownEffects(config hcl.Attributes) bool {
+	for name, value := range config {
+		isIrrelevant := name == "description" || name == "timeouts" || (name == "labels" && !r.isNode())
+		if !isIrrelevant && !value.IsFullyKnown() {
+			return true
+		}
+	}
+
+	return false
+}
+
+// checkEffects asks the cluster for the effects of a proposal, and reports those that are certain by now.
+func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Diagnostics) {
+	effects := c.computeEffects(ctx, p, nil, diags)
+
+	// A needless warning costs less than a missing one. A needless error would block a correct plan.
+	if !p.isTargeted || c.hasStrictPlans {
+		effects.Items = slices.DeleteFunc(effects.Items, func(e api.Effect) bool {
+			isOwn := e.ClaimedFrom != "" && (e.ClaimedFrom == c.claimedFrom || e.ClaimedFrom == p.claimedFrom)
+			if isOwn {
+				p.own = append(p.own, e)
+			}
+
+			return isOwn
+		})
+	}
+
+	c.reportEffects(p, effects, diags)
+
+	for _, effect := range p.own {
+		t := threat{proposal: p, effect: effect}
+
+		known := c.inventory.update(effect.Object, func(r *record) { r.threats = append(r.threats, t) })
+		if known.kept != nil {
+			c.judgeThreat(ctx, t, known.kept, diags)
+		}
+	}
+}
+
+// noteKept records that the plan keeps an object, and reports the changes so far that break it. update may be nil.
+func (c *cluster) noteKept(ctx context.Context, ref api.Ref, update *api.ProposedChange, diags *diag.Diagnostics) {
+	kept := &keptObject{update: update}
+
+	for _, t := range c.inventory.update(ref, func(r *record) { r.kept = kept }).threats {
+		c.judgeThreat(ctx, t, kept, diags)
+	}
+}
+
+// judgeThreat reports an effect on an object of this state, unless the update of that object repairs it.
+func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, diags *diag.Diagnostics) {
+	isFolded := len(t.own) > maxSeparateThreats && isCertain(t.effect)
+	if isFolded && t.isReported.Load() {
+		return
+	}
+
+	if kept.update != nil {
+		left := c.computeEffects(ctx, t.proposal, []api.ProposedChange{*kept.update}, diags).Items
+
+		// No pod has run a new image, so its user is unknown. The rollout of this apply will tell.
+		remains := func(e api.Effect) bool { return e.Object == t.effect.Object && isCertain(e) }
+		if !slices.ContainsFunc(left, remains) {
+			return
+		}
+	}
+
+	switch {
+	case !isFolded:
+		c.reportEffects(t.proposal, api.Effects{Items: []api.Effect{t.effect}}, diags)
+	case !t.isReported.Swap(true):
+		c.reportEffects(t.proposal, api.Effects{Items: t.own}, diags)
+	}
+}
+
+func isCertain(e api.Effect) bool { return e.Reason != api.EffectMayNotHeal }
+
+// computeEffects returns the effects of a proposal after the given changes, or none if they are unknown.
+func (c *cluster) computeEffects(
+	ctx context.Context, p *proposal, given []api.ProposedChange, diags *diag.Diagnostics,
+) (effects api.Effects) {
+	err := c.callForPlan(ctx, func(ctx context.Context) (err error) {
+		effects, err = c.client.ComputeEffects(ctx, api.Proposal{Changes: []api.ProposedChange{p.change}, Given: given})
+		return err
+	})
+
+	// A change that is rejected breaks nothing, and the check of its resource says why.
+	isRejected := api.Is(err, api.Invalid) || api.Is(err, api.Conflict) || api.Is(err, api.Denied)
+	if err != nil && !isRejected && ctx.Err() == nil {
+		diags.AddWarning("The cluster did not check what this plan breaks", p.subject+": "+err.Error()+".")
+	}
+
+	return effects
+}
+
+// reportEffects adds one diagnostic, unless there are no effects. With strict_plans, it is an error.
+func (c *cluster) reportEffects(p *proposal, effects api.Effects, diags *diag.Diagnostics) {
+	verb := " breaks "
+
+	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, isCertain)
+	if !isBroken {
+		verb = " may break "
+	}
+
+	summary := p.subject + verb
+
+	switch {
+	case effects.Count() == 0:
+		return
+	case effects.Count() > 1:
+		summary += fmt.Sprint(effects.Count(), " other objects")
+	case effects.Hidden == 1:
+		summary += "another object"
+	default:
+		summary += effects.Items[0].Subject()
+	}
+
+	var paragraphs []string
+	for _, line := range effects.Lines(maxDetailedEffects) {
+		paragraphs = append(paragraphs, toSentence(line))
+	}
+
+	if isBroken && c.hasStrictPlans {
+		diags.AddError(summary, strings.Join(append(paragraphs, strictEffectsAdvice), "\n\n"))
+	} else {
+		diags.AddWarning(summary, strings.Join(append(paragraphs, effectsAdvice), "\n\n"))
+	}
+}
+
+const (
+	effectsAdvice       = "Adapt what is affected first. For what this plan also repairs or destroys, there is nothing to do."
+	strictEffectsAdvice = "This is an error because the provider has strict_plans = true. " +
+		"Adapt what is affected first, or accept the effect with strict_plans = false."
+)
