@@ -226,7 +226,7 @@ chaos: deps build images ## Run long simulations of partitions and crashes (SEED
 	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestStalls$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 7 )) go test -count 1 -timeout 0 -run 'TestAccidentsOfMachines$$' ./clusterd/apiserver/internal/membership
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$' ./clusterd/controller
-	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestQuorumAccidents$$|TestDriverAccidents$$' ./clusterd/controller
+	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestQuorumAccidents$$|TestDriverAccidents$$|TestEffectsNameWhatCannotHeal$$' ./clusterd/controller
 	go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(or $(SEEDS),300) * 34 ))
 	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -tags long,chaos -v -run TestKills ./internal/test/machinetest
 

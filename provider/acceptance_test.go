@@ -51,6 +51,7 @@ func TestAcceptance(t *testing.T) {
 		"MissingNamespace":         testMissingNamespace,
 		"PlanWarnings":             testPlanWarnings,
 		"MissingObjects":           testMissingObjects,
+		"Effects":                  testEffects,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,
 		"ExistingObjects":          testExistingObjects,

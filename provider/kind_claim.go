@@ -147,7 +147,7 @@ type record struct {
 	takesOver bool        // this apply has taken the object over, or is about to
 
 	kept    *keptObject // set once the plan is known to keep the object
-	threats []threat    // changes of this plan that would break it
+	threats []threat    // effects of this plan that a change of the object could avoid
 }
 
 // update changes the record of an object, and returns a copy.

@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -32,11 +33,11 @@ type proposal struct {
 	// isTargeted is set if the change is often planned with -target, which hides the other resources.
 	isTargeted bool
 
-	own        []api.Effect // on the objects of this state
+	own        []api.Effect // with a remedy in this state
 	isReported atomic.Bool  // they were reported together
 }
 
-// threat is the effect of a proposal on an object of this state.
+// threat is an effect of a proposal with a remedy in this state.
 type threat struct {
 	*proposal
 	effect api.Effect
@@ -68,25 +69,29 @@ func (r *kindResource[O]) checkWriteEffects(
 		return
 	}
 
-	o, _, isValid := r.readKnown(c.plan, c.prior, config)
-	m := o.GetMeta()
+	m := c.planned.GetMeta()
 	ref := r.getRef(m)
 
-	put, err := api.ProposePut(ref, m.Labels, o.GetSpec())
-	if err != nil || !isValid {
-		return // apply checks it again, with all values
+	// An unknown image may be the repair. Its stand-in is from no allowed registry.
+	if update, isValid := r.proposePut(c.plan, c.prior, config); isValid && !c.unknown.includeAny([]string{"image"}) {
+		r.cluster.noteKept(ctx, ref, &update, diags)
 	}
 
-	r.cluster.noteKept(ctx, ref, &put, diags)
-
 	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
-	if !api.CanBreakOthers(ref.Kind) || !mayExist || r.hasUnknownEffects(config) {
+	if !api.CanBreakOthers(ref.Kind) || !mayExist {
 		return
+	}
+
+	assumed, isComplete := assumeUnchanged(c.plan, c.prior, config)
+
+	put, isValid := r.proposePut(assumed, c.prior, config)
+	if !isComplete || !isValid {
+		return // apply checks it again, with all values
 	}
 
 	var now O
 
-	err = r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		now, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 		return err
 	})
@@ -99,7 +104,7 @@ func (r *kindResource[O]) checkWriteEffects(
 		p.claimedFrom = now.GetMeta().ClaimedFrom
 	}
 
-	if n, isNode := any(o).(*api.Node); isNode && n.Spec.Drain != nil {
+	if n, isNode := any(c.planned).(*api.Node); isNode && n.Spec.Drain != nil {
 		p.subject = "Draining " + r.formatObject(m)
 		p.isTargeted = true
 	}
@@ -107,17 +112,30 @@ func (r *kindResource[O]) checkWriteEffects(
 	r.cluster.checkEffects(ctx, p, diags)
 }
 
-// hasUnknownEffects reports whether the effects depend on a value that is known only after apply. Without it, a label,
-// port or key would seem to be removed.
-func (r *kindResource[O]) hasUnknownEffects(config hcl.Attributes) bool {
+// proposePut returns the write of the object that a plan declares, as far as it is known.
+func (r *kindResource[O]) proposePut(plan, prior, config hcl.Attributes) (put api.ProposedChange, isValid bool) {
+	o, _, isValid := r.readKnown(plan, prior, config)
+	put, err := api.ProposePut(r.getRef(o.GetMeta()), o.GetMeta().Labels, o.GetSpec())
+
+	return put, isValid && err == nil
+}
+
+// assumeUnchanged returns a plan with the prior values in place of the unknown ones of its configuration. Otherwise
+// such a label, port or key would seem to be removed. New resources and write-only attributes have no prior values.
+func assumeUnchanged(plan, prior, config hcl.Attributes) (assumed hcl.Attributes, isComplete bool) {
+	assumed = maps.Clone(plan)
+
 	for name, value := range config {
-		isIrrelevant := name == "description" || name == "timeouts" || (name == "labels" && !r.isNode())
-		if !isIrrelevant && !value.IsFullyKnown() {
-			return true
+		switch {
+		case value.IsFullyKnown():
+		case prior == nil, name == dataWO, name == binaryDataWO:
+			return plan, false
+		default:
+			assumed[name] = hcl.AssumeUnchanged(plan[name], prior[name])
 		}
 	}
 
-	return false
+	return assumed, true
 }
 
 // checkEffects asks the cluster for the effects of a proposal, and reports those that are certain by now.
@@ -127,7 +145,7 @@ func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Dia
 	// A needless warning costs less than a missing one. A needless error would block a correct plan.
 	if !p.isTargeted || c.hasStrictPlans {
 		effects.Items = slices.DeleteFunc(effects.Items, func(e api.Effect) bool {
-			isOwn := e.ClaimedFrom != "" && (e.ClaimedFrom == c.claimedFrom || e.ClaimedFrom == p.claimedFrom)
+			_, isOwn := c.findOwnRemedy(p, e)
 			if isOwn {
 				p.own = append(p.own, e)
 			}
@@ -136,12 +154,13 @@ func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Dia
 		})
 	}
 
-	c.reportEffects(p, effects, diags)
+	c.reportEffects(p, effects, false, diags)
 
 	for _, effect := range p.own {
 		t := threat{proposal: p, effect: effect}
+		remedy, _ := c.findOwnRemedy(p, effect)
 
-		known := c.inventory.update(effect.Object, func(r *record) { r.threats = append(r.threats, t) })
+		known := c.inventory.update(remedy, func(r *record) { r.threats = append(r.threats, t) })
 		if known.kept != nil {
 			c.judgeThreat(ctx, t, known.kept, diags)
 		}
@@ -157,7 +176,7 @@ func (c *cluster) noteKept(ctx context.Context, ref api.Ref, update *api.Propose
 	}
 }
 
-// judgeThreat reports an effect on an object of this state, unless the update of that object repairs it.
+// judgeThreat reports an effect whose remedy the plan keeps, unless the update of that object avoids it.
 func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, diags *diag.Diagnostics) {
 	isFolded := len(t.own) > maxSeparateThreats && isCertain(t.effect)
 	if isFolded && t.isReported.Load() {
@@ -176,9 +195,9 @@ func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, d
 
 	switch {
 	case !isFolded:
-		c.reportEffects(t.proposal, api.Effects{Items: []api.Effect{t.effect}}, diags)
+		c.reportEffects(t.proposal, api.Effects{Items: []api.Effect{t.effect}}, isFolded, diags)
 	case !t.isReported.Swap(true):
-		c.reportEffects(t.proposal, api.Effects{Items: t.own}, diags)
+		c.reportEffects(t.proposal, api.Effects{Items: t.own}, isFolded, diags)
 	}
 }
 
@@ -202,42 +221,58 @@ func (c *cluster) computeEffects(
 	return effects
 }
 
-// reportEffects adds one diagnostic, unless there are no effects. With strict_plans, it is an error.
-func (c *cluster) reportEffects(p *proposal, effects api.Effects, diags *diag.Diagnostics) {
-	verb := " breaks "
-
-	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, isCertain)
-	if !isBroken {
-		verb = " may break "
-	}
-
-	summary := p.subject + verb
+// reportEffects adds one diagnostic, unless there are no effects. With strict_plans, a certain one makes it an error.
+// isFolded is true if only one of the effects is known to remain.
+func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool, diags *diag.Diagnostics) {
+	var broken string
 
 	switch {
 	case effects.Count() == 0:
 		return
+	case isFolded:
+		broken = fmt.Sprint("up to ", effects.Count(), " other objects")
 	case effects.Count() > 1:
-		summary += fmt.Sprint(effects.Count(), " other objects")
+		broken = fmt.Sprint(effects.Count(), " other objects")
 	case effects.Hidden == 1:
-		summary += "another object"
+		broken = "another object"
 	default:
-		summary += effects.Items[0].Subject()
+		broken = effects.Items[0].Subject()
 	}
 
-	var paragraphs []string
+	var detail strings.Builder
 	for _, line := range effects.Lines(maxDetailedEffects) {
-		paragraphs = append(paragraphs, toSentence(line))
+		detail.WriteString(toSentence(line) + "\n\n")
 	}
 
-	if isBroken && c.hasStrictPlans {
-		diags.AddError(summary, strings.Join(append(paragraphs, strictEffectsAdvice), "\n\n"))
-	} else {
-		diags.AddWarning(summary, strings.Join(append(paragraphs, effectsAdvice), "\n\n"))
+	detail.WriteString("Adapt these first, unless this plan also repairs or destroys them.")
+
+	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, func(e api.Effect) bool {
+		// Another process plans the resources of an alias, and may destroy or repair them.
+		_, isOwn := c.findOwnRemedy(p, e)
+		isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
+		isOfAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)
+
+		return isCertain(e) && !isOfAlias
+	})
+
+	switch {
+	case !isBroken:
+		diags.AddWarning(p.subject+" may break "+broken, detail.String())
+	case c.hasStrictPlans:
+		diags.AddError(p.subject+" breaks "+broken,
+			detail.String()+" To accept the effect instead, remove strict_plans = true from the provider.")
+	default:
+		diags.AddWarning(p.subject+" breaks "+broken, detail.String())
 	}
 }
 
-const (
-	effectsAdvice       = "Adapt what is affected first. For what this plan also repairs or destroys, there is nothing to do."
-	strictEffectsAdvice = "This is an error because the provider has strict_plans = true. " +
-		"Adapt what is affected first, or accept the effect with strict_plans = false."
-)
+// findOwnRemedy returns the first remedy of an effect whose resource this process plans, too.
+func (c *cluster) findOwnRemedy(p *proposal, e api.Effect) (remedy api.Ref, isOwn bool) {
+	for _, r := range e.Remedies {
+		if r.ClaimedFrom != "" && (r.ClaimedFrom == c.claimedFrom || r.ClaimedFrom == p.claimedFrom) {
+			return r.Object, true
+		}
+	}
+
+	return api.Ref{}, false
+}

@@ -98,8 +98,8 @@ func checkImport[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnos
 	checkRename(r, r.getRef(m), markRecreated, diags)
 
 	if m.Claim != "" {
-		diags.AddWarning("The next apply takes "+r.formatObject(m)+" over from its previous state",
-			describeLastWrite(m)+" Until that apply, the previous state can still change and delete it. "+
+		diags.AddWarning("Applying this import takes "+r.formatObject(m)+" over from its previous state",
+			describeLastWrite(m)+" Only an apply ends the claim of that state. "+
 				"If it still has the resource, replace that with a removed block with destroy = false.")
 	}
 }

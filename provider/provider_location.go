@@ -64,10 +64,11 @@ func identifyBlock(s settings) string {
 	return hashShort(s.Namespace.ValueString(), s.Login.ValueString(), fmt.Sprint(s.Token.IsNull()))
 }
 
-// isSameState reports whether two values of meta.claimed_from have the same state.
-func isSameState(a, b string) bool {
-	state, _, _ := strings.Cut(a, ".")
-	return strings.HasPrefix(b, state+".")
+// isOfState reports whether a value of meta.claimed_from names the state of this run. sibling is that of an object
+// which is known to be in it: a colleague may have applied the same state from another directory.
+func (c *cluster) isOfState(claimedFrom, sibling string) bool {
+	state, _, _ := strings.Cut(claimedFrom, ".")
+	return strings.HasPrefix(c.claimedFrom, state+".") || strings.HasPrefix(sibling, state+".")
 }
 
 func hashShort(parts ...string) string {

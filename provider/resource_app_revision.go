@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"maps"
 	"reflect"
 	"slices"
@@ -40,7 +41,7 @@ var anyDefaults = api.Defaults{CPU: "default", Memory: "default"}
 // another resource or a person.
 func planRevision(c change[*api.App]) tftypes.Value {
 	isNew := c.prior == nil || formatID(&c.planned.Meta) != formatID(&c.previous.Meta)
-	if isNew || c.unknown.includeAny(listRevisionInputs()) || !c.plan["stateful"].IsKnown() {
+	if isNew || c.unknown.includeAny(listRevisionInputs()) || !c.plan["stateful"].IsFullyKnown() {
 		return hcl.UnknownString()
 	}
 
@@ -56,12 +57,16 @@ func planRevision(c change[*api.App]) tftypes.Value {
 func hasSamePods(c change[*api.App]) bool {
 	planned := c.planned.Spec
 	previous := c.previous.Spec
-	needsOrdinals := planned.Stateful != nil && previous.Stateful == nil
+
+	// Members are also replaced for settings that are not part of their template.
+	isolationOf := func(s api.AppSpec) string { return cmp.Or(s.Stateful.OnIsolation, api.AutoIsolated) }
+	needsNewMembers := planned.Stateful != nil &&
+		(previous.Stateful == nil || isolationOf(planned) != isolationOf(previous))
 
 	switch {
 	case reflect.DeepEqual(planned, previous): // spares a plan without changes the hashes
 		return true
-	case needsOrdinals, planned.NeedsNewDefaults(previous.PodTemplate):
+	case needsNewMembers, planned.NeedsNewDefaults(previous.PodTemplate):
 		return false
 	}
 

@@ -1011,6 +1011,17 @@ func omits(t *testing.T, unwanted string, args ...string) {
 }
 
 func testDrain(t *testing.T) {
+	prints(t, "would break nothing", "node", "drain", "--dry-run", "w1")
+
+	both := clusterd("", "node", "drain", "--dry-run", "w1", "w2")
+	if want := "app default/web would be left with 0 of"; both.code != 1 || !strings.Contains(both.out, want) {
+		t.Errorf("dry run for both nodes: got %+v, want exit code 1 and %q", both, want)
+	}
+
+	refused(t, "no node is labelled zone=x", "node", "drain", "--dry-run", "--label", "zone=x")
+	refused(t, "need --dry-run", "node", "drain", "w1", "w2")
+	omits(t, "drain", "get", "nodes")
+
 	ok(t, "node", "cordon", "w2") // so that the drain cannot end
 	ok(t, "node", "drain", "w1", "--no-wait")
 	eventuallyPrints(t, []string{"ready,drain"}, "get", "node", "w1")

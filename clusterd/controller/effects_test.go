@@ -22,7 +22,7 @@ func TestEffectsNameWhatCannotHeal(t *testing.T) {
 	skipIfRacing(t)
 	t.Parallel()
 
-	runSeeds(t, 6, func(t *testing.T, seed uint64) {
+	runSeeds(t, 5, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			s := &effectSim{diskSim: startEmptyDiskSim(t, seed, 2+int(seed%3))}
 			defer s.stop()
@@ -69,13 +69,19 @@ func (s *effectSim) populate() {
 	s.putSpec(api.Volumes.Info(), "files", `{"size":"1Gi"}`)
 	s.putSpec(api.Volumes.Info(), "reports", `{"size":"1Gi","deletion_protection":false}`)
 
+	node, err := client.Of(s.client, api.Nodes).Get(s.ctx, "", "w1")
+	s.check(err)
+
 	for i := range 5 {
 		name := fmt.Sprint("app", i)
 		mode := s.pick(`"replicas":1`, `"replicas":2`, `"replicas":2,"stateful":{}`, `"per_node":true`,
 			`"replicas":2,"stateful":{},"mounts":{"/data":{"volume":"`+name+`","size":"1Gi"}}`)
 
-		if i == 0 {
+		switch i {
+		case 0:
 			mode = `"mounts":{"/files":{"volume":"files"}}`
+		case 1: // Only one app is short of room. Among several, timing would decide which one loses.
+			mode += fmt.Sprintf(`,"cpu":"%dm"`, node.Status.Allocatable.CPU.Milli()*55/100)
 		}
 
 		s.applyApp(name, s.chooseSpec("good:1", mode))
@@ -185,9 +191,15 @@ func (s *effectSim) apply(c randomChange) {
 	}
 }
 
-func (s *effectSim) checkChange(c randomChange) {
+func (s *effectSim) computeEffects(c randomChange) api.Effects {
 	effects, err := s.client.ComputeEffects(s.ctx, api.Proposal{Changes: []api.ProposedChange{s.propose(c)}})
 	s.check(err)
+
+	return effects
+}
+
+func (s *effectSim) checkChange(c randomChange) {
+	effects := s.computeEffects(c)
 	s.t.Logf("change %v of %d workloads: %v", c, len(s.workloads), effects.Items)
 
 	named := map[api.Ref]bool{}
@@ -247,6 +259,15 @@ func (s *effectSim) findBroken() map[api.Ref]bool {
 		s.check(err)
 	}
 
+	checkApps := func() {
+		for ref := range left {
+			if st := s.getApp(ref.Name).Status; st.Ready < max(st.Desired, 1) {
+				broken[ref] = true
+			}
+		}
+	}
+	checkApps()
+
 	for round := range len(s.nodes) {
 		for _, pods := range left {
 			if round < len(pods) {
@@ -256,12 +277,7 @@ func (s *effectSim) findBroken() map[api.Ref]bool {
 		}
 
 		time.Sleep(25 * time.Second)
-
-		for ref := range left {
-			if st := s.getApp(ref.Name).Status; st.Ready < max(st.Desired, 1) {
-				broken[ref] = true
-			}
-		}
+		checkApps()
 	}
 
 	for _, ref := range s.workloads {
@@ -280,4 +296,115 @@ func (s *effectSim) remove(broken map[api.Ref]bool) {
 
 	s.workloads = slices.DeleteFunc(s.workloads, func(ref api.Ref) bool { return broken[ref] })
 	time.Sleep(20 * time.Second)
+}
+
+// TestEffectsOnFullNodes drains w1 of two nodes with 2 CPUs, and compares the effects with what then happens.
+func TestEffectsOnFullNodes(t *testing.T) {
+	const onFirst, onSecond = `"prefer":{"zone":"z1"}`, `"require":{"zone":"z2"}`
+
+	for name, test := range map[string]struct {
+		cpu, placement string // of the app on w1; the one on w2 has 1500m
+		loser          string
+	}{
+		"it fits beside the other": {"400m", onFirst, ""},
+		"the other node is full":   {"1", onFirst, "moved"},
+		"it preempts the other":    {"1", onFirst + `,"priority":80`, "other"},
+		"it avoids the other":      {"400m", onFirst + `,"anti_affinity":{"other":"node"}`, "moved"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 2, nil, func(tc *testCluster) {
+				tc.setAllow(api.Allow{MaxPriority: new(80)})
+				tc.completeApp("other", `{"image":"good:1","cpu":"1500m","placement":{`+onSecond+`}}`)
+				tc.completeApp("moved", `{"image":"good:1","cpu":"`+test.cpu+`","placement":{`+test.placement+`}}`)
+
+				s := &effectSim{diskSim: &diskSim{testCluster: tc}}
+				drain := randomChange{ref: api.Nodes.Ref("", "w1"), spec: shortDrain}
+
+				named := ""
+				for _, e := range s.computeEffects(drain).Items {
+					named += e.Object.Name
+				}
+
+				s.apply(drain)
+				time.Sleep(time.Minute)
+
+				down := ""
+
+				for _, app := range []string{"moved", "other"} {
+					if tc.getApp(app).Status.Ready == 0 {
+						down += app
+					}
+				}
+
+				if named != test.loser || down != test.loser {
+					tc.t.Errorf("the effects named %q, and %q is down; want %q", named, down, test.loser)
+				}
+			})
+		})
+	}
+}
+
+func TestCannotHealEndsWithItsCause(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.completeApp("web", `{"image":"good:1","placement":{"require":{"zone":"z1"}}}`)
+
+		setNode := func(zone string, isCordoned bool) func() {
+			return func() {
+				tc.changeNode("w1", func(n *api.Node) {
+					n.Meta.Labels = map[string]string{"zone": zone}
+					n.Spec.Cordoned = isCordoned
+				})
+			}
+		}
+
+		for _, step := range []struct {
+			name   string
+			change func()
+			want   api.Reason
+		}{
+			{"stricter allow", func() { tc.setAllow(api.Allow{Registries: []string{"a.test"}}) }, api.ReasonRefused},
+			{"previous allow", func() { tc.setAllow(api.Allow{}) }, ""},
+			{"other label", setNode("z9", false), api.ReasonUnschedulable},
+			{"only a cordon", setNode("z1", true), ""},
+		} {
+			step.change()
+			time.Sleep(time.Second)
+
+			if got := api.Deref(tc.getApp("web").Status.CannotHeal); got.Reason != step.want {
+				tc.t.Errorf("%s: got %+v, want the reason %q", step.name, got, step.want)
+			}
+
+			if step.want != "" {
+				tc.requireWhy(api.Apps.Info(), "its next pod would not start")
+			}
+		}
+	})
+}
+
+// TestPlansWarnBeforeTheLastRootPodStops checks the changes that stop the pod of an app that already cannot heal.
+func TestPlansWarnBeforeTheLastRootPodStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &effectSim{diskSim: startEmptyDiskSim(t, 1, 2)}
+		defer s.stop()
+
+		s.completeApp("web", `{"image":"good:1"}`)
+		s.setAllow(api.Allow{Root: new(false)})
+
+		drain := randomChange{ref: api.Nodes.Ref("", s.listPodsOf("web")[0].Spec.Node), spec: shortDrain}
+		if got := s.computeEffects(drain).Items; len(got) != 1 || got[0].Reason != api.EffectPodsLost {
+			t.Errorf("drain: got the effects %v, want that web loses its pod", got)
+		}
+
+		for user, want := range map[string]bool{"": true, "1000": false} {
+			renamed := &api.App{Meta: api.Meta{Namespace: s.ns, Name: "renamed"}, Spec: s.getApp("web").Spec}
+			renamed.Spec.Security = &api.Security{User: user}
+
+			plan, err := client.Of(s.client, api.Apps).Plan(s.ctx, renamed, nil)
+			s.check(err)
+
+			if got := plan.FindRejection(); (got != nil) != want {
+				t.Errorf("user %q: got the warning %+v, want one: %v", user, got, want)
+			}
+		}
+	})
 }

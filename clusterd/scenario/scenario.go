@@ -35,11 +35,12 @@ type Outcome struct {
 // Workload is an app or job with the pods that its controller would create.
 type Workload struct {
 	Ref   api.Ref
-	App   *api.App   // nil for a job
-	Pods  []*api.Pod // also those that have ended
-	Slots []Slot     // at least one
+	App   *api.App // nil for a job
+	Slots []Slot   // at least one
 	// Wanted is how many pods must run all the time. It is 0 for jobs, and for sleeping and per_node apps.
 	Wanted int
+	// Refusal is why no new pod would start on any node, such as a policy, or "".
+	Refusal string
 }
 
 // Slot is the place of one replica.
@@ -66,13 +67,13 @@ func OfJob(job *api.Job, pods []*api.Pod, policy api.PodPolicy) *Workload {
 		slot.Current = running[0]
 	}
 
-	return &Workload{Ref: api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), Pods: pods, Slots: []Slot{slot}}
+	return &Workload{Ref: api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), Slots: []Slot{slot}}
 }
 
 // OfApp returns the workload of an app with its pods, or nil if it is stopped. hasVolume reports whether a volume of
 // its namespace exists.
 func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(name string) bool) *Workload {
-	w := &Workload{Ref: api.Apps.Ref(app.Meta.Namespace, app.Meta.Name), App: app, Pods: pods}
+	w := &Workload{Ref: api.Apps.Ref(app.Meta.Namespace, app.Meta.Name), App: app}
 	if !w.IsPerNode() {
 		if api.DesiredAwake(app) == 0 {
 			return nil
@@ -84,7 +85,12 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 	spec, rollout := chooseSpec(app)
 	next := &api.Pod{
 		Meta: api.Meta{Namespace: app.Meta.Namespace, Name: app.Meta.Name},
-		Spec: api.PodSpec{PodTemplate: spec.PodTemplate, App: app.Meta.Name, Revision: rollout.Revision, Policy: policy},
+		Spec: api.PodSpec{
+			PodTemplate: spec.PodTemplate,
+			App:         app.Meta.Name,
+			Revision:    rollout.Revision,
+			Policy:      policy,
+		},
 	}
 
 	hostNodes := &api.Rollout{}
@@ -109,16 +115,41 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 	}
 
 	w.Slots = make([]Slot, max(w.Wanted, 1))
-	for ordinal := range w.Slots {
-		member := newMember(*next, ordinal, hasVolume)
-		member.Spec.HostNode = hostNodes.HostNode(ordinal)
-		member.Spec.HasPeers = spec.MostReplicas() > 1
-		w.Slots[ordinal].Next = member
-	}
 
 	for _, pod := range running {
 		if ordinal := api.Deref(pod.Spec.Ordinal); ordinal < len(w.Slots) {
 			w.Slots[ordinal].Current = pod
+		}
+	}
+
+	// Ordinals without a pod and without data are all alike. A copy of the template for each would let an app that
+	// only declares many replicas take much memory.
+	var blank *api.Pod
+
+	volume := "" // stands for all volumes of an ordinal, which are created together
+	spec.EachMount(func(_, _ string, m api.Mount) {
+		if m.Size != "" {
+			volume = m.Volume
+		}
+	})
+
+	for ordinal := range w.Slots {
+		slot := &w.Slots[ordinal]
+
+		hasData := hostNodes.HostNode(ordinal) != "" || hasVolume(api.VolumeOfOrdinal(volume, ordinal))
+
+		isBlank := slot.Current == nil && !hasData
+		if isBlank && blank != nil {
+			slot.Next = blank
+			continue
+		}
+
+		slot.Next = newMember(*next, ordinal, hasVolume)
+		slot.Next.Spec.HostNode = hostNodes.HostNode(ordinal)
+		slot.Next.Spec.HasPeers = spec.MostReplicas() > 1
+
+		if isBlank {
+			blank = slot.Next
 		}
 	}
 

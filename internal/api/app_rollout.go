@@ -237,5 +237,5 @@ func (r *Rollout) ReadSpec() (spec AppSpec, ok bool) {
 		return AppSpec{}, false
 	}
 
-	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true
+	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true // Resolve, without its copy
 }

@@ -11,8 +11,8 @@ const MaxProposedChanges = 1000
 
 // Proposal is the body of POST /v1/effects: changes that are judged together, and not made.
 type Proposal struct {
-	Changes []ProposedChange `json:"changes" doc:"Writes and deletions, at most 1000 with those in given."`
-	Given   []ProposedChange `json:"given,omitempty" doc:"Changes that count as made before. Their own effects are left out."`
+	Changes []ProposedChange `json:"changes" doc:"One change of a namespace, service, config, secret or volume, or up to 1000 of nodes."`
+	Given   []ProposedChange `json:"given,omitempty" doc:"At most one change of any kind that counts as made before. Its own effects are left out."`
 }
 
 // ProposedChange is one write or deletion. Exactly one field must be set.
@@ -41,11 +41,17 @@ type Effects struct {
 
 // Effect is how a change breaks one object.
 type Effect struct {
-	Object      Ref          `json:"object" doc:"Object that would break."`
-	ClaimedFrom string       `json:"claimed_from,omitempty" doc:"Its meta.claimed_from."`
-	Reason      EffectReason `json:"reason" doc:"Type of the effect, for programs." enum:"pods_lost,cannot_heal,may_not_heal,unserved,secret_lost"`
-	Summary     string       `json:"summary" doc:"What happens, for people. It continues the name of the object."`
-	Message     string       `json:"message" doc:"The cause, for people."`
+	Object   Ref          `json:"object" doc:"Object that would break."`
+	Reason   EffectReason `json:"reason" doc:"Type of the effect, for programs." enum:"pods_lost,cannot_heal,may_not_heal,unserved,secret_lost"`
+	Summary  string       `json:"summary" doc:"What happens, for people. It continues the name of the object."`
+	Message  string       `json:"message" doc:"The cause, for people."`
+	Remedies []Remedy     `json:"remedies" doc:"Objects whose change or deletion can avoid the effect, the most likely first. The broken object is the last."`
+}
+
+// Remedy is an object whose change or deletion can avoid an Effect.
+type Remedy struct {
+	Object      Ref    `json:"object" doc:"The object."`
+	ClaimedFrom string `json:"claimed_from,omitempty" doc:"Its meta.claimed_from."`
 }
 
 // EffectReason is the type of an Effect.
@@ -55,7 +61,7 @@ type EffectReason string
 const (
 	EffectPodsLost   EffectReason = "pods_lost"    // pods of an app stop, and get no replacement
 	EffectCannotHeal EffectReason = "cannot_heal"  // the next pod of an app or job would not start
-	EffectMayNotHeal EffectReason = "may_not_heal" // that depends on an image which no pod has run yet
+	EffectMayNotHeal EffectReason = "may_not_heal" // that depends on the user of an image, or on a new secret
 	EffectUnserved   EffectReason = "unserved"     // a route or service would fail requests
 	EffectSecretLost EffectReason = "secret_lost"  // backups, mounts, certificates or alerts would lack credentials
 )

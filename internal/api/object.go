@@ -50,7 +50,7 @@ type Meta struct {
 	WriteID    string            `json:"write_id,omitempty" readOnly:"true" doc:"Idempotency key of the last write. A repeated write with the same key returns the first result."`
 	Claim      Claim             `json:"claim,omitempty" readOnly:"true" doc:"Identifies the resource that manages the object. Writes with another claim fail, and deletes have no effect."`
 
-	ClaimedFrom string `json:"claimed_from,omitempty" readOnly:"true" doc:"Hashes of the backend or directory, the workspace and the provider block with which Terraform created or took over the object. Objects with the same value are probably in the same state."`
+	ClaimedFrom string `json:"claimed_from,omitempty" readOnly:"true" doc:"Hashes of the backend or directory, the workspace and the provider block with which Terraform last wrote the object. Objects with the same value are probably in the same state."`
 
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero" readOnly:"true" doc:"Until when the object can be deleted despite its deletion_protection."`
 }

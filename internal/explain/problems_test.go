@@ -65,6 +65,7 @@ func TestListProblems(t *testing.T) {
 
 	ready := pod("w2", `"ready":true`)
 	crashing := pod("w1", `"ready":true,"fatal":{"reason":"crash_loop","message":"PRIVATE"}`)
+	cannotHeal := `"cannot_heal":{"reason":"refused","message":"PRIVATE"}`
 	rolling := `"rollout":{"phase":"in_progress"}`
 
 	for name, test := range map[string]struct {
@@ -74,6 +75,9 @@ func TestListProblems(t *testing.T) {
 		"healthy":        {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
 		"degraded":       {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},
 		"unavailable":    {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},
+		"cannot heal":    {[]string{app(`"ready":2,` + cannotHeal), ready, ready}, "cannot_heal:refused"},
+		"has not healed": {[]string{app(`"ready":1,` + cannotHeal), ready}, "app_degraded"},
+		"cannot run":     {[]string{`job report "status":{` + cannotHeal + `}`}, "cannot_heal:refused"},
 		"pods not read":  {[]string{app(`"ready":1`)}, "app_degraded"},
 		"all crash":      {[]string{app(`"ready":2`), crashing, crashing}, "app_unavailable:crash_loop"},
 		"no primary":     {[]string{elected(`"lacks_primary":true,"rollout":{"phase":"complete"}`)}, "no_primary"},

@@ -78,8 +78,16 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	x.addPods(s.Pods)
 
-	for _, problem := range FindRuleProblems(r, s) {
+	for _, problem := range FindRuleProblems(r, s.Services) {
 		x.addWarning(problem)
+	}
+
+	for _, name := range r.Effective.ServiceNames() {
+		for _, problem := range FindBackendProblems(r, s.Services[name], s.Backends[name]) {
+			if problem.Reason != api.ReasonPortMissing { // the status of the service has that, for the pods that run
+				x.addWarning(problem)
+			}
+		}
 	}
 
 	if s.Revoked != nil {
@@ -253,8 +261,8 @@ func (x *explanation) addEdgesWithoutAgent(s RouteState) {
 	}
 }
 
-// FindRuleProblems returns the rules of a route that can serve no client. It reads only Services and Backends of s.
-func FindRuleProblems(r *api.Route, s RouteState) (problems []api.ObjectCause) {
+// FindRuleProblems returns the rules of a route that can serve no client.
+func FindRuleProblems(r *api.Route, services map[string]*api.Service) (problems []api.ObjectCause) {
 	add := func(problem api.ObjectCause) {
 		if problem.Reason != "" {
 			problems = append(problems, problem)
@@ -274,17 +282,33 @@ func FindRuleProblems(r *api.Route, s RouteState) (problems []api.ObjectCause) {
 		if page := api.Deref(rules[key].Errors); page.Service != "" {
 			ref := api.Services.Ref(route.Namespace, page.Service)
 			rule := api.RoutePath{RouteSettings: api.RouteSettings{Port: page.Port}}
-			add(checkService(ref, s.Services[page.Service], rule))
+			add(checkService(ref, services[page.Service], rule))
+		}
+	}
+
+	return problems
+}
+
+// FindBackendProblems returns why the app of a service would not get the requests of a route, judged by their specs.
+func FindBackendProblems(r *api.Route, service *api.Service, b Backend) (problems []api.ObjectCause) {
+	if service == nil || b.App == nil {
+		return nil
+	}
+
+	ref := api.Services.Ref(r.Meta.Namespace, service.Meta.Name)
+
+	rules := r.Effective.Rules()
+	for _, key := range slices.Sorted(maps.Keys(rules)) {
+		port, err := rules[key].SelectPort(service.Effective)
+		if err != nil || rules[key].Weights()[ref.Name] == 0 {
+			continue
 		}
 
-		weights := rules[key].Weights()
-		for _, name := range slices.Sorted(maps.Keys(weights)) {
-			service := s.Services[name]
-
-			port, err := rules[key].SelectPort(api.Deref(service).Effective)
-			if err == nil && weights[name] > 0 {
-				add(checkPublicAccess(service, port, s.Backends[name]))
-			}
+		if _, err := service.Effective.TargetPort(port, b.App.Effective.AllPorts()); err != nil {
+			message := fmt.Sprintf("port %s of service %s: app %s has %s", port, ref.Name, b.App.Meta.Name, err)
+			problems = append(problems, newCause(ref, api.ReasonPortMissing, message, ""))
+		} else if problem := checkPublicAccess(service, port, b); problem.Reason != "" {
+			problems = append(problems, problem)
 		}
 	}
 

@@ -1,3 +1,12 @@
+locals {
+  # Another kind of check in var.health replaces the HTTP check.
+  checks = [for kind in ["tcp", "grpc", "exec", "from_image"] : kind if try(var.health[kind], null) != null && try(var.health[kind], null) != false]
+  default_health = {
+    http = length(local.checks) == 0 ? var.health_path : null
+    port = length(setintersection(local.checks, ["exec", "from_image"])) == 0 ? "http" : null
+  }
+}
+
 resource "clusterd_app" "this" {
   namespace  = var.namespace
   name       = var.name
@@ -17,7 +26,7 @@ resource "clusterd_app" "this" {
   access     = var.access
   identities = var.identities
   ports      = merge({ http = var.port }, var.ports)
-  health     = merge({ http = var.health_path, port = "http" }, var.health)
+  health     = merge(local.default_health, var.health)
   security   = merge({ read_only_root = true, drop = ["ALL"] }, var.security)
   mounts     = merge({ for path, size in merge({ "/tmp" = "64Mi" }, var.writable) : path => { scratch = size } }, var.mounts)
 

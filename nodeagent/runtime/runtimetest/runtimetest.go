@@ -580,6 +580,10 @@ func (s *suite) images() {
 		s.Errorf("got %+v (%v), want an image with digest, size and stop signal", i, err)
 	}
 
+	if !i.IsRoot {
+		s.Errorf("got %+v, want an image that runs as root, because it names no user", i)
+	}
+
 	if byDigest, err := s.Runtime.Image(ctx, i.Reference+"@"+i.Digest); err != nil || byDigest.Digest != i.Digest {
 		s.Errorf("by digest: got %+v (%v), want the digest %s", byDigest, err, i.Digest)
 	}

@@ -32,9 +32,12 @@ type Finder struct {
 // fault is something that is broken in one snapshot.
 type fault struct {
 	faultKey
-	missing int // pods; more of them are a new fault
-	summary string
-	message string
+	missing  int // pods; more of them are a new fault
+	summary  string
+	message  string
+	remedies []api.Ref // besides the object, see api.Effect
+	// isPending is true if the cause is an object that the same apply may create.
+	isPending bool
 }
 
 // faultKey identifies a fault in both snapshots. An object that is broken in one way can still break in another.
@@ -66,6 +69,12 @@ func (f *Finder) Compute(t *kinds.Txn) (api.Effects, error) {
 		return isKnown && x.missing <= previous.missing
 	})
 
+	for i, x := range faults {
+		if x.isPending {
+			faults[i] = x.asPossible()
+		}
+	}
+
 	var effects api.Effects
 
 	for _, x := range keepWorst(faults) {
@@ -74,13 +83,15 @@ func (f *Finder) Compute(t *kinds.Txn) (api.Effects, error) {
 			continue
 		}
 
-		effects.Items = append(effects.Items, api.Effect{
-			Object:      x.object,
-			ClaimedFrom: after.getStored(x.object).Meta.ClaimedFrom,
-			Reason:      x.effect,
-			Summary:     x.summary,
-			Message:     x.message,
-		})
+		effect := api.Effect{Object: x.object, Reason: x.effect, Summary: x.summary, Message: x.message}
+
+		for _, ref := range append(x.remedies, x.object) {
+			if o := after.getStored(ref); o != nil && auth.CanRead(t.By, ref) {
+				effect.Remedies = append(effect.Remedies, api.Remedy{Object: ref, ClaimedFrom: o.Meta.ClaimedFrom})
+			}
+		}
+
+		effects.Items = append(effects.Items, effect)
 	}
 
 	return effects, after.err
@@ -137,7 +148,8 @@ func keepWorst(faults []fault) (worst []fault) {
 func (v view) findFaults(s scope) (faults []fault) {
 	if s.hasPlacement {
 		cluster := v.readScenario("")
-		faults = append(v.findLastingFaults(cluster), v.simulate(cluster)...)
+		faults = v.findLastingFaults(cluster)
+		faults = append(faults, v.simulate(cluster, faults)...)
 		faults = append(faults, v.findRoutesWithoutEdge()...)
 	} else {
 		for _, namespace := range s.workloads {

@@ -25,6 +25,14 @@ func newUnservedFault(object api.Ref, at string, problem api.ObjectCause) fault 
 	}
 }
 
+// newBackendFault is newUnservedFault for a problem that a change of the app behind a service can solve.
+func newBackendFault(object api.Ref, service *api.Service, problem api.ObjectCause) fault {
+	x := newUnservedFault(object, service.Meta.Name, problem)
+	x.remedies = []api.Ref{api.Apps.Ref(service.Meta.Namespace, service.Spec.App)}
+
+	return x
+}
+
 // findRouteFaults returns the faults of the services and routes of a namespace, and of other routes that use it.
 func (v view) findRouteFaults(namespace string) (faults []fault) {
 	authService := []byte(`"` + namespace + `/`)
@@ -38,7 +46,7 @@ func (v view) findRouteFaults(namespace string) (faults []fault) {
 
 	for _, service := range list(v, api.Services, namespace) {
 		for _, problem := range explain.FindAccessProblems(service, v.readBackend(service)) {
-			faults = append(faults, newUnservedFault(api.Services.Ref(namespace, service.Meta.Name), "", problem))
+			faults = append(faults, newBackendFault(api.Services.Ref(namespace, service.Meta.Name), service, problem))
 		}
 	}
 
@@ -48,17 +56,22 @@ func (v view) findRouteFaults(namespace string) (faults []fault) {
 func (v view) checkRoute(route *api.Route) (faults []fault) {
 	namespace := route.Meta.Namespace
 	ref := api.Routes.Ref(namespace, route.Meta.Name)
-	observed := explain.RouteState{Services: map[string]*api.Service{}, Backends: map[string]explain.Backend{}}
+	services := map[string]*api.Service{}
 
 	for _, name := range route.Effective.ServiceNames() {
-		if service := get(v, api.Services, namespace, name); service != nil {
-			observed.Services[name] = service
-			observed.Backends[name] = v.readBackend(service)
+		service := get(v, api.Services, namespace, name)
+		if service == nil {
+			continue
+		}
+
+		services[name] = service
+		for _, problem := range explain.FindBackendProblems(route, service, v.readBackend(service)) {
+			faults = append(faults, newBackendFault(ref, service, problem))
 		}
 	}
 
-	problems := explain.FindServiceProblems(route, observed.Services)
-	for _, problem := range append(problems, explain.FindRuleProblems(route, observed)...) {
+	problems := explain.FindServiceProblems(route, services)
+	for _, problem := range append(problems, explain.FindRuleProblems(route, services)...) {
 		faults = append(faults, newUnservedFault(ref, "", problem))
 	}
 

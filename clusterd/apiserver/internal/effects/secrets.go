@@ -35,6 +35,7 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 				faultKey: faultKey{object: use.user, effect: api.EffectSecretLost, detail: message},
 				summary:  use.summary,
 				message:  message,
+				remedies: v.listBackupSources(use.user),
 			})
 		}
 
@@ -98,3 +99,19 @@ func (v view) listSecretUses() (uses []secretUse) {
 
 // backupKeys are those of restic.SecretKeys that a backup cannot do without, once it has used them.
 var backupKeys = []string{restic.PasswordKey, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}
+
+// listBackupSources returns the namespace from which a volume inherits its backups, and the app that has created it.
+// It returns nothing for other objects.
+func (v view) listBackupSources(user api.Ref) (sources []api.Ref) {
+	volume, isVolume := v.find(user).(*api.Volume)
+	if !isVolume || volume.Spec.Backup != nil || !volume.Effective.Backup.IsEnabled() {
+		return nil
+	}
+
+	sources = []api.Ref{api.Namespaces.Ref("", user.Namespace)}
+	if app := api.AppOfVolume(&volume.Meta); app != "" {
+		sources = append(sources, api.Apps.Ref(user.Namespace, app))
+	}
+
+	return sources
+}

@@ -2,9 +2,9 @@ package effects
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -70,6 +70,14 @@ func newHealingFault(w *scenario.Workload, cause api.Reason, detail, message str
 	}
 }
 
+// asPossible returns a result of newHealingFault as one that need not happen.
+func (x fault) asPossible() fault {
+	x.effect = api.EffectMayNotHeal
+	x.summary = "might no longer start a pod"
+
+	return x
+}
+
 // findLastingFaults returns why the next pods of workloads would not start, whatever the load and health of the nodes.
 func (v view) findLastingFaults(c scenario.Cluster) (faults []fault) {
 	var unplaceable map[api.Ref]string
@@ -78,10 +86,11 @@ func (v view) findLastingFaults(c scenario.Cluster) (faults []fault) {
 	}
 
 	admission := v.Admission.NewPodChecker(v.snap)
+	readUsers := sync.OnceValue(func() kinds.ImageUsers { return kinds.ReadImageUsers(c.Pods) })
 
 	for _, w := range c.Workloads {
 		faults = append(faults, v.findRefusals(admission, w)...)
-		faults = append(faults, findRootImages(w)...)
+		faults = append(faults, findRootImages(w, readUsers)...)
 
 		if missing := v.findMissingContent(w); missing != nil {
 			faults = append(faults, newHealingFault(w, missing.Reason, "", missing.Message))
@@ -95,10 +104,24 @@ func (v view) findLastingFaults(c scenario.Cluster) (faults []fault) {
 	return faults
 }
 
-// simulate returns the workloads that lack pods, or room for a replacement, once all drains have ended.
-func (v view) simulate(c scenario.Cluster) (faults []fault) {
+// simulate returns the workloads that lack pods, or room for a replacement, once all drains have ended. lasting is
+// the result of findLastingFaults.
+func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 	if v.Simulator == nil {
 		return nil
+	}
+
+	// An app that already cannot heal loses each evicted pod, however much room there is.
+	refusals := map[api.Ref]string{}
+
+	for _, x := range slices.Backward(lasting) {
+		if x.effect == api.EffectCannotHeal && x.cause != api.ReasonUnschedulable {
+			refusals[x.object] = x.message
+		}
+	}
+
+	for _, w := range c.Workloads {
+		w.Refusal = refusals[w.Ref]
 	}
 
 	outcomes := v.Simulator.Simulate(c)
@@ -148,45 +171,29 @@ func (v view) findRefusals(admission kinds.PodChecker, w *scenario.Workload) (fa
 				message = "its " + strings.TrimPrefix(field.Path, "spec.") + " is refused, because " + message
 			}
 
-			faults = append(faults, newHealingFault(w, cause, field.Path, message))
+			x := newHealingFault(w, cause, field.Path, message)
+			x.isPending = v.getStored(rejection.Blocker.Object) == nil
+			faults = append(faults, x)
 		}
 	}
 
 	return faults
 }
 
-// findRootImages returns the containers that a node would refuse to start as root. Only nodes read the user of an
-// image, so this relies on what they have reported for earlier pods.
-func findRootImages(w *scenario.Workload) (faults []fault) {
+// findRootImages returns the containers that a node would refuse to start as root.
+func findRootImages(w *scenario.Workload, readUsers func() kinds.ImageUsers) (faults []fault) {
 	next := &w.Slots[0].Next.Spec
 	if !next.Policy.ForbidsRoot {
 		return nil
 	}
 
-	const fix = "allow.root of the namespace forbids: set security.user to another user, such as 10001"
-
-	containers := next.All()
-
-	for _, name := range slices.Sorted(maps.Keys(containers)) {
-		c := containers[name]
-		if api.Deref(c.Security).User != "" {
-			continue // admission checks it
+	for _, c := range readUsers().FindRootContainers(w.Ref.Namespace, next.PodTemplate) {
+		x := newHealingFault(w, api.ReasonRefused, c.Name, c.String())
+		if !c.IsKnown {
+			x = x.asPossible()
 		}
 
-		i := slices.IndexFunc(w.Pods, func(pod *api.Pod) bool {
-			state := pod.Status.Containers[name].State
-			return state != "" && state != api.ContainerWaiting && pod.Spec.All()[name].Image == c.Image
-		})
-
-		switch image := "the image of container " + name; {
-		case i < 0:
-			unsure := newHealingFault(w, api.ReasonRefused, name, image+" may run as root, which "+fix)
-			unsure.effect = api.EffectMayNotHeal
-			unsure.summary = "might no longer start a pod"
-			faults = append(faults, unsure)
-		case w.Pods[i].Status.Containers[name].RootImage:
-			faults = append(faults, newHealingFault(w, api.ReasonRefused, name, image+" runs as root, which "+fix))
-		}
+		faults = append(faults, x)
 	}
 
 	return faults

@@ -43,7 +43,7 @@ var finalRejections = map[string]int{
 	// The request does not fit the object's own state.
 	"PutSpec":              3,
 	"newGenerationError":   1,
-	"checkTakeover":        1,
+	"checkClaim":           1,
 	"checkVolumeIsEmpty":   1,
 	"NoteReplacement":      1,
 	"checkNamespaceUpdate": 2,

@@ -166,7 +166,8 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		return nil, err
 	}
 
-	if !o.Meta.Claim.IsRelated(old.Meta.Claim) {
+	// terraform state mv gives an object to another state without a new claim.
+	if t.By.Location != "" || !o.Meta.Claim.IsRelated(old.Meta.Claim) {
 		o.Meta.ClaimedFrom = t.By.Location
 	}
 

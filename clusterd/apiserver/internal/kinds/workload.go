@@ -144,6 +144,10 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 	p.warnBinaryVariables(run.next.Meta.Namespace, run.binary)
 	p.Warnings = append(p.Warnings, run.volumes...)
 
+	if err := p.warnRootImages(run); err != nil {
+		return err
+	}
+
 	next, err := run.next.Typed()
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"reflect"
@@ -38,8 +39,8 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	if n := len(proposal.Changes) + len(proposal.Given); len(proposal.Changes) == 0 || n > api.MaxProposedChanges {
-		return state.InvalidField(api.Ref{}, "changes", "must have 1 to %d entries, got %d", api.MaxProposedChanges, n)
+	if err := checkProposal(proposal); err != nil {
+		return err
 	}
 
 	snap, err := r.Latest(h.Cache)
@@ -63,6 +64,33 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 	}
 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(effects))
+
+	return nil
+}
+
+// checkProposal bounds the cost of a proposal. No quota applies to it, so a team could otherwise make up a thousand
+// large apps, and have them checked.
+func checkProposal(p api.Proposal) error {
+	if n := len(p.Changes); n == 0 || n > api.MaxProposedChanges {
+		return state.InvalidField(api.Ref{}, "changes", "must have 1 to %d entries, got %d", api.MaxProposedChanges, n)
+	}
+
+	if len(p.Given) > 1 {
+		return state.InvalidField(api.Ref{}, "given", "must have at most 1 entry, got %d", len(p.Given))
+	}
+
+	for i, change := range p.Changes {
+		_, ref, _ := parseRef(change.Put) // an invalid one has no kind
+
+		switch kind := cmp.Or(change.Delete, &ref).Kind; {
+		case len(p.Changes) > 1 && kind != api.Nodes.Name:
+			return state.InvalidField(api.Ref{}, fmt.Sprintf("changes[%d]", i),
+				"must be a node, because only those can be judged together")
+		case !api.CanBreakOthers(kind):
+			return state.InvalidField(api.Ref{}, fmt.Sprintf("changes[%d]", i),
+				"must be a namespace, node, service, config, secret or volume with a valid name")
+		}
+	}
 
 	return nil
 }

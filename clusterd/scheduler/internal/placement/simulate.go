@@ -30,7 +30,7 @@ type replica struct {
 	uid      string   // of its pod, which is not placed if the replica has none
 	isWanted bool     // it must have a pod all the time
 	problem  string   // why it has none
-	// isStranded is true if its volume finds no node to move to. problem has the cause.
+	// isStranded is true if a new pod would be refused, or its volume cannot move. problem has the cause.
 	isStranded bool
 }
 
@@ -46,19 +46,17 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 	others := &preemption{State: s.State}
 
 	for _, r := range s.replicas {
-		outcome := outcomes[r.workload.Ref]
+		ref := r.workload.Ref
+		outcome, isBroken := outcomes[ref]
 		isSurplus := !r.isWanted && r.workload.Wanted > 0
 
 		switch {
 		case r.isWanted && !s.IsPlaced(r.uid):
-			outcome.Missing++
-			outcome.Message = r.problem
-		case outcome.Message == "" && !isSurplus:
-			outcome.Message = others.explainNoReplacement(r)
-		}
-
-		if outcome.Message != "" {
-			outcomes[r.workload.Ref] = outcome
+			outcomes[ref] = scenario.Outcome{Missing: outcome.Missing + 1, Message: r.problem}
+		case !isBroken && !isSurplus:
+			if problem := others.explainNoReplacement(r); problem != "" {
+				outcomes[ref] = scenario.Outcome{Message: problem}
+			}
 		}
 	}
 
@@ -126,7 +124,14 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 			requests[slot.Next] = newRequest(slot.Next)
 		}
 
-		r := &replica{workload: w, next: slot.Next, request: requests[slot.Next], name: api.OrdinalName(w.Ref.Name, i)}
+		r := &replica{
+			workload:   w,
+			next:       slot.Next,
+			request:    requests[slot.Next],
+			name:       api.OrdinalName(w.Ref.Name, i),
+			problem:    w.Refusal,
+			isStranded: w.Refusal != "",
+		}
 		if slot.Current != nil && s.IsPlaced(slot.Current.Meta.UID) {
 			r.uid = slot.Current.Meta.UID
 			staying = append(staying, r)

@@ -52,29 +52,34 @@ func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
 func (s *State) explainUnplaceable(w *scenario.Workload) string {
 	var r *request
 
+	allFitInPlace := true
+	hasOtherNode := false // for r
+
 	for i, slot := range w.Slots {
-		if i > 0 && slot.Next == w.Slots[i-1].Next {
-			continue
+		if i == 0 || slot.Next != w.Slots[i-1].Next {
+			r = newRequest(slot.Next)
+			r.affinity = nil // other pods come and go
+			hasOtherNode = false
 		}
 
-		r = newRequest(slot.Next)
-		r.affinity = nil // other pods come and go
-
 		node, hasNode := s.index[api.Deref(slot.Current).Spec.Node]
-		if hasNode && s.fitsNode(r, node) {
+		if hasOtherNode || (hasNode && s.fitsNode(r, node)) {
 			continue
 		}
 
 		if c := s.newClass(r); s.chooseNode(c) < 0 {
 			return c.message
 		}
+
+		allFitInPlace = false
+		hasOtherNode = true
 	}
 
-	if r.onePer == "" && len(r.ports) == 0 {
+	if allFitInPlace && r.onePer == "" {
 		return ""
 	}
 
-	// Pods that exclude each other need as many nodes as they have now.
+	// Each pod may fit alone, but all need room together, and may exclude each other.
 	r.mounts = nil
 	r.hostNode = ""
 	running := slices.DeleteFunc(slices.Clone(w.Slots), func(slot scenario.Slot) bool { return slot.Current == nil })

@@ -1,0 +1,135 @@
+package apiserver
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// proposeChange returns a change of an object such as "Service shop/web" as JSON. An empty spec deletes it.
+func proposeChange(object, spec string) string {
+	kind, id, _ := strings.Cut(object, " ")
+	namespace, name, _ := strings.Cut(id, "/")
+
+	meta := fmt.Sprintf(`"namespace":%q,"name":%q`, namespace, name)
+	if spec == "" {
+		return fmt.Sprintf(`{"delete":{"kind":%q,%s}}`, kind, meta)
+	}
+
+	return fmt.Sprintf(`{"put":{"kind":%q,"meta":{%s},"spec":%s}}`, kind, meta, spec)
+}
+
+// TestEffects covers what does not depend on placement. The tests of the controllers cover the rest.
+func TestEffects(t *testing.T) {
+	const (
+		webPorts = `"app":"web","ports":{"http":{"port":80}}`
+		user     = `"ada:$2a$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy"`
+	)
+
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for _, o := range [][2]string{
+			{"namespaces/shop", `{"allow":{"hosts":["shop.test"]}}`},
+			{"namespaces/sso", `{}`},
+			{"namespaces/sso/services/login", `{` + webPorts + `,"auth_for":["shop"]}`},
+			{"namespaces/shop/apps/web", `{"image":"web:1","ports":{"http":"80"}}`},
+			{"namespaces/shop/apps/stopped", `{"image":"web:1","replicas":0}`},
+			{"namespaces/shop/services/web", `{` + webPorts + `}`},
+			{"namespaces/shop/secrets/users", `{"data":{"list":` + user + `}}`},
+			{"namespaces/shop/secrets/keys", `{"data":{"RESTIC_PASSWORD":"x","token":"x","url":"https://a.test"}}`},
+			{"namespaces/shop/jobs/report", `{"image":"a.test/b:1","schedule":"@daily","secrets":{"A":"keys/token"}}`},
+			{"namespaces/shop/volumes/data", `{"size":"1Gi","backup":{"to":"s3:https://a.test/b","secret":"keys"}}`},
+			{"notifications/ops", `{"url":{"secret":"shop/keys"}}`},
+			{"namespaces/shop/routes/web", `{"hosts":["shop.test"],"paths":{
+				"/":{"service":"web","port":"http","auth":{"service":"sso/login"}},
+				"/admin":{"service":"web","port":"http","auth":{"basic":"users/list"}}}}`},
+		} {
+			put(t, s, "/v1/"+o[0], `{"spec":`+o[1]+`}`, 201)
+		}
+
+		admin := newBearer(t, s, "admin")
+		planner := newBearer(t, s, "shop/planner")
+		neighbour := newBearer(t, s, "sso/planner")
+		revision := s.Revision()
+
+		const route, registries = "route/shop/web unserved", `{"allow":{"registries":["a.test"]}}`
+
+		for name, test := range map[string]struct {
+			by                  bearer
+			object, spec, given string
+			want                string
+		}{
+			"stricter allow": {admin, "Namespace /shop", registries, "", "app/shop/web cannot_heal"},
+			"repaired app": {
+				admin, "Namespace /shop", registries, proposeChange("App shop/web", `{"image":"a.test/web:1"}`), "",
+			},
+			"unknown users of images": {
+				admin, "Namespace /shop", `{"allow":{"root":false}}`, "",
+				"job/shop/report may_not_heal, app/shop/web may_not_heal",
+			},
+			"closed namespace":      {admin, "Namespace /shop", `{"access":{"from":[]}}`, "", route},
+			"deleted namespace":     {admin, "Namespace /sso", "", "", route},
+			"only what it contains": {admin, "Namespace /shop", "", "", "notification/ops secret_lost"},
+			"deleted service":       {planner, "Service shop/web", "", "", route},
+			"renamed port":          {planner, "Service shop/web", `{"app":"web","ports":{"w":{"port":80}}}`, "", route},
+			"route of another team": {neighbour, "Service sso/login", `{` + webPorts + `}`, "", "1 hidden"},
+			"wrong target": {
+				planner, "Service shop/web", `{"app":"web","ports":{"http":{"port":80,"target":"w"}}}`, "", route,
+			},
+			"target that the app gets": {
+				planner, "Service shop/web", `{"app":"web","ports":{"http":{"port":80,"target":"w"}}}`,
+				proposeChange("App shop/web", `{"image":"web:1","ports":{"w":"80"}}`), "",
+			},
+			"pull secret that may be new": {
+				admin, "Namespace /shop", `{"defaults":{"pull_auth":"hub"}}`, "",
+				"job/shop/report may_not_heal, app/shop/web may_not_heal",
+			},
+			"deleted users":           {planner, "Secret shop/users", "", "", route},
+			"users from a planner":    {planner, "Secret shop/users", `{"data":{"list":` + user + `}}`, "", ""},
+			"pods keep the last keys": {planner, "Secret shop/keys", "", "", "volume/shop/data secret_lost, 1 hidden"},
+			"removed key": {
+				planner, "Secret shop/keys", `{"data":{"RESTIC_PASSWORD":"y","url":"y"}}`, "",
+				"job/shop/report cannot_heal",
+			},
+		} {
+			body := `{"changes":[` + proposeChange(test.object, test.spec) + `],"given":[` + test.given + `]}`
+
+			var effects api.Effects
+			mustSucceed(t, json.Unmarshal([]byte(test.by.want("POST /v1/effects", body, 200, "")), &effects))
+
+			var got []string
+			for _, e := range effects.Items {
+				got = append(got, fmt.Sprint(e.Object, " ", e.Reason))
+			}
+
+			if effects.Hidden > 0 {
+				got = append(got, fmt.Sprint(effects.Hidden, " hidden"))
+			}
+
+			if strings.Join(got, ", ") != test.want {
+				t.Errorf("%s: got %+v, want %q", name, effects, test.want)
+			}
+		}
+
+		allowed := proposeChange("Service sso/login", "")
+
+		for _, object := range []string{"Service shop/web", "Namespace /shop", "Node /w1"} {
+			for _, denied := range []string{proposeChange(object, ""), proposeChange(object, "{}")} {
+				neighbour.want("POST /v1/effects", `{"changes":[`+denied+`]}`, 403, "")
+				neighbour.want("POST /v1/effects", `{"changes":[`+allowed+`],"given":[`+denied+`]}`, 403, "")
+			}
+		}
+
+		app := proposeChange("App sso/a", `{"image":"a:1"}`)
+		neighbour.want("POST /v1/effects", `{"changes":[`+app+`]}`, 422, "must be a namespace")
+		neighbour.want("POST /v1/effects", `{"changes":[`+allowed+`,`+allowed+`]}`, 422, "must be a node")
+		neighbour.want("POST /v1/effects", `{"changes":[`+allowed+`],"given":[`+app+`,`+app+`]}`, 422, "at most 1")
+
+		if got := s.Revision(); got != revision {
+			t.Errorf("got the revision %d, want %d: a plan has written something", got, revision)
+		}
+	})
+}

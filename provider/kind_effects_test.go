@@ -1,0 +1,102 @@
+//go:build !race
+
+package provider_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+)
+
+// wholeStack has a node, a namespace and their users. Nothing refers to the first two, so Terraform plans in any order.
+const wholeStack = `
+variable "strict" { default = true }
+variable "registries" { default = ["docker.io", "a.test"] }
+variable "image" { default = "nginx:1" }
+variable "drain" { default = false }
+variable "service" { default = "web" }
+
+provider "clusterd" { strict_plans = var.strict }
+
+resource "clusterd_node" "w1" {
+  name  = "w1"
+  drain = var.drain ? {} : null
+}
+resource "clusterd_namespace" "default" {
+  name  = "default"
+  allow = { registries = var.registries, hosts = [terraform_data.hosts.output] }
+}
+resource "terraform_data" "hosts" { # unknown whenever the registries change
+  input            = "*.effects.test"
+  triggers_replace = var.registries
+}
+resource "clusterd_app" "web" {
+  count = 5
+  name  = "web${count.index}"
+  image = var.image
+  ports = { http = 80 }
+}
+resource "clusterd_service" "web" {
+  name  = var.service
+  app   = clusterd_app.web[0].name
+  ports = { http = { port = 80 } }
+}
+resource "clusterd_route" "web" {
+  name    = "web"
+  hosts   = ["web.effects.test"]
+  service = clusterd_service.web.name
+  wait    = false
+}
+`
+
+const otherTeam = `
+resource "clusterd_route" "blog" {
+  name    = "blog"
+  hosts   = ["blog.effects.test"]
+  service = "web"
+  wait    = false
+}
+`
+
+// testEffects checks that a plan names what it breaks in its own state and in another, and nothing that it repairs
+// or destroys.
+func testEffects(t *testing.T, c *cluster) {
+	const stricter = `-var=registries=["a.test"]`
+
+	c = &cluster{testcluster.Start(t, testcluster.Config{Nodes: 1}), c.provider} // it drains the node
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", wholeStack)
+	w.run(0, "apply", "-auto-approve")
+
+	check := func(code int, want string, args ...string) {
+		t.Helper()
+
+		got := flattenOutput(w.run(code, args...))
+		if strings.Count(got, " breaks ") != strings.Count(want, " breaks ") || !strings.Contains(got, want) {
+			t.Errorf("terraform %s: got %s\nwant only the effect %q", args, got, want)
+		}
+	}
+
+	check(1, "Error: Changing namespace default breaks up to 5 other objects", "plan", stricter)
+	check(0, "", "plan", stricter, "-var=image=a.test/nginx:1")
+	check(0, "", "plan", "-var=service=renamed")
+	check(0, "Warning: Draining node w1 breaks 5 other objects",
+		"plan", "-var=drain=true", "-var=strict=false", "-target=clusterd_node.w1")
+
+	other := newWorkspace(t, c.provider(), c.Env())
+	other.write("main.tf", otherTeam)
+	other.run(0, "apply", "-auto-approve")
+	check(1, "Error: Deleting service default/web breaks route default/blog", "plan", "-var=service=renamed")
+	other.run(0, "destroy", "-auto-approve")
+
+	c.putNamespace(t, "default", api.NamespaceSpec{Allow: &api.Allow{Registries: []string{"a.test"}}})
+	c.Await("web0 cannot heal", func(context.Context) (bool, error) {
+		return c.getApp(t, "default", "web0").Status.CannotHeal != nil, nil
+	})
+	check(0, "Warning: App default/web0 cannot replace its pods", "plan", stricter)
+
+	check(0, "", "destroy", "-auto-approve", stricter)
+}
