@@ -14,7 +14,10 @@ import (
 // wholeStack has a node, a namespace and their users. Nothing refers to the first two, so Terraform plans in any order.
 const wholeStack = `
 variable "strict" { default = true }
-variable "registries" { default = ["docker.io", "a.test"] }
+variable "registries" {
+  type    = list(string)
+  default = ["docker.io", "a.test"]
+}
 variable "image" { default = "nginx:1" }
 variable "drain" { default = false }
 variable "service" { default = "web" }

@@ -132,7 +132,9 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		others, err = client.ListContainedFunc(ctx, r.cluster.client, m.Name, func(object *api.Meta) bool {
-			isOfSameState := trustsLocation && object.Claim != "" && r.cluster.isOfState(object.ClaimedFrom, m.ClaimedFrom)
+			isOfSameState := trustsLocation && object.Claim != "" &&
+				r.cluster.isOfState(object.ClaimedFrom, m.ClaimedFrom)
+
 			return !isOfSameState && api.AppOfVolume(object) == ""
 		})
 

@@ -258,7 +258,11 @@ func startRestored(t *testing.T, snapshot, keys string) map[string]string {
 	done := make(chan error, 1)
 	go func() { done <- s.Run(t.Context()) }()
 
-	t.Cleanup(func() { <-done })
+	t.Cleanup(func() {
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
 	testkit.Receive(t, "the restored server is ready", s.Ready())
 
 	return map[string]string{

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
 // proposeChange returns a change of an object such as "Service shop/web" as JSON. An empty spec deletes it.
@@ -50,7 +51,10 @@ func TestEffects(t *testing.T) {
 			put(t, s, "/v1/"+o[0], `{"spec":`+o[1]+`}`, 201)
 		}
 
-		admin := newBearer(t, s, "admin")
+		token := pki.NewUserToken()
+		put(t, s, "/v1/tokens/"+token.ID, `{"spec":{"role":"admin","hash":"`+token.Hash()+`"}}`, 201)
+
+		admin := bearer{t, s, token.Reveal()}
 		planner := newBearer(t, s, "shop/planner")
 		neighbour := newBearer(t, s, "sso/planner")
 		revision := s.Revision()
