@@ -218,7 +218,7 @@ resource "clusterd_config" "other" {
 	}
 
 	w.write("main.tf", config("renamed", false))
-	checkWarning("It contains config/other-state, config/theirs, created in", "plan")
+	checkWarning("It contains config/other-state, config/theirs, created by", "plan")
 	other.run(0, "destroy", "-auto-approve")
 
 	w.write("main.tf", config("shared", false))

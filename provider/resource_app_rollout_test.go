@@ -140,6 +140,7 @@ func TestRolloutProblem(t *testing.T) {
 			Effective: api.AppSpec{Replicas: new(3)},
 			Status: api.AppStatus{
 				ObservedGeneration: observed,
+				Ready:              1,
 				Rollout:            api.Rollout{Generation: observed, Phase: phase},
 			},
 		}
@@ -170,10 +171,20 @@ func TestRolloutProblem(t *testing.T) {
 	unrouted := app(2, api.RolloutComplete)
 	unrouted.Status.Unrouted = true
 
+	withoutPods := func(replicas int) *api.App {
+		a := app(2, api.RolloutComplete)
+		a.Effective.Replicas = &replicas
+		a.Status.Ready = 0
+
+		return a
+	}
+
 	for name, test := range map[string]struct {
 		app  *api.App
 		want string
 	}{
+		"down":              {withoutPods(3), "App shop/web has no ready pod"},
+		"stopped":           {withoutPods(0), ""},
 		"no route":          {unrouted, "No route leads to app web"},
 		"contents restored": {back(earlier), ""},
 		"contents unchanged": {

@@ -97,6 +97,8 @@ func testTeamGuide(t *testing.T, shared *cluster) {
 	run(teammate, "mkdir unshared\ncp main.tf unshared\ncd unshared\nterraform init\nterraform plan",
 		"… Error: Volume default/uploads already exists, and is protected from deletion … "+
 			"Another Terraform state may manage this object. … moved block: … import it: … clusterd unprotect …")
+
+	run(owner, "clusterd unprotect volume/uploads\nterraform destroy -auto-approve", "… Destroy complete! …")
 }
 
 // installProvider returns an environment with clusterd and terraform, in which terraform init finds the provider.

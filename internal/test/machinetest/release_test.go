@@ -28,7 +28,7 @@ resource "clusterd_app" "shop" {
   cpu      = "20m"
   command  = ["gunicorn", "--bind", ":8000", "--threads", "4", "--access-logfile", "-", "--chdir", "/srv", "shop:application"]
   ports    = { http = %d }
-  health   = { http = "/up", port = "8000" }
+  health   = { http = "/up", port = "8000", threshold = 10 }
   env      = merge({ DB_HOST = "db", HOME_COLUMN = "name", CART_COLUMN = "price", FLAKY = "0" }, { %s })
 
   files = { "/srv/shop.py" = { content = <<-EOT
@@ -44,6 +44,9 @@ resource "clusterd_app" "shop" {
         DATABASES={"default": {
             "ENGINE": "django.db.backends.postgresql", "HOST": os.environ["DB_HOST"],
             "NAME": "app", "USER": "app", "PASSWORD": "shop",
+            # A connection for each request overloads one pod on a busy machine. It then fails its health check, and
+            # a bad release has nothing to be compared with. Only a test that stops the database needs new ones.
+            "CONN_MAX_AGE": 0 if os.environ["FLAKY"] == "1" else 600,
         }},
         LOGGING={
             "version": 1, "handlers": {"console": {"class": "logging.StreamHandler"}},

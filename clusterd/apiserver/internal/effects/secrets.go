@@ -29,24 +29,24 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 			continue
 		}
 
-		add := func(problem string) {
-			message := "secret " + use.secret.Namespace + "/" + use.secret.Name + " " + problem
+		add := func(key, problem string) {
+			id := use.secret.Namespace + "/" + use.secret.Name
 			faults = append(faults, fault{
-				faultKey: faultKey{object: use.user, effect: api.EffectSecretLost, detail: message},
+				faultKey: faultKey{object: use.user, effect: api.EffectSecretLost, detail: id + "/" + key},
 				summary:  use.summary,
-				message:  message,
+				message:  "secret " + id + " " + problem,
 				remedies: v.listBackupSources(use.user),
 			})
 		}
 
 		secret := get(v, api.Secrets, use.secret.Namespace, use.secret.Name)
 		if secret == nil {
-			add("does not exist")
+			add("", "does not exist")
 		}
 
 		for _, key := range use.keys {
 			if !slices.Contains(api.Deref(secret).Effective.Keys, key) {
-				add("has no key " + key)
+				add(key, "has no key "+key)
 			}
 		}
 	}
