@@ -11,9 +11,13 @@ import (
 // scope is what some changes can break. It keeps the cost of a team's change from growing with the cluster.
 type scope struct {
 	hasPlacement bool             // the nodes that pods can get have changed, so all workloads compete anew
+	hasVolumes   bool             // a volume has changed
 	workloads    []string         // namespaces whose apps and jobs are checked
 	routes       []string         // namespaces whose services, and the routes that use them, are checked
 	secrets      map[api.Ref]bool // whose other users are checked
+
+	// suspects are the only workloads whose lasting faults matter, unless it is nil.
+	suspects map[api.Ref]bool
 }
 
 // findScope returns the scope of the staged changes, which lead from before to after.
@@ -39,6 +43,7 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 		case state.Services:
 			s.routes = append(s.routes, namespace)
 		case state.Volumes:
+			s.hasVolumes = true
 			s.workloads = append(s.workloads, namespace)
 		case state.Configs, state.Secrets:
 			s.workloads = append(s.workloads, namespace)

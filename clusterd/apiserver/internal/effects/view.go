@@ -1,6 +1,7 @@
 package effects
 
 import (
+	"bytes"
 	"cmp"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -16,12 +17,20 @@ type view struct {
 
 // decoder decodes each object once. Decoding is most of the cost, and two views differ in few objects.
 type decoder struct {
-	decoded map[*state.Object]api.Any
-	err     error // the first one; all results are void then
+	findDecoded func(api.Ref) api.Any // see Finder.ShareObjects; may be nil
+	decoded     map[*state.Object]api.Any
+	replicas    map[string]*api.Pod // ready pods by their spec without the node
+	err         error               // the first one; all results are void then
 }
 
 func (f *Finder) newView(snap *state.Snapshot) view {
-	return view{Finder: f, decoder: &decoder{decoded: map[*state.Object]api.Any{}}, snap: snap}
+	d := &decoder{
+		findDecoded: api.Deref(f.findShared.Load()),
+		decoded:     map[*state.Object]api.Any{},
+		replicas:    map[string]*api.Pod{},
+	}
+
+	return view{Finder: f, decoder: d, snap: snap}
 }
 
 // at returns a view of another snapshot with the same decoder.
@@ -39,11 +48,49 @@ func (d *decoder) decode(o *state.Object) api.Any {
 		return typed
 	}
 
-	typed, err := o.Shared()
+	// A proposed object has the revision 0, which no stored one has.
+	if d.findDecoded != nil {
+		if shared := d.findDecoded(o.Ref()); shared != nil && shared.GetMeta().Revision == o.Meta.Revision {
+			d.decoded[o] = shared
+			return shared
+		}
+	}
+
+	decode := (*state.Object).Shared
+	if o.Pod == nil && o.Brief != nil && o.Brief.Ready {
+		decode = d.decodeReplica
+	}
+
+	typed, err := decode(o)
 	d.fail(err)
 	d.decoded[o] = typed
 
 	return typed
+}
+
+// decodeReplica decodes only the first of the ready pods that differ in nothing but their nodes. The others share its
+// status, of which the checks read only what is the same for all: that they run, and the users of their images.
+func (d *decoder) decodeReplica(o *state.Object) (api.Any, error) {
+	node := o.Indexed("node")
+	before, after, _ := bytes.Cut(o.Spec, []byte(`"node":"`+node+`"`))
+	key := o.Meta.Namespace + string(before) + string(after)
+
+	if first := d.replicas[key]; first != nil {
+		pod := *first
+		pod.Meta = *o.Meta
+		pod.Spec.Node = node
+
+		return &pod, nil
+	}
+
+	pod, err := state.View[*api.Pod](o)
+	if err != nil {
+		return nil, err
+	}
+
+	d.replicas[key] = pod
+
+	return pod, nil
 }
 
 // getStored returns an object, or nil.

@@ -79,9 +79,14 @@ func (x fault) asPossible() fault {
 }
 
 // findLastingFaults returns why the next pods of workloads would not start, whatever the load and health of the nodes.
-func (v view) findLastingFaults(c scenario.Cluster) (faults []fault) {
+func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
+	if s.suspects != nil {
+		isHealthy := func(w *scenario.Workload) bool { return !s.suspects[w.Ref] }
+		c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), isHealthy)
+	}
+
 	var unplaceable map[api.Ref]string
-	if v.Simulator != nil && len(c.Workloads) > 0 {
+	if mayDiffer := s.hasPlacement || s.hasVolumes; mayDiffer && v.Simulator != nil && len(c.Workloads) > 0 {
 		unplaceable = v.Simulator.FindUnplaceable(c)
 	}
 

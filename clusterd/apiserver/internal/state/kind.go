@@ -3,7 +3,9 @@ package state
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
 	"reflect"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -63,17 +65,23 @@ var (
 
 // FindKind returns the kind with a name such as "Pod".
 func FindKind(name string) (*Kind, error) {
-	var known []string
-	for _, k := range Kinds {
-		if k.Info.Name == name {
-			return k, nil
-		}
-
-		known = append(known, k.Info.Name)
+	if k := kindsByName[name]; k != nil {
+		return k, nil
 	}
+
+	known := slices.Sorted(maps.Keys(kindsByName))
 
 	return nil, api.Errorf(api.BadRequest, "there is no kind %q%s", name, strictjson.DidYouMean(name, known))
 }
+
+var kindsByName = func() map[string]*Kind {
+	m := map[string]*Kind{}
+	for _, k := range Kinds {
+		m[k.Info.Name] = k
+	}
+
+	return m
+}()
 
 // EventsKey returns the key of the events of an object.
 func EventsKey(subject api.Ref) string {

@@ -84,10 +84,23 @@ func newSimulation(c scenario.Cluster) *simulation {
 		s.SetVolume(&idle)
 	}
 
+	var (
+		previous *api.Pod
+		r        *request
+	)
+
 	for _, pod := range c.Pods {
-		if scenario.IsRunning(pod) && mayStay(pod, s.nodeOf[pod.Spec.Node]) {
-			s.SetPod(pod)
+		if !scenario.IsRunning(pod) || !mayStay(pod, s.nodeOf[pod.Spec.Node]) {
+			continue
 		}
+
+		// Building requests is most of the cost, and the replicas of an app follow each other.
+		if previous == nil || !isReplicaOf(pod, previous) {
+			r = newRequest(pod)
+		}
+
+		previous = pod
+		s.place(pod.Meta.UID, r, s.index[pod.Spec.Node], pod)
 	}
 
 	for _, w := range c.Workloads {
@@ -95,6 +108,18 @@ func newSimulation(c scenario.Cluster) *simulation {
 	}
 
 	return s
+}
+
+// isReplicaOf reports whether two running pods of an app take the same of their nodes. Members have their own volumes,
+// and the namespace may have lowered the priority in between.
+func isReplicaOf(pod, other *api.Pod) bool {
+	priorityOf := func(p *api.Pod) int { return api.Deref(api.Deref(p.Spec.Placement).Priority) }
+
+	a, b := &pod.Spec, &other.Spec
+	isSameApp := a.App != "" && a.App == b.App && pod.Meta.Namespace == other.Meta.Namespace
+
+	return isSameApp && a.Revision == b.Revision && a.Target == b.Target && a.Ordinal == nil && b.Ordinal == nil &&
+		priorityOf(pod) == priorityOf(other)
 }
 
 // mayStay reports whether a pod keeps running on its node, which may be nil.
