@@ -42,9 +42,6 @@ func attach(device uint64, marks *ebpf.Map, l layout) (link.Link, error) {
 		License:      "GPL", // the kernel shows its structures to no other programs
 		Instructions: slices.Concat(selectWrites(fields, device), markRequest(marks, l)),
 	})
-
-	btf.FlushKernelSpec() // it takes tens of megabytes
-
 	if err != nil {
 		return nil, fmt.Errorf("load the eBPF program: %w", err)
 	}
