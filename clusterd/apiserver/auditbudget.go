@@ -44,7 +44,7 @@ type auditedRead struct {
 
 // auditBudgets decides which entries are excess. Its zero value is ready to use.
 type auditBudgets struct {
-	actions, reads, refusals, hosts, anonymous ratelimit.Limiter
+	actions, reads, refusals, hosts, anonymous ratelimit.Limiter[string]
 
 	mu     sync.Mutex
 	readAt map[auditedRead]time.Time // when it was recorded

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Limits of flow control. Requests wait for the disk as much as for a processor, so
@@ -24,6 +25,41 @@ const objectsPerSlot = 250
 
 // adminRight is a right that only admins have.
 var adminRight = api.Right{Namespace: api.Every, Kind: api.Every, Verb: api.Every}
+
+// A user or node can have openShare percent of the open requests that others leave: 2,000 at most. That bounds
+// watches and streams, which hold memory, but no slot.
+const (
+	maxOpenRequests = 200_000
+	openShare       = 1
+)
+
+// nameLimitedCaller returns the name under which the connections and open requests of a caller are counted.
+// It is empty for servers and admins, which have no limit.
+func nameLimitedCaller(by state.Caller) string {
+	isTenant := by.Role == state.RoleUser && !by.Rights.Allows(adminRight)
+	if isTenant || by.Role == state.RoleNode {
+		return by.Identity.String()
+	}
+
+	return ""
+}
+
+// beginRequest counts an authenticated request until the caller calls end.
+func (s *Server) beginRequest(r *request) (end func(), err error) {
+	name := nameLimitedCaller(r.By)
+
+	switch {
+	case name == "":
+		return func() {}, nil
+	case limit.IsAnonymous(r.Request): // the listener has refused to trust it
+		return nil, api.Errorf(api.TooMany, "%s has %d connections to this server, which is the limit: close some",
+			name, limit.MaxUserConnections)
+	case !s.openRequests.Acquire(name, openShare):
+		return nil, api.Errorf(api.TooMany, "%s has too many open requests: end some watches or streams", name)
+	}
+
+	return func() { s.openRequests.Release(name) }, nil
+}
 
 // acquireSlots waits until flow control lets r start. Requests that keep the cluster
 // running never wait: those of controllers and of other servers, and the leases and
@@ -55,8 +91,8 @@ func (s *Server) slotsFor(r *request) int {
 	}
 
 	n := int(s.listSize(r.Kind).Load())
-	if limit, err := strconv.Atoi(r.URL.Query().Get("limit")); err == nil && limit > 0 {
-		n = min(n, limit)
+	if page, err := strconv.Atoi(r.URL.Query().Get("limit")); err == nil && page > 0 {
+		n = min(n, page)
 	}
 
 	return 1 + n/objectsPerSlot

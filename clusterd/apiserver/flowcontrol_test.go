@@ -1,8 +1,10 @@
 package apiserver
 
 import (
+	"context"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -151,5 +154,38 @@ func TestListsUseMoreSlots(t *testing.T) {
 		if got := s.adminQueue.Stats().InUse; got != 0 {
 			t.Errorf("a watch uses %d slots, want 0", got)
 		}
+	})
+}
+
+func TestOpenWatchesOfACallerAreBounded(t *testing.T) {
+	t.Parallel()
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const watches = 3
+
+		s.openRequests = limit.NewShares[string](watches * 100 / openShare)
+
+		makeNode(t, c, "w1", "1", "1Gi")
+		makeNode(t, c, "w2", "1", "1Gi")
+
+		ctx, cancel := context.WithCancel(t.Context())
+		for range watches {
+			watch := httptest.NewRequestWithContext(ctx, "GET", "/v1/nodes?watch=true", nil)
+			go s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}).ServeHTTP(httptest.NewRecorder(), watch)
+		}
+
+		check := func(node string, want int) {
+			t.Helper()
+			synctest.Wait()
+
+			code, body := call(s, state.Identity{Role: state.RoleNode, Name: node}, "GET", "/v1/nodes/"+node, "")
+			if code != want {
+				t.Errorf("%s: got %d %s, want %d", node, code, body, want)
+			}
+		}
+
+		check("w1", http.StatusTooManyRequests)
+		check("w2", http.StatusOK)
+		cancel()
+		check("w1", http.StatusOK)
 	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // newMux returns the handler of all routes.
@@ -66,11 +67,15 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 
 // serveAuthenticated authenticates the caller, waits for a slot of flow control and calls the handler.
 func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
+	by, err := s.identify(w, r, rt)
+	if err == nil {
+		limit.Trust(w, r.Request, nameLimitedCaller(by))
+	}
+
 	if isCertificateExpired(r.TLS) {
 		w.Header().Set("Connection", "close") // the client reconnects with its renewed certificate
 	}
 
-	by, err := s.identify(w, r, rt)
 	if err != nil {
 		r.Credential = by.Identity.String()
 
@@ -92,6 +97,13 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 	if err := parseCallerHeaders(r); err != nil {
 		return err
 	}
+
+	end, err := s.beginRequest(r)
+	if err != nil {
+		return err
+	}
+
+	defer end()
 
 	if err := s.acquireSlots(r); err != nil {
 		return err
@@ -229,7 +241,22 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}()
 
+	s.trustCachedToken(w, r)
 	s.handler.ServeHTTP(w, r)
+}
+
+// trustCachedToken lifts the limits of a new connection without a read of the store, which authentication needs.
+// While the store is slow, valid clients would otherwise be taken for a flood.
+func (s *Server) trustCachedToken(w http.ResponseWriter, r *http.Request) {
+	snap := s.cache.Current()
+	if snap == nil || !limit.IsAnonymous(r) {
+		return
+	}
+
+	by, err := s.authenticator.identifyUser(r, func(context.Context) (*state.Snapshot, error) { return snap, nil })
+	if err == nil {
+		limit.Trust(w, r, nameLimitedCaller(by))
+	}
 }
 
 // InProcess returns a handler for clients in this process, which are authenticated as id.

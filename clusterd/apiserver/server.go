@@ -84,6 +84,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Store holds the state of a cluster. Package etcdstore opens those that are not in memory.
@@ -215,7 +216,8 @@ type Server struct {
 	handler               http.Handler
 	authenticator         *authenticator
 	userQueue, adminQueue *flowcontrol.Queue
-	listSizes             sync.Map // *state.Kind to *atomic.Int64: estimated number of objects in a list
+	openRequests          *limit.Shares[string] // by caller
+	listSizes             sync.Map              // *state.Kind to *atomic.Int64: estimated number of objects in a list
 	objects               *objects.Handler
 	logins                *logins.Handler
 	nodes                 *nodes.Manager
@@ -432,6 +434,7 @@ func (s *Server) initRouter() {
 
 	s.userQueue = flowcontrol.New(userLimits)
 	s.adminQueue = flowcontrol.New(adminLimits)
+	s.openRequests = limit.NewShares[string](maxOpenRequests)
 
 	s.openapi = sync.OnceValues(OpenAPI)
 	s.handler = s.newMux()

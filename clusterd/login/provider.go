@@ -160,7 +160,7 @@ func (d *discovery) fetch(ctx context.Context, issuer string) (err error) {
 // limitedTransport sends requests at fetchRate.
 type limitedTransport struct {
 	next    http.RoundTripper
-	limiter ratelimit.Limiter
+	limiter ratelimit.Limiter[string]
 }
 
 func (t *limitedTransport) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -33,7 +33,7 @@ type Verifier struct {
 
 	mu        sync.Mutex
 	providers map[providerKey]*provider
-	warnings  ratelimit.Limiter
+	warnings  ratelimit.Limiter[string]
 }
 
 // algorithms are the accepted signatures. All are asymmetric.

@@ -40,6 +40,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -496,7 +497,7 @@ func (s *Server) serve(ctx context.Context) error {
 	})
 	defer cancelShutdown()
 
-	if err := server.ServeTLS(s.listener, "", ""); !errors.Is(err, http.ErrServerClosed) {
+	if err := s.serveTLS(server, s.listener); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 
@@ -507,7 +508,7 @@ func (s *Server) serve(ctx context.Context) error {
 
 // newHTTPServer returns a server of the API whose requests end with ctx.
 func (s *Server) newHTTPServer(ctx context.Context, handler http.Handler) *http.Server {
-	return &http.Server{
+	server := &http.Server{
 		Handler:           handler,
 		TLSConfig:         s.creds.identity.ServerTLS(),
 		ReadHeaderTimeout: headerTimeout,
@@ -516,6 +517,17 @@ func (s *Server) newHTTPServer(ctx context.Context, handler http.Handler) *http.
 		// Failed TLS handshakes of clients are no errors of the server.
 		ErrorLog: s.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
+	limit.ConfigureHTTP(server)
+
+	return server
+}
+
+// serveTLS runs a result of newHTTPServer, with the limits for clients that have not authenticated.
+func (s *Server) serveTLS(server *http.Server, listener net.Listener) error {
+	limited := limit.Listen(listener, limit.NewRefusals(s.log, "api"))
+	defer limited.Close()
+
+	return server.ServeTLS(limited, "", "")
 }
 
 // seedsTimeout is how long gossip waits for the addresses of its seeds.

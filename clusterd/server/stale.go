@@ -48,7 +48,7 @@ func (s *Server) serveLastKnown(ctx context.Context, conf apiserver.Config, loca
 	interrupted := make(chan error, 1)
 	context.AfterFunc(ctx, func() { interrupted <- listener.SetDeadline(time.Now()) })
 
-	serveErr := server.ServeTLS(borrowedListener{listener}, "", "")
+	serveErr := s.serveTLS(server, borrowedListener{listener})
 	if errors.Is(serveErr, http.ErrServerClosed) {
 		serveErr = nil
 	}

@@ -6,7 +6,7 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // defaultAuthTimeout limits the check of one request, including its wait for the CPU or for a sleeping service.

@@ -5,7 +5,7 @@ package edge
 import (
 	"net/netip"
 
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Tenths of Config.MaxSockets. One more remains for idle connections to pods, and for files.

@@ -17,7 +17,7 @@ import (
 	"github.com/pires/go-proxyproto"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // clientListener limits the TCP connections of each client.

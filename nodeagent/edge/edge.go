@@ -48,10 +48,11 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/responses"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -101,7 +102,8 @@ type Proxy struct {
 
 	passwords     *basicauth.Checker
 	authTimeout   time.Duration
-	buckets       *limit.Buckets
+	buckets       ratelimit.Limiter[bucket]
+	refusals      *limit.Refusals
 	connections   *limit.Shares[netip.Addr]
 	requests      *budget
 	webSockets    *budget
@@ -147,7 +149,7 @@ func New(config Config) *Proxy {
 		config:         config,
 		metrics:        newMetrics(config.Metrics),
 		traffic:        series.NewCounter(),
-		buckets:        limit.NewBuckets(),
+		refusals:       limit.NewRefusals(config.Log, "edge"),
 		passwords:      basicauth.NewChecker(max(1, runtime.GOMAXPROCS(0)/4), tenth),
 		authTimeout:    defaultAuthTimeout,
 		services:       newServiceIndex(),

@@ -6,12 +6,14 @@ import (
 	"errors"
 	"math"
 	"net/http"
+	"net/netip"
 	"runtime/debug"
 	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 const challengePath = "/.well-known/acme-challenge/"
@@ -30,6 +32,13 @@ func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 	connection := r.Context().Value(connectionKey{}).(*limit.Connection)
 	connection.Requests.Add(1)
 	defer connection.Requests.Add(-1)
+
+	// A name in the header Trailer takes thirty times its size, for as long as the request lasts (GO-2026-6603).
+	// There is no response, because a client that does not read it would make the request last.
+	if len(r.Trailer) > maxTrailers {
+		p.refusals.Report(limit.TooLarge, "client", connection.Peer)
+		panic(http.ErrAbortHandler)
+	}
 
 	if r.URL.Path == "" && r.URL.IsAbs() && r.URL.Opaque == "" {
 		r.URL.Path = "/" // GET http://host
@@ -129,6 +138,13 @@ func admitToHost(w *response, req *request, r *route) *failure {
 	return r.tls.clients.passCertificate(req.in)
 }
 
+// bucket is the key of a token bucket. The zero value is that of QUIC handshakes.
+type bucket struct {
+	rule   string
+	rate   ratelimit.Rate // a changed limit starts with a full bucket
+	client netip.Addr
+}
+
 // admitToRule applies the address lists, rate limit, auth and body limit of a rule. It answers CORS preflights.
 func (p *Proxy) admitToRule(w *response, req *request, m match, credentials []string) *failure {
 	r := m.rule
@@ -138,8 +154,8 @@ func (p *Proxy) admitToRule(w *response, req *request, m match, credentials []st
 		return errAddressDenied
 	}
 
-	if r.rate.Count > 0 {
-		delay := p.buckets.Take(r.rate, req.client)
+	if r.rate.Burst > 0 {
+		delay := p.buckets.TakeOrDelay(bucket{r.rateName, r.rate, limit.ClientKey(req.client)}, r.rate, 1)
 		if delay > 0 {
 			w.out.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(delay.Seconds()))))
 			return errRateLimited

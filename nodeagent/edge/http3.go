@@ -18,7 +18,8 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/quicsocket"
 )
 
@@ -35,7 +36,7 @@ const (
 
 // unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
 // clients need one more round trip.
-var unverifiedHandshakes = limit.Rate{Name: "quic", Count: 20, Period: time.Second}
+var unverifiedHandshakes = ratelimit.Rate{Burst: 20, Interval: 50 * time.Millisecond}
 
 // setResetKeys makes HTTP/3 start again if the keys are new. They arrive with the first certificate,
 // so that ends no connection.
@@ -125,7 +126,7 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 func (p *Proxy) listenQUIC(transport *quic.Transport) (*quic.Listener, error) {
 	transport.ConnContext = p.admitQUIC
 	transport.VerifySourceAddress = func(net.Addr) bool {
-		return p.buckets.Take(unverifiedHandshakes, netip.Addr{}) > 0
+		return !p.buckets.Take(bucket{}, unverifiedHandshakes, 1)
 	}
 
 	// There is no 0-RTT, because an attacker could replay its requests.

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"runtime"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 const (
@@ -25,7 +27,6 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 	ticker := time.NewTicker(overloadInterval)
 	defer ticker.Stop()
 
-	var loggedAt time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -38,10 +39,12 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 		forSlots := p.freeSlots()
 		p.metrics.shed.Add(float64(forMemory + forSlots))
 
-		if forMemory+forSlots > 0 && time.Since(loggedAt) > time.Minute {
-			loggedAt = time.Now()
-			p.config.Log.Warn("edge overloaded; closing connections of the busiest clients",
-				"out_of_memory", forMemory > 0)
+		if forMemory > 0 {
+			p.refusals.Report(limit.OutOfMemory)
+		}
+
+		if forSlots > 0 {
+			p.refusals.Report(limit.TooManyConnections)
 		}
 	}
 }

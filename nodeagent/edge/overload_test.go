@@ -100,3 +100,27 @@ func TestAnAddressGetsFewQUICConnections(t *testing.T) {
 		t.Errorf("got %v, want an answer by TCP", got)
 	}
 }
+
+func TestAnnouncedTrailersAreBounded(t *testing.T) {
+	f := startProxy(t, newProxy(Config{}))
+	f.setPaths("")
+	f.startService("web", echo)
+
+	for _, protocol := range []int{1, 2, 3} {
+		f.useProtocol(protocol)
+
+		for _, n := range []int{maxTrailers, maxTrailers + 1} {
+			req, _ := http.NewRequest(http.MethodPost, "https://shop.test/", io.MultiReader(strings.NewReader("body")))
+
+			req.Trailer = http.Header{}
+			for i := range n {
+				req.Trailer.Set(fmt.Sprint("T", i), "")
+			}
+
+			got := flatten(f.client.Do(req))
+			if wantsAnswer := n <= maxTrailers; (got.Get("Status") == "200") != wantsAnswer {
+				t.Errorf("HTTP/%d with %d trailers: got %v, want an answer: %t", protocol, n, got, wantsAnswer)
+			}
+		}
+	}
+}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
 const defaultRetries = 3
@@ -35,8 +35,9 @@ type rule struct {
 	outsideHost, loopID string     // empty without url
 	cookie              string     // name of the cookie; empty if the rule is not sticky
 	allow, deny         networks
-	rate                limit.Rate
-	maxBody             int64 // bytes, or 0 for no limit
+	rate                ratelimit.Rate
+	rateName            string // separates the buckets of rules
+	maxBody             int64  // bytes, or 0 for no limit
 
 	retries                      int
 	timeout, tryTimeout, backoff time.Duration
@@ -94,7 +95,8 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		backoff:    retry.Backoff.D(),
 	}
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
-		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
+		r.rate = ratelimit.Rate{Burst: count, Interval: period / time.Duration(count)}
+		r.rateName = route.String() + "/" + key
 	}
 
 	if api.Deref(path.Sticky) {

@@ -14,13 +14,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 const (
 	maxHeaderBytes = 64 << 10
-	maxFrameBytes  = 16 << 10 // of HTTP/2; the smallest limit that RFC 9113 allows
-	maxStreams     = 128      // of one HTTP/2 connection
+	maxTrailers    = 100 // that a request announces
+	maxStreams     = 128 // of one HTTP/2 connection
 	idleTimeout    = 2 * time.Minute
 	// streamWindow is how much of an upload the edge holds while the pod does not read. A client can
 	// send that much in each round trip.
@@ -93,7 +93,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		Protocols:         new(http.Protocols),
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:          maxStreams,
-			MaxReadFrameSize:              maxFrameBytes,
+			MaxReadFrameSize:              limit.MaxFrameBytes,
 			MaxReceiveBufferPerStream:     streamWindow,
 			MaxReceiveBufferPerConnection: connectionWindow,
 			WriteByteTimeout:              p.stallTimeout,
@@ -103,6 +103,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true) // also for TLS, which clientConn hides
+	limit.PatchHTTP2(server)
 
 	return server
 }
@@ -169,6 +170,8 @@ func (p *Proxy) admitConnection(peer netip.Addr, share int) (release func()) {
 	hasSlot := p.connections.Acquire(key, share)
 	if !hasSlot {
 		p.metrics.refused.Inc()
+		p.refusals.Report(limit.TooManyConnections, "client", key)
+
 		return nil
 	}
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // aeadSuites are the cipher suites of TLS 1.2 with forward secrecy and without CBC. TLS 1.3 has no others.

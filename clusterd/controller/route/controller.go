@@ -55,7 +55,7 @@ type controller struct {
 	vault    Vault
 	accounts *accounts
 	dns      *dns01.Solver
-	orders   ratelimit.Limiter // by namespace
+	orders   ratelimit.Limiter[string] // by namespace
 	log      hclog.Logger
 }
 

@@ -1,8 +1,8 @@
-// Package ratelimit has token buckets by name, such as one for each client.
+// Package ratelimit has token buckets by key, such as one for each client.
 package ratelimit
 
 import (
-	"maps"
+	"hash/maphash"
 	"sync"
 	"time"
 )
@@ -13,37 +13,47 @@ type Rate struct {
 	Interval time.Duration
 }
 
-// sweepInterval is the minimum time between two searches for full buckets, which need no memory.
-const sweepInterval = time.Second
+// generationSize bounds the memory of a Limiter to about 5 MB.
+const generationSize = 1 << 16
 
-// Limiter has a token bucket for each name. Its zero value is ready to use.
-type Limiter struct {
-	mu      sync.Mutex
-	fullAt  map[string]time.Time // when a bucket is full again
-	sweptAt time.Time
+// Limiter has a token bucket for each key. It forgets a bucket no sooner than generationSize others have been used
+// after it. Its zero value is ready to use.
+type Limiter[K comparable] struct {
+	mu                sync.Mutex
+	seed              maphash.Seed
+	start             time.Time
+	current, previous map[uint64]time.Duration // when each bucket is full again, since start
 }
 
-// Take removes n tokens from the bucket with a name. It returns false and removes none if the bucket has fewer.
-func (l *Limiter) Take(name string, r Rate, n int) bool {
+// Take removes n tokens from the bucket of a key. It returns false and removes none if the bucket has fewer.
+func (l *Limiter[K]) Take(key K, r Rate, n int) bool { return l.TakeOrDelay(key, r, n) == 0 }
+
+// TakeOrDelay removes n tokens from the bucket of a key and returns 0, or returns the time until it has them.
+func (l *Limiter[K]) TakeOrDelay(key K, r Rate, n int) (delay time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.fullAt == nil {
-		l.fullAt = map[string]time.Time{}
+	if l.current == nil {
+		l.seed = maphash.MakeSeed()
+		l.start = time.Now()
+		l.current = map[uint64]time.Duration{}
 	}
 
-	now := time.Now()
-	if now.Sub(l.sweptAt) >= sweepInterval {
-		maps.DeleteFunc(l.fullAt, func(_ string, at time.Time) bool { return !at.After(now) })
-		l.sweptAt = now
+	hash := maphash.Comparable(l.seed, key)
+	now := time.Since(l.start)
+	fullAt := max(now, l.current[hash], l.previous[hash])
+
+	delay = max(0, fullAt-now+time.Duration(n-r.Burst)*r.Interval)
+	if delay == 0 {
+		fullAt += time.Duration(n) * r.Interval
 	}
 
-	refill := max(0, l.fullAt[name].Sub(now)) + time.Duration(n)*r.Interval
-	if refill > time.Duration(r.Burst)*r.Interval {
-		return false
+	if len(l.current) >= generationSize {
+		l.previous = l.current
+		l.current = map[uint64]time.Duration{}
 	}
 
-	l.fullAt[name] = now.Add(refill)
+	l.current[hash] = fullAt
 
-	return true
+	return delay
 }

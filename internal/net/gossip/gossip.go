@@ -9,6 +9,7 @@
 //     merged.
 //   - Every message is encrypted. Metadata has at most MaxMeta bytes, since each
 //     announcement contains it.
+//   - memberlist reads a TCP stream only after its client has proved that it has a key.
 package gossip
 
 import (
@@ -29,6 +30,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // MaxMeta is the maximum size of a member's metadata in bytes.
@@ -130,7 +132,6 @@ func Open(c Config) (*Gossip, error) {
 	conf.BindAddr = cmp.Or(host, "0.0.0.0")
 	conf.BindPort = int(port)
 	conf.AdvertiseAddr = c.Advertise
-	conf.AdvertisePort = int(port)
 	conf.Keyring = ring
 	conf.Delegate = v
 	conf.Events = v
@@ -139,8 +140,18 @@ func Open(c Config) (*Gossip, error) {
 	// level.
 	conf.Logger = log.Named("memberlist").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 
+	transport, err := openTransport(conf, limit.NewRefusals(log, "gossip"))
+	if err != nil {
+		return nil, fmt.Errorf("gossip: %w", err)
+	}
+
+	conf.Transport = transport
+	conf.BindPort = transport.GetAutoBindPort()
+	conf.AdvertisePort = conf.BindPort
+
 	list, err := memberlist.Create(conf)
 	if err != nil {
+		_ = transport.Shutdown() // err is the cause
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 

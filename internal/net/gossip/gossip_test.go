@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -196,4 +198,34 @@ func TestSimulated(t *testing.T) {
 	f.Set("w2", Alive)
 	f.Set("w1", Dead)
 	await(t, f, "w1=dead w2=alive")
+}
+
+// memberlist would buffer the stream, and then send an error.
+func TestStreamWithoutTheKeyEndsAfterTheChallenge(t *testing.T) {
+	t.Parallel()
+
+	key := bytes.Repeat([]byte{7}, 32)
+	a := start(t, "a", key)
+
+	for name, answer := range map[string]func(challenge []byte) []byte{
+		"another key": func(challenge []byte) []byte { return signChallenge(make([]byte, 32), challenge) },
+		"replay":      func([]byte) []byte { return signChallenge(key, make([]byte, challengeBytes)) },
+	} {
+		conn, err := net.Dial("tcp", a.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+
+		challenge := make([]byte, challengeBytes)
+		if _, err := io.ReadFull(conn, challenge); err != nil {
+			t.Fatal(err)
+		}
+
+		conn.Write(append(answer(challenge), "garbage"...))
+
+		if got, _ := io.ReadAll(conn); len(got) > 0 {
+			t.Errorf("%s: got %d bytes, want none", name, len(got))
+		}
+	}
 }

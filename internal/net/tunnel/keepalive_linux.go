@@ -1,11 +1,12 @@
 package tunnel
 
 import (
-	"crypto/tls"
 	"net"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // detectPeerFailure configures TCP keepalive, so that the kernel closes the connection if
@@ -38,11 +39,7 @@ func controlTCP(conn net.Conn, use func(c *net.TCPConn, fd int)) {
 		conn = b.Conn
 	}
 
-	if t, ok := conn.(*tls.Conn); ok {
-		conn = t.NetConn()
-	}
-
-	c, ok := conn.(*net.TCPConn)
+	c, ok := limit.Unwrap[*net.TCPConn](conn)
 	if !ok {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -27,7 +28,7 @@ func TestUnansweredProbe(t *testing.T) {
 	}
 	defer socket.Close()
 
-	conn := &bufferedConn{Conn: tls.Server(socket, nil)}
+	conn := &bufferedConn{Conn: tls.Server(&limit.Conn{Conn: socket}, nil)} // as the API has it
 
 	controlTCP(conn, func(_ *net.TCPConn, fd int) {
 		dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}

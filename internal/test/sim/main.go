@@ -157,6 +157,10 @@ func (s sizes) measureBinding(ctx context.Context, c *cluster) error {
 		return err // there is no cold start with several servers, because the others continue
 	}
 
+	if err := s.measureReconnect(ctx, c); err != nil {
+		return err
+	}
+
 	return s.measureColdStart(ctx, c)
 }
 

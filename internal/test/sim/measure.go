@@ -159,28 +159,29 @@ func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, 
 // readTransactions returns how many transactions of the first server were committed, and how
 // many failed because of a conflict.
 func (c *cluster) readTransactions(ctx context.Context) (accepted, conflicts float64, err error) {
+	metrics, err := c.readMetrics(ctx)
+	return metrics["clusterd_store_transactions_total"], metrics["clusterd_store_conflicts_total"], err
+}
+
+// readMetrics returns the metrics of the first server, by name and labels.
+func (c *cluster) readMetrics(ctx context.Context) (map[string]float64, error) {
 	resp, err := c.client.Do(ctx, client.Request{Method: http.MethodGet, Path: "/metrics"})
 	if err != nil {
-		return 0, 0, err
+		return nil, err
 	}
 	defer resp.Body.Close()
 
+	metrics := map[string]float64{}
+
 	lines := bufio.NewScanner(resp.Body)
 	for lines.Scan() {
-		name, n, _ := strings.Cut(lines.Text(), " ")
-		switch name {
-		case "clusterd_store_transactions_total":
-			accepted, err = strconv.ParseFloat(n, 64)
-		case "clusterd_store_conflicts_total":
-			conflicts, err = strconv.ParseFloat(n, 64)
-		}
-
-		if err != nil {
-			return 0, 0, fmt.Errorf("metric %s: %w", name, err)
+		name, text, _ := strings.Cut(lines.Text(), " ")
+		if n, err := strconv.ParseFloat(text, 64); err == nil { // other lines are comments
+			metrics[name] = n
 		}
 	}
 
-	return accepted, conflicts, lines.Err()
+	return metrics, lines.Err()
 }
 
 // createApps creates the apps with a few concurrent writers.
@@ -318,6 +319,36 @@ func (s sizes) callAtRate(do func(i int) error) ([]time.Duration, error) {
 	wg.Wait()
 
 	return times, errors.Join(errs...)
+}
+
+// measureReconnect measures how long the nodes, which share one address, take to watch a restarted server again.
+func (s sizes) measureReconnect(ctx context.Context, c *cluster) error {
+	const watches, readyNodes = "clusterd_watches", `clusterd_nodes{verdict="ready"}`
+
+	before, err := c.readMetrics(ctx)
+	if err != nil {
+		return err
+	}
+
+	c.server.stop()
+
+	if err := c.startServer(ctx); err != nil {
+		return err
+	}
+
+	took, err := measureTime(func() error {
+		return c.await(ctx, "all nodes have reconnected", func() bool {
+			now, _ := c.readMetrics(ctx) // it is read again
+			return now[watches] >= before[watches] && int(now[readyNodes]) == s.nodes
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	report(fmt.Sprintf("Reconnect/nodes=%d", s.nodes), 1, took, value{before[watches], "watches"})
+
+	return nil
 }
 
 // measureColdStart measures how long a restarted server takes until it can return all pods.

@@ -3,7 +3,6 @@
 package process
 
 import (
-	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -11,18 +10,15 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/quicvarint"
-	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/floodtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -34,12 +30,13 @@ type attack func(*testing.T) (send func(), err error)
 func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 	const connections = 200 // that one address may open with this memory
 
-	request := newEndlessHeader("GET / HTTP/1.1")
+	request := floodtest.NewEndlessHeader("GET / HTTP/1.1", 64<<10)
 	attacks := map[string]attack{
 		"http1":          attackTCP("", request),
 		"http1 with TLS": attackTCP("http/1.1", request),
-		"http2":          attackTCP("", newCookieStreams()),
-		"http2 with TLS": attackTCP("h2", newCookieStreams()),
+		"http2":          attackTCP("", floodtest.NewCookieStreams(60_000)),
+		"http2 with TLS": attackTCP("h2", floodtest.NewCookieStreams(60_000)),
+		"trailers":       attackTCP("h2", floodtest.NewTrailerStreams(1000)),
 		"http3":          attackQUIC,
 		"responses":      attackTCP("", []byte("GET /endless HTTP/1.1\r\nHost: localhost\r\n\r\n")),
 	}
@@ -95,7 +92,7 @@ func startSmallEdge(t *testing.T) *node {
 	n.chain = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	n.key.Store(string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 
-	response := newEndlessHeader("HTTP/1.1 200 OK")
+	response := floodtest.NewEndlessHeader("HTTP/1.1 200 OK", 64<<10)
 	n.paths = map[string]http.HandlerFunc{"/endless": func(w http.ResponseWriter, _ *http.Request) {
 		if c, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			defer c.Close()
@@ -179,49 +176,4 @@ func attackQUIC(t *testing.T) (send func(), err error) {
 			_, _ = stream.Write(header)
 		}
 	}, nil
-}
-
-// newEndlessHeader returns the start of an HTTP/1.1 message with as many fields as fit into 64 KiB.
-func newEndlessHeader(firstLine string) []byte {
-	message := []byte(firstLine + "\r\n")
-	for i := int64(0); len(message) < 64<<10; i++ {
-		message = append(strconv.AppendInt(message, i, 36), ":\n"...)
-	}
-
-	return message
-}
-
-// newCookieStreams returns an HTTP/2 connection that accepts no response bodies. Each of its requests has 60 kB of
-// cookies, which HPACK compresses to 20 bytes.
-func newCookieStreams() []byte {
-	connection := bytes.NewBufferString(http2.ClientPreface)
-	framer := http2.NewFramer(connection, nil)
-	_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
-
-	fields := []hpack.HeaderField{
-		{Name: ":method", Value: "GET"},
-		{Name: ":scheme", Value: "https"},
-		{Name: ":authority", Value: "unknown.test"},
-		{Name: ":path", Value: "/"},
-	}
-	for range 20 {
-		fields = append(fields, hpack.HeaderField{Name: "cookie", Value: strings.Repeat("a", 3000)})
-	}
-
-	var block bytes.Buffer
-	encoder := hpack.NewEncoder(&block)
-
-	for i := range uint32(128) {
-		block.Reset()
-
-		for _, field := range fields {
-			_ = encoder.WriteField(field)
-		}
-
-		_ = framer.WriteHeaders(http2.HeadersFrameParam{
-			StreamID: 2*i + 1, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: true,
-		})
-	}
-
-	return connection.Bytes()
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // reportResolved passes the addresses of a reply to Config.Resolved. They belong to the name in
@@ -42,5 +43,5 @@ func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
 		return nil
 	}
 
-	return s.cfg.Resolved(addressOf(from), host, addresses, time.Duration(ttl)*time.Second)
+	return s.cfg.Resolved(limit.AddressOf(from), host, addresses, time.Duration(ttl)*time.Second)
 }

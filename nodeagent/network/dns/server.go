@@ -24,7 +24,7 @@
 //   - Until the services are known, the answer is SERVFAIL and never NXDOMAIN.
 //   - A pod resolves the services of its app that have all_ports, and its own ordinal, to its own address.
 //     That needs no endpoints, so a program can bind to these names when it starts.
-//   - No pod and no namespace can take all forwarded queries or TCP connections.
+//   - No pod and no namespace can take all slots for queries or TCP connections.
 //   - Namespaces share no cached answers. Config.Resolved is called for cached answers, too.
 package dns
 
@@ -41,6 +41,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Config configures a Server.
@@ -63,6 +65,7 @@ type Config struct {
 type Server struct {
 	cfg       Config
 	log       hclog.Logger
+	refusals  *limit.Refusals
 	zone      zone
 	cache     cache
 	upstreams *upstreams                            // of the node
@@ -73,8 +76,6 @@ type Server struct {
 
 	startTimeout time.Duration
 }
-
-const tcpTimeout = 5 * time.Second // for reading a query and for writing its answer
 
 // startTimeout is how long the first queries wait until the services are known. Resolvers
 // of programs give up after five seconds, and immediately after SERVFAIL.
@@ -120,6 +121,7 @@ func newServer(cfg Config) *Server {
 	s := &Server{
 		cfg:          cfg,
 		log:          cfg.Log.Named("dns"),
+		refusals:     limit.NewRefusals(cfg.Log, "dns"),
 		overtaken:    make(chan *exchanges),
 		startTimeout: startTimeout,
 	}
@@ -153,16 +155,6 @@ func (s *Server) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 
-	tcp := sharedListener{
-		Listener: s.tcp,
-		slots:    newSlots(maxConnections, "TCP connections", s.log),
-		identify: s.identify,
-	}
-	servers := []*dns.Server{
-		{PacketConn: s.udp, Handler: s, UDPSize: dns.DefaultMsgSize},
-		{Listener: tcp, Handler: s, ReadTimeout: tcpTimeout, WriteTimeout: tcpTimeout},
-	}
-
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
@@ -171,34 +163,17 @@ func (s *Server) Run(ctx context.Context) error {
 		wg.Go(func() { finishOvertaken(ctx, s.overtaken) })
 	}
 
-	for _, server := range servers {
-		wg.Go(func() {
-			if err := server.ActivateAndServe(); err != nil {
-				cancel(fmt.Errorf("resolver: %w", err))
-			}
-		})
-	}
+	fail := func(err error) { cancel(fmt.Errorf("resolver: %w", err)) }
+	wg.Go(func() { fail(s.serveUDP(s.udp)) })
+	wg.Go(func() { fail(s.serveTCP(ctx, s.tcp, s.newSlots(maxConnections, limit.TooManyConnections))) })
 
 	<-ctx.Done()
 
-	// Closing the sockets ends both servers, even one that has not started to serve yet.
 	s.udp.Close()
 	s.tcp.Close()
 	wg.Wait()
 
 	return context.Cause(ctx)
-}
-
-// ServeDNS answers one query.
-func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
-	reply := s.answer(query, w.RemoteAddr())
-	if err := s.reportResolved(w.RemoteAddr(), query, reply); err != nil {
-		reply = new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
-	}
-
-	if err := w.WriteMsg(reply); err != nil {
-		s.log.Debug("DNS answer not sent", "client", w.RemoteAddr(), "error", err)
-	}
 }
 
 // answer returns the reply to a query that came by UDP or TCP.
@@ -222,7 +197,7 @@ func (s *Server) answer(query *dns.Msg, from net.Addr) *dns.Msg {
 	case len(query.Question) != 1 || query.Question[0].Qclass != dns.ClassINET:
 		reply.Rcode = dns.RcodeRefused
 	default:
-		isOfCluster := s.zone.answer(query.Question[0], addressOf(from), reply)
+		isOfCluster := s.zone.answer(query.Question[0], limit.AddressOf(from), reply)
 		if !isOfCluster {
 			return s.selectUpstreams(query.Question[0].Name).forward(s.identify(from), query, reply, network, size)
 		}

@@ -4,17 +4,13 @@ package dns
 
 import (
 	"context"
-	"io"
 	"net"
 	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestBusyNamespaceLeavesForwardingToOthers(t *testing.T) {
@@ -62,56 +58,4 @@ func TestBusyNamespaceLeavesForwardingToOthers(t *testing.T) {
 		time.Sleep(2 * forwardTimeout)
 		check("the pod after its queries have ended", 0, 0, dns.RcodeSuccess)
 	})
-}
-
-func TestPodGetsOnlyItsShareOfTCPConnections(t *testing.T) {
-	tcp, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer tcp.Close()
-
-	listener := sharedListener{
-		Listener: tcp,
-		slots:    newSlots(3, "test", hclog.NewNullLogger()),
-		identify: newServer(Config{}).identify,
-	}
-	dial := func(host byte) net.Conn {
-		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
-
-		conn, err := dialer.Dial("tcp4", tcp.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		t.Cleanup(func() { conn.Close() })
-
-		return conn
-	}
-	accept := func(want net.Conn) net.Conn {
-		t.Helper()
-
-		conn, err := listener.Accept()
-		if err != nil || conn.RemoteAddr().String() != want.LocalAddr().String() {
-			t.Fatalf("got another connection (%v), want that from %s", err, want.LocalAddr())
-		}
-
-		t.Cleanup(func() { conn.Close() })
-
-		return conn
-	}
-
-	first := accept(dial(1))
-	excess := dial(1)
-	other := accept(dial(2))
-
-	excess.SetDeadline(time.Now().Add(testkit.Timeout))
-
-	if _, err := io.ReadAll(excess); err != nil {
-		t.Errorf("reading the connection above the share: got %v, want its end", err)
-	}
-
-	first.Close()
-	other.Close()
-	accept(dial(1))
 }

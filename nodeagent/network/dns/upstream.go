@@ -16,6 +16,8 @@ import (
 
 	"github.com/miekg/dns"
 	"golang.org/x/sync/singleflight"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Upstreams returns the resolvers of a resolv.conf file. A missing file has none.
@@ -101,7 +103,7 @@ func (s *Server) newUpstreams(servers []netip.AddrPort) *upstreams {
 
 	return &upstreams{
 		servers:      slices.DeleteFunc(slices.Clone(servers), isOwn),
-		slots:        newSlots(maxForwarded, "forwarded queries", s.log),
+		slots:        s.newSlots(maxForwarded, limit.TooManyRequests),
 		cache:        &s.cache,
 		exchange:     exchangeWithServer,
 		overtaken:    s.overtaken,

@@ -40,7 +40,7 @@ type Handler struct {
 	Verifier  Verifier // nil: only pods can log in
 	Pods      *podidentity.Issuer
 
-	callers ratelimit.Limiter
+	callers ratelimit.Limiter[string]
 }
 
 const maxBody = 64 << 10

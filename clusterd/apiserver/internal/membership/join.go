@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -83,7 +84,7 @@ func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r.AddAuditedAction(api.VerbJoin, kind.Ref("", req.Name))
 
-	if err := m.limitInvalidTokens(r.RemoteHost(), req); err != nil {
+	if err := m.limitInvalidTokens(w, r, req); err != nil {
 		return err
 	}
 
@@ -148,17 +149,18 @@ func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 
 // limitInvalidTokens returns an error if a host asks too often without a valid join token. It reads only the
 // cache. Callers with such a token always pass, so nobody can lock out a machine from the same address.
-func (m *Manager) limitInvalidTokens(host string, req pki.JoinRequest) error {
+func (m *Manager) limitInvalidTokens(w http.ResponseWriter, r *httpapi.Request, req pki.JoinRequest) error {
 	if snap := m.Cache.Current(); snap != nil {
 		token, _ := state.View[*api.Token](snap.Get(state.Tokens.Key("", req.ID))) // the join reports an error
 
 		isKnown := token != nil && pki.HashMatches(token.Spec.Hash, req.Secret)
 		if isKnown && token.Spec.Joins() && !auth.IsExpired(token, time.Now()) {
+			limit.Trust(w, r.Request, r.Credential)
 			return nil
 		}
 	}
 
-	if !m.invalidTokens.Take(host, invalidTokenRate, 1) {
+	if !m.invalidTokens.Take(r.RemoteHost(), invalidTokenRate, 1) {
 		return api.Errorf(
 			api.TooMany,
 			"too many joins from this address lack a valid join token: try again in a second",

@@ -46,10 +46,10 @@ type Manager struct {
 	Log hclog.Logger
 
 	silences      silences
-	renewals      ratelimit.Limiter
-	refusals      ratelimit.Limiter
-	unknownKeys   ratelimit.Limiter
-	invalidTokens ratelimit.Limiter
+	renewals      ratelimit.Limiter[string]
+	refusals      ratelimit.Limiter[string]
+	unknownKeys   ratelimit.Limiter[string]
+	invalidTokens ratelimit.Limiter[string]
 }
 
 // storeMembership returns nil if the store has no members that clusterd manages.

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -42,7 +43,7 @@ func (m *Manager) serveRenew(w http.ResponseWriter, r *httpapi.Request) error {
 		return api.Errorf(api.Unready, "this server is not the leader, and only the leader renews certificates")
 	}
 
-	if err := m.limitUnknownKeys(r.RemoteHost(), current); err != nil {
+	if err := m.limitUnknownKeys(w, r, current); err != nil {
 		return err
 	}
 
@@ -88,15 +89,16 @@ func (m *Manager) serveRenew(w http.ResponseWriter, r *httpapi.Request) error {
 
 // limitUnknownKeys returns an error if a host asks too often without the current key of a node. It reads
 // only the cache. Callers with that key always pass, so nobody can lock out a node from the same address.
-func (m *Manager) limitUnknownKeys(host string, caller pki.Credential) error {
+func (m *Manager) limitUnknownKeys(w http.ResponseWriter, r *httpapi.Request, caller pki.Credential) error {
 	if snap := m.Cache.Current(); snap != nil {
 		id, err := decodeIdentity(snap.Get(state.NodeIdentityKey(caller.ID.Name)))
 		if err == nil && id.Key == caller.Key {
+			limit.Trust(w, r.Request, r.Credential)
 			return nil
 		}
 	}
 
-	if !m.unknownKeys.Take(host, unknownKeyRate, 1) {
+	if !m.unknownKeys.Take(r.RemoteHost(), unknownKeyRate, 1) {
 		return api.Errorf(api.TooMany,
 			"too many renewals from this address lack the current key of their node: try again in a second")
 	}

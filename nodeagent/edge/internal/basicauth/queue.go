@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Percentages of the free slots in the queue that one client or namespace can take.

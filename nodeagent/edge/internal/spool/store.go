@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // ErrFull means that a buffer cannot grow. It has lost no data.

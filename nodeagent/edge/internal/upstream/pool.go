@@ -23,7 +23,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Target identifies the port of a ready pod.

@@ -149,7 +149,6 @@ func (c Config) peerTLS() transport.TLSInfo {
 		// The name replaces the checks of addresses, which change.
 		info.AllowedHostnames = []string{c.PeerName}
 		info.ServerName = c.PeerName
-		info.SkipClientSANVerify = true
 	}
 
 	return info

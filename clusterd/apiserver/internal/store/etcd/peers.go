@@ -16,6 +16,8 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // peerServer serves the peer port in place of etcd, whose own server cannot be extended.
@@ -45,16 +47,61 @@ func (c Config) listenForPeers(ctx context.Context) (*peerServer, error) {
 		return nil, err
 	}
 
-	info := c.peerTLS()
-
-	listener, err := transport.NewListenerWithOpts(cmp.Or(c.PeerListen, c.getAddress()), "https",
-		transport.WithTLSInfo(&info),
-		transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+	socket, err := net.Listen("tcp", cmp.Or(c.PeerListen, c.getAddress()))
 	if err != nil {
 		return nil, err
 	}
 
-	return &peerServer{name: c.Name, address: c.getAddress(), listener: listener}, nil
+	limited := limit.Listen(socket, limit.NewRefusals(c.logger(), "peers"))
+
+	listener, err := transport.NewTLSListener(timeoutListener{limited}, new(c.peerTLS()))
+	if err != nil {
+		_ = limited.Close() // err is the cause
+		return nil, err
+	}
+
+	return &peerServer{name: c.Name, address: c.getAddress(), listener: trustingListener{listener}}, nil
+}
+
+// trustingListener lifts the limits of the connections of etcd's TLS listener, which returns them only after it has
+// verified the certificate of the peer.
+type trustingListener struct{ net.Listener }
+
+func (l trustingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if limited, ok := limit.Unwrap[*limit.Conn](conn); ok {
+		limited.Trust("")
+	}
+
+	return conn, err
+}
+
+// timeoutListener gives each read and write the timeout with which Raft's streams detect a lost peer. etcd offers
+// that only for a socket that it opens itself.
+type timeoutListener struct{ net.Listener }
+
+func (l timeoutListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+
+	return timeoutConn{conn}, nil
+}
+
+type timeoutConn struct{ net.Conn }
+
+// NetConn is for limit.Unwrap.
+func (c timeoutConn) NetConn() net.Conn { return c.Conn }
+
+func (c timeoutConn) Read(p []byte) (int, error) {
+	_ = c.SetReadDeadline(time.Now().Add(rafthttp.ConnReadTimeout)) // it fails only if Read does
+	return c.Conn.Read(p)
+}
+
+func (c timeoutConn) Write(p []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(rafthttp.ConnWriteTimeout))
+	return c.Conn.Write(p)
 }
 
 // peerReadTimeout is etcd's limit for a request of a peer.

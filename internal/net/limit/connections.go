@@ -3,14 +3,10 @@ package limit
 import (
 	"cmp"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // Connection is an open connection of a client.
@@ -63,17 +59,4 @@ func (s *Connections) Shed(isExempt func(client netip.Addr, load int64) bool) (a
 	}
 
 	return aborted
-}
-
-// BoundSendQueue keeps the kernel from queuing megabytes for a TCP peer that does not read. Unlike
-// a small send buffer, it does not slow down distant peers.
-func BoundSendQueue(c net.Conn) {
-	const maxUnsent = 128 << 10
-
-	if socket, ok := c.(syscall.Conn); ok {
-		raw, _ := socket.SyscallConn() // fails only for a nil connection
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent)
-		})
-	}
 }

@@ -1,0 +1,142 @@
+package limit
+
+import (
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Conn is a connection of a Listener. It supports one reader at a time.
+type Conn struct {
+	net.Conn
+	listener  *Listener
+	isTrusted atomic.Bool
+	allowance int // bytes that the reader can take without a further slot
+
+	// The mutex of the listener guards the rest.
+	from    *client // nil once the connection is trusted or closed
+	slots   int
+	age     time.Duration // in the queue, and then since the first slot
+	user    string
+	changed sync.Cond // of from and slots
+}
+
+func newConn(socket net.Conn, l *Listener, from *client) *Conn {
+	return &Conn{Conn: socket, listener: l, allowance: slotBytes, from: from, changed: sync.Cond{L: &l.mu}}
+}
+
+// Unwrap returns the first connection of the type C among c and those below it. Wrappers take part with the method
+// NetConn, as that of TLS does.
+func Unwrap[C net.Conn](c net.Conn) (found C, ok bool) {
+	for {
+		found, ok = c.(C)
+
+		wrapper, isWrapper := c.(interface{ NetConn() net.Conn })
+		if ok || !isWrapper {
+			return found, ok
+		}
+
+		c = wrapper.NetConn()
+	}
+}
+
+// NetConn returns the socket.
+func (c *Conn) NetConn() net.Conn { return c.Conn }
+
+// Trust lifts the limits of a connection whose client has authenticated. It has no effect for a user with
+// MaxUserConnections. The empty user has no such limit.
+func (c *Conn) Trust(user string) {
+	l := c.listener
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if c.from == nil {
+		return
+	}
+
+	if l.users[user] >= MaxUserConnections {
+		l.refusals.Report(TooManyConnections, "client", c.from.key, "user", user)
+		return
+	}
+
+	if user != "" {
+		c.user = user
+		l.users[user]++
+	}
+
+	if len(l.known) >= maxKnown {
+		clear(l.known)
+	}
+
+	l.known[c.from.key] = true
+	c.isTrusted.Store(true)
+	l.release(c)
+	l.dispatch()
+}
+
+// Read takes a slot for each slotBytes of an anonymous connection. It waits for that also beyond its deadline.
+func (c *Conn) Read(p []byte) (int, error) {
+	if c.isTrusted.Load() {
+		return c.Conn.Read(p)
+	}
+
+	if c.allowance == 0 {
+		if err := c.acquireSlot(); err != nil {
+			return 0, err
+		}
+
+		c.allowance = slotBytes
+	}
+
+	n, err := c.Conn.Read(p[:min(len(p), c.allowance)])
+	c.allowance -= n
+
+	return n, err
+}
+
+// acquireSlot waits until the connection has a further slot or is trusted. It fails if the connection is closed.
+func (c *Conn) acquireSlot() error {
+	l := c.listener
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	// A connection at its limit waits instead of failing: it may be an upload whose token is being checked.
+	before := c.slots
+	if c.from != nil && before < maxConnSlots {
+		l.queue = append(l.queue, c)
+		l.dispatch()
+	}
+
+	for c.from != nil && c.slots == before {
+		c.changed.Wait()
+	}
+
+	if c.from == nil && !c.isTrusted.Load() {
+		return net.ErrClosed
+	}
+
+	return nil
+}
+
+// Close closes the connection, and frees its slots.
+func (c *Conn) Close() error {
+	err := c.Conn.Close()
+	l := c.listener
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.users[c.user]--
+	if l.users[c.user] <= 0 {
+		delete(l.users, c.user)
+	}
+
+	c.user = ""
+	l.release(c)
+	l.dispatch()
+
+	return err
+}
