@@ -124,13 +124,18 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 		put(t, s, "/v1/namespaces/rev", previewTemplate, 201)
 		put(t, s, "/v1/namespaces/rev-1", `{"spec":{"preview_of":"rev","expires_after":"30h"}}`, 201)
 
+		bound := &api.Access{To: []string{"rev-1/*", "outside"}}
 		want := api.NamespaceSpec{
 			PreviewOf:    "rev",
 			ExpiresAfter: "30h",
 			Quota:        &api.Quota{CPU: "1"},
 			Defaults:     &api.Defaults{Memory: "64Mi"},
 			Access:       &api.Access{From: []string{"rev-1/*", "db/pg"}},
-			Allow:        &api.Allow{Hosts: []string{"rev-1.rev.test", "*.rev-1.rev.test"}, Root: new(false)},
+			Allow: &api.Allow{
+				Hosts:  []string{"rev-1.rev.test", "*.rev-1.rev.test"},
+				Root:   new(false),
+				Access: bound,
+			},
 		}
 		check := func() {
 			t.Helper()
@@ -148,11 +153,66 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 		put(t, s, "/v1/namespaces/rev", `{"spec":{"quota":{"cpu":"3"},"previews":{"expires_after":"2h"}}}`, 200)
 
 		want = api.NamespaceSpec{PreviewOf: "rev", ExpiresAfter: "2h", Quota: &api.Quota{CPU: "3"}}
+		want.Allow = &api.Allow{Access: bound}
+
 		check()
 
 		put(t, s, "/v1/namespaces/rev", `{"spec":{"previews":{}}}`, 422)
 		put(t, s, "/v1/namespaces/rev-1", `{}`, 422)
 		put(t, s, "/v1/namespaces/other", previewOfRev, 422)
+	})
+}
+
+// TestPreviewsAreIsolated changes the template of an existing preview, whose deployer then asks for each peer.
+func TestPreviewsAreIsolated(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const template = `{"spec":{"quota":{},"previews":{},%s}}`
+
+		put(t, s, "/v1/namespaces/rev", previewTemplate, 201)
+		put(t, s, "/v1/namespaces/rev-1", previewOfRev, 201)
+		ci := newBearer(t, s, "rev-*/deployer")
+
+		for _, tc := range []struct{ settings, allowed, refused string }{
+			{`"allow":{}`, "db rev-1/* outside a.example.com:443", "shop/db rev-2/* */* nodes nodes:443"},
+			{`"allow":{"access":{"from":["outside"]}}`, "db outside", "shop/db"},
+			{`"access":{"to":["shop/db:5432"]}`, "db outside shop/db:5432", "shop/db shop/web"},
+			{`"allow":{"access":{"to":["rev/*","shop/db"]}}`, "db shop/db", "outside"},
+			{`"allow":{"access":{"to":[]}}`, "", "db outside"},
+		} {
+			put(t, s, "/v1/namespaces/rev", fmt.Sprintf(template, tc.settings), 200)
+
+			for _, kind := range []string{"apps", "jobs"} {
+				const spec = `{"spec":{"image":"a:1","access":{"to":[%q]}}}`
+
+				request := "PUT /v1/namespaces/rev-1/" + kind + "/web?dry_run=true"
+
+				for peer := range strings.FieldsSeq(tc.allowed) {
+					ci.want(request, fmt.Sprintf(spec, peer), 201, "")
+				}
+
+				for peer := range strings.FieldsSeq(tc.refused) {
+					ci.want(request, fmt.Sprintf(spec, peer), 422, "in namespace rev,")
+				}
+			}
+		}
+
+		for _, tc := range []struct {
+			path, spec string
+			code       int
+		}{
+			{"apps/a", `{"image":"a:1","host_network":true}`, 422},
+			{"services/a", `{"app":"shop/db","all_ports":true}`, 422},
+			{"accessgroups/rev-1-namespace0", `{}`, 403},
+		} {
+			ci.want("PUT /v1/namespaces/rev-1/"+tc.path, `{"spec":`+tc.spec+`}`, tc.code, "")
+		}
+
+		var peers []string
+		for i := range api.MaxPeers {
+			peers = append(peers, fmt.Sprintf(`"shop/a%d"`, i))
+		}
+
+		put(t, s, "/v1/namespaces/rev", fmt.Sprintf(template, `"access":{"to":[`+strings.Join(peers, ",")+`]}`), 422)
 	})
 }
 

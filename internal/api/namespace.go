@@ -63,7 +63,7 @@ type NamespaceSpec struct {
 	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods."`
 	Backup      *Backup   `json:"backup,omitempty" doc:"Backups of all volumes that declare none, also of existing ones and of those that stateful apps create. Previews do not inherit it."`
 
-	Previews     *Previews `json:"previews,omitempty" doc:"Makes this namespace the template of previews, which are named <name>-*. Tokens with the role <name>-*/deployer can create and delete them. It requires a quota."`
+	Previews     *Previews `json:"previews,omitempty" doc:"Makes this namespace the template of previews, which are named <name>-*. Tokens with the role <name>-*/deployer can create and delete them. It requires a quota. Unless allow.access.to is set, a preview can connect only to itself, to the outside, and to the entries of access.to."`
 	PreviewOf    string    `json:"preview_of,omitempty" doc:"Name of the template of which this namespace is a preview. Each preview inherits the template's quota, defaults, allow and access attributes, and follows their changes. Of allow.hosts it gets its own subdomain of each wildcard, such as pr-7.example.com and *.pr-7.example.com. It cannot be changed."`
 	ExpiresAfter Duration  `json:"expires_after,omitempty" doc:"Deletes the namespace with all its objects this long after its last change, such as 72h. Any change of the namespace itself extends it, such as of its description. Nothing is deleted while it has a protected object. Unless the namespace is a preview, it cannot be added later."`
 

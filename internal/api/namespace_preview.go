@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -66,6 +67,7 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 	s.Access = from.Access
 	s.Allow = from.Allow
 	s.Allow.Hosts = narrowHosts(from.Allow.Hosts, name)
+	s.Allow.Access = from.boundPreviews(template.Meta.Name)
 	s.Access.renameNamespace(template.Meta.Name, name)
 	s.Allow.Access.renameNamespace(template.Meta.Name, name)
 
@@ -75,6 +77,25 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 	}
 
 	return s
+}
+
+// boundPreviews returns allow.access for the previews of the template with this name and the spec s. Previews run
+// code that nobody has reviewed, so the list to is never left open.
+func (s NamespaceSpec) boundPreviews(template string) *Access {
+	bound := Deref(Deref(s.Allow).Access)
+	if bound.To != nil {
+		return &bound
+	}
+
+	bound.To = []string{template + "/*", "outside"}
+
+	for _, entry := range Deref(s.Access).To {
+		if !slices.Contains(bound.To, entry) {
+			bound.To = append(bound.To, entry)
+		}
+	}
+
+	return &bound
 }
 
 // AllowsExpiry reports whether a preview may declare this expires_after.

@@ -93,3 +93,21 @@ func TestExplainNamesWhatTheNamespaceAllows(t *testing.T) {
 		}
 	}
 }
+
+func TestExplainNamesTheTemplateOfAPreview(t *testing.T) {
+	client := Party{
+		Endpoint: Endpoint{Workload: api.Apps.Ref("pr-7", "web")},
+		Allow:    api.Allow{Access: &api.Access{To: []string{"pr-7/*", "outside"}}},
+		Template: "pr",
+	}
+
+	for namespace, want := range map[string]string{
+		"shop": `allow.access.to = ["pr/*", "outside", "shop/db"] in namespace pr,`,
+		"pr":   "move the peer out of namespace pr,",
+	} {
+		server := Party{Endpoint: Endpoint{Workload: api.Apps.Ref(namespace, "db")}}
+		if got := Explain(client, server, api.PeerPort{}); !strings.Contains(got, want) {
+			t.Errorf("got\n%s\nwant %q", got, want)
+		}
+	}
+}

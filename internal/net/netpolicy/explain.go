@@ -17,6 +17,7 @@ type Party struct {
 	Endpoint
 	Own, Defaults *api.Access // of its workload and of its namespace
 	Allow         api.Allow   // of its namespace
+	Template      string      // of its namespace, if that is a preview
 	IsHidden      bool        // the user may not read them
 }
 
@@ -95,8 +96,32 @@ func explainDirection(d Direction, subject Party, peer Endpoint, port api.PeerPo
 		return max(listVerdict, dependsOnPort), text + name + " allows only some ports.\n"
 	}
 
-	return refused, text + fmt.Sprintf("%s is an upper bound, and has no entry for it.\nFix: add %q to that list.\n",
-		name, formatEntry(peer, namespace, port))
+	entry := formatEntry(peer, namespace, port)
+
+	fix := fmt.Sprintf("add %q to that list", entry)
+	if subject.Template != "" {
+		fix = d.DescribeTemplateFix(subject.Template, namespace, subject.Allow.Access, entry)
+	}
+
+	return refused, text + fmt.Sprintf("%s is an upper bound, and has no entry for it.\nFix: %s.\n", name, fix)
+}
+
+// DescribeTemplateFix returns for people how to add an entry to the upper bound of a preview. It has the whole list,
+// because a list in the template replaces the default one.
+func (d Direction) DescribeTemplateFix(template, preview string, bound *api.Access, entry string) string {
+	if strings.HasPrefix(entry, template+"/") {
+		return fmt.Sprintf("move the peer out of namespace %s, whose name stands for each of its previews", template)
+	}
+
+	entries := append(slices.Clone(d.Entries(bound)), entry)
+	for i := range entries {
+		if rest, ok := strings.CutPrefix(entries[i], preview+"/"); ok {
+			entries[i] = template + "/" + rest
+		}
+	}
+
+	return fmt.Sprintf("ask an administrator to set allow.access.%s = [%s] in namespace %s, for all its previews",
+		d, quote(entries), template)
 }
 
 func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (verdict, string) {

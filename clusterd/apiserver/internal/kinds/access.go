@@ -45,9 +45,13 @@ func (c *policyCheck) checkAccess(access *api.Access) {
 
 		for i, entry := range d.Entries(access) {
 			if peer, err := api.ParsePeer(entry, c.namespace); err == nil && !bound.Covers(peer) {
+				fix := fmt.Sprintf("add it to allow.access.%s of the namespace", d)
+				if c.template != "" {
+					fix = d.DescribeTemplateFix(c.template, c.namespace, c.allow.Access, entry)
+				}
+
 				c.errs.AddNotAllowed(fmt.Sprintf("spec.access.%s[%d]", d, i), "this peer",
-					"namespace %q does not allow the peer %q: remove it, or add it to allow.access.%s of the namespace",
-					c.namespace, entry, d)
+					"namespace %q does not allow the peer %q: remove it, or %s", c.namespace, entry, fix)
 			}
 		}
 	}

@@ -95,6 +95,14 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 			"is required with previews, because it limits each of them: set it, such as { cpu = 2, memory = \"4Gi\" }")
 	}
 
+	// A longer list could not be published to the nodes, which would keep enforcing the previous one.
+	inherited := api.NamespaceSpec{}.InheritFrom(template, template.Meta.Name)
+	if n := len(inherited.Allow.Access.To); n > api.MaxPeers {
+		return state.InvalidField(template.Ref(), "spec.access.to",
+			"must have at most %d entries including %s/* and outside, got %d: remove some, or set allow.access.to",
+			api.MaxPeers, template.Meta.Name, n)
+	}
+
 	t.Read(quotaGuard(template.Meta.Name))
 
 	previews, err := listPreviews(t, template.Meta.Name)

@@ -95,6 +95,7 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 // the fields that are not allowed.
 type policyCheck struct {
 	namespace string
+	template  string // empty unless the namespace is a preview
 	allow     api.Allow
 	hasQuota  bool
 	errs      api.Errors
@@ -108,7 +109,12 @@ func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
 
 	settings := api.Deref(ns).Effective
 
-	return &policyCheck{namespace: namespace, allow: api.Deref(settings.Allow), hasQuota: settings.Quota != nil}, nil
+	return &policyCheck{
+		namespace: namespace,
+		template:  settings.PreviewOf,
+		allow:     api.Deref(settings.Allow),
+		hasQuota:  settings.Quota != nil,
+	}, nil
 }
 
 // require adds an error for the field unless it is allowed. privilege names what the field asks for, such as

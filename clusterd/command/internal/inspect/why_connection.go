@@ -285,6 +285,7 @@ func addDefaultRules(ctx context.Context, c *client.Client, party netpolicy.Part
 	}
 
 	party.Defaults = namespace.Effective.Access
+	party.Template = namespace.Spec.PreviewOf
 	party.Allow = api.Deref(namespace.Effective.Allow)
 
 	return party, nil
