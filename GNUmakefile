@@ -19,6 +19,9 @@ export CGO_ENABLED := 0
 export GOFLAGS := $(sort $(shell go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false)
 GOBUILD := GOGC=400 go build -ldflags '$(LDFLAGS)'
 
+# What we ship is built and scanned with the newest patch of Go. Other targets use the installed one.
+MAKE_WITH_NEWEST_GO = toolchain=$$(packaging/choose-go) && $(MAKE) GOTOOLCHAIN="$$toolchain"
+
 PROGRAMS      := clusterd provider/terraform-provider-clusterd
 NODE_PROGRAMS := nodeagent nodeagent/clusterd-init nodeagent/clusterd-keeper
 
@@ -192,6 +195,10 @@ fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)
 
 .PHONY: vulncheck
 vulncheck: deps $(VULNCHECK) ## Report known vulnerabilities that our programs or runc can reach; needs the internet
+	+@$(MAKE_WITH_NEWEST_GO) vulncheck-scan
+
+.PHONY: vulncheck-scan
+vulncheck-scan:
 	$(VULNCHECK) ./...
 	CGO_ENABLED=1 $(VULNCHECK) -C packaging/runc -tags seccomp,runc_nocriu,urfave_cli_no_docs github.com/opencontainers/runc
 
@@ -331,6 +338,10 @@ CLIENT := $(shell go env GOHOSTOS)/$(shell go env GOHOSTARCH)
 .PHONY: packages
 packages: $(NFPM) ## Build the Debian packages, CLI and provider for clusterd install, into dist/ (ARCH=arm64 CLIENT=darwin/arm64)
 	@test "$$(uname)" = Linux || { echo 'runc builds only on Linux: see "On a Mac" in docs/guides/quick-start.md' >&2; exit 1; }
+	+@$(MAKE_WITH_NEWEST_GO) packages-build
+
+.PHONY: packages-build
+packages-build:
 	@.ci/deps containers $(ARCH)
 	@packaging/runc/build $(DIST)/linux_$(ARCH) $(ARCH)
 	@$(MAKE) cross PLATFORMS='$(sort linux/$(ARCH) $(CLIENT))'
@@ -342,10 +353,14 @@ packages: $(NFPM) ## Build the Debian packages, CLI and provider for clusterd in
 LINUX_ARCHS := $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
 
 .PHONY: release
-release: ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
+release: $(NFPM) ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
 	@packaging/release/check '$(VERSION)'
+	+@$(MAKE_WITH_NEWEST_GO) release-build
+
+.PHONY: release-build
+release-build:
 	@set -e; for arch in $(LINUX_ARCHS); do .ci/deps containers tests $$arch; packaging/runc/build dist/linux_$$arch $$arch; done
-	@$(MAKE) --silent cross $(NFPM)
+	@$(MAKE) --silent cross
 	@SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) packaging/release/assemble dist '$(VERSION)' dist/release $(PLATFORMS)
 	@packaging/release/notes '$(VERSION)' >dist/release/notes.md
 	@echo 'The release $(VERSION) is in dist/release. Nothing was published: see Releases in CONTRIBUTING.md.'

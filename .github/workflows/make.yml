@@ -40,7 +40,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: "1.26" # go.mod has the oldest patch that works, without later security fixes
+          check-latest: true
       - if: inputs.program == 'terraform'
         uses: hashicorp/setup-terraform@v3
         with:
