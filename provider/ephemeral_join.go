@@ -75,7 +75,8 @@ func (*ephemeralJoinToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, 
 				Optional:    true,
 				ElementType: types.StringType,
 				MarkdownDescription: "Labels of the nodes that the token creates. " +
-					"Their machines then cannot choose others. Default: each machine chooses its labels.",
+					"Their machines then cannot choose others. " +
+					"Default: none with `machine`; otherwise each machine chooses its labels.",
 			},
 			"description": schema.StringAttribute{Optional: true, MarkdownDescription: "Purpose of the token."},
 			"name": schema.StringAttribute{

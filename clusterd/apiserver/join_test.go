@@ -287,6 +287,19 @@ func TestJoinWithLabelsOfTheToken(t *testing.T) {
 	}
 }
 
+// TestTokenForOneMachineGrantsNoLabels covers the tokens of clusterd install, and of clusterd_join without labels.
+func TestTokenForOneMachineGrantsNoLabels(t *testing.T) {
+	t.Parallel()
+
+	c := startTLS(t, Config{})
+	tok := c.token(t, api.TokenSpec{Name: "w1"})
+
+	_, err := pki.Join(t.Context(), c.addr, tok, pki.JoinRequest{Name: "w1", Labels: map[string]string{"edge": ""}})
+	if rejected, ok := errors.AsType[*pki.RejectedError](err); !ok || rejected.Status != http.StatusForbidden {
+		t.Errorf("got %v, want status 403", err)
+	}
+}
+
 // TestReplayedJoin checks that recorded requests of a machine, for example from a log, give no
 // access to others. The same holds for its certificate without the key, and for a certificate
 // with the same name from another CA.

@@ -68,7 +68,7 @@ type TokenSpec struct {
 	Name        string    `json:"name,omitempty" doc:"Only for join tokens: name of the only machine that may join with the token. Only such a token can take the name of a node that has joined before."`
 	MaxUses     int       `json:"max_uses,omitempty" doc:"Only for join tokens: maximum number of joins. 0 is unlimited."`
 
-	NodeLabels map[string]string `json:"node_labels,omitempty" doc:"Only for join tokens of nodes: labels of the nodes that it creates. Their machines then cannot choose others."`
+	NodeLabels map[string]string `json:"node_labels,omitempty" doc:"Only for join tokens of nodes: labels of the nodes that it creates. With labels or a name in the token, a machine cannot choose its own labels."`
 
 	Login  *LoginSession `json:"login,omitempty" doc:"Set by the server: the login that has created the token."`
 	Parent string        `json:"parent,omitempty" doc:"Set by the server, in effective: the token of a login with which this one was written. This one has the same user, and ends with it."`

@@ -481,6 +481,8 @@ systemctl daemon-reload`)
 }
 
 func (l *lab) testJoin(t *testing.T) {
+	l.must(t, "! clusterd install "+first+" "+second, "--role node", "Nothing has changed")
+
 	began := time.Now()
 
 	l.must(t, readGuide(t, "Add a machine"), "debian 13", "is ready")

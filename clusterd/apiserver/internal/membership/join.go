@@ -303,11 +303,11 @@ func (m *Manager) checkPodsOfDeletedNode(snap *state.Snapshot, name string, toke
 	return m.checkLeaseHasEnded(snap, name)
 }
 
-// createNode stages a new node. If the token has labels, the machine cannot choose others, because labels
-// decide which pods and which keys of routes a node gets.
+// createNode stages a new node. If the token has labels or is for one machine, the machine cannot choose its labels,
+// because they decide which pods and which keys of routes a node gets.
 func createNode(t *kinds.Txn, req pki.JoinRequest, token api.TokenSpec) (*state.Object, error) {
 	labels := req.Labels
-	if len(token.NodeLabels) > 0 {
+	if len(token.NodeLabels) > 0 || token.Name != "" {
 		labels = token.NodeLabels
 	}
 
@@ -315,7 +315,7 @@ func createNode(t *kinds.Txn, req pki.JoinRequest, token api.TokenSpec) (*state.
 		if granted, ok := labels[key]; !ok || granted != value {
 			return nil, api.Errorf(api.Denied,
 				"the join token sets the labels of the node, and does not have %.63q = %.63q: "+
-					"remove labels from the settings of nodeagent", key, value)
+					"remove labels from the settings of nodeagent, or create a token with --node-label", key, value)
 		}
 	}
 

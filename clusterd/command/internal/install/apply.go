@@ -25,8 +25,11 @@ const parallelMachines = 8
 
 // apply installs the packages on all machines, and then starts the servers one at a time, and the nodes.
 func (in *installer) apply(ctx context.Context, p plan) error {
-	if err := in.saveLogin(); err != nil {
-		return err
+	if p.cluster.exists {
+		err := in.do(ctx, "preparing the cluster", func(ctx context.Context) error { return in.prepare(ctx, &p) })
+		if err != nil {
+			return err
+		}
 	}
 
 	var group errgroup.Group // a failure does not interrupt dpkg on the other machines
@@ -73,6 +76,16 @@ func (in *installer) apply(ctx context.Context, p plan) error {
 	}
 
 	return nil
+}
+
+// prepare stores what a later run needs to resume. The login comes last: with it, the cluster no longer counts as
+// being created, and joins need their approvals.
+func (in *installer) prepare(ctx context.Context, p *plan) error {
+	if err := in.recordApprovals(ctx, p); err != nil {
+		return err
+	}
+
+	return in.saveLogin()
 }
 
 // runsOtherVersion reports whether a server or a node has another version than the newest build.
@@ -152,12 +165,17 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 			}
 		}
 
+		check := in.checkServer
 		if daemon == maintenance.Node {
-			return in.Await(ctx, func(ctx context.Context) (string, error) { return in.checkNode(ctx, m) })
+			check = in.checkNode
 		}
 
-		err := in.Await(ctx, func(ctx context.Context) (string, error) { return in.checkServer(ctx, m) })
-		if err != nil {
+		if err := in.Await(ctx, func(ctx context.Context) (string, error) { return check(ctx, m) }); err != nil {
+			return err
+		}
+
+		err := in.removeApprovals(ctx, p, func(token *api.Token) bool { return approves(token, m, daemon) })
+		if err != nil || daemon == maintenance.Node {
 			return err
 		}
 
@@ -175,7 +193,7 @@ func (in *installer) start(ctx context.Context, p *plan, m *member, daemon maint
 			return err
 		}
 
-		return in.saveLogin()
+		return in.prepare(ctx, p)
 	}
 
 	token, err := jointoken.Generate(in.login.ca)

@@ -48,6 +48,10 @@ func (p *plan) findProblems() (problems []string) {
 			}
 		}
 
+		if len(found) == 0 {
+			found = p.checkJoins(m)
+		}
+
 		for _, script := range p.listScripts(m) {
 			if _, err := script.Render(); err != nil && len(found) == 0 && m.address.IsValid() {
 				found = append(found, "cannot write its settings: "+err.Error())
@@ -177,7 +181,7 @@ func (p *plan) knowsNetworks() bool {
 func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 	d := m.getDaemon(daemon)
 	role := nameRole(daemon)
-	isListed, isTaken := p.cluster.findMember(daemon, m.name)
+	isListed, _ := p.cluster.findMember(daemon, m.name)
 	isJoining := d.isRunning && d.hasHeader
 	hasOwnSettings := len(d.settings) > 0 && (!d.hasHeader || d.settings["data_dir"] != "")
 
@@ -190,9 +194,6 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 	case hasOwnSettings:
 		f.addf("%s has your own settings, which may belong to data elsewhere: "+
 			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)
-	case isTaken && !isJoining:
-		f.addf("the cluster has a %s %s: change the host name with hostnamectl set-hostname, "+
-			"or if this machine replaces it, first run clusterd delete %[1]s %[2]s", role, m.name)
 	}
 
 	if d.hasData || isJoining {

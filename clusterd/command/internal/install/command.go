@@ -1,5 +1,5 @@
 // Package install has clusterd install, which sets up machines through ssh. It reads all machines and the cluster,
-// computes a plan, and applies it. It keeps no state of its own, so running it again resumes it.
+// computes a plan, and applies it. Running it again resumes it.
 //
 // It calls the system's ssh, so that agents, known hosts and jump hosts work. The port probe is in Perl, because a bare
 // Debian machine has that and none of our programs.
@@ -7,6 +7,7 @@
 // Invariants:
 //   - Nothing changes until all machines have passed all checks.
 //   - A daemon that has data is never configured, installed or restarted.
+//   - The facts of a machine can prevent its join, but never approve it: see approval.go.
 //   - Tokens pass only through the standard input and output of ssh.
 package install
 
@@ -32,6 +33,7 @@ import (
 type options struct {
 	role          string
 	acmeEmail     string
+	names         map[string]string
 	addresses     map[string]string
 	pods          string
 	services      string
@@ -50,8 +52,8 @@ func Command(env *cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "install <[user@]host>...",
 		Short: "Set up machines through ssh, as a new cluster or as members of the selected one",
-		Long: `Set up Debian machines through ssh, as root or with sudo. They join the selected cluster.
-If none is selected, or --cluster is a new name, they become a new cluster.
+		Long: `Set up Debian machines through ssh, as root or with sudo. With --role, they join the selected
+cluster. If none is selected, or --cluster is a new name, they become a new cluster.
 
 The command checks all machines before it changes any, and shows its plan. Afterwards
 this computer is logged in, and terraform init finds the provider. Run it again to resume.
@@ -69,7 +71,8 @@ Ports, keys and jump hosts of ssh come from ~/.ssh/config.`,
 
 	f := cmd.Flags()
 	f.StringVar(&opts.role, "role", "",
-		"server, node or both (default: both for a new machine; a member keeps what it has)")
+		"server, node or both; required to add machines to a cluster (default: both in a new cluster)")
+	f.StringToStringVar(&opts.names, "name", nil, "name of a new machine, as [user@]host=NAME (default: its host name)")
 	f.StringVar(&opts.acmeEmail, "acme-email", "",
 		"get the certificates of routes from Let's Encrypt with this contact, and accept its terms of service")
 	f.StringToStringVar(&opts.addresses, "address", nil,
@@ -114,10 +117,17 @@ func (o options) parse(targets []string) (r request, err error) {
 		return r, fmt.Errorf("--timeout must be positive, got %s", o.timeout)
 	}
 
-	r = request{daemons: daemons, acmeEmail: o.acmeEmail, addresses: map[string]netip.Addr{}}
+	r = request{daemons: daemons, names: o.names, acmeEmail: o.acmeEmail, addresses: map[string]netip.Addr{}}
 
 	if err := r.newNetwork().Spec.Validate(); o.acmeEmail != "" && err != nil {
 		return r, fmt.Errorf("--acme-email: %w", err)
+	}
+
+	for target, name := range o.names {
+		if api.CheckName(name) != nil || !slices.Contains(targets, target) {
+			return r, fmt.Errorf("--name must be one of the machines and a name, such as %s=w1, got %s=%s",
+				targets[0], target, name)
+		}
 	}
 
 	for target, text := range o.addresses {

@@ -70,7 +70,8 @@ type daemonFacts struct {
 	version       string // of its package; empty unless that is completely installed
 	isRunning     bool
 	hasData       bool   // it has created or joined a cluster
-	pin           string // of the CA of that cluster
+	ca            []byte // certificates of the CA of that cluster
+	pin           string // of that CA
 	hasAdminToken bool
 	settings      map[string]string
 	hasHeader     bool // an installation has written the settings
@@ -236,8 +237,8 @@ func (d *daemonFacts) add(words []string) {
 	case "setting":
 		d.settings[words[1]] = strings.Trim(words[2], `"`)
 	case "ca":
-		ca, _ := base64.StdEncoding.DecodeString(words[1])
-		d.pin, _ = pki.ReadPin(ca) // a damaged one belongs to no cluster
+		d.ca, _ = base64.StdEncoding.DecodeString(words[1])
+		d.pin, _ = pki.ReadPin(d.ca) // a damaged one belongs to no cluster
 	case "token":
 		d.hasAdminToken = true
 	case "data":

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -36,7 +37,7 @@ func (l *login) close() {
 	}
 }
 
-// findCluster returns the cluster that the machines are to be in: the selected one, that of a server among them, or
+// findCluster returns the cluster that the machines are to be in: the selected one, that of the first machine, or
 // a new one. It connects to one that exists.
 func (in *installer) findCluster(ctx context.Context, machines []machine) (c cluster, err error) {
 	settings := in.Cluster.Settings()
@@ -62,14 +63,14 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 		in.login.name = cmp.Or(asked, defaultName)
 		c.label = in.login.name
 		c.name = asked
-		err = in.connectToMember(ctx, machines, file)
+		err = in.connectToMember(ctx, machines[0], file)
 	}
 
 	if err != nil {
 		return c, err
 	}
 
-	if err := checkMembership(machines, in.login.ca, c.label); err != nil || in.login.client == nil {
+	if err := in.login.checkMembership(machines, c.label); err != nil || in.login.client == nil {
 		return c, err
 	}
 
@@ -97,7 +98,10 @@ func (in *installer) connectToSelected() (err error) {
 
 // connectToMember connects to the first server of an installation that has ended before it has stored the login.
 // A cluster that has a name on this computer gets no second one: the user has asked for another cluster.
-func (in *installer) connectToMember(ctx context.Context, machines []machine, file *credentials.File) error {
+//
+// m is the first machine, which would otherwise create the cluster. Any other could offer a cluster of its own, which
+// this computer and the blank machines would then trust.
+func (in *installer) connectToMember(ctx context.Context, m machine, file *credentials.File) error {
 	isNamed := map[string]bool{}
 
 	for _, named := range file.Clusters {
@@ -106,14 +110,9 @@ func (in *installer) connectToMember(ctx context.Context, machines []machine, fi
 		}
 	}
 
-	i := slices.IndexFunc(machines, func(m machine) bool {
-		return m.server.hasAdminToken && m.server.isRunning && !isNamed[m.server.pin]
-	})
-	if i < 0 {
+	if !m.server.hasData || !m.server.hasAdminToken || !m.server.isRunning || isNamed[m.server.pin] {
 		return nil
 	}
-
-	m := machines[i]
 
 	return in.do(ctx, "reading the admin token of "+m.target, func(ctx context.Context) error {
 		return in.connectAsAdmin(ctx, m, cmp.Or(m.server.settings["advertise"], m.findDefaultAddress().String()))
@@ -166,20 +165,26 @@ func (in *installer) connectAsAdmin(ctx context.Context, m machine, address stri
 }
 
 // checkMembership returns an error if a machine has data of a cluster with another CA. A new cluster has none.
-func checkMembership(machines []machine, ca []byte, label string) error {
-	pin, _ := pki.ReadPin(ca)
+func (l *login) checkMembership(machines []machine, label string) error {
+	pin, _ := pki.ReadPin(l.ca)
 
 	var errs []error
 
 	for _, m := range machines {
 		for _, daemon := range roles["both"] {
 			d := m.getDaemon(daemon)
-			if !d.hasData || (pin != "" && d.pin == pin) {
+
+			// A pin covers one certificate. A node that poses as the first server could put its own CA beside it.
+			isConfirmed := l.unsaved == nil || bytes.Contains(d.ca, bytes.TrimSpace(l.ca))
+			isOwn := pin != "" && d.pin == pin && isConfirmed
+
+			if !d.hasData || isOwn {
 				continue
 			}
 
 			errs = append(errs, fmt.Errorf("%s: its %s has the data of another cluster than %s: "+
-				"select that one with clusterd login or --cluster. Only if that cluster is no longer needed, %s",
+				"select that one with clusterd login or --cluster; without a login, name its first server first. "+
+				"Only if that cluster is no longer needed, %s",
 				m.target, nameRole(daemon), label, seeUninstall))
 		}
 	}
@@ -206,6 +211,7 @@ func (in *installer) readCluster(ctx context.Context, c *cluster) (err error) {
 	}
 
 	c.exists = true
+	c.isUnsaved = in.login.unsaved != nil
 	c.name = me.Cluster.Name
 	c.version = me.Cluster.Version
 
@@ -216,6 +222,10 @@ func (in *installer) readCluster(ctx context.Context, c *cluster) (err error) {
 	c.servers = slices.DeleteFunc(c.servers, func(s *api.Server) bool { return s.Status.Role == api.ServerDead })
 
 	if c.nodes, _, err = client.Of(cl, api.Nodes).List(ctx, "", nil); err != nil {
+		return err
+	}
+
+	if c.approvals, err = in.listApprovals(ctx); err != nil {
 		return err
 	}
 

@@ -21,6 +21,7 @@ import (
 // request is what the user asks for.
 type request struct {
 	daemons   []maintenance.Daemon // nil: the default of each machine
+	names     map[string]string
 	addresses map[string]netip.Addr
 	pods      netip.Prefix
 	services  netip.Prefix
@@ -37,6 +38,9 @@ type cluster struct {
 	servers []*api.Server // without the dead ones
 	nodes   []*api.Node
 	network *api.Network // nil if it has none
+
+	approvals []*api.Token // of unfinished joins
+	isUnsaved bool         // this computer has no login to it, and has found it on the first machine
 }
 
 // plan is what an installation does. It can be applied only if it has no problems.
@@ -78,7 +82,7 @@ func computePlan(req request, existing cluster, machines []machine) plan {
 	for _, m := range machines {
 		next := member{
 			machine: m,
-			name:    chooseName(m),
+			name:    chooseName(m, req.names[m.target]),
 			daemons: chooseDaemons(m, req.daemons),
 		}
 
@@ -104,9 +108,12 @@ func computePlan(req request, existing cluster, machines []machine) plan {
 	return p
 }
 
-// chooseName returns the name that a member has, or else the default of the daemons.
-func chooseName(m machine) string {
-	name, _, _ := strings.Cut(strings.ToLower(m.hostname), ".")
+// chooseName returns the name that a member has. A new machine gets that of --name, or the default of the daemons.
+func chooseName(m machine, asked string) string {
+	name := shortenHost(m.hostname)
+	if !m.isMember() {
+		return cmp.Or(asked, name)
+	}
 
 	for _, d := range []daemonFacts{m.server, m.node} {
 		if d.hasData {
@@ -117,8 +124,13 @@ func chooseName(m machine) string {
 	return name
 }
 
+func shortenHost(host string) string {
+	name, _, _ := strings.Cut(strings.ToLower(host), ".")
+	return name
+}
+
 // chooseDaemons returns the daemons of a machine. A member has those of its packages: an installation that was
-// interrupted has installed all packages before it has started a daemon.
+// interrupted has installed all packages before it has started a daemon. checkJoins decides whether they may join.
 func chooseDaemons(m machine, asked []maintenance.Daemon) []maintenance.Daemon {
 	switch {
 	case asked != nil:

@@ -76,6 +76,8 @@ func addNewBuild(r *request) {
 	r.source.hashes["nodeagent_1.1.0_amd64.deb"] = "d"
 }
 
+func askForBoth(r *request) { r.daemons = roles["both"] }
+
 func TestPlans(t *testing.T) {
 	const all = "copy packages, install server, install node"
 
@@ -103,6 +105,7 @@ func TestPlans(t *testing.T) {
 		"a member keeps its address": {
 			cluster: newCluster(),
 			facts:   []string{copied + isServer + private, private},
+			change:  askForBoth,
 			want:    []string{"m1 203.0.113.1 debian", "m2 203.0.113.2 debian"},
 		},
 		"a private network of all": {
@@ -134,13 +137,17 @@ func TestPlans(t *testing.T) {
 		"resume after the server": {
 			cluster: newCluster(),
 			facts:   []string{copied + isServer + "nodeagent installed 1.0.0\nlistener tcp LISTEN 0 1 *:7443 *:*"},
+			change:  askForBoth,
 			want:    []string{"debian 12 install node", "allocatable_memory"},
 		},
 		"a new machine gets the version of the cluster": {
 			cluster: newCluster("m1"),
 			facts:   []string{copied + isServer + isNode, ""},
-			change:  addNewBuild,
-			want:    []string{"debian 12 copy packages root@m2", "clusterd=1.0.0 nodeagent=1.0.0"},
+			change: func(r *request) {
+				addNewBuild(r)
+				askForBoth(r)
+			},
+			want: []string{"debian 12 copy packages root@m2", "clusterd=1.0.0 nodeagent=1.0.0"},
 		},
 		"a member keeps its signed repository": {
 			cluster: newCluster(),
@@ -200,7 +207,6 @@ func TestProblems(t *testing.T) {
 		"deleted node":    {facts: isNode, want: "was deleted from the cluster"},
 		"own settings":    {facts: `clusterd setting name "a"`, want: ownSettings},
 		"data elsewhere":  {facts: "clusterd header\nclusterd setting data_dir \"/srv\"", want: ownSettings},
-		"name of a node":  {facts: "hostname w1", want: "the cluster has a node w1"},
 		"same host name":  {facts: "hostname M1", change: forgetCluster, want: "is also that of root@m1"},
 		"cgroup v1":       {change: func(_ *request, _ *cluster, m *machine) { m.hasCgroup2 = false }, want: "v2"},
 		"clock":           {change: func(_ *request, _ *cluster, m *machine) { m.skew = -time.Hour }, want: "1h0m0s"},
@@ -236,6 +242,8 @@ func TestProblems(t *testing.T) {
 				test.change(&req, &existing, &machines[1])
 			}
 
+			approve(&existing, machines[1], "m2", "both")
+
 			got := computePlan(req, existing, machines).problems
 			if len(got) != 1 || !strings.Contains(got[0], test.want) {
 				t.Errorf("got the problems %q, want one with %q", got, test.want)
@@ -252,6 +260,7 @@ func TestArgumentsAreChecked(t *testing.T) {
 		"--role":             func(o *options, _ *string) { o.role = "worker" },
 		"--acme-email":       func(o *options, _ *string) { o.acmeEmail = "ops" },
 		"--address":          func(o *options, _ *string) { o.addresses = map[string]string{"m2": "10.0.0.2"} },
+		"--name":             func(o *options, _ *string) { o.names = map[string]string{"m1": "W 1"} },
 		"must not overlap":   func(o *options, _ *string) { o.pods = server.DefaultServices },
 	} {
 		opts := options{pods: server.DefaultPods, services: server.DefaultServices, timeout: time.Minute}
@@ -264,7 +273,7 @@ func TestArgumentsAreChecked(t *testing.T) {
 	}
 }
 
-// FuzzFacts checks that no answer of a machine crashes the plan, or gets into a script.
+// FuzzFacts checks that no answer of a machine crashes the plan, gets into a script, or gets it a join token.
 func FuzzFacts(f *testing.F) {
 	f.Add(private + copied + isServer + isNode)
 	f.Add("route\naddress\nlistener\npackage\nclusterd ca\nnodeagent setting")
@@ -272,7 +281,15 @@ func FuzzFacts(f *testing.F) {
 	f.Add(isServer + "clusterd setting name $(injected)\nnodeagent installed 1")
 
 	f.Fuzz(func(t *testing.T, facts string) {
-		p := computePlan(newRequest(), newCluster(), newMachines(t, facts))
+		req := newRequest()
+
+		p := computePlan(req, newCluster(), newMachines(t, facts))
+		if starts := p.members[0].starts; len(starts) > 0 && len(p.problems) == 0 {
+			t.Errorf("got a plan that starts %v, want none without --role", starts)
+		}
+
+		askForBoth(&req)
+		p = computePlan(req, newCluster(), newMachines(t, facts))
 
 		var scripts strings.Builder
 		if err := p.printScripts(&scripts); err != nil && len(p.problems) == 0 {

@@ -66,15 +66,27 @@ func TestServersJoinOneAtATime(t *testing.T) {
 	runShell(t, "! "+install+three, "10.0.1.3: it cannot reach m2", "7946/udp", "Nothing has changed")
 	runShell(t, "ssh -- 10.0.1.1 'test ! -e /run/installed'; ssh -- 10.0.1.3 'ip route delete 10.0.1.2'")
 
-	runShell(t, install+three, "New cluster prod", "is ready")
+	// The third server cannot write its settings. Only its approval stays, until the next run has used it.
+	const unfinished = "clusterd get tokens -o json | grep -o 'unfinished clusterd install of [0-9.]*' | sort -u"
+
+	runShell(t, "ssh -- 10.0.1.3 'mount -o remount,ro /etc/clusterd'")
+	runShell(t, "! "+install+three, "New cluster prod", "To resume")
+	runShell(t, `test "$(`+unfinished+`)" = 'unfinished clusterd install of 10.0.1.3'`)
+	runShell(t, "ssh -- 10.0.1.3 'mount -o remount,rw /etc/clusterd'")
+
+	runShell(t, install+three, "is ready")
+	runShell(t, `test -z "$(`+unfinished+`)"`)
 	runShell(t, count, "3")
 
 	const addresses = "https://10.0.1.1:7443,https://10.0.1.2:7443,https://10.0.1.3:7443 "
 
 	runShell(t, "clusterd cluster list", addresses)
 
+	// A machine that is not named first cannot draw the others into its cluster.
+	runShell(t, "clusterd cluster forget prod; ! "+install+" 10.0.1.4 10.0.1.1", "name its first server first")
+
 	// Another computer, or one that has lost its login, gets it from the first server.
-	runShell(t, "clusterd cluster forget prod; "+install+three, "Existing cluster prod")
+	runShell(t, install+three, "Existing cluster prod")
 	runShell(t, "clusterd cluster list", addresses)
 
 	// A second cluster leaves the login of the first alone, and takes none of its machines.

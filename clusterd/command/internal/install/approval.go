@@ -1,0 +1,202 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// A compromised machine chooses all its facts: it can pose as blank, as another member, or as half installed. So only
+// the user approves a join: with --role, or by creating the cluster.
+//
+// The cluster keeps each approval until its daemon has joined, so that the same command resumes an installation.
+// An approval is a join token whose secret nobody has, with a label for the destination of ssh.
+const (
+	approvalLabel = "install-target"
+	approvalTTL   = 24 * time.Hour
+)
+
+// hashTarget returns the value of approvalLabel. The machine has no influence on it.
+func (m *machine) hashTarget() string { return pki.HashSecret(m.target + " " + m.host)[:32] }
+
+// approves reports whether a token is the approval for a daemon of a member.
+func approves(token *api.Token, m *member, daemon maintenance.Daemon) bool {
+	return token.Meta.Labels[approvalLabel] == m.hashTarget() &&
+		token.Spec.Role == nameRole(daemon) && token.Spec.Name == m.name
+}
+
+// hasApproval reports whether an earlier run has left this join unfinished.
+func (c cluster) hasApproval(m *member, daemon maintenance.Daemon) bool {
+	return slices.ContainsFunc(c.approvals, func(token *api.Token) bool { return approves(token, m, daemon) })
+}
+
+// isBeingCreated reports whether the user has asked for a new cluster, of which at most the first server exists.
+func (c cluster) isBeingCreated() bool {
+	return !c.exists || (c.isUnsaved && len(c.servers) <= 1 && len(c.nodes) == 0)
+}
+
+// checkJoins returns the first reason why a member may not get the join tokens of its new daemons.
+func (p *plan) checkJoins(m *member) findings {
+	for _, daemon := range m.starts {
+		if p.cluster.hasApproval(m, daemon) {
+			continue
+		}
+
+		if f := slices.Concat(p.checkRole(m, daemon), p.checkName(m, daemon), p.checkAddress(m)); len(f) > 0 {
+			return f[:1]
+		}
+	}
+
+	return nil
+}
+
+func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
+	namesMembers := slices.ContainsFunc(p.members, func(other member) bool {
+		return other.target != m.target && other.isMember()
+	})
+
+	hasWorkers := slices.ContainsFunc(p.cluster.nodes, func(node *api.Node) bool {
+		isServer, _ := p.cluster.findMember(maintenance.Server, node.Meta.Name)
+		return !isServer
+	})
+
+	switch {
+	case p.cluster.isBeingCreated():
+	case p.daemons == nil:
+		f.addf("it reports that it has not joined. If it had, it has lost its data or is compromised. "+
+			"If it is new, add it with clusterd install %s --role node, or server or both", m.target)
+	case daemon == maintenance.Server && namesMembers && hasWorkers:
+		// Adding --role to the command of an upgrade would make servers of all nodes.
+		f.addf("it would become a server, and get all keys of the cluster: " +
+			"if you want that, leave the other members out of the command")
+	}
+
+	return f
+}
+
+// checkName refuses the name of another machine. A join token for that name would take over its pods and secrets.
+func (p *plan) checkName(m *member, daemon maintenance.Daemon) (f findings) {
+	for _, listed := range roles["both"] {
+		switch exists, hasStarted := p.cluster.findMember(listed, m.name); {
+		case hasStarted && !m.getDaemon(listed).hasData:
+			f.addf("the cluster has a %s %s: choose another name with --name %s=NAME, "+
+				"or if this machine replaces it, first run clusterd delete %[1]s %[2]s",
+				nameRole(listed), m.name, m.target)
+		case exists && listed == daemon && p.names[m.target] != m.name && shortenHost(m.host) != m.name:
+			f.addf("it reports the name of the declared node %s, whose labels decide which secrets it gets: "+
+				"confirm that with --name %s=%[1]s", m.name, m.target)
+		}
+	}
+
+	return f
+}
+
+// checkAddress refuses a machine at the address of a member with another name.
+func (p *plan) checkAddress(m *member) (f findings) {
+	check := func(role, name, address string) {
+		// ssh may reach a new machine at a forwarded port of a member, so --address overrides its host.
+		isHost := address == m.host && !p.addresses[m.target].IsValid()
+		isShared := isHost || address == m.address.String()
+
+		if isShared && name != m.name {
+			f.addf("it reports the name %s, but %s is the address of the %s %s: "+
+				"if this machine replaces it, first run clusterd delete %[3]s %[4]s; otherwise set --address",
+				m.name, address, role, name)
+		}
+	}
+
+	for _, s := range p.cluster.servers {
+		if address, err := netip.ParseAddrPort(s.Spec.Address); err == nil {
+			check(api.RoleServer, s.Meta.Name, address.Addr().String())
+		}
+	}
+
+	for _, node := range p.cluster.nodes {
+		check(api.RoleNode, node.Meta.Name, node.Status.Address)
+	}
+
+	return f
+}
+
+func (in *installer) listApprovals(ctx context.Context) ([]*api.Token, error) {
+	tokens, _, err := client.Of(in.login.client, api.Tokens).List(ctx, "", nil)
+
+	return slices.DeleteFunc(tokens, func(token *api.Token) bool {
+		return token.Meta.Labels[approvalLabel] == "" || token.Spec.ExpiresAt.Before(api.Now())
+	}), err
+}
+
+// recordApprovals makes the joins of the plan the only approved ones of its machines.
+func (in *installer) recordApprovals(ctx context.Context, p *plan) error {
+	for _, m := range p.members {
+		err := in.removeApprovals(ctx, p, func(token *api.Token) bool {
+			isPlanned := slices.ContainsFunc(m.starts, func(daemon maintenance.Daemon) bool {
+				return approves(token, &m, daemon)
+			})
+
+			return token.Meta.Labels[approvalLabel] == m.hashTarget() && !isPlanned
+		})
+		if err != nil {
+			return err
+		}
+
+		for _, daemon := range m.starts {
+			if p.cluster.hasApproval(&m, daemon) {
+				continue
+			}
+
+			token, err := jointoken.Generate(in.login.ca)
+			if err != nil {
+				return err
+			}
+
+			approval, err := client.Of(in.login.client, api.Tokens).Create(ctx, newApproval(&m, daemon, token))
+			if err != nil {
+				return fmt.Errorf("record the join of %s: %w", m.target, err)
+			}
+
+			p.cluster.approvals = append(p.cluster.approvals, approval)
+		}
+	}
+
+	return nil
+}
+
+func newApproval(m *member, daemon maintenance.Daemon, token pki.JoinToken) *api.Token {
+	return &api.Token{
+		Meta: api.Meta{Name: token.ID, Labels: map[string]string{approvalLabel: m.hashTarget()}},
+		Spec: api.TokenSpec{
+			Role:        nameRole(daemon),
+			Name:        m.name,
+			Hash:        token.Hash(),
+			MaxUses:     1,
+			ExpiresAt:   api.Now().Add(approvalTTL),
+			Description: "unfinished clusterd install of " + m.target,
+		},
+	}
+}
+
+func (in *installer) removeApprovals(ctx context.Context, p *plan, matches func(*api.Token) bool) error {
+	for _, token := range p.cluster.approvals {
+		if !matches(token) {
+			continue
+		}
+
+		err := client.Of(in.login.client, api.Tokens).Delete(ctx, "", token.Meta.Name, token.Meta.UID)
+		if err != nil && !api.Is(err, api.NotFound) {
+			return fmt.Errorf("delete %s: %w", token.Ref(), err)
+		}
+	}
+
+	p.cluster.approvals = slices.DeleteFunc(p.cluster.approvals, matches)
+
+	return nil
+}
