@@ -47,12 +47,21 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 		return api.Errorf(api.Denied, "%s may not activate the cluster: only users may", r.By.Identity)
 	}
 
-	if err := s.recheckBackups(r); err != nil {
+	wasPassive := s.IsPassive()
+
+	isRestored := func(v *api.Volume) bool { return v.Status.RestoreFrom != nil }
+	if err := s.changeVolumes(r, isRestored, kinds.RecheckBackups); err != nil {
 		return err
 	}
 
 	revision, err := s.admission.Commit(r.Context(), r.By, kinds.Activate)
 	if err != nil {
+		return err
+	}
+
+	// Only now, because a passive cluster would refuse these backups again.
+	mustRetry := func(v *api.Volume) bool { return wasPassive && v.Status.Backup.Run.Reason == api.ReasonBackupFailed }
+	if err := s.changeVolumes(r, mustRetry, kinds.RequestBackup); err != nil {
 		return err
 	}
 
@@ -66,8 +75,10 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// recheckBackups calls kinds.RecheckBackups for the volumes that users have restored.
-func (s *Server) recheckBackups(r *request) error {
+// changeVolumes commits a change for each volume that matches.
+func (s *Server) changeVolumes(
+	r *request, matches func(*api.Volume) bool, change func(*kinds.Txn, api.Ref) error,
+) error {
 	var volumes []*api.Volume
 
 	_, err := s.admission.DryRun(r.Context(), r.By, func(t *kinds.Txn) (err error) {
@@ -76,12 +87,8 @@ func (s *Server) recheckBackups(r *request) error {
 	})
 
 	for _, v := range volumes {
-		if err == nil && v.Status.RestoreFrom != nil {
-			_, err = s.admission.Commit(
-				r.Context(),
-				r.By,
-				func(t *kinds.Txn) error { return kinds.RecheckBackups(t, v.Ref()) },
-			)
+		if err == nil && matches(v) {
+			_, err = s.admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error { return change(t, v.Ref()) })
 		}
 	}
 

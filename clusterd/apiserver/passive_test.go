@@ -59,8 +59,12 @@ func TestPassiveClusterGivesNodesNoAuthority(t *testing.T) {
 		restart(nil)
 		wantResponses(409, "clusterd activate")
 
+		wantResponse(t, s, nodeW1, "PUT", backedUpPath+"/backup",
+			`{"status":{"backup":{"run":{"reason":"backup_failed"}}}}`, 200, "")
+
 		for range 2 {
 			wantResponse(t, s, system, "POST", api.ActivatePath, "", 200, "")
+			wantResponse(t, s, system, "GET", backedUpPath, "", 200, `"intent":{"backup":`)
 			wantResponses(200, "")
 		}
 

@@ -73,6 +73,28 @@ func RecheckBackups(t *Txn, ref api.Ref) error {
 	return nil
 }
 
+// RequestBackup makes the node of a volume back it up without the delay that follows a failure. During that delay,
+// the volume would still advise to activate the cluster.
+func RequestBackup(t *Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	v.Status.Intent.Backup = api.NewUID()
+
+	o := old.Copy()
+	o.Status = state.Marshal(v.Status)
+	t.Put(o)
+
+	return nil
+}
+
 // Activate ends the passive state of a cluster. It does not change an active one.
 func Activate(t *Txn) error {
 	old := t.Read(state.Namespaces.Key("", api.DefaultNamespace))
