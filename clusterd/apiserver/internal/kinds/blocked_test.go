@@ -27,7 +27,7 @@ var finalRejections = map[string]int{
 	"passOnBackup":            2,
 	"bindToLogin":             2,
 	"admitPreview":            1,
-	"admitTemplate":           1,
+	"admitTemplate":           2,
 	"authorizeNamespaceWrite": 1,
 	"checkCombinedValues":     1,
 	"checkEscalation":         1,
