@@ -8,8 +8,11 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -219,5 +222,140 @@ func TestNodeGetsOnlyTheImagesOfItsPods(t *testing.T) {
 
 		delete(c.tunnels.nodes, "w2")
 		wantResponse(c.T, c.server, w4, "GET", loaded, "", 409, "load it again")
+	})
+}
+
+// limitShop replaces the spec of the namespace shop.
+func (c imageCluster) limitShop(spec string) {
+	c.Helper()
+	wantResponse(c.T, c.server, ann, "PUT", "/v1/namespaces/shop", `{"spec":`+spec+`}`, 200, "")
+}
+
+func (c imageCluster) put(path, spec, want string) {
+	c.Helper()
+	c.send("shop", "PUT", "/v1/namespaces/shop/"+path, strings.NewReader(`{"spec":`+spec+`}`), want)
+}
+
+// buildRelease returns an image with a common layer of 20 MiB, and one of its own.
+func buildRelease(name string, mebibytes int) []byte {
+	time.Sleep(time.Second) // releases have an order
+
+	base := archivetest.NewSparseLayer("base", 20<<20)
+
+	return archivetest.Build(name, base, archivetest.NewSparseLayer(name, mebibytes<<20))
+}
+
+func (c imageCluster) wantTags(want string) {
+	c.Helper()
+
+	var got []string
+	for _, image := range must(c.client.ListUsableImages(c.Context(), "shop"))(c.T) {
+		got = append(got, image.Spec.Name()+":"+strings.Join(image.Spec.Tags, ","))
+	}
+
+	slices.Sort(got)
+
+	if strings.Join(got, " ") != want {
+		c.Errorf("got the images %v, want %s", got, want)
+	}
+}
+
+func TestOldImagesMakeRoomInTheQuota(t *testing.T) {
+	runImageCluster(t, func(c imageCluster) {
+		c.limitShop(`{"quota":{"storage":"64Mi"}}`)
+		c.load("shop", buildRelease("web:1", 10), isLoaded)
+		c.put("apps/web", `{"image":"web:1"}`, "201")
+
+		for _, name := range []string{"web:2", "web:3", "web:4"} {
+			c.load("shop", buildRelease(name, 10), isLoaded)
+		}
+
+		c.load("shop", buildRelease("web:5", 10), `"removed":["web@`)
+		c.load("shop", buildRelease("huge:1", 50), "larger than the 64Mi of storage that namespace shop has")
+		c.load("shop", buildRelease("api:1", 30), "loaded images take 41Mi (web@")
+		c.put("volumes/data", `{"size":"32Mi"}`, "only 23Mi of 64Mi storage left")
+		c.put("apps/old", `{"image":"web:3","mounts":{"/tmp":{"scratch":"16Mi"}}}`, "loaded images take 51Mi")
+
+		earlier := c.find("shop", "web:3")
+		earlier.Status.Use = api.ImageInHistory
+		must(client.Of(c.client, api.Images).PutStatus(c.Context(), &earlier))(c.T)
+
+		for _, want := range []string{`"before":"61Mi","after":"57Mi"`, string(api.WarnFewerImages)} {
+			app := `{"spec":{"image":"web:1","mounts":{"/tmp":{"scratch":"16Mi"}}}}`
+			c.send("shop", "POST", "/v1/namespaces/shop/apps/new/plan", strings.NewReader(app), want)
+		}
+
+		c.wantTags("web:1 web:3 web:4 web:5")
+
+		c.put("volumes/data", `{"size":"16Mi"}`, "201")
+		c.wantTags("web:1 web:5")
+
+		c.limitShop(`{"quota":{"storage":"16Mi"}}`)
+		c.load("shop", buildRelease("web:1", 10), isLoaded)
+		c.load("shop", buildRelease("web:6", 1), "raise quota.storage")
+		c.load("other", buildRelease("bomb:1", 1000), "the limit for an upload of")
+	})
+}
+
+func TestLoadHoldsQuotaUntilItFails(t *testing.T) {
+	runImageCluster(t, func(c imageCluster) {
+		c.limitShop(`{"quota":{"storage":"40Mi"}}`)
+		c.load("shop", buildRelease("web:1", 15), isLoaded)
+
+		for _, node := range c.tunnels.nodes {
+			node.Transport = imageAgent{isHung: true}
+		}
+
+		stalled := buildRelease("web:2", 15)
+
+		var first sync.WaitGroup
+
+		first.Go(func() { c.load("shop", stalled, "no linux/amd64 node has received") })
+		synctest.Wait()
+
+		c.load("shop", buildRelease("web:3", 15), "raise quota.storage")
+		first.Wait()
+		c.wantTags("web:1")
+	})
+}
+
+func TestAllowedRegistriesAcceptOnlyLoadsOfAdmins(t *testing.T) {
+	runImageCluster(t, func(c imageCluster) {
+		for _, name := range []string{"web", "api"} {
+			c.load("shop", archivetest.Build("example.com/"+name), isLoaded)
+			c.put("apps/"+name, `{"image":"example.com/`+name+`"}`, "201")
+		}
+
+		const rule = `{"allow":{"registries":["example.com"]}}`
+
+		change := `{"changes":[` + proposeChange("Namespace /shop", rule) + `]}`
+		wantResponse(c.T, c.server, ann, "POST", "/v1/effects", change, 200, "was loaded by the team")
+		c.limitShop(rule)
+
+		web := archivetest.Build("example.com/web")
+		c.load("shop", web, "let an admin load it")
+		c.send("", "POST", "/v1/namespaces/shop/images", bytes.NewReader(web), "let an admin load it")
+		c.put("apps/next", `{"image":"example.com/web"}`, "was loaded by the team")
+		c.send("shop", "DELETE", "/v1/namespaces/shop/images?reference=example.com/api", nil, "204")
+
+		wantResponse(c.T, c.server, ann, "POST", "/v1/namespaces/shop/images", string(web), 200, isLoaded)
+		c.put("apps/next", `{"image":"example.com/web"}`, "201")
+	})
+}
+
+func TestLoadAvoidsTaintedNodes(t *testing.T) {
+	runImageCluster(t, func(c imageCluster) {
+		for name := range c.tunnels.nodes {
+			spec := `{"spec":{"taints":{"team":"` + name + `:no_schedule"}}}`
+			wantResponse(c.T, c.server, ann, "PUT", "/v1/nodes/"+name, spec, 200, "")
+		}
+
+		c.limitShop(`{"allow":{"tolerate":["team=w4"]}}`)
+		c.load("other", archivetest.Build("web:1"), "may not tolerate")
+		c.load("shop", archivetest.Build("web:1"), isLoaded)
+
+		if got := c.find("shop", "web:1").Status.Nodes; !slices.Equal(got, []string{"w4"}) {
+			c.Errorf("got the nodes %v, want only w4", got)
+		}
 	})
 }

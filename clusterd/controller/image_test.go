@@ -269,3 +269,55 @@ func TestLoadNamesTheAppsThatKeepAnOlderDigest(t *testing.T) {
 		}
 	})
 }
+
+func TestLaterTaintMovesAnImageWithoutLosingIt(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		first := tc.startImageNode("w1")
+		defer first.powerOff()
+
+		tc.loadImage("web", "code")
+
+		taint := map[string]api.NodeSpec{"spec": {Taints: map[string]string{"team": "other:no_execute"}}}
+		if err := tc.client.Call(tc.ctx, http.MethodPut, "/v1/nodes/w1", nil, taint, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(5 * time.Second)
+
+		second := tc.startImageNode("w2")
+		defer second.powerOff()
+
+		tc.waitFor("only the node without the taint has the image", time.Minute, func() bool {
+			status := tc.listImages()[0].Status
+			return first.countImages(t) == 0 && fmt.Sprint(status.Nodes, status.Targets) == "[w2] []"
+		})
+	})
+}
+
+func TestReleasesGoOnInAFullQuota(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		tc.ns = "shop"
+		tc.setNamespace(api.NamespaceSpec{Quota: &api.Quota{Storage: "24Mi"}})
+
+		node := tc.startImageNode("w1")
+		defer node.powerOff()
+
+		for n := range 4 {
+			name := fmt.Sprint("web:", n)
+			tc.loadImage(name, archivetest.NewSparseLayer(name, 10<<20))
+
+			spec := `{"image":"` + name + `","update":{"healthy_for":"0s"}}`
+			tc.requirePhase(tc.rollOut("web", spec, time.Minute), api.RolloutComplete)
+			tc.waitFor("the previous pod is gone", time.Minute, func() bool { return len(tc.listPods()) == 1 })
+		}
+
+		tc.waitFor("the node and the usage have two releases", 10*time.Second, func() bool {
+			ns, err := client.Of(tc.client, api.Namespaces).Get(tc.ctx, "", tc.ns)
+			return err == nil && ns.Status.Used.Storage == "21Mi" && node.countImages(t) == 2
+		})
+	})
+}

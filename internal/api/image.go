@@ -22,6 +22,7 @@ var Images = &Kind[*Image]{
 		{Name: "IMAGE", Of: func(i *Image) string { return ShortImage(i.Spec.Reference()) }},
 		{Name: "TAGS", Of: func(i *Image) string { return dash(strings.Join(i.Spec.Tags, ",")) }},
 		{Name: "SIZE", Of: func(i *Image) string { return ImageSize(i.Spec.Size) }},
+		{Name: "UNPACKED", Of: func(i *Image) string { return ImageSize(SumImageStorage(i)) }},
 		{Name: "NODES", Of: func(i *Image) string { return dash(strings.Join(i.Status.Nodes, ",")) }},
 		{Name: "STATE", Of: func(i *Image) string { return i.Status.Describe() }},
 		{Name: "AGE", Of: func(i *Image) string { return Age(i.Meta.CreatedAt) }},
@@ -36,6 +37,10 @@ const (
 	// MaxImageLayers limits the layers of all platforms of a loaded image, and with maxImageTags its object.
 	MaxImageLayers = 512
 	maxImageTags   = 500
+	// MaxImageParts leaves room for the manifests beside the layers.
+	MaxImageParts = MaxImageLayers + 64
+	// ImageLoadTimeout is how long nodes may take to receive an upload. After it, the server of a load has failed.
+	ImageLoadTimeout = 2 * time.Hour
 	// SharedImageNamespace is the namespace that stores the images which were loaded for all namespaces.
 	SharedImageNamespace = DefaultNamespace
 	// loadedImagePrefix starts the names that loaded images have on nodes. No registry can have its host, so
@@ -57,6 +62,59 @@ type ImageSpec struct {
 	Layers        []string  `json:"layers,omitempty" doc:"Digests of its layers. A later load need not send them again."`
 	Volumes       []string  `json:"volumes,omitempty" doc:"Paths that the image declares with VOLUME."`
 	LoadedAt      time.Time `json:"loaded_at,omitzero" doc:"When it was last loaded."`
+
+	Parts    []ImagePart `json:"parts,omitempty" doc:"What it takes of quota.storage, as the server has measured it."`
+	Loading  bool        `json:"loading,omitempty" doc:"Nodes are receiving it. It counts towards the quota, and has no tags yet."`
+	Approved bool        `json:"approved,omitempty" doc:"It was loaded with the permission to write its namespace. With allow.registries, other loaded images are refused."`
+}
+
+// ImagePart is an unpacked layer of a loaded image, or one of its manifests.
+type ImagePart struct {
+	ID    string `json:"id" doc:"Equal for the parts that a node stores once: the same layer on the same lower layers."`
+	Layer string `json:"layer,omitempty" doc:"Digest of the layer. Empty for a manifest."`
+	Size  int64  `json:"size" doc:"Unpacked size in bytes."`
+}
+
+// SumImageStorage returns the unpacked bytes of images. A part that several of them have counts once.
+func SumImageStorage(images ...*Image) (sum int64) {
+	isCounted := map[string]bool{}
+
+	for _, image := range images {
+		for _, part := range image.Spec.Parts {
+			if !isCounted[part.ID] {
+				isCounted[part.ID] = true
+				sum = addAmounts(sum, part.Size)
+			}
+		}
+	}
+
+	return sum
+}
+
+// ChargeImages returns what the images that are stored in a namespace use of its quota, in whole MiB. Shared images
+// belong to no team.
+func ChargeImages(images []*Image) Charge {
+	own := slices.DeleteFunc(slices.Clone(images), func(i *Image) bool { return i.Spec.Shared })
+	return Charge{QuotaStorage: (SumImageStorage(own...) + 1<<20 - 1) >> 20 << 20}
+}
+
+// FindImageTaint returns a taint that keeps the loaded images of a namespace off the node, or "". Shared images have
+// the namespace nil, and may be on any node.
+func (s NodeSpec) FindImageTaint(ns *Namespace) string {
+	if ns == nil {
+		return ""
+	}
+
+	return Untolerated(s.Taints, Deref(ns.Effective.Allow).Tolerate)
+}
+
+// FindImageOwner returns the name of the namespace whose rules apply to a loaded image, or "" for a shared one.
+func FindImageOwner(i *Image) string {
+	if i.Spec.Shared {
+		return ""
+	}
+
+	return i.Meta.Namespace
 }
 
 var digestRE = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
@@ -75,6 +133,10 @@ func (s ImageSpec) Validate() error {
 
 	if len(s.Layers) > MaxImageLayers {
 		errs.Addf("layers", "must have at most %d entries, got %d", MaxImageLayers, len(s.Layers))
+	}
+
+	if len(s.Parts) > MaxImageParts {
+		errs.Addf("parts", "must have at most %d entries, got %d", MaxImageParts, len(s.Parts))
 	}
 
 	if len(s.Tags) > maxImageTags {
@@ -115,6 +177,7 @@ const (
 type ImageStatus struct {
 	Nodes       []string  `json:"nodes,omitempty" doc:"Live nodes that keep the image. Other nodes may have a copy for their pods."`
 	Targets     []string  `json:"targets,omitempty" doc:"Nodes that have yet to get a copy."`
+	Evicted     []string  `json:"evicted,omitempty" doc:"Nodes that must remove their copy, because the namespace may not tolerate their taints."`
 	Use         ImageUse  `json:"use,omitempty" doc:"in_use: an app, a job or a pod needs it. in_history: only an earlier rollout does." enum:"in_use,in_history"`
 	UsedBy      []string  `json:"used_by,omitempty" doc:"At most ten objects that need it, such as app/web. Empty for a shared image."`
 	UnusedSince time.Time `json:"unused_since,omitzero" doc:"Since when neither a use nor a recent tag keeps it. It is removed a day later."`
@@ -127,7 +190,9 @@ func (s ImageStatus) IsLost() bool { return s.Use == ImageInUse && len(s.Nodes) 
 // nodes run the image.
 func (s ImageStatus) WantsCopyOn(node string) bool {
 	hasRoom := len(s.Nodes) < ImageCopies || slices.Contains(s.Targets, node)
-	return hasRoom && !slices.Contains(s.Nodes, node)
+	isEvicted := len(s.Nodes) > 0 && slices.Contains(s.Evicted, node) // the last copy is welcome anywhere
+
+	return hasRoom && !isEvicted && !slices.Contains(s.Nodes, node)
 }
 
 // Describe returns the state of the image for tables.
@@ -194,6 +259,11 @@ func FindLoadedImage(images []*Image, namespace, reference string) (found *Image
 
 	for _, i := range images {
 		if i.Spec.Repository != repository || !CanUseImage(namespace, i) {
+			continue
+		}
+
+		// A load that may still fail must not take a name from its registry.
+		if i.Spec.Loading && !i.Spec.Matches(ref) {
 			continue
 		}
 
@@ -282,6 +352,7 @@ type ImageProgress struct {
 	Message  string   `json:"message,omitempty" doc:"What went wrong."`
 	Image    string   `json:"image,omitempty" doc:"In the last line: name and digest of the image, such as web@sha256:…."`
 	Outdated []string `json:"outdated,omitempty" doc:"In the last line: apps and jobs that keep an older digest of a loaded tag."`
+	Removed  []string `json:"removed,omitempty" doc:"In the last line: older images that were removed to stay within quota.storage."`
 }
 
 // Progress of loading an image.

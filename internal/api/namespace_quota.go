@@ -93,7 +93,7 @@ type Quota struct {
 	Memory            Memory `json:"memory,omitempty" doc:"Total memory that pods can use, such as 64Gi. A container counts with limits.memory, which defaults to its memory."`
 	Replicas          *int   `json:"replicas,omitempty" doc:"Total number of pods."`
 	Volumes           *int   `json:"volumes,omitempty" doc:"Number of volumes."`
-	Storage           Memory `json:"storage,omitempty" doc:"Total size of volumes and of scratch space on disk, such as 1Ti."`
+	Storage           Memory `json:"storage,omitempty" doc:"Total size of volumes, scratch space on disk and unpacked loaded images, such as 1Ti."`
 	Services          *int   `json:"services,omitempty" doc:"Number of services. Default: 200."`
 	ServicePorts      *int   `json:"service_ports,omitempty" doc:"Total number of ports of services. Default: 1000."`
 	NodePorts         *int   `json:"node_ports,omitempty" doc:"Total number of node ports of services. Default: 20."`
@@ -109,7 +109,7 @@ type Used struct {
 	Memory            Memory `json:"memory,omitempty" doc:"Total memory that counts towards the quota."`
 	Replicas          int64  `json:"replicas,omitempty" doc:"Number of pods that count towards the quota."`
 	Volumes           int64  `json:"volumes,omitempty" doc:"Number of volumes."`
-	Storage           Memory `json:"storage,omitempty" doc:"Total size of volumes and of scratch space on disk."`
+	Storage           Memory `json:"storage,omitempty" doc:"Total size of volumes, scratch space on disk and unpacked loaded images."`
 	Services          int64  `json:"services,omitempty" doc:"Number of services."`
 	ServicePorts      int64  `json:"service_ports,omitempty" doc:"Number of ports of services."`
 	NodePorts         int64  `json:"node_ports,omitempty" doc:"Number of node ports."`

@@ -3,6 +3,7 @@ package explain
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -45,8 +46,9 @@ type Report struct {
 // ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
 func ListProblems(cluster Cluster, now time.Time) Report {
 	nodes := map[string]*api.Node{}
-	down := map[string]api.Problem{} // by node
-	pods := map[api.Ref][]*api.Pod{} // by app
+	down := map[string]api.Problem{}    // by node
+	pods := map[api.Ref][]*api.Pod{}    // by app
+	images := map[string][]*api.Image{} // by node
 
 	for _, o := range cluster.Objects {
 		switch o := o.(type) {
@@ -54,6 +56,10 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			nodes[o.Meta.Name] = o
 			if p := findNodeProblem(o, now); p != nil {
 				down[o.Meta.Name] = *p
+			}
+		case *api.Image:
+			for _, node := range o.Status.Nodes {
+				images[node] = append(images[node], o)
 			}
 		case *api.Pod:
 			if o.Spec.App != "" && isLive(o) {
@@ -77,7 +83,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 		switch o := o.(type) {
 		case *api.Node:
-			report.add(api.Nodes, meta, findDiskProblem(o))
+			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
 		case *api.Server:
 			report.add(api.Servers, meta, listServerProblems(o)...)
 		case *api.Notification:
@@ -236,7 +242,7 @@ func describeAffected(apps []string) string {
 	return text
 }
 
-func findDiskProblem(n *api.Node) *api.Problem {
+func findDiskProblem(n *api.Node, images []*api.Image) *api.Problem {
 	free := n.Status.Volumes.Free
 	if free == "" || free.Bytes() >= minFreeBytes || n.Status.Health.Gone() {
 		return nil
@@ -245,7 +251,31 @@ func findDiskProblem(n *api.Node) *api.Problem {
 	return &api.Problem{
 		Reason:  api.ReasonDiskNearlyFull,
 		Message: fmt.Sprintf("has a nearly full disk: %d MiB are free beyond its reserve", free.Bytes()>>20),
+		Detail:  describeLargestImages(images),
 	}
+}
+
+// describeLargestImages names the namespace whose loaded images take the most space, or returns "" without any.
+func describeLargestImages(images []*api.Image) (text string) {
+	byOwner := map[string][]*api.Image{}
+
+	for _, image := range images {
+		if owner := api.FindImageOwner(image); owner != "" {
+			byOwner[owner] = append(byOwner[owner], image)
+		}
+	}
+
+	most := int64(0)
+
+	for _, owner := range slices.Sorted(maps.Keys(byOwner)) {
+		if size := api.SumImageStorage(byOwner[owner]...); size > most {
+			most = size
+			text = fmt.Sprintf("loaded images of namespace %s take %s: see clusterd image list -n %[1]s, "+
+				"and limit them with its quota.storage", owner, api.ImageSize(size))
+		}
+	}
+
+	return text
 }
 
 func listServerProblems(s *api.Server) (problems []*api.Problem) {

@@ -3,7 +3,6 @@ package imagearchive
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 
@@ -29,8 +28,8 @@ type dockerImage struct {
 // convertDockerArchive adds the blobs of an OCI layout to the files of a Docker archive, and returns its index.
 func convertDockerArchive(archive files) (index ocispec.Index, err error) {
 	var images []dockerImage
-	if err := decodeFile(archive.find(dockerIndexFile), &images); err != nil {
-		return index, errors.New("its manifest.json is not valid")
+	if err := archive.documents.Decode(rewind(archive.find(dockerIndexFile)), &images); err != nil {
+		return index, fmt.Errorf("its manifest.json is not valid: %w", err)
 	}
 
 	described := map[*io.SectionReader]ocispec.Descriptor{}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"strings"
 )
 
 // Limits of an archive. A small upload must not take much memory, or cause much work.
@@ -17,7 +18,7 @@ const (
 	maxNameLength    = 255      // of an entry, and of the target of a link
 	maxDocumentSize  = 4 << 20  // of an index, a manifest or a config
 	maxDocumentsSize = 32 << 20 // of all of them, each time that they are read
-	maxListCommas    = 10_000   // in a list of manifests or layers
+	maxValues        = 20_000   // in one of them
 	maxNames         = 100
 	maxManifests     = 64 // of one image, with its indexes
 	maxLayers        = 256
@@ -52,12 +53,12 @@ type files struct {
 	regular map[string]*io.SectionReader
 	links   map[string]string // Docker stores a layer once, and links to it
 
-	documentsSize *int64 // bytes of the documents that were read
+	documents *Documents
 }
 
 // listFiles finds the entries of a tar archive.
 func listFiles(archive *io.SectionReader) (files, error) {
-	found := files{regular: map[string]*io.SectionReader{}, links: map[string]string{}, documentsSize: new(int64)}
+	found := files{regular: map[string]*io.SectionReader{}, links: map[string]string{}, documents: &Documents{}}
 	entries := tar.NewReader(archive)
 	end := int64(0) // of the previous file
 
@@ -89,14 +90,15 @@ func listFiles(archive *io.SectionReader) (files, error) {
 			return found, fmt.Errorf("it has a name of more than %d bytes", maxNameLength)
 		}
 
-		switch name := path.Clean(header.Name); header.Typeflag {
+		// Without a copy, each name would keep its extended header of up to 1 MiB in memory.
+		switch name := strings.Clone(path.Clean(header.Name)); header.Typeflag {
 		case tar.TypeReg:
 			found.regular[name] = io.NewSectionReader(archive, offset, header.Size)
 			end = offset + header.Size
 		case tar.TypeSymlink:
 			found.links[name] = path.Join(path.Dir(name), header.Linkname)
 		case tar.TypeLink:
-			found.links[name] = path.Clean(header.Linkname)
+			found.links[name] = strings.Clone(path.Clean(header.Linkname))
 		}
 	}
 

@@ -8,7 +8,6 @@ package imagearchive
 
 import (
 	"archive/tar"
-	"bytes"
 	_ "crypto/sha256" // the algorithm of digests
 	"encoding/json"
 	"errors"
@@ -44,6 +43,7 @@ type Image struct {
 
 	blobs          map[digest.Digest]*io.SectionReader
 	byArchitecture map[string][]string // layers
+	manifests      []storedManifest
 }
 
 // Read returns the images of an archive that have names. The archive may lack the layers that are present elsewhere.
@@ -115,7 +115,7 @@ func readIndex(archive files) (index ocispec.Index, err error) {
 	case file == nil:
 		return index, errors.New(
 			"it has no index.json and no manifest.json: create it with docker save or podman save, not with export")
-	case decodeFile(file, &doc) != nil:
+	case archive.documents.Decode(rewind(file), &doc) != nil:
 		return index, errors.New("its index.json is not valid")
 	case len(doc.Manifests) > maxNames:
 		return index, fmt.Errorf("it has more than %d names", maxNames)
@@ -139,31 +139,15 @@ func findName(root ocispec.Descriptor) string {
 	return ""
 }
 
-func decodeFile(file *io.SectionReader, into any) error {
-	return json.NewDecoder(io.LimitReader(rewind(file), maxDocumentSize)).Decode(into)
-}
-
 func blobPath(id digest.Digest) string { return "blobs/" + strings.Replace(id.String(), ":", "/", 1) }
 
 // document is an index, a manifest or a config.
 type document struct {
 	ocispec.Platform
 
-	Manifests descriptors
+	Manifests []ocispec.Descriptor
 	Config    struct{ ocispec.Descriptor }
-	Layers    descriptors
-}
-
-// descriptors is a list of bounded length. An empty element takes 3 bytes as JSON, and 120 in memory.
-type descriptors []ocispec.Descriptor
-
-// UnmarshalJSON refuses a long list before it allocates it.
-func (d *descriptors) UnmarshalJSON(text []byte) error {
-	if bytes.Count(text, []byte(",")) > maxListCommas {
-		return errors.New("the list is too long")
-	}
-
-	return json.Unmarshal(text, (*[]ocispec.Descriptor)(d))
+	Layers    []ocispec.Descriptor
 }
 
 // errAbsent means that an archive lacks a manifest or config, such as that of a platform which Docker has not pulled.
@@ -180,20 +164,16 @@ func readDocument(archive files, part ocispec.Descriptor) (doc document, file *i
 		return doc, nil, errAbsent
 	}
 
-	if file.Size() > maxDocumentSize {
-		return doc, nil, fmt.Errorf("it has a manifest or config of more than %d bytes", maxDocumentSize)
-	}
-
-	*archive.documentsSize += file.Size()
-	if *archive.documentsSize > maxDocumentsSize {
-		return doc, nil, fmt.Errorf("its manifests and configs have more than %d MiB", maxDocumentsSize>>20)
+	text, err := archive.documents.Read(rewind(file))
+	if err != nil {
+		return doc, nil, err
 	}
 
 	if err := verifyBlob(part.Digest, file); err != nil {
 		return doc, nil, err
 	}
 
-	if decodeFile(file, &doc) != nil {
+	if json.Unmarshal(text, &doc) != nil {
 		return doc, nil, fmt.Errorf("its manifest or config %s is not valid", part.Digest)
 	}
 
@@ -219,6 +199,8 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 	}
 	leftOut := errAbsent // why a platform is not used
 
+	var unused []ocispec.Descriptor
+
 	for queue, n := []ocispec.Descriptor{root}, 0; n < len(queue); n++ {
 		doc, file, err := readDocument(archive, queue[n])
 
@@ -226,15 +208,21 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		case err != nil:
 		case len(queue)+len(doc.Manifests) > maxManifests:
 			err = fmt.Errorf("it has more than %d manifests", maxManifests)
+		case len(doc.Manifests) > 0 && len(doc.Layers) > 0:
+			err = errors.New("it has an index with layers")
 		case len(doc.Manifests) > 0:
 			queue = append(queue, doc.Manifests...)
 		default:
 			err = image.addPlatform(archive, doc, isPresent)
 		}
 
+		if err != nil {
+			unused = append(unused, queue[n])
+		}
+
 		switch {
 		case err == nil:
-			image.blobs[queue[n].Digest] = file
+			image.addManifest(queue[n].Digest, file, doc)
 		case errors.Is(err, ErrMissingLayer):
 			leftOut = err
 		case errors.Is(err, errNotLinux) && errors.Is(leftOut, errAbsent):
@@ -248,10 +236,37 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		return nil, leftOut
 	}
 
+	// A node could choose such a manifest, and unpack layers that Measure has not counted.
+	for _, manifest := range unused {
+		if len(manifest.Data) > 0 || image.blobs[manifest.Digest] != nil {
+			return nil, fmt.Errorf("its unusable manifest %s is hidden in another part", manifest.Digest)
+		}
+	}
+
 	image.Spec.Architectures = slices.Sorted(maps.Keys(image.byArchitecture))
 
 	return image, nil
 }
+
+// storedManifest is a manifest or an index that nodes get.
+type storedManifest struct {
+	digest digest.Digest
+	size   int64 // with its config
+	layers []ocispec.Descriptor
+}
+
+func (i *Image) addManifest(id digest.Digest, file *io.SectionReader, doc document) {
+	size := file.Size()
+	if config := i.blobs[doc.Config.Digest]; config != nil {
+		size += config.Size()
+	}
+
+	i.blobs[id] = file
+	i.manifests = append(i.manifests, storedManifest{digest: id, size: size, layers: doc.Layers})
+}
+
+var errTooManyLayers = fmt.Errorf("its platforms have more than %d layers: save only those of the nodes",
+	api.MaxImageLayers)
 
 // errNotLinux is the error for the images of other systems, and for attestations.
 var errNotLinux = errors.New("it is not for Linux: build it with --platform linux/amd64 or linux/arm64")
@@ -299,7 +314,7 @@ func (i *Image) addPlatform(archive files, manifest document, isPresent map[stri
 	}
 
 	if len(i.Spec.Layers) > api.MaxImageLayers {
-		return fmt.Errorf("its platforms have more than %d layers: save only those of the nodes", api.MaxImageLayers)
+		return errTooManyLayers
 	}
 
 	i.byArchitecture[config.Architecture] = layers

@@ -3,8 +3,8 @@ package imagearchive
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/base64"
 	"errors"
-	"io"
 	"reflect"
 	"slices"
 	"strconv"
@@ -146,20 +146,16 @@ func TestUnusableArchives(t *testing.T) {
 	wide.SetIndex("web:1", wide.AddIndex(platforms...))
 
 	build := func(header tar.Header, count int) []byte {
-		var out bytes.Buffer
-
-		w := tar.NewWriter(&out)
-		for range count {
-			_ = w.WriteHeader(&header) // an error changes the result
-			_, _ = io.WriteString(w, strings.Repeat("x", int(header.Size)))
-		}
-
-		w.Close()
-
-		return bytes.ReplaceAll(out.Bytes(), []byte("dense_"), []byte("sparse")) // Go writes no sparse files
+		return []byte(archivetest.NewLayer(slices.Repeat([]tar.Header{header}, count)...))
 	}
 
-	holes := map[string]string{"GNU.dense_.map": "0,1", "GNU.dense_.numblocks": "1", "GNU.dense_.size": "9999999"}
+	list := func(count int) string { return "[" + strings.Repeat("{},", count) + "{}]" }
+	embedded := `{"config":{"data":"` + base64.StdEncoding.EncodeToString([]byte(list(maxValues+3))) + `"}}`
+
+	hiding := archivetest.Files{}
+	hidden := hiding.AddImage("windows", "amd64", "not measured")
+	carrier := hiding.AddImage("linux", "amd64", hiding[blobPath(hidden.Digest)])
+	hiding.SetIndex("web:1", hiding.AddIndex(hidden, carrier))
 
 	for want, archive := range map[string][]byte{
 		"not a tar archive":   []byte("<html>"),
@@ -174,10 +170,13 @@ func TestUnusableArchives(t *testing.T) {
 		"more than 256":       archivetest.Build("web:1", make([]string, maxLayers+1)...),
 		"more than 512":       wide.Tar(),
 		"more than 32 MiB":    repeat(absentConfig+strings.Repeat(" ", 1<<20), 40),
-		"not valid":           repeat(`{"layers":[`+strings.Repeat("{},", maxListCommas+1)+"{}]}", 1),
+		"20001 values":        repeat(`{"layers":`+list(maxValues+1)+"}", 1),
+		"20002 values":        newDockerArchive(list(maxValues + 2)),
+		"20003 values":        repeat(embedded, 1),
+		"is hidden":           hiding.Tar(),
 		"files or more":       build(tar.Header{Name: "empty"}, maxEntries),
 		"a name of more than": build(tar.Header{Name: strings.Repeat("x", 5000)}, 1),
-		"sparse":              build(tar.Header{Name: "holes", Size: 1, PAXRecords: holes}, 1),
+		"sparse":              []byte(archivetest.NewSparseLayer("holes", 9999999)),
 	} {
 		t.Run(want, func(t *testing.T) {
 			images, err := read(archive)

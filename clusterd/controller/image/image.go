@@ -1,7 +1,7 @@
 // Package image keeps the loaded images that are needed on several nodes, and removes the others. It only writes
 // the objects of images: nodes follow them, and copy or delete the content.
 //
-// Invariant: an image is removed only if its object has not changed for api.ImageRetention. A load, and the write of
+// Invariant: it removes an image only if its object has not changed for api.ImageRetention. A load, and the write of
 // an app or job that names an unused image, change that object.
 package image
 
@@ -33,7 +33,7 @@ var loaded = reconcile.NewSubset(api.Images, func(*api.Image) bool { return true
 func NewLoop() reconcile.Loop {
 	var watch []reconcile.Source
 
-	for _, k := range []api.AnyKind{api.Images, api.Apps, api.Jobs, api.Nodes} {
+	for _, k := range []api.AnyKind{api.Images, api.Apps, api.Jobs, api.Nodes, api.Namespaces} {
 		watch = append(watch, reconcile.OnKind(k, func(snap *reconcile.Snapshot, _ api.Any) []api.Ref {
 			return reconcile.If(!loaded.IsEmpty(snap), allImages)
 		}))
@@ -54,7 +54,12 @@ func reconcileImages(ctx context.Context, r *reconcile.Request) (requeueAfter ti
 		Pods: reconcile.List(r.Snapshot, api.Pods, ""),
 	}
 
-	p := computePlan(images, workloads, r.Snapshot.Nodes(), api.Now())
+	namespaces := map[string]*api.Namespace{}
+	for _, ns := range reconcile.List(r.Snapshot, api.Namespaces, "") {
+		namespaces[ns.Meta.Name] = ns
+	}
+
+	p := computePlan(images, workloads, r.Snapshot.Nodes(), namespaces, api.Now())
 	r.LogPlan(p)
 
 	var errs []error

@@ -41,16 +41,21 @@ func (p plan) String() string {
 }
 
 // computePlan keeps the images that are needed on enough nodes, and removes the others after api.ImageRetention.
-func computePlan(images []*api.Image, w imageuse.Workloads, nodes map[string]*api.Node, now time.Time) (p plan) {
+func computePlan(
+	images []*api.Image, w imageuse.Workloads, nodes map[string]*api.Node, namespaces map[string]*api.Namespace,
+	now time.Time,
+) (p plan) {
 	users := imageuse.Find(images, w)
 	hasRecentTag := findRecentlyTagged(images)
 
 	for _, image := range images {
+		ns := namespaces[api.FindImageOwner(image)]
+
 		status := describeUse(image, users[image])
-		status.Nodes = listLiveNodes(image.Status.Nodes, nodes)
+		status.Nodes, status.Evicted = evictCopies(image, ns, nodes)
 
 		if status.Use != "" || hasRecentTag[image] {
-			status.Targets = chooseTargets(image, status.Nodes, nodes)
+			status.Targets = chooseTargets(image, ns, status.Nodes, nodes)
 		} else {
 			status.UnusedSince = cmp.Or(image.Status.UnusedSince, now)
 		}
@@ -121,13 +126,43 @@ func listLiveNodes(names []string, nodes map[string]*api.Node) (live []string) {
 	return live
 }
 
+// keepsCopies reports whether the cluster can count on a node for the images of a namespace.
+func keepsCopies(n *api.Node, ns *api.Namespace) bool {
+	return !n.Status.Health.Gone() && n.Effective.Drain == nil && n.Effective.FindImageTaint(ns) == ""
+}
+
+// evictCopies returns the live nodes that keep an image, and those that must remove it because of a taint. A copy goes
+// only after another node of its architecture has one: a taint must not lose the image.
+func evictCopies(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node) (holders, evicted []string) {
+	isTainted := func(name string) bool { return nodes[name] != nil && nodes[name].Effective.FindImageTaint(ns) != "" }
+
+	live := listLiveNodes(image.Status.Nodes, nodes)
+	isSafe := map[string]bool{} // by architecture
+
+	for _, name := range live {
+		if keepsCopies(nodes[name], ns) {
+			isSafe[nodes[name].Status.Arch] = true
+		}
+	}
+
+	for _, name := range slices.Concat(image.Status.Evicted, live) {
+		if isTainted(name) && isSafe[nodes[name].Status.Arch] && !slices.Contains(evicted, name) {
+			evicted = append(evicted, name)
+		}
+	}
+
+	return slices.DeleteFunc(live, func(name string) bool { return slices.Contains(evicted, name) }), evicted
+}
+
 // chooseTargets returns the nodes that must get an image, so that api.ImageCopies nodes of each of its architectures
-// have it. Copies on nodes that cannot be reached, or that are drained, do not count.
-func chooseTargets(image *api.Image, holders []string, nodes map[string]*api.Node) (targets []string) {
+// have it. Copies on nodes that cannot be reached, or that are drained or tainted, do not count.
+func chooseTargets(
+	image *api.Image, ns *api.Namespace, holders []string, nodes map[string]*api.Node,
+) (targets []string) {
 	copies := map[string]int{} // by architecture
 
 	for _, name := range holders {
-		if n := nodes[name]; !n.Status.Health.Gone() && n.Effective.Drain == nil {
+		if n := nodes[name]; keepsCopies(n, ns) {
 			copies[n.Status.Arch]++
 		}
 	}
@@ -149,7 +184,7 @@ func chooseTargets(image *api.Image, holders []string, nodes map[string]*api.Nod
 
 	for _, name := range slices.SortedFunc(maps.Keys(nodes), byRank) {
 		n := nodes[name]
-		canKeep := n.Status.Health.Schedulable() && n.Effective.Drain == nil
+		canKeep := n.Status.Health.Schedulable() && keepsCopies(n, ns)
 		isNeeded := slices.Contains(image.Spec.Architectures, n.Status.Arch) && lacksCopies(n.Status.Arch)
 
 		if canKeep && isNeeded && !slices.Contains(holders, name) {

@@ -62,7 +62,7 @@ func TestWhatKeepsAnImage(t *testing.T) {
 		"an app of another namespace": {app(api.Meta{Namespace: "other"}, template, api.AppStatus{}), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := computePlan([]*api.Image{image}, c.workloads, nil, plantest.Now)
+			p := computePlan([]*api.Image{image}, c.workloads, nil, nil, plantest.Now)
 
 			isRight := len(p.remove) == 1
 			if c.want != "" {
@@ -82,7 +82,7 @@ func TestOnlyRecentTagsKeepAnImage(t *testing.T) {
 		images = append(images, newImage(n, fmt.Sprint(n)))
 	}
 
-	if p := computePlan(images, imageuse.Workloads{}, nil, plantest.Now); !slices.Equal(p.remove, images[:2]) {
+	if p := computePlan(images, imageuse.Workloads{}, nil, nil, plantest.Now); !slices.Equal(p.remove, images[:2]) {
 		t.Errorf("got the plan\n%swant the two oldest removed", p)
 	}
 }
@@ -103,7 +103,7 @@ func TestCopiesReplaceThoseOnDeadAndDrainedNodes(t *testing.T) {
 	image := newImage(1, "latest")
 	image.Status.Nodes = []string{"dead", "deleted", "drained", "holder"}
 
-	got := computePlan([]*api.Image{image}, imageuse.Workloads{}, nodes, plantest.Now).update[0].Status
+	got := computePlan([]*api.Image{image}, imageuse.Workloads{}, nodes, nil, plantest.Now).update[0].Status
 	slices.Sort(got.Targets)
 
 	if fmt.Sprint(got.Nodes, got.Targets) != "[drained holder] [free1 free2]" {

@@ -25,7 +25,7 @@ func (c *controller) measureUsage(
 	sum := sumCharges(snap, ns)
 
 	// An empty namespace costs nothing to sum, so its first objects are reported at once.
-	if isEmpty := ns.Effective.Quota != nil && sum[api.QuotaObjects] == 0; !isEmpty {
+	if isEmpty := ns.Effective.Quota != nil && sum == (api.Charge{}); !isEmpty {
 		c.summedAt[ns.Meta.Name] = time.Now()
 	}
 
@@ -68,11 +68,14 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 				addWorkload(o, "app", o.Effective.Elastic())
 			case *api.Job:
 				addWorkload(o, "job", o.Effective.Elastic())
+			case *api.Image: // they share layers, and are summed below
 			default:
 				sum = sum.Plus(declared(o))
 			}
 		}
 	}
+
+	sum = sum.Plus(api.ChargeImages(reconcile.List(snap, api.Images, namespace)))
 
 	if hasQuota {
 		sum[api.QuotaObjectBytes] = (sum[api.QuotaObjectBytes] + 1023) / 1024 * 1024
@@ -89,6 +92,8 @@ func isCharged(k api.Info, hasQuota bool) bool {
 	switch k.Name {
 	case api.Configs.Name, api.Secrets.Name, api.Contents.Name:
 		return hasQuota
+	case api.Images.Name:
+		return true
 	}
 
 	return k.Scope == api.Namespaced && !k.Derived

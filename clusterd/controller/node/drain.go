@@ -340,7 +340,7 @@ func reconcileDrain(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 		return app, reconcile.By(r.Snapshot, api.Pods, "app", pod.Meta.Namespace, pod.Spec.App)
 	}
 	pods := reconcile.By(r.Snapshot, api.Pods, "node", "", r.Ref.Name)
-	images := reconcile.List(r.Snapshot, api.Images, "")
+	images := listMovableImages(r.Snapshot, n)
 	p := computeDrainPlan(n, pods, listVolumes(r.Snapshot, r.Ref.Name), images, findApp, r.Snapshot.Nodes(), api.Now())
 
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
@@ -417,4 +417,20 @@ func writeProgress(ctx context.Context, r *reconcile.Request, n *api.Node, statu
 	_ = r.Client.RecordEvent(ctx, n.Ref(), e) // the log has it
 
 	return nil
+}
+
+// listMovableImages leaves out the images that taints keep off all other nodes. A drain would wait for them in vain.
+func listMovableImages(snap *reconcile.Snapshot, from *api.Node) (images []*api.Image) {
+	nodes := slices.Collect(maps.Values(snap.Nodes()))
+
+	for _, image := range reconcile.List(snap, api.Images, "") {
+		ns := reconcile.Get(snap, api.Namespaces, "", api.FindImageOwner(image))
+		mayTake := func(n *api.Node) bool { return n.Effective.Drain == nil && n.Effective.FindImageTaint(ns) == "" }
+
+		if slices.Contains(image.Status.Nodes, from.Meta.Name) && slices.ContainsFunc(nodes, mayTake) {
+			images = append(images, image)
+		}
+	}
+
+	return images
 }

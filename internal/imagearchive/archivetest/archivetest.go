@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -79,4 +81,35 @@ func encode(value any) string {
 	}
 
 	return string(encoded)
+}
+
+// NewLayer returns an uncompressed layer. Its files contain zeros.
+func NewLayer(entries ...tar.Header) string {
+	var out bytes.Buffer
+
+	layer := tar.NewWriter(&out)
+
+	for _, entry := range entries {
+		if err := layer.WriteHeader(&entry); err != nil {
+			panic(err) // the test is wrong
+		}
+
+		_, _ = layer.Write(make([]byte, entry.Size)) // writes to a buffer cannot fail
+	}
+
+	_ = layer.Close()
+
+	return out.String()
+}
+
+// NewSparseLayer returns a small layer with one file that unpacks to size bytes.
+func NewSparseLayer(name string, size int) string {
+	holes := map[string]string{
+		"GNU.dense_.map":       "0,1",
+		"GNU.dense_.numblocks": "1",
+		"GNU.dense_.size":      strconv.Itoa(size),
+	}
+	layer := NewLayer(tar.Header{Name: name, Size: 1, PAXRecords: holes})
+
+	return strings.ReplaceAll(layer, "dense_", "sparse") // Go writes no sparse files
 }

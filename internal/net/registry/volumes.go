@@ -2,7 +2,6 @@ package registry
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +10,8 @@ import (
 	"slices"
 
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 )
 
 // Limits for the description of an image, which may be hostile.
@@ -93,7 +94,7 @@ func readFirst(
 			return doc, err
 		}
 
-		err = json.NewDecoder(io.LimitReader(body, maxDocumentSize)).Decode(&doc)
+		err = new(imagearchive.Documents).Decode(io.LimitReader(body, maxDocumentSize), &doc)
 
 		return doc, errors.Join(err, body.Close())
 	}

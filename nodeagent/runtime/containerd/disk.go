@@ -96,15 +96,25 @@ func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
 
 // Pull pulls an image, unless that takes the daemons' reserve of the disk.
 func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
-	return keepReserve(ctx, r, func(ctx context.Context) (runtime.Image, error) { return r.imageStore.Pull(ctx, f) })
+	return keepReserve(ctx, r, leaveParts, func(ctx context.Context) (runtime.Image, error) {
+		return r.imageStore.Pull(ctx, f)
+	})
 }
 
 // Receive adds an image from an archive, unless that takes the daemons' reserve of the disk.
 func (r *Runtime) Receive(ctx context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
-	return keepReserve(ctx, r, func(ctx context.Context) (runtime.Image, error) {
+	return keepReserve(ctx, r, freeParts, func(ctx context.Context) (runtime.Image, error) {
 		return r.imageStore.Receive(ctx, t, tar)
 	})
 }
+
+// leftovers is what happens to the stored parts of an image that fails.
+type leftovers int
+
+const (
+	leaveParts leftovers = iota // until the next garbage collection, so that a retry can use them
+	freeParts                   // at once, because no quota counts those of a failed load
+)
 
 // reserveInterval is how often the disk is measured while an image is stored.
 const reserveInterval = 50 * time.Millisecond
@@ -112,7 +122,9 @@ const reserveInterval = 50 * time.Millisecond
 var errDiskLow = fmt.Errorf("%w: the image does not fit the node's disk: %w", runtime.ErrUnavailable, syscall.ENOSPC)
 
 // keepReserve calls store, and cancels it when the disk is low. The size of an unpacked image is not known before.
-func keepReserve[T any](ctx context.Context, r *Runtime, store func(context.Context) (T, error)) (out T, err error) {
+func keepReserve[T any](
+	ctx context.Context, r *Runtime, onFailure leftovers, store func(context.Context) (T, error),
+) (out T, err error) {
 	dir, err := r.findImageDir(ctx)
 	if err != nil {
 		return out, err
@@ -153,9 +165,13 @@ func keepReserve[T any](ctx context.Context, r *Runtime, store func(context.Cont
 
 	var opts []leases.DeleteOpt
 
+	mustFree := isLow || onFailure == freeParts
+	if err != nil && mustFree {
+		opts = append(opts, leases.SynchronousDelete) // frees the parts that were stored
+	}
+
 	if err != nil && isLow {
 		err = errDiskLow
-		opts = append(opts, leases.SynchronousDelete) // frees the parts that were stored
 
 		// A cleanup of snapshots that failed on the full disk is repeated only when another one is removed.
 		_, _ = r.client.SnapshotService(snapshotter).Prepare(release, lease.ID, "")

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -46,6 +47,7 @@ type download struct {
 
 	blobs       map[string]ocispec.Descriptor // of the image, by digest
 	done, total atomic.Int64                  // bytes
+	documents   imagearchive.Documents
 }
 
 // newSourceLabel returns the label of the blobs that a registry has sent for the credentials.
@@ -117,7 +119,11 @@ func (d *download) getDocument(ctx context.Context, blob ocispec.Descriptor, lim
 		return fmt.Errorf("the image has more than %d nested indexes", maxDocuments-2)
 	}
 
-	return d.get(ctx, blob)
+	if err := d.get(ctx, blob); err != nil {
+		return err
+	}
+
+	return checkDocument(ctx, d.store, blob, &d.documents)
 }
 
 func (d *download) getLayers(ctx context.Context, layers []ocispec.Descriptor) error {

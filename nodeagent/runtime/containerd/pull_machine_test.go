@@ -298,13 +298,14 @@ func TestImageLimits(t *testing.T) {
 	}
 
 	largeConfig := part{MediaType: layer.MediaType, Digest: config.Digest, Size: 1 << 30}
-	emptyVariables := r.add(config.MediaType, ocispec.Image{Config: ocispec.ImageConfig{Env: make([]string, 1<<16)}})
+	emptyVariables := r.add(config.MediaType, ocispec.Image{Config: ocispec.ImageConfig{Env: make([]string, 1<<14)}})
 
 	for want, root := range map[string]part{
 		"ENV":              r.addManifest(emptyVariables),
 		"300 layers":       r.addManifest(config, slices.Repeat([]part{layer}, 300)...),
 		"1073741824 bytes": r.addManifest(largeConfig, layer),
 		"2097152 bytes":    r.add(ocispec.MediaTypeImageIndex, make([]byte, 2<<20)),
+		"values":           r.add(ocispec.MediaTypeImageIndex, map[string]any{"manifests": make([]struct{}, 1<<18)}),
 		"nested indexes":   nested,
 	} {
 		if err := r.pull(root, ""); err == nil || !strings.Contains(err.Error(), want) {

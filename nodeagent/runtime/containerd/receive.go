@@ -22,13 +22,49 @@ import (
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
-// maxIndexSize limits the index.json of an archive, in bytes.
-const maxIndexSize = 4 << 20
+// checkedStore opens only manifests and indexes that are safe to decode. containerd reads each blob into memory that
+// an image lists as one, also a layer of another image.
+type checkedStore struct {
+	content.Store
+	documents imagearchive.Documents
+}
+
+func (s *checkedStore) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (content.ReaderAt, error) {
+	if images.IsManifestType(blob.MediaType) || images.IsIndexType(blob.MediaType) {
+		if err := checkDocument(ctx, s.Store, blob, &s.documents); err != nil {
+			return nil, err
+		}
+	}
+
+	return s.Store.ReaderAt(ctx, blob)
+}
+
+func checkDocument(ctx context.Context, from content.Store, blob ocispec.Descriptor, d *imagearchive.Documents) error {
+	stored, err := from.ReaderAt(ctx, blob)
+	if err != nil {
+		return err
+	}
+	defer stored.Close()
+
+	_, err = d.Read(content.NewReader(stored))
+
+	return err
+}
+
+// newArchiveClient returns a client for one import or export. It has no connection of its own.
+func (s *imageStore) newArchiveClient() (*client.Client, error) {
+	return client.New("", client.WithServices(
+		client.WithContentStore(&checkedStore{Store: s.client.ContentStore()}),
+		client.WithImageStore(s.client.ImageService()),
+		client.WithLeasesService(s.client.LeasesService()),
+	))
+}
 
 // Export writes an image as an OCI layout tar.
 func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error {
@@ -37,8 +73,13 @@ func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error
 		return err
 	}
 
-	err = s.client.Export(ctx, w, archive.WithImage(s.client.ImageService(), image.Name()),
-		archive.WithSkipMissing(s.client.ContentStore()), archive.WithSkipDockerManifest())
+	checked, err := s.newArchiveClient()
+	if err != nil {
+		return err
+	}
+
+	err = checked.Export(ctx, w, archive.WithImage(s.client.ImageService(), image.Name()),
+		archive.WithSkipMissing(checked.ContentStore()), archive.WithSkipDockerManifest())
 	if err != nil {
 		return fmt.Errorf("export image %s: %w", name, err)
 	}
@@ -96,6 +137,11 @@ func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Re
 
 // importBlobs stores the blobs of an archive, and creates no image.
 func (s *imageStore) importBlobs(ctx context.Context, from io.Reader, root string) (sentImage, error) {
+	checked, err := s.newArchiveClient()
+	if err != nil {
+		return sentImage{}, err
+	}
+
 	filtered, w := io.Pipe()
 	defer filtered.Close()
 
@@ -108,7 +154,7 @@ func (s *imageStore) importBlobs(ctx context.Context, from io.Reader, root strin
 	}()
 
 	// An index may name platforms that the archive lacks, but this node could run, such as 386 on amd64.
-	if _, err := s.client.Import(ctx, filtered, client.WithSkipMissing()); err != nil {
+	if _, err := checked.Import(ctx, filtered, client.WithSkipMissing()); err != nil {
 		return sentImage{}, err
 	}
 
@@ -207,7 +253,7 @@ func filterArchive(to io.Writer, from io.Reader, root string) (sent sentImage, e
 // findRoot returns the image with a digest from the index of an archive.
 func findRoot(from io.Reader, root string) (none ocispec.Descriptor, err error) {
 	var index ocispec.Index
-	if err := json.NewDecoder(io.LimitReader(from, maxIndexSize)).Decode(&index); err != nil {
+	if err := new(imagearchive.Documents).Decode(from, &index); err != nil {
 		return none, fmt.Errorf("read the archive's index: %w", err)
 	}
 

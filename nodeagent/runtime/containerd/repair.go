@@ -42,7 +42,7 @@ func (r *Runtime) checkImageOnce(ctx context.Context, image client.Image) {
 		return
 	}
 
-	_, err := keepReserve(ctx, r, func(ctx context.Context) (struct{}, error) {
+	_, err := keepReserve(ctx, r, leaveParts, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, r.unpack(ctx, image, layerdir.Metadata)
 	})
 	if err != nil {

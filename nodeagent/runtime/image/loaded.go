@@ -31,13 +31,19 @@ const syncInterval = 30 * time.Second
 type catalog struct {
 	images   map[string]*api.Image // until isListed, those of the records
 	isListed bool
-	deleted  map[string]bool      // the node has seen the deletion of the object
+	deleted  map[string]deletion
 	neededAt map[string]time.Time // when the node's copy was last needed
+}
+
+// deletion is that of an object, which the node has seen.
+type deletion struct {
+	of api.ImageSpec
+	at time.Time
 }
 
 // newCatalog returns the images that the node had before, so that pods start without a server.
 func newCatalog(saved records) catalog {
-	c := catalog{images: map[string]*api.Image{}, deleted: map[string]bool{}, neededAt: map[string]time.Time{}}
+	c := catalog{images: map[string]*api.Image{}, deleted: map[string]deletion{}, neededAt: map[string]time.Time{}}
 
 	for name, r := range saved {
 		if r.Loaded != nil {
@@ -58,6 +64,7 @@ func (s *Store) SetLoaded(images []*api.Image) {
 
 	for _, image := range images {
 		s.catalog.images[api.NameOnNodes(image)] = image
+		delete(s.catalog.deleted, api.NameOnNodes(image))
 	}
 
 	s.wake.Notify()
@@ -76,11 +83,17 @@ func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
 
 	if event.Type == api.EventDelete {
 		delete(s.catalog.images, name)
-		s.catalog.deleted[name] = true
+		s.catalog.deleted[name] = deletion{
+			of: api.ImageSpec{Repository: event.Object.Spec.Repository, Digest: event.Object.Spec.Digest},
+			at: time.Now(),
+		}
 	} else {
-		previous := s.catalog.images[name]
-		isAdded = previous == nil || !previous.Spec.LoadedAt.Equal(event.Object.Spec.LoadedAt)
+		previous, spec := s.catalog.images[name], event.Object.Spec
+		isNew := previous == nil || previous.Spec.Loading || !previous.Spec.LoadedAt.Equal(spec.LoadedAt)
+		isAdded = isNew && !spec.Loading
+
 		s.catalog.images[name] = event.Object
+		delete(s.catalog.deleted, name)
 	}
 
 	s.mu.Unlock()
@@ -182,16 +195,21 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 		has[img.Reference] = true
 		s.recordLoaded(img, objects[img.Reference])
 
-		if object := objects[img.Reference]; inUse[img.Digest] || s.mustKeep(object) {
+		isUsed := inUse[img.Digest]
+		if d, isDeleted := deleted[img.Reference]; isDeleted && isUsed {
+			isUsed = s.isNamedByPod(img.Reference, d.of)
+		}
+
+		if isUsed || s.mustKeep(objects[img.Reference]) {
 			s.markNeeded(img.Reference)
 		} else {
-			errs = append(errs, s.removeIfExpired(ctx, img.Reference, object == nil && deleted[img.Reference]))
+			errs = append(errs, s.removeIfExpired(ctx, img.Reference))
 		}
 	}
 
 	s.mu.Lock()
-	maps.DeleteFunc(s.catalog.deleted, func(name string, _ bool) bool {
-		return deleted[name] && (!has[name] || objects[name] != nil)
+	maps.DeleteFunc(s.catalog.deleted, func(name string, d deletion) bool {
+		return !has[name] && time.Since(d.at) > api.ImageLoadTimeout // the image of an aborted load may yet appear
 	})
 	s.mu.Unlock()
 
@@ -217,6 +235,17 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// isNamedByPod reports whether a pod of the node has the name of a deleted image. The digest is not enough: a team
+// could put it after any name, and keep images that its quota no longer counts.
+func (s *Store) isNamedByPod(nameOnNodes string, image api.ImageSpec) bool {
+	return slices.ContainsFunc(s.cfg.InUse(), func(reference string) bool {
+		ref, err := api.ParseImage(reference)
+		isMatch := err == nil && image.Matches(ref)
+
+		return isMatch || reference == nameOnNodes
+	})
+}
+
 // mustKeep reports whether the cluster relies on this node's copy of an image, or is about to. object may be nil.
 func (s *Store) mustKeep(object *api.Image) bool {
 	return object != nil && (slices.Contains(object.Status.Nodes, s.cfg.Node) || object.Status.WantsCopyOn(s.cfg.Node))
@@ -235,32 +264,35 @@ func (s *Store) isSpare(name string, now time.Time) bool {
 	return s.catalog.isListed && isKnown && !s.mustKeep(object) && now.Sub(neededAt) >= minUnusedTime
 }
 
-// removeIfExpired removes the copy of a loaded image some time after it was last needed. An image without an object
-// stays for a day, unless the node has seen its deletion: the store may have been restored from an older snapshot.
-func (s *Store) removeIfExpired(ctx context.Context, name string, isDeleted bool) error {
+// removeIfExpired removes the copy of a loaded image a day after it was last needed, also if it has no object: the
+// store may have been restored from an older snapshot. A deleted image goes at once, because its quota is free for
+// the next one. So does one that a taint evicts.
+func (s *Store) removeIfExpired(ctx context.Context, name string) error {
 	defer s.changes.Lock(name)()
 
-	retention := api.ImageRetention
-	if isDeleted {
-		retention = minUnusedTime // a load of the same image may be about to create the object again
-	}
-
+	// These are read under the lock, because a load may just have brought the image back.
 	s.mu.Lock()
 	neededAt, isKnown := s.catalog.neededAt[name]
+	_, isDeleted := s.catalog.deleted[name]
+	isEvicted := slices.Contains(api.Deref(s.catalog.images[name]).Status.Evicted, s.cfg.Node)
 	s.mu.Unlock()
 
 	if !isKnown {
 		s.markNeeded(name)
-		return nil
 	}
 
-	if time.Since(neededAt) < retention {
+	isExpired := isKnown && time.Since(neededAt) >= api.ImageRetention
+	if !isExpired && !isDeleted && !isEvicted {
 		return nil
 	}
 
 	if err := s.rt.RemoveImage(ctx, name); err != nil {
 		return err
 	}
+
+	s.mu.Lock()
+	delete(s.catalog.neededAt, name)
+	s.mu.Unlock()
 
 	s.removeRecord(name)
 	s.cfg.Log.Info("removed a loaded image that the node no longer needs", "image", name)

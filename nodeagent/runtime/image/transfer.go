@@ -19,6 +19,11 @@ func (s *Store) Receive(ctx context.Context, reference string, omitted []string,
 
 	defer s.changes.Lock(reference)()
 
+	// The server has created the object again, although its event may not be here yet.
+	s.mu.Lock()
+	delete(s.catalog.deleted, reference)
+	s.mu.Unlock()
+
 	img, err := s.rt.Receive(ctx, runtime.Transfer{Reference: reference, Digest: ref.Digest, Omitted: omitted}, tar)
 	if err != nil {
 		return img, err

@@ -225,3 +225,33 @@ func TestLoadedImageIsFoundWithoutAServer(t *testing.T) {
 		}
 	})
 }
+
+func TestDeletedImageGoesAtOnceUnlessAPodNamesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var inUse []string
+
+		rt := fake.New()
+		s := image.New(image.Config{Runtime: rt, Cluster: peer{}, InUse: func() []string { return inUse }})
+		s.SetLoaded(nil)
+
+		used, renamed := load(t, s, "kept-for-pod:1"), load(t, s, "renamed:1")
+		inUse = []string{used.Spec.Reference(), "other@" + renamed.Spec.Digest}
+
+		for _, object := range []*api.Image{used, renamed, load(t, s, "kept-by-load:1")} {
+			s.UpdateLoaded(api.WatchEvent[*api.Image]{Type: api.EventDelete, Object: object})
+		}
+
+		load(t, s, "kept-by-load:1")
+
+		go func() { _ = s.Run(t.Context()) }() // it ends with the test
+
+		synctest.Wait()
+
+		left, err := rt.Images(t.Context())
+		isSpare := func(img runtime.Image) bool { return !strings.Contains(img.Reference, "/kept-") }
+
+		if len(left) != 2 || slices.ContainsFunc(left, isSpare) {
+			t.Errorf("got the images %+v (%v), want the two to keep", left, err)
+		}
+	})
+}

@@ -65,8 +65,12 @@ var finalRejections = map[string]int{
 	"checkNamespaceDeletion": 1,
 
 	// Terraform neither loads nor removes images.
-	"CheckImageLimit":    1,
-	"checkImageDeletion": 1,
+	"checkImageLimit":     1,
+	"CheckImageLoader":    1,
+	"authorizeImageWrite": 1,
+	"RecordImage":         1,
+	"chargeImage":         1,
+	"checkImageDeletion":  1,
 
 	// Only controllers get these.
 	"bindVolumes":        5,

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
-var imageRules = Rules{checkDeletion: checkImageDeletion, hasOwnLimit: true}
+var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
 
 const (
 	// imageGuard orders loads, so that a tag never has two digests.
@@ -55,21 +55,23 @@ func ListImageUsers(snap *state.Snapshot, namespace string) (users map[*api.Imag
 		return nil, err
 	}
 
-	var w imageuse.Workloads
+	w, err := listWorkloads(snap, namespace)
 
+	return imageuse.Find(images, w), err
+}
+
+func listWorkloads(snap *state.Snapshot, namespace string) (w imageuse.Workloads, err error) {
 	if w.Apps, err = state.ViewIn(snap, api.Apps, namespace); err != nil {
-		return nil, err
+		return w, err
 	}
 
 	if w.Jobs, err = state.ViewIn(snap, api.Jobs, namespace); err != nil {
-		return nil, err
+		return w, err
 	}
 
-	if w.Pods, err = state.ViewIn(snap, api.Pods, namespace); err != nil {
-		return nil, err
-	}
+	w.Pods, err = state.ViewIn(snap, api.Pods, namespace)
 
-	return imageuse.Find(images, w), nil
+	return w, err
 }
 
 // retainImages ends the countdown of the unused images that a workload names. That changes their objects, so a
@@ -84,6 +86,8 @@ func retainImages(t *Txn, namespace string, effective api.PodTemplate) error {
 		if image == nil {
 			continue
 		}
+
+		t.images.named = append(t.images.named, image.Ref())
 
 		err = UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) { status.UnusedSince = time.Time{} })
 		if err != nil {
@@ -120,41 +124,123 @@ func UpdateImageStatus(t *Txn, ref api.Ref, change func(*api.ImageStatus)) error
 	return nil
 }
 
-// RecordImage stores an image that nodes have received, and takes its tags from the images that had them.
-func RecordImage(t *Txn, image *api.Image, nodes []string) error {
+// ReserveImage charges an image before any node gets it, so that concurrent loads on several servers cannot exceed the
+// quota together. RecordImage or ReleaseImage must follow.
+func ReserveImage(t *Txn, image *api.Image) error {
 	t.WriteGuard(imageGuard)
 
-	others, err := state.ViewIn(t.Snapshot(), api.Images, image.Meta.Namespace)
+	stored, err := readImage(t, image.Ref())
 	if err != nil {
 		return err
 	}
 
-	spec := image.Spec
-	spec.LoadedAt = t.Now
-
-	for _, other := range others {
-		isSameName := other.Spec.Repository == spec.Repository && other.Spec.Shared == spec.Shared
-
-		switch {
-		case other.Meta.Name == image.Meta.Name:
-			spec.Tags = mergeSorted(spec.Tags, other.Spec.Tags)
-			spec.Architectures = mergeSorted(spec.Architectures, other.Spec.Architectures)
-			spec.Layers = mergeSorted(spec.Layers, other.Spec.Layers)
-		case isSameName:
-			if err := RemoveImageTags(t, other, image.Spec.Tags); err != nil {
-				return err
-			}
+	if stored == nil {
+		if err := checkImageLimit(t, image); err != nil {
+			return err
 		}
 	}
 
-	if err := putImageSpec(t, image.Ref(), spec); err != nil {
+	// Old images go only after the load: it may fail, and takes the layers that it leaves out from them.
+	merged := mergeImages(image, stored, t.Now)
+	if _, err := chargeImage(t, merged); err != nil {
 		return err
 	}
 
-	return UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) {
+	spec := merged.Spec
+	spec.Tags = nil
+	spec.Loading = true
+
+	if stored != nil && !stored.Spec.Loading {
+		spec = stored.Spec
+		spec.Parts = merged.Spec.Parts
+	}
+
+	return putImageSpec(t, image.Ref(), spec)
+}
+
+// ReleaseImage removes the reservation of a load that has failed. Nodes then remove what they have received.
+func ReleaseImage(t *Txn, ref api.Ref) error {
+	stored, err := readImage(t, ref)
+	if err != nil || stored == nil || !stored.Spec.Loading {
+		return err
+	}
+
+	return RemoveImage(t, ref)
+}
+
+// RecordImage stores an image that nodes have received, and takes its tags from the images that had them. It returns
+// the images that it has removed to stay within the quota.
+func RecordImage(t *Txn, image *api.Image, nodes []string) (removed []*api.Image, err error) {
+	t.WriteGuard(imageGuard)
+
+	stored, err := readImage(t, image.Ref())
+	if err != nil {
+		return nil, err
+	}
+
+	// Nodes have seen the deletion, and remove their copies.
+	if stored == nil {
+		return nil, api.Errorf(api.Conflict,
+			"the image was removed meanwhile, or another load of it has failed: load it again")
+	}
+
+	merged := mergeImages(image, stored, t.Now)
+
+	room, err := chargeImage(t, merged)
+	if err != nil {
+		return nil, err
+	}
+
+	others, err := state.ViewIn(t.Snapshot(), api.Images, image.Meta.Namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, other := range others {
+		isSameName := other.Spec.Repository == image.Spec.Repository && other.Spec.Shared == image.Spec.Shared
+		if !isSameName || other.Meta.Name == image.Meta.Name {
+			continue
+		}
+
+		if err := RemoveImageTags(t, other, image.Spec.Tags); err != nil {
+			return nil, err
+		}
+	}
+
+	room.apply(t) // after the tags, whose write would create a removed image again
+
+	if err := putImageSpec(t, image.Ref(), merged.Spec); err != nil {
+		return nil, err
+	}
+
+	return room.remove, UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) {
 		status.Nodes = mergeSorted(status.Nodes, nodes)
 		status.UnusedSince = time.Time{}
 	})
+}
+
+func readImage(t *Txn, ref api.Ref) (*api.Image, error) {
+	return state.View[*api.Image](t.Read(state.Images.Key(ref.Namespace, ref.Name)))
+}
+
+// mergeImages returns an upload with the tags and platforms of earlier loads of its digest. stored may be nil.
+func mergeImages(upload, stored *api.Image, now time.Time) *api.Image {
+	was := api.Deref(stored).Spec
+
+	spec := upload.Spec
+	spec.LoadedAt = now
+	spec.Tags = mergeSorted(spec.Tags, was.Tags)
+	spec.Architectures = mergeSorted(spec.Architectures, was.Architectures)
+	spec.Layers = mergeSorted(spec.Layers, was.Layers)
+
+	spec.Parts = slices.Concat(spec.Parts, was.Parts)
+	slices.SortFunc(spec.Parts, func(a, b api.ImagePart) int { return strings.Compare(a.ID, b.ID) })
+	spec.Parts = slices.Compact(spec.Parts)
+
+	merged := *upload
+	merged.Spec = spec
+
+	return &merged
 }
 
 func mergeSorted(a, b []string) []string {
@@ -182,6 +268,7 @@ func putImageSpec(t *Txn, ref api.Ref, spec api.ImageSpec) error {
 		return err
 	}
 
+	t.images.isLoad = true
 	_, _, err = PutSpec(t, in, Precondition{})
 
 	return err
@@ -193,15 +280,16 @@ func RemoveImage(t *Txn, ref api.Ref) error {
 	return err
 }
 
-// CheckImageLimit refuses a new image if its namespace has too many. usable has those that the namespace may use.
-func CheckImageLimit(usable []*api.Image, added *api.Image) error {
+// checkImageLimit refuses a new image if its namespace has too many.
+func checkImageLimit(t *Txn, added *api.Image) error {
+	usable, err := ListUsableImages(t.Snapshot(), api.FindImageOwner(added))
+	if err != nil {
+		return err
+	}
+
 	count := 0
 
 	for _, image := range usable {
-		if image.Ref() == added.Ref() {
-			return nil
-		}
-
 		if image.Spec.Shared == added.Spec.Shared {
 			count++
 		}
@@ -223,12 +311,13 @@ func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, 
 		return false, err
 	}
 
-	namespace := image.Meta.Namespace
-	if image.Spec.Shared {
-		namespace = ""
+	// No new pod can use such an image, and it hides the one in the registry.
+	ns, err := readNamespace(t, image.Meta.Namespace)
+	if err != nil || !allowsLoad(api.Deref(ns.Allow), image.Spec) {
+		return false, err
 	}
 
-	byImage, err := ListImageUsers(t.Snapshot(), namespace)
+	byImage, err := ListImageUsers(t.Snapshot(), api.FindImageOwner(image))
 	if err != nil {
 		return false, err
 	}

@@ -43,6 +43,63 @@ func (c *policyCheck) checkRegistry(field, image string) {
 		c.namespace, strings.Join(c.allow.Registries, ", "), ref.Registry+"/"+ref.Repository)
 }
 
+// checkLoadedImages refuses the images that a team had loaded before its namespace got allow.registries.
+func (c *policyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
+	if c.allow.Registries == nil {
+		return nil
+	}
+
+	images, err := ListUsableImages(t.Base(), c.namespace)
+
+	for _, field := range pod.ImagePaths() {
+		image, _ := api.FindLoadedImage(images, c.namespace, field.Reference)
+		if image == nil || allowsLoad(c.allow, image.Spec) || !allowsImage(c.allow, field.Reference) {
+			continue
+		}
+
+		c.errs.AddNotAllowed("spec."+field.Path, "this image",
+			"namespace %q has allow.registries, and this image was loaded by the team: remove it with "+
+				"clusterd image rm and push it to the registry, or let an admin load it again", c.namespace)
+	}
+
+	return err
+}
+
+// allowsLoad reports whether a namespace accepts a loaded image. Its name proves nothing, because the archive sets it.
+func allowsLoad(allow api.Allow, image api.ImageSpec) bool {
+	return allow.Registries == nil || image.Shared || image.Approved
+}
+
+// CanApproveImages reports whether allow.registries accepts the loads of a caller, who could also lift the rule.
+func CanApproveImages(by state.Caller, namespace string) bool {
+	write := auth.Action{Verb: api.VerbWrite, Kind: state.Namespaces, Name: namespace}
+	return auth.IsAllowed(by, write) && !auth.IsLimitedToPreviews(by, namespace)
+}
+
+// CheckImageLoader refuses a caller whose loads a namespace does not accept. ns is nil for shared images.
+func CheckImageLoader(by state.Caller, ns *api.Namespace) error {
+	registries := api.Deref(api.Deref(ns).Effective.Allow).Registries
+	if registries == nil || CanApproveImages(by, ns.Meta.Name) {
+		return nil
+	}
+
+	return api.Errorf(api.Denied, "namespace %q allows only images from [%s] (allow.registries): "+
+		"push the image there, or let an admin load it with clusterd image load -n %[1]s",
+		ns.Meta.Name, strings.Join(registries, ", "))
+}
+
+// authorizeImageWrite keeps a role that may write all kinds of a namespace from approving its own image.
+func authorizeImageWrite(t *Txn, _ *state.Object, in *Write) error {
+	spec := in.Typed.(*api.Image).Spec
+	isExempt := spec.Approved || spec.Shared
+
+	if t.images.isLoad || !isExempt || CanApproveImages(t.By, in.Meta.Namespace) {
+		return nil
+	}
+
+	return state.Conflict(api.Denied, in.Ref(), "only an admin can approve or share an image")
+}
+
 // allowsImage reports whether an image is in one of allow.registries, if that is set.
 func allowsImage(allow api.Allow, image string) bool {
 	if allow.Registries == nil {

@@ -62,6 +62,10 @@ func (a *Admission) PlanWrite(
 		p.Warnings = append(p.Warnings, rejection.Warnings()...)
 	}
 
+	if err == nil {
+		p.warnFewerImages(run.txn.images.removed)
+	}
+
 	p.Quota = run.quota
 	if auth.CanRead(by, in.Ref()) { // even the paths would tell whether a guessed value is right
 		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")

@@ -43,6 +43,10 @@ func checkPodPolicy(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 			"the toleration "+taint, fmt.Sprintf("tolerate = [%q]", taint))
 	}
 
+	if err := c.checkLoadedImages(t, pod); err != nil {
+		return err
+	}
+
 	c.checkContainer("", pod.Container)
 
 	for _, name := range slices.Sorted(maps.Keys(pod.Init)) {

@@ -117,7 +117,12 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		c.used[pod.Meta.Namespace] = used
 	}
 
-	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, used.Minus(currentCharge(t, owner))))
+	used = used.Minus(currentCharge(t, owner))
+	if r.images, err = r.planImageRoom(t, pod.Meta.Namespace, ns.Quota, used); err != nil {
+		return nil, err
+	}
+
+	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, used))
 
 	return t.Blocked, err
 }

@@ -2,6 +2,7 @@ package kinds
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -20,6 +21,7 @@ type quotaRequest struct {
 	field         func(resource string) string // path of the field that requests a resource
 	perPod        api.Charge                   // of each of its pods, for messages
 	surge         int                          // number of its pods that are charged for rollouts, for messages
+	images        imageRoom                    // what stays of the loaded images, if the request is for more storage
 }
 
 // chargeSpec computes the quota that the spec and the labels of o use, and checks it. typed is o with its
@@ -71,7 +73,7 @@ func chargeLabels(t *Txn, old, o *state.Object) error {
 // checkDerivedWrite refuses that a user writes a pod or another derived object in a namespace with a quota.
 // Such objects are charged through the object for which a controller writes them.
 func checkDerivedWrite(t *Txn, o *state.Object) error {
-	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.rulesOf(o.Kind).hasOwnLimit {
+	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad {
 		return nil
 	}
 
@@ -98,7 +100,32 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 
 	t.WriteGuard(quotaGuard(ref.Namespace))
 
-	return t.postponeBlocked(r.check(ref, ns.Quota, sumOtherCharges(t, ref.Namespace, r.key)))
+	others := sumOtherCharges(t, ref.Namespace, r.key)
+	if r.images, err = r.planImageRoom(t, ref.Namespace, ns.Quota, others); err != nil {
+		return err
+	}
+
+	if err := r.check(ref, ns.Quota, others); err != nil {
+		return t.postponeBlocked(err)
+	}
+
+	r.images.apply(t)
+
+	return nil
+}
+
+// planImageRoom returns which loaded images must go for r. They are of no interest unless r needs more storage.
+func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, others api.Charge) (imageRoom, error) {
+	if quota.Storage == "" || r.after[api.QuotaStorage] <= r.before[api.QuotaStorage] {
+		return imageRoom{}, nil
+	}
+
+	images, err := listOwnImages(t, namespace)
+	if err != nil {
+		return imageRoom{}, err
+	}
+
+	return fitImages(t, namespace, images, quota.Storage.Bytes()-others.Plus(r.after)[api.QuotaStorage])
 }
 
 // check returns the result of compare as a rejection of ref, or nil.
@@ -120,6 +147,8 @@ func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" +
 // compare returns an error for each resource of which r requests more than is left. others is
 // the use by all other objects of the namespace.
 func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Charge) (errs api.Errors) {
+	others = others.Plus(api.ChargeImages(r.images.kept))
+
 	for _, limit := range quota.Limits() {
 		resource := limit.Resource
 		left := limit.Amount - others[resource]
@@ -128,10 +157,15 @@ func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Cha
 			continue
 		}
 
+		images := ""
+		if resource == api.QuotaStorage {
+			images = describeKeptImages(namespace, r.images.kept)
+		}
+
 		errs.Addf(r.field(resource.String()),
-			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace",
+			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace%s",
 			r.describe(resource), namespace, resource.Format(max(left, 0)), resource.Format(limit.Amount),
-			resource.Unit(), resource)
+			resource.Unit(), resource, images)
 	}
 
 	return errs
@@ -160,7 +194,7 @@ func (r quotaRequest) describe(resource api.Resource) string {
 }
 
 // sumOtherCharges returns the quota that the objects of a namespace use after the transaction,
-// without the object at key.
+// without the object at key and without loaded images.
 func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
 	add := func(o *state.Object) {
 		if o != nil && o.Key != key {
@@ -229,5 +263,18 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 		return nil, err
 	}
 
-	return ns.Quota.Effect(before, others.Plus(own.after)), nil
+	images, err := listOwnImages(t, in.Meta.Namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	before = before.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
+
+	// A write that is refused for another resource has not made room, but would.
+	after := others.Plus(own.after)
+	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
+
+	fitted, err := fitImages(t, in.Meta.Namespace, images, room)
+
+	return ns.Quota.Effect(before, after.Plus(api.ChargeImages(fitted.kept))), err
 }

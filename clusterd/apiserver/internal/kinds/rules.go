@@ -25,8 +25,6 @@ type Rules struct {
 
 	// charge completes the quota request of an object, which starts with the result of api.ChargeOf.
 	charge func(t *Txn, quota *api.Quota, old *state.Object, typed api.Any, r *quotaRequest) error
-	// hasOwnLimit lets users write derived objects in a namespace with a quota, which does not count them.
-	hasOwnLimit bool
 	// workload is set if the objects create pods.
 	workload *workloadRules
 

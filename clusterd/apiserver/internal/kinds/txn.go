@@ -56,6 +56,7 @@ type Txn struct {
 	appPods     map[string]int64      // by key of the apps that get pods: how many of their pods have not ended
 	isDryRun    bool
 	Digests     ImageDigests
+	images      imageChanges
 
 	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
 	rulesOf func(*state.Kind) *Rules

@@ -28,7 +28,14 @@ import (
 )
 
 const (
-	maxUploadSize = 8 << 30
+	maxUploadSize   = 8 << 30
+	maxUnpackedSize = 32 << 30
+	// An upload may unpack to freeExpansion bytes, and maxExpansion more for each of its own. gzip reaches half of that
+	// for zeros. zstd, nested compression and sparse files have no such bound.
+	freeExpansion = 256 << 20
+	maxExpansion  = 2000
+	// archiveOverhead is for the headers, attestations and indexes of an archive, which no quota counts.
+	archiveOverhead = 16 << 20
 	// minUnpackRate is how many bytes a node must unpack per second. It reports no progress meanwhile.
 	minUnpackRate = 5 << 20
 )
@@ -57,79 +64,158 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 	defer os.Remove(file.Name())
 	defer file.Close()
 
-	size, err := spoolUpload(file, w, r.Body)
+	size, sent, err := m.receiveUpload(file, w, r, namespace)
 	if err != nil {
 		return err
 	}
 
-	usable, snap, err := m.listUsableImages(r, namespace)
+	target, err := m.readLoadTarget(r, namespace) // again, because minutes may have passed
 	if err != nil {
 		return err
 	}
 
-	upload, err := readUpload(file, size, usable)
+	upload, err := readUpload(file, size, target.usable)
 	if err != nil {
 		return err
 	}
 
 	offer := api.ImageOffer{Architectures: upload.Spec.Architectures, Layers: upload.Spec.Layers}
 
-	candidates, err := m.rankNodes(snap, usable, offer)
+	candidates, err := m.rankNodes(target, offer)
 	if err != nil {
 		return err
 	}
 
 	image := newImageObject(namespace, upload)
-	if err := kinds.CheckImageLimit(usable, image); err != nil {
+	image.Spec.Approved = kinds.CanApproveImages(r.By, image.Meta.Namespace)
+
+	if image.Spec.Parts, err = measureUpload(r.Context(), upload, sent, target); err != nil {
 		return err
 	}
 
 	r.AddAuditedAction(api.VerbLoad, image.Ref())
 
+	ctx, cancel := context.WithTimeout(r.Context(), api.ImageLoadTimeout)
+	defer cancel()
+
+	// With a request ID, a later write of the image would be skipped as a retry of the first.
+	by := r.By
+	by.RequestID = ""
+
+	_, err = m.Admission.Commit(ctx, by, func(t *kinds.Txn) error { return kinds.ReserveImage(t, image) })
+	if err != nil {
+		m.releaseImage(r, image) // a cancelled write may have been committed
+		return err
+	}
+
 	w.Header().Set("Content-Type", "application/x-ndjson")
 
 	out := &progress{enc: json.NewEncoder(w), flush: http.NewResponseController(w).Flush}
 
-	nodes, err := m.sendToNodes(r.Context(), image, upload, candidates, out)
+	var removed []*api.Image
+
+	nodes, err := m.sendToNodes(ctx, image, upload, candidates, out)
 	if err == nil {
-		_, err = m.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
-			return kinds.RecordImage(t, image, nodes)
+		_, err = m.Admission.Commit(ctx, by, func(t *kinds.Txn) (err error) {
+			removed, err = kinds.RecordImage(t, image, nodes)
+			return err
 		})
 	}
 
 	if err != nil {
+		m.releaseImage(r, image)
 		out.write(api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()})
+
 		return nil
 	}
 
-	outdated, err := listOutdated(snap, r.By, namespace, image.Spec)
+	outdated, err := listOutdated(target.snap, r.By, namespace, image.Spec)
 	if err != nil {
 		m.Log.Warn("users of an image not listed", "image", image.Spec.Reference(), "error", err)
 	}
 
-	out.write(api.ImageProgress{Status: api.ImageDone, Image: image.Spec.Reference(), Outdated: outdated})
+	result := api.ImageProgress{Status: api.ImageDone, Image: image.Spec.Reference(), Outdated: outdated}
+	for _, old := range removed {
+		result.Removed = append(result.Removed, api.ShortImage(old.Spec.Reference()))
+	}
+
+	out.write(result)
 
 	return nil
 }
 
-// spoolUpload writes a request body to a file, from which all nodes can read at their own speed.
-func spoolUpload(file *os.File, w http.ResponseWriter, body io.ReadCloser) (size int64, err error) {
-	const chunkSize = 64 << 20 // between two checks of the disk, which also has the store
+// releaseImage removes the reservation of a failed load, also if the client has disconnected.
+func (m *Manager) releaseImage(r *httpapi.Request, image *api.Image) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), sourceTimeout)
+	defer cancel()
 
+	_, err := m.Admission.Commit(ctx, r.By, func(t *kinds.Txn) error { return kinds.ReleaseImage(t, image.Ref()) })
+	if err != nil { // the controller removes it as an unused image
+		m.Log.Warn("image of a failed load not removed", "image", image.Spec.Reference(), "error", err)
+	}
+}
+
+// sizeLimit is the most bytes that an image may have, with the refusal of a larger one.
+type sizeLimit struct {
+	bytes   int64
+	refusal error
+}
+
+// lowerToQuota returns the limit for an image of a namespace, which may exceed its quota by slack bytes.
+func (l sizeLimit) lowerToQuota(target loadTarget, slack int64) sizeLimit {
+	storage := api.Deref(api.Deref(target.ns).Effective.Quota).Storage
+
+	// An image that the namespace has can be loaded again, also after the quota was lowered.
+	bytes := max(storage.Bytes(), api.ChargeImages(target.usable)[api.QuotaStorage])
+	if storage == "" || bytes >= l.bytes-slack {
+		return l
+	}
+
+	return sizeLimit{bytes + slack, api.Errorf(api.Conflict,
+		"the unpacked image is larger than the %s of storage that namespace %s has: "+
+			"make the image smaller, or raise quota.storage of the namespace", storage, target.ns.Meta.Name)}
+}
+
+// receiveUpload writes a request body to a file, from which all nodes can read at their own speed. It returns the
+// sizes of both.
+func (m *Manager) receiveUpload(
+	file *os.File, w http.ResponseWriter, r *httpapi.Request, namespace string,
+) (size, sent int64, err error) {
 	controller := http.NewResponseController(w)
 	extendDeadline := func() { _ = controller.SetReadDeadline(time.Now().Add(progressTimeout)) } // if it can
 
-	extendDeadline()
-
 	defer func() { _ = controller.SetReadDeadline(time.Time{}) }()
 
-	limited := http.MaxBytesReader(w, body, maxUploadSize)
-	content, _, err := imagearchive.Decompress(progressReader{limited, extendDeadline})
+	body := &io.LimitedReader{R: progressReader{r.Body, extendDeadline}, N: maxUploadSize + 1}
+	limit := sizeLimit{maxUploadSize, api.Errorf(api.TooLarge, "the image is larger than %d GiB", maxUploadSize>>30)}
 
-	for err == nil && size <= maxUploadSize {
+	target, err := m.readLoadTarget(r, namespace)
+	if err == nil {
+		size, err = spoolUpload(file, body, limit.lowerToQuota(target, archiveOverhead))
+	}
+
+	// A client of HTTP/1.1 that is still sending would get a broken pipe in place of the refusal.
+	if r.ProtoMajor == 1 {
+		_, _ = io.Copy(io.Discard, body)
+	}
+
+	if body.N == 0 {
+		err = limit.refusal
+	}
+
+	return size, maxUploadSize + 1 - body.N, err
+}
+
+// spoolUpload decompresses an upload into a file.
+func spoolUpload(file *os.File, body io.Reader, limit sizeLimit) (size int64, err error) {
+	const chunkSize = 16 << 20 // between two checks of the disk, which also has the store
+
+	content, _, err := imagearchive.Decompress(body)
+
+	for err == nil && size <= limit.bytes {
 		var n int64
 
-		n, err = io.CopyN(file, content, chunkSize)
+		n, err = io.CopyN(file, content, min(chunkSize, limit.bytes+1-size))
 		size += n
 
 		if disk, diskErr := diskspace.Read(file.Name()); err == nil && diskErr == nil && disk.IsLow() {
@@ -137,12 +223,11 @@ func spoolUpload(file *os.File, w http.ResponseWriter, body io.ReadCloser) (size
 		}
 	}
 
-	_, isTooLarge := errors.AsType[*http.MaxBytesError](err)
 	_, isDiskError := errors.AsType[*os.PathError](err)
 
 	switch {
-	case isTooLarge || size > maxUploadSize:
-		return 0, api.Errorf(api.TooLarge, "the image is larger than %d GiB", maxUploadSize>>30)
+	case size > limit.bytes:
+		return 0, limit.refusal
 	case errors.Is(err, io.EOF):
 		return size, nil
 	case isDiskError:
@@ -169,16 +254,56 @@ func readUpload(file io.ReaderAt, size int64, usable []*api.Image) (*imagearchiv
 		err = images[0].Verify()
 	}
 
-	if err == nil {
-		return images[0], nil
+	if err != nil {
+		return nil, newArchiveError(err)
 	}
 
+	return images[0], nil
+}
+
+func newArchiveError(err error) error {
 	code := api.BadRequest
 	if errors.Is(err, imagearchive.ErrMissingLayer) {
 		code = api.Precondition
 	}
 
-	return nil, api.Errorf(code, "the archive is not usable: %s", err)
+	return api.Errorf(code, "the archive is not usable: %s", err)
+}
+
+// measureUpload returns the unpacked parts of an upload of sent bytes. The server measures them, because a node would
+// have to fill its disk first, and its report is not trusted.
+func measureUpload(
+	ctx context.Context, upload *imagearchive.Image, sent int64, target loadTarget,
+) ([]api.ImagePart, error) {
+	known := map[string]int64{} // by layer
+
+	for _, image := range target.usable {
+		for _, part := range image.Spec.Parts {
+			known[part.Layer] = part.Size
+		}
+	}
+
+	plausible := freeExpansion + sent*maxExpansion
+	for _, layer := range upload.Spec.Layers {
+		plausible += known[layer] * int64(len(upload.Spec.Architectures))
+	}
+
+	most := min(plausible, maxUnpackedSize)
+	limit := sizeLimit{most, api.Errorf(api.TooLarge,
+		"the image unpacks to more than %s, the limit for an upload of %s: remove large or sparse files from it",
+		api.ImageSize(most), api.ImageSize(sent))}
+	limit = limit.lowerToQuota(target, 0)
+
+	parts, err := upload.Measure(ctx, known, limit.bytes)
+
+	switch {
+	case errors.Is(err, imagearchive.ErrTooLarge):
+		return nil, limit.refusal
+	case err != nil:
+		return nil, newArchiveError(err)
+	}
+
+	return parts, nil
 }
 
 // newImageObject returns the object for an upload into a namespace, or into all for "".
@@ -268,7 +393,7 @@ func (m *Manager) sendImage(
 
 	go func() { w.CloseWithError(upload.Write(w, nil)) }()
 
-	unpackTime := time.Duration(min(image.Spec.Size, maxUploadSize)/minUnpackRate) * time.Second
+	unpackTime := time.Duration(api.SumImageStorage(image)/minUnpackRate) * time.Second
 
 	// The transport reads the second, empty part when it has sent the archive.
 	body := io.MultiReader(

@@ -30,20 +30,32 @@ func authorizeLoad(r *httpapi.Request) (namespace string, err error) {
 	return "", auth.Authorize(r.By, action)
 }
 
-// listUsableImages returns the images that the namespace of a load may use, from the newest state.
-func (m *Manager) listUsableImages(r *httpapi.Request, namespace string) ([]*api.Image, *state.Snapshot, error) {
-	snap, err := r.Latest(m.Cache)
-	if err != nil {
-		return nil, nil, err
+// loadTarget is the state of the namespace of a load.
+type loadTarget struct {
+	snap   *state.Snapshot
+	ns     *api.Namespace // nil for shared images
+	usable []*api.Image
+}
+
+// readLoadTarget reads the newest state. It fails if the namespace accepts no image from the caller.
+func (m *Manager) readLoadTarget(r *httpapi.Request, namespace string) (target loadTarget, err error) {
+	if target.snap, err = r.Latest(m.Cache); err != nil {
+		return target, err
 	}
 
-	if namespace != "" && snap.Get(state.Namespaces.Key("", namespace)) == nil {
-		return nil, nil, state.NotFound(api.Namespaces.Ref("", namespace))
+	if target.ns, err = state.View[*api.Namespace](target.snap.Get(state.Namespaces.Key("", namespace))); err != nil {
+		return target, err
 	}
 
-	images, err := kinds.ListUsableImages(snap, namespace)
+	if namespace != "" && target.ns == nil {
+		return target, state.NotFound(api.Namespaces.Ref("", namespace))
+	}
 
-	return images, snap, err
+	if target.usable, err = kinds.ListUsableImages(target.snap, namespace); err != nil {
+		return target, err
+	}
+
+	return target, kinds.CheckImageLoader(r.By, target.ns)
 }
 
 // serveUsableImages answers GET /v1/namespaces/{namespace}/usable-images.
@@ -75,7 +87,7 @@ func (m *Manager) serveUsableImages(w http.ResponseWriter, r *httpapi.Request) e
 // serveImageOffer answers POST …/images/offer. The answer depends only on images that the namespace may use, so it
 // reveals nothing of others.
 func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) error {
-	const maxOffer = 1 << 20 // bytes
+	const maxOffer = 64 << 10 // bytes
 
 	namespace, err := authorizeLoad(r)
 	if err != nil {
@@ -87,12 +99,18 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
-	images, snap, err := m.listUsableImages(r, namespace)
+	// Each is looked up for each node.
+	if count := max(len(offer.Layers), len(offer.Architectures)); count > api.MaxImageLayers {
+		return api.Errorf(api.BadRequest, "an image can have at most %d layers and architectures, got %d",
+			api.MaxImageLayers, count)
+	}
+
+	target, err := m.readLoadTarget(r, namespace)
 	if err != nil {
 		return err
 	}
 
-	candidates, err := m.rankNodes(snap, images, offer)
+	candidates, err := m.rankNodes(target, offer)
 	if err != nil {
 		return err
 	}
@@ -105,7 +123,7 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 
 	slices.Sort(answer.Present)
 	answer.Present = slices.Compact(answer.Present)
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
+	httpapi.Respond(w, http.StatusOK, target.snap.Revision, state.Marshal(answer))
 
 	return nil
 }
@@ -118,11 +136,9 @@ type candidate struct {
 }
 
 // rankNodes returns the connected nodes for each architecture of an image that has any. Those that need the
-// fewest layers come first.
-func (m *Manager) rankNodes(
-	snap *state.Snapshot, usable []*api.Image, offer api.ImageOffer,
-) (map[string][]candidate, error) {
-	nodes, err := state.ViewAll(snap, api.Nodes)
+// fewest layers come first. It leaves out the nodes whose taints the namespace may not tolerate.
+func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string][]candidate, error) {
+	nodes, err := state.ViewAll(target.snap, api.Nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +147,7 @@ func (m *Manager) rankNodes(
 
 	has := map[nodeLayer]bool{}
 
-	for _, image := range usable {
+	for _, image := range target.usable {
 		for _, node := range image.Status.Nodes {
 			for _, layer := range image.Spec.Layers {
 				has[nodeLayer{node, layer}] = true
@@ -143,6 +159,7 @@ func (m *Manager) rankNodes(
 	candidates := map[string][]candidate{}
 
 	var architectures []string // of the connected nodes
+	var obstacle string        // a taint of one that could run the image
 
 	for _, node := range nodes {
 		name, architecture := node.Meta.Name, node.Status.Arch
@@ -152,11 +169,24 @@ func (m *Manager) rankNodes(
 
 		architectures = append(architectures, architecture)
 
-		if slices.Contains(offer.Architectures, architecture) {
-			isAbsent := func(layer string) bool { return !has[nodeLayer{name, layer}] }
-			layers := slices.DeleteFunc(slices.Clone(offer.Layers), isAbsent)
-			candidates[architecture] = append(candidates[architecture], candidate{node, layers})
+		if !slices.Contains(offer.Architectures, architecture) {
+			continue
 		}
+
+		if taint := node.Effective.FindImageTaint(target.ns); taint != "" {
+			obstacle = taint
+			continue
+		}
+
+		isAbsent := func(layer string) bool { return !has[nodeLayer{name, layer}] }
+		layers := slices.DeleteFunc(slices.Clone(offer.Layers), isAbsent)
+		candidates[architecture] = append(candidates[architecture], candidate{node, layers})
+	}
+
+	if len(candidates) == 0 && obstacle != "" {
+		return nil, api.Errorf(api.Conflict, "each connected node for the image has a taint that namespace %s may "+
+			"not tolerate: remove a taint, or set allow = { tolerate = [%q] } on the namespace",
+			target.ns.Meta.Name, obstacle)
 	}
 
 	if len(candidates) == 0 {

@@ -68,7 +68,7 @@ func New(c Config) *Manager {
 		Config:    c,
 		applied:   newProxyReports(),
 		transfers: slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers},
-		uploads:   slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers},
+		uploads:   slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers / 2},
 	}
 }
 

@@ -250,6 +250,11 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []str
 		return err
 	}
 
+	if len(result.Removed) > 0 {
+		fmt.Fprintf(stderr, "Removed these older images to stay within quota.storage: %s\n",
+			strings.Join(result.Removed, ", "))
+	}
+
 	if len(result.Outdated) > 0 {
 		fmt.Fprintf(stderr, "These keep an older digest of the tag: %s\n"+
 			"To deploy the new one, use the data source clusterd_image, or run: clusterd restart <app> --pull\n",

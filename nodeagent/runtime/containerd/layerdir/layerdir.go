@@ -28,13 +28,14 @@ const (
 // ComputeChecksum returns a checksum of all files below dir. It finds accidents, not attacks.
 func ComputeChecksum(ctx context.Context, dir string, depth Depth) (string, error) {
 	sum := crc32.NewIEEE()
+	linked := checksums{}
 
 	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err := errors.Join(err, ctx.Err()); err != nil || path == dir {
 			return err
 		}
 
-		f, err := inspect(path, depth)
+		f, err := linked.inspect(path, depth)
 		fmt.Fprintf(sum, "%q %d %d %d %d %q %d\n", path[len(dir):], f.mode, f.uid, f.gid, f.size, f.link, f.checksum)
 
 		return err
@@ -52,7 +53,11 @@ type file struct {
 	checksum uint32
 }
 
-func inspect(path string, depth Depth) (file, error) {
+// checksums has those of the files with several hard links, by inode. A link takes a few bytes of a compressed layer,
+// so its file must not be read again.
+type checksums map[uint64]uint32
+
+func (linked checksums) inspect(path string, depth Depth) (file, error) {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return file{}, err
@@ -67,14 +72,18 @@ func inspect(path string, depth Depth) (file, error) {
 	case f.mode.IsRegular():
 		f.size = info.Size()
 		if depth == Content {
-			f.checksum, err = readChecksum(path)
+			f.checksum, err = linked.read(path, owner)
 		}
 	}
 
 	return f, err
 }
 
-func readChecksum(path string) (uint32, error) {
+func (linked checksums) read(path string, stat *syscall.Stat_t) (uint32, error) {
+	if sum, isKnown := linked[stat.Ino]; isKnown {
+		return sum, nil
+	}
+
 	content, err := os.Open(path)
 	if err != nil {
 		return 0, err
@@ -84,12 +93,18 @@ func readChecksum(path string) (uint32, error) {
 	sum := crc32.NewIEEE()
 	_, err = io.Copy(sum, content)
 
+	if err == nil && stat.Nlink > 1 {
+		linked[stat.Ino] = sum.Sum32()
+	}
+
 	return sum.Sum32(), err
 }
 
 // Repair makes the directory damaged equal to intact, from which it moves the files that differ. The other files
 // stay in place, because running containers may use them. Both must be on the same file system.
-func Repair(damaged, intact string) error {
+func Repair(damaged, intact string) error { return checksums{}.repairDir(damaged, intact) }
+
+func (linked checksums) repairDir(damaged, intact string) error {
 	present, presentErr := os.ReadDir(damaged)
 	wanted, wantedErr := os.ReadDir(intact)
 
@@ -109,7 +124,8 @@ func Repair(damaged, intact string) error {
 	}
 
 	for _, entry := range wanted {
-		if err := repairEntry(filepath.Join(damaged, entry.Name()), filepath.Join(intact, entry.Name())); err != nil {
+		err := linked.repairEntry(filepath.Join(damaged, entry.Name()), filepath.Join(intact, entry.Name()))
+		if err != nil {
 			return err
 		}
 	}
@@ -117,20 +133,20 @@ func Repair(damaged, intact string) error {
 	return nil
 }
 
-func repairEntry(damaged, intact string) error {
-	want, err := inspect(intact, Content)
+func (linked checksums) repairEntry(damaged, intact string) error {
+	want, err := linked.inspect(intact, Content)
 	if err != nil {
 		return err
 	}
 
-	got, err := inspect(damaged, Content) // a file that cannot be read is replaced, too
+	got, err := linked.inspect(damaged, Content) // a file that cannot be read is replaced, too
 
 	switch {
 	case err == nil && got.mode.IsDir() && want.mode.IsDir():
 		ownerErr := os.Lchown(damaged, int(want.uid), int(want.gid))
 		modeErr := os.Chmod(damaged, want.mode)
 
-		return errors.Join(ownerErr, modeErr, Repair(damaged, intact))
+		return errors.Join(ownerErr, modeErr, linked.repairDir(damaged, intact))
 	case err == nil && got == want:
 		return nil
 	}
