@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -57,6 +58,8 @@ func TestEffects(t *testing.T) {
 		admin := bearer{t, s, token.Reveal()}
 		planner := newBearer(t, s, "shop/planner")
 		neighbour := newBearer(t, s, "sso/planner")
+		synctest.Wait() // the server also writes in the background
+
 		revision := s.Revision()
 
 		const route, registries = "route/shop/web unserved", `{"allow":{"registries":["a.test"]}}`
