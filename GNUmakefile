@@ -215,6 +215,7 @@ soak-machines: export CLUSTERD_TEST_OAUTH2_PROXY := $(CURDIR)/$(OAUTH2)
 soak-machines: deps build images-test $(OAUTH2) .cache/bind .cache/compose
 	@$(BUILD_IMAGES) wsgi etcd redis rabbitmq postgres-ha
 	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
+	$(if $(RUN),,$(LONG_TEST) -v -run TestLargestSpecsAreCheap ./clusterd/controller)
 
 # Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.
 .PHONY: soak-runtimes

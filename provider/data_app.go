@@ -42,7 +42,7 @@ type rolloutView struct {
 }
 
 type causeView struct {
-	Reason    string   `json:"reason" doc:"One of crash_loop, out_of_memory, exited, exit_unknown, cannot_start, image_unavailable, pull_refused, missing_secret, missing_config, disk_full, unhealthy, isolated, unschedulable, deadline, aborted."`
+	Reason    string   `json:"reason" doc:"One of crash_loop, out_of_memory, exited, exit_unknown, cannot_start, image_unavailable, pull_refused, missing_secret, missing_config, files_too_large, disk_full, unhealthy, isolated, unschedulable, deadline, aborted."`
 	Message   string   `json:"message" doc:"Human-readable description with a way to fix it."`
 	Pod       string   `json:"pod" doc:"A pod that failed for this reason."`
 	Node      string   `json:"node" doc:"Node of that pod."`

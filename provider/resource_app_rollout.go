@@ -128,8 +128,12 @@ func findRolloutProblem(a *api.App) *failure {
 
 // newMissingContentWarning returns that a workload, such as "App shop/web", lacks a config, a secret or a key.
 func newMissingContentWarning(workload string, missing *api.Cause) *failure {
-	return newWarning(workload+" refers to a missing config or secret",
-		toSentence(missing.Message)+" "+sameApplyAdvice)
+	problem := " refers to a missing config or secret"
+	if missing.Reason == api.ReasonFilesTooLarge {
+		problem = " has configs or secrets that are too large"
+	}
+
+	return newWarning(workload+problem, toSentence(missing.Message)+" "+sameApplyAdvice)
 }
 
 // isContentRollback reports whether the rollback of a failed rollout restored earlier contents of configs

@@ -232,7 +232,7 @@ func TestErrorsOfHostileSpecsAreSmall(t *testing.T) {
 
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		for name, container := range map[string]string{
-			"wrong types":    `{"args": [` + strings.Repeat("0,", 1000) + `0]}`,
+			"wrong types":    `{"args": [` + strings.Repeat("0,", 999) + `0]}`,
 			"unknown fields": `{` + strings.Join(variables, ",") + `}`,
 			"invalid values": `{"env": {` + strings.Join(variables, ",") + `}}`,
 		} {

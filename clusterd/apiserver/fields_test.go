@@ -252,7 +252,7 @@ var fieldClasses = map[string]fieldClass{
 const ordinalVolume = `"mounts": {"/d": {"volume": "data", "size": "600Mi"}}`
 
 // bulk is text, and base64, that exceeds quota.object_bytes of probeNamespace.
-var bulk = strings.Repeat("x", 128<<10)
+var bulk = strings.Repeat("x", 127<<10)
 
 // generateKeys returns n entries of generate, with values of 1Ki.
 func generateKeys(n int) string {

@@ -367,6 +367,7 @@ func (s *Server) initHandlers() {
 		Log:            s.log,
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,
+		EffectsQueue:   flowcontrol.New(effectsLimits),
 		Effects: &effects.Finder{
 			Cache:     s.cache,
 			Admission: s.admission,

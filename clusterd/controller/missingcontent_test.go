@@ -272,3 +272,36 @@ func TestDefaultPullAuth(t *testing.T) {
 		}
 	})
 }
+
+// TestGrownConfigStopsNoPod checks that a config which no longer fits the budget of a pod fails the rollout before
+// a pod stops for it, and that the app continues once it fits again.
+func TestGrownConfigStopsNoPod(t *testing.T) {
+	const files = `"image":"good:1","memory":"4Mi","mounts":{"/a":{"config":"web"},"/b":{"config":"web"},
+		"/c":{"config":"web"},"/d":{"config":"web"}}`
+
+	for _, mode := range []string{
+		`"update":{"strategy":"recreate"}`,
+		`"stateful":{}`,
+		`"update":{"on_failure":"pause"}`,
+	} {
+		runCluster(t, 1, nil, func(tc *testCluster) {
+			tc.putConfig("info")
+			tc.rollOut("web", "{"+files+","+mode+"}", time.Minute)
+			uid := tc.listPods()[0].Meta.UID
+
+			tc.putConfig(strings.Repeat("x", 200_000))
+			time.Sleep(time.Minute)
+
+			if ro := tc.getApp("web").Status.RolloutOfNumber(2); api.Deref(ro.Cause).Reason != api.ReasonFilesTooLarge {
+				t.Errorf("%s: got the cause %+v, want files_too_large", mode, ro.Cause)
+			}
+
+			if pods := tc.listPods(); len(pods) != 1 || pods[0].Meta.UID != uid || !pods[0].Status.Ready {
+				t.Errorf("%s: got the pods %+v, want only the first one", mode, pods)
+			}
+
+			tc.applyApp("web", `{"replicas":2,`+files+","+mode+"}")
+			tc.waitForVersion("web", "config/web", tc.putConfig("debug"))
+		})
+	}
+}

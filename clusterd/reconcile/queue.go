@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
 	"sync"
@@ -11,18 +12,34 @@ import (
 )
 
 // queue holds each ref once, with the earliest time when it is due. While a worker
-// processes a ref, no other worker gets it. A ref whose namespace has its share of the workers is
-// parked until one of them is done.
+// processes a ref, no other worker gets it.
+//
+// Refs that are due wait in one line for each tenant. A free worker goes to the tenant with the fewest workers, and
+// among those to the one that has used the least time. So many or slow objects delay mostly their own tenant.
 type queue struct {
 	mu    sync.Mutex
 	items map[api.Ref]*item
 	due   dueHeap
 	wake  wait.Signal // notified when the first item may have changed
 
-	share   int                // most refs of one namespace that are processed at the same time; 0: no limit
-	workers map[string]int     // by namespace: number of its refs that are processed
-	parked  map[string][]*item // by namespace, oldest first
+	share      int // most refs of one tenant that are processed at the same time
+	findTenant func(api.Ref) string
+	tenants    map[string]*tenant // those with refs that wait or are processed
+	// fairTime is what a tenant would have used with an equal part of all work. No tenant counts with less, so an
+	// idle one saves nothing up, and a stream of new ones starves nobody.
+	fairTime time.Duration
 }
+
+// tenant is a namespace with its previews.
+type tenant struct {
+	name    string
+	waiting []*item // oldest first
+	workers int
+	used    time.Duration // of workers, comparable to queue.fairTime
+}
+
+// minCost is the least time that one ref counts, so that tenants with fast refs take turns.
+const minCost = time.Millisecond
 
 type item struct {
 	ref     api.Ref
@@ -30,18 +47,19 @@ type item struct {
 	seq     int64         // orders items that are due at the same time
 	index   int           // index in the heap, or -1
 	busy    bool          // a worker processes it
-	parked  bool          // it is due, and waits for a worker of its namespace
+	tenant  *tenant       // nil unless it waits for a worker, or has one
+	takenAt time.Time     // when it got its worker
 	dirty   bool          // added again while busy
 	backoff *wait.Backoff // nil unless the last attempt has failed
 }
 
-func newQueue(share int) *queue {
+func newQueue(share int, findTenant func(api.Ref) string) *queue {
 	return &queue{
-		items:   map[api.Ref]*item{},
-		wake:    wait.NewSignal(),
-		share:   share,
-		workers: map[string]int{},
-		parked:  map[string][]*item{},
+		items:      map[api.Ref]*item{},
+		wake:       wait.NewSignal(),
+		share:      share,
+		findTenant: findTenant,
+		tenants:    map[string]*tenant{},
 	}
 }
 
@@ -69,7 +87,7 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 	}
 
 	switch {
-	case it.parked:
+	case it.tenant != nil && !it.busy: // it keeps its place
 		return
 	case it.busy:
 		if !it.dirty || due.Before(it.due) {
@@ -114,63 +132,92 @@ func (q *queue) next(ctx context.Context) (api.Ref, error) {
 	}
 }
 
-// takeDue marks the first ref as busy and returns it, if it is due. Otherwise it returns how long to wait.
+// takeDue marks the next ref as busy and returns it, if one may start. Otherwise it returns how long to wait.
 func (q *queue) takeDue() (ref api.Ref, delay time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
+	now := time.Now()
+	delay = q.moveDueItems(now)
+
+	var next *tenant
+
+	for _, t := range q.tenants {
+		if len(t.waiting) == 0 || t.workers >= q.share {
+			continue
+		}
+
+		if next == nil || q.compareTenants(t, next) < 0 {
+			next = t
+		}
+	}
+
+	if next == nil {
+		return api.Ref{}, delay
+	}
+
+	it := next.waiting[0]
+	it.busy = true
+	it.takenAt = now
+
+	next.waiting = next.waiting[1:]
+	next.workers++
+
+	if len(q.items) > 1 {
+		q.wake.Notify() // wake another worker for the next item
+	}
+
+	return it.ref, 0
+}
+
+// compareTenants orders tenants with waiting refs by who gets the next worker. The caller holds mu.
+func (q *queue) compareTenants(a, b *tenant) int {
+	return cmp.Or(
+		cmp.Compare(a.workers, b.workers),
+		cmp.Compare(max(a.used, q.fairTime), max(b.used, q.fairTime)),
+		cmp.Compare(a.waiting[0].seq, b.waiting[0].seq),
+	)
+}
+
+// moveDueItems moves the items that are due to their tenants, and returns when the next one is. The caller holds mu.
+func (q *queue) moveDueItems(now time.Time) (delay time.Duration) {
 	for len(q.due.items) > 0 {
-		first := q.due.items[0]
-		if delay := time.Until(first.due); delay > 0 {
-			return api.Ref{}, delay
+		it := q.due.items[0]
+		if it.due.After(now) {
+			return it.due.Sub(now)
 		}
 
 		heap.Pop(&q.due)
 
-		namespace := first.ref.Namespace
-		if q.share > 0 && q.workers[namespace] >= q.share {
-			first.parked = true
-			q.parked[namespace] = append(q.parked[namespace], first)
-
-			continue
+		name := q.findTenant(it.ref)
+		if q.tenants[name] == nil {
+			q.tenants[name] = &tenant{name: name}
 		}
 
-		first.busy = true
-		q.workers[namespace]++
-
-		if len(q.due.items) > 0 {
-			q.wake.Notify() // wake another worker for the next item
-		}
-
-		return first.ref, 0
+		it.tenant = q.tenants[name]
+		it.tenant.waiting = append(it.tenant.waiting, it)
 	}
 
-	return api.Ref{}, time.Hour
+	return time.Hour
 }
 
-// release marks an item as no longer busy, and makes the oldest parked one of its namespace due again. The caller
-// holds mu.
+// release marks an item as no longer busy, and charges its time to its tenant. The caller holds mu.
 func (q *queue) release(it *item) {
+	now := time.Now()
+	q.moveDueItems(now) // tenants that have waited meanwhile have a part in this time
+
+	t := it.tenant
+	it.tenant = nil
 	it.busy = false
 
-	namespace := it.ref.Namespace
-	q.workers[namespace]--
+	cost := max(now.Sub(it.takenAt), minCost)
+	t.used = max(t.used, q.fairTime) + cost
+	t.workers--
+	q.fairTime += cost / time.Duration(len(q.tenants))
 
-	if q.workers[namespace] == 0 {
-		delete(q.workers, namespace)
+	if t.workers == 0 && len(t.waiting) == 0 {
+		delete(q.tenants, t.name)
 	}
-
-	parked := q.parked[namespace]
-	if len(parked) == 0 {
-		delete(q.parked, namespace)
-		return
-	}
-
-	oldest := parked[0]
-	q.parked[namespace] = parked[1:]
-
-	oldest.parked = false
-	q.schedule(oldest.ref, oldest.due)
 }
 
 // done ends the processing of a ref. If requeueAfter is positive, the ref is due again

@@ -9,6 +9,7 @@
 //   - One object is never reconciled twice at the same time.
 //   - An object that is enqueued while it is reconciled is reconciled again.
 //   - Failures are retried forever with exponential backoff.
+//   - Namespaces share the workers of a loop fairly.
 package reconcile
 
 import (
@@ -16,6 +17,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -41,10 +43,12 @@ type Loop struct {
 	// IgnoresStatus is true if plans do not depend on what others write into the status of their object. Such
 	// writes then do not make them fail.
 	IgnoresStatus bool
-	Workers       int // number of objects reconciled at the same time; default 1
-	// WorkersPerNamespace is the most workers that the objects of one namespace get, so that a team whose objects
-	// are slow does not delay the others. 0: no limit.
-	WorkersPerNamespace int
+	// Workers is the number of objects of one namespace and its previews that are reconciled at the same time. With
+	// the default of 1, the whole loop reconciles one at a time, and namespaces take turns.
+	Workers int
+	// SpareWorkers is the number of further workers, which keep a namespace with slow objects from delaying the
+	// others. A loop with several Workers has at least one.
+	SpareWorkers int
 }
 
 // Request has all that one plan may read, and the way to write it.
@@ -109,6 +113,8 @@ type runningLoop struct {
 	client *client.Client
 	queue  *queue
 	log    hclog.Logger
+	// newest spares the queue from locking the cache, which calls the queue under that lock.
+	newest atomic.Pointer[Snapshot]
 
 	mu       sync.Mutex
 	written  int64 // revision that includes all writes, except failed ones that are not resolved
@@ -118,10 +124,14 @@ type runningLoop struct {
 
 // Run runs the loop until ctx ends. The caller runs the cache.
 func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog.Logger) {
-	running := &runningLoop{Loop: l, cache: cache, queue: newQueue(l.WorkersPerNamespace), log: log.Named(l.Name)}
+	running := &runningLoop{Loop: l, cache: cache, log: log.Named(l.Name)}
+	running.queue = newQueue(max(l.Workers, 1), running.findTenant)
+	running.newest.Store(cache.Current())
 	running.client = c.WithWriteObserver(running.recordWrite)
 
 	stop := cache.Subscribe(func(snap *Snapshot, changes Changes) {
+		running.newest.Store(snap)
+
 		for _, source := range l.Watch {
 			source.enqueueChanged(snap, changes, running.queue)
 		}
@@ -135,11 +145,31 @@ func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog
 		}
 	}
 
-	for range max(l.Workers, 1) {
+	workers := 1
+	if l.Workers > 1 {
+		workers = l.Workers + max(l.SpareWorkers, 1)
+	}
+
+	for range workers {
 		wg.Go(func() { running.runWorker(ctx) })
 	}
 
 	wg.Wait()
+}
+
+// findTenant returns the namespace to which the work for an object is charged, or "" for the cluster. Previews count
+// as their template, because a pipeline can create many of them.
+func (l *runningLoop) findTenant(ref api.Ref) string {
+	name := ref.Namespace
+	if ref.Kind == api.Namespaces.Name {
+		name = ref.Name
+	}
+
+	if ns := Get(l.newest.Load(), api.Namespaces, "", name); ns != nil && ns.Spec.PreviewOf != "" {
+		return ns.Spec.PreviewOf
+	}
+
+	return name
 }
 
 func (l *runningLoop) runWorker(ctx context.Context) {

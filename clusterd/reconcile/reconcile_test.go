@@ -303,7 +303,7 @@ func TestLoopBackoff(t *testing.T) {
 
 func TestQueueKeepsEarliestTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newQueue(0)
+		q := newQueue(1, func(ref api.Ref) string { return ref.Name })
 		now := time.Now()
 		q.schedule(ref("late"), now.Add(time.Hour))
 		q.schedule(ref("soon"), now.Add(2*time.Second))

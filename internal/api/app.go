@@ -98,6 +98,16 @@ const MaxReplicas = 10000
 
 // Validate returns all violations.
 func (s AppSpec) Validate() error {
+	countField := "replicas"
+	if s.Scale != nil {
+		countField = "scale.max"
+	}
+
+	pods := min(s.MostReplicas(), MaxReplicas) // validateCount reports more
+	if err := checkWorkloadSize(s, countField, pods); err != nil {
+		return err
+	}
+
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateCount())
@@ -111,6 +121,7 @@ func (s AppSpec) Validate() error {
 
 	if s.Stateful != nil {
 		errs.Add("stateful", s.Stateful.validate())
+		errs.Add(countField, s.checkOrdinalVolumes(pods))
 	} else {
 		errs.Add("", s.validateSharedVolumes())
 	}
@@ -120,6 +131,18 @@ func (s AppSpec) Validate() error {
 	}
 
 	return errs.Err()
+}
+
+// checkOrdinalVolumes bounds the volumes that a stateful app creates, which are its mounts times its pods.
+func (s AppSpec) checkOrdinalVolumes(pods int) error {
+	const maxVolumes = MaxReplicas
+
+	if each := len(s.VolumeNames(1)) - len(s.VolumeNames(0)); each*pods > maxVolumes {
+		return fmt.Errorf("must be at most %d, got %d: each pod has %d volumes, and an app can create %d",
+			maxVolumes/each, pods, each, maxVolumes)
+	}
+
+	return nil
 }
 
 // validateSharedVolumes checks the volumes of an app that is not stateful, whose pods all mount the same ones.

@@ -33,7 +33,7 @@ type AppStatus struct {
 	Epoch              int64     `json:"epoch,omitempty" doc:"Epoch of the newest pod of a stateful app. The next pod gets a larger one."`
 	Primary            string    `json:"primary,omitempty" doc:"Only with health.primary: the member that is the primary, such as db-1. Empty if none is."`
 	LacksPrimary       bool      `json:"lacks_primary,omitempty" doc:"All members have health.primary, and none is the primary."`
-	Reason             Reason    `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
+	Reason             Reason    `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, files_too_large, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
 	Message            string    `json:"message,omitempty" doc:"The reason for people: what the app does or waits for."`
 	Missing            *Cause    `json:"missing,omitempty" doc:"A config, secret or key that the app references and that does not exist. Pods use its last version, if there is one."`
 	Refused            *Cause    `json:"refused,omitempty" doc:"Why the API rejects a pod or volume of the app. The cluster retries every 10 seconds."`

@@ -11,7 +11,7 @@ import (
 // be right: the same Terraform apply may change the other object first. A rejection without a
 // Blocker needs a change of the request.
 type Blocker struct {
-	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,not_allowed,quota,network,taken,exhausted,in_use,exists,not_empty,template,writers"`
+	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,not_allowed,quota,network,taken,exhausted,in_use,exists,not_empty,template,writers,too_large"`
 	Object Ref           `json:"object,omitzero" doc:"Object that must change. Empty if there is no single one, or the caller may not read it."`
 }
 
@@ -31,6 +31,7 @@ const (
 	BlockedExists     BlockerReason = "exists"      // the object has the name of the one to be created
 	BlockedNotEmpty   BlockerReason = "not_empty"   // the namespace to be deleted has objects
 	BlockedWriters    BlockerReason = "writers"     // the volume allows too few writers
+	BlockedTooLarge   BlockerReason = "too_large"   // the config or secret does not fit the budget of a pod
 	BlockedTemplate   BlockerReason = "template"    // the template of a preview does not allow it
 )
 
@@ -60,6 +61,8 @@ func (b Blocker) String() string {
 		return object + " stops using it"
 	case BlockedWriters:
 		return object + " allows more writers"
+	case BlockedTooLarge:
+		return object + " shrinks"
 	case BlockedTemplate:
 		return object + " or its previews change"
 	case BlockedExists:
@@ -98,6 +101,8 @@ func (b Blocker) summarize(privilege string) string {
 		return object + " still uses this"
 	case BlockedWriters:
 		return object + " allows too few writers"
+	case BlockedTooLarge:
+		return object + " is too large for these pods"
 	case BlockedTemplate:
 		return object + " does not allow this preview"
 	case BlockedExists:

@@ -77,7 +77,20 @@ func (s ConfigSpec) Content(of string) ContentSpec {
 		Keys:       s.Keys(),
 		BinaryKeys: sortedKeys(s.BinaryData),
 		Data:       MergeData(s.Data, s.BinaryData),
+		Footprint:  MeasureData(s.Data, s.BinaryData),
 	}
+}
+
+// FindContent is like Content, but prefers one of the config's stored versions. Controllers ask after each change of
+// a pod, and a comparison costs far less than a hash.
+func (s ConfigSpec) FindContent(of string, versions []*Content) ContentSpec {
+	for _, v := range versions {
+		if data, binary := v.Spec.SplitData(v.Spec.Data); maps.Equal(data, s.Data) && maps.Equal(binary, s.BinaryData) {
+			return v.Spec
+		}
+	}
+
+	return s.Content(of)
 }
 
 // MergeData returns one map with texts and binary data. ContentSpec.SplitData reverses it.

@@ -296,7 +296,7 @@ var kernelPaths = []string{"/proc", "/sys", "/dev", "/dev/null", "/dev/ptmx", "/
 
 // listFilesAbove returns the files of the container whose paths are directories above target.
 func (c Container) listFilesAbove(target string) (files []string) {
-	for dir := path.Dir(target); dir != "/" && dir != "."; dir = path.Dir(dir) {
+	for dir := cutLastName(target); dir != ""; dir = cutLastName(dir) {
 		if _, isFile := c.Files[dir]; isFile {
 			files = append(files, dir)
 		}
@@ -304,6 +304,9 @@ func (c Container) listFilesAbove(target string) (files []string) {
 
 	return files
 }
+
+// cutLastName returns the directory of a clean path, or "" at the top. Unlike path.Dir, it does not read all of it.
+func cutLastName(p string) string { return p[:max(0, strings.LastIndexByte(p, '/'))] }
 
 // checkContainerPath accepts clean absolute paths outside the kernel's file systems.
 func checkContainerPath(p string) error {

@@ -107,31 +107,6 @@ func TestMountValidation(t *testing.T) {
 }
 
 // TestScratchIsChargedByName checks that the quota counts each directory once, whatever its paths are.
-func TestMountsOfConfigsAreLimitedInAPod(t *testing.T) {
-	mounts := map[string]Mount{}
-	for i := range maxContentMounts {
-		mounts[fmt.Sprint("/", i)] = Mount{Config: "web"}
-	}
-
-	var spec AppSpec
-
-	spec.Image = "web"
-	spec.Mounts = mounts
-
-	if err := spec.Validate(); err != nil {
-		t.Errorf("got %v, want no error at the limit", err)
-	}
-
-	var init Init
-
-	init.Mounts = map[string]Mount{"/a": {Secret: "web"}}
-	spec.Init = map[string]Init{"a": init}
-
-	if err := spec.Validate(); !strings.Contains(fmt.Sprint(err), "at most 64 mounts") {
-		t.Errorf("got %v, want an error about the limit", err)
-	}
-}
-
 func TestScratchIsChargedByName(t *testing.T) {
 	var template PodTemplate
 	template.Mounts = map[string]Mount{"/a": {Scratch: "8Mi", Name: "tmp"}, "/b": {Scratch: "8Mi", Name: "tmp"}}

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -37,6 +38,7 @@ type ContentSpec struct {
 	Data       map[string]string   `json:"data,omitempty" doc:"Texts by key, and binary data as base64 text. Only for configs: the values of secrets are in no object."`
 	Generate   map[string]Generate `json:"generate,omitempty" doc:"Keys of a secret with generated values, and how they were generated."`
 	Size       Memory              `json:"size,omitempty" doc:"Size of the values of a secret, rounded up to 4Ki. It counts towards the quota."`
+	Footprint  Footprint           `json:"footprint,omitzero" doc:"What the version takes on a node, in multiples of 4Ki."`
 }
 
 // SplitData returns the texts and the binary data among the values of the version.
@@ -45,13 +47,13 @@ func (s ContentSpec) SplitData(values map[string]string) (data, binary map[strin
 		return values, nil
 	}
 
-	data = map[string]string{}
+	data = maps.Clone(values)
 	binary = map[string]string{}
-	for k, v := range values {
-		if slices.Contains(s.BinaryKeys, k) {
+
+	for _, k := range s.BinaryKeys {
+		if v, exists := values[k]; exists {
 			binary[k] = v
-		} else {
-			data[k] = v
+			delete(data, k)
 		}
 	}
 
@@ -159,8 +161,43 @@ func (t PodTemplate) FollowedUses(of string) []ContentUse {
 }
 
 // NamedVersion returns the version of a config or secret such as config/web that the template names, or "".
-func (t PodTemplate) NamedVersion(of string) string {
-	return findVersionedUses(t.listDeclaredUses())[of].Version
+func (t PodTemplate) NamedVersion(of string) string { return t.UsedContents()[of] }
+
+// UsedContents returns the configs and secrets of ContentUses, each with the version that the template names, or "".
+// It is much faster, because it needs neither an order nor field paths.
+func (t PodTemplate) UsedContents() map[string]string {
+	versions := map[string]string{}
+	add := func(prefix, ref string) {
+		if name, _, version := ContentKey(ref); ref != "" {
+			if _, isKnown := versions[prefix+name]; !isKnown || version != "" {
+				versions[prefix+name] = version
+			}
+		}
+	}
+
+	add(secretPrefix, t.PullAuth)
+
+	for _, c := range t.All() {
+		for _, ref := range c.Secrets {
+			add(secretPrefix, ref)
+		}
+
+		for _, ref := range c.Configs {
+			add(configPrefix, ref)
+		}
+
+		for _, f := range c.Files {
+			add(secretPrefix, f.Secret)
+			add(configPrefix, f.Config)
+		}
+
+		for _, m := range c.Mounts {
+			add(secretPrefix, m.Secret)
+			add(configPrefix, m.Config)
+		}
+	}
+
+	return versions
 }
 
 // findVersionedUses returns the first use with a version, by config or secret.
@@ -220,15 +257,16 @@ func (t PodTemplate) listDeclaredUses() []ContentUse {
 // ContentCandidate is a version of a config or secret that pods may use.
 type ContentCandidate struct {
 	Hash       string
-	Keys       []string
-	BinaryKeys []string // the keys among them that cannot be used as text
+	Keys       []string // sorted
+	BinaryKeys []string // the keys among them that cannot be used as text, sorted
+	Footprint  Footprint
 	// Declared reports that this is the current version of an existing config or secret.
 	Declared bool
 }
 
 // Candidate returns the version as one that pods may use.
 func (s ContentSpec) Candidate() ContentCandidate {
-	return ContentCandidate{Hash: s.Hash, Keys: s.Keys, BinaryKeys: s.BinaryKeys}
+	return ContentCandidate{Hash: s.Hash, Keys: s.Keys, BinaryKeys: s.BinaryKeys, Footprint: s.Footprint}
 }
 
 // Satisfies reports whether pods with the use can use the version.
@@ -237,9 +275,10 @@ func (c ContentCandidate) Satisfies(u ContentUse) bool {
 		return true
 	}
 
-	isUsable := u.IsFile || !slices.Contains(c.BinaryKeys, u.Key)
+	_, exists := slices.BinarySearch(c.Keys, u.Key)
+	_, isBinary := slices.BinarySearch(c.BinaryKeys, u.Key)
 
-	return isUsable && slices.Contains(c.Keys, u.Key)
+	return exists && (u.IsFile || !isBinary)
 }
 
 // ResolvedContents are the versions of configs and secrets for the pods of a template.
@@ -247,7 +286,8 @@ type ResolvedContents struct {
 	Contents map[string]string // hash by config/name or secret/name
 	// Undeclared has the keys of Contents whose pods do not follow the declared version.
 	Undeclared map[string]bool
-	// Missing is the first missing config, secret or key that prevents pods from running.
+	// Missing is the first missing config, secret or key that prevents pods from running. If all exist, it
+	// reports that they exceed the budget of a pod.
 	Missing *Cause
 	// Outdated is the first config or secret that was deleted or lacks a needed key, while
 	// pods can use an earlier version.
@@ -256,21 +296,58 @@ type ResolvedContents struct {
 
 // ResolveContents selects a version of each config and secret that a template references: the
 // candidate that the template names, or else the first one with all referenced keys.
-func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidate) (r ResolvedContents) {
-	uses := t.ContentUses()
-	for i, use := range uses {
-		isResolved := slices.ContainsFunc(uses[:i], func(earlier ContentUse) bool { return earlier.Of == use.Of })
+func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidate) ResolvedContents {
+	return resolveUses(t, func(first ContentUse) []ContentCandidate { return candidates(first.Of) })
+}
 
-		switch {
-		case isResolved:
-		case use.Version != "":
-			r.resolveNamed(use, uses, candidates(use.Of))
-		default:
-			r.resolve(use, uses, candidates(use.Of))
+// resolveUses is ResolveContents with candidates that depend on the first use of a config or secret.
+func resolveUses(t PodTemplate, listCandidates func(first ContentUse) []ContentCandidate) (r ResolvedContents) {
+	footprints := map[string]Footprint{}
+
+	for _, uses := range GroupUses(t.ContentUses()) {
+		first := uses[0]
+		candidates := listCandidates(first)
+
+		if first.Version != "" {
+			r.resolveNamed(first, uses, candidates)
+		} else {
+			r.resolve(first, uses, candidates)
+		}
+
+		for _, c := range candidates {
+			if c.Hash == r.Contents[first.Of] {
+				footprints[first.Of] = c.Footprint
+			}
 		}
 	}
 
+	if r.Missing != nil || len(footprints) == 0 {
+		return r
+	}
+
+	if use := t.MeasureFiles(footprints); use.Excess() > 0 {
+		r.Missing = &Cause{Reason: ReasonFilesTooLarge, Message: use.DescribeExcess()}
+	}
+
 	return r
+}
+
+// GroupUses returns the uses of each config and secret, in the order of their first uses.
+func GroupUses(uses []ContentUse) (groups [][]ContentUse) {
+	positions := map[string]int{}
+
+	for _, use := range uses {
+		i, isKnown := positions[use.Of]
+		if !isKnown {
+			i = len(groups)
+			positions[use.Of] = i
+			groups = append(groups, nil)
+		}
+
+		groups[i] = append(groups[i], use)
+	}
+
+	return groups
 }
 
 // resolveNamed selects the version that a template names. first is the first of all uses that references it.
@@ -281,7 +358,7 @@ func (r *ResolvedContents) resolveNamed(first ContentUse, all []ContentUse, cand
 		return
 	}
 
-	if use := candidates[i].findUnsatisfied(first.Of, all); use != nil {
+	if use := candidates[i].findUnsatisfied(all); use != nil {
 		problem, fix := candidates[i].explainUnsatisfied(*use)
 		r.addMissing(*use, "in version "+first.Version+" "+problem, fix)
 
@@ -319,7 +396,7 @@ func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
 // resolve selects the version of one config or secret. first is the first of all uses that references it.
 func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
 	chosen := slices.IndexFunc(candidates, func(c ContentCandidate) bool {
-		return c.findUnsatisfied(first.Of, all) == nil
+		return c.findUnsatisfied(all) == nil
 	})
 	if chosen < 0 {
 		r.addMissing(explainUnusable(first, all, candidates))
@@ -344,9 +421,9 @@ func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidate
 }
 
 // findUnsatisfied returns the first use of the config or secret that the version does not satisfy, or nil.
-func (c ContentCandidate) findUnsatisfied(of string, uses []ContentUse) *ContentUse {
+func (c ContentCandidate) findUnsatisfied(uses []ContentUse) *ContentUse {
 	for i, use := range uses {
-		if use.Of == of && !c.Satisfies(use) {
+		if !c.Satisfies(use) {
 			return &uses[i]
 		}
 	}
@@ -363,7 +440,7 @@ func explainUnusable(
 		return first, "does not exist", "create it"
 	}
 
-	use = *candidates[0].findUnsatisfied(first.Of, all)
+	use = *candidates[0].findUnsatisfied(all)
 	problem, fix = candidates[0].explainUnsatisfied(use)
 
 	return use, problem, fix
@@ -398,6 +475,8 @@ func (c Container) appendContentUses(uses []ContentUse, at string) []ContentUse 
 			Version: version,
 		})
 	}
+
+	uses = slices.Grow(uses, len(c.Secrets)+len(c.Configs)+len(c.Files)+len(c.Mounts))
 
 	for _, variable := range sortedKeys(c.Secrets) {
 		add(secretPrefix, c.Secrets[variable], "secrets", variable)

@@ -15,17 +15,20 @@ type ContentSource struct {
 // version. If that lacks a key which the template needs, it tries the used versions, and then the version at which
 // the config or secret was deleted.
 func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
-	return ResolveContents(t, func(of string) []ContentCandidate {
-		if named := t.NamedVersion(of); named != "" {
-			return s.findVersion(of, named)
+	return resolveUses(t, func(first ContentUse) []ContentCandidate {
+		of := first.Of
+		if first.Version != "" {
+			return s.findVersion(of, first.Version)
 		}
 
-		candidates := s.findDeclared(of)
+		versions := s.ListVersions(of)
+
+		candidates := s.findDeclared(of, versions)
 		for _, contents := range s.Used {
 			candidates = append(candidates, s.findVersion(of, contents[of])...)
 		}
 
-		if v := DeletedVersion(s.ListVersions(of)); v != nil {
+		if v := DeletedVersion(versions); v != nil {
 			candidates = append(candidates, v.Spec.Candidate())
 		}
 
@@ -44,12 +47,12 @@ func (s ContentSource) findVersion(of, hash string) []ContentCandidate {
 }
 
 // findDeclared returns the current version of a config or secret if that exists.
-func (s ContentSource) findDeclared(of string) []ContentCandidate {
+func (s ContentSource) findDeclared(of string, versions []*Content) []ContentCandidate {
 	var declared ContentCandidate
 
 	switch o := s.Find(ContentRef(s.Namespace, of)).(type) {
 	case *Config:
-		declared = o.Spec.Content(of).Candidate()
+		declared = o.Spec.FindContent(of, versions).Candidate()
 	case *Secret:
 		declared.Hash = o.Spec.Hash
 		if stored := s.findVersion(of, o.Spec.Hash); stored != nil {

@@ -3,15 +3,27 @@ package api
 import (
 	"cmp"
 	"fmt"
-	"regexp"
+	"strconv"
 	"strings"
 )
 
 // FieldPath returns the path of a field or map key below path.
 func FieldPath(path, key string) string { return join(path, keyPath(key)) }
 
-// plainKeyRE matches the keys that need no quotes in a field path.
-var plainKeyRE = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]*$`)
+// isPlainKey reports whether a key needs no quotes in a field path. A regular expression would take most of the time
+// that a large spec costs.
+func isPlainKey(key string) bool {
+	for i, c := range []byte(key) {
+		canStart := c == '_' || 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
+		canFollow := i > 0 && (c == '-' || '0' <= c && c <= '9')
+
+		if !canStart && !canFollow {
+			return false
+		}
+	}
+
+	return key != ""
+}
 
 // maxKeyInPath limits the bytes of a key in a field path. The paths of all fields below the key repeat it.
 const maxKeyInPath = 512
@@ -22,11 +34,11 @@ func keyPath(key string) string {
 		key = key[:maxKeyInPath] + "..."
 	}
 
-	if plainKeyRE.MatchString(key) {
+	if isPlainKey(key) {
 		return key
 	}
 
-	return fmt.Sprintf("[%q]", key)
+	return "[" + strconv.Quote(key) + "]"
 }
 
 // join appends a relative field path to its parent. Either may be empty.

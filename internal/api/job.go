@@ -83,6 +83,10 @@ const (
 
 // Validate returns all violations.
 func (s JobSpec) Validate() error {
+	if err := checkWorkloadSize(s, "completions", min(Deref(s.Completions), MaxCompletions)); err != nil {
+		return err
+	}
+
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateParts())

@@ -229,6 +229,8 @@ type AnyKind interface {
 	New() Any
 	// Check validates the metadata and spec of an object.
 	Check(Any) error
+	// Bounds returns the limits of the maps and lists in a spec.
+	Bounds() Bounds
 	// Default sets the effective spec of an object of a declared kind.
 	Default(Any)
 	// Index returns the value of an index for an object, such as the node of a pod.
@@ -273,8 +275,16 @@ func (k *Kind[O]) Make() O {
 
 // Check validates the metadata and spec of an object.
 func (k *Kind[O]) Check(o Any) error {
-	var errs Errors
 	m := o.GetMeta()
+
+	// The bounds come first, because they limit the cost of all other checks.
+	errs := k.Bounds().Check("spec", Measure(o.GetSpec()))
+	errs = append(errs, k.Bounds().Check("meta.labels", Measure(m.Labels))...)
+
+	if errs != nil {
+		return errs
+	}
+
 	if k.OnlyName != "" && m.Name != k.OnlyName {
 		errs.Addf("meta.name", "must be %q, got %q: a cluster has only one %s",
 			k.OnlyName, m.Name, strings.ToLower(k.Name))

@@ -82,6 +82,11 @@ type PodPolicy struct {
 
 // Validate returns all violations.
 func (s PodSpec) Validate() error {
+	// A role can allow users to write pods, which must not be larger than those of an app.
+	if errs := workloadBounds.Check("", Measure(s.PodTemplate)); errs != nil {
+		return errs
+	}
+
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.PodTemplate.validateParts())

@@ -72,7 +72,8 @@ func (t PodTemplate) validateParts() error {
 	errs.Add("", t.validateSidecars())
 	errs.Add("", t.validateNodePorts())
 	errs.Add("", t.validateSharedMounts())
-	errs.Add("mounts", t.checkContentMounts())
+	errs.Add("", t.validateSources())
+	errs.Add("", t.validateFileCount())
 	errs.Add("", t.validateVersions())
 	errs.Add("sysctls", t.validateSysctls())
 	errs.Add("", t.validateIdentities())
@@ -116,26 +117,50 @@ func checkPodHostname(name string) error {
 	return nil
 }
 
-// maxContentMounts limits the mounts of configs and secrets in a pod. Each is a copy on the node, which no quota counts.
-const maxContentMounts = 64
+// validateFileCount bounds the entries that each reconcile resolves and measures. They cost twice as much as others.
+func (t PodTemplate) validateFileCount() error {
+	const maxEntries = 300
 
-func (t PodTemplate) checkContentMounts() error {
 	count := 0
-
-	for _, mounts := range t.AllMounts() {
-		for _, m := range mounts {
-			if m.IsContent() {
-				count++
-			}
-		}
+	for _, c := range t.All() {
+		count += len(c.Files) + len(c.Mounts) + len(c.Configs) + len(c.Secrets)
 	}
 
-	if count > maxContentMounts {
-		return fmt.Errorf("a pod can have at most %d mounts of configs and secrets, got %d: "+
-			"join some, with keys such as sites/shop.conf", maxContentMounts, count)
+	var errs Errors
+	if count > maxEntries {
+		errs.Addf(t.MeasureFiles(nil).Field, "a pod can have at most %d entries in files, mounts, configs and "+
+			"secrets, got %d: mount a whole config or secret instead of its keys", maxEntries, count)
 	}
 
-	return nil
+	return errs.Err()
+}
+
+// maxSources limits the mounts of storage in a pod, and also its configs and secrets. Unlike other entries of a spec,
+// each is a file system on the node, or an object that every write of a pod must read.
+const maxSources = 100
+
+func (t PodTemplate) validateSources() error {
+	var errs Errors
+	var mounts, contents []string // field paths
+
+	t.EachMount(func(field, _ string, _ Mount) { mounts = append(mounts, field) })
+
+	if len(mounts) > maxSources {
+		errs.Addf(mounts[maxSources], "a pod can have at most %d mounts of volumes, scratch space and host paths, "+
+			"got %d: mount a directory that contains several", maxSources, len(mounts))
+	}
+
+	t.PullAuth = "" // the namespace can add it to a pod that is at the limit
+	for _, uses := range GroupUses(t.listDeclaredUses()) {
+		contents = append(contents, uses[0].At)
+	}
+
+	if len(contents) > maxSources {
+		errs.Addf(contents[maxSources], "a pod can use at most %d configs and secrets, got %d: "+
+			"put several keys into one", maxSources, len(contents))
+	}
+
+	return errs.Err()
 }
 
 func (t PodTemplate) validateInit() error {

@@ -91,6 +91,11 @@ const maxRouteHosts = 100
 // Validate returns all violations.
 func (s RouteSpec) Validate() error {
 	var errs Errors
+	if err := s.checkInherited(); err != nil { // the other checks would make these copies
+		errs.Add("defaults", err)
+		return errs
+	}
+
 	if n := len(s.Hosts); n == 0 || n > maxRouteHosts {
 		errs.Addf("hosts", "must have between 1 and %d host names, such as shop.example.com, got %d", maxRouteHosts, n)
 	}

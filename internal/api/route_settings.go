@@ -64,11 +64,15 @@ func (h *RouteHeaders) inherit(defaults *RouteHeaders) *RouteHeaders {
 		return h
 	}
 
-	replaced := slices.Concat(sortedKeys(h.Set), h.Remove)
+	isReplaced := map[string]bool{}
+	for _, name := range slices.Concat(sortedKeys(h.Set), h.Remove) {
+		isReplaced[strings.ToLower(name)] = true
+	}
+
 	merge := func(inherited, own map[string]string) map[string]string {
 		merged := map[string]string{}
 		for name, value := range inherited {
-			if !slices.ContainsFunc(replaced, func(other string) bool { return strings.EqualFold(name, other) }) {
+			if !isReplaced[strings.ToLower(name)] {
 				merged[name] = value
 			}
 		}

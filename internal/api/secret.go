@@ -84,10 +84,6 @@ func (s SecretSpec) Validate() error {
 		}
 	}
 
-	if len(s.Generate) > MaxContentKeys {
-		errs.Addf("generate", "must have at most %d keys, got %d", MaxContentKeys, len(s.Generate))
-	}
-
 	return errs.Err()
 }
 

@@ -276,10 +276,18 @@ func (t PodTemplate) AllMounts() iter.Seq2[string, map[string]Mount] {
 // such as sidecars.log.mounts["/data"], and its path in the container. ContentUses has those of configs and secrets.
 func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 	for field, mounts := range t.AllMounts() {
-		for _, target := range sortedKeys(mounts) {
-			if m := mounts[target]; !m.IsContent() {
-				visit(join(field, FieldPath("mounts", target)), target, m)
+		var targets []string
+
+		for target, m := range mounts {
+			if !m.IsContent() {
+				targets = append(targets, target)
 			}
+		}
+
+		slices.Sort(targets)
+
+		for _, target := range targets {
+			visit(join(field, FieldPath("mounts", target)), target, mounts[target])
 		}
 	}
 }

@@ -51,6 +51,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
 		return "Create it, or remove the reference to it."
+	case api.ReasonFilesTooLarge:
+		return "Use fewer or smaller configs and secrets. Put large files into the image or a volume."
 	case api.ReasonUnschedulable:
 		if c.VolumeProblem == api.ReasonVolumeInUse {
 			return `Stop the other writer, set read_only = true for one of the mounts, use two volumes, ` +

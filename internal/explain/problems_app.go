@@ -168,7 +168,8 @@ func findBlocker(a *api.App) api.Reason {
 	}
 
 	switch reason := a.Status.Reason; reason {
-	case api.ReasonMissingConfig, api.ReasonMissingSecret, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
+	case api.ReasonMissingConfig, api.ReasonMissingSecret, api.ReasonFilesTooLarge,
+		api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return reason
 	}
 

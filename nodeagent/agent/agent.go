@@ -236,7 +236,7 @@ func New(cfg Config) *Agent {
 		Files:       cfg.Files,
 		HoldFor:     startupHold,
 		IsContested: a.isContested,
-		Contents:    content.New(cfg.Contents, server.fetchVersion),
+		Contents:    content.New(cfg.Contents, api.Deref(cfg.Files).Disk, server.fetchVersion),
 		Log:         cfg.Log.Named("pod"),
 	})
 	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, edge: cfg.Edge, log: cfg.Log}

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
@@ -77,6 +78,7 @@ func (n *Node) openAgent() error {
 		Files: &pod.Files{
 			Dir:    n.cfg.dataPath("files"),
 			Memory: secretsDir,
+			Disk:   func() (diskspace.Usage, error) { return diskspace.Read(n.cfg.DataDir) },
 			Hosts:  renderHosts,
 			Resolv: renderResolvConf,
 		},

@@ -112,14 +112,16 @@ func (e *environment) expand(text string) string {
 	})
 }
 
-// check returns an error if references would insert more than maxInserted.
-func (e *environment) check() error {
-	if e.inserted <= maxInserted {
+// check returns an error if references would insert more than maxInserted, or than the spare bytes of the pod's
+// budget: the runtime stores the result on disk.
+func (e *environment) check(spare int) error {
+	limit := min(spare, maxInserted)
+	if e.inserted <= limit {
 		return nil
 	}
 
-	return fmt.Errorf("%w: references such as $(NAME) in env, command and args insert more than %d MiB: remove some",
-		errInvalidReference, maxInserted>>20)
+	return fmt.Errorf("%w: references such as $(NAME) in env, command and args insert at least %d bytes, but the "+
+		"container has room for %d: remove some of them, or some files", errInvalidReference, e.inserted, limit)
 }
 
 func (e *environment) expandAll(texts []string) []string {

@@ -71,7 +71,7 @@ func TestReferencesInsertLimitedText(t *testing.T) {
 	}
 
 	e := newEnvironment(nil, map[string]string{}, declared, nil)
-	if err := e.check(); !errors.Is(err, errInvalidReference) {
+	if err := e.check(maxInserted); !errors.Is(err, errInvalidReference) {
 		t.Errorf("the container starts: %v", err)
 	}
 
@@ -80,7 +80,7 @@ func TestReferencesInsertLimitedText(t *testing.T) {
 	}
 
 	e = newEnvironment(nil, map[string]string{}, map[string]string{"A": strings.Repeat("x", 100_000), "B": "$(A)"}, nil)
-	if got := len(e.expand("$(B)")); got != 100_000 || e.check() != nil {
-		t.Errorf("a long value became %d bytes: %v, want 100000", got, e.check())
+	if got := len(e.expand("$(B)")); got != 100_000 || e.check(maxInserted) != nil {
+		t.Errorf("a long value became %d bytes: %v, want 100000", got, e.check(maxInserted))
 	}
 }

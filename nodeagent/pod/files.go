@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -40,6 +41,7 @@ var errInvalidReference = errors.New("invalid reference")
 type Files struct {
 	Dir    string                           // has a directory per pod
 	Memory string                           // likewise, in memory, for secrets
+	Disk   content.Disk                     // of Dir
 	Hosts  func(hostname, ip string) string // returns /etc/hosts
 	Resolv func(namespace string) string    // returns /etc/resolv.conf
 }
@@ -136,22 +138,40 @@ func (f *Files) remove(uid string) error {
 	return err
 }
 
-// writeContents returns the environment variables that a container has from configs and secrets, and all its
-// mounts, for which it writes the files. others are the mounts that the container does not declare.
-func (w *worker) writeContents(
-	ctx context.Context, name string, others []runtime.Mount,
-) (env map[string]string, mounts []runtime.Mount, err error) {
-	spec := w.pod.Spec.All()[name]
+// loadContents returns the values that a container needs, once it is certain that its files may be written. spare is
+// the container's part of what they leave of the pod's budget, in bytes.
+func (w *worker) loadContents(ctx context.Context, s plan.Step) (values content.Values, spare int, err error) {
+	containers := w.pod.Spec.All()
+	spec := containers[s.Container]
 	mountsContent := slices.ContainsFunc(slices.Collect(maps.Values(spec.Mounts)), api.Mount.IsContent)
 	needsValues := mountsContent || len(spec.Secrets)+len(spec.Configs)+len(spec.Files) > 0
 
-	var values content.Values
 	if needsValues && w.cfg.Contents != nil {
 		values, err = w.cfg.Contents.Get(ctx, &w.pod)
 		if err != nil {
-			return nil, nil, err
+			return nil, 0, err
 		}
 	}
+
+	use, err := values.CheckBudget(&w.pod)
+	if err != nil {
+		return nil, 0, err
+	}
+
+	// A restart overwrites the same files, so it must also work on a full disk.
+	if needsValues && s.Attempt == 0 {
+		err = api.Deref(w.cfg.Files).Disk.CheckRoom(use.Bytes)
+	}
+
+	return values, int(-use.Excess()) / len(containers), err
+}
+
+// writeContents returns the environment variables that a container has from configs and secrets, and all its
+// mounts, for which it writes the files. others are the mounts that the container does not declare.
+func (w *worker) writeContents(
+	name string, values content.Values, others []runtime.Mount,
+) (env map[string]string, mounts []runtime.Mount, err error) {
+	spec := w.pod.Spec.All()[name]
 
 	env = map[string]string{}
 	if err := addVariables(env, values, content.KindConfig, spec.Configs); err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -238,7 +239,22 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 
 	others := slices.Concat(w.listDriverMounts(s.Container), etc, identity)
 
-	contents, mounts, err := w.writeContents(ctx, s.Container, others)
+	values, spare, err := w.loadContents(ctx, s)
+	if errors.Is(err, content.ErrTooLarge) {
+		w.setStartError(s, &runtime.SettingError{
+			Field:   "files",
+			Message: trimKind(err, content.ErrTooLarge),
+			Advice:  "put large files into the image or a volume",
+		})
+
+		return nil
+	}
+
+	if err != nil {
+		return err
+	}
+
+	contents, mounts, err := w.writeContents(s.Container, values, others)
 	if errors.Is(err, errInvalidReference) {
 		w.setStartError(s, err)
 		return nil
@@ -248,7 +264,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	c, err := w.newContainer(s, mounts, contents)
+	c, err := w.newContainer(s, mounts, contents, spare)
 	if err != nil {
 		w.setStartError(s, err)
 		return nil
@@ -282,9 +298,9 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 }
 
 // newContainer returns the container as the runtime creates it. contents has the environment variables with values of
-// configs and secrets. An error is permanent.
+// configs and secrets. References to variables may insert spare bytes. An error is permanent.
 func (w *worker) newContainer(
-	s plan.Step, mounts []runtime.Mount, contents map[string]string,
+	s plan.Step, mounts []runtime.Mount, contents map[string]string, spare int,
 ) (runtime.Container, error) {
 	spec := w.pod.Spec.All()[s.Container]
 	limits := api.Deref(spec.Limits)
@@ -344,7 +360,7 @@ func (w *worker) newContainer(
 		c.Labels[plan.LabelImageCheck] = label
 	}
 
-	return c, env.check()
+	return c, env.check(spare)
 }
 
 func (w *worker) startContainer(ctx context.Context, s plan.Step) error {

@@ -26,6 +26,13 @@ type contentRestore struct {
 
 func (r contentRestore) String() string { return fmt.Sprintf("< %s %s -> %s", r.of, r.from, r.to) }
 
+// isTargetOversized reports whether nodes would refuse the pods of the rollout, for which no running pod must stop.
+// A rollback is not affected: it uses earlier versions than the declared ones.
+func (p *planner) isTargetOversized() bool {
+	return api.Deref(p.Status.Missing).Reason == api.ReasonFilesTooLarge &&
+		maps.Equal(p.target.contents, p.state.ResolveContents(p.target.template).Contents)
+}
+
 // findMissingContent returns which config or secret the target revision lacks, or nil.
 func (p *planner) findMissingContent() *api.Cause {
 	if p.target.isComplete() {

@@ -120,6 +120,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	silentEdge := p.planSleep(app, s)
 
 	p.revisions = newRevisions(app, &p.Status)
+	p.target.isOversized = p.isTargetOversized()
 	p.pods = p.mode.classifyPods(newPodSets(s.Pods, p.target.name))
 	p.names = newPodNames(app.Meta.Name, s.Pods)
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -13,15 +14,20 @@ type revision struct {
 	name     string
 	contents map[string]string // versions of the configs and secrets
 
+	lacksContent  bool
+	isOversized   bool // its files exceed the budget of a pod
 	staysWithHost bool
 	rollout       *api.Rollout // has the nodes of the host directories
 }
 
 func newRevision(spec api.AppSpec, ro *api.Rollout) revision {
+	isMissing := func(of string) bool { return ro.Contents[of] == "" }
+
 	return revision{
 		template:      spec.PodTemplate,
 		name:          ro.Revision,
 		contents:      ro.Contents,
+		lacksContent:  slices.ContainsFunc(workload.ListContents(spec.PodTemplate), isMissing),
 		staysWithHost: spec.StaysWithHost(),
 		rollout:       ro,
 	}
@@ -37,10 +43,8 @@ func readRevision(ro *api.Rollout) revision {
 	return newRevision(spec, ro)
 }
 
-// isComplete reports whether all configs and secrets that the pods of the revision use exist.
-func (r revision) isComplete() bool {
-	return !slices.ContainsFunc(r.template.ContentUses(), func(u api.ContentUse) bool { return r.contents[u.Of] == "" })
-}
+// isComplete reports whether all configs and secrets that the pods of the revision use exist, and fit.
+func (r revision) isComplete() bool { return !r.lacksContent && !r.isOversized }
 
 // isUseful reports whether a pod is ready or may become ready. Pods of other revisions belong to a
 // failed rollout.

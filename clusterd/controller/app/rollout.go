@@ -137,7 +137,7 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 	st.History = append([]api.Rollout{ended}, st.History...)
 	st.Rollout = api.Rollout{}
 
-	for len(st.History) > maxHistory {
+	for isHistoryTooLarge(st.History) {
 		last := len(st.History) - 1
 		if healthy := st.LastHealthy(); healthy == &st.History[last] {
 			last--
@@ -145,6 +145,21 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 
 		st.History = slices.Delete(st.History, last, last+1)
 	}
+}
+
+// isHistoryTooLarge reports whether a history must lose a rollout. Each write of the status encodes all its specs, so
+// a large app keeps fewer: at least the previous rollout and the last complete one.
+func isHistoryTooLarge(history []api.Rollout) bool {
+	const minHistory = 2
+
+	size := 0
+	for _, ro := range history {
+		size += len(ro.Spec)
+	}
+
+	hasLargeSpecs := len(history) > minHistory && size > minHistory*api.MaxWorkloadBytes
+
+	return hasLargeSpecs || len(history) > maxHistory
 }
 
 // continueRollout plans the next step of the rollout in progress, or ends the rollout.

@@ -22,6 +22,8 @@ import (
 type stateful struct {
 	*planner
 	podOf map[int]*api.Pod // the newest pod of each ordinal, which may have ended
+
+	isVolumePlanned map[string]bool // the names in Volumes
 }
 
 func (p *stateful) countDesired() int { return countReplicas(p.app, p.state) }

@@ -15,13 +15,16 @@ import (
 
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
 func (p *stateful) planVolumes(sizes map[string]api.Memory) {
+	if len(p.Volumes) == 0 { // also after the planner has dropped them
+		p.isVolumePlanned = map[string]bool{}
+	}
+
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		size := sizes[name]
 		existing := p.state.Volumes[name]
 
-		isPlanned := slices.ContainsFunc(p.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
 		isLargeEnough := existing != nil && existing.Spec.Size.Bytes() >= size.Bytes()
-		if isPlanned || isLargeEnough {
+		if p.isVolumePlanned[name] || isLargeEnough {
 			continue
 		}
 
@@ -29,6 +32,8 @@ func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 			p.waitForRefused(c)
 			continue
 		}
+
+		p.isVolumePlanned[name] = true
 
 		if existing == nil {
 			p.Volumes = append(p.Volumes, &api.Volume{
@@ -82,9 +87,14 @@ func (p *Plan) updateVolumeProtection(app *api.App, s workload.State) {
 
 	slices.Sort(outdated)
 
+	positions := map[string]int{}
+	for i, v := range p.Volumes {
+		positions[v.Meta.Name] = i
+	}
+
 	for _, name := range outdated {
-		i := slices.IndexFunc(p.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
-		if i < 0 {
+		i, isPlanned := positions[name]
+		if !isPlanned {
 			i = len(p.Volumes)
 			p.Volumes = append(p.Volumes, new(*s.Volumes[name]))
 		}

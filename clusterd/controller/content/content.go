@@ -10,6 +10,7 @@ package content
 import (
 	"context"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -175,6 +176,7 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		Of:     strings.ToLower(ref.Kind) + "/" + ref.Name,
 		Needed: map[string]bool{},
 	}
+	s.Versions = reconcile.By(snap, api.Contents, "of", ref.Namespace, s.Of)
 
 	var meta *api.Meta
 	if ref.Kind == api.Secrets.Name {
@@ -186,7 +188,7 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		}
 	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
 		meta = &config.Meta
-		s.Hash = config.Spec.Hash(s.Of)
+		s.Hash = config.Spec.FindContent(s.Of, s.Versions).Hash
 		s.Status = config.Status
 		s.PutStatus = newStatusWriter(api.Configs, config)
 	}
@@ -195,7 +197,6 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		s.WrittenAt = meta.WrittenAt
 	}
 
-	s.Versions = reconcile.By(snap, api.Contents, "of", ref.Namespace, s.Of)
 	if s.Hash != "" || len(s.Versions) > 0 {
 		findUsers(snap, ref.Namespace, &s)
 	}
@@ -203,25 +204,61 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 	return s
 }
 
-// findUsers adds the objects that use a config or secret, and the versions that they need.
-func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
-	for _, app := range workload.AppsByContent.List(snap, namespace, s.Of) {
-		for _, hash := range workload.ListAppVersions(app)[s.Of] {
-			s.Needed[hash] = true
+// These indexes find apps and jobs by the results of listUses.
+var (
+	appsByUse = reconcile.NewIndex(api.Apps, func(app *api.App) []string { return listUses(app.Effective.PodTemplate) })
+	jobsByUse = reconcile.NewIndex(api.Jobs, func(job *api.Job) []string {
+		templates := []api.PodTemplate{job.Effective.PodTemplate}
+		for _, used := range job.Status.Specs {
+			templates = append(templates, used.Spec.PodTemplate)
 		}
 
-		if slices.Contains(workload.ListContents(app.Effective.PodTemplate), s.Of) {
-			s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
+		return listUses(templates...)
+	})
+)
+
+// listUses returns the configs and secrets that templates use, and the versions that they name, such as config/web
+// and config/web@4f1c09a7d2e6b835.
+func listUses(templates ...api.PodTemplate) []string {
+	isUsed := map[string]bool{}
+
+	for _, t := range templates {
+		for of, version := range t.UsedContents() {
+			isUsed[of] = true
+
+			if version != "" {
+				isUsed[of+"@"+version] = true
+			}
+		}
+	}
+
+	return slices.Collect(maps.Keys(isUsed))
+}
+
+// findUsers adds the objects that use a config or secret, and the versions that they need.
+func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
+	// Indexes answer what the specs say. Reading a spec again for each of its configs would be quadratic.
+	for _, app := range appsByUse.List(snap, namespace, s.Of) {
+		s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
+	}
+
+	for _, v := range s.Versions {
+		named := s.Of + "@" + v.Spec.Hash
+		if len(appsByUse.List(snap, namespace, named))+len(jobsByUse.List(snap, namespace, named)) > 0 {
+			s.Needed[v.Spec.Hash] = true
+		}
+	}
+
+	for _, app := range workload.AppsByContent.List(snap, namespace, s.Of) {
+		s.Needed[app.Status.Rollout.Contents[s.Of]] = true
+
+		for _, ro := range app.Status.History {
+			s.Needed[ro.Contents[s.Of]] = true
 		}
 	}
 
 	for _, job := range workload.JobsByContent.List(snap, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "job/"+job.Meta.Name)
-		s.Needed[job.Effective.NamedVersion(s.Of)] = true
-
-		for _, used := range job.Status.Specs {
-			s.Needed[used.Spec.NamedVersion(s.Of)] = true
-		}
 
 		for _, run := range job.Status.Runs {
 			if hash := run.Contents[s.Of]; hash != "" {

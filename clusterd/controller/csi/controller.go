@@ -34,8 +34,8 @@ type Drivers interface {
 }
 
 const (
-	workers             = 32 // they wait for drivers
-	workersPerNamespace = 8
+	workers      = 8 // they wait for drivers
+	spareWorkers = 24
 )
 
 var (
@@ -74,9 +74,9 @@ func NewLoop(drivers Drivers) reconcile.Loop {
 			reconcile.On(api.Pods, listVolumesOfPod),
 			reconcile.On(api.Nodes, func(snap *reconcile.Snapshot, _ *api.Node) []api.Ref { return listWaiting(snap) }),
 		},
-		Reconcile:           ctrl.reconcile,
-		Workers:             workers,
-		WorkersPerNamespace: workersPerNamespace,
+		Reconcile:    ctrl.reconcile,
+		Workers:      workers,
+		SpareWorkers: spareWorkers,
 	}
 }
 

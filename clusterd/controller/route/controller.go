@@ -93,7 +93,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 
 	return []reconcile.Loop{
 		{Name: "route", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsNoACME)},
-		{Name: "acme", Watch: watch, Workers: 16, WorkersPerNamespace: 4, Reconcile: c.reconcileIf(needsACME)},
+		{Name: "acme", Watch: watch, Workers: 4, SpareWorkers: 12, Reconcile: c.reconcileIf(needsACME)},
 		c.newTrustLoop(),
 		newFailureLoop(),
 		{

@@ -39,8 +39,8 @@ const (
 
 // Value is a text or binary data.
 type Value struct {
-	Text   string `json:"text,omitempty"`
-	Binary []byte `json:"binary,omitzero"` // nil: the value is Text
+	Text   string
+	Binary []byte // nil: the value is Text
 }
 
 // Bytes returns the contents of a file with the value.
@@ -50,6 +50,38 @@ func (v Value) Bytes() []byte {
 	}
 
 	return []byte(v.Text)
+}
+
+// The first byte of an encoded Value.
+const (
+	markText   = 't'
+	markBinary = 'b'
+)
+
+// MarshalText uses base64 for texts too, because JSON can make them six times as large as the budget counts.
+func (v Value) MarshalText() ([]byte, error) {
+	mark := byte(markText)
+	if v.Binary != nil {
+		mark = markBinary
+	}
+
+	return base64.StdEncoding.AppendEncode([]byte{mark}, v.Bytes()), nil
+}
+
+// UnmarshalText reverses MarshalText.
+func (v *Value) UnmarshalText(text []byte) error {
+	if len(text) == 0 {
+		return errors.New("value has no type")
+	}
+
+	decoded, err := base64.StdEncoding.AppendDecode([]byte{}, text[1:])
+	if text[0] == markBinary {
+		*v = Value{Binary: decoded}
+	} else {
+		*v = Value{Text: string(decoded)}
+	}
+
+	return err
 }
 
 // NewValues returns the values of a version as the API server returns them.
@@ -77,6 +109,7 @@ type Fetch func(ctx context.Context, namespace, object, hash string) (map[string
 // Store has the values of the node's pods. Use New.
 type Store struct {
 	dir   string // empty: in memory
+	disk  Disk
 	fetch Fetch
 	key   func() ([]byte, error)
 
@@ -92,9 +125,10 @@ const (
 )
 
 // New returns the store in dir. If dir is empty, the store is kept in memory.
-func New(dir string, fetch Fetch) *Store {
+func New(dir string, disk Disk, fetch Fetch) *Store {
 	return &Store{
 		dir:   dir,
+		disk:  disk,
 		fetch: fetch,
 		pods:  map[string]Values{},
 		key:   sync.OnceValues(func() ([]byte, error) { return openKey(filepath.Join(dir, keyFile)) }),
@@ -129,7 +163,7 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 		have = Values{}
 	}
 
-	fetched := false
+	var fetched int64 // bytes
 	for _, object := range slices.Sorted(maps.Keys(p.Spec.Contents)) {
 		if have[object] != nil {
 			continue
@@ -145,11 +179,23 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 		}
 
 		have[object] = values
-		fetched = true
+
+		fetched += measureValues(values).Stored
+		if fetched > p.Spec.FileBudget() {
+			break // the rest would only take memory
+		}
 	}
 
-	if !fetched {
+	if fetched == 0 {
 		return have, nil
+	}
+
+	if _, err := have.CheckBudget(p); err != nil {
+		return nil, err
+	}
+
+	if err := s.disk.CheckRoom(fetched); err != nil {
+		return nil, err
 	}
 
 	if err := s.save(p.Meta.UID, have); err != nil {

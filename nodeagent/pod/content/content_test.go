@@ -41,7 +41,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		return nil, errors.New("cannot reach")
 	}
 
-	first := New(dir, up)
+	first := New(dir, nil, up)
 	for range 2 {
 		v, err := first.Get(t.Context(), podWithContents("u1"))
 		if err != nil || v["secret/db"]["where"].Text != "shop secret/db h1" ||
@@ -54,7 +54,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		t.Errorf("fetched %d times, want once for each of the two versions", asked)
 	}
 
-	again := New(dir, down)
+	again := New(dir, nil, down)
 
 	v, err := again.Get(t.Context(), podWithContents("u1"))
 	if err != nil || v["secret/db"]["url"].Text != value || string(v["secret/db"]["key.jks"].Bytes()) != keystore ||
@@ -85,7 +85,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if v := New(dir, down).Cached(podWithContents("u3")); v != nil {
+	if v := New(dir, nil, down).Cached(podWithContents("u3")); v != nil {
 		t.Error("one pod's file opens as another's")
 	}
 
@@ -99,5 +99,29 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 
 	if left, _ := filepath.Glob(filepath.Join(dir, "*"+ext)); len(left) > 0 {
 		t.Errorf("files left behind: %v, want none", left)
+	}
+}
+
+func TestStoredCopyStaysWithinTheBudget(t *testing.T) {
+	fetches := 0
+	store := New(t.TempDir(), nil, func(context.Context, string, string, string) (map[string]Value, error) {
+		fetches++
+		return map[string]Value{"k": {Text: strings.Repeat("\x01", 500_000)}}, nil
+	})
+
+	pod := podWithContents("u1")
+	pod.Spec.Contents = map[string]string{"config/a": "1", "config/b": "1", "config/c": "1"}
+
+	if _, err := store.Get(t.Context(), pod); !errors.Is(err, ErrTooLarge) || fetches != 2 {
+		t.Errorf("got %v after %d requests, want ErrTooLarge after 2", err, fetches)
+	}
+
+	pod.Spec.Contents = map[string]string{"config/a": "1"}
+	if _, err := store.Get(t.Context(), pod); err != nil {
+		t.Fatal(err)
+	}
+
+	if sealed, err := os.ReadFile(store.path("u1")); err != nil || int64(len(sealed)) > pod.Spec.FileBudget() {
+		t.Errorf("got %d bytes (%v), want at most %d", len(sealed), err, pod.Spec.FileBudget())
 	}
 }

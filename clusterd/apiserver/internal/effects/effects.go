@@ -59,14 +59,14 @@ type faultKey struct {
 }
 
 // Compute returns what the changes that a transaction has staged would break, as far as its caller may know.
-func (f *Finder) Compute(t *kinds.Txn) (api.Effects, error) {
-	before := f.newView(t.Base())
+func (f *Finder) Compute(ctx context.Context, t *kinds.Txn) (api.Effects, error) {
+	before := f.newView(ctx, t.Base())
 	after := before.at(t.Result())
 	checked := findScope(t.Staged, before, after)
 
 	faults := after.findFaults(checked)
 	if len(faults) == 0 {
-		return api.Effects{}, after.err
+		return api.Effects{}, after.getError()
 	}
 
 	checked.suspects = map[api.Ref]bool{}
@@ -109,7 +109,7 @@ func (f *Finder) Compute(t *kinds.Txn) (api.Effects, error) {
 		effects.Items = append(effects.Items, effect)
 	}
 
-	return effects, after.err
+	return effects, after.getError()
 }
 
 // FindHealingProblems returns the apps and jobs of a namespace whose next pod would not start, with the cause.
@@ -119,7 +119,7 @@ func (f *Finder) FindHealingProblems(ctx context.Context, namespace string) (map
 		return nil, err
 	}
 
-	v := f.newView(snap)
+	v := f.newView(ctx, snap)
 	causes := map[api.Ref]api.Cause{}
 
 	for _, x := range keepWorst(v.findLastingFaults(v.readScenario(namespace), scope{hasPlacement: true})) {
@@ -128,7 +128,7 @@ func (f *Finder) FindHealingProblems(ctx context.Context, namespace string) (map
 		}
 	}
 
-	return causes, v.err
+	return causes, v.getError()
 }
 
 // bySeverity has the worst effect first.

@@ -41,6 +41,10 @@ func (v view) findRouteFaults(namespace string) (faults []fault) {
 	}
 
 	for _, route := range listFunc(v, api.Routes, "", mayUseNamespace) {
+		if v.getError() != nil {
+			return nil
+		}
+
 		faults = append(faults, v.checkRoute(route)...)
 	}
 

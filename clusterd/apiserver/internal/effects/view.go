@@ -3,6 +3,7 @@ package effects
 import (
 	"bytes"
 	"cmp"
+	"context"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -21,13 +22,15 @@ type decoder struct {
 	decoded     map[*state.Object]api.Any
 	replicas    map[string]*api.Pod // ready pods by their spec without the node
 	err         error               // the first one; all results are void then
+	checkCaller func() error        // fails once nobody waits for the results
 }
 
-func (f *Finder) newView(snap *state.Snapshot) view {
+func (f *Finder) newView(ctx context.Context, snap *state.Snapshot) view {
 	d := &decoder{
 		findDecoded: api.Deref(f.findShared.Load()),
 		decoded:     map[*state.Object]api.Any{},
 		replicas:    map[string]*api.Pod{},
+		checkCaller: ctx.Err,
 	}
 
 	return view{Finder: f, decoder: d, snap: snap}
@@ -41,6 +44,9 @@ func (v view) at(snap *state.Snapshot) view {
 
 // fail records an error, which may be nil.
 func (d *decoder) fail(err error) { d.err = cmp.Or(d.err, err) }
+
+// getError returns why all results are void, or nil. Loops end early then.
+func (d *decoder) getError() error { return cmp.Or(d.err, d.checkCaller()) }
 
 // decode returns nil for nil, and after an error.
 func (d *decoder) decode(o *state.Object) api.Any {
@@ -130,7 +136,7 @@ func listFunc[O api.Any](v view, k *api.Kind[O], namespace string, matches func(
 			all = append(all, typed)
 		}
 
-		return isDecoded
+		return v.getError() == nil
 	})
 
 	return all

@@ -80,6 +80,10 @@ func (x fault) asPossible() fault {
 
 // findLastingFaults returns why the next pods of workloads would not start, whatever the load and health of the nodes.
 func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
+	if v.getError() != nil {
+		return nil
+	}
+
 	if s.suspects != nil {
 		isHealthy := func(w *scenario.Workload) bool { return !s.suspects[w.Ref] }
 		c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), isHealthy)
@@ -94,6 +98,10 @@ func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
 	readUsers := sync.OnceValue(func() kinds.ImageUsers { return kinds.ReadImageUsers(c.Pods) })
 
 	for _, w := range c.Workloads {
+		if v.getError() != nil {
+			return nil
+		}
+
 		faults = append(faults, v.findRefusals(admission, w)...)
 		faults = append(faults, findRootImages(w, readUsers)...)
 
@@ -112,7 +120,7 @@ func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
 // simulate returns the workloads that lack pods, or room for a replacement, once all drains have ended. lasting is
 // the result of findLastingFaults.
 func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
-	if v.Simulator == nil {
+	if v.Simulator == nil || v.getError() != nil {
 		return nil
 	}
 

@@ -18,7 +18,9 @@ import (
 var finalRejections = map[string]int{
 	// The request is wrong.
 	"parseEnvelope":           2,
-	"ParseSpec":               2,
+	"ParseSpec":               3,
+	"AdmitSpec":               1,
+	"checkFileBudget":         1,
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,

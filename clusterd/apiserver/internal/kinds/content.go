@@ -131,8 +131,12 @@ func checkContentsExist(t *Txn, pod *api.Pod) error {
 // There are several if it was created again and deleted again.
 func listLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
 	t.Snapshot().EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
+		if o.Meta.Namespace != namespace || len(o.Status) == 0 { // spares decoding it
+			return true
+		}
+
 		version, err := state.View[*api.Content](o)
-		if err == nil && version.Meta.Namespace == namespace && !version.Status.DeletedAt.IsZero() {
+		if err == nil && !version.Status.DeletedAt.IsZero() {
 			out = append(out, version.Spec.Candidate())
 		}
 

@@ -80,6 +80,10 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	}
 
 	in.Spec = orEmptyObject(in.Spec)
+	if errs := k.Bounds().Check("spec", strictjson.CountEntries(in.Spec, k.Info.Spec)); errs != nil {
+		return nil, state.Invalid(in.Ref(), errs)
+	}
+
 	if errs := strictjson.Check(in.Spec, k.Info.Spec, "spec"); errs != nil {
 		return nil, state.Invalid(in.Ref(), errs)
 	}

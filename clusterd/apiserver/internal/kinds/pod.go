@@ -118,9 +118,8 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
-	resolved := api.ResolveContents(api.PodTemplate{PullAuth: name}, func(string) []api.ContentCandidate {
-		return versions
-	})
+	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
+	resolved := api.ResolveContents(onlyPull, func(string) []api.ContentCandidate { return versions })
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
 		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
 	})

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math/big"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -40,10 +39,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		return nil, err
 	}
 
-	values, binaryKeys, err := completeValues(secret.Spec, base, baseValues)
-	if err != nil {
-		return nil, err
-	}
+	values, binaryKeys := completeValues(secret.Spec, base, baseValues)
 
 	isGuess := mayBeGuess(t, in, secret.Spec)
 	if !isGuess { // the limit would reveal the length of the stored values
@@ -72,6 +68,8 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		Hash:       keys.Secrets.HashValues(hashed, values),
 		Size:       measureValues(values),
 	}
+	version.Footprint = api.MeasureData(version.SplitData(values))
+
 	concealed := *secret
 	concealed.Spec.Data = nil
 	concealed.Spec.BinaryData = nil
@@ -165,7 +163,7 @@ func readBaseVersion(
 // other data of base. An empty map is not omitted. A generated value stays as long as its settings do.
 func completeValues(
 	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
-) (values map[string]string, binaryKeys []string, err error) {
+) (values map[string]string, binaryKeys []string) {
 	generated := api.Deref(base).Generate
 
 	values = map[string]string{}
@@ -198,17 +196,14 @@ func completeValues(
 			continue
 		}
 
-		values[key], err = generateValue(settings)
-		if err != nil {
-			return nil, nil, err
-		}
+		values[key] = generateValue(settings)
 	}
 
-	return values, binaryKeys, nil
+	return values, binaryKeys
 }
 
 // generateValue returns a random value of a secret.
-func generateValue(g api.Generate) (string, error) {
+func generateValue(g api.Generate) string {
 	chars := api.Charsets[g.Charset]
 	if chars == "" {
 		chars = api.Charsets["alnum"]
@@ -219,17 +214,19 @@ func generateValue(g api.Generate) (string, error) {
 		length = *g.Length
 	}
 
-	b := make([]byte, length)
-	for i := range b {
-		j, err := rand.Int(rand.Reader, big.NewInt(int64(len(chars))))
-		if err != nil {
-			return "", fmt.Errorf("generate a value: %w", err)
-		}
+	value := make([]byte, 0, length)
+	for len(value) < length {
+		random := make([]byte, length-len(value))
+		rand.Read(random)
 
-		b[i] = chars[j.Int64()]
+		for _, b := range random {
+			if int(b) < 256-256%len(chars) { // the others would favour the first characters
+				value = append(value, chars[int(b)%len(chars)])
+			}
+		}
 	}
 
-	return string(b), nil
+	return string(value)
 }
 
 // listSecretVersions returns the current version of a secret, or the last ones if it was deleted.

@@ -216,13 +216,17 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 		}
 	}
 
-	if err := chargeSpec(t, old, o, in.Typed); err != nil {
+	if err := chargeSpec(t, old, o, in.Typed); err != nil || o.Kind.Info.Derived {
 		return err
 	}
 
-	if !o.Kind.Info.Derived {
-		o.Effective = state.Section(in.Typed, "Effective")
+	// Defaults add entries, also those of the namespace. Without this, an app could be accepted and its pods refused.
+	if errs := o.Kind.Bounds().Check("spec", api.Measure(in.Typed.GetEffective())); errs != nil {
+		errs[0].Message = "with its defaults, it " + errs[0].Message
+		return state.Invalid(in.Ref(), errs)
 	}
+
+	o.Effective = state.Section(in.Typed, "Effective")
 
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Some kinds have status fields with their own writer and permission, such as the intent of an
@@ -114,12 +115,12 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 
 	var oldFields, nextFields map[string]json.RawMessage
 	if len(old) > 0 {
-		if err := json.Unmarshal(old, &oldFields); err != nil {
+		if err := wire.Unmarshal(old, &oldFields); err != nil {
 			return nil, err
 		}
 	}
 
-	if err := json.Unmarshal(next, &nextFields); err != nil {
+	if err := wire.Unmarshal(next, &nextFields); err != nil {
 		return nil, err
 	}
 

@@ -2,6 +2,7 @@ package kinds
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -201,20 +202,27 @@ func findDisagreements(template api.PodTemplate, other *api.App, volume string) 
 		})
 	}
 
+	byPath := map[string]api.Mount{} // the mounts of one pod do not contradict each other
+
+	other.Effective.EachMount(func(_, _ string, m api.Mount) {
+		if seen := byPath[m.Path]; m.Volume == volume {
+			byPath[m.Path] = api.Mount{Owner: cmp.Or(seen.Owner, m.Owner), Mode: cmp.Or(seen.Mode, m.Mode)}
+		}
+	})
+
 	template.EachMount(func(field, _ string, m api.Mount) {
-		other.Effective.EachMount(func(_, _ string, theirs api.Mount) {
-			if m.Volume != volume || theirs.Volume != volume || m.Path != theirs.Path {
-				return
-			}
+		if m.Volume != volume {
+			return
+		}
 
-			if m.Owner != "" && theirs.Owner != "" && m.Owner != theirs.Owner {
-				warn(field, "owner", "Set the same owner in both apps.")
-			}
+		theirs := byPath[m.Path]
+		if m.Owner != "" && theirs.Owner != "" && m.Owner != theirs.Owner {
+			warn(field, "owner", "Set the same owner in both apps.")
+		}
 
-			if m.Mode != "" && theirs.Mode != "" && m.Permissions() != theirs.Permissions() {
-				warn(field, "mode", "Set the same mode in both apps.")
-			}
-		})
+		if m.Mode != "" && theirs.Mode != "" && m.Permissions() != theirs.Permissions() {
+			warn(field, "mode", "Set the same mode in both apps.")
+		}
 	})
 
 	return warnings

@@ -40,6 +40,10 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 
 	declared, effective := workload.getTemplates(in.Typed)
 
+	if err := t.postponeBlocked(checkFileBudget(t, old, in.Ref(), effective)); err != nil {
+		return nil, err
+	}
+
 	digests, err = resolveDigests(t, old, in, effective)
 	if err != nil {
 		return nil, err
@@ -130,7 +134,7 @@ func observeWorkload(t *Txn, in *Write, d *dryRun) (err error) {
 	}
 
 	d.policy = api.Deref(api.Deref(namespace).Effective.Allow).ForPods()
-	d.binary, err = findBinaryVariables(t, d.next, d.declared)
+	d.binary, err = findBinaryVariables(t, d.next, d.effective)
 
 	return err
 }
@@ -193,14 +197,15 @@ func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (mis
 		return listLastVersions(t, o.Meta.Namespace, of)
 	}).Contents
 
-	for _, use := range declared.ContentUses() {
+	for _, uses := range api.GroupUses(declared.ContentUses()) {
+		use := uses[0]
+
 		source, err := peekContentSource(t, o.Meta.Namespace, use)
 		if err != nil {
 			return nil, err
 		}
 
-		isListed := slices.ContainsFunc(missing, func(m missingContent) bool { return m.Of == use.Of })
-		if source == nil && use.Version == "" && !isListed {
+		if source == nil && use.Version == "" {
 			missing = append(missing, missingContent{use, lastVersions[use.Of] != ""})
 		}
 	}
@@ -210,18 +215,14 @@ func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (mis
 
 // findBinaryVariables returns the references of an app or job that need text, but whose config or secret
 // has binary data.
-func findBinaryVariables(t *Txn, o *state.Object, declared api.PodTemplate) (binary []api.ContentUse, err error) {
-	for _, use := range declared.ContentUses() {
-		if use.IsFile {
-			continue
-		}
+func findBinaryVariables(t *Txn, o *state.Object, effective api.PodTemplate) (binary []api.ContentUse, err error) {
+	versions, err := peekVersions(t, o.Meta.Namespace, effective)
+	if err != nil {
+		return nil, err
+	}
 
-		version, err := peekVersion(t, o.Meta.Namespace, use)
-		if err != nil {
-			return nil, err
-		}
-
-		if version != nil && slices.Contains(version.Spec.BinaryKeys, use.Key) {
+	for _, use := range effective.ContentUses() {
+		if _, isBinary := slices.BinarySearch(versions[use.Of].BinaryKeys, use.Key); isBinary && !use.IsFile {
 			binary = append(binary, use)
 		}
 	}
@@ -239,27 +240,6 @@ func peekContentSource(t *Txn, namespace string, use api.ContentUse) (*state.Obj
 	}
 
 	return t.Peek(k.Key(ref.Namespace, ref.Name)), nil
-}
-
-// peekVersion returns the version that a reference names, or else the current one. It is nil if there is none.
-func peekVersion(t *Txn, namespace string, use api.ContentUse) (*api.Content, error) {
-	if use.Version != "" {
-		return state.View[*api.Content](t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, use.Version))))
-	}
-
-	source, err := peekContentSource(t, namespace, use)
-	if err != nil || source == nil {
-		return nil, err
-	}
-
-	typed, err := source.Shared()
-	if err != nil {
-		return nil, err
-	}
-
-	hash := api.VersionOf(typed)
-
-	return state.View[*api.Content](t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash))))
 }
 
 // warnBinaryVariables adds a warning for each reference that needs text and gets binary data.

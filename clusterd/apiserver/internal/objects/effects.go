@@ -43,29 +43,54 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	snap, err := r.Latest(h.Cache)
+	// Waiting requests must not hold the slots of all other reads and writes. Large ones keep theirs, which bounds
+	// the memory of the queue.
+	if 0 <= r.ContentLength && r.ContentLength <= maxSmallProposal {
+		r.ReleaseSlots()
+	}
+
+	effects, revision, err := h.computeEffects(r, proposal)
 	if err != nil {
 		return err
+	}
+
+	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(effects))
+
+	return nil
+}
+
+// maxSmallProposal is the size in bytes up to which a proposal waits without a slot of flow control.
+const maxSmallProposal = 64 << 10
+
+// computeEffects waits for its turn. That ends before the response is sent, which a client may read slowly.
+func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects api.Effects, revision int64, err error) {
+	release, err := h.EffectsQueue.Acquire(r.Context(), r.By.Identity.String(), 1)
+	if err != nil {
+		return effects, 0, err
+	}
+	defer release()
+
+	snap, err := r.Latest(h.Cache)
+	if err != nil {
+		return effects, 0, err
 	}
 
 	given := h.Admission.BeginProposal(snap, r.By)
-	if err := stageProposed(given, "given", proposal.Given); err != nil {
-		return err
+	if err := stageProposed(given, "given", p.Given); err != nil {
+		return effects, 0, err
 	}
 
 	changed := h.Admission.BeginProposal(given.Result(), r.By)
-	if err := stageProposed(changed, "changes", proposal.Changes); err != nil {
-		return err
+	if err := stageProposed(changed, "changes", p.Changes); err != nil {
+		return effects, 0, err
 	}
 
-	effects, err := h.Effects.Compute(changed)
+	effects, err = h.Effects.Compute(r.Context(), changed)
 	if err != nil {
-		return fmt.Errorf("compute effects: %w", err)
+		return effects, 0, fmt.Errorf("compute effects: %w", err)
 	}
 
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(effects))
-
-	return nil
+	return effects, snap.Revision, nil
 }
 
 // checkProposal bounds the cost of a proposal. No quota applies to it, so a team could otherwise make up a thousand

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
@@ -30,6 +31,7 @@ type Handler struct {
 	Planner      kinds.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
 	ResolveTrust kinds.TrustResolver
 	Effects      *effects.Finder
+	EffectsQueue *flowcontrol.Queue
 	Log          hclog.Logger
 
 	// AskEdges returns which nodes serve the current revision of a route.

@@ -3,9 +3,12 @@ package state
 import (
 	"bytes"
 	"encoding/json"
+	"hash/maphash"
 	"maps"
 	"reflect"
 	"slices"
+
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -139,6 +142,14 @@ func SameJSON(a, b json.RawMessage) bool {
 		return true
 	}
 
+	// Most values differ. Decoding them would be the largest part of a write, and all other writes wait for it.
+	sumA, errA := sumTokens(a)
+	sumB, errB := sumTokens(b)
+
+	if errA == nil && errB == nil && sumA != sumB {
+		return false
+	}
+
 	x, isValid := decodeExactly(a)
 	if !isValid {
 		return false
@@ -147,6 +158,25 @@ func SameJSON(a, b json.RawMessage) bool {
 	y, isValid := decodeExactly(b)
 
 	return isValid && reflect.DeepEqual(x, y)
+}
+
+var tokenSeed = maphash.MakeSeed()
+
+// sumTokens returns a hash of the tokens of a JSON value that does not depend on their order.
+func sumTokens(raw json.RawMessage) (sum uint64, err error) {
+	decoder := jsontext.NewDecoder(bytes.NewBuffer(raw))
+
+	for {
+		token, err := decoder.ReadToken()
+		if err != nil {
+			return 0, err
+		}
+
+		sum += maphash.String(tokenSeed, token.String())
+		if decoder.StackDepth() == 0 {
+			return sum, nil
+		}
+	}
 }
 
 // decodeExactly decodes any JSON value without rounding its numbers.

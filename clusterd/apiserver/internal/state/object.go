@@ -173,7 +173,12 @@ func (o *Object) Derive() error {
 		return nil
 	}
 
-	typed, err := o.View()
+	needed := o
+	if o.Kind == Apps || o.Kind == Jobs { // nothing derives from their other copies of the template
+		needed = &Object{Kind: o.Kind, Meta: o.Meta, Effective: o.Effective}
+	}
+
+	typed, err := needed.View()
 	if err != nil {
 		return err
 	}

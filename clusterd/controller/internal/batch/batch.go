@@ -44,7 +44,8 @@ func Put[O api.Any](k *api.Kind[O], o O) Write {
 
 // PutStatus returns a write that replaces the status of an object.
 func PutStatus[O api.Any](k *api.Kind[O], o O) Write {
-	return Write{Ref: RefOf(k, o), Op: api.BatchWrite{Status: marshalObject(k, o)}}
+	withoutSpec := map[string]any{"kind": k.Name, "meta": o.GetMeta(), "status": o.GetStatus()}
+	return Write{Ref: RefOf(k, o), Op: api.BatchWrite{Status: marshal(withoutSpec)}}
 }
 
 // Delete returns a write that deletes an object. Apps, jobs, pods and other kinds that are

@@ -33,21 +33,22 @@ func OnContents(listUsers func(snap *reconcile.Snapshot, namespace, of string) [
 }
 
 // ListAppContents returns the configs and secrets that an app or one of its rollouts uses, each once.
-func ListAppContents(app *api.App) []string { return slices.Collect(maps.Keys(ListAppVersions(app))) }
+func ListAppContents(app *api.App) []string {
+	contents := ListContents(app.Effective.PodTemplate)
+	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
+		contents = slices.AppendSeq(contents, maps.Keys(r.Contents))
+	}
+
+	slices.Sort(contents)
+
+	return slices.Compact(contents)
+}
 
 // ListPodContents returns the configs and secrets that a pod uses, each once.
 func ListPodContents(pod *api.Pod) []string { return slices.Collect(maps.Keys(pod.Spec.Contents)) }
 
 // ListContents returns the configs and secrets that a template uses, each once.
-func ListContents(t api.PodTemplate) (contents []string) {
-	for _, u := range t.ContentUses() {
-		if !slices.Contains(contents, u.Of) {
-			contents = append(contents, u.Of)
-		}
-	}
-
-	return contents
-}
+func ListContents(t api.PodTemplate) []string { return slices.Sorted(maps.Keys(t.UsedContents())) }
 
 // ListVolumeContents returns the secrets for the backups and the restore of a volume, each once.
 func ListVolumeContents(v *api.Volume) (contents []string) {
@@ -68,23 +69,6 @@ func ListJobContents(job *api.Job) []string {
 	slices.Sort(contents)
 
 	return slices.Compact(contents)
-}
-
-// ListAppVersions returns the configs and secrets that an app or one of its rollouts uses, with the versions
-// that its spec names and that the rollouts use.
-func ListAppVersions(app *api.App) map[string][]string {
-	versions := map[string][]string{}
-	for _, use := range app.Effective.ContentUses() {
-		versions[use.Of] = []string{use.Version}
-	}
-
-	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
-		for of, hash := range r.Contents {
-			versions[of] = append(versions[of], hash)
-		}
-	}
-
-	return versions
 }
 
 // ListRouteContents returns the secrets and configs that a route may use, each once.

@@ -1,0 +1,87 @@
+package strictjson
+
+import (
+	"bytes"
+	"reflect"
+	"strconv"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// CountEntries counts the entries of the maps and lists that raw would have as a value of a type, up to a syntax
+// error. It does not decode them: each {} could take hundreds of bytes.
+func CountEntries(raw []byte, t reflect.Type) api.Extent {
+	dec := jsontext.NewDecoder(
+		bytes.NewBuffer(raw),
+		jsontext.AllowDuplicateNames(true),
+		jsontext.AllowInvalidUTF8(true),
+	)
+	e, _ := countValue(dec, t) // Check reports the error
+
+	return e
+}
+
+// countValue reads one value. t is nil if the value has no place in the type.
+func countValue(dec *jsontext.Decoder, t reflect.Type) (e api.Extent, err error) {
+	opening := dec.PeekKind()
+	if isComposite := opening == '{' || opening == '['; !isComposite || t == nil || t == rawMessage {
+		return e, dec.SkipValue()
+	}
+
+	for t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+
+	var fields map[string]reflect.Type
+	var element reflect.Type
+
+	switch t.Kind() {
+	case reflect.Struct:
+		fields = fieldsOf(t)
+	case reflect.Map, reflect.Slice:
+		element = t.Elem()
+	}
+
+	n := 0
+
+	for _, err = dec.ReadToken(); err == nil && dec.PeekKind() != '}' && dec.PeekKind() != ']'; n++ {
+		name := ""
+
+		if opening == '{' {
+			token, err := dec.ReadToken()
+			if err != nil {
+				return e, err
+			}
+
+			name = token.String()
+		}
+
+		if fields != nil {
+			element = fields[name]
+		}
+
+		var part api.Extent
+
+		part, err = countValue(dec, element)
+		e.AddPart(part, func() string {
+			if opening == '{' {
+				return api.FieldPath("", name)
+			}
+
+			return "[" + strconv.Itoa(n) + "]"
+		})
+	}
+
+	// Fields are no entries, unless there are more than the struct has: Check would look at each of them.
+	if n > len(fields) {
+		e.AddEntries(n)
+	}
+
+	if err == nil {
+		_, err = dec.ReadToken()
+	}
+
+	return e, err
+}

@@ -1,0 +1,200 @@
+package api
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+)
+
+// A node writes files for a pod that neither a cgroup nor a quota counts. They have one budget, which admission, the
+// controllers and the node compute alike. See decision 116.
+
+const (
+	// pageSize is the least that a file or directory takes, on a disk and in memory.
+	pageSize = 4 << 10
+
+	minFileBudget = 1 << 20
+	maxFileBudget = 8 << 20
+	// memoryPerFileByte ties the budget to the reserved memory, so that quotas and the capacity of a node bound it
+	// for any number of pods. The file system for secrets has half of the node's memory, and so cannot fill up.
+	memoryPerFileByte = 4
+)
+
+// Footprint is what a version of a config or secret takes on a node. Whole pages hide the length of a password.
+type Footprint struct {
+	Stored    int64            `json:"stored,omitempty" doc:"Bytes of the copy that the node keeps for each pod."`
+	Mounted   int64            `json:"mounted,omitempty" doc:"Bytes of the files and directories in each mount."`
+	LargeKeys map[string]int64 `json:"large_keys,omitempty" doc:"Bytes of each file or variable, for keys with more than 4Ki."`
+}
+
+func roundToPages(bytes int) int64 { return int64(max(1, (bytes+pageSize-1)/pageSize)) * pageSize }
+
+// NewFootprint returns the footprint of values with these sizes in bytes, by key.
+func NewFootprint(sizes map[string]int) (f Footprint) {
+	const keyOverhead = 8
+
+	stored := 0
+	dirs := map[string]bool{}
+
+	for key, size := range sizes {
+		stored += keyOverhead + len(key) + base64.StdEncoding.EncodedLen(size)
+		f.Mounted += roundToPages(size) + addDirectories(dirs, key)
+
+		if size <= pageSize {
+			continue
+		}
+
+		if f.LargeKeys == nil {
+			f.LargeKeys = map[string]int64{}
+		}
+
+		f.LargeKeys[key] = roundToPages(size)
+	}
+
+	f.Stored = roundToPages(stored)
+
+	return f
+}
+
+// MeasureData returns the footprint of texts, and of binary data as base64 text.
+func MeasureData(data, binary map[string]string) Footprint {
+	sizes := make(map[string]int, len(data)+len(binary))
+	for key, text := range data {
+		sizes[key] = len(text)
+	}
+
+	for key, text := range binary {
+		sizes[key] = base64.RawStdEncoding.DecodedLen(len(strings.TrimRight(text, "=")))
+	}
+
+	return NewFootprint(sizes)
+}
+
+// addDirectories adds the directories above a path to a set, and returns the bytes of the new ones.
+func addDirectories(dirs map[string]bool, p string) (bytes int64) {
+	for dir := cutLastName(p); dir != "" && !dirs[dir]; dir = cutLastName(dir) {
+		dirs[dir] = true
+		bytes += pageSize
+	}
+
+	return bytes
+}
+
+// FileBudget returns how many bytes a node writes for a pod at most. Call it on an effective template.
+func (t PodTemplate) FileBudget() int64 {
+	_, memory := t.Requests()
+	return min(max(memory/memoryPerFileByte/pageSize*pageSize, minFileBudget), maxFileBudget)
+}
+
+// FileUse is what a node writes for a pod.
+type FileUse struct {
+	Bytes, Budget int64
+	Field         string // takes the most, such as sidecars.proxy.files
+	Of            string // config or secret that takes the most, such as config/web; "" if there is none
+}
+
+// MeasureFiles returns what a node writes for a pod of an effective template. footprints has the versions by config or
+// secret, such as config/web. Missing ones count with the least that they can take.
+func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
+	byField := map[string]int64{}
+	byContent := map[string]int64{}
+
+	measureCopy := func(prefix, ref string) int64 {
+		if ref == "" {
+			return 0
+		}
+
+		name, key, _ := ContentKey(ref)
+		of := prefix + name
+
+		bytes := max(pageSize, footprints[of].LargeKeys[key])
+		if key == "" {
+			bytes += footprints[of].Mounted
+		}
+
+		byContent[of] += bytes
+
+		return bytes
+	}
+
+	measureContainer := func(at string, c Container) {
+		dirs := map[string]bool{} // of mount points
+
+		for _, ref := range c.Secrets {
+			byField[at+"secrets"] += measureCopy(secretPrefix, ref)
+		}
+
+		for _, ref := range c.Configs {
+			byField[at+"configs"] += measureCopy(configPrefix, ref)
+		}
+
+		for target, f := range c.Files {
+			copied := measureCopy(secretPrefix, f.Secret) + measureCopy(configPrefix, f.Config)
+			byField[at+"files"] += max(copied, roundToPages(len(f.Content))) + addDirectories(dirs, target)
+		}
+
+		for target, m := range c.Mounts {
+			copied := measureCopy(secretPrefix, m.Secret) + measureCopy(configPrefix, m.Config)
+			byField[at+"mounts"] += max(copied, pageSize) + addDirectories(dirs, target)
+		}
+	}
+
+	measureContainer("", t.Container)
+
+	for name, c := range t.Init {
+		measureContainer("init."+name+".", Container(c))
+	}
+
+	for name, c := range t.Sidecars {
+		measureContainer("sidecars."+name+".", c)
+	}
+
+	if t.PullAuth != "" {
+		byField["pull_auth"] = 0 // it has only the stored copy
+	}
+
+	use := FileUse{Budget: t.FileBudget(), Field: findLargest(byField)}
+	for _, bytes := range byField {
+		use.Bytes += bytes
+	}
+
+	for of, f := range footprints {
+		use.Bytes += f.Stored
+		byContent[of] += f.Stored
+	}
+
+	use.Of = findLargest(byContent)
+
+	return use
+}
+
+// findLargest returns the first key with the largest value, or "".
+func findLargest(sizes map[string]int64) (largest string) {
+	for _, key := range sortedKeys(sizes) {
+		if largest == "" || sizes[key] > sizes[largest] {
+			largest = key
+		}
+	}
+
+	return largest
+}
+
+// Excess returns by how many bytes the pod exceeds its budget. It is not positive if the pod fits.
+func (u FileUse) Excess() int64 { return u.Bytes - u.Budget }
+
+// DescribeExcess returns the size and the limit of a pod that exceeds its budget, and the way out.
+func (u FileUse) DescribeExcess() string {
+	advice := "remove entries of " + u.Field
+	if u.Of != "" {
+		advice += ", or shrink " + ContentUse{Of: u.Of}.Noun()
+	}
+
+	if u.Bytes <= maxFileBudget {
+		const mebibyte = 1 << 20
+
+		advice += fmt.Sprintf(", or raise memory to %dMi", (u.Bytes*memoryPerFileByte+mebibyte-1)/mebibyte)
+	}
+
+	return fmt.Sprintf("all copies of the pod's files, configs and secrets take at least %s, but the limit is %s "+
+		"(a quarter of its memory, and at most %s): %s", Size(u.Bytes), Size(u.Budget), Size(maxFileBudget), advice)
+}
