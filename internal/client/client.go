@@ -32,6 +32,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
@@ -78,7 +80,7 @@ type Client struct {
 // New returns a Client. It does not connect.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
-		dialer:     dialer{dial: cfg.chooseDial(), tls: cfg.TLS},
+		dialer:     dialer{dial: cfg.chooseDial(), tls: cfg.TLS, inFlight: new(singleflight.Group)},
 		servers:    &servers{},
 		token:      cfg.Token,
 		tokens:     cfg.Tokens,
@@ -446,11 +448,17 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 		return nil, outcome{target: at, err: c.explainFailure(ctx, at.base, err), isUnsent: true}
 	}
 
-	var isDialing, wasConnected atomic.Bool
+	var isWaiting, wasConnected atomic.Bool
+	defer isWaiting.Store(false)
 
-	traced := httptrace.WithClientTrace(context.WithValue(ctx, baseKey{}, at.base), &httptrace.ClientTrace{
-		GetConn: func(string) { isDialing.Store(true) },
-		GotConn: func(httptrace.GotConnInfo) { wasConnected.Store(true) },
+	traced := context.WithValue(ctx, baseKey{}, at.base)
+	traced = context.WithValue(traced, waitingKey{}, &isWaiting)
+	traced = httptrace.WithClientTrace(traced, &httptrace.ClientTrace{
+		GetConn: func(string) { isWaiting.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) {
+			isWaiting.Store(false)
+			wasConnected.Store(true)
+		},
 	})
 
 	req, err := c.newRequest(traced, r, at, idempotencyKey)
@@ -465,7 +473,7 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 		return nil, outcome{
 			target:    at,
 			err:       c.explainFailure(ctx, at.base, err),
-			isUnsent:  isDialing.Load() && !wasConnected.Load(),
+			isUnsent:  isWaiting.Load() && !wasConnected.Load(),
 			isForeign: isForeign,
 		}
 	}

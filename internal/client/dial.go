@@ -5,15 +5,20 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
 // dialer opens connections to servers.
 type dialer struct {
-	dial func(ctx context.Context, network, address string) (net.Conn, error)
-	tls  *tls.Config // may be nil
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	tls      *tls.Config         // may be nil
+	inFlight *singleflight.Group // by address
 }
 
 // handshakeTimeout is how long a server may take for the TLS handshake.
@@ -23,14 +28,50 @@ const handshakeTimeout = 5 * time.Second
 // has the IP address, so that each address of a name has its own connection.
 type baseKey struct{}
 
-// dialTransport opens a connection for http.Transport.
+// waitingKey is the key of an *atomic.Bool in the context of a request, which is true while it has no connection.
+type waitingKey struct{}
+
+// shareDelay is the time for http.Transport to give a new HTTP/2 connection to all requests that wait.
+const shareDelay = 500 * time.Millisecond
+
+var errNotNeeded = errors.New("the request has another connection")
+
+// dialTransport opens a connection for http.Transport. That dials for each waiting request, and keeps only one
+// HTTP/2 connection. The spare handshakes would double the work of a restarted server.
 func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn, error) {
 	base, ok := ctx.Value(baseKey{}).(string)
 	if !ok {
 		base = "https://" + address
 	}
 
-	return d.dialTarget(ctx, target{base: base, address: address}, "h2", "http/1.1")
+	dial := func() (net.Conn, error) {
+		return d.dialTarget(ctx, target{base: base, address: address}, "h2", "http/1.1")
+	}
+
+	isWaiting, ok := ctx.Value(waitingKey{}).(*atomic.Bool)
+	if !ok {
+		return dial()
+	}
+
+	var own net.Conn
+
+	first, err, _ := d.inFlight.Do(address, func() (_ any, err error) {
+		own, err = dial()
+		return own, err
+	})
+
+	switch {
+	case errors.Is(err, context.Canceled): // that may be the context of another request
+		return dial()
+	case own != nil || err != nil:
+		return own, err
+	case first.(*tls.Conn).ConnectionState().NegotiatedProtocol != "h2":
+		return dial()
+	case wait.Sleep(ctx, shareDelay) == nil && isWaiting.Load():
+		return dial()
+	}
+
+	return nil, errNotNeeded
 }
 
 // dialTarget opens a TLS connection. The certificate must be valid for the host of the server's URL, as that

@@ -185,6 +185,11 @@ func (l *Listener) dispatch() {
 	// A full channel means that nobody calls Accept at the moment. The next tick tries again.
 	for len(l.queue) > 0 && len(l.admitted) < cap(l.admitted) {
 		next := selectNext(l.queue)
+		if next.slots == 0 && next.age > 0 && hasLeft(next.Conn) { // its handshake would cost as much as any other
+			l.drop(next)
+			continue
+		}
+
 		if l.slots.Acquire(next.from.key, clientShare) {
 			l.grant(next)
 			continue

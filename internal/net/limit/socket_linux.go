@@ -21,6 +21,14 @@ func countUnread(c net.Conn) (n int) {
 	return n
 }
 
+// hasLeft reports whether the peer has closed a connection, although its input has not been read.
+func hasLeft(c net.Conn) bool {
+	events := 0
+	control(c, func(fd int) { events, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0) })
+
+	return events > 0
+}
+
 // control calls use with the socket of a connection, unless it is closed or has none.
 func control(c net.Conn, use func(fd int)) {
 	if socket, ok := c.(syscall.Conn); ok {

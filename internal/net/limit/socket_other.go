@@ -8,3 +8,5 @@ import "net"
 func BoundSendQueue(net.Conn) {}
 
 func countUnread(net.Conn) int { return 0 }
+
+func hasLeft(net.Conn) bool { return false }

@@ -332,11 +332,11 @@ func (s sizes) measureReconnect(ctx context.Context, c *cluster) error {
 
 	c.server.stop()
 
-	if err := c.startServer(ctx); err != nil {
-		return err
-	}
-
 	took, err := measureTime(func() error {
+		if err := c.startServer(ctx); err != nil {
+			return err
+		}
+
 		return c.await(ctx, "all nodes have reconnected", func() bool {
 			now, _ := c.readMetrics(ctx) // it is read again
 			return now[watches] >= before[watches] && int(now[readyNodes]) == s.nodes
