@@ -21,6 +21,7 @@ import (
 	"golang.org/x/oauth2"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
@@ -110,12 +111,11 @@ func (v *Verifier) verify(
 func decodePayload(idToken string) (api.LoginClaims, error) {
 	errMalformed := errors.New("the ID token is not a signed JWT")
 
-	parts := strings.Split(idToken, ".")
-	if len(parts) != 3 {
+	if !wire.IsPlausibleJWT(idToken) {
 		return nil, errMalformed
 	}
 
-	payload, err := base64.RawURLEncoding.DecodeString(parts[1])
+	payload, err := base64.RawURLEncoding.DecodeString(strings.Split(idToken, ".")[1])
 	if err != nil {
 		return nil, errMalformed
 	}

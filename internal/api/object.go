@@ -279,8 +279,8 @@ func (k *Kind[O]) Check(o Any) error {
 
 	// The bounds come first, because they limit the cost of all other checks.
 	errs := k.Bounds().Check("spec", Measure(o.GetSpec()))
-	errs = append(errs, k.Bounds().Check("meta.labels", Measure(m.Labels))...)
 
+	errs = append(errs, k.Bounds().Check("meta.labels", Measure(m.Labels))...)
 	if errs != nil {
 		return errs
 	}

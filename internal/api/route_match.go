@@ -114,7 +114,16 @@ var GroupRE = regexp.MustCompile(`\$[0-9]`)
 const (
 	maxPatternBytes = 256
 	maxPatternSteps = 2000 // instructions of all compiled patterns of a route
+
+	// A class is one instruction however much it costs to parse, so these count as steps, too.
+	unicodeClassSteps = 20 // for each \p, which has up to 700 ranges
+	bytesPerStep      = 8  // at most, for a class that repeats its members
+	runesPerStep      = 64 // of a class, which the matcher copies for each repetition
 )
+
+// foldedRangeRE matches the flag i before a range that may end beyond ASCII. The parser would fold the case of each of
+// its characters, which takes 4 ms for one range.
+var foldedRangeRE = regexp.MustCompile(`(?s)\(\?[msU]*i.*\[.*-([^\x00-\x7f]|\\[x0-7])`)
 
 // prefixIdiomRE matches the way to remove a prefix in ingress-nginx, such as /api(/|$)(.*).
 var prefixIdiomRE = regexp.MustCompile(`^\^?((?:/[\w.-]+)+)(?:\(/\|\$\)|\(\$\|/\)|/\??)?\(/?\.[*+]\)\??\$?$`)
@@ -169,6 +178,8 @@ func measurePattern(pattern string) (groups, steps int, _ error) {
 		return 0, 0, nil
 	case len(pattern) > maxPatternBytes:
 		return 0, 0, fmt.Errorf("must have at most %d bytes, got %d", maxPatternBytes, len(pattern))
+	case foldedRangeRE.MatchString(pattern):
+		return 0, 0, errors.New(`with (?i), a range must end with a plain ASCII character: remove the flag, or use \pL`)
 	case prefixIdiomRE.MatchString(pattern) && pattern[0] == '/':
 		return 0, 0, explainRegexp(pattern)
 	case pattern[0] == '/':
@@ -185,7 +196,11 @@ func measurePattern(pattern string) (groups, steps int, _ error) {
 		return 0, 0, err
 	}
 
-	return parsed.MaxCap(), len(program.Inst), nil
+	for _, instruction := range program.Inst {
+		steps += 1 + len(instruction.Rune)/runesPerStep
+	}
+
+	return parsed.MaxCap(), steps, nil
 }
 
 // checkPatternSteps bounds the size of all patterns. It stops early, because they take time to compile.
@@ -194,7 +209,10 @@ func (s RouteSpec) checkPatternSteps() error {
 	for _, p := range s.Paths {
 		_, steps, _ := measurePattern(p.Pattern)
 
-		total += steps
+		// These also count for a pattern whose only error is at its end.
+		classes := strings.Count(p.Pattern, `\p`) + strings.Count(p.Pattern, `\P`)
+
+		total += max(steps, classes*unicodeClassSteps+min(len(p.Pattern), maxPatternBytes)/bytesPerStep)
 		if total > maxPatternSteps {
 			return errors.New("the patterns are too large in total: " +
 				"use prefixes for some rules, and + instead of counts such as {1,200}")

@@ -84,6 +84,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		switch o := o.(type) {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
+			report.add(api.Nodes, meta, findEdgeProblem(o))
 		case *api.Server:
 			report.add(api.Servers, meta, listServerProblems(o)...)
 		case *api.Notification:
@@ -208,6 +209,14 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	}
 
 	return p
+}
+
+func findEdgeProblem(n *api.Node) *api.Problem {
+	if n.Status.EdgeFailure == "" || n.Status.Health.Gone() {
+		return nil
+	}
+
+	return &api.Problem{Reason: api.ReasonEdgeDown, Message: "serves no routes", Detail: n.Status.EdgeFailure}
 }
 
 // describeCovered returns the problem of an app that waits for a node with a problem.

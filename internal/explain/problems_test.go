@@ -72,6 +72,7 @@ func TestListProblems(t *testing.T) {
 		objects []string
 		want    string // reasons with causes, and "undecided"
 	}{
+		"edge down":      {[]string{`node w1 "status":{"edge_failure":"PRIVATE"}`}, "edge_down"},
 		"healthy":        {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
 		"degraded":       {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},
 		"unavailable":    {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},

@@ -8,6 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// deployTime is how long a pipeline may take from the load of an image to its apply.
+const deployTime = 30 * time.Minute
+
 // ListRemovable returns the images of one namespace that may go when its quota.storage is short, in the order in which
 // they go: unused ones before those of earlier rollouts, and the oldest first. Otherwise a team that releases daily
 // would get stuck on images that it cannot even remove.
@@ -33,7 +36,10 @@ func ListRemovable(images []*api.Image, w Workloads, now time.Time) []*api.Image
 
 	removable := slices.DeleteFunc(slices.Clone(images), func(i *api.Image) bool {
 		isArriving := i.Spec.Loading && now.Sub(i.Spec.LoadedAt) < api.ImageLoadTimeout
-		isAwaited := newest[i.Spec.Repository] == i && len(users[i]) == 0
+
+		// One release can have several tags of a name, such as shop:web and shop:worker.
+		isFresh := len(i.Spec.Tags) > 0 && now.Sub(i.Spec.LoadedAt) < deployTime
+		isAwaited := len(users[i]) == 0 && (isFresh || newest[i.Spec.Repository] == i)
 
 		return isArriving || isAwaited || len(needed[i]) > 0
 	})

@@ -49,3 +49,18 @@ func TestWhichImagesMakeRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestTagsOfOneReleaseDoNotEvictEachOther(t *testing.T) {
+	now := time.Now()
+	images := []*api.Image{
+		{Spec: api.ImageSpec{Repository: "shop", LoadedAt: now}}, // a later load has taken its tag
+		{Spec: api.ImageSpec{Repository: "shop", LoadedAt: now, Tags: []string{"web"}}},
+		{Spec: api.ImageSpec{Repository: "shop", LoadedAt: now, Tags: []string{"worker"}}},
+	}
+
+	for age, want := range map[time.Duration]int{time.Minute: 1, deployTime: 2} {
+		if got := ListRemovable(images, Workloads{}, now.Add(age)); len(got) != want {
+			t.Errorf("after %s: %d images may go, want %d", age, len(got), want)
+		}
+	}
+}

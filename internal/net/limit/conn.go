@@ -15,15 +15,24 @@ type Conn struct {
 	allowance int // bytes that the reader can take without a further slot
 
 	// The mutex of the listener guards the rest.
-	from    *client // nil once the connection is trusted or closed
-	slots   int
-	age     time.Duration // in the queue, and then since the first slot
-	user    string
-	changed sync.Cond // of from and slots
+	from      *client // nil once the connection is trusted or closed
+	slots     int
+	maxSlots  int
+	isAtLimit bool          // the reader waits for more than maxSlots
+	age       time.Duration // in the queue, and then since the first slot
+	user      string
+	changed   sync.Cond // of from, slots and maxSlots
 }
 
 func newConn(socket net.Conn, l *Listener, from *client) *Conn {
-	return &Conn{Conn: socket, listener: l, allowance: slotBytes, from: from, changed: sync.Cond{L: &l.mu}}
+	return &Conn{
+		Conn:      socket,
+		listener:  l,
+		allowance: slotBytes,
+		from:      from,
+		maxSlots:  1,
+		changed:   sync.Cond{L: &l.mu},
+	}
 }
 
 // Unwrap returns the first connection of the type C among c and those below it. Wrappers take part with the method
@@ -76,6 +85,16 @@ func (c *Conn) Trust(user string) {
 	l.dispatch()
 }
 
+// allowRequests lets a connection take further slots after its handshake. That has only one, because a certificate
+// can take 60 times its size.
+func (c *Conn) allowRequests() {
+	c.listener.mu.Lock()
+	defer c.listener.mu.Unlock()
+
+	c.maxSlots = maxConnSlots
+	c.changed.Broadcast()
+}
+
 // Read takes a slot for each slotBytes of an anonymous connection. It waits for that also beyond its deadline.
 func (c *Conn) Read(p []byte) (int, error) {
 	if c.isTrusted.Load() {
@@ -104,8 +123,15 @@ func (c *Conn) acquireSlot() error {
 	defer l.mu.Unlock()
 
 	// A connection at its limit waits instead of failing: it may be an upload whose token is being checked.
+	for c.from != nil && c.slots == c.maxSlots {
+		c.isAtLimit = true
+		c.changed.Wait()
+	}
+
+	c.isAtLimit = false
+
 	before := c.slots
-	if c.from != nil && before < maxConnSlots {
+	if c.from != nil {
 		l.queue = append(l.queue, c)
 		l.dispatch()
 	}

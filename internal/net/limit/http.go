@@ -39,10 +39,17 @@ func ConfigureHTTP(server *http.Server) {
 	server.MaxHeaderBytes = maxHeaderBytes
 	server.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		conn, _ := Unwrap[*Conn](c)
+
+		go func() { // net/http has no hook for the end of a handshake; this call shares the result of its own
+			if c.(*tls.Conn).Handshake() == nil {
+				conn.allowRequests()
+			}
+		}()
+
 		return context.WithValue(ctx, connKey{}, conn)
 	}
 
-	patched := PatchHTTP2(server)
+	// HTTP/2 has its own server. Go 1.27 would bypass the TLSNextProto of one that x/net has configured.
 	config := &http.Server{
 		MaxHeaderBytes: maxCompressedHeaderBytes,
 		HTTP2:          &http.HTTP2Config{MaxReadFrameSize: MaxFrameBytes},
@@ -50,6 +57,10 @@ func ConfigureHTTP(server *http.Server) {
 		ErrorLog:       server.ErrorLog,
 	}
 
+	patched := PatchHTTP2(config)
+	server.RegisterOnShutdown(func() { _ = config.Shutdown(context.Background()) }) // only sends GOAWAY
+
+	server.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){}
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
 

@@ -14,7 +14,7 @@ import (
 // Limits of the anonymous connections of a Listener: those whose client has not authenticated yet.
 const (
 	// anonymousSlots bounds their memory. A slot pays for a connection, a further HTTP/2 stream, or further input.
-	// The costliest, with thousands of tiny headers, takes 250 kB.
+	// The costliest, with thousands of tiny headers or names in a certificate, takes about 400 kB.
 	anonymousSlots = 64
 	// slotBytes is the input of one slot. It holds a TLS handshake and an ordinary request.
 	slotBytes = 8 << 10
@@ -243,7 +243,7 @@ func (l *Listener) tick() {
 		c.age += tickInterval
 
 		switch {
-		case c.slots == maxConnSlots && c.age > queueTimeout:
+		case c.isAtLimit && c.age > queueTimeout:
 			l.refuse(c, TooLarge)
 		case c.age > anonymousTimeout:
 			l.drop(c) // not logged: port scans do this all day

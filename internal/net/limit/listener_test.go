@@ -66,6 +66,7 @@ func startPort(t *testing.T) *port {
 	serve := func(c net.Conn) {
 		defer c.Close()
 
+		c.(*Conn).allowRequests()
 		p.served.Add(1)
 		defer p.served.Add(-1)
 
@@ -259,6 +260,17 @@ func TestOnlyTheConnectionsThatAUserMayHaveOutlastTheTimeout(t *testing.T) {
 			}
 
 			synctest.Wait()
+		}
+	})
+}
+
+func TestHandshakeHasOneSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPort(t)
+		go AcceptAll(p.limited, func(c net.Conn) { io.Copy(io.Discard, c) })
+
+		if n, err := p.dial(1).Write(make([]byte, 1<<20)); err == nil || n != slotBytes {
+			t.Errorf("sent %d bytes (%v), want %d and an error", n, err, slotBytes)
 		}
 	})
 }

@@ -146,6 +146,7 @@ func listFloodedPorts(t *testing.T, c *cluster) []floodedPort {
 
 	silent := attack{}
 	megabyte := strings.Repeat(" ", 1<<20)
+	nested := "POST /v1/login HTTP/1.1\r\nHost: x\r\nContent-Length: 6005\r\n\r\n" + `{"a":` + strings.Repeat("[", 6000)
 	request := func(size int) []byte { return floodtest.NewEndlessHeader("GET / HTTP/1.1", size) }
 
 	listHTTP := func(h1, h2 string) []attack {
@@ -154,8 +155,12 @@ func listFloodedPorts(t *testing.T, c *cluster) []floodedPort {
 			{protocol: h1, data: request(1000), isSlow: true},
 			{protocol: h1, data: request(6000)}, // fits into one slot
 			{protocol: h1, data: request(1 << 20)},
-			{protocol: h1, data: []byte("POST /v1/login HTTP/1.1\r\nHost: x\r\nContent-Length: 9999999\r\n\r\n" + megabyte)},
+			{
+				protocol: h1,
+				data:     []byte("POST /v1/login HTTP/1.1\r\nHost: x\r\nContent-Length: 9999999\r\n\r\n" + megabyte),
+			},
 			{protocol: h2, data: []byte(http2.ClientPreface + "\x0f\xff\xff" + megabyte[100:])}, // one large frame
+			{protocol: h1, data: []byte(nested)},
 			{protocol: h2, data: floodtest.NewCookieStreams(15_000)},
 			{protocol: h2, data: floodtest.NewCookieStreams(150_000)},
 			{protocol: h2, data: floodtest.NewTrailerStreams(400)},
@@ -200,7 +205,11 @@ func listFloodedPorts(t *testing.T, c *cluster) []floodedPort {
 }
 
 // startFlood opens connections from 16 loopback addresses of the machine. They last until ctx ends.
-func (p floodedPort) startFlood(ctx context.Context, machine *networktest.Machine, running *sync.WaitGroup) (err error) {
+func (p floodedPort) startFlood(
+	ctx context.Context,
+	machine *networktest.Machine,
+	running *sync.WaitGroup,
+) (err error) {
 	connections := 1000
 	if p.isEdge() { // it may take gigabytes here; TestOneClientCannotExhaustTheMemory reaches the limit of a small one
 		connections = 200

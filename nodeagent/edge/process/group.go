@@ -110,7 +110,7 @@ func (g *group) describeFailure(err error) string {
 	switch {
 	case errors.As(err, new(portError)):
 		return err.Error()
-	case g.failedStarts >= maxFailedStarts:
+	case g.failedStarts >= maxFailedStarts, errors.Is(err, context.DeadlineExceeded): // three hangs take minutes
 		return "the edge does not start; see the log of the node: clusterd logs node/<name>"
 	case time.Since(g.crashes[maxCrashes-1]) < crashWindow:
 		return "the edge keeps crashing; see the log of the node: clusterd logs node/<name>"

@@ -49,8 +49,12 @@ func TestPodGetsOnlyItsShareOfTCPConnections(t *testing.T) {
 	_, isOtherAnswered := ask(2)
 
 	if !isFirstAnswered || isExcessAnswered || !isOtherAnswered {
-		t.Fatalf("answers for a pod, its second connection and another pod: got %t, %t and %t, want true, false and true",
-			isFirstAnswered, isExcessAnswered, isOtherAnswered)
+		t.Fatalf(
+			"answers for a pod, its second connection and another pod: got %t, %t and %t, want true, false and true",
+			isFirstAnswered,
+			isExcessAnswered,
+			isOtherAnswered,
+		)
 	}
 
 	first.Close()

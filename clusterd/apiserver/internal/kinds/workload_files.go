@@ -25,7 +25,8 @@ func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTe
 		return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess())
 	}
 
-	// After a config has grown, users must still be able to stop or unprotect the app.
+	// After a config has grown, users must still be able to stop or unprotect the app. A smaller excess is
+	// refused: it means new pods, which could not start either.
 	if old != nil {
 		_, previous, err := readPodTemplates(t, old)
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 var errForeign = errors.New("the token is not signed with an identity key of this cluster")
@@ -18,6 +19,10 @@ var errForeign = errors.New("the token is not signed with an identity key of thi
 // Verify returns the claims of a valid token whose pod has not ended. The caller must check the audience. The text
 // of an error is for whoever has sent the token.
 func (i *Issuer) Verify(snap *state.Snapshot, token string) (api.LoginClaims, error) {
+	if !wire.IsPlausibleJWT(token) {
+		return nil, errForeign
+	}
+
 	parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.RS256})
 	if err != nil {
 		return nil, errForeign

@@ -21,6 +21,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Checker returns how JSON does not fit a Go type: Check or CheckKnown.
@@ -31,22 +32,22 @@ type Checker func(raw []byte, into reflect.Type, path string) api.Errors
 // wire.Unmarshal decodes what Check accepts. Errors never contain values, because a
 // value may be a secret.
 func Check(raw []byte, into reflect.Type, path string) api.Errors {
-	if isValid(raw, into) {
-		return nil
-	}
-
-	var w walker
-
-	return w.walk(raw, into, path)
+	return check(walker{}, raw, into, path)
 }
 
 // CheckKnown is like Check, but accepts unknown fields.
 func CheckKnown(raw []byte, into reflect.Type, path string) api.Errors {
+	return check(walker{acceptsUnknown: true}, raw, into, path)
+}
+
+func check(w walker, raw []byte, into reflect.Type, path string) api.Errors {
+	if wire.IsTooDeep(raw) {
+		return api.Errors{{Path: path, Message: fmt.Sprintf("invalid JSON: nested more than %d times", wire.MaxDepth)}}
+	}
+
 	if isValid(raw, into) {
 		return nil
 	}
-
-	w := walker{acceptsUnknown: true}
 
 	return w.walk(raw, into, path)
 }
