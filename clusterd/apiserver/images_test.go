@@ -238,7 +238,7 @@ func (c imageCluster) put(path, spec, want string) {
 
 // buildRelease returns an image with a common layer of 20 MiB, and one of its own.
 func buildRelease(name string, mebibytes int) []byte {
-	time.Sleep(time.Second) // releases have an order
+	time.Sleep(31 * time.Minute) // the previous release no longer awaits its apply
 
 	base := archivetest.NewSparseLayer("base", 20<<20)
 
@@ -306,14 +306,14 @@ func TestLoadHoldsQuotaUntilItFails(t *testing.T) {
 			node.Transport = imageAgent{isHung: true}
 		}
 
-		stalled := buildRelease("web:2", 15)
+		stalled, next := buildRelease("web:2", 15), buildRelease("web:3", 15)
 
 		var first sync.WaitGroup
 
 		first.Go(func() { c.load("shop", stalled, "no linux/amd64 node has received") })
 		synctest.Wait()
 
-		c.load("shop", buildRelease("web:3", 15), "raise quota.storage")
+		c.load("shop", next, "raise quota.storage")
 		first.Wait()
 		c.wantTags("web:1")
 	})

@@ -222,7 +222,7 @@ func TestStreamWithoutTheKeyEndsAfterTheChallenge(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		conn.Write(append(answer(challenge), "garbage"...))
+		_, _ = conn.Write(append(answer(challenge), "garbage"...))
 
 		if got, _ := io.ReadAll(conn); len(got) > 0 {
 			t.Errorf("%s: got %d bytes, want none", name, len(got))

@@ -22,10 +22,10 @@ func dialHTTP2(t *testing.T, handler http.HandlerFunc) io.Writer {
 	server.StartTLS()
 
 	conn := tls.Client(p.dial(1), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
-	go io.Copy(io.Discard, conn)
+	go func() { _, _ = io.Copy(io.Discard, conn) }()
 
-	io.WriteString(conn, http2.ClientPreface)
-	http2.NewFramer(conn, nil).WriteSettings()
+	_, _ = io.WriteString(conn, http2.ClientPreface)
+	_ = http2.NewFramer(conn, nil).WriteSettings()
 
 	return conn
 }
@@ -67,10 +67,10 @@ func TestStreamsAreBoundedUntilAuthentication(t *testing.T) {
 						frame.BlockFragment = []byte(invalid)
 					}
 
-					http2.NewFramer(&record, nil).WriteHeaders(frame)
+					_ = http2.NewFramer(&record, nil).WriteHeaders(frame)
 				}
 
-				go conn.Write(record.Bytes())
+				go func() { _, _ = conn.Write(record.Bytes()) }()
 
 				synctest.Wait()
 

@@ -83,7 +83,7 @@ func startPort(t *testing.T) *port {
 			}
 		}
 	}
-	go AcceptAll(p.limited, func(c net.Conn) { go serve(c) })
+	go func() { _ = AcceptAll(p.limited, func(c net.Conn) { go serve(c) }) }()
 
 	return p
 }
@@ -133,7 +133,7 @@ func TestFloodLocksOutNobodyElse(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := startPort(t)
 				if c.isKnown {
-					p.logIn(admin, 0)
+					_ = p.logIn(admin, 0)
 				}
 
 				var flood sync.WaitGroup
@@ -219,7 +219,7 @@ func TestInputIsBoundedUntilAuthentication(t *testing.T) {
 		p.read.Store(0)
 
 		for host := range 100 {
-			go p.dial(host).Write(large)
+			go func() { _, _ = p.dial(host).Write(large) }()
 		}
 
 		synctest.Wait()
@@ -229,7 +229,7 @@ func TestInputIsBoundedUntilAuthentication(t *testing.T) {
 		}
 
 		trusted := p.dial(200)
-		io.WriteString(trusted, password)
+		_, _ = io.WriteString(trusted, password)
 
 		if _, err := trusted.Write(large); err != nil {
 			t.Errorf("after authentication: %v", err)
@@ -245,7 +245,7 @@ func TestOnlyTheConnectionsThatAUserMayHaveOutlastTheTimeout(t *testing.T) {
 			all := []net.Conn{p.dial(1)}
 			for range MaxUserConnections + 5 {
 				c := p.dial(1)
-				io.WriteString(c, password+"deployer")
+				_, _ = io.WriteString(c, password+"deployer")
 				all = append(all, c)
 			}
 
@@ -267,7 +267,7 @@ func TestOnlyTheConnectionsThatAUserMayHaveOutlastTheTimeout(t *testing.T) {
 func TestHandshakeHasOneSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPort(t)
-		go AcceptAll(p.limited, func(c net.Conn) { io.Copy(io.Discard, c) })
+		go func() { _ = AcceptAll(p.limited, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) }) }()
 
 		if n, err := p.dial(1).Write(make([]byte, 1<<20)); err == nil || n != slotBytes {
 			t.Errorf("sent %d bytes (%v), want %d and an error", n, err, slotBytes)

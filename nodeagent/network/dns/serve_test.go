@@ -24,7 +24,7 @@ func TestPodGetsOnlyItsShareOfTCPConnections(t *testing.T) {
 	defer tcp.Close()
 
 	s := newServer(Config{})
-	go s.serveTCP(t.Context(), tcp, s.newSlots(3, limit.TooManyConnections))
+	go func() { _ = s.serveTCP(t.Context(), tcp, s.newSlots(3, limit.TooManyConnections)) }()
 
 	ask := func(host byte) (_ net.Conn, isAnswered bool) {
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
@@ -38,7 +38,7 @@ func TestPodGetsOnlyItsShareOfTCPConnections(t *testing.T) {
 		socket.SetDeadline(time.Now().Add(testkit.Timeout))
 
 		conn := dns.Conn{Conn: socket}
-		conn.WriteMsg(new(dns.Msg).SetQuestion("example.com.", dns.TypeA))
+		_ = conn.WriteMsg(new(dns.Msg).SetQuestion("example.com.", dns.TypeA))
 		_, err = conn.ReadMsg()
 
 		return socket, err == nil
