@@ -129,11 +129,24 @@ func ComputePlan(s State) (p Plan) {
 	return p
 }
 
+// reconnectCost is the time that a restarted server may need for the handshakes and watches of one node: twice what
+// BenchmarkSimReconnect takes on two cores.
+const reconnectCost = 30 * time.Millisecond
+
 // assessNodes returns the health of each node, with the current time as the start of its verdict.
 func (p *Plan) assessNodes(s State) []api.NodeHealth {
+	reconnectsLeft := min(time.Duration(len(s.Nodes))*reconnectCost, agentDownGrace) - s.Now.Sub(s.StartedAt)
+
 	healths := make([]api.NodeHealth, len(s.Nodes))
 	for i, n := range s.Nodes {
 		h, recheck := health.Assess(n, s.Signals[n.Meta.Name], s.StartedAt, s.Now)
+
+		// In a large cluster, agents wait longer than health.StartupGrace in the queue of the API's port.
+		if h.Reason == api.ReasonAgentSilent && n.Status.Health.Schedulable() && reconnectsLeft > 0 {
+			h = n.Status.Health
+			recheck = reconnectsLeft
+		}
+
 		p.requeue(recheck)
 		h.Since = s.Now
 		healths[i] = h

@@ -191,3 +191,33 @@ func TestNewLeaderWaitsForSignals(t *testing.T) {
 		t.Fatalf("with signals of w1 and w2 the plan is\n%swant that only w3 is dead", p)
 	}
 }
+
+func TestAgentsOfALargeClusterGetLongerToReconnect(t *testing.T) {
+	for _, c := range []struct {
+		nodes  int
+		uptime time.Duration
+		want   api.Verdict
+	}{
+		{10, 15 * time.Second, api.VerdictAgentDown},
+		{1000, 15 * time.Second, api.VerdictReady},
+		{1000, time.Minute, api.VerdictAgentDown},
+	} {
+		s := State{
+			Now:     time.Now(),
+			Signals: map[string]health.Signals{},
+			PodsOf:  func(string) []*api.Pod { return nil },
+		}
+		s.StartedAt = s.Now.Add(-c.uptime)
+
+		for i := range c.nodes {
+			n := &api.Node{Meta: api.Meta{Name: fmt.Sprint("w", i)}}
+			n.Status.Health.Verdict = api.VerdictReady
+			s.Nodes = append(s.Nodes, n)
+			s.Signals[n.Meta.Name] = health.Signals{Gossip: health.Gossip{State: health.GossipAlive}}
+		}
+
+		if got := new(Plan).assessNodes(s)[0].Verdict; got != c.want {
+			t.Errorf("%d nodes after %s: got %s, want %s", c.nodes, c.uptime, got, c.want)
+		}
+	}
+}

@@ -154,6 +154,9 @@ func TestHostileImagesAreRefused(t *testing.T) {
 
 	c.Image = p.importImage("app", regular("etc/passwd", "app:x:4294967296:7::/:\n")) // 0 in 32 bits
 	c.Security.ForbidsRoot = true
+	p.checkRefusal(c, "is not in the image's /etc/passwd")
+
+	c.Image = p.importImage("app", regular("etc/passwd", "app:x:0:7::/:\n"))
 	p.checkRefusal(c, "allow.root")
 
 	c.Security.User = "1:2:3"
