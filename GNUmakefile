@@ -251,14 +251,20 @@ test-upgrade: deps build images ## Test upgrades and downgrades under load, from
 VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
 .PHONY: test-vm
-test-vm: $(addprefix test-vm-,$(or $(PART),install release)) ## Test clusterd install and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
+test-vm: $(addprefix test-vm-,$(or $(PART),install own-code release)) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
 
 .PHONY: test-vm-install
 test-vm-install: deps build images $(NFPM)
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
-	$(LONG_TEST) -v ./internal/test/vmtest
+	$(LONG_TEST) -v -run TestInstall ./internal/test/vmtest
+
+.PHONY: test-vm-own-code
+test-vm-own-code: deps build images-test $(NFPM)
+	@.ci/deps vm
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
+	$(LONG_TEST) -v -run TestOwnCode ./internal/test/vmtest
 
 .PHONY: test-vm-release
 test-vm-release: deps build images-test $(NFPM) $(VM_TOFU)

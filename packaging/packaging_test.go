@@ -520,3 +520,16 @@ test ! -e "$data/keys.json"`
 		t.Errorf("got %v, want a purge that deletes the data:\n%s", err, out)
 	}
 }
+
+// A program that needs the C library of its build would not start on an older system.
+func TestDynamicProgramIsRefused(t *testing.T) {
+	m := newMachine(t)
+	if err := os.Symlink("/bin/bash", filepath.Join(m.bin, "clusterd")); err != nil {
+		t.Fatal(err)
+	}
+
+	out, err := exec.Command("./build", m.bin, "1.0.0", "all", t.TempDir()).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "would need the C library") {
+		t.Errorf("got %v: %s, want a refusal", err, out)
+	}
+}

@@ -4,6 +4,7 @@ package provider_test
 
 import (
 	"maps"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,7 +23,6 @@ var guidesWithMachines = map[string][]string{
 	"docs/guides/first-app.md":   nil,
 	"docs/guides/monitoring.md":  nil,
 	"docs/guides/networks.md":    nil,
-	"docs/guides/own-code.md":    nil,
 	"docs/guides/quick-start.md": {"Network settings"}, // needs Let's Encrypt
 	"docs/guides/shop.md":        nil,
 	"docs/guides/stateful.md":    nil,
@@ -62,6 +62,30 @@ func testGuideResources(t *testing.T, shared *cluster) {
 
 			w.runWithoutWarnings("destroy", "-auto-approve")
 		})
+	}
+}
+
+// testDjangoExample applies the example of the guide Your own code, and a release. make test-vm runs its code.
+func testDjangoExample(t *testing.T, shared *cluster) {
+	c := startImitatingCluster(t, shared)
+
+	w := newWorkspace(t, c.provider(), c.Env())
+	if err := os.CopyFS(filepath.Join(w.dir, "examples"), os.DirFS(testkit.Path("examples"))); err != nil {
+		t.Fatal(err)
+	}
+
+	w.write("main.tf", `module "django" {
+  source      = "./examples/django"
+  host        = "files.example.com"
+  webhook     = "http://127.0.0.1:1"
+  backup_to   = "s3:https://s3.example.com/backups"
+  backup_keys = { RESTIC_PASSWORD = "a", AWS_ACCESS_KEY_ID = "b", AWS_SECRET_ACCESS_KEY = "c" }
+}`)
+	w.run(0, "get")
+
+	for _, code := range []string{"first", "second"} {
+		c.loadImage(t, api.DefaultNamespace, "files", code)
+		w.applyWithoutWarnings()
 	}
 }
 

@@ -100,7 +100,8 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 			},
 			"address": schema.StringAttribute{
 				Optional: true,
-				MarkdownDescription: "URL of the API, `https://host:port`. Separate several servers with commas. " +
+				MarkdownDescription: "URL of the API, `https://host:port`, or `ssh://user@host` to reach it " +
+					"through the system's ssh. Separate several servers with commas. " +
 					"Conflicts with `cluster`. Environment variable: `CLUSTERD_ADDR`.",
 			},
 			"token": schema.StringAttribute{

@@ -39,11 +39,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 )
 
 // Config has the addresses of a cluster and the client's credentials.
 type Config struct {
-	Addresses []string    // https://host:port of one or more servers
+	Addresses []string    // of one or more servers: see ParseAddress
 	Socket    string      // local socket of a server, instead of Addresses; root needs no token there
 	Token     string      // bearer token; empty with a client certificate
 	Tokens    TokenSource // replaces Token
@@ -280,7 +281,7 @@ type outcome struct {
 
 	err       error
 	isUnsent  bool // there was no connection, so nothing was sent
-	isForeign bool // the machine is not a server of this cluster, according to the CA of a user
+	isForeign bool // only another server can help: this one fails the check with a user's CA, or the login of ssh
 }
 
 // isServerFailure reports whether another server might have succeeded. That includes one that has not
@@ -394,7 +395,7 @@ func (c *Client) newRequest(ctx context.Context, r Request, at target, idempoten
 		body = bytes.NewReader(r.Body)
 	}
 
-	location := at.base + r.Path
+	location := at.getURL() + r.Path
 	if len(r.Query) > 0 {
 		location += "?" + r.Query.Encode()
 	}
@@ -474,7 +475,7 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 			target:    at,
 			err:       c.explainFailure(ctx, at.base, err),
 			isUnsent:  isWaiting.Load() && !wasConnected.Load(),
-			isForeign: isForeign,
+			isForeign: isForeign || errors.Is(err, sshdial.ErrRefused),
 		}
 	}
 
@@ -506,6 +507,10 @@ func (c *Client) explainFailure(ctx context.Context, base string, err error) err
 // error, since they never give up.
 func connectError(base string, err error) error {
 	err = unwrapURL(err)
+	if errors.Is(err, sshdial.ErrRefused) {
+		return &api.Error{Code: api.Denied, Message: fmt.Sprintf("cannot reach %s: %s", base, err), Unreached: true}
+	}
+
 	if _, bad := errors.AsType[*tls.CertificateVerificationError](err); bad {
 		return api.Errorf(api.Denied,
 			"the certificate of %s is not signed by this cluster's CA: check the address and CLUSTERD_CACERT (%s)",

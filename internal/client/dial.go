@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -65,9 +67,9 @@ func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn,
 		return dial()
 	case own != nil || err != nil:
 		return own, err
-	case first.(*tls.Conn).ConnectionState().NegotiatedProtocol != "h2":
+	case first.(*tls.Conn).ConnectionState().NegotiatedProtocol != "h2": // HTTP/1.1 cannot be shared
 		return dial()
-	case wait.Sleep(ctx, shareDelay) == nil && isWaiting.Load():
+	case wait.Sleep(ctx, shareDelay) == nil && isWaiting.Load(): // the other connection is full, or has failed
 		return dial()
 	}
 
@@ -77,23 +79,23 @@ func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn,
 // dialTarget opens a TLS connection. The certificate must be valid for the host of the server's URL, as that
 // of a proxy is. With the cluster's CA, any certificate of a server is enough, so users can choose names.
 func (d dialer) dialTarget(ctx context.Context, at target, protocols ...string) (net.Conn, error) {
-	address := getHostPort(at.base)
-
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
 	if d.tls != nil {
 		conf = d.tls.Clone()
 	}
 
 	conf.NextProtos = protocols
+
+	if sshdial.IsAddress(at.base) {
+		conf.ServerName = pki.ServerName
+		return d.dialTLS(ctx, at, conf)
+	}
+
 	if conf.ServerName == "" {
-		conf.ServerName, _, _ = net.SplitHostPort(address)
+		conf.ServerName, _, _ = net.SplitHostPort(getHostPort(at.base))
 	}
 
-	if at.address != "" {
-		address = at.address
-	}
-
-	conn, err := d.dialTLS(ctx, address, conf)
+	conn, err := d.dialTLS(ctx, at, conf)
 
 	refused, ok := errors.AsType[*tls.CertificateVerificationError](err)
 	if !ok || conf.RootCAs == nil || refused.UnverifiedCertificates[0].VerifyHostname(pki.ServerName) != nil {
@@ -103,17 +105,29 @@ func (d dialer) dialTarget(ctx context.Context, at target, protocols ...string) 
 	conf = conf.Clone()
 	conf.ServerName = pki.ServerName
 
-	return d.dialTLS(ctx, address, conf)
+	return d.dialTLS(ctx, at, conf)
+}
+
+// dialRaw returns a connection without TLS, and the time that its handshake may take.
+func (d dialer) dialRaw(ctx context.Context, at target) (net.Conn, time.Duration, error) {
+	if address, err := sshdial.Parse(at.base); err == nil {
+		conn, err := sshdial.Dial(address)
+		return conn, sshdial.LoginTimeout, err
+	}
+
+	conn, err := d.dial(ctx, "tcp", cmp.Or(at.address, getHostPort(at.base)))
+
+	return conn, handshakeTimeout, err
 }
 
 // dialTLS returns a connection after its handshake.
-func (d dialer) dialTLS(ctx context.Context, address string, conf *tls.Config) (net.Conn, error) {
-	raw, err := d.dial(ctx, "tcp", address)
+func (d dialer) dialTLS(ctx context.Context, at target, conf *tls.Config) (net.Conn, error) {
+	raw, timeout, err := d.dialRaw(ctx, at)
 	if err != nil {
 		return nil, err
 	}
 
-	ctx, cancel := context.WithTimeoutCause(ctx, handshakeTimeout, errHandshakeTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errHandshakeTimeout)
 	defer cancel()
 
 	conn := tls.Client(raw, conf)
@@ -146,4 +160,12 @@ func (c *Client) DialServer(ctx context.Context) (net.Conn, error) {
 	}
 
 	return conn, nil
+}
+
+// FetchCA is pki.FetchCA for the server in use.
+func (c *Client) FetchCA(ctx context.Context, pin string) ([]byte, error) {
+	return pki.FetchCA(ctx, pin, func() (net.Conn, error) {
+		conn, _, err := c.dialer.dialRaw(ctx, c.servers.getCurrent())
+		return conn, err
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 )
 
 // servers holds the addresses of a cluster and the server in use. Copies of a Client share
@@ -31,14 +32,45 @@ type target struct {
 	address string // ip:port; empty if the host of base was not resolved
 }
 
-// SetAddresses changes the servers, as https://host:port, from the next call on. The client
+// ParseAddress reads the address of a server: https://host:port, or one of package sshdial.
+func ParseAddress(address string) (*url.URL, error) {
+	text := strings.TrimRight(strings.TrimSpace(address), "/")
+	if sshdial.IsAddress(text) {
+		if _, err := sshdial.Parse(text); err != nil {
+			return nil, err
+		}
+
+		return url.Parse(text)
+	}
+
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "https" || u.Host == "" {
+		return nil, fmt.Errorf("address %q is not a URL of the form https://host:port or ssh://user@host", address)
+	}
+
+	return u, nil
+}
+
+// getURL returns the start of the URLs of requests. Each server behind ssh gets a host name of its own, by which
+// http.Transport keeps their connections apart.
+func (t target) getURL() string {
+	if !sshdial.IsAddress(t.base) {
+		return t.base
+	}
+
+	address, _ := sshdial.Parse(t.base) // SetAddresses has checked it
+
+	return "https://" + address.ID()
+}
+
+// SetAddresses changes the servers from the next call on. The client
 // stays with its current server if that is in the list.
 func (c *Client) SetAddresses(addresses []string) error {
 	var bases []string
 	for _, a := range addresses {
-		u, err := url.Parse(strings.TrimRight(strings.TrimSpace(a), "/"))
-		if err != nil || u.Scheme != "https" || u.Host == "" {
-			return fmt.Errorf("address %q is not a URL of the form https://host:port", a)
+		u, err := ParseAddress(a)
+		if err != nil {
+			return err
 		}
 
 		if !slices.Contains(bases, u.String()) {
@@ -72,6 +104,9 @@ func (c *Client) SetAddresses(addresses []string) error {
 // Address returns the address of the server in use.
 func (c *Client) Address() string { return c.servers.getCurrent().base }
 
+// URL returns the start of the URL of a request for a connection of DialServer.
+func (c *Client) URL() string { return c.servers.getCurrent().getURL() }
+
 // getCurrent returns the machine in use.
 func (s *servers) getCurrent() target {
 	s.mu.Lock()
@@ -93,7 +128,7 @@ func (s *servers) getCurrentLocked() target {
 // so a client that works does not depend on DNS, and one that fails follows changed records.
 func (s *servers) pick(ctx context.Context) (target, error) {
 	at := s.getCurrent()
-	if at.address != "" || s.resolve == nil {
+	if at.address != "" || s.resolve == nil || sshdial.IsAddress(at.base) { // only ssh knows its aliases
 		return at, nil
 	}
 

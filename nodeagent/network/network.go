@@ -46,10 +46,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 // DefaultGateway is the gateway and DNS resolver of every pod.
-var DefaultGateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
+var DefaultGateway = netpolicy.Gateway
 
 // Config configures the network of a node.
 type Config struct {

@@ -73,11 +73,11 @@ func Explain(client, server Party, port api.PeerPort) string {
 		client, target, verdictTexts[max(toVerdict, fromVerdict)], toText, fromText)
 }
 
-// gateway is the gateway and resolver of pods. It is link-local, but no metadata service.
-var gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
+// Gateway is the gateway and resolver of pods. It is link-local, but no metadata service.
+var Gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
 
 func isMetadata(e Endpoint) bool {
-	return e.Host == "metadata.google.internal" || (cloudmetadata.Contains(e.Address) && e.Address != gateway)
+	return e.Host == "metadata.google.internal" || (cloudmetadata.Contains(e.Address) && e.Address != Gateway)
 }
 
 // explainDirection explains the list of a subject, and its upper bound.

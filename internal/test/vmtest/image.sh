@@ -1,12 +1,13 @@
 #!/bin/bash
 # Builds the disk image, kernel and initrd of a Debian machine with systemd.
-# Usage: image.sh DIRECTORY SUITE, such as bookworm. It does nothing if they are newer than this script.
+# Usage: image.sh DIRECTORY SUITE [rented], with a suite such as bookworm. A rented machine has a disk of 20 GB, and
+# the software that Ubuntu LTS turns on. The script does nothing if its results are newer than it.
 #
 # It needs root, debootstrap, mkfs.ext4, modprobe and a Debian mirror. The default mirror
 # is that of apt on this machine; set MIRROR to use another one.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
-out=$1 suite=$2
+out=$1 suite=$2 variant=${3-} size=8G
 [[ ! $out/disk.img -nt $0 ]] || exit 0
 mkdir -p "$out"
 tree=$out/tree
@@ -41,11 +42,36 @@ download_packages() {
 	chroot "$tree" apt-get -qq install --download-only --no-install-recommends -o "Dir::Cache::Archives=$dir" "$@"
 }
 
-# replace_mirror makes a directory with the dependencies of clusterd's packages the only source of apt,
-# because the machine has no network.
+# imitate_ubuntu installs Debian's packages of what Ubuntu LTS has by default, with Ubuntu's settings.
+imitate_ubuntu() {
+	local program
+	chroot "$tree" apt-get -qq update
+	DEBIAN_FRONTEND=noninteractive INITRD=No chroot "$tree" apt-get -qq install --no-install-recommends \
+		ufw needrestart unattended-upgrades sudo-rs rust-coreutils systemd-resolved >"$out/ubuntu.log"
+
+	echo '$nrconf{restart} = "a";' >"$tree/etc/needrestart/conf.d/automatic.conf"
+	echo 'Unattended-Upgrade::Origins-Pattern { "site=*"; };' >"$tree/etc/apt/apt.conf.d/60mirror"
+	ln -sf ../run/systemd/resolve/stub-resolv.conf "$tree/etc/resolv.conf"
+	install -D -m 644 /dev/stdin "$tree/etc/systemd/resolved.conf.d/host.conf" <<<$'[Resolve]\nDNS=10.0.1.254'
+
+	for program in "$tree"/usr/lib/cargo/bin/{sudo,coreutils/*}; do
+		[[ ! -e $tree/usr/bin/${program##*/} ]] || ln -sf "${program#"$tree"}" "$tree/usr/bin/"
+	done
+}
+
+# add_security_update puts a later version of the C library into the mirror. Nearly all services need a restart for it.
+add_security_update() {
+	local work=$tree/update
+	mkdir -p "$tree/opt/mirror"
+	dpkg-deb --raw-extract "$tree"/var/cache/apt/archives/libc6_*.deb "$work"
+	sed -i 's/^Version: .*/&+update1/' "$work/DEBIAN/control"
+	dpkg-deb -Znone --build "$work" "$tree/opt/mirror/" >/dev/null
+	rm -rf "$work"
+}
+
+# replace_mirror makes a directory the only source of apt, because the machine has no network.
 replace_mirror() {
 	local package
-	download_packages mirror e2fsprogs libseccomp2 restic
 	for package in "$tree"/opt/mirror/*.deb; do
 		dpkg-deb --field "$package"
 		printf 'Filename: ./%s\nSize: %s\n' "${package##*/}" "$(stat -c %s "$package")"
@@ -107,12 +133,18 @@ if [[ $suite == bookworm ]]; then
 	download_packages docker docker.io ufw
 	download_packages cloud-init cloud-init
 fi
+download_packages mirror e2fsprogs libseccomp2 restic # for clusterd's packages
+if [[ $variant == rented ]]; then
+	size=20GB
+	add_security_update
+	imitate_ubuntu
+fi
 replace_mirror
 configure_machine
 cp "$tree"/boot/vmlinuz-* "$out/vmlinuz"
 build_initrd
 rm -rf "$tree"/var/cache/apt/archives/*.deb "$tree"/var/lib/apt/lists/*_* "$tree"/boot/initrd*
-truncate -s 8G "$out/disk.part"
+truncate -s $size "$out/disk.part"
 mkfs.ext4 -q -d "$tree" "$out/disk.part"
 rm -rf "$tree"
 mv "$out/disk.part" "$out/disk.img"

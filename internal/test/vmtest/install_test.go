@@ -31,7 +31,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-var keep = flag.Bool("keep", false, "keep the machines and builds of TestInstall, and use them again if they exist")
+var keep = flag.Bool("keep", false, "keep the machines and builds of a test, and use them again if they exist")
 
 // The versions of two commits before the first tag. As text, the later one would sort first.
 const (
@@ -57,7 +57,9 @@ func TestMain(m *testing.M) {
 func TestInstall(t *testing.T) {
 	testkit.Require(t, testkit.Root, testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl"))
 
-	l := newLab(t)
+	l := newLab(t, "install",
+		&machine{image: testkit.Path(".cache/vm")},
+		&machine{image: testkit.Path(".cache/vm/trixie")})
 
 	for _, step := range []struct {
 		name string
@@ -77,23 +79,30 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-// lab is a user's computer on a bridge with two machines.
+// lab is a user's computer on a bridge with one or two machines.
 type lab struct {
 	dir    string
+	cache  string // its path is short enough for the sockets of ssh
 	m1, m2 *machine
 	docker *installed.Docker
 }
 
 func (l *lab) path(name string) string { return filepath.Join(l.dir, name) }
 
-func newLab(t *testing.T) *lab {
-	l := &lab{dir: testkit.Path(".cache/vm/install")}
-	l.m1 = &machine{image: testkit.Path(".cache/vm"), dir: l.path("m1"), bridged: 1}
-	l.m2 = &machine{image: testkit.Path(".cache/vm/trixie"), dir: l.path("m2"), bridged: 2}
+func newLab(t *testing.T, name string, machines ...*machine) *lab {
+	l := &lab{dir: testkit.Path(".cache/vm/" + name), m1: machines[0], m2: machines[len(machines)-1]}
+	l.cache = t.TempDir()
+
+	for i, m := range machines {
+		m.bridged = i + 1
+		m.dir = l.path(m.name())
+	}
 
 	remove := func() {
-		l.m1.remove()
-		l.m2.remove()
+		for _, m := range machines {
+			m.remove()
+		}
+
 		os.RemoveAll(l.dir)
 	}
 
@@ -122,7 +131,7 @@ PATH=${PATH#*/tools:} exec ssh -F /dev/null -o LogLevel=ERROR -o StrictHostKeyCh
 for tap in m1 m2; do ip link show $tap || ip tuntap add $tap mode tap; ip link set $tap master lab up; done`)
 
 	var boots errgroup.Group
-	for _, m := range []*machine{l.m1, l.m2} {
+	for _, m := range machines {
 		boots.Go(func() error { return cmp.Or(m.resetDisk(), m.boot(t.Context())) })
 	}
 
@@ -168,6 +177,7 @@ func (l *lab) command(t *testing.T, script string) *exec.Cmd {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = []string{
 		"HOME=" + cmd.Dir,
+		"XDG_CACHE_HOME=" + l.cache,
 		"DOCKER_HOST=unix://" + l.docker.Address,
 		"TF_CLI_ARGS_apply=-auto-approve -no-color",
 		"CHECKPOINT_DISABLE=1",
@@ -280,9 +290,9 @@ func (l *lab) testProblems(t *testing.T) {
 
 	checkUnchanged(t, l.m1, listState, func() {
 		checkUnchanged(t, l.m2, listState, func() {
-			runOn(t, l.m2, "systemd-run --unit web busybox httpd -f -p 443")
-			runOn(t, l.m2, "until ss -ltn | grep :443; do sleep 1; done")
-			refuses("", second+": port 443/tcp is taken by busybox")
+			runOn(t, l.m2, "systemd-run --unit web busybox httpd -f -p 7443")
+			runOn(t, l.m2, "until ss -ltn | grep :7443; do sleep 1; done")
+			refuses("", second+": port 7443/tcp is taken by busybox")
 			runOn(t, l.m2, "systemctl stop web")
 
 			runOn(t, l.m2, `nft 'table inet test { chain in { type filter hook input priority 0
@@ -326,10 +336,11 @@ func readGuide(t *testing.T, section string) string {
 const fetchPage = "clusterd route ca >ca.crt; curl -sS -m 30 --cacert ca.crt --resolve shop.test:443:10.0.1.1 " +
 	"https://shop.test/ | grep '" + page + "'"
 
-// loadBaseImage gives Docker the image nginx:1.0 in place of a registry. Debian 12's Docker reads no OCI archive.
-func (l *lab) loadBaseImage(t *testing.T) {
+// loadBaseImage gives Docker an image such as nginx:1.0, in place of a registry.
+// Debian 12's Docker reads no OCI archive.
+func (l *lab) loadBaseImage(t *testing.T, image string) {
 	dir := t.TempDir()
-	installed.Run(t, "", "tar", "-xf", testkit.ImagePath("nginx-1.0"), "-C", dir)
+	installed.Run(t, "", "tar", "-xf", testkit.ImagePath(strings.ReplaceAll(image, ":", "-")), "-C", dir)
 
 	index, err := layout.ImageIndexFromPath(dir)
 	if err != nil {
@@ -341,7 +352,8 @@ func (l *lab) loadBaseImage(t *testing.T) {
 		t.Fatalf("got %d images, %v, want one", len(images), err)
 	}
 
-	if err := tarball.WriteToFile(dir+"/docker.tar", name.MustParseReference("nginx:1.0"), images[0]); err != nil {
+	tag, err := name.NewTag(image)
+	if err := cmp.Or(err, tarball.WriteToFile(dir+"/docker.tar", tag, images[0])); err != nil {
 		t.Fatal(err)
 	}
 
@@ -349,7 +361,7 @@ func (l *lab) loadBaseImage(t *testing.T) {
 }
 
 func (l *lab) testFiveCommands(t *testing.T) {
-	l.loadBaseImage(t)
+	l.loadBaseImage(t, "nginx:1.0")
 	l.write(t, "home/main.tf", readGuide(t, "Describe your app"))
 
 	commands := strings.Split(strings.TrimSpace(readGuide(t, "Five commands")), "\n")

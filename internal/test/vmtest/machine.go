@@ -37,6 +37,8 @@ type machine struct {
 
 	// bridged is 1 or 2 for the machine m1 or m2, whose link is the tap device of that name. It has no media.
 	bridged int
+	// isRented means the variant "rented" of image.sh, with 2 GB of memory.
+	isRented bool
 }
 
 // name returns the host name of a bridged machine.
@@ -124,14 +126,21 @@ func (m *machine) boot(ctx context.Context) error {
 		network = fmt.Sprintf("tap,model=virtio-net-pci,ifname=%s,script=no,downscript=no,mac=52:54:00:00:01:%02d",
 			m.name(), m.bridged)
 		media = "file=null-co://"
+		options += " systemd.mask=mnt.mount systemd.hostname=" + m.name()
+	}
 
+	memory := "3G"
+
+	if m.isRented {
+		memory = "2G"
+	} else if m.bridged > 0 {
 		// Debian 13 would compile its AppArmor profiles for minutes. Nodes load their own.
-		options += " systemd.mask=apparmor.service systemd.mask=mnt.mount systemd.hostname=" + m.name()
+		options += " systemd.mask=apparmor.service"
 	}
 
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
 		"-daemonize", "-display", "none", "-pidfile", m.path("pid"), "-serial", "file:"+m.path("console.log"),
-		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
+		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", memory,
 		"-kernel", filepath.Join(m.image, "vmlinuz"),
 		"-initrd", filepath.Join(m.image, "initrd"),
 		"-append", options,

@@ -4,7 +4,6 @@ package hostfirewall
 
 import (
 	"fmt"
-	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/firewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 )
 
@@ -104,21 +104,22 @@ func (f *Firewalls) findSuspects(blocked []network.Traffic) (suspects []suspect)
 
 	// One run of the commands must be enough for ufw and firewalld, so they get all openings. Most machines
 	// allow all outgoing packets.
-	all := slices.DeleteFunc(f.listOpenings(), func(o opening) bool {
-		return o.hook == output && !slices.Contains(blocked, network.TrafficToPods)
+	all := slices.DeleteFunc(f.listOpenings(), func(o firewall.Opening) bool {
+		return o.Direction == firewall.Output && !slices.Contains(blocked, network.TrafficToPods)
 	})
 
 	for _, traffic := range blocked {
 		at := places[traffic]
-		here := slices.DeleteFunc(slices.Clone(all), func(o opening) bool { return o.place != at })
+		here := slices.DeleteFunc(slices.Clone(all), func(o firewall.Opening) bool { return locate(o) != at })
 
 		for _, chain := range chains {
 			switch {
 			case !at.isFilteredBy(chain):
 			case chains.hasUFW(chain.Table):
-				suspects = append(suspects, suspect{name: "ufw", commands: formatUFW(all), isPersistent: true})
+				commands := firewall.FormatUFW(all)
+				suspects = append(suspects, suspect{name: "ufw", commands: commands, isPersistent: true})
 			case chains.hasFirewalld(chain.Table):
-				commands := formatFirewalld(all)
+				commands := firewall.FormatFirewalld(all)
 				suspects = append(suspects, suspect{name: "firewalld", commands: commands, isPersistent: true})
 			case canStopPods(f.conn, chain, map[string]bool{}):
 				suspects = append(suspects, describeChain(chain, chains.hasDocker(chain.Table), here))
@@ -135,7 +136,7 @@ func (f *Firewalls) findSuspects(blocked []network.Traffic) (suspects []suspect)
 }
 
 // describeChain prefers iptables for its own chains, because older versions cannot list what nft adds.
-func describeChain(chain *nftables.Chain, hasDocker bool, openings []opening) suspect {
+func describeChain(chain *nftables.Chain, hasDocker bool, openings []firewall.Opening) suspect {
 	s := suspect{name: "chain " + formatChain(chain), commands: formatNFT(chain, openings)}
 	if hasDocker && *chain.Hooknum == forward {
 		s.name += " of Docker"
@@ -148,20 +149,24 @@ func describeChain(chain *nftables.Chain, hasDocker bool, openings []opening) su
 	return s
 }
 
-// opening describes packets that a firewall must accept. Zero fields match all packets.
-type opening struct {
-	place
+// locate returns where the packets of an opening meet a firewall.
+func locate(o firewall.Opening) place {
+	hooks := map[firewall.Direction]nftables.ChainHook{
+		firewall.Input:   input,
+		firewall.Forward: forward,
+		firewall.Output:  output,
+	}
 
-	from, to netip.Prefix
-	protocol string
-	ports    []uint16 // of the destination; they need a protocol
+	if o.From.Addr().Is6() || o.To.Addr().Is6() {
+		return place{nftables.TableFamilyIPv6, hooks[o.Direction]}
+	}
+
+	return place{nftables.TableFamilyIPv4, hooks[o.Direction]}
 }
 
 // listOpenings returns what the node needs. Its own tables still check the senders.
-func (f *Firewalls) listOpenings() (openings []opening) {
-	in := places[network.TrafficDNS]
-	out := places[network.TrafficToPods]
-	resolver := netip.PrefixFrom(f.cfg.Resolver.Addr(), f.cfg.Resolver.Addr().BitLen())
+func (f *Firewalls) listOpenings() []firewall.Opening {
+	openings := firewall.ListPodOpenings(f.cfg.Resolver, f.listPodNetworks()...)
 
 	for _, ports := range []struct {
 		protocol    string
@@ -170,25 +175,18 @@ func (f *Firewalls) listOpenings() (openings []opening) {
 		{"tcp", []uint16{f.cfg.GossipPort}, []uint16{80, 443}},
 		{"udp", []uint16{f.cfg.GossipPort, api.WireGuardPort, api.VXLANPort}, []uint16{443}},
 	} {
-		dns := []uint16{f.cfg.Resolver.Port()}
-
 		incoming := ports.nodes
 		if f.cfg.IsEdge() {
 			incoming = slices.Concat(ports.edge, ports.nodes)
 		}
 
 		openings = append(openings,
-			opening{place: in, protocol: ports.protocol, ports: dns, from: f.cfg.Pods, to: resolver},
-			opening{place: in, protocol: ports.protocol, ports: incoming},
-			opening{place: out, protocol: ports.protocol, ports: ports.nodes})
+			firewall.Opening{Direction: firewall.Input, Protocol: ports.protocol, Ports: incoming},
+			firewall.Opening{Direction: firewall.Output, Protocol: ports.protocol, Ports: ports.nodes})
 	}
 
 	for _, pods := range f.listPodNetworks() {
-		family := familyOf(pods).Table
-		openings = append(openings,
-			opening{place: place{family, forward}, from: pods},
-			opening{place: place{family, forward}, to: pods},
-			opening{place: place{family, output}, to: pods})
+		openings = append(openings, firewall.Opening{Direction: firewall.Output, To: pods})
 	}
 
 	return openings

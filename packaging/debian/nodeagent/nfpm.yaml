@@ -4,7 +4,7 @@ description: |
   makes a machine a node of a clusterd cluster
   The node agent with embedded containerd, its shim and runc. Configure it in
   /etc/clusterd/nodeagent.hcl, then: systemctl enable --now nodeagent
-depends: [systemd, libc6 (>= 2.34), libseccomp2 (>= 2.5), e2fsprogs]
+depends: [systemd, e2fsprogs]
 recommends: [ca-certificates, apparmor, restic (>= 0.14)]
 
 contents:

@@ -41,7 +41,7 @@ func (c *Cluster) RegisterFlags(cmd *cobra.Command) {
 	f := cmd.PersistentFlags()
 	f.StringVar(&c.settings.Cluster, "cluster", "", "name of a cluster of clusterd login (CLUSTERD_CLUSTER)")
 	f.StringVar(&c.settings.Address, "addr", "",
-		"address of the API as https://host:port; separate several with commas (CLUSTERD_ADDR)")
+		"address of the API as https://host:port or ssh://user@host; separate several with commas (CLUSTERD_ADDR)")
 	f.StringVar(&c.Socket, "socket", "",
 		"admin.sock in the data directory of a local server; replaces address and token, needs root")
 	f.StringVar(&c.settings.CAFile, "cacert", "", "file with the cluster's CA certificate (CLUSTERD_CACERT)")

@@ -38,7 +38,7 @@ func Message(err error) string {
 	switch {
 	case e.Code == api.Unauthenticated && os.Getenv(credentials.EnvToken) != "":
 		text += "\nIs CLUSTERD_TOKEN right? For a local cluster: " + credentials.DevEnvHint
-	case e.Unreached:
+	case e.Unreached && e.Code == api.Unready:
 		text += "\nIs a server running? On its machine: systemctl status clusterd; " +
 			"for a local cluster: clusterd dev status"
 	}

@@ -179,7 +179,7 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 			return err
 		}
 
-		return in.addToLogin(in.apiURLs[m.target])
+		return in.addToLogin(m)
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 const (
 	// maxSkew is well below the time by which certificates are backdated.
 	maxSkew = time.Minute
-	// minLibc is the minor version of glibc 2 that the package nodeagent depends on.
+	// minLibc is the minor version of glibc 2 in the oldest system that can be a node, whatever its distribution.
 	minLibc = 34
 	// maxServers is the largest number of servers that is worth its slower writes.
 	maxServers = 5
@@ -78,7 +78,7 @@ func checkSystem(m *member) (f findings) {
 	}
 
 	if m.mustStart(maintenance.Node) && m.libc < minLibc {
-		f.addf("%s lacks glibc 2.%d, which a node needs: use Debian 12 or newer", m.system, minLibc)
+		f.addf("%s is too old for a node: use Debian 12 or newer", m.system)
 	}
 
 	if m.mustStart(maintenance.Node) && !m.hasCgroup2 {
@@ -251,6 +251,13 @@ func (p *plan) listNotes() (f findings) {
 	}
 
 	for _, m := range p.members {
+		i := slices.IndexFunc(routePorts, func(taken port) bool { return m.listeners[taken] != "" })
+		if i >= 0 && m.mustStart(maintenance.Node) {
+			f.addf("%s: port %s is taken by %s, so the node serves no routes until that stops. "+
+				"To keep it, let it forward to the node_port of a service",
+				m.target, routePorts[i], m.listeners[routePorts[i]])
+		}
+
 		if m.source == signedSource && m.keepsSource(p.source) && p.source.repository.IsLocal() {
 			f.addf("%s keeps the signed repository in %s, and gets no packages", m.target, provision.SourceList)
 		}

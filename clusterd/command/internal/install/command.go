@@ -61,7 +61,8 @@ this computer is logged in, and terraform init finds the provider. Run it again 
 The packages are those of make packages. With a newer build, the command copies them to
 the members that you name, and restarts nothing: clusterd upgrade then installs them.
 
-Ports, keys and jump hosts of ssh come from ~/.ssh/config.`,
+Ports, keys and jump hosts of ssh come from ~/.ssh/config. If port 7443 is closed to this
+computer, the CLI, the console and Terraform will reach the API through ssh.`,
 		Example: `  clusterd install root@203.0.113.1 root@203.0.113.2 root@203.0.113.3 --acme-email ops@example.com
   clusterd install admin@203.0.113.4 --role node
   clusterd install root@203.0.113.9 --cluster staging --dry-run`,
@@ -160,7 +161,7 @@ type installer struct {
 	ssh     *sshClient
 	timeout time.Duration     // for each step
 	login   login             // of the cluster
-	apiURLs map[string]string // by target: where this computer reaches the machine's server; empty if nowhere
+	apiURLs map[string]string // by target: where this computer reaches the machine's server
 }
 
 func run(ctx context.Context, env *cli.Env, opts options, targets []string) error {
@@ -231,6 +232,8 @@ func (in *installer) check(ctx context.Context, req request, targets []string) (
 	if len(p.problems) == 0 {
 		err = in.do(ctx, "checking the ports", func(ctx context.Context) error { return in.checkPorts(ctx, &p) })
 	}
+
+	p.checkFirewalls()
 
 	if len(p.problems) > 0 {
 		return p, errors.New("the machines are not ready:\n- " + strings.Join(p.problems, "\n- "))

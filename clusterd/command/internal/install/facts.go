@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -38,6 +39,8 @@ type machine struct {
 	addresses []address
 	routes    []route
 	listeners map[port]string // names of the programs
+	firewall  firewallKind
+	allowed   []allowRule
 
 	source  sourceKind
 	indexed map[string]string // SHA-256 of each file in the index of the local repository
@@ -120,6 +123,7 @@ func renderInspection() string {
 
 	return inspectFunctions +
 		call("inspect_machine", provision.SourceList, provision.LocalURI, provision.LocalRepository) +
+		call("inspect_firewall") +
 		inspectDaemon(maintenance.Server, serverFiles...) +
 		inspectDaemon(maintenance.Node, nodeCA, "", nodeKey)
 }
@@ -138,9 +142,9 @@ func (in *installer) inspect(ctx context.Context, target string) (machine, error
 
 	// The images of some clouds refuse root with a message on the standard output.
 	isExplained := err != nil && strings.TrimSpace(facts) == ""
-	if answer := tail(facts); m.clock.IsZero() && !isExplained {
+	if answer := sshdial.Tail(facts); m.clock.IsZero() && !isExplained {
 		return m, fmt.Errorf("the machine did not run the script: check that ssh %s starts a shell%s",
-			target, answer.quote())
+			target, answer.Quote())
 	}
 
 	if err != nil {
@@ -162,7 +166,7 @@ func parseFacts(text string) machine {
 
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), " ")
-		words := append(strings.Fields(value), make([]string, 5)...) // a missing word is empty
+		words := append(strings.Fields(value), make([]string, 6)...) // a missing word is empty
 
 		switch key {
 		case "time":
@@ -195,6 +199,10 @@ func parseFacts(text string) machine {
 		case "listener": // tcp LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:(("sshd",pid=1,fd=3))
 			number := words[4][strings.LastIndex(words[4], ":")+1:]
 			m.listeners[port{number, words[0]}] = strings.Trim(quotedPattern.FindString(value), `"`)
+		case "firewall":
+			m.firewall = firewallKind(value)
+		case "allow":
+			m.allowed = append(m.allowed, parseAllowRule(words))
 		case "source":
 			m.source = sourceKind(value)
 		case "package":
@@ -211,19 +219,25 @@ var quotedPattern = regexp.MustCompile(`"[^"]*"`)
 
 // parseRoute reads a line of ip route, such as 10.0.0.0/16 via 10.0.0.1 dev eth1.
 func parseRoute(words []string) route {
-	to := words[0]
+	return route{
+		to:         parseNetwork(words[0]), // invalid for types such as blackhole
+		device:     words[slices.Index(words, "dev")+1],
+		hasGateway: slices.Contains(words, "via"),
+	}
+}
 
+// parseNetwork reads an IPv4 network, an address, or "default". For anything else, the result is invalid.
+func parseNetwork(text string) netip.Prefix {
 	switch {
-	case to == "default":
-		to = "0.0.0.0/0"
-	case !strings.Contains(to, "/"):
-		to += "/32"
+	case text == "default":
+		text = "0.0.0.0/0"
+	case !strings.Contains(text, "/"):
+		text += "/32"
 	}
 
-	r := route{device: words[slices.Index(words, "dev")+1], hasGateway: slices.Contains(words, "via")}
-	r.to, _ = netip.ParsePrefix(to) // invalid for types such as blackhole
+	network, _ := netip.ParsePrefix(text)
 
-	return r
+	return network
 }
 
 func (d *daemonFacts) add(words []string) {

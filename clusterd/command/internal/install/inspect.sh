@@ -29,6 +29,23 @@ inspect_machine() {
 	awk '$1 == "Filename:" { name = substr($2, 3) } $1 == "SHA256:" { print "package", name, $2 }' "$3/Packages"
 }
 
+# inspect_firewall prints each rule as: allow DIRECTION PROTOCOL PORTS TO FROM [link]
+inspect_firewall() {
+	if ufw status | grep -qx 'Status: active'; then
+		echo firewall ufw
+		awk -F _ '/^DEFAULT_.*_POLICY=.*ACCEPT/ { print "allow", tolower($2), "any any any any" }' /etc/default/ufw
+
+		awk '$2 == "tuple" && $4 ~ /allow|limit/ && !/ out/ {
+			print "allow", ($4 ~ /^route/ ? "forward" : "input"), $5, $6, $7, $9, (/ in_/ ? "link" : "")
+		}' /etc/ufw/user.rules
+	elif firewall-cmd --quiet --state && [ "$(firewall-cmd --get-default-zone)" != trusted ]; then
+		echo firewall firewalld
+		for source in $(firewall-cmd --get-active-zones | sed -n 's/^ *sources://p'); do
+			printf 'allow %s any any %s %s\n' input any "$source" forward any "$source" forward "$source" any
+		done
+	fi
+}
+
 # inspect_daemon DAEMON SETTINGS HEADER CA ADMIN_TOKEN STATE_FILE...
 inspect_daemon() {
 	daemon=$1 settings=$2 header=$3 ca=$4 token=$5

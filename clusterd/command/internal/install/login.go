@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -74,12 +75,35 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 		return c, err
 	}
 
+	if err := in.switchToSSH(ctx, machines[0]); err != nil {
+		return c, err
+	}
+
 	if err := in.readCluster(ctx, &c); err != nil {
 		return c, fmt.Errorf("read the cluster %s: %s\nTo create a new cluster instead, set --cluster to a new name.",
 			c.label, cli.Message(err))
 	}
 
 	return c, nil
+}
+
+// switchToSSH uses ssh for a server of a named cluster whose port has been closed since the login.
+func (in *installer) switchToSSH(ctx context.Context, m machine) error {
+	if in.login.name == "" || !m.server.hasData {
+		return nil
+	}
+
+	url, _ := in.findAPI(ctx, m, m.findServerAddress()) // other servers may answer
+	if !sshdial.IsAddress(url) {
+		return nil
+	}
+
+	return in.login.client.SetAddresses([]string{url})
+}
+
+// findServerAddress returns the address in the cluster that the server of a machine has by its settings.
+func (m *machine) findServerAddress() string {
+	return cmp.Or(m.server.settings["advertise"], m.findDefaultAddress().String())
 }
 
 func (in *installer) connectToSelected() (err error) {
@@ -115,7 +139,7 @@ func (in *installer) connectToMember(ctx context.Context, m machine, file *crede
 	}
 
 	return in.do(ctx, "reading the admin token of "+m.target, func(ctx context.Context) error {
-		return in.connectAsAdmin(ctx, m, cmp.Or(m.server.settings["advertise"], m.findDefaultAddress().String()))
+		return in.connectAsAdmin(ctx, m, m.findServerAddress())
 	})
 }
 
@@ -141,14 +165,16 @@ func (in *installer) connectAsAdmin(ctx context.Context, m machine, address stri
 		return fmt.Errorf("%s: %w", adminTokenFile, err)
 	}
 
+	url, err := in.findAPI(ctx, m, address)
+	if err != nil {
+		return err
+	}
+
 	named := credentials.Cluster{
-		Address:       in.findAPI(ctx, m, address),
+		Address:       url,
 		CACertificate: ca,
 		Token:         token.Reveal(),
 		User:          token.ID,
-	}
-	if named.Address == "" {
-		return errors.New(describeBlockedAPI(m))
 	}
 
 	conn, err := credentials.Settings{Cluster: in.login.name}.Connect(named, in.Cluster.BaseConfig())
@@ -265,7 +291,9 @@ func (in *installer) saveLogin() error {
 }
 
 // addToLogin adds a server to the addresses of the named cluster, so that clients can fail over to it.
-func (in *installer) addToLogin(url string) error {
+func (in *installer) addToLogin(m *member) error {
+	url := in.apiURLs[m.target]
+
 	file, err := credentials.Load()
 	if err != nil {
 		return err
@@ -278,7 +306,14 @@ func (in *installer) addToLogin(url string) error {
 
 	return credentials.Update(func(f *credentials.File) error {
 		named, err := f.Get(in.login.name)
-		named.Address += "," + url
+		servers := strings.Split(named.Address, ",")
+
+		if sshdial.IsAddress(url) { // each command would first wait for the closed port
+			closed := listDirectURLs(m.machine, m.address.String())
+			servers = slices.DeleteFunc(servers, func(server string) bool { return slices.Contains(closed, server) })
+		}
+
+		named.Address = strings.Join(append(servers, url), ",")
 		f.Clusters[in.login.name] = named
 
 		return err

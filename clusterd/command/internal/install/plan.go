@@ -52,6 +52,8 @@ type plan struct {
 	members  []member
 	problems []string
 	notes    []string
+
+	isClusterBlocked bool // a member does not reach a server that already runs
 }
 
 // member is the plan for one machine.

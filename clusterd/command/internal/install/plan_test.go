@@ -124,6 +124,10 @@ func TestPlans(t *testing.T) {
 			change: func(r *request) { r.addresses["root@m1"] = netip.MustParseAddr("10.0.0.1") },
 			want:   []string{`advertise = "10.0.0.1"`, `address = "10.0.0.1"`},
 		},
+		"a web server is a note": {
+			facts: []string{`listener tcp LISTEN 0 1 [::]:443 *:* users:(("nginx"))`},
+			want:  []string{all, "Note: root@m1: port 443/tcp is taken by nginx"},
+		},
 		"two servers": {facts: []string{"", ""}, want: []string{"two servers tolerate no failure"}},
 		"a wide route is no overlap": {
 			facts: []string{"route 10.0.0.0/8 via 172.31.1.1 dev eth0"},
@@ -197,8 +201,8 @@ func TestProblems(t *testing.T) {
 	}{
 		"architecture":    {facts: "arch arm64", want: "root@m2: its architecture is arm64"},
 		"no systemd":      {facts: "missing systemd", want: "lacks systemd"},
-		"old system":      {facts: "libc glibc 2.31", want: "lacks glibc 2.34"},
-		"taken port":      {facts: `listener tcp LISTEN 0 1 [::]:443 *:* users:(("nginx"))`, want: "taken by nginx"},
+		"old system":      {facts: "libc glibc 2.31", want: "too old for a node"},
+		"taken port":      {facts: `listener tcp LISTEN 0 1 [::]:7443 *:* users:(("nginx"))`, want: "taken by nginx"},
 		"pod network":     {facts: "route 10.244.3.0/24 dev cni0", want: "overlaps that of the pods"},
 		"wide link":       {facts: "route 10.96.0.0/12 dev eth1", want: "with other --services"},
 		"same machine":    {facts: "boot boot-1", want: "the same machine as root@m1"},
@@ -300,4 +304,46 @@ func FuzzFacts(f *testing.F) {
 			t.Errorf("the facts are in a script:\n%s", &scripts)
 		}
 	})
+}
+
+func TestFirewallAdvice(t *testing.T) {
+	const (
+		pods = "firewall ufw\nallow forward any any any any\nallow input any 53 0.0.0.0/0 10.0.0.0/8\n"
+		web  = "allow input tcp 1:1000 0.0.0.0/0 0.0.0.0/0\n"
+		vpn  = "allow input any any 0.0.0.0/0 0.0.0.0/0 link\n"
+	)
+
+	for name, test := range map[string]struct {
+		facts         string // of m2, which joins m1
+		isBlocked     bool
+		problem, note string
+	}{
+		"no firewall":              {},
+		"wider rules are enough":   {facts: pods + web + vpn},
+		"closed routes are a note": {facts: pods + vpn, note: "ufw allow 80,443/tcp"},
+		"only members are let in":  {facts: pods + web, problem: "ufw allow from 203.0.113.1 to any port 7443,"},
+		"machines that are not named": {
+			isBlocked: true,
+			problem:   "ufw allow from 203.0.113.2 to any port 7946 proto udp",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRequest()
+			askForBoth(&r)
+
+			p := computePlan(r, newCluster(), newMachines(t, "", test.facts)[1:])
+			p.notes = nil
+			p.isClusterBlocked = test.isBlocked
+			p.checkFirewalls()
+
+			check := func(got []string, want string) {
+				if (len(got) == 0) != (want == "") || !strings.Contains(strings.Join(got, "\n"), want) {
+					t.Errorf("got %q, want %q", got, want)
+				}
+			}
+
+			check(p.problems, test.problem)
+			check(p.notes, test.note)
+		})
+	}
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 )
 
 type port struct{ number, protocol string }
@@ -32,6 +34,14 @@ type neededPort struct {
 	purpose string
 	from    []maintenance.Daemon // that connect to it from other machines
 }
+
+// isUsedBy reports whether one of the daemons of another machine connects to the port.
+func (p neededPort) isUsedBy(daemons []maintenance.Daemon) bool {
+	return slices.ContainsFunc(daemons, func(d maintenance.Daemon) bool { return slices.Contains(p.from, d) })
+}
+
+// routePorts are those of a node's edge, which starts only with the first route.
+var routePorts = []port{{"80", "tcp"}, {"443", "tcp"}}
 
 // listPorts returns the default ports of a daemon.
 func listPorts(daemon maintenance.Daemon) []neededPort {
@@ -49,9 +59,6 @@ func listPorts(daemon maintenance.Daemon) []neededPort {
 		{port{strconv.Itoa(provision.NodeGossipPort), "udp"}, "gossip", roles["both"]},
 		{port{strconv.Itoa(api.WireGuardPort), "udp"}, "WireGuard", roles["node"]},
 		{port{strconv.Itoa(api.VXLANPort), "udp"}, "VXLAN", roles["node"]},
-		{port{"80", "tcp"}, "routes", nil},
-		{port{"443", "tcp"}, "routes", nil},
-		{port{"443", "udp"}, "routes", nil},
 	}
 }
 
@@ -73,7 +80,7 @@ func (p *plan) listEndpoints() (all []endpoint) {
 	for _, m := range p.members {
 		for _, daemon := range m.starts {
 			for _, needed := range listPorts(daemon) {
-				if needed.from != nil && !m.getDaemon(daemon).isRunning {
+				if !m.getDaemon(daemon).isRunning {
 					all = append(all, endpoint{needed, m.name, m.address.String(), true})
 				}
 			}
@@ -106,9 +113,7 @@ func (m *member) mustReach(e endpoint) bool {
 		daemons = m.daemons
 	}
 
-	return e.owner != m.name && slices.ContainsFunc(daemons, func(d maintenance.Daemon) bool {
-		return slices.Contains(e.from, d)
-	})
+	return e.owner != m.name && e.isUsedBy(daemons)
 }
 
 //go:embed probe.pl
@@ -129,24 +134,28 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 
 	var group errgroup.Group
 
-	problems := make([][]string, len(p.members))
+	blocked := make([][]endpoint, len(p.members))
 	for i, m := range p.members {
 		group.Go(func() (err error) {
-			problems[i], err = in.findBlockedPorts(ctx, &m, endpoints)
+			blocked[i], err = in.findBlockedPorts(ctx, &m, endpoints)
 			return err
 		})
 	}
 
 	for _, m := range p.members {
 		isServer := m.mustStart(maintenance.Server) || (m.server.hasData && m.server.hasHeader)
-		if !isServer || in.findAPI(ctx, m.machine, m.address.String()) != "" {
+		if !isServer {
 			continue
 		}
 
-		if p.isFirst(&m) {
-			p.problems = append(p.problems, describeBlockedAPI(m.machine))
-		} else {
-			p.notes = append(p.notes, describeBlockedAPI(m.machine))
+		switch url, err := in.findAPI(ctx, m.machine, m.address.String()); {
+		case err != nil && p.isFirst(&m):
+			p.problems = append(p.problems, err.Error())
+		case err != nil:
+			p.notes = append(p.notes, err.Error())
+		case sshdial.IsAddress(url):
+			p.notes = append(p.notes, fmt.Sprintf("port %s is closed, so this computer reaches the API at %s",
+				server.DefaultPort, url))
 		}
 	}
 
@@ -154,7 +163,11 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 		return err
 	}
 
-	p.problems = append(p.problems, slices.Concat(problems...)...)
+	for i, m := range p.members {
+		p.problems = append(p.problems, describeBlockedPorts(&m, blocked[i])...)
+	}
+
+	p.isClusterBlocked = slices.ContainsFunc(slices.Concat(blocked...), func(e endpoint) bool { return !e.isNew })
 
 	return nil
 }
@@ -177,7 +190,7 @@ func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint
 		return func() {}, nil
 	}
 
-	var stderr tail
+	var stderr sshdial.Tail
 
 	cmd := in.ssh.newCommand(ctx, m.target, append([]string{"perl", "-e", probeProgram, "listen"}, own...)...)
 	cmd.Stderr = &stderr
@@ -208,8 +221,8 @@ func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint
 	return nil, explainExit(ctx, m.target, cmp.Or(err, errors.New("the probe has ended")), stderr)
 }
 
-// findBlockedPorts returns a problem for each machine that a member cannot reach at all its ports.
-func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints []endpoint) ([]string, error) {
+// findBlockedPorts returns the endpoints that a member needs, and cannot reach.
+func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints []endpoint) ([]endpoint, error) {
 	endpoints = slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !m.mustReach(e) })
 	if len(endpoints) == 0 {
 		return nil, nil
@@ -225,15 +238,18 @@ func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints 
 		return nil, fmt.Errorf("%s: %w", m.target, err)
 	}
 
+	isOpen := func(e endpoint) bool { return !slices.Contains(strings.Fields(out), e.String()) }
+
+	return slices.DeleteFunc(endpoints, isOpen), nil
+}
+
+// describeBlockedPorts returns a problem for each machine of the endpoints.
+func describeBlockedPorts(m *member, endpoints []endpoint) (f findings) {
 	var peers []string
 
 	blocked := map[string][]string{}
 
 	for _, e := range endpoints {
-		if !slices.Contains(strings.Fields(out), e.String()) {
-			continue
-		}
-
 		peer := e.owner + " at " + e.host
 		if blocked[peer] == nil {
 			peers = append(peers, peer)
@@ -242,45 +258,61 @@ func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints 
 		blocked[peer] = append(blocked[peer], fmt.Sprintf("%s (%s)", e.port, e.purpose))
 	}
 
-	var f findings
 	for _, peer := range peers {
 		f.addf("%s: it cannot reach %s on port %s: "+
 			"allow that in the firewalls, or choose other addresses with --address",
 			m.target, peer, strings.Join(blocked[peer], ", "))
 	}
 
-	return f, nil
+	return f
 }
 
 // dialTimeout limits one attempt to reach the API.
-const dialTimeout = 10 * time.Second
+const dialTimeout = 5 * time.Second
 
-// findAPI returns the URL at which this computer reaches the server of a machine, or "". It tries the host of ssh,
-// and then the machine's address in the cluster, once for each run.
-func (in *installer) findAPI(ctx context.Context, m machine, address string) string {
-	if url, isKnown := in.apiURLs[m.target]; isKnown {
-		return url
+// listDirectURLs returns the URLs of a machine's server: at the host of ssh, and at its address in the cluster.
+func listDirectURLs(m machine, address string) (urls []string) {
+	for _, host := range slices.Compact([]string{m.host, address}) {
+		urls = append(urls, "https://"+net.JoinHostPort(host, server.DefaultPort))
 	}
 
-	in.apiURLs[m.target] = ""
+	return urls
+}
+
+// findAPI returns the URL at which this computer reaches the server of a machine: directly, or else through ssh.
+func (in *installer) findAPI(ctx context.Context, m machine, address string) (string, error) {
+	if url, isKnown := in.apiURLs[m.target]; isKnown {
+		return url, nil
+	}
+
 	dialer := net.Dialer{Timeout: dialTimeout}
 
-	for _, host := range slices.Compact([]string{m.host, address}) {
-		hostPort := net.JoinHostPort(host, server.DefaultPort)
-
-		if conn, err := dialer.DialContext(ctx, "tcp", hostPort); err == nil {
+	for _, url := range listDirectURLs(m, address) {
+		if conn, err := dialer.DialContext(ctx, "tcp", hostport.NormalizeServer(url)); err == nil {
 			conn.Close()
 
-			in.apiURLs[m.target] = "https://" + hostPort
+			in.apiURLs[m.target] = url
 
-			break
+			return url, nil
 		}
 	}
 
-	return in.apiURLs[m.target]
-}
+	ctx, cancel := context.WithTimeout(ctx, sshdial.LoginTimeout)
+	defer cancel()
 
-func describeBlockedAPI(m machine) string {
-	return fmt.Sprintf("%s: this computer cannot reach %s on port %s/tcp (the API): allow that in the firewalls",
-		m.target, m.host, server.DefaultPort)
+	url := sshdial.FormatAddress(m.target)
+
+	through, err := sshdial.Parse(url)
+	if err == nil {
+		err = sshdial.Check(ctx, through)
+	}
+
+	if err != nil {
+		return "", fmt.Errorf("%s: this computer reaches the API neither on port %s/tcp, nor through ssh: %w",
+			m.target, server.DefaultPort, err)
+	}
+
+	in.apiURLs[m.target] = url
+
+	return url, nil
 }

@@ -40,6 +40,7 @@ func TestServersJoinOneAtATime(t *testing.T) {
 
 	t.Setenv("PATH", dir+":"+standIns+":"+os.Getenv("PATH"))
 	t.Setenv("MACHINES", dir)
+	t.Setenv("XDG_CACHE_HOME", dir)
 	t.Setenv(credentials.EnvFile, filepath.Join(dir, "credentials.json"))
 
 	for _, name := range []string{
@@ -89,9 +90,14 @@ func TestServersJoinOneAtATime(t *testing.T) {
 	runShell(t, install+three, "Existing cluster prod")
 	runShell(t, "clusterd cluster list", addresses)
 
+	// A port that is closed later is replaced by ssh, and a new cluster gets ssh from the start.
+	runShell(t, "ip route add unreachable 10.0.1.1; ip route add unreachable 10.0.1.4")
+	runShell(t, install+three, "reaches the API at ssh://10.0.1.1")
+	runShell(t, "clusterd cluster list", " https://10.0.1.2:7443,https://10.0.1.3:7443,ssh://10.0.1.1 ")
+
 	// A second cluster leaves the login of the first alone, and takes none of its machines.
 	runShell(t, "! "+install+" --cluster test 10.0.1.1", "the data of another cluster than test")
-	runShell(t, install+" --cluster test 10.0.1.4", "New cluster test")
+	runShell(t, install+" --cluster test 10.0.1.4", "New cluster test", "ssh://10.0.1.4")
 	runShell(t, "! "+install+" 10.0.1.1", "the data of another cluster than test")
 	runShell(t, "clusterd cluster use prod >/dev/null; "+count, "3")
 }

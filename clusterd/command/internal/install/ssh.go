@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 )
 
 // sshClient runs commands as root with the system's ssh, so that the user's keys, agent and jump hosts work.
@@ -100,7 +101,7 @@ func (c *sshClient) runScript(ctx context.Context, target, script string) (strin
 
 // run runs a program on a machine, shows its progress, and returns its other output. That is never in an error.
 func (c *sshClient) run(ctx context.Context, target string, stdin io.Reader, args ...string) (string, error) {
-	var stdout, stderr tail
+	var stdout, stderr sshdial.Tail
 
 	lines, writer := io.Pipe()
 	done := make(chan struct{})
@@ -132,7 +133,7 @@ func (c *sshClient) run(ctx context.Context, target string, stdin io.Reader, arg
 }
 
 // explainExit returns the error of a command of newCommand, with the way out.
-func explainExit(ctx context.Context, target string, err error, stderr tail) error {
+func explainExit(ctx context.Context, target string, err error, stderr sshdial.Tail) error {
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return nil
 	}
@@ -145,35 +146,11 @@ func explainExit(ctx context.Context, target string, err error, stderr tail) err
 
 	switch {
 	case hasExited && exit.ExitCode() == exitNoConnection:
-		return fmt.Errorf("the connection failed: check that ssh %s works%s", target, stderr.quote())
+		return fmt.Errorf("the connection failed: check that ssh %s works%s", target, stderr.Quote())
 	case hasExited && exit.ExitCode() == exitNoRoot:
 		return fmt.Errorf("the user is not root, and cannot use sudo without a password: "+
-			"connect as root, or give the user NOPASSWD in /etc/sudoers.d%s", stderr.quote())
+			"connect as root, or give the user NOPASSWD in /etc/sudoers.d%s", stderr.Quote())
 	}
 
-	return fmt.Errorf("%w%s", err, stderr.quote())
-}
-
-// tail keeps the last megabyte of an output.
-type tail []byte
-
-func (t *tail) Write(b []byte) (int, error) {
-	*t = append(*t, b...)
-	*t = (*t)[max(0, len(*t)-1<<20):]
-
-	return len(b), nil
-}
-
-// quote returns the last lines, each indented on a new line.
-func (t *tail) quote() string {
-	const maxLines = 15
-
-	lines := strings.FieldsFunc(string(*t), func(r rune) bool { return r == '\n' || r == '\r' })
-
-	var quoted strings.Builder
-	for _, line := range lines[max(0, len(lines)-maxLines):] {
-		fmt.Fprintf(&quoted, "\n  %.400s", line)
-	}
-
-	return quoted.String()
+	return fmt.Errorf("%w%s", err, stderr.Quote())
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -52,7 +51,7 @@ Everybody who has access sees the fingerprint in clusterd whoami.`,
 		Example: `  clusterd login https://clusterd.acme.com:7443 --cluster prod --cacert ca.crt
   clusterd login                  # again, to the selected cluster
   clusterd login --device         # without a browser on this machine
-  clusterd login https://10.0.0.1:7443 --cacert ca.crt --token-stdin < admin.token`,
+  clusterd login ssh://admin@203.0.113.1 --cacert ca.crt --token-stdin < admin.token`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -153,13 +152,7 @@ func (c commands) chooseCluster(address string) (name string, stored credentials
 
 func parseFirstServer(address string) (*url.URL, error) {
 	first, _, _ := strings.Cut(address, ",")
-
-	server, err := url.Parse(strings.TrimSpace(first))
-	if err != nil || server.Scheme != "https" || server.Host == "" {
-		return nil, fmt.Errorf("address %q is not a URL of the form https://host:port", first)
-	}
-
-	return server, nil
+	return client.ParseAddress(first)
 }
 
 // fetchTimeout limits the request for a cluster's CA.
@@ -193,13 +186,18 @@ func (c commands) fetchCA(ctx context.Context, address, fingerprint string) ([]b
 		return nil, err
 	}
 
+	cl, err := client.New(client.Config{Addresses: []string{server.String()}})
+	if err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 
 	c.SetWaiting(server.Host + " to answer")
 	defer c.SetWaiting("")
 
-	ca, err := pki.FetchCA(ctx, egress.HostPort(server), fingerprint)
+	ca, err := cl.FetchCA(ctx, fingerprint)
 	if _, isOther := errors.AsType[*pki.PinError](err); isOther {
 		return nil, fmt.Errorf("the CA of %s does not have this fingerprint: check the address and --ca-fingerprint",
 			server.Host)
@@ -215,7 +213,7 @@ func (c commands) fetchCA(ctx context.Context, address, fingerprint string) ([]b
 // explainFirstError adds the way out if the first request has failed at the server's certificate. The routes of
 // that request deny nobody.
 func explainFirstError(err error) error {
-	if api.Is(err, api.Denied) {
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Denied && !e.Unreached {
 		return fmt.Errorf("%w; to trust the cluster's own CA, set --cacert to its ca.crt, "+
 			"or --ca-fingerprint to the value that clusterd whoami shows to a colleague", err)
 	}

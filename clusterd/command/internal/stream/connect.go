@@ -83,7 +83,7 @@ func (c commands) openStream(
 
 	path := client.Path(api.Pods.Info(), namespace, pod) + "/" + subresource
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, cl.Address()+path+"?"+q.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, cl.URL()+path+"?"+q.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}

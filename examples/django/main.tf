@@ -1,0 +1,113 @@
+terraform {
+  required_version = ">= 1.11"
+  required_providers {
+    clusterd = { source = "clusterd/clusterd" }
+  }
+}
+
+data "clusterd_image" "files" {
+  name = "files"
+}
+
+locals {
+  image   = data.clusterd_image.files.reference
+  env     = { HOST = var.host, PGHOST = module.db.host, PGUSER = module.db.user, PGDATABASE = module.db.database }
+  secrets = { PGPASSWORD = module.db.password, SECRET_KEY = clusterd_secret.django.refs["key"] }
+  mounts  = { "/uploads" = { volume = clusterd_volume.uploads.name } }
+  backup  = { to = var.backup_to, secret = clusterd_secret.backup.name }
+}
+
+resource "clusterd_secret" "django" {
+  name     = "django"
+  generate = { key = { length = 50 } }
+}
+
+resource "clusterd_secret" "backup" {
+  name    = "backup"
+  data_wo = var.backup_keys
+}
+
+module "db" {
+  source  = "../modules/postgres"
+  name    = "db"
+  storage = "4Gi"
+  backup  = local.backup
+}
+
+resource "clusterd_volume" "uploads" {
+  name    = "uploads"
+  size    = "1Gi"
+  writers = "node" # the web app, its next release and the worker
+  backup  = local.backup
+}
+
+# It runs again with each new image. If it fails, the apps keep the previous one.
+resource "clusterd_job" "migrate" {
+  name    = "migrate"
+  image   = local.image
+  command = ["python3", "manage.py", "migrate"]
+  env     = local.env
+  secrets = local.secrets
+}
+
+resource "clusterd_app" "web" {
+  name    = "web"
+  image   = local.image
+  env     = local.env
+  secrets = local.secrets
+  mounts  = local.mounts
+  ports   = { http = 8000 }
+  health  = { http = "/up", headers = { Host = var.host } } # Django refuses other hosts
+
+  depends_on = [clusterd_job.migrate]
+}
+
+resource "clusterd_service" "web" {
+  name  = "web"
+  app   = clusterd_app.web.name
+  ports = { http = { port = 80 } }
+}
+
+resource "clusterd_route" "web" {
+  name    = "web"
+  hosts   = [var.host]
+  service = clusterd_service.web.name
+}
+
+resource "clusterd_app" "worker" {
+  name    = "worker"
+  image   = local.image
+  command = ["python3", "manage.py", "work"]
+  env     = local.env
+  secrets = local.secrets
+  mounts  = local.mounts
+
+  depends_on = [clusterd_job.migrate]
+}
+
+resource "clusterd_job" "clear_sessions" {
+  name     = "clear-sessions"
+  image    = local.image
+  schedule = "15 3 * * *"
+  command  = ["python3", "manage.py", "clearsessions"]
+  env      = local.env
+  secrets  = local.secrets
+
+  depends_on = [clusterd_job.migrate]
+}
+
+# Whoever may write this secret can silence the alerts, so it is not in the namespace of the app.
+resource "clusterd_namespace" "hooks" {
+  name = "hooks"
+}
+
+resource "clusterd_secret" "chat" {
+  namespace = clusterd_namespace.hooks.name
+  name      = "chat"
+  data_wo   = { url = var.webhook }
+}
+
+resource "clusterd_notification" "ops" {
+  name = "ops"
+  url  = { secret = clusterd_secret.chat.id }
+}
