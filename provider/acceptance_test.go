@@ -78,6 +78,7 @@ func TestAcceptance(t *testing.T) {
 		"ModuleExamples":           testModuleExamples,
 		"EnvironmentsGuide":        testEnvironmentsGuide,
 		"GuideResources":           testGuideResources,
+		"DjangoExample":            testDjangoExample,
 		"Modules":                  testModules,
 		"NamespaceDeletionWarning": testNamespaceDeletionWarning,
 		"DefaultNamespace":         testDefaultNamespace,
