@@ -94,7 +94,7 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 	}
 
 	pods := slices.DeleteFunc(listAll(ctx, c, api.Pods, "", nil, diags), func(p *api.Pod) bool {
-		return !ready[p.Spec.Node] || p.Status.Phase.HasEnded()
+		return !ready[p.Spec.Node] || p.Status.Phase.HasEnded() || p.Spec.OneOff != nil
 	})
 	cpu, memory := api.SumReserved(pods)
 	reserved.add(cpu, memory, int64(len(pods)))

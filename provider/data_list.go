@@ -138,7 +138,9 @@ func newPodsData() datasource.DataSource {
 			}
 
 			for _, p := range listAll(ctx, c, api.Pods, v.Namespace, filter, diags) {
-				v.Pods[p.Meta.Name] = viewPod(p)
+				if p.Spec.OneOff == nil { // an open console must not change a plan
+					v.Pods[p.Meta.Name] = viewPod(p)
+				}
 			}
 
 			return v

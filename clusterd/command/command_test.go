@@ -197,6 +197,7 @@ func TestCluster(t *testing.T) {
 	t.Run("follow ends", func(t *testing.T) { testFollowEnds(t, c) })
 	t.Run("exec", testExec)
 	t.Run("image", testImages)
+	t.Run("one-off", testOneOff)
 	t.Run("port-forward", func(t *testing.T) { testPortForward(t, c) })
 	t.Run("events", testEvents)
 	t.Run("cordon", testCordon)

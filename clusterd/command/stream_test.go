@@ -251,3 +251,33 @@ func testImages(t *testing.T) {
 	refused(t, "no loaded image has this name", "image", "rm", "own:1")
 	refused(t, "not an image reference", "image", "rm", "No!")
 }
+
+// testOneOff runs commands with the role deployer.
+func testOneOff(t *testing.T) {
+	token := strings.TrimSpace(ok(t, "token", "create", "one-off", "--role", "default/deployer"))
+	t.Cleanup(func() { ok(t, "delete", "token", "one-off") })
+	t.Setenv("CLUSTERD_TOKEN", token)
+
+	r := clusterd("input", "job", "run", "app/web", "-it", "--", "/toolbox",
+		"env=CLUSTERD_APP_NAME", "print=$(CLUSTERD_APP_NAME)", "cat", "warn=late", "exit=3")
+	if want := "web\n$(CLUSTERD_APP_NAME)\ninput"; r.code != 3 || r.out != want || !strings.Contains(r.err, "late") {
+		t.Errorf("got %+v, want code 3, the output %q, and the error output", r, want)
+	}
+
+	r = clusterd("", "job", "run", "web", "--", "/toolbox", "oom")
+	if r.code != 137 || !strings.Contains(r.err, "more --memory") {
+		t.Errorf("got %+v, want code 137 and the way out", r)
+	}
+
+	detached := strings.Fields(ok(t, "job", "run", "app/web", "--detach", "--", "sleep", "100"))[0]
+	ok(t, "job", "cancel", detached)
+	eventuallyReturns(t, "no one-off pod", []string{"get", "pods"}, func(r result) bool {
+		return r.code == 0 && !strings.Contains(r.out, "-run-")
+	})
+
+	refused(t, "runs no one-off command", "job", "cancel", "pod/"+podNames(t)[0])
+
+	for _, args := range []string{"app/web", "report -it", "report --", "report sh"} {
+		refused(t, "must follow --", strings.Fields("job run "+args)...)
+	}
+}

@@ -1,6 +1,6 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
 // service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token, image,
-// healing and notification.
+// oneoff, healing and notification.
 //
 // Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -32,6 +32,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/notification"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/oneoff"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restorecheck"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
@@ -68,6 +69,7 @@ type Config struct {
 func Run(ctx context.Context, cfg Config) error {
 	loops := []reconcile.Loop{
 		job.NewLoop(cfg.Now),
+		oneoff.NewLoop(),
 		service.NewLoop(),
 		service.NewHeadlessLoop(),
 		address.NewLoop(),

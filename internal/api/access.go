@@ -230,13 +230,15 @@ func (s AccessGroupSpec) Validate() error {
 // WithDefaults returns s, which has no defaults.
 func (s AccessGroupSpec) WithDefaults() AccessGroupSpec { return s }
 
-// WorkloadOf returns the app or job of a pod, or the pod itself if it has neither.
+// WorkloadOf returns the app or job of a pod, also of a one-off pod, or the pod itself if it has neither.
 func WorkloadOf(p *Pod) Ref {
 	switch {
 	case p.Spec.App != "":
 		return Apps.Ref(p.Meta.Namespace, p.Spec.App)
 	case p.Spec.Job != "":
 		return Jobs.Ref(p.Meta.Namespace, p.Spec.Job)
+	case p.Spec.OneOff != nil:
+		return findOneOffOwner(p)
 	}
 
 	return Pods.Ref(p.Meta.Namespace, p.Meta.Name)

@@ -24,6 +24,8 @@ var Pods = &Kind[*Pod]{
 		"app":    func(p *Pod) string { return p.Spec.App },
 		"job":    func(p *Pod) string { return p.Spec.Job },
 		"driver": func(p *Pod) string { return Deref(p.Spec.Driver).Name },
+
+		OneOffIndex: indexOneOff,
 	},
 	Columns: []Column[*Pod]{
 		{Name: "READY", Of: readyColumn},
@@ -59,6 +61,8 @@ type PodSpec struct {
 	HostNode    string            `json:"host_node,omitempty" doc:"The only node on which the pod may be placed, because earlier pods have written to a host directory there."`
 	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
 
+	OneOff *OneOff `json:"one_off,omitempty" doc:"Set instead of app and job if the pod runs a one-off command."`
+
 	MayBorrow bool   `json:"may_borrow,omitempty" doc:"No ready pod of the app may stop to make room for this one. If it fits no node, it borrows the reservation of a pod of another revision."`
 	Lender    string `json:"lender,omitempty" doc:"UID of the pod whose reserved CPU and memory this one borrows. It is set together with the node. Until one of the two has ended, they reserve as much as the larger one, and this one is killed first if the node runs out of memory."`
 
@@ -90,6 +94,14 @@ func (s PodSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.PodTemplate.validateParts())
+
+	if s.OneOff != nil {
+		errs.Add("one_off.of.name", CheckName(s.OneOff.Of.Name))
+
+		if kind := s.OneOff.Of.Kind; kind != Apps.Name && kind != Jobs.Name {
+			errs.Addf("one_off.of.kind", "must be App or Job, got %q", kind)
+		}
+	}
 
 	return errs.Err()
 }

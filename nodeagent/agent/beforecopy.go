@@ -30,7 +30,8 @@ func (a *Agent) RunBeforeCopy(ctx context.Context, v *api.Volume) error {
 		view, _, _ := a.pods.View(p.Meta.UID)
 		run := view.Containers[findWritingContainer(p, v.Meta.Name)]
 
-		if !run.Running || !p.Status.Ready {
+		// The pod of a one-off command is ready, but lacks the server that the hook talks to.
+		if !run.Running || !p.Status.Ready || p.Spec.OneOff != nil {
 			continue
 		}
 

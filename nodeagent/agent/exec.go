@@ -19,7 +19,19 @@ import (
 func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 
+	name := containerOf(r)
+	view, ok, _ := a.pods.View(r.PathValue("uid"))
+	run, named := view.Containers[name]
+
 	command := q["command"]
+	memoryAdvice := "commands share the memory of their container: raise memory, or use clusterd job run"
+
+	isOneOff := len(command) == 0 && run.Held
+	if isOneOff {
+		command = runtime.ResumeCommand
+		memoryAdvice = "run the command again with more --memory"
+	}
+
 	if len(command) == 0 {
 		return badQuery("command", "", "the program and its arguments, each as a command parameter")
 	}
@@ -38,9 +50,6 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	name := containerOf(r)
-	view, ok, _ := a.pods.View(r.PathValue("uid"))
-	run, named := view.Containers[name]
 	switch {
 	case !ok:
 		return api.Errorf(api.NotFound, "the pod is no longer on node %s", a.cfg.Name)
@@ -55,6 +64,10 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return api.Errorf(api.BadRequest, "%s", err)
 	}
 	defer conn.Close()
+
+	if isOneOff {
+		defer a.stopHeld(r.Context(), run.ID)
+	}
 
 	frames := tunnel.NewFrames(conn)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
@@ -93,14 +106,21 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	if err == nil && code != 0 && a.awaitOOMKill(ctx, view.UID, name, run.OOMKills, code) {
-		exit.Error = run.Resources().DescribeOOMKill(name) +
-			"; commands share the memory of their container: raise memory, or run the command as a job"
+		exit.Error = run.Resources().DescribeOOMKill(name) + "; " + memoryAdvice
 	}
 
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	sendExit(ctx, frames, exit)
 
 	return nil
+}
+
+// stopHeld ends the pod of a one-off command that has ended or lost its caller. That needs no server.
+func (a *Agent) stopHeld(ctx context.Context, id string) {
+	ctx, cancel := stall.WithTimeout(context.WithoutCancel(ctx), runtimeTimeout)
+	defer cancel()
+
+	_ = a.cfg.Runtime.Signal(ctx, id, "SIGTERM") // after an error, the pod ends with its lease
 }
 
 // awaitOOMKill reports whether the kernel has killed more than the known number of a container's processes for memory.

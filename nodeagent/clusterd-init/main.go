@@ -24,6 +24,11 @@
 // In the first two modes, stopSignal ends the command early. The exit code is that of the
 // command, 127 if the program does not exist, and 126 if it cannot be started.
 //
+// A one-off command starts when its client has connected, so that it has the client's streams from the first byte:
+//
+//	hold COMMAND [ARG…]  as PID 1: waits for a signal, and does not start the command
+//	resume               becomes the command that PID 1 holds
+//
 // With a CRI runtime it has two more modes:
 //
 //	launch SOCKET COMMAND [ARG…]  becomes the command once the node allows it, see package launch
@@ -59,6 +64,9 @@ const (
 	modeKeep = "keep"
 	modeInit = "init"
 
+	modeHold   = "hold"
+	modeResume = "resume"
+
 	modeLaunch = "launch"
 	modePause  = "pause"
 )
@@ -78,6 +86,10 @@ func main() {
 		return
 	}
 
+	if len(os.Args) == 2 && os.Args[1] == modeResume {
+		resume()
+	}
+
 	if len(os.Args) < 3 {
 		fail(exitUsage, usage)
 	}
@@ -90,6 +102,9 @@ func main() {
 		os.Exit(runCommand(mode, args))
 	case modeInit:
 		os.Exit(runAsInit(args))
+	case modeHold:
+		hold()
+		return
 	case modeLaunch:
 		runLauncher(args[0], args[1:])
 	}

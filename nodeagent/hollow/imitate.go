@@ -54,7 +54,7 @@ func isOrdinary(reference string) bool {
 // shouldEnd reports whether a pod waits for the end of one of its containers.
 func shouldEnd(p *api.Pod, container string) bool {
 	if container == api.MainContainer {
-		return p.Spec.Job != ""
+		return p.Spec.Once && !p.Spec.OneOff.IsAttached()
 	}
 
 	_, isSidecar := p.Spec.Sidecars[container]

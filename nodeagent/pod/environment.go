@@ -21,12 +21,12 @@ func describePod(p *api.Pod, podIP, nodeIP string) map[string]string {
 		"CLUSTERD_NODE_NAME":     p.Spec.Node,
 		"CLUSTERD_NODE_IP":       nodeIP,
 	}
-	if p.Spec.App != "" {
-		env["CLUSTERD_APP_NAME"] = p.Spec.App
-	}
 
-	if p.Spec.Job != "" {
-		env["CLUSTERD_JOB_NAME"] = p.Spec.Job
+	switch of := api.WorkloadOf(p); of.Kind {
+	case api.Apps.Name:
+		env["CLUSTERD_APP_NAME"] = of.Name
+	case api.Jobs.Name:
+		env["CLUSTERD_JOB_NAME"] = of.Name
 	}
 
 	if n := p.Spec.Ordinal; n != nil {

@@ -320,6 +320,7 @@ func (w *worker) newContainer(
 		Mounts:         mounts,
 		Sandbox:        w.describeSandbox(),
 		Init:           api.Deref(spec.InitProcess),
+		Held:           w.isHeld(s.Container),
 		Security:       newSecurity(spec.Security),
 		CPU:            spec.CPU.Milli(),
 		CPULimit:       limits.CPU.Milli(),
@@ -439,4 +440,9 @@ func trimKind(err, kind error) string {
 	}
 
 	return err.Error()
+}
+
+// isHeld reports whether the program of a container starts only when a client attaches.
+func (w *worker) isHeld(container string) bool {
+	return container == api.MainContainer && w.pod.Spec.OneOff.IsAttached()
 }

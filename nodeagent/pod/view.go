@@ -30,6 +30,7 @@ type Run struct {
 	Attempt   int
 	Running   bool
 	Borrowing bool // the lender of the pod is on the node, so the container has no reserved memory
+	Held      bool // see runtime.Container
 	Completed bool // an init container that has succeeded
 	// OOMKills counts its processes that the kernel killed for memory, over all runs.
 	OOMKills int

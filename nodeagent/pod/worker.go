@@ -305,6 +305,7 @@ func (w *worker) updateView() {
 		record := w.record.Containers[name]
 		id := plan.RunID(v.UID, name, record.Attempt)
 		v.Containers[name] = Run{
+			Held:      w.isHeld(name),
 			ID:        id,
 			Image:     c.Image,
 			Attempt:   record.Attempt,

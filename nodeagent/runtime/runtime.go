@@ -73,6 +73,7 @@ type Container struct {
 	Mounts  []Mount
 	Sandbox Sandbox
 	Init    bool // run the program below an init process that reaps orphans
+	Held    bool // the container idles until it is signalled, and an Exec of ResumeCommand runs the program
 
 	Security Security
 
@@ -95,6 +96,12 @@ type Container struct {
 
 	LogPath string // log file, which the shim writes and rotates
 }
+
+// InitPath is the path of clusterd-init in a container.
+const InitPath = "/dev/clusterd-init"
+
+// ResumeCommand runs the program of a Held container, with the streams of an Exec.
+var ResumeCommand = []string{InitPath, "resume"}
 
 // DiskUsage is the use of a disk.
 type DiskUsage struct {

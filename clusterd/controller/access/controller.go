@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
@@ -150,11 +151,13 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) observed {
 }
 
 func listPods(snap *reconcile.Snapshot, ref api.Ref) []*api.Pod {
+	oneOff := workload.ListOneOffPods(snap, ref)
+
 	switch ref.Kind {
 	case api.Apps.Name:
-		return reconcile.By(snap, api.Pods, "app", ref.Namespace, ref.Name)
+		return append(reconcile.By(snap, api.Pods, "app", ref.Namespace, ref.Name), oneOff...)
 	case api.Jobs.Name:
-		return reconcile.By(snap, api.Pods, "job", ref.Namespace, ref.Name)
+		return append(reconcile.By(snap, api.Pods, "job", ref.Namespace, ref.Name), oneOff...)
 	}
 
 	if pod := reconcile.Get(snap, api.Pods, ref.Namespace, ref.Name); pod != nil {

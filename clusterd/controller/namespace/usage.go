@@ -12,6 +12,8 @@ import (
 // quota itself, and does not depend on them.
 const usageInterval = time.Second
 
+var oneOffPods = reconcile.NewSubset(api.Pods, func(pod *api.Pod) bool { return pod.Spec.OneOff != nil })
+
 // measureUsage returns what a namespace uses. If it was summed a moment ago, it returns the reported usage, and
 // when to ask again.
 func (c *controller) measureUsage(
@@ -75,6 +77,7 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 		}
 	}
 
+	sum = sum.Plus(sumLivePods(oneOffPods.List(snap, namespace)))
 	sum = sum.Plus(api.ChargeImages(reconcile.List(snap, api.Images, namespace)))
 
 	if hasQuota {
@@ -110,8 +113,12 @@ func sumLivePods(pods []*api.Pod) (sum api.Charge) {
 	return sum
 }
 
-// isChargedByPods reports whether the app or job of a pod is elastic.
+// isChargedByPods reports whether the app or job of a pod is elastic, or the pod is charged by itself.
 func isChargedByPods(snap *reconcile.Snapshot, pod *api.Pod) bool {
+	if pod.Spec.OneOff != nil {
+		return true
+	}
+
 	if app := reconcile.Get(snap, api.Apps, pod.Meta.Namespace, pod.Spec.App); app != nil {
 		return app.Effective.Elastic()
 	}

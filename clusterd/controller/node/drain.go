@@ -238,6 +238,8 @@ func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFin
 		return "is stopping"
 	case pod.Spec.Job != "":
 		return "runs until it ends or the deadline passes: it belongs to job " + pod.Spec.Job
+	case pod.Spec.OneOff != nil:
+		return "runs until it ends or the deadline passes: it has a one-off command"
 	case pod.Spec.App == "":
 		return "runs until it ends or the deadline passes: it belongs to no app"
 	case pod.Spec.Driver.ServesNode():

@@ -65,7 +65,7 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 
 	for _, pod := range w.Pods {
 		if !pod.Status.Phase.HasEnded() {
-			add(findOwner(pod), api.ImageInUse, pod.Spec.Images(), nil)
+			add(api.WorkloadOf(pod), api.ImageInUse, pod.Spec.Images(), nil)
 		}
 	}
 
@@ -98,17 +98,6 @@ func listRolloutImages(r api.Rollout) map[string]string {
 	}
 
 	return images
-}
-
-func findOwner(pod *api.Pod) api.Ref {
-	switch {
-	case pod.Spec.App != "":
-		return api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App)
-	case pod.Spec.Job != "":
-		return api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job)
-	}
-
-	return api.Pods.Ref(pod.Meta.Namespace, pod.Meta.Name)
 }
 
 // ListRefs returns the objects of users, in their order and without duplicates.

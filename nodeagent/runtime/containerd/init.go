@@ -43,10 +43,12 @@ func hasInit(spec *specs.Spec) bool {
 	return slices.ContainsFunc(spec.Mounts, func(m specs.Mount) bool { return m.Destination == command.InitPath })
 }
 
-// withInitProcess makes clusterd-init PID 1 and the program its child.
-func withInitProcess(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
-	s.Process.Args = slices.Concat([]string{command.InitPath, "init"}, s.Process.Args)
-	return nil
+// withInitProcess makes clusterd-init PID 1, in one of its modes, and passes it the program.
+func withInitProcess(mode string) oci.SpecOpts {
+	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *specs.Spec) error {
+		s.Process.Args = slices.Concat([]string{command.InitPath, mode}, s.Process.Args)
+		return nil
+	}
 }
 
 // stopInit ends a command with its processes and waits for that. It repeats the signal,

@@ -58,8 +58,11 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		}
 	}
 
-	if c.Init {
-		opts = append(opts, withInitProcess)
+	switch {
+	case c.Held:
+		opts = append(opts, withInitProcess("hold"))
+	case c.Init:
+		opts = append(opts, withInitProcess("init"))
 	}
 
 	opts = append(opts,

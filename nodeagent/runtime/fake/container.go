@@ -133,6 +133,10 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		created.script = c.Args
 	}
 
+	if c.Held {
+		created.script = []string{"on-term=0", "forever"}
+	}
+
 	created.status = runtime.Status{
 		ID:     c.ID,
 		Pod:    c.Pod,
@@ -168,7 +172,7 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 		return c.snapshot(), nil
 	}
 
-	if program, ok := c.image.findProgram(c.spec.Command); !ok {
+	if program, ok := c.image.findProgram(c.spec.Command); !ok && !c.spec.Held {
 		return c.snapshot(), fmt.Errorf("%w: %s", runtime.ErrCannotStart, program)
 	}
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +22,8 @@ func (r *Runtime) Exec(
 	tty bool,
 	streams runtime.ExecIO,
 ) (int, error) {
+	command = r.resolveHeld(id, command)
+
 	env, code, err := r.prepareExec(id, command)
 	if err != nil || code != 0 {
 		return code, err
@@ -43,6 +46,21 @@ func (r *Runtime) Exec(
 	}
 
 	return p.run(ctx, command)
+}
+
+// resolveHeld returns the program of a held container for runtime.ResumeCommand, and other commands unchanged.
+func (r *Runtime) resolveHeld(id string, command []string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	switch c := r.containers[id]; {
+	case c == nil || !c.spec.Held || !slices.Equal(command, runtime.ResumeCommand):
+		return command
+	case c.image.ArgsReplace && len(c.spec.Command) == 0:
+		return slices.Concat([]string{"/toolbox"}, c.spec.Args)
+	default:
+		return slices.Concat(c.spec.Command, c.spec.Args)
+	}
 }
 
 // prepareExec returns the environment of a command, and the exit code that SetCommands or the script has set.

@@ -145,3 +145,24 @@ func (s *suite) execEnds() {
 		s.Errorf("status of the container = %+v, want running", st)
 	}
 }
+
+// held requires that the program of a held container runs only on request, with its entrypoint and the streams.
+func (s *suite) held() {
+	c := s.container("print=a b", "cat", "exit=3")
+	c.Held = true
+	s.start(s.create(c))
+
+	var out bytes.Buffer
+	streams := runtime.ExecIO{Stdin: strings.NewReader("input"), Stdout: &out}
+
+	code, err := s.Runtime.Exec(s.Context(), c.ID, runtime.ResumeCommand, false, streams)
+	if want := "a b\ninput"; err != nil || code != 3 || out.String() != want {
+		s.Errorf("got code %d (%v) and %q, want 3 and %q", code, err, &out, want)
+	}
+
+	s.signal(c.ID, "SIGTERM")
+
+	if e := s.exit(c.ID); e.Code != 0 {
+		s.Errorf("got the exit %+v, want code 0", e)
+	}
+}

@@ -72,6 +72,7 @@ var commonParts = []part{
 	{"Logs", (*suite).logs},
 	{"Events", (*suite).events},
 	{"Exec", (*suite).exec},
+	{"Held", (*suite).held},
 	{"ExecStdin", (*suite).execStdin},
 	{"ExecTerminal", (*suite).execTerminal},
 	{"ExecEnds", (*suite).execEnds},

@@ -14,10 +14,13 @@ import (
 
 // readScenario returns all nodes, and the other objects of a namespace, or of all if it is "".
 func (v view) readScenario(namespace string) scenario.Cluster {
+	// An open console must neither change a plan nor raise a problem.
+	isDeclared := func(pod *state.Object) bool { return pod.Indexed(api.OneOffIndex) == "" }
+
 	c := scenario.Cluster{
 		Nodes:   list(v, api.Nodes, ""),
 		Volumes: list(v, api.Volumes, namespace),
-		Pods:    list(v, api.Pods, namespace),
+		Pods:    listFunc(v, api.Pods, namespace, isDeclared),
 	}
 	podsOf := groupByOwner(c.Pods)
 
@@ -214,25 +217,7 @@ func findRootImages(w *scenario.Workload, readUsers func() kinds.ImageUsers) (fa
 
 // findMissingContent returns the config, secret or key of which the next pod of a workload has no version, or nil.
 func (v view) findMissingContent(w *scenario.Workload) *api.Cause {
-	source := api.ContentSource{
-		Namespace: w.Ref.Namespace,
-		Find:      v.find,
-		ListVersions: func(of string) (versions []*api.Content) {
-			v.snap.EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
-				if o.Meta.Namespace != w.Ref.Namespace {
-					return true
-				}
-
-				if version, isDecoded := v.decode(o).(*api.Content); isDecoded {
-					versions = append(versions, version)
-				}
-
-				return true
-			})
-
-			return versions
-		},
-	}
+	source := v.snap.NewContentSource(w.Ref.Namespace, v.decode)
 	if w.App != nil {
 		source.Used = w.App.Status.ListRolloutContents()
 	}

@@ -65,10 +65,12 @@ func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 	}
 
 	keys := []string{state.Namespaces.Key("", pod.Meta.Namespace)}
-	if pod.Spec.App != "" {
-		keys = append(keys, state.Apps.Key(pod.Meta.Namespace, pod.Spec.App))
-	} else if pod.Spec.Job != "" {
-		keys = append(keys, state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job))
+
+	switch of := api.WorkloadOf(pod); of.Kind {
+	case api.Apps.Name:
+		keys = append(keys, state.Apps.Key(of.Namespace, of.Name))
+	case api.Jobs.Name:
+		keys = append(keys, state.Jobs.Key(of.Namespace, of.Name))
 	}
 
 	for _, key := range keys {

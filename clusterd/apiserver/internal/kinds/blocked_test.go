@@ -42,6 +42,10 @@ var finalRejections = map[string]int{
 	"allocateIP":              1,
 	"AllocateSubnet":          1,
 
+	// Terraform does not run one-off commands.
+	"checkOneOff": 4,
+	"buildOneOff": 1,
+
 	// The request does not fit the object's own state.
 	"PutSpec":              3,
 	"newGenerationError":   1,

@@ -172,6 +172,8 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 		key = state.Apps.Key(pod.Meta.Namespace, pod.Spec.App)
 	case pod.Spec.Job != "":
 		key = state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job)
+	case pod.Spec.OneOff != nil:
+		return chargeOneOff(t, o, pod)
 	default:
 		return nil
 	}

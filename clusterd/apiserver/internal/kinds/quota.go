@@ -73,7 +73,7 @@ func chargeLabels(t *Txn, old, o *state.Object) error {
 // checkDerivedWrite refuses that a user writes a pod or another derived object in a namespace with a quota.
 // Such objects are charged through the object for which a controller writes them.
 func checkDerivedWrite(t *Txn, o *state.Object) error {
-	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad {
+	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad || t.createsOneOff {
 		return nil
 	}
 
@@ -216,7 +216,7 @@ func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
 		}
 	}
 
-	return sum
+	return sum.Plus(sumOneOffCharges(t, namespace))
 }
 
 // currentCharge returns the quota that an object uses: what it declares, or what it and its pods

@@ -121,8 +121,8 @@ func WriteDefaultRoles(t *Txn) error {
 }
 
 // newDeployerRole returns the permissions of the role api.Deployer: everything that Terraform needs
-// for workloads and previews, and read access to what runs. It allows neither a shell in pods nor changes
-// of quotas. A token has the role in only one namespace as shop/deployer.
+// for workloads and previews, and read access to what runs. A shell in pods adds nothing for somebody who can
+// deploy any code. It allows no changes of quotas. A token has the role in only one namespace as shop/deployer.
 func newDeployerRole() api.RoleSpec {
 	return api.RoleSpec{
 		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" +
@@ -131,6 +131,7 @@ func newDeployerRole() api.RoleSpec {
 			"deploy":   allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbWrite, api.VerbDelete),
 			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
 			"logs":     allowEverywhere([]string{api.Pods.Plural}, api.VerbLogs),
+			"debug":    allowEverywhere([]string{api.Pods.Plural}, api.VerbExec, api.VerbConnect),
 			"images":   allowEverywhere([]string{api.Images.Plural}, api.VerbLoad),
 			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPreview),
 		},

@@ -58,6 +58,8 @@ type Txn struct {
 	Digests     ImageDigests
 	images      imageChanges
 
+	createsOneOff bool // the server has built the pod that it writes for a user
+
 	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
 	rulesOf func(*state.Kind) *Rules
 

@@ -91,7 +91,7 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 
 	targets := []ScrapeTarget{}
 	for _, pod := range pods {
-		if pod.Status.Phase != api.PhaseRunning || pod.Status.IP == "" {
+		if pod.Status.Phase != api.PhaseRunning || pod.Status.IP == "" || pod.Spec.OneOff != nil {
 			continue
 		}
 

@@ -78,7 +78,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Status:     http.StatusSwitchingProtocols,
 			Query: []httpapi.Param{
 				{Name: "container", Doc: "Name of the container. Defaults to the main container."},
-				{Name: "command", Doc: "Program and arguments, one parameter for each."},
+				{Name: "command", Doc: "Program and arguments, one parameter for each. None starts a one-off command."},
 				{Name: "tty", Doc: "true: allocate a terminal."},
 				{Name: "stdin", Doc: "true: send input to the command."},
 				httpapi.CheckOnlyParam,

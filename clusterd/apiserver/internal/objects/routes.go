@@ -66,6 +66,7 @@ func (h *Handler) Routes() (all []httpapi.Route) {
 		all,
 		h.namespaceRoutes(),
 		h.rebalanceRoutes(),
+		h.oneOffRoutes(),
 		h.batchRoutes(),
 		h.effectRoutes(),
 		h.volumeRoutes(),

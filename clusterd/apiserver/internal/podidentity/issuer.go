@@ -203,6 +203,13 @@ func describePod(pod *api.Pod) (claims, error) {
 		Node:      pod.Spec.Node,
 	}
 
+	switch of := api.WorkloadOf(pod); of.Kind { // a one-off pod has neither field
+	case api.Apps.Name:
+		c.App = of.Name
+	case api.Jobs.Name:
+		c.Job = of.Name
+	}
+
 	switch {
 	case api.CheckName(c.App) == nil && c.Job == "":
 		c.Subject = c.Namespace + "/app/" + c.App

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
@@ -75,6 +76,11 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 	f.BoolVarP(&p.tty, "tty", "t", false, "allocate a terminal for the command")
 
 	return cmd
+}
+
+// Attach starts the command of a one-off pod with the streams of env, and returns when it has ended.
+func Attach(ctx context.Context, env *cli.Env, pod string, stdin, tty bool) error {
+	return commands{env}.run(ctx, program{pod: pod, stdin: stdin, tty: tty})
 }
 
 // run runs a program in a container and returns when it has ended.

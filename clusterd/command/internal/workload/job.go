@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
@@ -18,7 +19,7 @@ import (
 )
 
 func (c commands) newJobCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "job", Short: "Start and cancel runs of jobs"}
+	cmd := &cobra.Command{Use: "job", Short: "Start and cancel runs of jobs, and one-off commands"}
 	cmd.AddCommand(c.newJobRunCommand(), c.newJobCancelCommand())
 
 	return cmd
@@ -31,27 +32,60 @@ type runJobOptions struct {
 
 func (c commands) newJobRunCommand() *cobra.Command {
 	var opts runJobOptions
+	var oneOff oneOffOptions
 
 	cmd := &cobra.Command{
-		Use:   "run <job>",
-		Short: "Start a run of a job now",
+		Use:   "run <job or app> [flags] [-- <command> [argument…]]",
+		Short: "Start a run of a job, or a one-off command",
 		Long: `Start a run of a job now, independent of its schedule. This works for suspended jobs,
-too.`,
-		Example: `  clusterd job run report
-  clusterd job run migrate --wait`,
-		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: c.CompleteObjects(api.Jobs),
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			_, name, err := c.FindObject(ctx, args, api.Jobs)
-			if err != nil {
-				return err
-			}
+too.
 
-			return c.startRun(ctx, cl, name, opts)
-		}),
+With a command after --, run that once in a new pod with the image, environment, secrets
+and access rules of an app or job. You get its output and exit code. The pod gets no
+traffic, and is removed when the command ends or your connection is lost.
+
+The image's entrypoint gets the command as arguments, as with docker compose run. If an
+app declares a command, yours replaces it. A job keeps its command, and gets other args.
+Volumes that allow only one writer are read-only.`,
+		Example: `  clusterd job run report
+  clusterd job run migrate --wait
+  clusterd job run report -- --month 2026-01
+  clusterd job run app/web -it -- python3 manage.py shell
+  clusterd job run app/web --detach --memory 1Gi -- ./import.sh`,
+		Args:              cobra.MinimumNArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Jobs, api.Apps),
 	}
 
+	oneOffFlags := oneOff.newFlags()
+
+	cmd.RunE = c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+		if len(args) > 1 && cmd.ArgsLenAtDash() == 1 {
+			oneOff.Args = args[1:]
+			return c.runOneOff(ctx, cl, args[0], oneOff)
+		}
+
+		// Starting the job's own program instead of the intended command could do harm.
+		needsCommand := len(args) > 1 || cmd.ArgsLenAtDash() >= 0 || strings.HasPrefix(args[0], "app/")
+		oneOffFlags.VisitAll(func(f *pflag.Flag) { needsCommand = needsCommand || f.Changed })
+
+		if needsCommand {
+			return fmt.Errorf("a one-off command must follow --: use clusterd job run %s -- <command>", args[0])
+		}
+
+		_, name, err := c.FindObject(ctx, args, api.Jobs)
+		if err != nil {
+			return err
+		}
+
+		return c.startRun(ctx, cl, name, opts)
+	})
+
 	cmd.Flags().BoolVar(&opts.wait, "wait", false, "wait until the run has ended; the exit code is 1 if it failed")
+	cmd.Flags().AddFlagSet(oneOffFlags)
+
+	for _, attached := range []string{"wait", "stdin", "tty"} {
+		cmd.MarkFlagsMutuallyExclusive("detach", attached)
+	}
 
 	return cmd
 }

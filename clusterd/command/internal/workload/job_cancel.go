@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -21,12 +22,19 @@ func (c commands) newJobCancelCommand() *cobra.Command {
 		Short: "Cancel the runs of a job that are in progress",
 		Long: `Cancel the runs of a job that are in progress, and wait until their pods have stopped.
 
-A cancelled run is not retried, and keeps its logs. The schedule of the job continues.`,
+A cancelled run is not retried, and keeps its logs. The schedule of the job continues.
+
+With pod/<name>, stop and remove the pod of a one-off command.`,
 		Example: `  clusterd job cancel report
-  clusterd job cancel report --run report-202601011200`,
+  clusterd job cancel report --run report-202601011200
+  clusterd job cancel pod/web-run-x7k2pa`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Jobs),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			if pod, isPod := strings.CutPrefix(args[0], "pod/"); isPod {
+				return c.cancelOneOff(ctx, cl, pod)
+			}
+
 			_, name, err := c.FindObject(ctx, args, api.Jobs)
 			if err != nil {
 				return err

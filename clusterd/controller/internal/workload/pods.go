@@ -110,3 +110,8 @@ func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api
 
 	return preconditions
 }
+
+// ListOneOffPods returns the pods that run one-off commands with the template of an app or job.
+func ListOneOffPods(snap *reconcile.Snapshot, of api.Ref) []*api.Pod {
+	return reconcile.By(snap, api.Pods, api.OneOffIndex, of.Namespace, of.String())
+}

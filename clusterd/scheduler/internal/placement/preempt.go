@@ -63,7 +63,8 @@ func (o option) compare(x option) int {
 // pods, then those with the lowest priorities, and then pods that can run elsewhere. A pod that was nominated before
 // keeps its node while pods are leaving it.
 func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []*api.Pod) {
-	if !p.hasLowerPriority(c.request.priority) {
+	// Opening a console must not stop another workload.
+	if pod.Pod.Spec.OneOff != nil || !p.hasLowerPriority(c.request.priority) {
 		return "", nil
 	}
 

@@ -18,7 +18,7 @@ import (
 )
 
 // InitPath is the path of clusterd-init in a container.
-const InitPath = "/dev/clusterd-init"
+const InitPath = runtime.InitPath
 
 // StopSignal is the signal that makes clusterd-init end its command.
 const StopSignal = syscall.SIGPWR

@@ -1,0 +1,106 @@
+package objects
+
+import (
+	"net/http"
+	"reflect"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxOneOffRequest limits the command of a one-off pod, in bytes.
+const maxOneOffRequest = 64 << 10
+
+func (h *Handler) oneOffRoutes() (routes []httpapi.Route) {
+	for _, k := range []*state.Kind{state.Apps, state.Jobs} {
+		routes = append(routes, httpapi.Route{
+			Pattern:    "POST /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/one-off",
+			Kind:       k,
+			Permission: api.VerbWrite,
+			Serve:      h.serveCreateOneOff,
+			Summary:    "Create a pod that runs one command with this template. It also needs exec on pods",
+			In:         reflect.TypeFor[api.OneOffRequest](),
+			Out:        state.Pods.Info.Object,
+			Header:     writeHeaders,
+		})
+	}
+
+	return append(routes, httpapi.Route{
+		Pattern:    "POST " + httpapi.PodPath + "/lease",
+		Kind:       state.Pods,
+		Permission: api.VerbExec,
+		Serve:      h.serveRenewOneOff,
+		Summary:    "Keep an attached one-off pod for another " + api.OneOffLease.String(),
+		Out:        state.Pods.Info.Object,
+		Header:     writeHeaders,
+	}, httpapi.Route{
+		Pattern:    "DELETE " + httpapi.PodPath + "/lease",
+		Kind:       state.Pods,
+		Permission: api.VerbExec,
+		Serve:      h.serveStopOneOff,
+		Summary:    "Stop and remove a one-off pod",
+		Out:        state.Pods.Info.Object,
+		Header:     writeHeaders,
+	})
+}
+
+// serveCreateOneOff handles POST …/one-off. It reserves resources like a write, and reveals secrets like exec, so it
+// needs both permissions.
+func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) error {
+	r.AddAuditedAction(api.VerbExec, r.Ref())
+
+	exec := auth.Action{Verb: api.VerbExec, Kind: state.Pods, Namespace: r.Ref().Namespace}
+	for _, action := range []auth.Action{r.Action(api.VerbWrite, nil), exec} {
+		if err := auth.Authorize(r.By, action); err != nil {
+			return err
+		}
+	}
+
+	req, err := httpapi.DecodeBody[api.OneOffRequest](w, r, maxOneOffRequest, strictjson.Check)
+	if err != nil {
+		return err
+	}
+
+	// The transaction reads pods and secrets from the cache, which must have what an apply has just written.
+	if _, err := r.Latest(h.Cache); err != nil {
+		return err
+	}
+
+	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, owner *state.Object) (*state.Object, error) {
+		return kinds.CreateOneOff(t, owner, req)
+	})
+}
+
+func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) error {
+	err := h.changeOneOff(w, r, kinds.RenewOneOff)
+	r.Audited = err == nil // an open console would use up the audit budget of its user
+
+	return err
+}
+
+func (h *Handler) serveStopOneOff(w http.ResponseWriter, r *httpapi.Request) error {
+	r.AddAuditedAction(api.VerbDelete, r.Ref())
+	return h.changeOneOff(w, r, kinds.StopOneOff)
+}
+
+func (h *Handler) changeOneOff(
+	w http.ResponseWriter, r *httpapi.Request, change func(*kinds.Txn, *state.Object) *state.Object,
+) error {
+	return h.changeExisting(w, r, api.VerbExec, func(t *kinds.Txn, o *state.Object) (*state.Object, error) {
+		pod, err := state.View[*api.Pod](o)
+		if err != nil {
+			return nil, err
+		}
+
+		if pod.Spec.OneOff == nil {
+			return nil, state.Conflict(api.Conflict, o.Ref(), "runs no one-off command: it belongs to %s",
+				api.WorkloadOf(pod))
+		}
+
+		return change(t, o), nil
+	})
+}

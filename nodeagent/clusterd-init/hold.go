@@ -1,0 +1,65 @@
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"os/exec"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// holdTimeout is how long a one-off command has to end when its pod stops. An interactive shell ignores SIGTERM.
+const holdTimeout = 5 * time.Second
+
+// hold keeps a container running until it gets a signal, and then ends its other processes.
+func hold() {
+	if os.Getpid() != 1 { // elsewhere, kill(-1) would hit every process of the user
+		fail(exitUsage, "hold must be PID 1")
+	}
+
+	stop := make(chan os.Signal, 64)
+	signal.Notify(stop)            // an image can declare any stop signal
+	signal.Ignore(syscall.SIGCHLD) // the kernel then reaps orphans
+
+	for s := range stop {
+		if s != syscall.SIGURG { // the Go runtime sends it to its own process
+			break
+		}
+	}
+
+	deadline := time.Now().Add(holdTimeout)
+
+	err := syscall.Kill(-1, syscall.SIGTERM)
+	for err == nil && time.Now().Before(deadline) {
+		time.Sleep(20 * time.Millisecond)
+
+		err = syscall.Kill(-1, 0)
+	}
+}
+
+// resume becomes the command in the arguments of PID 1, where the runtime has put the image's entrypoint before it.
+func resume() {
+	line, err := os.ReadFile("/proc/1/cmdline")
+	if err != nil {
+		fail(exitCannotStart, err.Error())
+	}
+
+	_, held, isHeld := strings.Cut(string(line), "\x00"+modeHold+"\x00")
+	if !isHeld {
+		fail(exitCannotStart, "the container holds no command")
+	}
+
+	args := strings.Split(strings.TrimSuffix(held, "\x00"), "\x00")
+
+	path, err := exec.LookPath(args[0])
+	if err != nil {
+		fail(exitNotFound, err.Error())
+	}
+
+	err = syscall.Exec(path, args, os.Environ())
+	fail(exitCannotStart, "exec: "+strconv.Quote(args[0])+": "+err.Error())
+}
