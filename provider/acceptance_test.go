@@ -63,6 +63,7 @@ func TestAcceptance(t *testing.T) {
 		"GuideExamples":            testGuideExamples,
 		"Binary":                   testBinary,
 		"PipelinesGuide":           testPipelinesGuide,
+		"LostState":                testLostState,
 		"TeamGuide":                testTeamGuide,
 		"ImportTakesOver":          testImportTakesOver,
 		"TakeBack":                 testTakeBack,

@@ -77,7 +77,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	writer := r.withDigests(declared, r.kind.Make(), plan, nil)
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(plan, operationCreate, rolloutTimeout), func() (err error) {
-		written, source, err = createOrTakeOver(ctx, writer, declared, plan)
+		written, source, err = r.recoverOrCreate(ctx, writer, declared, plan)
 		return err
 	})
 	if err != nil {
@@ -92,6 +92,11 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	r.setIdentity(ctx, resp.Identity, written.GetMeta(), &resp.Diagnostics)
 	storeObjectRef(ctx, resp.Private, r.getRef(written.GetMeta()), &resp.Diagnostics)
 	r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
+
+	if source == recovered {
+		resp.State.Raw = fillUnknown(req.Plan.Raw, resp.State.Raw)
+		return
+	}
 
 	if r.shouldWait(plan) {
 		r.followCreation(ctx, written, source, plan, resp)

@@ -197,7 +197,7 @@ func checkExisting[O api.Any](
 		"terraform untaint keeps it.\n"+
 		"- If it was renamed, add a moved block. Without one, apply "+effect+".\n"+
 		"- If another configuration or a user has the object, apply fails. Import it, or set adopt = true. "+
-		`To work with others, use the same backend: see the guide "A teammate and CI".`)
+		`To work with others, use the same backend: see the guide "A teammate and CI".`+describeRecovery(m))
 }
 
 // checkRename records one half of a rename: that the plan deletes an object, or that it has a new resource for
@@ -352,7 +352,7 @@ func describeOwner(m *api.Meta) string {
 	}
 
 	return "Another Terraform state may manage this object. To work with others, use the same backend: " +
-		`see the guide "A teammate and CI". ` + describeLastWrite(m)
+		`see the guide "A teammate and CI". ` + describeLastWrite(m) + describeRecovery(m)
 }
 
 func describeLastWrite(m *api.Meta) string {

@@ -102,6 +102,10 @@ func (r *kindResource[O]) ModifyPlan(
 		return
 	}
 
+	if r.planRecovery(ctx, c, &resp.Diagnostics) {
+		return
+	}
+
 	switch {
 	case prior == nil:
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)

@@ -17,9 +17,10 @@ import (
 type origin int
 
 const (
-	created  origin = iota
-	replaced        // taken over from the resource that this one replaces
-	adopted         // taken over with adopt = true
+	created   origin = iota
+	replaced         // taken over from the resource that this one replaces
+	adopted          // taken over with adopt = true
+	recovered        // taken over unchanged from a lost state
 )
 
 // predecessorTimeout limits how long a create waits for the deletion of an object with the

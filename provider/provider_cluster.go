@@ -26,6 +26,8 @@ type cluster struct {
 	address  string                        // of the first server in the provider's configuration
 	lostID   string                        // value of envLostCluster
 
+	lostStates string // value of envLostState
+
 	hasStrictPlans bool           // rejections that other objects can resolve, and effects, fail the plan
 	waiter         blocked.Waiter // repeats them during apply
 

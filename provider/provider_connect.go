@@ -48,6 +48,7 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 	c.name = cmp.Or(conn.Name, conn.Config.DevCluster)
 	c.address = c.client.Address()
 	c.lostID = os.Getenv(envLostCluster)
+	c.lostStates = os.Getenv(envLostState)
 
 	// Report a refused login once, and not for each resource. After other errors, the next request tries again.
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -28,6 +29,11 @@ trap 'echo no >&3; wait' EXIT
 terraform apply -auto-approve
 `
 
+// findLostState and lostStateRE find the setting that a plan prints for the objects of another state.
+const findLostState = `$(terraform plan 2>&1 | grep -o 'CLUSTERD_LOST_STATE=[0-9a-f]*' | sort -u)`
+
+var lostStateRE = regexp.MustCompile(`CLUSTERD_LOST_STATE=([0-9a-f]+)`)
+
 // testTeamGuide executes the guide "A teammate and CI". The teammate and the job each have a fresh clone, and only
 // the credentials that the guide gives them.
 func testTeamGuide(t *testing.T, shared *cluster) {
@@ -38,14 +44,17 @@ func testTeamGuide(t *testing.T, shared *cluster) {
 		Replace(readFile(t, testkit.Path("docs/guides/team.md")))
 
 	var (
-		ofOwner, ofTeammate []guidetest.Block
-		job                 string
+		ofOwner, ofTeammate, ofRecovery []guidetest.Block
+		job                             string
 	)
 
 	for _, b := range guidetest.Parse(guide) {
 		switch b.Section {
 		case "On the teammate's computer":
 			ofTeammate = append(ofTeammate, b)
+		case "A lost state":
+			b.Text = lostStateRE.ReplaceAllLiteralString(b.Text, "echo yes | env "+findLostState)
+			ofRecovery = append(ofRecovery, b)
 		case "CI":
 			_, job, _ = strings.Cut(b.Text, "run: |\n")
 		default:
@@ -97,6 +106,9 @@ func testTeamGuide(t *testing.T, shared *cluster) {
 	run(teammate, "mkdir unshared\ncp main.tf unshared\ncd unshared\nterraform init\nterraform plan",
 		"… Error: Volume default/uploads already exists, and is protected from deletion … "+
 			"Another Terraform state may manage this object. … moved block: … import it: … clusterd unprotect …")
+
+	run(owner, "terraform state rm clusterd_app.web clusterd_volume.uploads", "… Successfully removed 2 …")
+	owner.Follow(t, ofRecovery)
 
 	run(owner, "clusterd unprotect volume/uploads\nterraform destroy -auto-approve", "… Destroy complete! …")
 }

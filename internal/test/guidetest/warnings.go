@@ -12,6 +12,9 @@ var expectedWarnings = []string{
 	"Provider development overrides are in effect",
 	"Incomplete lock file information for providers",
 
+	// Without it, the plan would claim to create objects that exist.
+	"An object of the lost state will be recovered",
+
 	// It needs action: no test node is in the network of the examples.
 	"its external address does not answer",
 
