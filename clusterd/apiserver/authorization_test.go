@@ -128,6 +128,8 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRead, "GET", one+"/versions/x", "")
 			case api.Nodes.Name:
 				try(api.VerbRead, "GET", one+"/images", "")
+				try(api.VerbRead, "GET", one+"/series", "")
+				try(api.VerbRead, "GET", "/v1/usage/nodes", "")
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", one+"/profile", "")
 				try(api.VerbMaintain, "GET", one+"/maintenance", "")

@@ -18,6 +18,7 @@ func (s *Server) routes() []httpapi.Route {
 		s.leadership.Routes(),
 		s.events.Routes(),
 		s.changes.Routes(),
+		s.Problems(0).Routes(),
 		s.monitoring.Routes(),
 		s.rotation.Routes(),
 		s.members.Routes(),

@@ -20,6 +20,7 @@ func testSeries(t *testing.T, s *Server, c *client.Client) {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
 	s.nodes.Tunnels = tunnels
 
+	const points = 120
 	const shop = "/v1/namespaces/shop"
 
 	put(t, s, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"role":"edge"}}}}`, 201)
@@ -39,8 +40,10 @@ func testSeries(t *testing.T, s *Server, c *client.Client) {
 	// Both claim requests for the whole hour, and more usage than a machine has.
 	for _, node := range []string{"edge", "inner"} {
 		tunnels.connectInProcess(node, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			report := make([]series.Sample, 2*series.Steps)
+			report := make([]series.Sample, 2*series.MaxPoints)
 			for i := range report {
+				report[i].Machine.Disk = int64(len(node))
+
 				if r.FormValue("traffic") == "route/shop/site" {
 					report[i].Traffic = &series.Traffic{Requests: 7}
 				}
@@ -66,15 +69,15 @@ func testSeries(t *testing.T, s *Server, c *client.Client) {
 		put(t, s, "/v1/tokens/"+token.ID, `{"spec":{"roles":["`+role+`"],"hash":"`+token.Hash()+`"}}`, 201)
 
 		w := attempt{method: "GET", path: shop + "/routes/site/series"}.send(s, token.Reveal())
-		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || len(got.Points) != series.Steps {
-			t.Fatalf("got %d %.300s, want %d points", w.Code, w.Body, series.Steps)
+		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || len(got.Points) != points {
+			t.Fatalf("got %d %.300s, want %d points", w.Code, w.Body, points)
 		}
 
 		return got
 	}
 
 	got := read("team", `["routes","pods"]`)
-	last := got.Points[series.Steps-1]
+	last := got.Points[points-1]
 
 	if requests := api.Deref(last.Traffic).Requests; requests != 7 {
 		t.Errorf("got %d requests, want the 7 of the only edge", requests)
@@ -84,7 +87,7 @@ func testSeries(t *testing.T, s *Server, c *client.Client) {
 		t.Errorf("got the usage %+v, want the capacity of the node, %+v", last.Usage, want)
 	}
 
-	if early := got.Points[series.Steps-10]; early.Traffic != nil || early.Usage != nil {
+	if early := got.Points[points-10]; early.Traffic != nil || early.Usage != nil {
 		t.Errorf("before the namespace existed: got %+v, want no values", early)
 	}
 
@@ -92,7 +95,25 @@ func testSeries(t *testing.T, s *Server, c *client.Client) {
 		t.Errorf("got the unreachable nodes %q, want %q", got.Unreachable, want)
 	}
 
-	if last := read("routes-only", `["routes"]`).Points[series.Steps-1]; last.Usage != nil || last.Traffic == nil {
+	if last.Machine != nil {
+		t.Errorf("got %+v, want nothing about machines for a route", last.Machine)
+	}
+
+	for path, want := range map[string]string{
+		"/v1/nodes/edge/series":                             `"disk":4`,
+		"/v1/nodes/inner/series?range=168h":                 `"step":"1800s"`,
+		"/v1/nodes/inner/series?until=1999-12-30T00:00:00Z": `"step":"300s"`,
+		"/v1/nodes/long-dead/series":                        `"unreachable":["long-dead"]`,
+		shop + "/routes/site/series?range=24h":              `"unreachable":["long-dead","silent"]`,
+	} {
+		wantResponse(t, s, ann, "GET", path, "", 200, want)
+	}
+
+	for _, query := range []string{"range=169h", "range=-1h", "range=week", "until=yesterday"} {
+		wantResponse(t, s, ann, "GET", "/v1/nodes/edge/series?"+query, "", 400, "must be")
+	}
+
+	if last := read("routes-only", `["routes"]`).Points[points-1]; last.Usage != nil || last.Traffic == nil {
 		t.Errorf("without the permission to read pods: got %+v, want only traffic", last)
 	}
 }

@@ -22,6 +22,7 @@
 //   - drivers: calls of CSI drivers, and what nodes need to mount their volumes
 //   - events: the latest events of each object
 //   - changes: who changed which object
+//   - problems: when problems began and ended
 //   - space, spool: disk space of the store, and temporary files
 //   - httpapi, strictjson: request and response bodies
 //
@@ -74,6 +75,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/nodes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/objects"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/podidentity"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/problems"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/rotation"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/spool"
@@ -600,6 +602,11 @@ func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 // Vault returns the storage of the routes' private keys. Its writes carry fence, unless that is 0.
 func (s *Server) Vault(fence int64) *certificates.Vault {
 	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
+}
+
+// Problems returns the history of problems. Its writes carry fence, unless that is 0.
+func (s *Server) Problems(fence int64) *problems.History {
+	return &problems.History{Cache: s.cache, Committer: s.committer, Space: s.space, Fence: fence}
 }
 
 // Effects returns what the controllers need to find the workloads that cannot heal.

@@ -24,14 +24,14 @@ import (
 // runningConsole is a console with a browser that is logged in.
 type runningConsole struct {
 	*console.Console
-	url     string
-	browser context.Context
-	series  *sync.Map // responses that replace those of the cluster, by path
+	url       string
+	browser   context.Context
+	responses *sync.Map // responses that replace those of the cluster, by path and query
 }
 
 // setSeries sets the last hour of an object in the namespace shop, such as apps/web.
 func (r *runningConsole) setSeries(object string, hour api.Series) {
-	r.series.Store("/v1/namespaces/shop/"+object+"/series", hour)
+	r.responses.Store("/v1/namespaces/shop/"+object+"/series?range=3600s", hour)
 }
 
 // requireBrowser skips a test that needs Chromium.
@@ -60,12 +60,12 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 		t.Fatal(err)
 	}
 
-	var series sync.Map
+	var responses sync.Map
 
 	handler := ui.Handler()
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if hour, ok := series.Load(r.URL.Path); ok {
-			_ = json.NewEncoder(w).Encode(hour)
+		if response, ok := responses.Load(r.RequestURI); ok {
+			_ = json.NewEncoder(w).Encode(response)
 			return
 		}
 
@@ -82,7 +82,12 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 		_ = <-ended // pages show its errors
 	})
 
-	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser, series: &series}
+	r := &runningConsole{
+		Console:   ui,
+		url:       "http://" + listener.Addr().String(),
+		browser:   browser,
+		responses: &responses,
+	}
 	r.open(t, ui.Link())
 
 	// A page that outlives its console would log errors during the next test.

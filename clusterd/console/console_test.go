@@ -39,9 +39,12 @@ func TestConsole(t *testing.T) {
 	r := startConsole(t, newBrowser(t), c.Client())
 	r.setSeries("apps/checkout", newHour(4))
 	r.setSeries("routes/shop", newHour(6))
+	r.responses.Store("/v1/nodes/w1/series?range=3600s", newHour(1))
+	r.responses.Store("/v1/problems?namespace=&name=", newLastNight())
 
 	t.Run("pages", func(t *testing.T) { testPages(t, r) })
 	t.Run("plots", func(t *testing.T) { testPlots(t, r) })
+	t.Run("last night", func(t *testing.T) { testLastNight(t, r) })
 	t.Run("names on the map", func(t *testing.T) { testMapNamesNodes(t, r) })
 	t.Run("events and runtime of a node", func(t *testing.T) {
 		r.open(t, "/nodes/w2")
@@ -264,8 +267,8 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"apps", "/apps", "shop/web"},
 		{"jobs", "/jobs", "0 3 * * *"},
 		{"job", "/jobs/data/report", "Run now"},
-		{"nodes", "/nodes", "w1"},
-		{"node", "/nodes/w1", "Machine"},
+		{"nodes", "/nodes", "8.0Gi of 40Gi"},
+		{"node", "/nodes/w1", "768Mi"},
 		{"services", "/services", "shop/web"},
 		{"service", "/services/shop/web", "Pods behind it"},
 		{"routes", "/routes", "shop.example.com"},

@@ -18,7 +18,7 @@ func newHour(pods int64) api.Series {
 	hour := api.Series{Step: "30s"}
 	end := time.Now().Truncate(series.Step)
 
-	for age := series.Steps - 1; age >= 0; age-- {
+	for age := 119; age >= 0; age-- {
 		x := float64(age)
 		load := 1 - 0.3*math.Sin(x/25) + 0.06*math.Sin(x/2.3) + 0.04*math.Sin(x*x)
 
@@ -32,6 +32,7 @@ func newHour(pods int64) api.Series {
 				P95:          0.045 * load * load,
 				P99:          0.08 * load * load,
 			},
+			Machine: &api.MachineUsage{CPU: int64(250 * load), Memory: int64(load * (4 << 30)), Disk: 8 << 30},
 			Usage: &api.SeriesUsage{
 				Pods:   pods,
 				CPU:    50 * float64(pods) * load,
@@ -98,10 +99,15 @@ func testPlots(t *testing.T, r *runningConsole) {
 	r.press(t, kb.ArrowRight)
 	r.awaitCaption(t, "Requests", "total 2/s")
 
-	r.click(t, "15m")
 	r.click(t, "Table")
 	r.awaitText(t, "40/s\t2.5%\t1%\t12 ms")
-	r.await(t, `document.querySelectorAll('.values tbody tr').length === 30`)
+	r.await(t, `document.querySelectorAll('.values tbody tr').length === 120`)
+
+	// The other ranges come from the nodes.
+	for button, rows := range map[string]int{"15m": 30, "24h": 288, "7d": 336} {
+		r.click(t, button)
+		r.await(t, fmt.Sprintf(`document.querySelectorAll('.values tbody tr').length === %d`, rows))
+	}
 
 	r.visit(t, "/routes/shop/shop")
 	r.awaitCaption(t, "Requests", "40/s")
@@ -109,8 +115,38 @@ func testPlots(t *testing.T, r *runningConsole) {
 
 	// This one has no route, and its numbers come from the nodes.
 	r.visit(t, "/apps/data/search")
-	r.await(t, `/at \d\d:\d\d/.test(document.querySelector('[aria-label="Last hour"]')?.textContent)`)
+	r.await(t, `/at .*\d\d:\d\d/.test(document.querySelector('[aria-label="Last hour"]')?.textContent)`)
 	r.await(t, `document.querySelectorAll('.plot').length === 2 && !document.querySelector('.url, .failure')`)
+}
+
+// newLastNight returns the history of a cluster whose node w1 was down nine hours ago.
+func newLastNight() api.RecordedProblems {
+	start := time.Now().Add(-9 * time.Hour)
+
+	return api.RecordedProblems{Items: []api.RecordedProblem{{
+		Problem: api.Problem{Object: api.Nodes.Ref("", "w1"), Since: start, Message: "is down"},
+		EndedAt: start.Add(7 * time.Minute),
+		Count:   1,
+	}}}
+}
+
+// testLastNight goes from a resolved problem to the plots of its time, and back to the present.
+func testLastNight(t *testing.T, r *runningConsole) {
+	watchErrors(t, r.browser)
+
+	r.visit(t, "/")
+	r.awaitText(t, "7m\tnode w1")
+	r.click(t, "node w1")
+	r.awaitText(t, "The hour until")
+
+	const hoursAgo = `Math.round((Date.now() - Date.parse(new URL(location).searchParams.get('until'))) / 3600e3)`
+
+	r.await(t, hoursAgo+` === 9`)
+	r.click(t, "Earlier")
+	r.await(t, hoursAgo+` === 10`)
+
+	r.click(t, "Now")
+	r.awaitCaption(t, "Disk", "8.0Gi")
 }
 
 // testMapNamesNodes records the texts that are drawn on the map.

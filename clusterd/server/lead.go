@@ -70,6 +70,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 	return []daemon.Runner{
 		cache,
 		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, cache) }),
+		daemon.Func(func(ctx context.Context) error { return s.recordProblems(ctx, cache, fence) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
 			defer s.api.Effects().ShareObjects(func(ref api.Ref) api.Any { return cache.Current().Find(ref) })()

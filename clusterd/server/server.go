@@ -438,6 +438,7 @@ func (s *Server) Run(ctx context.Context) error {
 		daemon.WithName("keys", daemon.Func(s.followKeys)),
 		daemon.Func(s.renewCertificate),
 		daemon.Func(s.saveSnapshots),
+		daemon.Func(s.recordDowntime),
 	)
 
 	s.transferLeadership()

@@ -13,6 +13,18 @@ type Problem struct {
 	Detail  string    `json:"detail,omitempty" doc:"Message from the status of the object. It may quote a workload, so notifications leave it out."`
 }
 
+// RecordedProblem is a period in which an object had a problem.
+type RecordedProblem struct {
+	Problem Problem   `json:"problem" doc:"The problem at its worst. Its field since is the start of the period."`
+	EndedAt time.Time `json:"ended_at,omitzero" doc:"End of the period. Missing while the problem lasts."`
+	Count   int       `json:"count" doc:"How often the problem began. One that returns within ten minutes continues its period."`
+}
+
+// RecordedProblems is the response to GET /v1/problems.
+type RecordedProblems struct {
+	Items []RecordedProblem `json:"items" doc:"Problems, the latest start first."`
+}
+
 // Reasons of problems. They can also have ReasonRolloutFailed, ReasonRolledBack, ReasonBackupFailed,
 // ReasonRestoreTestFailed, ReasonVolumeFull and ReasonClusterPassive.
 const (

@@ -122,6 +122,8 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		"lease":     &api.LeaseAnswer{},
 		"version":   &api.ContentVersion{},
 		"usage":     &api.UsageAnswer{},
+		"machines":  &api.NodeUsages{},
+		"problems":  &api.RecordedProblems{},
 		"series":    &api.Series{},
 		"demand":    &api.DemandAnswer{},
 		"responses": &api.ResponsesAnswer{},

@@ -30,6 +30,8 @@ var ProblemKinds = []api.AnyKind{
 type Cluster struct {
 	Objects   []api.Any // of ProblemKinds, in any order. Pods need only the fields of view=brief
 	IsPassive bool
+	// HidesAffected keeps the names of apps out of the problems of nodes, for readers who may not read all Objects.
+	HidesAffected bool
 }
 
 // Report is the result of ListProblems.
@@ -138,7 +140,10 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	}
 
 	for name, p := range down {
-		p.Message += describeAffected(affected[name])
+		if !cluster.HidesAffected {
+			p.Message += describeAffected(affected[name])
+		}
+
 		report.add(api.Nodes, &nodes[name].Meta, &p)
 	}
 

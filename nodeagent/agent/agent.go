@@ -25,9 +25,10 @@
 //	POST   /v1/driver                                             calls a volume driver
 //	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
 //	GET    /v1/usage
+//	GET    /v1/usage/machine
 //	GET    /v1/demand                                             open requests at the edge
 //	GET    /v1/responses?app=shop/web&route=shop/web&failing=true results of its recent requests
-//	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s
+//	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s&step=30s&points=120
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar
 //	PUT    /v1/images?reference=…&omitted=sha256:…                takes an OCI layout tar
@@ -60,6 +61,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
@@ -100,6 +102,9 @@ type Config struct {
 	DaemonLog string
 	// Maintenance takes the requests to install a version and to reboot. Nil: they are refused.
 	Maintenance *maintenance.Queue
+
+	Gauges  Gauges
+	History string // directory for the history of plots; empty: some hours are kept in memory
 
 	ImageRecords string                               // file with data about images; empty: kept in memory
 	ImageDisk    func() (used, size int64, err error) // usage of the images' disk in bytes; nil: never full
@@ -157,6 +162,7 @@ type Agent struct {
 	statusWriter *statusWriter
 	mux          http.Handler
 	usage        *usageMeter
+	machine      *machineMeter
 	series       *seriesRecorder
 	checks       *checks
 	peers        *peerProbe
@@ -189,6 +195,7 @@ func New(cfg Config) *Agent {
 		log:          cfg.Log,
 		statusWriter: newStatusWriter(cfg.Client),
 		usage:        &usageMeter{runtime: cfg.Runtime},
+		machine:      newMachineMeter(cfg.Gauges),
 		volumes:      newVolumeKeeper(cfg),
 	}
 	server := control{cfg.Client}
@@ -239,7 +246,14 @@ func New(cfg Config) *Agent {
 		Contents:    content.New(cfg.Contents, api.Deref(cfg.Files).Disk, server.fetchVersion),
 		Log:         cfg.Log.Named("pod"),
 	})
-	a.series = &seriesRecorder{runtime: cfg.Runtime, pods: a.pods.Views, edge: cfg.Edge, log: cfg.Log}
+	a.series = &seriesRecorder{
+		runtime: cfg.Runtime,
+		pods:    a.pods.Views,
+		edge:    cfg.Edge,
+		machine: a.machine,
+		log:     cfg.Log,
+		store:   history.New(cfg.History),
+	}
 	a.moves = a.newMoveManager()
 	a.volumes.moves = a.moves
 	a.mux = a.routes()
@@ -299,6 +313,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	wg.Go(func() { a.drivers.Run(ctx) })
 	wg.Go(func() { a.followMoves(ctx) })
 	wg.Go(func() { a.series.run(ctx) })
+	wg.Go(func() { a.machine.run(ctx) })
 
 	if a.cfg.TLS != nil {
 		wg.Go(func() { a.keepTunnels(ctx) })

@@ -40,6 +40,7 @@ func (a *Agent) routes() http.Handler {
 	handle("POST /v1/driver", a.serveDriver)
 	handle("POST /v1/volumes/{namespace}/{name}/transfer/{operation}", a.moves.ServeTransfer)
 	handle("GET /v1/usage", a.usage.serve)
+	handle("GET /v1/usage/machine", a.machine.serve)
 	handle("GET /v1/series", a.series.serve)
 	handle("GET /v1/images", a.serveImages)
 	handle("GET /v1/images/archive", a.serveArchive)

@@ -4,12 +4,16 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"strconv"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -17,14 +21,15 @@ import (
 // recordTimeout is how long the edge and the runtime may each take for a step.
 const recordTimeout = series.Step / 3
 
-// seriesRecorder keeps the last hour of the node's requests, and of the usage of its apps.
+// seriesRecorder keeps the history of the node's requests, and of the usage of its apps and its machine.
 type seriesRecorder struct {
 	runtime runtime.Runtime
 	pods    func() map[string]pod.View
 	edge    Edge // may be nil
+	machine *machineMeter
 	log     hclog.Logger
 
-	store series.Store
+	store *history.Store
 	cpu   map[string]cpuReading // the last one, by container ID
 }
 
@@ -36,6 +41,15 @@ type cpuReading struct {
 
 // run records each step until ctx ends.
 func (r *seriesRecorder) run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
+	r.store.Recover()
+	r.machine.measureStep(ctx)
+
+	recorded := wait.NewSignal()
+	wg.Go(func() { r.saveSteps(ctx, recorded) })
+
 	var previous time.Time
 
 	for wait.SleepUntilTick(ctx, series.Step) == nil {
@@ -44,15 +58,42 @@ func (r *seriesRecorder) run(ctx context.Context) {
 			continue // the timer was ahead of the clock
 		}
 
+		machine := r.machine.measureStep(ctx)
 		counts := r.readTraffic(ctx)
 		usage, err := r.measureApps(ctx)
 
-		// The first step has no earlier readings to compare with.
-		if !previous.IsZero() && err == nil {
-			r.store.Record(end, usage, counts)
+		// The first step has no earlier readings to compare with. A step with a slow runtime counts, because it may
+		// be the one that explains a crash.
+		if !previous.IsZero() {
+			r.store.Record(end, history.Measurement{
+				Machine:   machine,
+				Apps:      usage,
+				LacksApps: err != nil,
+				Counts:    counts,
+			})
+			recorded.Notify()
 		}
 
 		previous = end
+	}
+}
+
+// saveSteps writes each recorded step until ctx ends. It runs apart, so that a slow disk delays no measurement.
+func (r *seriesRecorder) saveSteps(ctx context.Context, recorded wait.Signal) {
+	isFailing := false
+
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-recorded:
+		}
+
+		err := r.store.Save()
+		if err != nil && !isFailing {
+			r.log.Warn("history of plots not saved, retrying", "error", err)
+		}
+
+		isFailing = err != nil
 	}
 }
 
@@ -130,8 +171,7 @@ func (r *seriesRecorder) measurePod(
 	return sum
 }
 
-// serve answers GET /v1/series. The server sends the age of the last step instead of its time, because the clocks
-// may differ.
+// serve answers GET /v1/series. The server sends ages instead of times, because the clocks may differ.
 func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) error {
 	parameters := request.URL.Query()
 
@@ -140,15 +180,33 @@ func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) err
 		return badQuery("age", parameters.Get("age"), "a duration such as 12s")
 	}
 
-	query := series.Query{
+	// A value that cannot be parsed makes the window invalid.
+	step, _ := time.ParseDuration(parameters.Get("step"))
+	points, _ := strconv.Atoi(parameters.Get("points"))
+
+	query := history.Query{
+		Window:  series.Window{End: time.Now().Add(-age), Step: step, Points: points},
 		Traffic: series.Subject(parameters.Get("traffic")),
-		End:     time.Now().Add(-age).Round(series.Step),
+		Machine: parameters.Has("machine"),
 	}
+	if !query.Window.IsValid() {
+		return api.Errorf(api.BadRequest, "cannot report %d points of %s", points, step)
+	}
+
+	if since, err := time.ParseDuration(parameters.Get("since")); err == nil {
+		query.Since = time.Now().Add(-since)
+	}
+
 	for _, app := range parameters["usage"] {
 		query.Usage = append(query.Usage, series.Subject(app))
 	}
 
+	report, err := r.store.Read(request.Context(), query)
+	if err != nil {
+		return err
+	}
+
 	w.Header().Set("Content-Type", "application/json")
 
-	return json.NewEncoder(w).Encode(r.store.Read(query))
+	return json.NewEncoder(w).Encode(report[:points])
 }

@@ -93,6 +93,8 @@ type Node struct {
 	Client atomic.Uint32
 	// Check, unless it is nil, must succeed for network checks of pods to pass. Set it before the first pod.
 	Check func() error
+	// History is the directory in which the next agent keeps its plots. Empty: they end with the agent.
+	History string
 
 	cfg   Config
 	clock lease.Clock
@@ -153,6 +155,8 @@ func (n *Node) Agent() *agent.Agent {
 		Prober:         prober{n},
 		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
 		Dial:           n.dial,
+		Gauges:         gauges{n},
+		History:        n.History,
 		ImageDisk:      n.cfg.Disk,
 		Layers:         n.cfg.Layers,
 		Lease:          agent.Lease{Path: n.cfg.Lease, Clock: n.clock},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -38,6 +39,12 @@ func (n *Node) openAgent() error {
 		n.log.Warn("start not recorded", "error", err)
 	}
 
+	machine := &gauges{cfg: n.cfg, storage: n.storage}
+	setVolumes := func(volumes []*api.Volume) {
+		n.backups.SetVolumes(volumes)
+		machine.setVolumes(volumes)
+	}
+
 	n.agent = agent.New(agent.Config{
 		Name: n.cfg.Name,
 		Log:  n.log,
@@ -50,7 +57,7 @@ func (n *Node) openAgent() error {
 		ServersChanged: n.servers.SetServers,
 		Connected:      n.servers.ResendApplied,
 		Nodes:          n.setNodes,
-		Volumes:        n.backups.SetVolumes,
+		Volumes:        setVolumes,
 		ChecksBackups:  true,
 
 		Status:        n.status,
@@ -82,6 +89,9 @@ func (n *Node) openAgent() error {
 			Hosts:  renderHosts,
 			Resolv: renderResolvConf,
 		},
+
+		Gauges:  machine,
+		History: n.cfg.dataPath("history"),
 
 		ImageRecords: n.cfg.dataPath("images.json"),
 		ImageDisk:    func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },

@@ -81,41 +81,13 @@ func (p plan) String() string {
 	return b.String()
 }
 
-// topic identifies a problem while its reason changes.
-type topic struct {
-	object api.Ref
-	reason api.Reason
-}
-
-func topicOf(p api.Problem) topic {
-	switch p.Reason {
-	case api.ReasonAppDegraded, api.ReasonNoPrimary, api.ReasonRolloutFailed:
-		return topic{p.Object, api.ReasonAppUnavailable}
-	case api.ReasonNodeNotReady:
-		return topic{p.Object, api.ReasonNodeDown}
-	case api.ReasonBackupOverdue:
-		return topic{p.Object, api.ReasonBackupFailed}
-	case api.ReasonJobStuck:
-		return topic{p.Object, api.ReasonJobFailed}
-	case api.ReasonCertificateExpiring:
-		return topic{p.Object, api.ReasonCertificateNotIssued}
-	}
-
-	return topic{p.Object, p.Reason}
-}
-
-// isOutage reports whether a problem gets another message after a lesser one of its topic.
-func isOutage(p api.Problem) bool {
-	return p.Reason == api.ReasonAppUnavailable || p.Reason == api.ReasonNoPrimary || p.Reason == api.ReasonNodeDown
-}
-
 // computePlan compares the alerts of a notification with the current problems.
 func computePlan(s state, now time.Time) (p plan) {
 	alerts, current := admitProblems(s, now)
 
 	for _, alert := range alerts {
 		object := alert.Problem.Object
-		found, isPresent := current[topicOf(alert.Problem)]
+		found, isPresent := current[explain.TopicOf(alert.Problem)]
 
 		switch {
 		case isPresent:
@@ -155,15 +127,15 @@ func computePlan(s state, now time.Time) (p plan) {
 }
 
 // admitProblems returns the alerts with new ones as far as the limits allow, and the current problems.
-func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[topic]api.Problem) {
+func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[explain.Topic]api.Problem) {
 	alerts = slices.Clone(s.alerts)
-	current = map[topic]api.Problem{}
+	current = map[explain.Topic]api.Problem{}
 
-	isTracked := map[topic]bool{}
+	isTracked := map[explain.Topic]bool{}
 	counts := map[string]int{} // by namespace
 
 	for _, alert := range alerts {
-		isTracked[topicOf(alert.Problem)] = true
+		isTracked[explain.TopicOf(alert.Problem)] = true
 		counts[alert.Problem.Object.Namespace]++
 	}
 
@@ -176,11 +148,11 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[topi
 		}
 
 		p.Detail = ""
-		current[topicOf(p)] = p
+		current[explain.TopicOf(p)] = p
 		namespace := p.Object.Namespace
 
 		switch {
-		case isTracked[topicOf(p)]:
+		case isTracked[explain.TopicOf(p)]:
 			continue
 		case namespace == "" && counts[""] < maxClusterAlerts:
 		case namespace != "" && counts[namespace] < maxAlertsOfTeam && ofTeams < maxAlertsOfAllTeams:
@@ -200,9 +172,9 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[topi
 			Reason:  api.ReasonTooManyProblems,
 			Message: "leaves out further problems, because there are too many: run clusterd status",
 		}
-		current[topicOf(overflow)] = overflow
+		current[explain.TopicOf(overflow)] = overflow
 
-		if !isTracked[topicOf(overflow)] {
+		if !isTracked[explain.TopicOf(overflow)] {
 			alerts = append(alerts, api.Alert{Problem: overflow, SeenAt: now})
 		}
 	}
@@ -219,7 +191,7 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 	alert.Crashes = alert.Crashes || (p.Object.Kind == api.Apps.Name && !isRollback && explain.IsCrash(p.Cause))
 
 	// Pods in a crash loop come and go, so the worst state counts.
-	isBrieflyBetter := alert.Crashes && isOutage(alert.Problem) && !isOutage(p)
+	isBrieflyBetter := alert.Crashes && explain.IsOutage(alert.Problem) && !explain.IsOutage(p)
 
 	switch {
 	case !alert.Sent:
@@ -228,13 +200,13 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 		}
 
 		alert.Due = alert.Due || now.Sub(alert.SeenAt) >= alertAfter
-	case isBrieflyBetter || isOutage(p) == isOutage(alert.Problem):
+	case isBrieflyBetter || explain.IsOutage(p) == explain.IsOutage(alert.Problem):
 		alert.ChangedAt = time.Time{}
 	case alert.ChangedAt.IsZero():
 		alert.ChangedAt = now
 	case now.Sub(alert.ChangedAt) >= alertAfter:
 		alert.Problem = p
-		alert.Due = alert.Due || isOutage(p)
+		alert.Due = alert.Due || explain.IsOutage(p)
 		alert.ChangedAt = time.Time{}
 	}
 

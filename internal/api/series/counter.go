@@ -68,7 +68,7 @@ func (c *Counter) Take() Counts {
 	counts := Counts{Period: period, Traffic: map[Subject]Traffic{}}
 	add := func(subject Subject, traffic *Traffic) {
 		sum := counts.Traffic[subject]
-		sum.add(traffic)
+		sum.Add(traffic)
 		counts.Traffic[subject] = sum
 	}
 

@@ -9,12 +9,14 @@ import (
 
 // Sum adds up the reports of nodes. Its size does not depend on their number.
 type Sum struct {
-	End   time.Time // of the last step
-	steps [Steps]total
+	Window Window
+	steps  [MaxPoints]total
 }
 
 // total is one step of a Sum.
 type total struct {
+	measured   int64 // the most steps that a node has
+	machine    api.MachineUsage
 	hasTraffic bool
 	traffic    api.SeriesTraffic
 	latency    [buckets]int64
@@ -24,20 +26,30 @@ type total struct {
 
 // Source is what a server knows about the node of a Report. Reports are not trusted, so Add cuts them down to that.
 type Source struct {
-	JoinedAt time.Time
-	IsEdge   bool
-	Capacity Usage
+	JoinedAt  time.Time
+	IsEdge    bool
+	Capacity  Usage
+	IsSubject bool // the series is that of this node
 }
 
 // Add adds the report of a node.
 func (s *Sum) Add(report *Report, from Source) {
 	// The missing steps of a node matter only if it has to do with the subject.
-	isInvolved := slices.ContainsFunc(report[:], func(sample Sample) bool {
+	isInvolved := from.IsSubject || slices.ContainsFunc(report[:], func(sample Sample) bool {
 		return sample.Usage.Pods > 0 || api.Deref(sample.Traffic).Requests > 0
 	})
 
-	for i, sample := range report {
+	for i, sample := range report[:s.Window.Points] {
 		step := &s.steps[i]
+		step.measured = max(step.measured, min(sample.Steps, int64(s.Window.Step/Step)))
+
+		if from.IsSubject {
+			step.machine = api.MachineUsage{
+				CPU:    max(0, sample.Machine.CPU),
+				Memory: max(0, sample.Machine.Memory),
+				Disk:   max(0, sample.Machine.Disk),
+			}
+		}
 
 		if sample.Traffic != nil && from.IsEdge {
 			step.addTraffic(sample.Traffic)
@@ -48,13 +60,11 @@ func (s *Sum) Add(report *Report, from Source) {
 		}
 
 		// An agent needs up to two steps for its first sample.
-		if sample.Partial && isInvolved && s.endOf(i).Sub(from.JoinedAt) > 2*Step {
+		if sample.Partial && isInvolved && s.Window.endOf(i-1).Sub(from.JoinedAt) > Step {
 			step.isPartial = true
 		}
 	}
 }
-
-func (s *Sum) endOf(step int) time.Time { return s.End.Add(time.Duration(step-Steps+1) * Step) }
 
 func (u Usage) clamp(limit Usage) Usage {
 	return Usage{
@@ -81,12 +91,16 @@ func (t *total) addTraffic(traffic *Traffic) {
 	}
 }
 
-// Points returns all steps. Those that began before since have no values.
-func (s *Sum) Points(since time.Time) []api.SeriesPoint {
-	points := make([]api.SeriesPoint, Steps)
+// Points returns all steps. Those without a whole Step after since have no values. None ends after now.
+func (s *Sum) Points(since, now time.Time) []api.SeriesPoint {
+	points := make([]api.SeriesPoint, s.Window.Points)
 
 	for i := range points {
-		end := s.endOf(i)
+		end := s.Window.endOf(i)
+		if end.After(now) {
+			end = now
+		}
+
 		if end.Sub(since) >= Step {
 			points[i] = s.steps[i].toPoint()
 		}
@@ -98,7 +112,11 @@ func (s *Sum) Points(since time.Time) []api.SeriesPoint {
 }
 
 func (t *total) toPoint() api.SeriesPoint {
-	point := api.SeriesPoint{Partial: t.isPartial}
+	point := api.SeriesPoint{Seconds: t.measured * int64(Step/time.Second), Partial: t.isPartial}
+
+	if t.machine != (api.MachineUsage{}) {
+		point.Machine = new(t.machine)
+	}
 
 	if t.hasTraffic {
 		point.Traffic = new(t.traffic)

@@ -5,6 +5,7 @@ package diskspace
 type Usage struct {
 	Size      int64 // bytes
 	Free      int64 // bytes that every user may write
+	RootOnly  int64 // further free bytes, which only root may write
 	Files     int64 // inodes
 	FreeFiles int64
 }

@@ -17,6 +17,7 @@ func Read(path string) (Usage, error) {
 	return Usage{
 		Size:      int64(st.Blocks * uint64(st.Bsize)),
 		Free:      int64(st.Bavail * uint64(st.Bsize)),
+		RootOnly:  int64((st.Bfree - st.Bavail) * uint64(st.Bsize)),
 		Files:     int64(st.Files),
 		FreeFiles: int64(st.Ffree),
 	}, nil

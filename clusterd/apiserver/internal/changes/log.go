@@ -104,7 +104,7 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 	}
 
 	if v := q.Get("since"); v != "" {
-		f.since, err = parseSince(v, now)
+		f.since, err = ParseSince(v, now)
 		if err != nil {
 			return f, err
 		}
@@ -124,8 +124,8 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 	return f, nil
 }
 
-// parseSince parses a time, or a duration before now.
-func parseSince(text string, now time.Time) (time.Time, error) {
+// ParseSince parses a time, or a duration before now.
+func ParseSince(text string, now time.Time) (time.Time, error) {
 	if ago, err := time.ParseDuration(text); err == nil {
 		return now.Add(-ago), nil
 	}
@@ -203,7 +203,7 @@ func (l *Log) serveChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	found, revision, err := l.find(r.Context(), f, func(ref api.Ref, at time.Time) bool {
-		return canRead(r.By, snap, ref, at)
+		return CanRead(r.By, snap, ref, at)
 	})
 	if err != nil {
 		return err
@@ -215,8 +215,8 @@ func (l *Log) serveChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
-// canRead reports whether the caller may read a change that was made to an object at a time.
-func canRead(by state.Caller, snap *state.Snapshot, ref api.Ref, at time.Time) bool {
+// CanRead reports whether the caller may read what happened to an object at a time.
+func CanRead(by state.Caller, snap *state.Snapshot, ref api.Ref, at time.Time) bool {
 	k, err := state.FindKind(ref.Kind)
 	if err != nil {
 		return false

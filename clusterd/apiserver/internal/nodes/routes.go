@@ -70,6 +70,15 @@ func (m *Manager) Routes() []httpapi.Route {
 			},
 		},
 		{
+			Pattern:    "GET /v1/usage/nodes",
+			Permission: api.VerbRead,
+			Serve:      m.serveNodeUsage,
+			Summary:    "Measure the CPU, memory and disk of machines. It requires the permission to read nodes",
+			Out:        reflect.TypeFor[api.NodeUsages](),
+			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
+			Query:      []httpapi.Param{{Name: "node", Doc: "Only this node."}},
+		},
+		{
 			Pattern:    "POST " + httpapi.PodPath + "/exec",
 			Kind:       state.Pods,
 			Permission: api.VerbExec,
@@ -275,15 +284,24 @@ func (m *Manager) Routes() []httpapi.Route {
 		})
 	}
 
-	for _, k := range []*state.Kind{state.Apps, state.Routes} {
+	for _, k := range []*state.Kind{state.Apps, state.Routes, state.Nodes} {
+		prefix := "GET /v1/"
+		if k.Namespaced() {
+			prefix += "namespaces/{namespace}/"
+		}
+
 		all = append(all, httpapi.Route{
-			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/series",
+			Pattern:    prefix + k.Info.Plural + "/{name}/series",
 			Kind:       k,
 			Permission: api.VerbRead,
 			Serve:      m.serveSeries,
-			Summary:    "Read the requests, errors, latency and resource usage of the last hour",
-			Out:        reflect.TypeFor[api.Series](),
-			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
+			Summary:    "Read up to a week of resource usage, and for apps and routes of requests, errors and latency",
+			Query: []httpapi.Param{
+				{Name: "range", Doc: "Length of the series, up to 168h. Defaults to 1h."},
+				{Name: "until", Doc: "End of the series, in RFC 3339. Defaults to now."},
+			},
+			Out:    reflect.TypeFor[api.Series](),
+			Header: []httpapi.Param{httpapi.AllowStaleHeader},
 		})
 	}
 

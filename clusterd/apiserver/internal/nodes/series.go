@@ -1,9 +1,13 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
+	"strconv"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -18,7 +22,7 @@ import (
 // recordingDelay is the time that agents have to record a step after it has ended.
 const recordingDelay = 2 * time.Second
 
-// serveSeries answers GET …/series of an app or a route.
+// serveSeries answers GET …/series of an app, a route or a node.
 func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
@@ -33,35 +37,72 @@ func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
 		return errNoTunnels()
 	}
 
+	now := time.Now().Add(-recordingDelay).Truncate(series.Step)
+
+	window, err := parseWindow(r.URL.Query(), now)
+	if err != nil {
+		return err
+	}
+
 	query, err := selectSeries(r, snap, object)
 	if err != nil {
 		return err
 	}
 
+	// An earlier namespace with this name may have belonged to another team. The default one is never deleted.
+	var since time.Time
+
+	namespace := snap.Get(state.Namespaces.Key("", object.Meta.Namespace))
+	if namespace != nil && namespace.Meta.Name != api.DefaultNamespace {
+		since = namespace.Meta.CreatedAt
+		query.Set("since", time.Since(since).String())
+	}
+
 	r.ReleaseSlots()
 
-	sum, unreachable, err := m.sumSeries(r.Context(), snap, query)
+	sum, unreachable, err := m.sumSeries(r.Context(), snap, window, query)
 	if err != nil {
 		return err
 	}
 
-	// An earlier namespace with this name may have belonged to another team.
-	since := object.Meta.CreatedAt
-	if namespace := snap.Get(state.Namespaces.Key("", object.Meta.Namespace)); namespace != nil {
-		since = namespace.Meta.CreatedAt
-	}
-
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.Series{
-		Step:        api.Duration(series.Step.String()),
-		Points:      sum.Points(since),
+		Step:        api.Duration(fmt.Sprintf("%ds", window.Step/time.Second)),
+		Points:      sum.Points(since, now),
 		Unreachable: unreachable,
 	}))
 
 	return nil
 }
 
+// parseWindow returns the time that a request asks for. now is the end of the last recorded step.
+func parseWindow(query url.Values, now time.Time) (none series.Window, err error) {
+	length, err := time.ParseDuration(cmp.Or(query.Get("range"), "1h"))
+	if err != nil || length < series.Step || length > series.Retention {
+		return none, api.Errorf(api.BadRequest,
+			"range must be a duration from 30s to 168h, got %.40q", query.Get("range"))
+	}
+
+	latest := now.UTC().Format(time.RFC3339)
+
+	until, err := time.Parse(time.RFC3339, cmp.Or(query.Get("until"), latest))
+	if err != nil || until.Unix() < 0 {
+		return none, api.Errorf(api.BadRequest,
+			"until must be a time such as %s, got %.40q", latest, query.Get("until"))
+	}
+
+	if until.After(now) {
+		until = now
+	}
+
+	return series.NewWindow(length, until, now), nil
+}
+
 // selectSeries returns the query for agents. It asks for usage only if the caller may read pods.
 func selectSeries(r *httpapi.Request, snap *state.Snapshot, object *state.Object) (url.Values, error) {
+	if r.Kind == state.Nodes {
+		return url.Values{"machine": {object.Meta.Name}}, nil
+	}
+
 	namespace := object.Meta.Namespace
 	subject := series.App(namespace, object.Meta.Name)
 	apps := []string{object.Meta.Name}
@@ -110,9 +151,10 @@ func listAppsBehind(snap *state.Snapshot, object *state.Object) (apps []string, 
 	return apps, nil
 }
 
-// sumSeries adds up the reports of all nodes. It also returns the sorted names of those whose report is missing.
+// sumSeries adds up the reports of all nodes, or takes that of the query's machine. It also returns the sorted names
+// of the nodes whose report is missing.
 func (m *Manager) sumSeries(
-	ctx context.Context, snap *state.Snapshot, query url.Values,
+	ctx context.Context, snap *state.Snapshot, window series.Window, query url.Values,
 ) (sum *series.Sum, unreachable []string, err error) {
 	network, err := snap.Network()
 	if err != nil {
@@ -124,18 +166,25 @@ func (m *Manager) sumSeries(
 		return nil, nil, err
 	}
 
-	sum = &series.Sum{End: time.Now().Add(-recordingDelay).Truncate(series.Step)}
-	query.Set("age", time.Since(sum.End).String())
+	machine := query.Get("machine")
+	if machine != "" {
+		nodes = slices.DeleteFunc(nodes, func(node *api.Node) bool { return node.Meta.Name != machine })
+	}
+
+	sum = &series.Sum{Window: window}
+	query.Set("age", time.Since(window.End).String())
+	query.Set("step", window.Step.String())
+	query.Set("points", strconv.Itoa(window.Points))
 	path := "/v1/series?" + query.Encode()
 
 	ask := func(node *api.Node) (*series.Report, error) {
 		report := new(series.Report)
 		return report, m.readFromAgent(ctx, node.Meta.Name, path, report)
 	}
-	add := func(node *api.Node, report *series.Report) { sum.Add(report, describeSource(node, network)) }
+	add := func(node *api.Node, report *series.Report) { sum.Add(report, describeSource(node, network, machine)) }
 
 	for _, node := range askAll(nodes, ask, add) {
-		if mayHaveServed(node) {
+		if machine != "" || mayHaveServed(node, window) {
 			unreachable = append(unreachable, node.Meta.Name)
 		}
 	}
@@ -143,12 +192,13 @@ func (m *Manager) sumSeries(
 	return sum, unreachable, ctx.Err()
 }
 
-func describeSource(node *api.Node, network api.Network) series.Source {
+func describeSource(node *api.Node, network api.Network, machine string) series.Source {
 	capacity := node.Status.Capacity
 
 	return series.Source{
-		JoinedAt: node.Meta.CreatedAt,
-		IsEdge:   network.Effective.IsEdge(node.Meta.Labels),
+		JoinedAt:  node.Meta.CreatedAt,
+		IsSubject: node.Meta.Name == machine,
+		IsEdge:    network.Effective.IsEdge(node.Meta.Labels),
 		Capacity: series.Usage{
 			Pods:   int64(node.Status.Allocatable.Pods),
 			CPU:    capacity.CPU.Milli() * 1000,
@@ -158,14 +208,14 @@ func describeSource(node *api.Node, network api.Network) series.Source {
 }
 
 // mayHaveServed reports whether a node may have had pods or requests in the time of a series.
-func mayHaveServed(node *api.Node) bool {
+func mayHaveServed(node *api.Node, window series.Window) bool {
 	health := node.Status.Health
 
 	switch health.Verdict {
 	case api.VerdictJoining:
 		return false
 	case api.VerdictDead, api.VerdictLeft:
-		return time.Since(health.Since) < series.Steps*series.Step
+		return health.Since.After(window.Start())
 	default:
 		return true
 	}

@@ -161,3 +161,53 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 
 	return cached.items, nil
 }
+
+// serveNodeUsage answers GET /v1/usage/nodes with the usage of all machines, or of one.
+func (m *Manager) serveNodeUsage(w http.ResponseWriter, r *httpapi.Request) error {
+	if r.By.Role == state.RoleNode {
+		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
+	}
+
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Nodes}); err != nil {
+		return err
+	}
+
+	if m.Tunnels == nil {
+		return errNoTunnels()
+	}
+
+	snap, err := r.Latest(m.Cache)
+	if err != nil {
+		return err
+	}
+
+	var nodes []string
+
+	only := r.URL.Query().Get("node")
+	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
+		if only == "" || o.Meta.Name == only {
+			nodes = append(nodes, o.Meta.Name)
+		}
+
+		return true
+	})
+
+	r.ReleaseSlots()
+
+	ask := func(node string) (*api.NodeUsage, error) {
+		usage := new(api.NodeUsage)
+		return usage, m.readFromAgent(r.Context(), node, "/v1/usage/machine", usage)
+	}
+
+	out := api.NodeUsages{Items: []api.NodeUsage{}}
+	out.Unreachable = askAll(nodes, ask, func(node string, usage *api.NodeUsage) {
+		reported.Bound(usage, api.Now(), api.Now())
+		usage.Node = node
+		out.Items = append(out.Items, *usage)
+	})
+
+	slices.SortFunc(out.Items, func(a, b api.NodeUsage) int { return cmp.Compare(a.Node, b.Node) })
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
+
+	return nil
+}

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"net/netip"
+	"net/url"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
@@ -101,6 +103,36 @@ func formatMissingCapabilities(lacks api.MissingCapabilities) (lines []string) {
 	return lines
 }
 
+// describeNodeUsage returns what a machine uses, or why that is unknown: the rest of a broken node must still print.
+func (d *describer) describeNodeUsage(ctx context.Context, node string) []string {
+	var usages api.NodeUsages
+
+	err := d.client.Call(ctx, http.MethodGet, "/v1/usage/nodes", url.Values{"node": {node}}, nil, &usages)
+	if err != nil {
+		return []string{"not shown: " + cli.Message(err)}
+	}
+
+	if len(usages.Items) == 0 {
+		return []string{"not shown: the node does not answer"}
+	}
+
+	u := usages.Items[0]
+	formatBytes := func(used, total int64) string {
+		return fmt.Sprintf("%s of %s (%s)", formatSize(used), formatSize(total), formatPercent(used, total))
+	}
+
+	lines := output.FormatFields(
+		"cpu", fmt.Sprintf("%dm of %dm (%s)", u.Used.CPU, u.Total.CPU, formatPercent(u.Used.CPU, u.Total.CPU)),
+		"memory", formatBytes(u.Used.Memory, u.Total.Memory),
+		"disk", formatBytes(u.Used.Disk, u.Total.Disk))
+
+	for i, size := range formatDiskParts(u.Disk) {
+		lines = append(lines, output.FormatFields("  "+diskPartNames[i], size)...)
+	}
+
+	return lines
+}
+
 func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 	s := n.Status
 	d.printSection("Status", output.FormatFields(
@@ -123,6 +155,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"runtime", s.Runtime.String(),
 		"users", describeUsers(s),
 		"version", s.Version))
+	d.printSection("Usage", d.describeNodeUsage(ctx, n.Meta.Name))
 	d.printSection("Missing capabilities", formatMissingCapabilities(s.Lacks))
 	d.printSection("Paths to other nodes", formatPaths(s.Network.Paths))
 	d.printSection("Unknown volumes", formatUnknownVolumes([]*api.Node{n}, ""))

@@ -68,16 +68,17 @@ func TestSilentRuntimePromisesNoUserNamespaces(t *testing.T) {
 	}
 }
 
-func TestTopShowsNoZerosForNodesThatDoNotAnswer(t *testing.T) {
-	usage := api.UsageAnswer{
-		Items:       []api.PodUsage{{Node: "busy", CPU: 20, Memory: 3 << 20}},
+func TestTopShowsNoZerosForWhatIsUnknown(t *testing.T) {
+	table := newNodeUsageTable(api.NodeUsages{
+		Items: []api.NodeUsage{
+			{Node: "counting", Used: api.MachineUsage{CPU: 20, Memory: 3 << 20, Disk: 3 << 29}},
+		},
 		Unreachable: []string{"silent"},
-	}
+	})
 
-	for name, want := range map[string]string{"busy": "1 20m - 3Mi -", "empty": "0 0m - 0Mi -", "silent": "- - - - -"} {
-		row := formatNodeUsage(&api.Node{Meta: api.Meta{Name: name}}, usage)
-		if got := strings.Join(row[1:], " "); got != want {
-			t.Errorf("node %s: got %q, want %q", name, got, want)
+	for i, want := range []string{"counting 20m - 3Mi - 1.5Gi - - - - - - -", "silent - - - - - - - - - - - -"} {
+		if got := strings.Join(table.Rows[i], " "); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -7,8 +7,10 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,12 +24,15 @@ import (
 // status is the result of clusterd status, and its JSON.
 type status struct {
 	Problems []api.Problem `json:"problems"`
+	// History has the problems of the time of --since, also those that have ended.
+	History []api.RecordedProblem `json:"history,omitzero"`
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
 }
 
 func (c commands) newStatusCommand() *cobra.Command {
 	var format string
+	var since time.Duration
 
 	cmd := &cobra.Command{
 		Use:   "status",
@@ -36,8 +41,12 @@ func (c commands) newStatusCommand() *cobra.Command {
 
 The console and notifications show the same problems. The command checks all that
 your token may read, and names the rest. With --namespace, it lists only the problems
-of that namespace and of the machines.`,
+of that namespace and of the machines.
+
+With --since, it also lists earlier problems with their start and end, in local time.
+They are kept for 30 days, and do not change the exit code.`,
 		Example: `  clusterd status
+  clusterd status --since 24h
   clusterd status -n shop -o json`,
 		Args: cobra.NoArgs,
 		PreRunE: func(*cobra.Command, []string) error {
@@ -45,23 +54,39 @@ of that namespace and of the machines.`,
 				return fmt.Errorf("--output must be text or json, got %q", format)
 			}
 
+			if since < 0 {
+				return fmt.Errorf("--since must be positive, such as 24h, got %s", since)
+			}
+
 			return nil
 		},
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-			return c.printStatus(ctx, cl, format == "json")
+			return c.printStatus(ctx, cl, since, format == "json")
 		}),
 	}
 
 	cmd.Flags().StringVarP(&format, "output", "o", "text", "output format: text or json")
+	cmd.Flags().DurationVar(&since, "since", 0, "also list the problems of this last duration, such as 24h")
 
 	return cmd
 }
 
 // printStatus prints the problems of the cluster. It returns cli.ExitCode(1) if there is one.
-func (c commands) printStatus(ctx context.Context, cl *client.Client, asJSON bool) error {
+func (c commands) printStatus(ctx context.Context, cl *client.Client, since time.Duration, asJSON bool) error {
 	st, err := readStatus(ctx, cl, c.Cluster.NamespaceFlag())
 	if err != nil {
 		return err
+	}
+
+	if since > 0 {
+		query := url.Values{"since": {since.String()}, "namespace": {c.Cluster.NamespaceFlag()}}
+
+		var recorded api.RecordedProblems
+		if err := cl.Call(ctx, http.MethodGet, "/v1/problems", query, nil, &recorded); err != nil {
+			return err
+		}
+
+		st.History = recorded.Items
 	}
 
 	if asJSON {
@@ -205,7 +230,32 @@ func formatStatus(st status) string {
 		fmt.Fprintf(&b, "Not checked, because your token may not read them: %s.\n", strings.Join(st.NotChecked, "; "))
 	}
 
+	if st.History != nil {
+		fmt.Fprintf(&b, "\n%s\n", formatPastProblems(st.History))
+	}
+
 	return b.String()
+}
+
+func formatPastProblems(history []api.RecordedProblem) string {
+	if len(history) == 0 {
+		return "No earlier problems in that time."
+	}
+
+	table := output.Table{Header: []string{"START", "END", "COUNT", "OBJECT", "PROBLEM"}}
+
+	for _, r := range history {
+		p := r.Problem
+
+		end := "ongoing"
+		if !r.EndedAt.IsZero() {
+			end = r.EndedAt.Local().Format(time.DateTime)
+		}
+
+		table.AddRow(p.Since.Local().Format(time.DateTime), end, fmt.Sprint(r.Count), p.Object.String(), p.Message)
+	}
+
+	return strings.Join(table.Lines(), "\n")
 }
 
 // suggestCommand returns the command that shows more about an object, or "" for the cluster itself.

@@ -17,7 +17,7 @@ import (
 )
 
 func (c commands) newTopCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "top", Short: "Show the CPU and memory usage of pods and nodes"}
+	cmd := &cobra.Command{Use: "top", Short: "Show the resource usage of pods and nodes"}
 	cmd.AddCommand(c.newTopPodsCommand(), c.newTopNodesCommand())
 
 	return cmd
@@ -98,54 +98,85 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 func (c commands) newTopNodesCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "nodes",
-		Short: "Show the CPU and memory usage of the pods on each node",
-		Long: `Show the CPU and memory usage of the pods on each node.
+		Short: "Show the CPU, memory and disk usage of each machine",
+		Long: `Show the CPU, memory and disk usage of each machine.
 
-The columns OF show the usage in percent of what the node can allocate to pods.`,
+All programs count, not only pods. The columns OF show the usage in percent of what the
+machine has. The disk is that of the node's data directory, and is taken by:
+
+  IMAGES   images of the built-in runtime
+  LAYERS   the file system for what containers write outside of volumes
+  VOLUMES  local volumes and scratch space
+  COPIES   copies of volumes for backups, restores and moves
+  LOGS     logs of pods and routes
+  OTHER    the rest, such as the operating system and the store of a server`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(c.printNodeUsage),
 	}
 }
 
 func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []string) error {
-	usage, err := c.getUsage(ctx, cl, "")
-	if err != nil {
+	var usages api.NodeUsages
+	if err := cl.Call(ctx, http.MethodGet, "/v1/usage/nodes", nil, nil, &usages); err != nil {
 		return err
 	}
 
-	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
-	if err != nil {
-		return err
+	if len(usages.Unreachable) > 0 {
+		fmt.Fprintf(output.EscapeControls(c.Err),
+			"these nodes did not answer: %s\n", strings.Join(usages.Unreachable, ", "))
 	}
 
-	table := output.Table{Header: []string{"NAME", "PODS", "CPU", "OF", "MEMORY", "OF"}}
-	for _, node := range nodes {
-		table.AddRow(formatNodeUsage(node, usage)...)
-	}
-
-	return table.Print(output.EscapeControls(c.Out))
+	return newNodeUsageTable(usages).Print(output.EscapeControls(c.Out))
 }
 
-// formatNodeUsage returns the row of a node. A node that did not answer may have pods, so it gets no zeros.
-func formatNodeUsage(node *api.Node, usage api.UsageAnswer) []string {
-	if slices.Contains(usage.Unreachable, node.Meta.Name) {
-		return []string{node.Meta.Name, "-", "-", "-", "-", "-"}
+// newNodeUsageTable returns a row for each node. What is unknown gets no zeros.
+func newNodeUsageTable(usages api.NodeUsages) output.Table {
+	table := output.Table{Header: []string{"NAME", "CPU", "OF", "MEMORY", "OF", "DISK", "OF"}}
+	for _, name := range diskPartNames {
+		table.Header = append(table.Header, strings.ToUpper(name))
 	}
 
-	var pods, cpu, memory int64
-
-	for _, used := range usage.Items {
-		if used.Node == node.Meta.Name {
-			pods++
-			cpu += used.CPU
-			memory += used.Memory
-		}
+	addRow := func(cells ...string) {
+		table.AddRow(append(cells, slices.Repeat([]string{"-"}, len(table.Header)-len(cells))...)...)
 	}
 
-	total := node.Status.Allocatable
-	row := []string{node.Meta.Name, fmt.Sprint(pods)}
+	for _, u := range usages.Items {
+		addRow(slices.Concat(
+			[]string{u.Node},
+			formatUsage(u.Used.CPU, u.Total.CPU, u.Used.Memory, u.Total.Memory),
+			[]string{formatSize(u.Used.Disk), formatPercent(u.Used.Disk, u.Total.Disk)},
+			formatDiskParts(u.Disk),
+		)...)
+	}
 
-	return append(row, formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...)
+	for _, node := range usages.Unreachable {
+		addRow(node)
+	}
+
+	return table
+}
+
+var diskPartNames = []string{"images", "layers", "volumes", "copies", "logs", "other"}
+
+// formatDiskParts returns the sizes in the order of diskPartNames, or nil for nil.
+func formatDiskParts(disk *api.DiskParts) (sizes []string) {
+	if disk == nil {
+		return nil
+	}
+
+	for _, bytes := range []int64{disk.Images, disk.Layers, disk.Volumes, disk.Copies, disk.Logs, disk.Other} {
+		sizes = append(sizes, formatSize(bytes))
+	}
+
+	return sizes
+}
+
+func formatSize(bytes int64) string {
+	if bytes < 1<<30 {
+		return fmt.Sprintf("%dMi", bytes>>20)
+	}
+
+	return fmt.Sprintf("%.1fGi", float64(bytes)/(1<<30))
 }
 
 // getUsage returns what the pods of a namespace use, or all pods if it is empty. It
@@ -173,18 +204,18 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 // formatUsage returns the cells for CPU in millicores and memory in bytes, each with its
 // percentage of a total.
 func formatUsage(cpu, totalCPU, memory, totalMemory int64) []string {
-	percent := func(used, total int64) string {
-		if total == 0 {
-			return "-"
-		}
-
-		return fmt.Sprintf("%d%%", used*100/total)
-	}
-
 	return []string{
 		fmt.Sprintf("%dm", cpu),
-		percent(cpu, totalCPU),
+		formatPercent(cpu, totalCPU),
 		fmt.Sprintf("%dMi", memory>>20),
-		percent(memory, totalMemory),
+		formatPercent(memory, totalMemory),
 	}
+}
+
+func formatPercent(used, total int64) string {
+	if total == 0 {
+		return "-"
+	}
+
+	return fmt.Sprintf("%d%%", used*100/total)
 }

@@ -14,17 +14,27 @@ export class Scale {
     return Math.max(0, Math.min(100, (100 * (time - this.from)) / (this.to - this.from)))
   }
 
-  // ticks returns the multiples of an interval whose labels fit between the ends.
-  ticks(interval) {
+  // ticks returns up to five round local times whose labels fit between the ends.
+  ticks() {
+    const minutes = [5, 15, 120, 360].find(n => 5 * n * 60e3 > this.to - this.from) ?? 2 * 24 * 60
+
+    // Local minutes keep the ticks round when daylight saving time begins or ends.
     const all = []
-    for (let time = Math.ceil(this.from / interval) * interval; time < this.to; time += interval) all.push(time)
+    for (let i = 0; !(all.at(-1) > this.to); i++) all.push(new Date(this.from).setHours(0, i * minutes, 0, 0))
 
     return all.filter(time => this.position(time) > 3 && this.position(time) < 95)
   }
 }
 
-export const clock = (time, withSeconds) =>
-  new Date(time).toLocaleTimeString('en-GB', withSeconds ? {} : { hour: '2-digit', minute: '2-digit' })
+const clock = (time, withSeconds) => new Date(time).toTimeString().slice(0, withSeconds ? 8 : 5)
+
+const day = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' }).format
+
+// moment returns a time, with its day unless that is today.
+export const moment = (time, withSeconds) =>
+  (day(time) === day(Date.now()) ? '' : `${day(time)} `) + clock(time, withSeconds)
+
+const labelTick = time => (clock(time) === '00:00' ? day(time) : clock(time))
 
 // roundUp returns the end of an axis: a round number whose half is round, too. Bytes have the base 1024.
 function roundUp(value, base = 1000) {
@@ -70,17 +80,18 @@ function summarize({ title, lines, format }, points) {
 
 // Plot draws the lines of one metric, and shows their values at the selected point, or else at the last one.
 //
-//   metric  { title, format, empty, least, base, lines: [{ name, colour, hasArea, value }] }; least is the lowest
-//           end of the axis, and empty the text for a plot without values
+//   metric  { title, format, empty, least, limit, base, lines: [{ name, colour, hasArea, value }] }; least is the
+//           lowest end of the axis, limit its exact end, and empty the text for a plot without values
 //   points  [{ time, partial, … }], with step milliseconds between them; where a value is undefined, there is a gap
 //   marks   [{ key, from, to, label, style }], periods such as rollouts
 export function Plot({ metric, points, step, scale, marks, selected, onSelect }) {
   const { title, lines, format } = metric
   const values = lines.flatMap(line => points.map(line.value)).filter(value => value !== undefined)
-  const top = roundUp(Math.max(metric.least, ...values), metric.base)
+  const highest = Math.max(metric.least, ...values)
+  const top = highest <= metric.limit ? metric.limit : roundUp(highest, metric.base)
   const shown = selected ?? points.at(-1)
   const isUnderCursor = time => selected && Math.abs(scale.position(time) - scale.position(selected.time)) < 18
-  const ticks = scale.ticks(scale.to - scale.from > 20 * 60e3 ? 15 * 60e3 : 5 * 60e3).filter(t => !isUnderCursor(t))
+  const ticks = scale.ticks().filter(t => !isUnderCursor(t))
 
   const locate = (line, point) => {
     const value = line.value(point)
@@ -169,13 +180,13 @@ export function Plot({ metric, points, step, scale, marks, selected, onSelect })
                 const at = locate(line, selected)
                 return at && html`<i key=${line.name} class=${line.colour} style=${{ top: `${at[1]}%` }}></i>`
               })}
-              <time>${clock(selected.time, true)}</time>
+              <time>${moment(selected.time, step < 60e3)}</time>
             </div>
           `
         }
       </div>
       <div class="x" aria-hidden="true">
-        ${ticks.map(time => html`<span style=${{ left: `${scale.position(time)}%` }}>${clock(time)}</span>`)}
+        ${ticks.map(time => html`<span style=${{ left: `${scale.position(time)}%` }}>${labelTick(time)}</span>`)}
       </div>
     </figure>
   `

@@ -141,11 +141,13 @@ export function useLoaded(load, keys) {
 }
 
 // usePolled returns the value at a path of the API, or the error. It reads it again after each interval, in
-// milliseconds, while the page is visible. After an error, the previous value stays.
+// milliseconds, while the page is visible. After an error, the previous value stays. Without a path, it reads nothing.
 export function usePolled(path, interval) {
   const [state, setState] = useState({})
 
   useEffect(() => {
+    if (!path) return
+
     let timer
     let isOpen = true
 

@@ -20,6 +20,7 @@ import { ChangeList } from './changes.js'
 import { Logs } from './logs.js'
 import { Causes } from './overview.js'
 import { Plots } from './plots.js'
+import { PastProblems } from './problems.js'
 
 const tabs = [
   ['', 'Now'],
@@ -401,6 +402,7 @@ function History({ app }) {
 
   return html`
     <${Failure} error=${error} />
+    <${PastProblems} kinds=${['App']} namespace=${namespace} name=${name} />
     <${ChangeList}
       query=${`namespace=${namespace}&kind=App&name=${name}&since=720h`}
       title="Who changed it"

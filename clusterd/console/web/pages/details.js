@@ -3,11 +3,13 @@ import { cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, splitSummary, toSentence, words } from '../lib/format.js'
 import { HCL, useHCL } from '../lib/hcl.js'
 import { get, objectPath } from '../lib/session.js'
-import { ActionButton, Age, Copy, Failure, Meter, ObjectLink, Origin, Panel, runAction, useLoaded } from '../lib/ui.js'
+import { ActionButton, Age, Copy, Failure, ObjectLink, Origin, Panel, runAction, useLoaded } from '../lib/ui.js'
 import { Events, Pods, listContainers, shellLink } from './app.js'
 import { Logs } from './logs.js'
+import { DiskParts, Used, useMachines } from './machine.js'
 import { Causes, listAppsOn } from './overview.js'
 import { Plots } from './plots.js'
+import { PastProblems } from './problems.js'
 
 const Title = ({ namespace, name, plural: kinds, children, details, actions }) => html`
   <div class="title">
@@ -55,6 +57,7 @@ export function Node({ name }) {
   const apps = listAppsOn(name)
   const { value: object } = useLoaded(() => get(objectPath('nodes', '', name)), [name, node])
   const { value: events } = useLoaded(() => get(`/v1/namespaces/default/events/node-${name}`), [name, node])
+  const usage = useMachines(Boolean(node), name).get(name)
 
   if (!node) return html`<h1>${cluster.synced.value ? `No node ${name}.` : name}</h1>`
 
@@ -69,6 +72,8 @@ export function Node({ name }) {
       ${isDown && html`For <${Age} at=${node.since} />. `}
       ${plural(live.length, 'pod')} of ${plural(apps.length, 'app')}.
     </p>
+    <${Plots} path=${objectPath('nodes', '', name)} machine=${usage?.total ?? {}} />
+    <${PastProblems} kinds=${['Node', 'Server']} name=${name} />
     <div class="grid two">
       <${Panel} title=${isDown ? 'Affected apps' : 'Apps'} more=${apps.length}>
         <table>
@@ -93,13 +98,14 @@ export function Node({ name }) {
       <${Panel} title="Machine">
         <dl class="facts">
           <dt>CPU</dt>
-          <dd>
-            <${Meter} value=${used('cpu')} limit=${node.cpu} /> ${cores(used('cpu'))} of ${cores(node.cpu)} requested
-          </dd>
+          <dd><${Used} usage=${usage} resource="cpu" /></dd>
           <dt>Memory</dt>
+          <dd><${Used} usage=${usage} resource="memory" /></dd>
+          <dt>Disk</dt>
+          <dd><${Used} usage=${usage} resource="disk" /><${DiskParts} usage=${usage} /></dd>
+          <dt>Requested</dt>
           <dd>
-            <${Meter} value=${used('memory')} limit=${node.memory} />${' '}
-            ${bytes(used('memory'))} of ${bytes(node.memory)} requested
+            ${cores(used('cpu'))} of ${cores(node.cpu)} CPU, ${bytes(used('memory'))} of ${bytes(node.memory)} memory
           </dd>
           <dt>Address</dt>
           <dd>${node.address}</dd>
@@ -286,6 +292,7 @@ export function Route({ namespace, name }) {
     </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     <${Plots} path=${path} apps=${apps} isRouted />
+    <${PastProblems} kinds=${['Route']} namespace=${namespace} name=${name} />
     <div class="grid two">
       <${Panel} title="Route">
         <dl class="facts">

@@ -1,7 +1,8 @@
 import { html } from '../vendor/preact.js'
 import { cluster } from '../lib/cluster.js'
-import { bytes, cores, plural, shortImage, words } from '../lib/format.js'
-import { Age, List, Meter, PodSquare, matchesText } from '../lib/ui.js'
+import { bytes, plural, shortImage, words } from '../lib/format.js'
+import { Age, List, PodSquare, matchesText } from '../lib/ui.js'
+import { Used, useMachines } from './machine.js'
 
 const full = o => (o.namespace ? `${o.namespace}/${o.name}` : o.name)
 const name = o => full(o)
@@ -78,8 +79,18 @@ export const JobList = () =>
 const used = (node, key) =>
   [...cluster.pods.onNode(node.name)].reduce((sum, p) => sum + (p.state === 'ended' ? 0 : p[key]), 0)
 
-export const NodeList = () =>
-  page(
+const requested = (node, key) => Math.round((100 * used(node, key)) / node[key]) || 0
+
+export function NodeList() {
+  const machines = useMachines(cluster.nodes.size > 0)
+
+  const usageColumn = (title, resource) => [
+    title,
+    n => html`<${Used} usage=${machines.get(n.name)} resource=${resource} />`,
+    n => machines.get(n.name)?.used[resource] / machines.get(n.name)?.total[resource] || 0,
+  ]
+
+  return page(
     plural(cluster.nodes.size, 'node'),
     cluster.nodes.all(),
     'Your permissions do not include nodes.',
@@ -98,23 +109,17 @@ export const NodeList = () =>
         n => n.verdict,
       ],
       ['Pods', n => cluster.pods.count(`node/${n.name}`), n => cluster.pods.count(`node/${n.name}`)],
-      [
-        'CPU',
-        n => html`<${Meter} value=${used(n, 'cpu')} limit=${n.cpu} /> ${cores(used(n, 'cpu'))} of ${cores(n.cpu)}`,
-        n => used(n, 'cpu') / n.cpu,
-      ],
-      [
-        'Memory',
-        n => html`
-          <${Meter} value=${used(n, 'memory')} limit=${n.memory} /> ${bytes(used(n, 'memory'))} of ${bytes(n.memory)}
-        `,
-        n => used(n, 'memory') / n.memory,
-      ],
+      usageColumn('CPU', 'cpu'),
+      usageColumn('Memory', 'memory'),
+      usageColumn('Disk', 'disk'),
+      ['CPU requested', n => `${requested(n, 'cpu')}%`, n => requested(n, 'cpu')],
+      ['Memory requested', n => `${requested(n, 'memory')}%`, n => requested(n, 'memory')],
       ['Zone', n => n.labels?.zone, n => n.labels?.zone ?? ''],
       age,
     ],
     n => `/nodes/${n.name}`,
   )
+}
 
 const ports = s =>
   Object.values(s.ports ?? {})

@@ -17,6 +17,7 @@ import {
   setParam,
   useLoaded,
 } from '../lib/ui.js'
+import { PastProblems } from './problems.js'
 
 // countObjects returns how many objects of a kind have a problem. One object can have several.
 const countObjects = (problems, kind) =>
@@ -65,6 +66,7 @@ export function Overview() {
     </div>
     ${rolling.length > 0 && html`<${Rollouts} apps=${rolling} />`}
     <${Timeline} />
+    <${PastProblems} />
   `
 }
 

@@ -1,14 +1,17 @@
 import { html, useState } from '../vendor/preact.js'
 import { bytes, plural, shortImage, words } from '../lib/format.js'
-import { Plot, Scale, clock } from '../lib/plot.js'
+import { Plot, Scale, moment } from '../lib/plot.js'
 import { Choice, Failure, Panel, param, setParam, usePolled } from '../lib/ui.js'
 
 const pollInterval = 15e3
+const slowPollInterval = 60e3
 const maxListedRollouts = 10
 const maxListedNodes = 3
 
 // digits returns a number with two significant digits, or with three from 100 on: 0.25, 47, 163, 1.25K.
 const digits = n => n.toLocaleString('en', { maximumSignificantDigits: n < 100 ? 2 : 3, notation: 'compact' })
+
+const formatCPU = milli => (milli < 1000 ? `${digits(milli)}m` : `${digits(milli / 1000)} CPU`)
 
 const share = (part, traffic) => (traffic?.requests ? (100 * traffic[part]) / traffic.requests : undefined)
 
@@ -46,7 +49,7 @@ const trafficMetrics = [
 const usageMetrics = [
   {
     title: 'CPU',
-    format: milli => (milli < 1000 ? `${digits(milli)}m` : `${digits(milli / 1000)} CPU`),
+    format: formatCPU,
     least: 2,
     empty: 'No pods measured',
     lines: [{ name: 'all pods', colour: 'teal', hasArea: true, value: p => p.usage?.cpu }],
@@ -61,10 +64,40 @@ const usageMetrics = [
   },
 ]
 
+// listMachineMetrics returns the metrics of a node. Their axes reach to what the machine has.
+const listMachineMetrics = total =>
+  [
+    { title: 'CPU', key: 'cpu', format: formatCPU },
+    { title: 'Memory', key: 'memory', format: bytes, base: 1024 },
+    { title: 'Disk', key: 'disk', format: bytes, base: 1024 },
+  ].map(({ key, ...metric }) => ({
+    ...metric,
+    least: 2,
+    limit: total[key],
+    empty: 'Not measured',
+    lines: [{ name: 'used', colour: 'teal', hasArea: true, value: p => p.machine?.[key] }],
+  }))
+
 const ranges = [
-  ['15m', '15m'],
-  ['1h', '1h'],
+  { key: '15m', name: '15 minutes', length: 15 * 60e3 },
+  { key: '1h', name: 'hour', length: 3600e3 },
+  { key: '6h', name: '6 hours', length: 6 * 3600e3 },
+  { key: '24h', name: '24 hours', length: 24 * 3600e3 },
+  { key: '7d', name: 'week', length: 168 * 3600e3 },
 ]
+
+const retention = ranges.at(-1).length
+
+// selectPeriod returns the parameters of a page whose plots show a period and the time before it, or '' if it is
+// too old.
+export function selectPeriod(from, to) {
+  if (Date.now() - to > retention) return ''
+
+  const range = ranges.slice(1).find(r => r.length > 1.5 * (to - from)) ?? ranges.at(-1)
+  const until = to + range.length / 10
+
+  return `?range=${range.key}${until < Date.now() ? `&until=${new Date(until).toISOString()}` : ''}`
+}
 
 const views = [
   ['plots', 'Plots'],
@@ -72,7 +105,7 @@ const views = [
 ]
 
 // listRollouts returns the rollouts of apps within a scale as the marks of a plot, oldest first.
-function listRollouts(apps, scale) {
+function listRollouts(apps, scale, until) {
   const marks = apps
     .flatMap(app => [app.status.rollout, ...(app.status.history ?? [])].map(rollout => ({ app, ...rollout })))
     .filter(r => r.started_at)
@@ -84,7 +117,7 @@ function listRollouts(apps, scale) {
       style: ['failed', 'rolled_back', 'paused'].includes(r.phase) ? 'failed' : '',
       text: `${apps.length > 1 ? r.app.meta.name + ', ' : ''}${r.reason || shortImage(r.image)}, ${words(r.phase)}`,
     }))
-    .filter(mark => mark.to > scale.from)
+    .filter(mark => mark.to > scale.from && mark.from < until)
     .sort((a, b) => a.from - b.from)
 
   // Of labels that would cover each other, the last one stays.
@@ -93,38 +126,55 @@ function listRollouts(apps, scale) {
   return marks.map((mark, i) => ({ ...mark, name: mark.label, label: !isCovered(mark, marks[i + 1]) && mark.label }))
 }
 
-// Plots shows the last hour of the app or route at a path of the API, with the rollouts of apps. Requests are
-// shown if isRouted is set, or if there were some.
-export function Plots({ path, apps, isRouted }) {
-  const { value: series, error } = usePolled(`${path}/series`, pollInterval)
+// Plots shows the history of the app, route or node at a path of the API, with the rollouts of apps. Requests are
+// shown if isRouted is set, or if there were some. For a node, machine has its total CPU, memory and disk.
+export function Plots({ path, apps = [], isRouted, machine }) {
+  const range = ranges.find(r => r.key === param('range')) ?? ranges[1]
+  const until = Date.parse(param('until'))
+  const query = `range=${range.length / 1000}s${until ? `&until=${new Date(until).toISOString()}` : ''}`
+  const interval = range.length > 3600e3 ? slowPollInterval : pollInterval
+
+  const { value: series, error } = usePolled(`${path}/series?${query}`, interval)
   const [selectedTime, select] = useState()
   const [view, setView] = useState('plots')
-  const range = param('range') === '15m' ? '15m' : '1h'
 
   // The time comes from the server, because the clock of the browser may differ.
   const step = 1000 * parseInt(series?.step ?? '30s')
-  const all = (series?.points ?? []).map(p => ({ ...p, time: Date.parse(p.at), seconds: step / 1000 }))
-  const points = range === '15m' ? all.slice(-(15 * 60e3) / step) : all
+  const points = (series?.points ?? []).map(p => ({ seconds: step / 1000, ...p, time: Date.parse(p.at) }))
   const end = points.at(-1)?.time ?? Date.now()
-  const scale = new Scale(points[0]?.time ?? end - 3600e3, end + step / 2)
+  const scale = new Scale(points[0]?.time ?? end - range.length, end + step / 2)
 
   const selected = points.find(p => p.time === selectedTime)
-  const marks = listRollouts(apps, scale)
-  const hasTraffic = isRouted || all.some(p => p.traffic?.requests)
-  const metrics = hasTraffic ? [...trafficMetrics, ...usageMetrics] : usageMetrics
+  const marks = listRollouts(apps, scale, until || Infinity)
+  const hasTraffic = isRouted || points.some(p => p.traffic?.requests)
+  const metrics = machine ? listMachineMetrics(machine) : [...(hasTraffic ? trafficMetrics : []), ...usageMetrics]
   const pods = (selected ?? points.at(-1))?.usage?.pods
   const shared = { points, step, scale, marks, selected, onSelect: select }
 
+  const move = direction => {
+    const time = (until || end) + direction * range.length
+    setParam('until', time > Date.now() - range.length / 2 ? '' : new Date(time).toISOString())
+  }
+
+  const trafficNote = hasTraffic
+    ? 'Only requests through routes count.'
+    : 'Requests appear when a route leads to this app.'
+
   return html`
     <${Panel}
-      title=${range === '1h' ? 'Last hour' : 'Last 15 minutes'}
-      note=${series && `at ${clock(selected?.time ?? end, true)}${pods ? `, ${plural(pods, 'pod')}` : ''}`}
+      title=${until ? `The ${range.name} until ${moment(until)}` : `Last ${range.name}`}
+      note=${series && `at ${moment(selected?.time ?? end, true)}${pods ? `, ${plural(pods, 'pod')}` : ''}`}
       more=${html`
         <${Choice} label="View" options=${views} value=${view} onChange=${setView} />
+        <span class="choice" role="group" aria-label="Period">
+          <button disabled=${Date.now() - end + range.length >= retention} onClick=${() => move(-1)}>Earlier</button>
+          <button disabled=${!until} onClick=${() => move(1)}>Later</button>
+          <button disabled=${!until} onClick=${() => setParam('until', '')}>Now</button>
+        </span>
         <${Choice}
           label="Time"
-          options=${ranges}
-          value=${range}
+          options=${ranges.map(r => [r.key, r.key])}
+          value=${range.key}
           onChange=${r => setParam('range', r === '1h' ? '' : r)}
         />
       `}
@@ -135,7 +185,7 @@ export function Plots({ path, apps, isRouted }) {
         view === 'table'
           ? html`<${Table} metrics=${metrics} points=${points} />`
           : html`
-            <div class="plots">
+            <div class=${machine ? 'plots machine' : 'plots'}>
               ${metrics.map(metric => html`<${Plot} key=${metric.title} metric=${metric} ...${shared} />`)}
             </div>
           `
@@ -144,16 +194,17 @@ export function Plots({ path, apps, isRouted }) {
         ${marks.slice(-maxListedRollouts).map(
           mark => html`
             <span key=${mark.key}>
-              <b class=${mark.style ? 'bad' : 'tf'}>Rollout ${mark.name}</b> ${clock(mark.from)}, ${mark.text}
+              <b class=${mark.style ? 'bad' : 'tf'}>Rollout ${mark.name}</b> ${moment(mark.from)}, ${mark.text}
             </span>
           `,
         )}
         ${
-          points.some(p => p.partial && (p.traffic || p.usage)) &&
-          html`<span><i class="partial"></i>a node has no record, so the numbers may be too low</span>`
+          points.some(p => p.partial && (p.traffic || p.usage || p.machine)) &&
+          html`<span><i class="partial"></i>not completely measured, so the numbers may be too low</span>`
         }
         <span class="faint">
-          ${hasTraffic ? 'Only requests through routes count.' : 'Requests appear when a route leads to this app.'}
+          ${step > 60e3 && `Steps of ${step / 60e3} minutes, with the highest memory of each. `}
+          ${machine ? 'All programs of the machine count.' : trafficNote}
         </span>
       </p>
     </${Panel}>
@@ -167,7 +218,7 @@ function Unreachable({ nodes }) {
 
   return html`
     <p class="warning">
-      No answer from ${nodes.slice(0, maxListedNodes).join(', ')}${more}: the requests and pods there are missing.
+      No answer from ${nodes.slice(0, maxListedNodes).join(', ')}${more}: the numbers from there are missing.
     </p>
   `
 }
@@ -191,7 +242,7 @@ function Table({ metrics, points }) {
           ${points.toReversed().map(
             point => html`
               <tr key=${point.time}>
-                <td class="amount">${clock(point.time, true)}${point.partial && ' (partial)'}</td>
+                <td class="amount">${moment(point.time, true)}${point.partial && ' (partial)'}</td>
                 ${columns.map(column => html`<td key=${column.title} class="amount">${column.cell(point)}</td>`)}
               </tr>
             `,

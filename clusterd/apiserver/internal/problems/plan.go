@@ -1,0 +1,157 @@
+package problems
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+const (
+	// reopenWithin is how soon a problem must return to continue its period. So a crash loop is one record.
+	reopenWithin = 10 * time.Minute
+
+	// Limits of the records. No object can push out those of its namespace, and no team those of another.
+	maxOfObject    = 20
+	maxOfNamespace = 200
+	maxRecords     = 5000
+	maxDetail      = 300 // bytes
+)
+
+// record is a stored period of a problem.
+type record struct {
+	api.RecordedProblem
+	key string // empty until it is stored
+}
+
+func (r record) isOpen() bool { return r.EndedAt.IsZero() }
+
+// observe returns the records after a look at the current problems. createdAt returns when an object was created.
+func observe(records []record, report explain.Report, createdAt func(api.Ref) time.Time, now time.Time) []record {
+	records = sortByRelevance(records)
+
+	latest := map[explain.Topic]int{}
+
+	for i, r := range slices.Backward(records) {
+		if !r.Problem.Since.Before(createdAt(r.Problem.Object)) { // or it is of an earlier object with this name
+			latest[explain.TopicOf(r.Problem)] = i
+		}
+	}
+
+	isPresent := map[int]bool{}
+
+	for _, p := range slices.Concat(report.Problems, report.Covered) {
+		p.Detail = diff.Shorten(p.Detail, maxDetail)
+		topic := explain.TopicOf(p)
+		earliest := createdAt(p.Object)
+
+		i, isKnown := latest[topic]
+		if isKnown {
+			earliest = cmp.Or(records[i].EndedAt, now)
+		}
+
+		if isKnown && now.Sub(earliest) < reopenWithin {
+			records[i] = continueRecord(records[i], p)
+		} else {
+			// The start may come from the clock of a node.
+			p.Since = later(earlier(cmp.Or(p.Since, now), now), earliest)
+			i = len(records)
+			records = append(records, record{RecordedProblem: api.RecordedProblem{Problem: p, Count: 1}})
+		}
+
+		latest[topic] = i
+		isPresent[i] = true
+	}
+
+	for i, r := range records {
+		if r.isOpen() && !isPresent[i] && !report.Undecided[r.Problem.Object] {
+			records[i].EndedAt = later(now, r.Problem.Since)
+		}
+	}
+
+	return records
+}
+
+// continueRecord returns a record whose problem exists now. Its text changes only when the problem gets worse, or
+// gets its first cause, so a lasting problem costs no writes.
+func continueRecord(r record, p api.Problem) record {
+	if !r.isOpen() {
+		r.EndedAt = time.Time{}
+		r.Count++
+	}
+
+	isWorse := explain.IsOutage(p) && !explain.IsOutage(r.Problem)
+	isExplained := p.Reason == r.Problem.Reason && p.Cause != "" && r.Problem.Cause == ""
+
+	if isWorse || isExplained {
+		p.Since = r.Problem.Since
+		r.Problem = p
+	}
+
+	return r
+}
+
+// addEnded returns the records with a period that was found afterwards. The leader may have seen a part of it.
+func addEnded(records []record, p api.Problem, endedAt time.Time) []record {
+	records = sortByRelevance(records)
+	p.Since = earlier(p.Since, endedAt)
+
+	i := slices.IndexFunc(records, func(r record) bool { return explain.TopicOf(r.Problem) == explain.TopicOf(p) })
+	if i < 0 || p.Since.Sub(cmp.Or(records[i].EndedAt, endedAt)) >= reopenWithin {
+		return append(records, record{RecordedProblem: api.RecordedProblem{Problem: p, EndedAt: endedAt, Count: 1}})
+	}
+
+	r := &records[i]
+	if !r.isOpen() {
+		if !p.Since.Before(r.EndedAt) {
+			r.Count++
+		}
+
+		r.EndedAt = later(r.EndedAt, endedAt)
+	}
+
+	p.Since = earlier(p.Since, r.Problem.Since)
+	r.Problem = p
+
+	return records
+}
+
+// trim returns the records that are within the retention and the limits.
+func trim(records []record, now time.Time) []record {
+	ofObject := map[api.Ref]int{}
+	ofNamespace := map[string]int{}
+
+	var rounds [maxOfNamespace][]record // each has at most one record of each namespace
+
+	for _, r := range sortByRelevance(records) {
+		object := r.Problem.Object
+		round := ofNamespace[object.Namespace]
+		isExpired := !r.isOpen() && now.Sub(r.EndedAt) > api.ChangeRetention
+
+		if !isExpired && ofObject[object] < maxOfObject && round < maxOfNamespace {
+			ofObject[object]++
+			ofNamespace[object.Namespace]++
+			rounds[round] = append(rounds[round], r)
+		}
+	}
+
+	kept := slices.Concat(rounds[:]...)
+
+	return kept[:min(len(kept), maxRecords)]
+}
+
+// sortByRelevance returns the open records, and then the others by their end, the latest first. The open ones keep
+// their order. So at a limit, new problems do not take turns with stored ones.
+func sortByRelevance(records []record) []record {
+	never := time.Unix(1<<40, 0)
+
+	return slices.SortedStableFunc(slices.Values(records), func(a, b record) int {
+		return cmp.Or(b.EndedAt, never).Compare(cmp.Or(a.EndedAt, never))
+	})
+}
+
+func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
+func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }

@@ -1,0 +1,44 @@
+import { html } from '../vendor/preact.js'
+import { bytes, cores } from '../lib/format.js'
+import { Meter, usePolled } from '../lib/ui.js'
+
+const diskParts = {
+  images: 'Images of the built-in runtime',
+  layers: 'File system for what containers write outside of volumes',
+  volumes: 'Local volumes and scratch space',
+  copies: 'Copies of volumes for backups, restores and moves',
+  logs: 'Logs of pods and routes',
+  other: 'The rest, such as the operating system and the store of a server',
+}
+
+// useMachines returns the current usage of one node, or of all, by name. It asks only if isReadable is set.
+export function useMachines(isReadable, node = '') {
+  const { value } = usePolled(isReadable && `/v1/usage/nodes?${new URLSearchParams({ node })}`, 15e3)
+
+  return new Map((value?.items ?? []).map(usage => [usage.node, usage]))
+}
+
+// Used shows how much of its cpu, memory or disk a machine uses.
+export function Used({ usage, resource }) {
+  if (!usage) return html`<span class="faint">–</span>`
+
+  const format = resource === 'cpu' ? cores : bytes
+  const [used, total] = [usage.used[resource], usage.total[resource]]
+
+  return html`<${Meter} value=${used} limit=${total} /> ${format(used)} of ${format(total)}`
+}
+
+// DiskParts shows what takes the disk of a machine.
+export const DiskParts = ({ usage }) =>
+  usage?.disk &&
+  html`
+    <div class="parts">
+      ${Object.entries(diskParts).map(
+        ([part, meaning]) => html`
+          <${Meter} value=${usage.disk[part]} limit=${usage.total.disk} />
+          <span title=${meaning}>${part}</span>
+          <span>${bytes(usage.disk[part])}</span>
+        `,
+      )}
+    </div>
+  `

@@ -1,0 +1,167 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+)
+
+const (
+	// minCPUPeriod is the shortest time over which the current CPU use of the machine is averaged.
+	minCPUPeriod = 5 * time.Second
+
+	// Images can have a million files. They are counted only on request, and the result lasts countRestFactor times
+	// as long as that took. A request waits for at most countPatience, and then gets the previous result.
+	countRestFactor = 50
+	minCountRest    = 5 * time.Second
+	countPatience   = 2 * time.Second
+)
+
+// Gauges measure the machine of a node.
+type Gauges interface {
+	// ReadMachine returns the current numbers of the kernel.
+	ReadMachine(ctx context.Context) (MachineReading, error)
+	// CountDisk returns what the node's own files take, without Other and At. It may take minutes.
+	CountDisk(ctx context.Context) api.DiskParts
+}
+
+// MachineReading is the state of a machine at one time.
+type MachineReading struct {
+	CPU          time.Duration // that all cores have been busy since the boot
+	Memory, Disk int64         // used bytes
+	Total        api.MachineUsage
+
+	at time.Time
+}
+
+// usageSince returns the usage with the average CPU use since an earlier reading.
+func (r MachineReading) usageSince(before MachineReading) api.MachineUsage {
+	period := max(r.at.Sub(before.at), time.Millisecond)
+	milli := int64(1000 * max(0, r.CPU-before.CPU).Seconds() / period.Seconds())
+
+	return api.MachineUsage{CPU: min(milli, r.Total.CPU), Memory: r.Memory, Disk: r.Disk}
+}
+
+// machineMeter measures the usage of the whole machine.
+type machineMeter struct {
+	gauges     Gauges
+	wantsCount wait.Signal
+
+	mu             sync.Mutex
+	previous, last MachineReading // of the last two steps
+	disk           *api.DiskParts
+	diskExpiresAt  time.Time
+	counted        chan struct{} // closed when disk is replaced
+}
+
+func newMachineMeter(gauges Gauges) *machineMeter {
+	return &machineMeter{gauges: gauges, wantsCount: wait.NewSignal(), counted: make(chan struct{})}
+}
+
+func (m *machineMeter) read(ctx context.Context) (MachineReading, error) {
+	reading, err := m.gauges.ReadMachine(ctx)
+	reading.at = time.Now()
+
+	return reading, err
+}
+
+// measureStep returns the usage since the previous call, or the zero value if it is unknown.
+func (m *machineMeter) measureStep(ctx context.Context) api.MachineUsage {
+	now, err := m.read(ctx)
+	if err != nil {
+		return api.MachineUsage{}
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.previous = m.last
+	m.last = now
+
+	return now.usageSince(m.previous)
+}
+
+// run counts the files whenever a request needs that, until ctx ends.
+func (m *machineMeter) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.wantsCount:
+		}
+
+		start := time.Now()
+		if start.Before(m.diskExpiresAt) { // requested during the previous count
+			continue
+		}
+
+		disk := m.gauges.CountDisk(ctx)
+		disk.At = api.Now()
+
+		m.mu.Lock()
+		m.disk = &disk
+		m.diskExpiresAt = time.Now().Add(max(minCountRest, countRestFactor*time.Since(start)))
+		close(m.counted)
+		m.counted = make(chan struct{})
+		m.mu.Unlock()
+	}
+}
+
+// refreshDisk has the files counted again if that is due, and waits a moment for the result.
+func (m *machineMeter) refreshDisk(ctx context.Context) {
+	m.mu.Lock()
+	isFresh := time.Now().Before(m.diskExpiresAt)
+	counted := m.counted
+	m.mu.Unlock()
+
+	if isFresh {
+		return
+	}
+
+	m.wantsCount.Notify()
+
+	select {
+	case <-ctx.Done():
+	case <-counted:
+	case <-time.After(countPatience):
+	}
+}
+
+// serve answers GET /v1/usage/machine.
+func (m *machineMeter) serve(w http.ResponseWriter, r *http.Request) error {
+	m.refreshDisk(r.Context())
+
+	now, err := m.read(r.Context())
+	if err != nil {
+		return err
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(m.describe(now))
+}
+
+func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	before := m.last
+	if now.at.Sub(before.at) < minCPUPeriod && !m.previous.at.IsZero() {
+		before = m.previous
+	}
+
+	usage := api.NodeUsage{Used: now.usageSince(before), Total: now.Total}
+
+	if m.disk != nil {
+		disk := *m.disk
+		disk.Other = max(0, now.Disk-disk.Images-disk.Layers-disk.Volumes-disk.Copies-disk.Logs)
+		usage.Disk = &disk
+	}
+
+	return usage
+}

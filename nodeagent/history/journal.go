@@ -1,0 +1,311 @@
+package history
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"iter"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+)
+
+const (
+	// A frame has the magic, the length and the checksum of its payload, and the payload. After damage, a reader
+	// continues at the next magic. Another format needs another magic.
+	magic      = "\xc1hs1"
+	headerSize = 12
+	maxPayload = 1 << 20
+
+	// Limits of what waits for the disk.
+	maxUnsaved      = 288
+	maxUnsavedBytes = 16 << 20
+
+	// fileFormat has the position of a file in the order of writing, and the start of its hour in Unix time.
+	fileFormat = "%d_%d"
+)
+
+// journal keeps the encoded records of one length of steps, in a file for each hour.
+type journal struct {
+	dir      string // empty: nothing is saved
+	step     time.Duration
+	maxFiles int
+	maxBytes int64
+
+	mu      sync.Mutex
+	unsaved [][]byte // oldest first
+}
+
+func newJournal(parent, name string, step, retention time.Duration, maxBytes int64) *journal {
+	j := &journal{step: step, maxFiles: int(retention/time.Hour) + 1, maxBytes: maxBytes}
+	if parent != "" {
+		j.dir = filepath.Join(parent, name)
+	}
+
+	return j
+}
+
+// add queues a record for save.
+func (j *journal) add(payload []byte) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	j.unsaved = append(j.unsaved, payload)
+
+	size := 0
+	for _, waiting := range j.unsaved {
+		size += len(waiting)
+	}
+
+	for len(j.unsaved) > maxUnsaved || size > maxUnsavedBytes {
+		size -= len(j.unsaved[0])
+		j.unsaved = slices.Delete(j.unsaved, 0, 1)
+	}
+}
+
+func (j *journal) listUnsaved() [][]byte {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	return slices.Clone(j.unsaved)
+}
+
+// save writes the queued records, with one flush for each file.
+func (j *journal) save() error {
+	if j.dir == "" {
+		return nil
+	}
+
+	hourOf := func(payload []byte) int64 { return decodeEnd(payload).Add(-j.step).Truncate(time.Hour).Unix() }
+
+	for waiting := j.listUnsaved(); len(waiting) > 0; waiting = j.listUnsaved() {
+		hour := hourOf(waiting[0])
+
+		var frames, last []byte
+
+		for _, payload := range waiting {
+			if hourOf(payload) != hour {
+				break
+			}
+
+			frames = appendFrame(frames, payload)
+			last = payload
+		}
+
+		if err := j.write(hour, frames); err != nil {
+			return err
+		}
+
+		// add may have dropped records meanwhile, so their number does not tell which are saved.
+		j.mu.Lock()
+		saved := slices.IndexFunc(j.unsaved, func(payload []byte) bool { return &payload[0] == &last[0] })
+		j.unsaved = slices.Delete(j.unsaved, 0, saved+1)
+		j.mu.Unlock()
+	}
+
+	return nil
+}
+
+// file is a file of a journal.
+type file struct {
+	position, hour int64
+	size           int64
+}
+
+func (j *journal) pathOf(f file) string {
+	return filepath.Join(j.dir, fmt.Sprintf(fileFormat, f.position, f.hour))
+}
+
+// listFiles returns the files in the order of writing.
+func (j *journal) listFiles() (files []file) {
+	if j.dir == "" {
+		return nil
+	}
+
+	entries, _ := os.ReadDir(j.dir) // the next write reports a broken directory
+	for _, e := range entries {
+		var f file
+		if _, err := fmt.Sscanf(e.Name(), fileFormat, &f.position, &f.hour); err != nil {
+			continue
+		}
+
+		// Sscanf also accepts the name of somebody's copy, such as 1_0.bak.
+		if info, err := e.Info(); err == nil && info.Mode().IsRegular() && e.Name() == filepath.Base(j.pathOf(f)) {
+			f.size = info.Size()
+			files = append(files, f)
+		}
+	}
+
+	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(a.position, b.position) })
+
+	return files
+}
+
+// write appends frames to the file of an hour, which becomes the last file.
+func (j *journal) write(hour int64, frames []byte) error {
+	if err := os.MkdirAll(j.dir, 0o700); err != nil {
+		return err
+	}
+
+	files := j.listFiles()
+	target := file{hour: hour}
+
+	if len(files) > 0 {
+		target.position = files[len(files)-1].position + 1
+	}
+
+	switch i := slices.IndexFunc(files, func(f file) bool { return f.hour == hour }); {
+	case i < 0:
+	case i == len(files)-1:
+		target = files[i]
+		files = files[:i]
+	default: // with a new file each time, a clock that jumps back and forth would push out the week
+		if err := os.Rename(j.pathOf(files[i]), j.pathOf(target)); err != nil {
+			return err
+		}
+
+		target.size = files[i].size
+		files = slices.Delete(files, i, i+1)
+	}
+
+	// Removing comes first, because it makes room on a full disk.
+	if err := j.removeExcess(append(files, target)); err != nil {
+		return err
+	}
+
+	if err := appendDurably(j.pathOf(target), frames); err != nil {
+		return err
+	}
+
+	if target.size > 0 {
+		return nil
+	}
+
+	return atomicfile.SyncDir(j.dir)
+}
+
+// removeExcess removes the files that do not fit into the limits beside the later ones.
+func (j *journal) removeExcess(files []file) error {
+	var count int
+	var size int64
+
+	for _, f := range slices.Backward(files) {
+		if count < j.maxFiles && f.size <= j.maxBytes-size {
+			count++
+			size += f.size
+		} else if err := os.Remove(j.pathOf(f)); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func appendDurably(path string, data []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+
+	_, err = f.Write(data)
+
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// read yields the records that end after start and until end, and some others. Each is valid until the next.
+func (j *journal) read(start, end time.Time) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		unsaved := j.listUnsaved() // before the files, or a record that is being saved would be in neither
+		buffer := make([]byte, 64<<10)
+
+		for _, f := range j.listFiles() {
+			hour := time.Unix(f.hour, 0)
+			if !hour.Before(end) || !hour.Add(time.Hour).After(start) {
+				continue
+			}
+
+			for payload := range j.readFile(f, buffer) {
+				if !yield(payload) {
+					return
+				}
+			}
+		}
+
+		slices.Values(unsaved)(yield)
+	}
+}
+
+// readLastFile yields the records of the hour that was written last.
+func (j *journal) readLastFile() iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if files := j.listFiles(); len(files) > 0 {
+			j.readFile(files[len(files)-1], nil)(yield)
+		}
+	}
+}
+
+// readFile yields the intact records of a file. What cannot be read is a gap in the plots. buffer may be nil.
+func (j *journal) readFile(f file, buffer []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		opened, err := os.Open(j.pathOf(f))
+		if err != nil {
+			return
+		}
+		defer opened.Close()
+
+		scanner := bufio.NewScanner(io.LimitReader(opened, j.maxBytes))
+		scanner.Buffer(buffer, 2*maxPayload)
+		scanner.Split(splitFrames)
+
+		for scanner.Scan() {
+			if !yield(scanner.Bytes()) {
+				return
+			}
+		}
+	}
+}
+
+func appendFrame(data, payload []byte) []byte {
+	data = append(data, magic...)
+	data = binary.BigEndian.AppendUint32(data, uint32(len(payload)))
+	data = binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(payload))
+
+	return append(data, payload...)
+}
+
+// splitFrames is a bufio.SplitFunc for the payloads of intact frames.
+func splitFrames(data []byte, atEOF bool) (advance int, payload []byte, err error) {
+	for start := 0; ; start++ {
+		skipped := bytes.Index(data[start:], []byte(magic))
+		if skipped < 0 {
+			return max(start, len(data)-len(magic)), nil, nil
+		}
+
+		start += skipped
+
+		frame := data[start:]
+		if len(frame) < headerSize {
+			return start, nil, nil
+		}
+
+		size := binary.BigEndian.Uint32(frame[4:])
+		end := headerSize + int(size)
+
+		switch {
+		case size == 0 || size > maxPayload: // zeros, as a power cut leaves them, have a valid checksum
+		case end > len(frame) && !atEOF:
+			return start, nil, nil
+		case end <= len(frame) && crc32.ChecksumIEEE(frame[headerSize:end]) == binary.BigEndian.Uint32(frame[8:]):
+			return start + end, frame[headerSize:end], nil
+		}
+	}
+}
