@@ -39,7 +39,7 @@ func TestConsole(t *testing.T) {
 	r := startConsole(t, newBrowser(t), c.Client())
 	r.setSeries("apps/checkout", newHour(4))
 	r.setSeries("routes/shop", newHour(6))
-	r.responses.Store("/v1/nodes/w1/series?range=3600s", newHour(1))
+	r.responses.Store("/v1/nodes/w1/series?range=3600s", newHour(0))
 	r.responses.Store("/v1/problems?namespace=&name=", newLastNight())
 
 	t.Run("pages", func(t *testing.T) { testPages(t, r) })
