@@ -73,10 +73,10 @@ func TestRestoreOnAFullDiskStopsNoPods(t *testing.T) {
 
 		restoreWith("500Mi", 409, "no room")
 
-		// The shadow of the previous data makes room.
+		// The shadow and the free space of the previous data make room.
 		wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
-			`{"status":{"backup":{"last_good":{"id":"11111111"}}}}`, 200, "")
-		restoreWith("1Mi", 409, "no room")
+			`{"status":{"backup":{"last_good":{"id":"11111111","used_bytes":1000000}}}}`, 200, "")
+		restoreWith("50Mi", 409, "no room")
 		restoreWith("500Mi", 200, "restore_from")
 	})
 }

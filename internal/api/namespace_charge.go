@@ -188,7 +188,7 @@ func (s JobSpec) Elastic() bool { return true }
 func (s PodSpec) Charge() Charge { return s.ChargePod() }
 
 // Charge returns the use of the quota by the volume.
-func (s VolumeSpec) Charge() Charge { return Charge{QuotaVolumes: 1, QuotaStorage: s.DiskBytes()} }
+func (s VolumeSpec) Charge() Charge { return Charge{QuotaVolumes: 1, QuotaStorage: s.maxDiskBytes()} }
 
 // Charge returns the use of the quota by the service.
 func (s ServiceSpec) Charge() Charge {

@@ -52,7 +52,7 @@ type VolumeSpec struct {
 
 	Driver *VolumeDriver `json:"driver,omitempty" doc:"CSI driver that provides the volume, instead of the local disk of a node. It cannot be added or removed after the first pod."`
 
-	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a second copy on the node's disk, so its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
+	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a copy of its data on the node's disk. Its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
 	BeforeCopy []string    `json:"before_copy,omitempty" doc:"Command that runs in the writing container before a backup or a move takes its final state, such as a checkpoint of a database. It is skipped while no pod that writes is ready. If it fails, so does the backup."`
 	From       *VolumeFrom `json:"from,omitempty" doc:"Fills the new volume from a backup. Pods wait for that, and never start on an empty volume. With node, the restore begins at once, and otherwise with the first pod. Once the volume has data, it can only be removed."`
 }

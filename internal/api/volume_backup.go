@@ -296,9 +296,26 @@ func (s VolumeSpec) ChooseBackup(namespace NamespaceSpec) *Backup {
 	return cmp.Or(s.Backup, namespace.Backup).withDefaults()
 }
 
-// DiskBytes returns what the volume takes of its node's disk. Backups read a second copy. Call it on an
-// effective spec.
-func (s VolumeSpec) DiskBytes() int64 {
+// VolumeDiskBytes returns what a volume takes of a node's disk: its size, and the copy of its data that backups read.
+func VolumeDiskBytes(v *Volume) int64 {
+	if v.Effective.Backup.IsEnabled() {
+		return addAmounts(v.Effective.Size.Bytes(), VolumeUsedBytes(v))
+	}
+
+	return v.Effective.Size.Bytes()
+}
+
+// VolumeUsedBytes estimates the data in a volume from the reports of its node. It is at most the volume's size.
+func VolumeUsedBytes(v *Volume) int64 {
+	size := v.Effective.Size.Bytes()
+	current := size / 100 * int64(min(v.Status.Data.SpacePercent, 100))
+
+	return min(size, max(0, current, v.Status.Backup.LastGood.UsedBytes))
+}
+
+// maxDiskBytes returns VolumeDiskBytes of a full volume. Quotas count that, because filling a volume passes no
+// admission. Call it on an effective spec.
+func (s VolumeSpec) maxDiskBytes() int64 {
 	if s.Backup.IsEnabled() {
 		return addAmounts(s.Size.Bytes(), s.Size.Bytes())
 	}

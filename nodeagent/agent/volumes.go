@@ -39,6 +39,8 @@ type Storage interface {
 	// Resize grows a volume on this node to its declared size and returns its actual
 	// size. The size is 0 if the volume is not on this node.
 	Resize(ctx context.Context, v *api.Volume) (size int64, err error)
+	// Trim frees the unused space within data that belongs to no volume, unless pods still use it.
+	Trim(ctx context.Context, id string) error
 	// Remove deletes the data of a volume. A missing volume is not an error.
 	Remove(ctx context.Context, id string) error
 }
@@ -342,6 +344,10 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 
 		if unknown.Freed {
 			k.free(ctx, unknown.ID)
+		} else if !k.moves.MayCompare(unknown.ID) {
+			if err := k.Trim(ctx, unknown.ID); err != nil {
+				k.log.Warn("unknown volume keeps its whole size", "uid", unknown.ID, "error", err)
+			}
 		}
 	}
 

@@ -25,7 +25,7 @@ import (
 const defaultRunDir = "/run/clusterd/agent"
 
 // defaultLayersSize is the share of the disk for the writable layers of containers.
-const defaultLayersSize = "25%"
+const defaultLayersSize = "10%"
 
 // registerFlags adds the settings of a node to a command.
 func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {

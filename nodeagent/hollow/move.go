@@ -47,6 +47,9 @@ func (s *Storage) Write() (written []Volume) {
 	return written
 }
 
+// Trim does nothing, because a simulated volume counts as full.
+func (s *Storage) Trim(context.Context, string) error { return nil }
+
 // FreeSpace returns the bytes that further volumes can take.
 func (s *Storage) FreeSpace() (int64, error) {
 	s.mu.Lock()

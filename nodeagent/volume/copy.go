@@ -23,6 +23,8 @@ type copyState struct {
 	open       int  // copies, which keep the volume mounted and postpone its growth
 	isReadOnly bool // for the last round of a copy
 
+	hasTrimFailed bool // the check of a large file system is too costly to repeat
+
 	// device keeps the loop device of an unmounted volume with a shadow, because its marks are valid only for that
 	// device. image is the state of the file at the unmount.
 	device *os.File

@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -237,9 +236,12 @@ func TestShadowAfterAccidents(t *testing.T) {
 			h.startPod()
 		}},
 		{name: "shadow removed", comparesAll: true, accident: func() { must(t, os.Remove(h.shadow(copiedID))) }},
+		{name: "omitted chunks unknown", comparesAll: true, accident: func() {
+			must(t, os.Remove(h.omittedFile(copiedID)))
+		}},
 		{name: "shadow damaged", comparesAll: true, accident: func() { overwrite(t, h.shadow(copiedID), 0) }},
 		{name: "write past the device", comparesAll: true, scrubFindsIt: true, accident: func() {
-			overwrite(t, h.image(copiedID), 60<<20)
+			h.damageUsedBlocks()
 		}},
 	} {
 		t.Log(c.name) // the cases share a volume, and a failure ends all of them
@@ -262,19 +264,11 @@ func TestShadowAfterAccidents(t *testing.T) {
 }
 
 func checkDetached(image string) error {
-	file, err := os.Open(image)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-
-	device, err := findLoopDevice(file)
-	if device != nil {
-		device.Close()
-		return fmt.Errorf("%s has it", device.Name())
+	if mayBeAttached(image) {
+		return errors.New("it has a loop device")
 	}
 
-	return err
+	return nil
 }
 
 func overwrite(t testing.TB, path string, offset int64) {
@@ -287,6 +281,28 @@ func overwrite(t testing.TB, path string, offset int64) {
 
 	_, err = file.WriteAt(bytes.Repeat([]byte("damage"), 1000), offset)
 	must(t, err)
+}
+
+// damageUsedBlocks changes a file that the shadow has, past the loop device.
+func (h *history) damageUsedBlocks() {
+	const mapBlockIoctl, size = 1, 256 << 10 // FIBMAP
+
+	path := h.file + ".other"
+	writeRandom(h.t, path, size)
+	h.refresh(ShadowOptions{})
+
+	file, err := os.Open(path)
+	must(h.t, err)
+
+	defer file.Close()
+
+	block := int32(size / 2 / historyBlock)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), mapBlockIoctl,
+		uintptr(unsafe.Pointer(&block))); errno != 0 {
+		h.t.Fatal(errno)
+	}
+
+	overwrite(h.t, h.image(copiedID), int64(block)*historyBlock)
 }
 
 func TestDetachedProgramRaisesAlarm(t *testing.T) {
@@ -471,8 +487,7 @@ func TestSealedCopyEqualsImage(t *testing.T) {
 
 func TestFindingOfScrubOutlivesFailedHook(t *testing.T) {
 	h := newHistory(t)
-	h.refresh(ShadowOptions{})
-	overwrite(t, h.image(copiedID), 40<<20)
+	h.damageUsedBlocks()
 
 	fail := func(context.Context) error { return os.ErrClosed }
 

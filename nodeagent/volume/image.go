@@ -139,19 +139,24 @@ func reserve(path string, size int64) error {
 
 // checkFreeSpace returns an ENOSPC error if the disk has no space for f to grow to size bytes.
 func checkFreeSpace(f *os.File, size int64) error {
-	var disk unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
-		return err
-	}
-
 	var file unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &file); err != nil {
 		return err
 	}
 
+	return checkRoom(f, size-file.Blocks*512)
+}
+
+// checkRoom returns an ENOSPC error if the disk of f has no space for more bytes.
+func checkRoom(f *os.File, more int64) error {
+	var disk unix.Statfs_t
+	if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
+		return err
+	}
+
 	total := int64(disk.Blocks) * disk.Bsize
 	free := int64(disk.Bavail) * disk.Bsize
-	if !hasRoom(total, free, size-file.Blocks*512) {
+	if !hasRoom(total, free, more) {
 		return fmt.Errorf("%d MiB are free, but %d MiB must stay free for the node: %w",
 			free>>20, computeKeptFree(total)>>20, unix.ENOSPC)
 	}

@@ -16,7 +16,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/blockcopy"
 )
 
@@ -36,12 +35,6 @@ const (
 	releaseInterval  = 10 * time.Millisecond
 	defaultFsckLimit = time.Second
 )
-
-// FreeSpace returns the bytes that further volumes can take.
-func (s *Store) FreeSpace() (int64, error) {
-	disk, err := diskspace.Read(s.volumes())
-	return max(0, disk.Free-computeKeptFree(disk.Size)), err
-}
 
 func isPresent(path string) bool {
 	_, err := os.Lstat(path)

@@ -19,7 +19,7 @@ import (
 )
 
 // A shadow is a second image that equals a volume at one point in time. Backups read it, so that they are
-// consistent however long they take.
+// consistent however long they take. It is a sparse file with only the blocks that the volume uses.
 
 // The rounds before the freeze end when one is small, or when they are many.
 const (
@@ -32,6 +32,9 @@ func (s *Store) shadowPoints() string          { return filepath.Join(s.cfg.RunD
 func (s *Store) shadowPoint(uid string) string { return filepath.Join(s.shadowPoints(), uid) }
 func (s *Store) trackers() string              { return filepath.Join(s.cfg.RunDir, "trackers") }
 func (s *Store) pins(uid string) string        { return filepath.Join(s.trackers(), uid) }
+
+// omittedFile lists the chunks that a shadow lacks. Like the marks of its tracker, it lasts until a reboot.
+func (s *Store) omittedFile(uid string) string { return filepath.Join(s.cfg.RunDir, "omitted-"+uid) }
 
 // ShadowOptions are the settings of RefreshShadow.
 type ShadowOptions struct {
@@ -49,14 +52,20 @@ type ShadowResult struct {
 	Faults     []*blockcopy.Fault // failed checks, after each of which everything was compared again
 }
 
-// RefreshShadow makes the shadow of a volume equal to it. It allocates a missing one. After an error, which may be
+// RefreshShadow makes the shadow of a volume equal to it. It creates a missing one. After an error, which may be
 // blockcopy.ErrFreezeLimit, the shadow is no copy, and only Faults of the result is valid. Calls for the shadow of
-// one volume must not overlap.
+// one volume must not overlap. If the disk has no room, it removes the shadow and returns an ENOSPC error.
 func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOptions) (result ShadowResult, err error) {
 	opts.MaxFreeze = cmp.Or(opts.MaxFreeze, blockcopy.DefaultFreezeLimit)
 
 	for {
 		err := s.tryRefreshShadow(ctx, uid, opts, &result)
+		if errors.Is(err, unix.ENOSPC) {
+			err = fmt.Errorf("the node's disk has no room for a copy of the volume's data (%w): "+
+				"free space there, or move the volume", err)
+
+			return result, errors.Join(err, s.RemoveShadow(uid))
+		}
 
 		fault, isFault := errors.AsType[*blockcopy.Fault](err)
 		if !isFault {
@@ -85,7 +94,12 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 	}
 	defer file.Close()
 
-	shadow := blockcopy.NewFile(file)
+	// A copy that cannot fit must not fill the disk at each attempt.
+	if err := checkFreeSpace(file, MeasureUsed(c.source.Point)); err != nil {
+		return err
+	}
+
+	shadow := shadowFile{File: blockcopy.NewFile(file), handle: file}
 	tracker := c.source.Tracker
 
 	stamp, err := shadow.Stamp()
@@ -93,8 +107,14 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
-	isPrimed := tracker != nil && tracker.Begin() == stamp
-	if c.Copier, err = blockcopy.New(c.source, shadow, isPrimed); err != nil {
+	omitted, err := os.ReadFile(s.omittedFile(uid))
+
+	isPrimed := tracker != nil && tracker.Begin() == stamp && err == nil
+	if !isPrimed {
+		omitted = nil
+	}
+
+	if c.Copier, err = blockcopy.NewSparse(c.source, shadow, omitted); err != nil {
 		return err
 	}
 
@@ -117,10 +137,36 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
+	// Without the commit, nothing trusts a partial file.
+	if err := os.WriteFile(s.omittedFile(uid), c.Omitted(), 0o600); err != nil {
+		s.log.Warn("state of a shadow not saved; the next backup compares everything", "uid", uid, "error", err)
+		return nil
+	}
+
 	stamp, err = shadow.Stamp()
 	tracker.Commit(stamp)
 
 	return err
+}
+
+// shadowFile is a shadow that never grows into the space which the node keeps free. etcd may be on the same disk,
+// and ends when it cannot write.
+type shadowFile struct {
+	blockcopy.File
+	handle *os.File
+}
+
+func (f shadowFile) Write(ctx context.Context, offset int64, data []byte) error {
+	length := int64(len(data))
+
+	if err := checkRoom(f.handle, length); err != nil {
+		hole, seekErr := f.handle.Seek(offset, unix.SEEK_HOLE)
+		if seekErr != nil || hole < offset+length { // overwriting takes no space
+			return err
+		}
+	}
+
+	return f.File.Write(ctx, offset, data)
 }
 
 // prepareFreeze copies as much as possible while the volume is in use.
@@ -167,7 +213,7 @@ func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) erro
 	return err
 }
 
-// openShadow returns the shadow of a volume for writing, allocated with the size of its image.
+// openShadow returns the shadow of a volume for writing, with the size of its image.
 func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
 	if err := unmount(s.shadowPoint(uid), unix.MNT_DETACH); err != nil {
 		return nil, err
@@ -184,12 +230,7 @@ func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
 	}
 
 	got, err := file.Stat()
-
-	switch {
-	case err != nil:
-	case got.Size() < want.Size():
-		err = reserve(file.Name(), want.Size())
-	case got.Size() > want.Size():
+	if err == nil && got.Size() != want.Size() {
 		err = file.Truncate(want.Size())
 	}
 
@@ -222,7 +263,7 @@ func (s *Store) resumeTracking(uid string, device changes.Device) (*changes.Trac
 // stopTracking ends the tracker of a shadow. The caller has locked the volume.
 func (s *Store) stopTracking(uid string) error {
 	s.copyState(uid).releaseDevice()
-	return os.RemoveAll(s.pins(uid))
+	return errors.Join(os.RemoveAll(s.pins(uid)), removeFile(s.omittedFile(uid)))
 }
 
 // MountShadow mounts a shadow read-only after RefreshShadow has succeeded, and returns the directory with the

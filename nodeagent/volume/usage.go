@@ -50,3 +50,13 @@ func (s *Store) Usages() (all []Usage) {
 
 	return all
 }
+
+// MeasureUsed returns the used bytes of a file system, or 0.
+func MeasureUsed(dir string) int64 {
+	var st unix.Statfs_t
+	if unix.Statfs(dir, &st) != nil {
+		return 0
+	}
+
+	return int64(st.Blocks-st.Bfree) * st.Bsize
+}

@@ -186,6 +186,10 @@ func (s *Store) mountChecked(uid string) error {
 		return err
 	}
 
+	if err := s.undoTrim(uid); err != nil {
+		return err
+	}
+
 	if err := s.repairVolume(uid); err != nil {
 		return err
 	}
@@ -257,6 +261,10 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 		return 0, err
 	}
 
+	if err := s.undoTrim(uid); err != nil {
+		return before, err
+	}
+
 	if want <= before || s.copyState(uid).open > 0 {
 		return before, fillHoles(image)
 	}
@@ -294,7 +302,7 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 	}
 
 	images := []string{s.image(uid), s.sealedImage(uid), s.movingImage(uid), s.receivedImage(uid)}
-	for _, path := range append(images, s.labelFile(uid)) {
+	for _, path := range append(images, s.trimmedMark(uid), s.labelFile(uid)) {
 		if err := atomicfile.Remove(path); err != nil {
 			return fmt.Errorf("volume %s: %w", uid, err)
 		}

@@ -32,7 +32,7 @@
 
 # Space for the files that containers write outside their mounts: a quantity, or a share of
 # the disk. It is allocated at each boot, and takes at most half of the free space.
-#writable_layers_size = "25%"
+#writable_layers_size = "10%"
 
 # Announce when the node stops, even for a restart, so that its pods are replaced at once.
 #leave = false

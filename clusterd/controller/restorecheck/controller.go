@@ -100,8 +100,8 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 	var err error
 
 	switch {
-	case p.createVolume != nil:
-		_, err = client.Of(r.Client, api.Volumes).Put(ctx, p.createVolume)
+	case p.putVolume != nil:
+		_, err = client.Of(r.Client, api.Volumes).Put(ctx, p.putVolume)
 	case p.createJob != nil:
 		_, err = client.Of(r.Client, api.Jobs).Put(ctx, p.createJob)
 	}

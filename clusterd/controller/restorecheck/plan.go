@@ -1,6 +1,9 @@
 // Package restorecheck rehearses the restores of volumes. A test restores the last good backup into a temporary
 // volume, and runs the user's check on it as a job.
 //
+// The temporary volume is only as large as the data needs, and grows if the backup does not fit. It is allocated like
+// any other: in a sparse one, a check could fill the node's disk.
+//
 // Invariants:
 //   - The status names the temporary objects before they exist. Those that it does not name are deleted.
 //   - A test passes only if all files were restored, and the check has succeeded.
@@ -32,7 +35,7 @@ type state struct {
 // plan has at most one change.
 type plan struct {
 	status       api.RestoreTestStatus
-	createVolume *api.Volume
+	putVolume    *api.Volume
 	createJob    *api.Job
 	requeueAfter time.Duration
 }
@@ -99,7 +102,11 @@ func planStep(s state, now time.Time) plan {
 	case p.requeueAfter <= 0:
 		return p.fail("it did not end within a day")
 	case s.Restored == nil:
-		p.createVolume = newVolume(v)
+		p.putVolume = newVolume(v, estimateSize(v))
+	case restore != nil && s.Restored.Status.Backup.Restore.Generation < s.Restored.Meta.Generation:
+		// The node has yet to try this size.
+	case restore != nil && s.Restored.Status.Backup.Restore.TooSmall && isSmaller(s.Restored, v):
+		p.putVolume = newVolume(v, 2*s.Restored.Effective.Size.Bytes())
 	case restore != nil && restore.Reason == api.ReasonRestoreFailed:
 		return p.fail(fmt.Sprintf("backup %s was not restored: %s",
 			p.status.Snapshot, s.Restored.Status.Backup.Restore.Message))
@@ -152,11 +159,34 @@ func newMeta(v *api.Volume) api.Meta {
 	}
 }
 
+func isSmaller(a, b *api.Volume) bool { return a.Effective.Size.Bytes() < b.Effective.Size.Bytes() }
+
+// estimateSize returns the bytes of a volume that holds the last good backup.
+func estimateSize(v *api.Volume) int64 {
+	const minOverhead, roomForCheck = 32 << 20, 256 << 20 // a database that recovers writes some log segments
+
+	size := v.Effective.Size.Bytes()
+	forInodes := size / 100 * int64(v.Status.Data.InodesPercent) // their number follows the size
+	needed := min(size, max(0, v.Status.Backup.LastGood.UsedBytes, forInodes))
+	needed += needed/4 + minOverhead
+
+	if v.Effective.Backup.Check != nil {
+		needed += roomForCheck
+	}
+
+	return needed
+}
+
 // newVolume returns the temporary volume. It is on the node of the original, which may be the only one that has the
-// repository.
-func newVolume(v *api.Volume) *api.Volume {
+// repository. It is never larger than the original, into which a real restore must fit.
+func newVolume(v *api.Volume, bytes int64) *api.Volume {
+	size := v.Effective.Size
+	if bytes < size.Bytes() {
+		size = api.Memory(fmt.Sprintf("%dMi", bytes>>20))
+	}
+
 	return &api.Volume{Meta: newMeta(v), Spec: api.VolumeSpec{
-		Size:               v.Effective.Size,
+		Size:               size,
 		Node:               v.Status.Node,
 		DeletionProtection: new(false),
 		Backup:             &api.Backup{Enabled: new(false)},

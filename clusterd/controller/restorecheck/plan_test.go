@@ -16,8 +16,16 @@ func TestComputePlan(t *testing.T) {
 	}
 	restore := func(s *state) {
 		start(s)
-		s.Restored = newVolume(s.Volume)
+		s.Restored = newVolume(s.Volume, 600<<20)
 		s.Restored.Effective = s.Restored.Spec
+	}
+	overflow := func(size api.Memory, generation int64) func(*state) {
+		return func(s *state) {
+			restore(s)
+			s.Restored.Meta.Generation = generation
+			s.Restored.Effective.Size = size
+			s.Restored.Status.Backup.Restore = api.BackupRun{Generation: 1, Reason: api.ReasonRestoreFailed, TooSmall: true}
+		}
 	}
 	check := func(phase api.RunPhase) func(*state) {
 		return func(s *state) {
@@ -42,7 +50,12 @@ func TestComputePlan(t *testing.T) {
 			func(s *state) { s.Volume.Status.Backup.Run.Step = api.StepPruning }, 13 * time.Hour, "idle",
 		},
 		"requested":           {func(s *state) { s.Volume.Status.Intent.RestoreTest = "x" }, 0, "running"},
-		"started":             {start, 0, "create the volume"},
+		"started":             {start, 0, "put a volume of 388Mi"},
+		"many files":          {func(s *state) { start(s); s.Volume.Status.Data.InodesPercent = 90 }, 0, "put a volume of 4Gi"},
+		"too small":           {overflow("600Mi", 1), 0, "put a volume of 1200Mi"},
+		"just enlarged":       {overflow("1200Mi", 2), 0, "running"},
+		"nearly the original": {overflow("3Gi", 1), 0, "put a volume of 4Gi"},
+		"original too small":  {overflow("4Gi", 1), 0, "failed: backup abcdef12 was not restored"},
 		"restoring":           {restore, 0, "running"},
 		"restoring for a day": {restore, 25 * time.Hour, "failed: it did not end"},
 		"restore failed": {func(s *state) {
@@ -58,7 +71,8 @@ func TestComputePlan(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			v := &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "data", CreatedAt: created}}
 			v.Effective.Backup = &api.Backup{RestoreTest: "@daily", Check: &api.RestoreCheck{Image: "check:1"}}
-			v.Status.Backup.LastGood.ID = "abcdef12"
+			v.Effective.Size = "4Gi"
+			v.Status.Backup.LastGood = api.BackupInfo{ID: "abcdef12", UsedBytes: 80 << 20}
 
 			s := state{Volume: v}
 			tc.change(&s)
@@ -72,8 +86,8 @@ func TestComputePlan(t *testing.T) {
 
 func describe(p plan) string {
 	switch {
-	case p.createVolume != nil:
-		return "create the volume"
+	case p.putVolume != nil:
+		return "put a volume of " + string(p.putVolume.Spec.Size)
 	case p.createJob != nil:
 		return "create the job"
 	case p.status.Running != "":

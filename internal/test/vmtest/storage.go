@@ -46,6 +46,7 @@ func (s *suite) testTracking() error {
 	return s.runTests("volume",
 		"TestShadowUnderWrites",
 		"TestShadowAfterAccidents",
+		"TestShadowCostsWhatTheDataCosts",
 		"TestDetachedProgramRaisesAlarm",
 		"TestLargeRequestIsMarked",
 		"TestFreezeEndsWhileAgentHangs",

@@ -34,7 +34,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	var staged stagedBackup
 	var stageErr error
 
-	summary, err := repo.Upload(ctx, restic.Source{
+	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
+
+	summary, err := repo.Upload(uploadCtx, restic.Source{
 		OnLoss: func(packs int) { a.recordLoss(ctx, repo, packs) },
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
 			staged, stageErr = a.stage(ctx, v, repo, earlier)
@@ -42,8 +44,15 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 		},
 	})
 
+	roomErr := stopWatching()
+
 	if staged.release != nil {
 		staged.release()
+	}
+
+	if err != nil && stageErr == nil && roomErr != nil {
+		err = fmt.Errorf("the node's disk is full (%w): free space there, or back up to another disk", roomErr)
+		err = errors.Join(err, a.cfg.Store.RemoveShadow(a.id))
 	}
 
 	if err != nil {
@@ -174,7 +183,7 @@ func (a attempt) stage(
 	}
 
 	_, st := a.read()
-	used := measureUsed(dir)
+	used := volume.MeasureUsed(dir)
 	options := restic.BackupOptions{
 		Dir:  filesPath,
 		Host: a.id,
@@ -230,16 +239,6 @@ func hasOnlySockets(dir *os.File) (bool, error) {
 			return false, err
 		}
 	}
-}
-
-// measureUsed returns the used bytes of a file system, or 0.
-func measureUsed(dir string) int64 {
-	var st unix.Statfs_t
-	if unix.Statfs(dir, &st) != nil {
-		return 0
-	}
-
-	return int64(st.Blocks-st.Bfree) * st.Bsize
 }
 
 // prune marks suspect backups, removes old ones, and lists the rest. count is how many there are before.

@@ -64,16 +64,26 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 	label := volume.Label{Namespace: a.ref.Namespace, Name: a.ref.Name}
 	size := v.Effective.Size
 
+	if v.Status.RestoreFrom != nil {
+		a.awaitRoom(ctx, size.Bytes())
+	}
+
 	err = a.cfg.Store.CreateFrom(a.id, label, size.Bytes(), func(dir string) error {
 		return a.download(ctx, repo, snapshot, dir)
 	})
 	if errors.Is(err, restic.ErrNoSpace) {
+		a.updateRun(func(run *api.BackupRun) { run.TooSmall = true })
+
 		// The size of the original may be too small: restic before 0.15 fills the holes of sparse files.
 		files, _ := repo.MeasureFiles(ctx, snapshot.ID) // the tag is the fallback
 		original := api.Memory(snapshot.Tag(tagSize)).Bytes()
 
 		return fmt.Errorf("backup %s does not fit into %s: raise size to %s", snapshot.ShortID(), size,
 			suggestSize(size.Bytes(), original, files))
+	}
+
+	if errors.Is(err, unix.ENOSPC) {
+		return fmt.Errorf("%w: free space on node %s", err, a.cfg.Node)
 	}
 
 	if err != nil {
@@ -94,6 +104,20 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 	return a.cfg.Store.SetLabel(a.id, label)
 }
 
+// awaitRoom waits a while for space on the disk. The data that a restore replaces is trimmed only after its pods have
+// stopped.
+func (a attempt) awaitRoom(ctx context.Context, size int64) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	for {
+		free, err := a.cfg.Store.FreeSpace()
+		if err != nil || free >= size || wait.Sleep(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
 // download writes the files of a snapshot into an empty volume.
 func (a attempt) download(ctx context.Context, repo *repository, snapshot restic.Snapshot, dir string) error {
 	var measuring sync.WaitGroup
@@ -105,7 +129,7 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 	// Older versions of restic report no progress.
 	measuring.Go(func() {
 		for wait.Sleep(ctx, progressInterval/2) == nil {
-			a.setProgress(measureUsed(dir), describeSnapshot(snapshot).UsedBytes)
+			a.setProgress(volume.MeasureUsed(dir), describeSnapshot(snapshot).UsedBytes)
 		}
 	})
 

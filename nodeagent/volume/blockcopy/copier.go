@@ -5,6 +5,10 @@
 // Rounds copy what has changed while the file system is in use. A last round runs while it is frozen or
 // read-only, and ends with an audit. Only after that is the target a copy. After any error, the next round
 // compares everything.
+//
+// A sparse copy omits the chunks that the file system does not use. Holes of the image would not do: a database has
+// soon written everywhere. The last round copies what was omitted and is in use by then, so only the free space of
+// an idle file system decides what the copy lacks.
 package blockcopy
 
 import (
@@ -27,6 +31,13 @@ type Target interface {
 	Write(ctx context.Context, offset int64, data []byte) error
 	// Sync makes all writes durable.
 	Sync(ctx context.Context) error
+}
+
+// SparseTarget is a Target that takes space only for what was written.
+type SparseTarget interface {
+	Target
+	// Discard frees the space of whole chunks. Their content is undefined afterwards.
+	Discard(offset, length int64) error
 }
 
 // Source is a file system on a loop device.
@@ -63,6 +74,9 @@ type Copier struct {
 	size   int64
 	target Target
 
+	sparse  SparseTarget // the target, if free chunks are omitted
+	omitted ChunkSet     // free chunks that the target lacks, whether or not they have a mark
+
 	isPrimed  bool           // the target lacks only the chunks that are marked or unsettled
 	unsettled []int64        // chunks that were read while a write to them may have been in flight
 	suspects  map[int64]bool // chunks that differed in a scrub, and have had no mark since
@@ -86,6 +100,23 @@ func New(source Source, target Target, isPrimed bool) (*Copier, error) {
 	}, nil
 }
 
+// NewSparse returns a Copier that omits free chunks. If the target lacks only marked and omitted chunks, omitted is
+// the result of Omitted after the previous copy. Otherwise it is empty.
+func NewSparse(source Source, target SparseTarget, omitted ChunkSet) (*Copier, error) {
+	c, err := New(source, target, len(omitted) > 0)
+	if err != nil {
+		return nil, err
+	}
+
+	c.sparse = target
+	c.omitted = omitted
+
+	return c, nil
+}
+
+// Omitted returns the free chunks that the target lacks.
+func (c *Copier) Omitted() ChunkSet { return c.omitted }
+
 // Size returns the size of the source in bytes.
 func (c *Copier) Size() int64 { return c.size }
 
@@ -103,10 +134,17 @@ func (c *Copier) Round(ctx context.Context) (round Round, err error) {
 		return round, err
 	}
 
+	free := c.readFree()
+	reused := c.omitted.without(free)
+
+	if err := c.omit(free); err != nil {
+		return round, err
+	}
+
 	if !c.isPrimed || !c.IsTracked() {
 		err = c.prime(ctx)
 	} else {
-		err = c.copyMarked(ctx)
+		err = c.copyMarked(ctx, reused)
 	}
 
 	if err == nil {
@@ -177,6 +215,28 @@ func (c *Copier) flush() error {
 	return nil
 }
 
+// readFree returns the chunks that the target does not need now.
+func (c *Copier) readFree() ChunkSet {
+	if c.sparse == nil {
+		return nil
+	}
+
+	return readFreeChunks(c.source.Point, c.size)
+}
+
+// omit replaces the omitted chunks, and frees the space of the new ones.
+func (c *Copier) omit(free ChunkSet) error {
+	for s := range free.without(c.omitted).spans() {
+		if err := c.sparse.Discard(s.start, s.end-s.start); err != nil {
+			return err
+		}
+	}
+
+	c.omitted = free
+
+	return nil
+}
+
 // prime resets the tracker, and compares everything.
 func (c *Copier) prime(ctx context.Context) error {
 	c.unsettled = nil
@@ -201,8 +261,12 @@ func (c *Copier) copyIdle(ctx context.Context) error {
 		return err
 	}
 
+	// Chunks that have just become free stay until the next copy, because writes would wait for their discard.
+	reused := c.omitted.without(c.readFree())
+	c.omitted = c.omitted.without(reused)
+
 	if c.isPrimed && c.IsTracked() {
-		err = c.copyAudited(ctx)
+		err = c.copyAudited(ctx, reused)
 	} else {
 		err = c.compareAll(ctx, func(int64) {})
 	}
@@ -220,12 +284,12 @@ func (c *Copier) copyIdle(ctx context.Context) error {
 }
 
 // copyAudited copies the marked chunks of an idle device, if the marks are complete.
-func (c *Copier) copyAudited(ctx context.Context) error {
+func (c *Copier) copyAudited(ctx context.Context, reused ChunkSet) error {
 	if err := c.source.Tracker.Audit(); err != nil {
 		return &Fault{Cause: err}
 	}
 
-	if err := c.copyMarked(ctx); err != nil {
+	if err := c.copyMarked(ctx, reused); err != nil {
 		return err
 	}
 
@@ -236,9 +300,17 @@ func (c *Copier) copyAudited(ctx context.Context) error {
 	return nil
 }
 
-// copyMarked copies the chunks that are marked or unsettled.
-func (c *Copier) copyMarked(ctx context.Context) error {
+// copyMarked copies the chunks that are marked, unsettled or reused. A reused chunk was omitted, and may have no
+// mark: an earlier round has taken it, or fallocate has written nothing.
+func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 	offsets := append(c.source.Tracker.Take(), c.unsettled...)
+
+	for s := range reused.spans() {
+		for offset := s.start; offset < s.end; offset += ChunkSize {
+			offsets = append(offsets, offset)
+		}
+	}
+
 	slices.Sort(offsets)
 	offsets = slices.Compact(offsets)
 
@@ -250,6 +322,8 @@ func (c *Copier) copyMarked(ctx context.Context) error {
 	for _, offset := range offsets {
 		delete(c.suspects, offset)
 	}
+
+	offsets = slices.DeleteFunc(slices.Clone(offsets), c.omitted.has)
 
 	var done int64
 
@@ -274,7 +348,7 @@ func (c *Copier) copyMarked(ctx context.Context) error {
 
 // compareAll copies the chunks that differ, and calls found for each of them.
 func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error {
-	return c.image.walk(0, c.size, func(e Extent) error {
+	compare := func(e Extent) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -284,6 +358,7 @@ func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error
 			return err
 		}
 
+		differing = slices.DeleteFunc(differing, c.omitted.has)
 		for _, offset := range differing {
 			found(offset)
 		}
@@ -299,7 +374,23 @@ func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error
 		}
 
 		return nil
-	})
+	}
+
+	var start int64
+
+	for gap := range c.omitted.spans() {
+		if gap.end-gap.start < MaxData { // one large read is faster than many small ones
+			continue
+		}
+
+		if err := c.image.walk(start, gap.start, compare); err != nil {
+			return err
+		}
+
+		start = gap.end
+	}
+
+	return c.image.walk(start, c.size, compare)
 }
 
 func (c *Copier) write(ctx context.Context, offset int64, data []byte) error {

@@ -5,6 +5,7 @@ package blockcopy
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"os"
@@ -40,6 +41,16 @@ func (f File) Compare(_ context.Context, source Extent) (differing []int64, err 
 // Write implements Target.
 func (f File) Write(_ context.Context, offset int64, data []byte) error {
 	_, err := f.file.WriteAt(data, offset)
+	return err
+}
+
+// Discard implements SparseTarget. It does nothing on a disk that cannot make holes.
+func (f File) Discard(offset, length int64) error {
+	err := unix.Fallocate(int(f.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		return nil
+	}
+
 	return err
 }
 

@@ -9,7 +9,9 @@ package move
 
 import (
 	"context"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -66,7 +68,8 @@ type Manager struct {
 	Config
 	volumes *client.Kind[*api.Volume]
 
-	tasks map[string]*task // by UID of the volume; they belong to the caller of SetOutgoing
+	tasks    map[string]*task              // by UID of the volume; they belong to the caller of SetOutgoing
+	outgoing atomic.Pointer[[]*api.Volume] // nil before the first SetOutgoing
 
 	// Both are by ID of the data. A session belongs to the holder of its lock.
 	locks    locks.Set
@@ -81,6 +84,8 @@ func New(cfg Config) *Manager {
 // SetOutgoing takes in all volumes whose moves have this node as their source. Their tasks run until ctx ends.
 // Only one goroutine may call it and Close.
 func (m *Manager) SetOutgoing(ctx context.Context, volumes []*api.Volume) {
+	m.outgoing.Store(&volumes)
+
 	isCurrent := map[string]bool{}
 
 	for _, v := range volumes {
@@ -106,6 +111,16 @@ func (m *Manager) SetOutgoing(ctx context.Context, volumes []*api.Volume) {
 		default: // the next attempt must wait for it
 		}
 	}
+}
+
+// MayCompare reports whether a move may have yet to compare the sealed file with an ID. Any change of that file
+// would look like a mismatch.
+func (m *Manager) MayCompare(id string) bool {
+	volumes := m.outgoing.Load()
+
+	return volumes == nil || slices.ContainsFunc(*volumes, func(v *api.Volume) bool {
+		return api.VolumeDataID(v) == id && v.Status.CurrentCopy().Phase != api.CopyDiffers
+	})
 }
 
 // Close ends all tasks and transfers.

@@ -196,9 +196,9 @@ func describeMoveRisk(v *api.Volume, source, target *api.Node) string {
 		return " The move waits until node " + v.Status.Node + " is back."
 	case target == nil:
 		return " The move waits until node " + v.Effective.Node + " has joined."
-	case free != "" && free.Bytes() < v.Effective.DiskBytes():
+	case free != "" && free.Bytes() < api.VolumeDiskBytes(v):
 		return fmt.Sprintf(" The move waits, because it needs %s, and node %s has %s free.",
-			api.Size(v.Effective.DiskBytes()), v.Effective.Node, free)
+			api.Size(api.VolumeDiskBytes(v)), v.Effective.Node, free)
 	case source.Status.Lacks[api.CapabilityChangeTracking] != "":
 		return fmt.Sprintf(" Node %s does not track writes, so the pods are down while the whole volume is compared. "+
 			"If that takes long, the move waits for %s --now.", v.Status.Node, api.VolumeCommand("move", v))

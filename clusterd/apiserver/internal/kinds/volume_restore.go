@@ -133,18 +133,40 @@ func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
 	}
 
 	free := api.Deref(n).Status.Volumes.Free
-	freesShadow := node == v.Status.Node && v.Effective.Backup.IsEnabled() && v.Status.Backup.LastGood.ID != ""
 
-	// A node without any space may be below its reserve, which the shadow would fill first.
+	needed := v.Effective.Size.Bytes()
+	if node == v.Status.Node {
+		needed -= estimateReclaimed(v)
+	}
+
+	// A node without any space may be below its reserve, which the reclaimed space would fill first.
 	const noSpace = 1 << 20
 
-	fits := free.Bytes() >= v.Effective.Size.Bytes() || (freesShadow && free.Bytes() > noSpace)
-	if free == "" || fits {
+	if free == "" || free.Bytes() >= max(needed, noSpace+1) {
 		return nil
 	}
 
 	return state.Conflict(api.Conflict, v.Ref(), "needs %s on node %s beside its previous data, and the disk has no "+
 		"room for that: free space there, or choose another node with --node", v.Effective.Size, node)
+}
+
+// estimateReclaimed returns the bytes that a node gets back when the data of a volume is replaced: the shadow, and the
+// free space within the data.
+func estimateReclaimed(v *api.Volume) (bytes int64) {
+	size := v.Effective.Size.Bytes()
+	used := api.VolumeUsedBytes(v)
+	backup := v.Status.Backup
+
+	if v.Effective.Backup.IsEnabled() && backup.Run.Reason != api.ReasonBackupFailed {
+		bytes = min(max(0, backup.LastGood.UsedBytes), used)
+	}
+
+	// A tenth is for the journal and the inodes, and for what was written since the report.
+	if used > 0 && !v.Status.Data.HasProblem() {
+		bytes += max(0, size-used-size/10)
+	}
+
+	return bytes
 }
 
 // chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.

@@ -1,5 +1,7 @@
 package placement
 
+import "github.com/clusterd/terraform-provider-clusterd/internal/api"
+
 // diskFilter refuses the nodes whose disks have no room for the volumes that the pod would create.
 var diskFilter = filter{
 	waitsFor: NodeChanged,
@@ -25,7 +27,7 @@ var diskFilter = filter{
 func (q *query) sumNewVolumes() (bytes int64) {
 	for _, m := range q.mounts {
 		if v := q.volumes[m.Name]; v != nil && v.dataNode() == "" && !v.hasDriver() {
-			bytes += v.object.Effective.DiskBytes()
+			bytes += api.VolumeDiskBytes(v.object)
 		}
 	}
 
@@ -50,9 +52,9 @@ func (s *State) sumPromisedDisk() map[string]int64 {
 		switch {
 		case v.hasDriver():
 		case !st.Data.HasExisted():
-			promised[v.dataNode()] += v.object.Effective.DiskBytes()
+			promised[v.dataNode()] += api.VolumeDiskBytes(v.object)
 		case st.Move.IsUnderway() && st.CurrentCopy().Phase == "":
-			promised[st.Move.To] += v.object.Effective.DiskBytes()
+			promised[st.Move.To] += api.VolumeDiskBytes(v.object)
 		}
 	}
 

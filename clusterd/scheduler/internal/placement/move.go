@@ -165,7 +165,7 @@ func (s *State) checkDiskForMove(volumes []*api.Volume, i int, promised map[stri
 
 	for _, v := range volumes {
 		if v.Status.Move.To != n.name {
-			needed += v.Effective.DiskBytes()
+			needed += api.VolumeDiskBytes(v)
 		}
 	}
 

@@ -51,12 +51,13 @@ func TestNewVolumesNeedDiskSpace(t *testing.T) {
 
 	backedUp := newDiskVolume("big", "")
 	backedUp.Effective.Backup = &api.Backup{}
+	backedUp.Status.Backup.LastGood.UsedBytes = 5 << 30
 	s.SetVolume(backedUp)
 	s.SetVolume(newDiskVolume("a", ""))
 	s.SetVolume(newDiskVolume("b", ""))
 
-	if d := planOne(s, newDiskPod("big", "100m", "big", "")); !strings.Contains(d.Message, "12Gi of disk") {
-		t.Errorf("a volume with backups: got %s, want that it needs twice its size", d)
+	if d := planOne(s, newDiskPod("big", "100m", "big", "")); !strings.Contains(d.Message, "11Gi of disk") {
+		t.Errorf("a volume with backups: got %s, want that it needs its size and its data", d)
 	}
 
 	if d := planOne(s, newDiskPod("a", "100m", "a", "")); d.Node != "w2" {

@@ -103,7 +103,7 @@ func (s *simulation) moveGroup(group []*volume, followers []*replica) {
 		s.SetVolume(&moved)
 
 		if n := &s.nodes[s.index[target]]; n.freeDisk > 0 {
-			n.freeDisk = max(n.freeDisk-v.Effective.DiskBytes(), 1) // 0 would mean unknown
+			n.freeDisk = max(n.freeDisk-api.VolumeDiskBytes(v), 1) // 0 would mean unknown
 		}
 	}
 
