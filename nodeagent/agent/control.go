@@ -103,13 +103,14 @@ func (c control) ListUsableImages(ctx context.Context, namespace string) ([]*api
 	return c.client.ListUsableImages(ctx, namespace)
 }
 
-func (c control) OpenLoaded(ctx context.Context, image *api.Image) (io.ReadCloser, error) {
-	return c.download(ctx, client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name)+"/archive", nil)
+func (c control) OpenLoaded(ctx context.Context, image *api.Image, omit []string) (io.ReadCloser, error) {
+	path := client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name) + "/archive"
+	return c.download(ctx, path, url.Values{"omit": omit})
 }
 
-func (c control) OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error) {
+func (c control) OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error) {
 	path := client.Path(api.Namespaces.Info(), "", f.Namespace) + "/pulled-image"
-	return c.download(ctx, path, url.Values{"reference": {f.Reference}, "grant": {f.Grant}})
+	return c.download(ctx, path, url.Values{"reference": {f.Reference}, "grant": {f.Grant}, "omit": omit})
 }
 
 // download returns the body of a response. The server ends one that stalls.

@@ -48,7 +48,7 @@ func (a *Agent) serveLoad(w http.ResponseWriter, r *http.Request) error {
 func (a *Agent) serveArchive(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 	started := false
-	err := a.images.Export(r.Context(), q.Get("reference"), q.Get("grant"), func() io.Writer {
+	err := a.images.Export(r.Context(), q.Get("reference"), q.Get("grant"), q["omit"], func() io.Writer {
 		started = true
 		w.Header().Set("Content-Type", "application/x-tar")
 

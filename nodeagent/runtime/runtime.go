@@ -249,7 +249,8 @@ type Event struct {
 type Image struct {
 	Reference  string // normalized, such as docker.io/library/nginx:1.27
 	Digest     string
-	Size       int64 // bytes
+	Size       int64    // bytes
+	Layers     []string // digests, as in its manifest
 	StopSignal string
 	Env        []string // variables of its containers, as KEY=value
 	Check      ImageCheck
@@ -373,8 +374,8 @@ type Images interface {
 	// extended attributes, and makes separate files of hard links. It returns ErrNotFound if the image is absent,
 	// ErrNoDirectory if that has nothing at the path, and ErrCannotStart if it has something else than a directory.
 	CopyFiles(ctx context.Context, order FileCopy) error
-	// Export writes an image as an archive for Receive, or returns ErrNotFound.
-	Export(ctx context.Context, reference string, tar io.Writer) error
+	// Export writes an image as an archive for Receive, without the layers to omit, or returns ErrNotFound.
+	Export(ctx context.Context, reference string, omit []string, tar io.Writer) error
 	// Receive adds one image of an archive in OCI layout, and ignores everything else in it. It repairs the layers
 	// that the node has. It returns ErrUnavailable if the archive lacks the image, or a part that is not in Omitted.
 	Receive(ctx context.Context, t Transfer, tar io.Reader) (Image, error)

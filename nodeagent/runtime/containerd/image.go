@@ -99,10 +99,21 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
 	}
 
+	manifest, err := images.Manifest(ctx, image.ContentStore(), image.Target(), image.Platform())
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
+	}
+
+	var layers []string
+	for _, layer := range manifest.Layers {
+		layers = append(layers, layer.Digest.String())
+	}
+
 	described := runtime.Image{
 		Reference:  image.Name(),
 		Digest:     digest,
 		Size:       size,
+		Layers:     layers,
 		StopSignal: spec.Config.StopSignal,
 		Env:        spec.Config.Env,
 		Check:      check,

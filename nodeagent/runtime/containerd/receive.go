@@ -66,8 +66,8 @@ func (s *imageStore) newArchiveClient() (*client.Client, error) {
 	))
 }
 
-// Export writes an image as an OCI layout tar.
-func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error {
+// Export writes an image as an OCI layout tar, without the layers to omit.
+func (s *imageStore) Export(ctx context.Context, name string, omit []string, w io.Writer) error {
 	image, err := s.image(ctx, name)
 	if err != nil {
 		return err
@@ -78,8 +78,10 @@ func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error
 		return err
 	}
 
+	isSent := func(blob ocispec.Descriptor) bool { return !slices.Contains(omit, blob.Digest.String()) }
+
 	err = checked.Export(ctx, w, archive.WithImage(s.client.ImageService(), image.Name()),
-		archive.WithSkipMissing(checked.ContentStore()), archive.WithSkipDockerManifest())
+		archive.WithSkipMissing(checked.ContentStore()), archive.WithSkipDockerManifest(), archive.WithBlobFilter(isSent))
 	if err != nil {
 		return fmt.Errorf("export image %s: %w", name, err)
 	}

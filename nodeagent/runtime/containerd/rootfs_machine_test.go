@@ -117,7 +117,7 @@ func TestArchiveMayLackOtherPlatforms(t *testing.T) {
 
 	var sent bytes.Buffer
 
-	must(t, errors.Join(store.Export(t.Context(), name, &sent), store.RemoveImage(t.Context(), name)))
+	must(t, errors.Join(store.Export(t.Context(), name, nil, &sent), store.RemoveImage(t.Context(), name)))
 
 	_, err = store.Receive(t.Context(), runtime.Transfer{Reference: name, Digest: imported.Digest}, &sent)
 	must(t, errors.Join(err, store.RemoveImage(t.Context(), name)))

@@ -67,6 +67,8 @@ type Image struct {
 	CopyTime    time.Duration // of CopyFiles
 	Password    string        // that the registry requires
 	Digest      string        // empty: derived from its name and script
+
+	Layers []string // digests, of an image that came from a real archive
 }
 
 // Serve returns an image that starts immediately, answers probes and stops on request.
@@ -340,6 +342,7 @@ func (image Image) describe(reference string) runtime.Image {
 	sum := sha256.Sum256(fmt.Append(nil, reference, image.Script))
 
 	return runtime.Image{
+		Layers:     image.Layers,
 		Reference:  reference,
 		Digest:     cmp.Or(image.Digest, fmt.Sprintf("sha256:%x", sum)),
 		Size:       cmp.Or(image.Size, 1<<20),
@@ -505,8 +508,14 @@ func (r *Runtime) CopyFiles(ctx context.Context, order runtime.FileCopy) error {
 	return nil
 }
 
+// exported is the archive of an image.
+type exported struct {
+	Image Image
+	Sent  []string // layers
+}
+
 // Export writes an image as JSON.
-func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) error {
+func (r *Runtime) Export(_ context.Context, reference string, omit []string, tar io.Writer) error {
 	r.mu.Lock()
 	ref, image, ok := r.find(reference)
 	err := r.failure
@@ -520,8 +529,9 @@ func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) err
 	}
 
 	image.Digest = image.describe(ref).Digest
+	sent := slices.DeleteFunc(slices.Clone(image.Layers), func(l string) bool { return slices.Contains(omit, l) })
 
-	return json.NewEncoder(tar).Encode(image)
+	return json.NewEncoder(tar).Encode(exported{Image: image, Sent: sent})
 }
 
 // Receive adds an image from the output of Export, or from a real archive. For that, Named selects the behaviour.
@@ -541,8 +551,16 @@ func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) 
 
 		image.Digest = found[0].Spec.Digest
 		image.Size = found[0].Spec.Size
+		image.Layers = found[0].Spec.Layers
 	} else {
-		_ = json.Unmarshal(b, &image) // otherwise it has no digest
+		var archive exported
+
+		_ = json.Unmarshal(b, &archive) // otherwise it has no digest
+
+		isMissing := func(l string) bool { return !slices.Contains(archive.Sent, l) && !slices.Contains(t.Omitted, l) }
+		if !slices.ContainsFunc(archive.Image.Layers, isMissing) {
+			image = archive.Image
+		}
 	}
 
 	if image.Digest != t.Digest {

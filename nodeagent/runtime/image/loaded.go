@@ -16,10 +16,10 @@ import (
 type Cluster interface {
 	// ListUsableImages returns the loaded images that a namespace may use now.
 	ListUsableImages(ctx context.Context, namespace string) ([]*api.Image, error)
-	// OpenLoaded returns the archive of a loaded image.
-	OpenLoaded(ctx context.Context, image *api.Image) (io.ReadCloser, error)
-	// OpenPulled returns the archive of an image that another node has pulled.
-	OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error)
+	// OpenLoaded returns the archive of a loaded image, without the layers to omit.
+	OpenLoaded(ctx context.Context, image *api.Image, omit []string) (io.ReadCloser, error)
+	// OpenPulled returns the archive of an image that another node has pulled, without the layers to omit.
+	OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error)
 	// ReportCopy reports whether this node has a loaded image.
 	ReportCopy(ctx context.Context, image *api.Image, isPresent bool) error
 }

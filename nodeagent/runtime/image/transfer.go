@@ -2,8 +2,10 @@ package image
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -38,15 +40,74 @@ func (s *Store) Receive(ctx context.Context, reference string, omitted []string,
 
 // copyLoaded gets a loaded image from a node that has it.
 func (s *Store) copyLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Image) (runtime.Image, error) {
-	archive, err := s.cfg.Cluster.OpenLoaded(ctx, loaded)
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, err)
+	namespace := loaded.Meta.Namespace
+
+	// A new node needs all its images at once, and would get their common base once for each.
+	if layers := loaded.Spec.Layers; len(layers) > 0 {
+		defer s.changes.Lock(namespace + " " + layers[0])()
 	}
-	defer archive.Close()
 
-	body := &progressReader{Reader: archive, total: loaded.Spec.Size, setProgress: f.Progress}
+	present := s.listLayers(ctx, func(img runtime.Image) bool {
+		if !api.IsNameOnNodes(img.Reference) {
+			return s.allows(img, anonymous)
+		}
 
-	return s.Receive(ctx, api.NameOnNodes(loaded), nil, body)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+
+		object := s.catalog.images[img.Reference]
+
+		return object != nil && api.CanUseImage(namespace, object)
+	})
+	present = slices.DeleteFunc(present, func(layer string) bool { return !slices.Contains(loaded.Spec.Layers, layer) })
+
+	return copyWithout(ctx, present, func(omit []string) (runtime.Image, error) {
+		archive, err := s.cfg.Cluster.OpenLoaded(ctx, loaded, omit)
+		if err != nil {
+			return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, noSourceError{err})
+		}
+		defer archive.Close()
+
+		body := &progressReader{Reader: archive, total: loaded.Spec.Size, setProgress: f.Progress}
+
+		return s.Receive(ctx, api.NameOnNodes(loaded), omit, body)
+	})
+}
+
+// listLayers returns the layers of the node's images that a copy may use. With those of other teams, its duration
+// would tell what they run, and a hostile source could hand their files to whoever names a digest.
+func (s *Store) listLayers(ctx context.Context, canUse func(runtime.Image) bool) (layers []string) {
+	local, _ := s.rt.Images(ctx) // without them, everything is copied
+
+	for _, img := range local {
+		if canUse(img) {
+			layers = append(layers, img.Layers...)
+		}
+	}
+
+	slices.Sort(layers)
+
+	return slices.Compact(layers)
+}
+
+// noSourceError means that no node has begun to send an image.
+type noSourceError struct{ error }
+
+func (e noSourceError) Unwrap() error { return e.error }
+
+// copyWithout calls get with the layers to omit. If the archive is of no use, it gets the whole image: the node's
+// own layers may be damaged, or have been removed meanwhile.
+func copyWithout(
+	ctx context.Context, present []string, get func(omit []string) (runtime.Image, error),
+) (runtime.Image, error) {
+	const maxOmitted = 128 // more do not fit into the headers of a request
+
+	img, err := get(present[:min(len(present), maxOmitted)])
+	if err == nil || len(present) == 0 || ctx.Err() != nil || errors.As(err, new(noSourceError)) {
+		return img, err
+	}
+
+	return get(nil)
 }
 
 // copyPulled gets an image from a node that has pulled it. That needs a digest, because other nodes are not trusted
@@ -57,13 +118,23 @@ func (s *Store) copyPulled(ctx context.Context, f runtime.Fetch) (runtime.Image,
 		return runtime.Image{}, runtime.ErrNotFound
 	}
 
-	archive, err := s.cfg.Cluster.OpenPulled(ctx, f)
-	if err != nil {
-		return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrNotFound, err)
-	}
-	defer archive.Close()
+	// The manifest is not known yet. Other releases from its repository are most likely to have its layers.
+	present := s.listLayers(ctx, func(img runtime.Image) bool {
+		other, err := api.ParseImage(img.Reference)
+		return err == nil && other.Name() == ref.Name() && s.allows(img, keyOf(f.Credentials))
+	})
 
-	img, err := s.rt.Receive(ctx, runtime.Transfer{Reference: f.Reference, Digest: ref.Digest, IsPulled: true}, archive)
+	img, err := copyWithout(ctx, present, func(omit []string) (runtime.Image, error) {
+		archive, err := s.cfg.Cluster.OpenPulled(ctx, f, omit)
+		if err != nil {
+			return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrNotFound, noSourceError{err})
+		}
+		defer archive.Close()
+
+		transfer := runtime.Transfer{Reference: f.Reference, Digest: ref.Digest, Omitted: omit, IsPulled: true}
+
+		return s.rt.Receive(ctx, transfer, archive)
+	})
 	if err != nil {
 		return img, err
 	}
@@ -90,8 +161,8 @@ func (r *progressReader) Read(b []byte) (int, error) {
 }
 
 // Export writes an image for another node. A private image needs a grant with which its registry has accepted a
-// pull. Export calls begin before the first byte.
-func (s *Store) Export(ctx context.Context, reference, grant string, begin func() io.Writer) error {
+// pull. Export calls begin before the first byte, and leaves out the layers to omit.
+func (s *Store) Export(ctx context.Context, reference, grant string, omit []string, begin func() io.Writer) error {
 	img, err := s.rt.Image(ctx, reference)
 	if err != nil {
 		return err
@@ -101,5 +172,5 @@ func (s *Store) Export(ctx context.Context, reference, grant string, begin func(
 		return fmt.Errorf("image %s: %w: this node has it only as a private image", reference, runtime.ErrNotFound)
 	}
 
-	return s.rt.Export(ctx, img.Reference, begin())
+	return s.rt.Export(ctx, img.Reference, omit, begin())
 }

@@ -28,14 +28,14 @@ type peer struct {
 func (p peer) ListUsableImages(context.Context, string) ([]*api.Image, error) { return p.images, nil }
 func (p peer) ReportCopy(context.Context, *api.Image, bool) error             { return nil }
 
-func (p peer) OpenLoaded(ctx context.Context, i *api.Image) (io.ReadCloser, error) {
-	return p.OpenPulled(ctx, runtime.Fetch{Reference: api.NameOnNodes(i)})
+func (p peer) OpenLoaded(ctx context.Context, i *api.Image, omit []string) (io.ReadCloser, error) {
+	return p.OpenPulled(ctx, runtime.Fetch{Reference: api.NameOnNodes(i)}, omit)
 }
 
-func (p peer) OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, error) {
+func (p peer) OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error) {
 	var archive bytes.Buffer
 
-	err := p.Export(ctx, f.Reference, f.Grant, func() io.Writer { return &archive })
+	err := p.Export(ctx, f.Reference, f.Grant, omit, func() io.Writer { return &archive })
 
 	return io.NopCloser(&archive), err
 }
@@ -44,14 +44,20 @@ func (p peer) OpenPulled(ctx context.Context, f runtime.Fetch) (io.ReadCloser, e
 func load(t *testing.T, s *image.Store, name string) *api.Image {
 	t.Helper()
 
-	archive := archivetest.Build(name, "layer of "+name)
+	return loadInto(t, s, "shop", name)
+}
+
+func loadInto(t *testing.T, s *image.Store, namespace, name string) *api.Image {
+	t.Helper()
+
+	archive := archivetest.Build(name, "base", "layer of "+name)
 
 	found, err := imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	object := &api.Image{Meta: api.Meta{Namespace: "shop"}, Spec: found[0].Spec}
+	object := &api.Image{Meta: api.Meta{Namespace: namespace}, Spec: found[0].Spec}
 	if _, err := s.Receive(t.Context(), api.NameOnNodes(object), nil, bytes.NewReader(archive)); err != nil {
 		t.Fatal(err)
 	}
@@ -254,4 +260,47 @@ func TestDeletedImageGoesAtOnceUnlessAPodNamesIt(t *testing.T) {
 			t.Errorf("got the images %+v (%v), want the two to keep", left, err)
 		}
 	})
+}
+
+// recordingPeer records how many layers each copy omits.
+type recordingPeer struct {
+	peer
+	omitted   []int
+	failsThin bool
+}
+
+func (p *recordingPeer) OpenLoaded(ctx context.Context, i *api.Image, omit []string) (io.ReadCloser, error) {
+	p.omitted = append(p.omitted, len(omit))
+
+	if p.failsThin && len(omit) > 0 {
+		omit = i.Spec.Layers
+	}
+
+	return p.peer.OpenLoaded(ctx, i, omit)
+}
+
+func TestCopyOmitsOnlyLayersOfItsNamespace(t *testing.T) {
+	for name, test := range map[string]struct {
+		owner     string // of the image with the same base that the node has
+		failsThin bool
+		want      []int
+	}{
+		"same namespace":     {owner: "shop", want: []int{1}},
+		"other namespace":    {owner: "bank", want: []int{0}},
+		"a layer is missing": {owner: "shop", failsThin: true, want: []int{1, 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			other := image.New(image.Config{Runtime: fake.New()})
+			web := load(t, other, "web:2")
+			source := &recordingPeer{peer: peer{other, []*api.Image{web}}, failsThin: test.failsThin}
+
+			s := image.New(image.Config{Runtime: fake.New(), Cluster: source})
+			s.SetLoaded([]*api.Image{web, loadInto(t, s, test.owner, "worker:1")})
+
+			_, err := s.Ensure(t.Context(), runtime.Fetch{Namespace: "shop", Reference: "web:2"}, image.IfAbsent)
+			if err != nil || !slices.Equal(source.omitted, test.want) {
+				t.Errorf("the copies omit %v layers (%v), want %v", source.omitted, err, test.want)
+			}
+		})
+	}
 }

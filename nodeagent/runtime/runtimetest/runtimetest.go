@@ -653,7 +653,7 @@ func (s *suite) omittedLayers() {
 	}
 
 	var thin bytes.Buffer
-	if err := found[0].Write(&thin, found[0].Spec.Layers); err != nil {
+	if err := s.Runtime.Export(ctx, owner.Reference, owner.Layers, &thin); err != nil {
 		s.Fatal(err)
 	}
 
@@ -690,11 +690,11 @@ func (s *suite) handover() {
 	transfer := runtime.Transfer{Reference: reference, Digest: loaded.Digest}
 
 	var tar strings.Builder
-	if err := s.Runtime.Export(ctx, reference, &tar); err != nil {
+	if err := s.Runtime.Export(ctx, reference, nil, &tar); err != nil {
 		s.Fatal(err)
 	}
 
-	if err := s.Runtime.Export(ctx, "absent:1", &strings.Builder{}); !errors.Is(err, runtime.ErrNotFound) {
+	if err := s.Runtime.Export(ctx, "absent:1", nil, &strings.Builder{}); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("export what is absent: got %v, want %v", err, runtime.ErrNotFound)
 	}
 

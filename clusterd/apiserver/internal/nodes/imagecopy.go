@@ -229,6 +229,7 @@ func (m *Manager) copyImage(
 	}
 	defer release()
 
+	query["omit"] = r.URL.Query()["omit"]
 	architecture := findNode(snap, r.By.Name).Status.Arch
 	isAsked := map[string]bool{r.By.Name: true}
 

@@ -9,6 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+var omitParam = httpapi.Param{Name: "omit", Doc: "Digest of a layer that the caller has. Repeatable."}
+
 // Routes returns the routes that reach the agents of nodes, and those that agents call.
 func (m *Manager) Routes() []httpapi.Route {
 	all := []httpapi.Route{
@@ -230,6 +232,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Serve:      m.serveLoadedArchive,
 			Summary:    "Download a loaded image from a node that has it. Only a node that needs it may do that",
 			Media:      "application/x-tar",
+			Query:      []httpapi.Param{omitParam},
 		},
 		{
 			Pattern:    "PUT /v1/namespaces/{namespace}/images/{name}/copy",
@@ -250,6 +253,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Query: []httpapi.Param{
 				{Name: "reference", Doc: "Image of a pod, with its digest."},
 				{Name: "grant", Doc: "Namespace, name and version of the pod's pull secret."},
+				omitParam,
 			},
 		},
 		{
