@@ -69,6 +69,8 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
 	by, err := s.identify(w, r, rt)
 	if err == nil {
+		// Trust removes the "Connection: close" of an anonymous connection. Later, it would also remove the one
+		// below, and the client would keep using its expired certificate.
 		limit.Trust(w, r.Request, nameLimitedCaller(by))
 	}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 func isStaleAllowed(r *http.Request) bool {
@@ -104,6 +105,8 @@ type LocalData = store.Page
 // NewLastKnownHandler returns the API of a server that cannot start, because its store has no majority.
 // It serves the stale reads of users from local, and refuses all other requests.
 func NewLastKnownHandler(cfg Config, local LocalData) (http.Handler, error) {
+	members := authenticator{peer: cfg.Peer}
+
 	cfg.Store = leaderlessStore{store.NewMemory()}
 	cfg.Peer = nil
 	cfg.Tunnels = nil
@@ -117,6 +120,11 @@ func NewLastKnownHandler(cfg Config, local LocalData) (http.Handler, error) {
 	s.cache.LoadLastKnown(local)
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// Nodes ask until the server has started, and would need a new connection for each refusal.
+		if id, ok := members.identifyPeer(r.TLS); ok {
+			limit.Trust(w, r, id.String())
+		}
+
 		if !isStaleAllowed(r) {
 			s.trustCachedToken(w, r)
 			s.writeError(

@@ -365,7 +365,6 @@ func (x *explanation) addMissing(missing *api.Cause) {
 		x.State = api.StateWaiting
 	}
 
-	x.Summary += "; " + missing.Message
 	x.add(x.Ref, *missing, time.Time{})
 }
 

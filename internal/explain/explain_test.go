@@ -327,7 +327,7 @@ func TestApp(t *testing.T) {
 			lastConfig,
 			nil,
 			api.StateHealthy,
-			"2 of 2 pods are ready; config web does not exist: pods use its last version",
+			"2 of 2 pods are ready",
 			[]api.Reason{api.ReasonPreviousVersion},
 		},
 		"in progress": {app(api.RolloutInProgress, nil, 1), nil, api.StateProgressing, "1 of 2 pods are ready", nil},

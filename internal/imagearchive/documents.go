@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Documents bounds the memory and time for decoding the indexes, manifests and configs of one image or archive,
@@ -34,7 +36,7 @@ func (d *Documents) Decode(from io.Reader, into any) error {
 func (d *Documents) check(text []byte) error {
 	const valueCost = 120 // bytes of an empty descriptor in memory; as JSON it has 3
 
-	values := countValues(text)
+	values := wire.CountValues(text)
 	d.cost += len(text) + values*valueCost
 
 	switch {
@@ -65,22 +67,4 @@ func (d *Documents) check(text []byte) error {
 	}
 
 	return nil
-}
-
-// countValues returns about how many values a JSON text has, without decoding it.
-func countValues(text []byte) (count int) {
-	isInString := false
-
-	for i := 0; i < len(text); i++ {
-		switch c := text[i]; {
-		case c == '\\':
-			i++
-		case c == '"':
-			isInString = !isInString
-		case c == ',' && !isInString:
-			count++
-		}
-	}
-
-	return count
 }

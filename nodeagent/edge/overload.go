@@ -35,25 +35,24 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 		case <-p.gate.Pauses:
 		}
 
-		forMemory := p.freeMemory()
-		forSlots := p.freeSlots()
-		p.metrics.shed.Add(float64(forMemory + forSlots))
-
-		if forMemory > 0 {
-			p.refusals.Report(limit.OutOfMemory)
-		}
-
-		if forSlots > 0 {
-			p.refusals.Report(limit.TooManyConnections)
-		}
+		p.reportShed(limit.OutOfMemory, p.freeMemory())
+		p.reportShed(limit.TooManyConnections, p.freeSlots())
 	}
 }
 
-// freeMemory closes connections until the proxy is within MaxMemory, and returns their number. Nothing is read
+// reportShed counts closed connections, and logs the first of their clients.
+func (p *Proxy) reportShed(reason limit.Reason, clients []netip.Addr) {
+	if len(clients) > 0 {
+		p.metrics.shed.Add(float64(len(clients)))
+		p.refusals.Report(reason, "client", clients[0])
+	}
+}
+
+// freeMemory closes connections until the proxy is within MaxMemory, and returns their clients. Nothing is read
 // from the network meanwhile. A reader that finds the memory critical has paused the gate already.
-func (p *Proxy) freeMemory() (closed int) {
+func (p *Proxy) freeMemory() (closed []netip.Addr) {
 	if !p.gate.IsPaused() && !p.memory.isExceeded() {
-		return 0
+		return nil
 	}
 
 	p.gate.Pause()
@@ -67,20 +66,20 @@ func (p *Proxy) freeMemory() (closed int) {
 		}
 
 		shed := p.clients.Shed(func(netip.Addr, int64) bool { return false }) // no client is exempt
-		if shed == 0 {
+		if len(shed) == 0 {
 			return closed
 		}
 
-		closed += shed
+		closed = append(closed, shed...)
 		time.Sleep(shedPause)
 	}
 }
 
-// freeSlots makes room for new clients if there is none, and returns how many connections it
+// freeSlots makes room for new clients if there is none, and returns the clients whose connections it
 // closed. A few dozen addresses are enough to take all slots.
-func (p *Proxy) freeSlots() (closed int) {
+func (p *Proxy) freeSlots() (closed []netip.Addr) {
 	if !p.connections.IsFull() {
-		return 0
+		return nil
 	}
 
 	trusted := p.table.Load().trustedProxies

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/base64"
+	"iter"
 	"strings"
 )
 
@@ -12,23 +13,50 @@ const MaxDepth = 32
 // IsTooDeep reports whether raw nests more than MaxDepth lists and objects before its first syntax error, if any.
 func IsTooDeep(raw []byte) bool {
 	depth := 0
-	isText := false
 
-	for i := 0; i < len(raw) && depth <= MaxDepth; i++ {
-		switch c := raw[i]; {
-		case c == '\\':
-			i++
-		case c == '"':
-			isText = !isText
-		case isText:
-		case c == '[', c == '{':
+	for c := range skipStrings(raw) {
+		switch c {
+		case '[', '{':
 			depth++
-		case c == ']', c == '}':
+		case ']', '}':
 			depth--
+		}
+
+		if depth > MaxDepth {
+			return true
 		}
 	}
 
-	return depth > MaxDepth
+	return false
+}
+
+// CountValues returns about how many values a JSON text has, without decoding it.
+func CountValues(raw []byte) (count int) {
+	for c := range skipStrings(raw) {
+		if c == ',' {
+			count++
+		}
+	}
+
+	return count
+}
+
+// skipStrings yields the bytes of a JSON text that are outside its strings.
+func skipStrings(raw []byte) iter.Seq[byte] {
+	return func(yield func(byte) bool) {
+		isInString := false
+
+		for i := 0; i < len(raw); i++ {
+			switch c := raw[i]; {
+			case c == '\\':
+				i++
+			case c == '"':
+				isInString = !isInString
+			case !isInString && !yield(c):
+				return
+			}
+		}
+	}
 }
 
 // IsPlausibleJWT reports whether a token has three parts, of which the header and the claims are cheap to decode.

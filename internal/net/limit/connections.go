@@ -26,9 +26,9 @@ func (s *Connections) Add(c *Connection) { s.open.Store(c, nil) }
 // Remove removes a connection.
 func (s *Connections) Remove(c *Connection) { s.open.Delete(c) }
 
-// Shed aborts connections with an eighth of all load, and returns their number. It always takes
-// the busiest connection of the client with the highest load, unless isExempt is true for it.
-func (s *Connections) Shed(isExempt func(client netip.Addr, load int64) bool) (aborted int) {
+// Shed aborts connections with an eighth of all load, and returns the client of each, the busiest first. It always
+// takes the busiest connection of the client with the highest load, unless isExempt is true for it.
+func (s *Connections) Shed(isExempt func(client netip.Addr, load int64) bool) (aborted []netip.Addr) {
 	loads := map[*Connection]int64{}
 	for key := range s.open.Range {
 		c := key.(*Connection)
@@ -54,7 +54,7 @@ func (s *Connections) Shed(isExempt func(client netip.Addr, load int64) bool) (a
 			s.Remove(c)
 			c.Abort()
 			shed += loads[c]
-			aborted++
+			aborted = append(aborted, ClientKey(c.Peer))
 		}
 	}
 

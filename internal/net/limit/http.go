@@ -31,7 +31,7 @@ func PatchHTTP2(server *http.Server) *http2.Server {
 }
 
 // ConfigureHTTP prepares a server for ServeTLS with a Listener. It closes an anonymous connection after its first
-// response, unless the handler has called Trust. It trusts HTTP/2 with a verified client certificate.
+// response, unless the handler has called Trust. A verified certificate is not enough: a deleted node has one.
 //
 //nolint:staticcheck // see PatchHTTP2
 func ConfigureHTTP(server *http.Server) {
@@ -63,13 +63,6 @@ func ConfigureHTTP(server *http.Server) {
 	server.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){}
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
-
-		// A node may not use a connection at once, because its request has found another. After a restart of the
-		// server, hundreds of these would each hold a slot until they are evicted.
-		if chains := c.ConnectionState().VerifiedChains; len(chains) > 0 {
-			conn.Trust(chains[0][0].Subject.String())
-		}
-
 		counter := &streamCounter{Conn: c, conn: conn, payload: len(http2.ClientPreface)}
 
 		// This method is how net/http passes the context to x/net.

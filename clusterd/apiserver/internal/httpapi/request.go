@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Request is an authenticated request.
@@ -84,16 +85,11 @@ func (r *Request) RemoteAddress() netip.Addr {
 	return remote.Addr().Unmap().WithZone("")
 }
 
-// RemoteHost returns the name under which a client without credentials is limited: its IPv4 address, or its IPv6
-// network, in which it can choose any address. Clients without an address share "".
+// RemoteHost returns the name under which a client without credentials is limited. Clients without an address
+// share "".
 func (r *Request) RemoteHost() string {
-	const hostBits = 64
-
-	switch address := r.RemoteAddress(); {
-	case address.Is4():
-		return address.String()
-	case address.Is6():
-		return netip.PrefixFrom(address, hostBits).Masked().String()
+	if address := r.RemoteAddress(); address.IsValid() {
+		return limit.ClientKey(address).String()
 	}
 
 	return ""
