@@ -15,7 +15,8 @@ func (s *Server) diagnosticRoutes() []httpapi.Route {
 	logQuery := []httpapi.Param{
 		{Name: "follow", Doc: "true: continue with new lines."},
 		{Name: "tail", Doc: "Number of last lines to return. Defaults to all lines."},
-		{Name: "since", Doc: "Return only lines of this last duration, such as 10m."},
+		httpapi.LogSinceParam,
+		httpapi.LogUntilParam,
 		{Name: "timestamps", Doc: "true: start each line with its time."},
 	}
 	profileQuery := []httpapi.Param{

@@ -62,6 +62,13 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		})
 	}
 
+	for until, want := range map[string]int{"1h": 0, "1ns": 3, "2001-01-01 12:00": 0, "2200-01-01T00:00:00+02:00": 3} {
+		if out := ok(t, "logs", "pair", "--until", until, "--tail", "1"); strings.Count(out, "listening\n") != want {
+			t.Errorf("--until %s prints %q, want the logs of %d pods", until, out, want)
+		}
+	}
+
+	refused(t, "swap them", "logs", "pair", "--since", "1h", "--until", "2h")
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
 	refused(t, "app/default/nope: not found", "logs", "app/nope", "--previous")
 }

@@ -2,10 +2,6 @@ package api
 
 import "time"
 
-// LogRetention is how long a node keeps the logs of a pod after the pod has left the node. It removes them
-// earlier if they need too much of its disk.
-const LogRetention = 24 * time.Hour
-
 // PodLog describes the logs of one pod that a node has. The pod may no longer exist.
 type PodLog struct {
 	Namespace string    `json:"namespace"`
@@ -25,6 +21,8 @@ type PodLog struct {
 type PodLogs struct {
 	Items       []PodLog `json:"items" doc:"Logs by pod, those of the newest pods first."`
 	Unreachable []string `json:"unreachable,omitempty" doc:"Nodes that did not respond, so that their logs are missing."`
+
+	NextUntil time.Time `json:"next_until,omitzero" doc:"Set if older pods were left out. Repeat the request with this value of until; some pods appear again."`
 }
 
 // LogTail is the response to GET …/pods/{name}/log-tail.

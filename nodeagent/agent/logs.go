@@ -23,7 +23,7 @@ func (a *Agent) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
 }
 
 // serveLogs streams the log of a container as text. With follow, it continues with the
-// next runs of the container until the pod has ended. With since and without tail, it begins
+// next runs of the container until the pod has ended. With since or until, it begins
 // with the earlier runs that the node has kept.
 func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	options, err := logstream.ParseOptions(r.URL.Query())
@@ -74,11 +74,14 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 		query.Follow = false
 	}
 
-	if !previous && !query.Since.IsZero() && query.Tail == 0 {
-		for _, earlier := range attempts[:max(len(attempts)-1, 0)] {
-			// The next restart may remove this log. If the client is gone, the next copy fails, too.
-			_ = out.Copy(r.Context(), pod.LogPath(dir, container, earlier), logfile.Query{Since: query.Since})
+	hasRange := !query.Since.IsZero() || !query.Until.IsZero()
+	if hasRange && !previous {
+		var paths []string
+		for _, n := range attempts {
+			paths = append(paths, pod.LogPath(dir, container, n))
 		}
+
+		copyEarlierRuns(r.Context(), out, paths, query)
 	}
 
 	for {
@@ -90,6 +93,37 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 		}
 
 		attempt++
+		query.Tail = 0
+	}
+}
+
+// copyEarlierRuns sends the logs at paths, oldest first, except the last one. The tail is that of all together.
+func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string, query logfile.Query) {
+	if query.Tail < 0 || len(paths) < 2 {
+		return
+	}
+
+	query.Follow = false
+	first := 0
+
+	if query.Tail > 0 {
+		for first = len(paths) - 1; first > 0; first-- {
+			lines := 0
+			for range logfile.ReadLines(ctx, paths[first], query) {
+				lines++
+			}
+
+			if lines >= query.Tail {
+				break
+			}
+
+			query.Tail -= lines
+		}
+	}
+
+	for _, path := range paths[first : len(paths)-1] {
+		// The next restart may remove this log. If the client is gone, the next copy fails, too.
+		_ = out.Copy(ctx, path, query)
 		query.Tail = 0
 	}
 }

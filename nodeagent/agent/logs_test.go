@@ -1,11 +1,16 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
 // loggingEdge is an edge that has only an access log.
@@ -40,6 +45,8 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 		"9": lines[1] + lines[2],
 		"1": lines[2],
 		"0": "",
+
+		"1&until=2026-01-01T00:00:01Z": lines[1],
 	} {
 		t.Run("tail="+tail, func(t *testing.T) {
 			w := httptest.NewRecorder()
@@ -50,5 +57,43 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 				t.Errorf("tail=%s: got %q, want %q", tail, got, want)
 			}
 		})
+	}
+}
+
+func TestTimeRangeSpansTheRunsOfAContainer(t *testing.T) {
+	const at = "2026-01-01T00:00:0"
+
+	a := &Agent{pods: pod.New(pod.Config{}), cfg: Config{Logs: t.TempDir()}}
+
+	for run := range 3 {
+		var records []byte
+		for i := run * 3; i < run*3+3; i++ {
+			records = fmt.Appendf(records, "%s%d.000000000Z stdout F %d\n", at, i, i)
+		}
+
+		path := pod.LogPath(pod.LogDir(a.cfg.Logs, api.Pods.Ref("shop", "web"), "uid"), api.MainContainer, run)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, records, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for query, want := range map[string]string{
+		"":                           "678",
+		"until=@4Z":                  "01234",
+		"since=@2Z&until=@6Z":        "23456",
+		"until=@7Z&tail=1":           "7",
+		"until=@4Z&tail=3":           "234",
+		"until=@4Z&tail=0":           "",
+		"since=@3Z&until=@4Z&tail=9": "34",
+		"since=@0Z&tail=4":           "5678",
+		"until=@4Z&previous=true":    "34",
+		"until=900000h&tail=2":       "",
+	} {
+		w := httptest.NewRecorder()
+		a.routes().ServeHTTP(w, httptest.NewRequest("GET", "/v1/pods/uid/logs?"+strings.ReplaceAll(query, "@", at), nil))
+
+		if got := strings.ReplaceAll(w.Body.String(), "\n", ""); got != want {
+			t.Errorf("%s: got the lines %q, want %q", query, got, want)
+		}
 	}
 }

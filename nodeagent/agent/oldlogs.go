@@ -10,36 +10,58 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile/logstream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
-// The logs of pods that have left the node can be read for api.LogRetention, to find out why a pod was replaced.
+// The logs of pods that have left the node stay as long as they fit, to find out what has happened.
 
 const (
-	// maxOldLogs is the share of the disk that these logs may use. The oldest ones are removed first.
+	// maxOldLogs is the share of the disk that these logs may use.
 	maxOldLogs         = 0.05
 	maxListedLogs      = 5000 // in a response: about 2 MB
 	logCleanupInterval = 10 * time.Minute
+
+	// minFileCost is what ext4 has of a disk for each inode. Tiny logs would otherwise use up the inodes.
+	minFileCost = 16 << 10
+	// maxOldPods keeps the directory small enough to list, also on a huge disk.
+	maxOldPods = 100_000
+	// recentLogs is the age up to which the logs of a workload do not give way to those of a noisier one.
+	recentLogs = 7 * 24 * time.Hour
 )
 
 // serveLogList lists the newest pods of a namespace whose logs are on the node. Other parameters
-// select pods by a field.
+// select pods by a field, or by the time in which they existed.
 func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
+
+	options, err := logstream.ParseOptions(q)
+	if err != nil {
+		return err
+	}
 
 	matches := func(field, value string) bool { return !q.Has(field) || q.Get(field) == value }
 	isSelected := func(l api.PodLog) bool {
 		isOfWorkload := l.Namespace == q.Get("namespace") && matches("app", l.App) && matches("job", l.Job)
-		return isOfWorkload && matches("pod", l.Pod) && matches("uid", l.UID)
+		isTooOld := !l.EndedAt.IsZero() && l.EndedAt.Add(time.Second).Before(options.Since) // the time is rounded
+		isTooNew := !options.Until.IsZero() && l.CreatedAt.After(options.Until)
+
+		return isOfWorkload && !isTooOld && !isTooNew && matches("pod", l.Pod) && matches("uid", l.UID)
 	}
 
 	out := api.PodLogs{Items: []api.PodLog{}}
 	entries, _ := os.ReadDir(a.cfg.Logs) // a node without logs has no directory
+	prefix := q.Get("namespace") + "_" + q.Get("pod")
 
 	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), prefix) { // the request for one log must not read thousands of files
+			continue
+		}
+
 		dir := filepath.Join(a.cfg.Logs, e.Name())
 
 		owner, err := pod.ReadLogOwner(dir)
@@ -53,7 +75,12 @@ func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	slices.SortFunc(out.Items, func(x, y api.PodLog) int { return y.CreatedAt.Compare(x.CreatedAt) })
-	out.Items = out.Items[:min(len(out.Items), maxListedLogs)]
+
+	if len(out.Items) > maxListedLogs {
+		out.NextUntil = out.Items[maxListedLogs].CreatedAt
+		out.Items = out.Items[:maxListedLogs]
+	}
+
 	w.Header().Set("Content-Type", "application/json")
 
 	return json.NewEncoder(w).Encode(out)
@@ -65,10 +92,9 @@ func (a *Agent) noLog(uid, container string) error {
 		return a.noContainer(uid, container)
 	}
 
-	const format = "node %s has no log of the pod: it keeps logs for %dh after a pod has ended, " +
-		"and less if they use more than %d%% of its disk"
+	const format = "node %s has no log of the pod: the logs of ended pods may use only %d%% of its disk"
 
-	return api.Errorf(api.NotFound, format, a.cfg.Name, int(api.LogRetention.Hours()), int(maxOldLogs*100))
+	return api.Errorf(api.NotFound, format, a.cfg.Name, int(maxOldLogs*100))
 }
 
 // removeOldLogs removes logs of pods that have left the node, until ctx ends.
@@ -91,9 +117,11 @@ type podLogDir struct {
 	path   string
 	size   int64
 	usedAt time.Time // of the last write
+	rank   int64     // logs with the highest one are removed first
 }
 
-// cleanLogs removes the logs of pods that left the node before api.LogRetention, and the oldest ones above maxOldLogs.
+// cleanLogs removes the logs above maxOldLogs: first those that are not recent, then the oldest ones of the
+// workloads that have most. By age alone, one cron job would push out the logs of all apps.
 func (a *Agent) cleanLogs(now time.Time) {
 	limit := int64(math.MaxInt64)
 	if a.cfg.ImageDisk != nil {
@@ -107,10 +135,25 @@ func (a *Agent) cleanLogs(now time.Time) {
 		return cmp.Or(y.usedAt.Compare(x.usedAt), cmp.Compare(x.path, y.path))
 	})
 
+	byWorkload := map[[3]string]int64{}
+
+	for i, d := range dirs {
+		dirs[i].rank = math.MaxInt64
+
+		if now.Sub(d.usedAt) < recentLogs {
+			owner, _ := pod.ReadLogOwner(d.path) // logs without one count as one workload
+			workload := [3]string{owner.Namespace, owner.App, owner.Job}
+			byWorkload[workload] += d.size
+			dirs[i].rank = byWorkload[workload]
+		}
+	}
+
+	slices.SortStableFunc(dirs, func(x, y podLogDir) int { return cmp.Compare(x.rank, y.rank) })
+
 	total := int64(0)
-	for _, d := range dirs {
+	for i, d := range dirs {
 		total += d.size
-		if total <= limit && now.Sub(d.usedAt) < api.LogRetention {
+		if total <= limit && i < maxOldPods {
 			continue
 		}
 
@@ -145,7 +188,7 @@ func measureLogDir(path string) podLogDir {
 	dir := podLogDir{path: path}
 
 	_ = filepath.WalkDir(path, func(_ string, file fs.DirEntry, err error) error {
-		if err != nil || file.IsDir() {
+		if err != nil {
 			return nil
 		}
 
@@ -154,8 +197,8 @@ func measureLogDir(path string) podLogDir {
 			return nil
 		}
 
-		dir.size += info.Size()
-		if info.ModTime().After(dir.usedAt) {
+		dir.size += max(info.Size(), minFileCost)
+		if !file.IsDir() && info.ModTime().After(dir.usedAt) {
 			dir.usedAt = info.ModTime()
 		}
 

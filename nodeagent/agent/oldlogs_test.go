@@ -2,6 +2,7 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -18,31 +19,21 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
-// TestCleanLogs checks that logs of pods that have left the node are removed after the retention,
-// and the oldest ones when they use too much of the disk.
+// TestCleanLogs checks that logs of pods that have left the node are removed only when they use too much of the disk.
 func TestCleanLogs(t *testing.T) {
+	const day, diskPerPod = 24 * time.Hour, 4 * minFileCost / maxOldLogs
+
 	now := time.Now()
 	for name, test := range map[string]struct {
 		diskSize int64
-		ages     map[string]time.Duration // of logs with 1000 bytes, by UID
+		ages     map[string]time.Duration // by UID, whose first letter is the app
 		want     string
 	}{
-		"age": {
-			1 << 40,
-			map[string]time.Duration{
-				"a": time.Hour,
-				"b": api.LogRetention - time.Minute,
-				"c": api.LogRetention + time.Minute,
-			},
-			"a b",
-		},
-		"size": {
-			45_000,
-			map[string]time.Duration{"a": 3 * time.Hour, "b": time.Hour, "c": 2 * time.Hour},
-			"b c",
-		},
-		"larger than all allowed":  {10_000, map[string]time.Duration{"a": time.Hour}, ""},
-		"exactly the allowed size": {40_000, map[string]time.Duration{"a": time.Hour, "b": time.Hour}, "a b"},
+		"any age":                 {1 << 40, map[string]time.Duration{"a": time.Hour, "b": 400 * day}, "a b"},
+		"size":                    {2 * diskPerPod, map[string]time.Duration{"a1": 3 * day, "a2": day, "a3": 2 * day}, "a2 a3"},
+		"noisy neighbour":         {2 * diskPerPod, map[string]time.Duration{"a": 3 * day, "b1": day, "b2": 0}, "a b2"},
+		"app that is long gone":   {2 * diskPerPod, map[string]time.Duration{"a": 30 * day, "b1": day, "b2": 0}, "b1 b2"},
+		"larger than all allowed": {diskPerPod / 2, map[string]time.Duration{"a": time.Hour}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := &Agent{
@@ -59,12 +50,13 @@ func TestCleanLogs(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				if err := os.WriteFile(path, []byte(strings.Repeat("x", 1000)), 0o600); err != nil {
-					t.Fatal(err)
-				}
+				owner := filepath.Join(path, "../../pod.json")
 
-				if err := os.Chtimes(path, now.Add(-age), now.Add(-age)); err != nil {
-					t.Fatal(err)
+				for file, text := range map[string]string{path: "line", owner: `{"app":"` + uid[:1] + `"}`} {
+					err := errors.Join(os.WriteFile(file, []byte(text), 0o600), os.Chtimes(file, now, now.Add(-age)))
+					if err != nil {
+						t.Fatal(err)
+					}
 				}
 			}
 
@@ -132,5 +124,13 @@ func TestLongLogList(t *testing.T) {
 	if len(logs.Items) != maxListedLogs || logs.Items[0].UID != strconv.Itoa(maxListedLogs+1) || size > 4<<20 {
 		t.Errorf("%d logs with %d bytes, the first is %+v, want the newest ones in at most 4 MiB",
 			len(logs.Items), size, logs.Items[0])
+	}
+
+	w = httptest.NewRecorder()
+	next := httptest.NewRequest("GET", "/v1/logs?namespace=default&until="+logs.NextUntil.UTC().Format(time.RFC3339), nil)
+
+	err := errors.Join(a.serveLogList(w, next), json.Unmarshal(w.Body.Bytes(), &logs))
+	if err != nil || len(logs.Items) != 2 {
+		t.Errorf("the next page has %d logs (%v), want the oldest two", len(logs.Items), err)
 	}
 }

@@ -156,18 +156,35 @@ func formatUUID(uid string) string {
 
 func (c *Config) logDir(p *api.Pod) string { return LogDir(c.Logs, p.Ref(), p.Meta.UID) }
 
-// removeOldLogs removes the logs of a container's runs up to an attempt.
-func (w *worker) removeOldLogs(container string, upTo int) {
-	for n := upTo; n >= 0; n-- {
-		old, _ := filepath.Glob(LogPath(w.cfg.logDir(&w.pod), container, n) + "*")
-		if len(old) == 0 {
-			return
+// removeOldLogs removes the logs of a container's earliest runs, so that those up to the attempt previous take at
+// most as much as one full log. The log of that attempt always stays.
+func (w *worker) removeOldLogs(container string, previous int) {
+	const maxSize, minFileSize = 30 << 20, 64 << 10 // the second bounds the files of a crash loop
+
+	dir := filepath.Join(w.cfg.logDir(&w.pod), container)
+	entries, _ := os.ReadDir(dir) // the first run has no directory
+
+	parseAttempt := func(e os.DirEntry) int {
+		number, _, _ := strings.Cut(e.Name(), ".")
+		attempt, _ := strconv.Atoi(number)
+
+		return attempt
+	}
+	slices.SortStableFunc(entries, func(a, b os.DirEntry) int { return parseAttempt(b) - parseAttempt(a) })
+
+	var total int64
+
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil {
+			total += max(info.Size(), minFileSize)
 		}
 
-		for _, path := range old {
-			if err := os.Remove(path); err != nil {
-				w.log.Debug("old log not removed", "error", err)
-			}
+		if total <= maxSize || parseAttempt(e) >= previous {
+			continue
+		}
+
+		if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
+			w.log.Debug("old log not removed", "error", err)
 		}
 	}
 }

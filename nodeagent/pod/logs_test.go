@@ -2,6 +2,7 @@ package pod
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -180,5 +181,29 @@ func TestLogOwnerNeedsLogs(t *testing.T) {
 
 	if got, err := ReadLogOwner(dir); err != nil || got.Pod != "web-1" {
 		t.Errorf("owner = %+v, %v, want web-1", got, err)
+	}
+}
+
+func TestLogsOfEarlierRunsAreBoundedBySize(t *testing.T) {
+	for size, want := range map[int64]int{100: 12, 8 << 20: 3, 40 << 20: 1} {
+		w := &worker{cfg: &Config{Logs: t.TempDir()}}
+		dir := w.cfg.logDir(&w.pod)
+
+		for attempt := range 12 {
+			path := LogPath(dir, "main", attempt)
+
+			err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600), os.Truncate(path, size))
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		w.removeOldLogs("main", 11)
+
+		for attempt := range 12 {
+			if _, err := os.Stat(LogPath(dir, "main", attempt)); (err == nil) != (attempt >= 12-want) {
+				t.Errorf("logs of %d bytes: run %d has the error %v, want the last %d runs", size, attempt, err, want)
+			}
+		}
 	}
 }

@@ -271,7 +271,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	}
 
 	if c.LogPath != "" {
-		w.removeOldLogs(s.Container, s.Attempt-2)
+		w.removeOldLogs(s.Container, s.Attempt-1)
 
 		if err := os.MkdirAll(filepath.Dir(c.LogPath), 0o755); err != nil {
 			return err

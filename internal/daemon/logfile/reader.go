@@ -19,10 +19,13 @@ const pollInterval = 100 * time.Millisecond
 type Query struct {
 	Tail   int             // number of existing lines, each with all its records; 0: all; -1: none
 	Since  time.Time       // no earlier records
+	Until  time.Time       // no later records, and Tail counts back from it; zero: no limit
 	Follow bool            // wait for new records until ctx ends
 	Done   <-chan struct{} // when closed, Follow stops at the current end of the log
 	OnWait func()          // called when Follow has read all records, before it waits for new ones; may be nil
 }
+
+func (q Query) isTooLate(at time.Time) bool { return !q.Until.IsZero() && at.After(q.Until) }
 
 // gapNote is the text of the record that Read inserts where records are missing because the program logs faster than
 // the reader reads.
@@ -36,7 +39,7 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 		r := &reader{path: path}
 		defer r.close()
 
-		if err := r.seek(q.Tail); err != nil {
+		if err := r.seek(q); err != nil {
 			yield(Line{}, err)
 			return
 		}
@@ -45,7 +48,7 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 			// Checked before reading, so that everything written before Done was closed is read.
 			isLastPass := !q.Follow || isClosed(q.Done)
 
-			if wantsMore := r.yieldAvailable(q.Since, yield); !wantsMore || isLastPass {
+			if wantsMore := r.yieldAvailable(q, yield); !wantsMore || isLastPass {
 				return
 			}
 
@@ -65,7 +68,7 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 
 // yieldAvailable yields the records up to the current end of the log. It returns false after an error,
 // and if yield does.
-func (r *reader) yieldAvailable(since time.Time, yield func(Line, error) bool) bool {
+func (r *reader) yieldAvailable(q Query, yield func(Line, error) bool) bool {
 	for {
 		record, err := r.next()
 		if errors.Is(err, io.EOF) {
@@ -82,12 +85,16 @@ func (r *reader) yieldAvailable(since time.Time, yield func(Line, error) bool) b
 			continue
 		}
 
+		if q.isTooLate(line.At) { // no reason to stop, because the clock may have been set back
+			continue
+		}
+
 		if r.skip[line.Stream] > 0 {
 			r.skip[line.Stream]--
 			continue
 		}
 
-		if line.At.Before(since) {
+		if line.At.Before(q.Since) {
 			continue
 		}
 

@@ -9,9 +9,9 @@ import (
 	"slices"
 )
 
-// seek moves to the first record of the last n lines, or to the end of the log if n is negative.
-func (r *reader) seek(n int) error {
-	if n == 0 {
+// seek moves to the first record of the last q.Tail lines, or to the end of the log if that is negative.
+func (r *reader) seek(q Query) error {
+	if q.Tail == 0 {
 		return nil
 	}
 
@@ -30,10 +30,14 @@ func (r *reader) seek(n int) error {
 		return err
 	}
 
-	search := tailSearch{remaining: max(n, 0), isOpen: map[string]bool{}, passed: map[string]int{}}
+	search := tailSearch{remaining: max(q.Tail, 0), isOpen: map[string]bool{}, passed: map[string]int{}}
 
 	for i, file := range slices.Backward(files) {
 		err := visitBackward(file, func(at int64, record Line) bool {
+			if q.isTooLate(record.At) {
+				return true
+			}
+
 			if search.add(record) {
 				first = i
 				offset = at

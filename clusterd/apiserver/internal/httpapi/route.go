@@ -78,3 +78,9 @@ var (
 			"Only for users, and not for watches.",
 	}
 )
+
+// LogSinceParam and LogUntilParam select the lines of a log by their time.
+var (
+	LogSinceParam = Param{Name: "since", Doc: "No lines before this time: in RFC 3339, or a duration ago, such as 10m."}
+	LogUntilParam = Param{Name: "until", Doc: "No lines after this time, which is like since. tail counts back from it."}
+)

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile/logstream"
 )
 
 // Nodes keep the logs of deleted pods for a while. The store has no record of them, so the server asks the nodes.
@@ -137,10 +138,14 @@ func (m *Manager) serveLogList(w http.ResponseWriter, r *httpapi.Request) error 
 	}
 
 	filter := url.Values{}
-	for _, field := range []string{"app", "job"} {
+	for _, field := range []string{"app", "job", "since", "until"} {
 		if q := r.URL.Query(); q.Has(field) {
 			filter.Set(field, q.Get(field))
 		}
+	}
+
+	if _, err := logstream.ParseOptions(filter); err != nil { // nodes that refuse it would look unreachable
+		return err
 	}
 
 	out, err := m.listLogs(r, snap, "", filter)
@@ -188,6 +193,10 @@ func (m *Manager) listLogs(
 	}
 
 	out.Unreachable = askAll(nodes, ask, func(node string, found api.PodLogs) {
+		if found.NextUntil.After(out.NextUntil) {
+			out.NextUntil = found.NextUntil
+		}
+
 		for _, log := range found.Items {
 			log.Node = node
 			if log.Namespace == name && !log.CreatedAt.Before(namespace.Meta.CreatedAt) {

@@ -27,7 +27,8 @@ type logOptions struct {
 	container  string
 	follow     bool
 	tail       int // last lines; negative for all
-	since      time.Duration
+	since      logTime
+	until      logTime
 	previous   bool
 	timestamps bool
 }
@@ -41,7 +42,7 @@ func (c commands) newLogsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "logs <app, job, pod, route, node or server> | -l <key>=<value>",
 		Short: "Print the logs of apps, a job, a pod, a route, a node or a server",
-		Long: fmt.Sprintf(`Print the logs of all pods of an app, of the newest run of a job, or of one pod.
+		Long: `Print the logs of all pods of an app, of the newest run of a job, or of one pod.
 For route/<name>, print its access log from all nodes. For node/<name> and
 server/<name>, print the log of clusterd itself on that machine.
 
@@ -50,16 +51,16 @@ With --selector, print the logs of all apps that have the labels.
 With --follow, the command ends when the app is deleted, or when the run of the job
 ends; its exit code is then that of the run.
 
-With --since, also print the logs of pods that were replaced in that time, and of
-earlier runs of a job, oldest first.
+With --since or --until, also print the logs of pods that were replaced, and of
+earlier runs of a job or a container, oldest first. Both take a duration such as
+48h, a local time such as "2026-01-02 15:04", or a time in RFC 3339.
 
 With --previous, print the logs of what ran before: of the same container if it was
 restarted, or else of the pod that was replaced.
 
-Nodes keep the logs of a container's last two runs, until %dh after its pod was
-deleted, and less if these logs use too much of the disk.
+Nodes keep the logs of deleted pods as long as they fit into 5% of the disk.
 
-On a terminal, only text and colours are shown. A pipe or a file gets the log unchanged.`, int(api.LogRetention.Hours())),
+On a terminal, only text and colours are shown. A pipe or a file gets the log unchanged.`,
 		Example: `  clusterd logs web --tail 20
   clusterd logs --follow app/web
   clusterd logs --follow -l team=shop
@@ -67,6 +68,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
   clusterd logs route/shop --tail 20
   clusterd logs node/w1 --since 1h
   clusterd logs pod/web-x7k2pa-1 -c sidecar --since 10m
+  clusterd logs web --since 48h --until 36h
   clusterd logs web --previous`,
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
@@ -74,6 +76,10 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 				return fmt.Errorf("%q cannot be combined with --selector: use one of them", args[0])
 			case len(labels) == 0 && len(args) != 1:
 				return errors.New("name an app, a job or a pod, or select apps with -l <key>=<value>")
+			case opts.until.isSet() && opts.follow:
+				return errors.New("--until cannot be combined with --follow: use one of them")
+			case opts.until.isSet() && opts.until.at.Before(opts.since.at):
+				return errors.New("--until is before --since: swap them, as in --since 2h --until 1h")
 			}
 
 			return nil
@@ -88,12 +94,8 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.StringVarP(&opts.container, "container", "c", "", "container whose log to print (default: the main container)")
 	f.BoolVarP(&opts.follow, "follow", "f", false, "print new lines as they are written")
 	f.IntVar(&opts.tail, "tail", -1, "print only this many last lines of each log; -1 for all")
-	f.DurationVar(
-		&opts.since,
-		"since",
-		0,
-		"print the lines that are newer than this, such as 10m, also of replaced pods",
-	)
+	f.Var(&opts.since, "since", "print the lines that are newer than this, such as 10m, also of replaced pods")
+	f.Var(&opts.until, "until", "print the lines that are older than this; --tail counts back from it")
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
 	f.StringSliceVarP(&labels, "selector", "l", nil,
@@ -459,7 +461,8 @@ func (o logOptions) newLogQuery(source logSource) url.Values {
 	setIf(o.container != "", "container", o.container)
 	setIf(o.follow && !source.replaced, "follow", "true")
 	setIf(o.tail >= 0, "tail", strconv.Itoa(o.tail))
-	setIf(o.since > 0, "since", o.since.String())
+	setIf(o.since.isSet(), "since", o.since.String())
+	setIf(o.until.isSet(), "until", o.until.String())
 	setIf(source.previous, "previous", "true")
 	setIf(source.uid != "", "uid", source.uid)
 	setIf(source.node != "" && source.daemon == nil, "node", source.node)

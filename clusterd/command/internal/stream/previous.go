@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -35,8 +36,7 @@ func (l *logPrinter) printPrevious(ctx context.Context, kind api.Info, name stri
 			return err
 		}
 
-		return fmt.Errorf("no log of an earlier run of %s/%s is left: nodes keep the logs of replaced pods for %dh",
-			ownerKind, name, int(api.LogRetention.Hours()))
+		return fmt.Errorf("no log of an earlier run of %s/%s is left on the nodes", ownerKind, name)
 	}
 
 	failed := l.printSources(ctx, slices.Collect(maps.Values(found)))
@@ -99,16 +99,16 @@ func (l *logPrinter) listPreviousLogs(ctx context.Context, ownerKind, owner stri
 		return nil, err
 	}
 
-	return findPreviousLogs(pods, logs, l.hasRestarted), nil
+	return findPreviousLogs(pods, logs.Items, l.hasRestarted), nil
 }
 
 // listLogs returns the logs that the nodes have, newest first. It prints a note about unreachable nodes.
-func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) ([]api.PodLog, error) {
+func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) (api.PodLogs, error) {
 	var logs api.PodLogs
 
 	path := client.Path(api.Namespaces.Info(), "", l.namespace) + "/logs"
 	if err := l.client.Call(ctx, http.MethodGet, path, filter, nil, &logs); err != nil {
-		return nil, err
+		return logs, err
 	}
 
 	if len(logs.Unreachable) > 0 {
@@ -116,24 +116,52 @@ func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) ([]api.
 		l.printNotef("Logs on these nodes are missing, because they are not reachable: %s", nodes)
 	}
 
-	return logs.Items, nil
+	return logs, nil
 }
 
-// listRecentLogs returns the selected logs that can have lines for --since, newest first. Without that
-// flag it returns none.
-func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection) ([]api.PodLog, error) {
-	if l.opts.since <= 0 {
+// listRecentLogs returns the selected logs that can have lines for --since and --until, newest first. Without these
+// flags it returns none.
+func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection) (logs []api.PodLog, err error) {
+	const maxPages = 100 // a hostile node could always have more
+
+	if !l.opts.since.isSet() && !l.opts.until.isSet() {
 		return nil, nil
 	}
 
-	logs, err := l.listLogs(ctx, selection.filter)
+	query := url.Values{"since": {l.opts.since.String()}, "until": {l.opts.until.String()}}
+	maps.Copy(query, selection.filter)
 
-	return slices.DeleteFunc(logs, func(log api.PodLog) bool {
-		isTooOld := !log.EndedAt.IsZero() && time.Since(log.EndedAt) > l.opts.since
-		isOfOtherApp := selection.isAppIncluded != nil && !selection.isAppIncluded(log.App)
+	isListed := map[string]bool{} // by UID
 
-		return isTooOld || isOfOtherApp
-	}), err
+	for pages := 1; ; pages++ {
+		page, err := l.listLogs(ctx, query)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, log := range page.Items {
+			isOfOtherApp := selection.isAppIncluded != nil && !selection.isAppIncluded(log.App)
+			if !isOfOtherApp && !isListed[log.UID] {
+				isListed[log.UID] = true
+				logs = append(logs, log)
+			}
+		}
+
+		if page.NextUntil.IsZero() {
+			break
+		}
+
+		if pages == maxPages {
+			l.printNotef("The logs of the oldest pods are left out: narrow the time with --since and --until.")
+			break
+		}
+
+		query.Set("until", page.NextUntil.Format(time.RFC3339Nano))
+	}
+
+	slices.SortStableFunc(logs, func(a, b api.PodLog) int { return b.CreatedAt.Compare(a.CreatedAt) })
+
+	return logs, nil
 }
 
 // printReplaced prints the logs that belong to none of the current pods, one after the other from the last to the

@@ -20,7 +20,7 @@ type Options struct {
 	Timestamps bool // each line starts with its time
 }
 
-// ParseOptions reads the parameters follow, timestamps, tail and since. Its errors are api.BadRequest.
+// ParseOptions reads the parameters follow, timestamps, tail, since and until. Its errors are api.BadRequest.
 func ParseOptions(params url.Values) (o Options, err error) {
 	for name, flag := range map[string]*bool{"follow": &o.Follow, "timestamps": &o.Timestamps} {
 		if text := params.Get(name); text != "" {
@@ -40,12 +40,18 @@ func ParseOptions(params url.Values) (o Options, err error) {
 		}
 	}
 
-	if text := params.Get("since"); text != "" {
-		if d, err := time.ParseDuration(text); err == nil {
-			o.Since = time.Now().Add(-d)
-		} else if o.Since, err = time.Parse(time.RFC3339, text); err != nil {
-			return o, badParameter("since", text, "a duration such as 5m, or a time such as 2026-01-02T15:04:05Z")
+	for name, at := range map[string]*time.Time{"since": &o.Since, "until": &o.Until} {
+		if text := params.Get(name); text != "" {
+			if d, err := time.ParseDuration(text); err == nil {
+				*at = time.Now().Add(-d)
+			} else if *at, err = time.Parse(time.RFC3339, text); err != nil {
+				return o, badParameter(name, text, "a duration such as 5m, or a time such as 2026-01-02T15:04:05Z")
+			}
 		}
+	}
+
+	if o.Follow && !o.Until.IsZero() {
+		return o, api.Errorf(api.BadRequest, "until cannot be combined with follow: use one of them")
 	}
 
 	return o, nil
