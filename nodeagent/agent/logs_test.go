@@ -90,7 +90,8 @@ func TestTimeRangeSpansTheRunsOfAContainer(t *testing.T) {
 		"until=900000h&tail=2":       "",
 	} {
 		w := httptest.NewRecorder()
-		a.routes().ServeHTTP(w, httptest.NewRequest("GET", "/v1/pods/uid/logs?"+strings.ReplaceAll(query, "@", at), nil))
+		a.routes().
+			ServeHTTP(w, httptest.NewRequest("GET", "/v1/pods/uid/logs?"+strings.ReplaceAll(query, "@", at), nil))
 
 		if got := strings.ReplaceAll(w.Body.String(), "\n", ""); got != want {
 			t.Errorf("%s: got the lines %q, want %q", query, got, want)

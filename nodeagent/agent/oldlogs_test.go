@@ -127,7 +127,11 @@ func TestLongLogList(t *testing.T) {
 	}
 
 	w = httptest.NewRecorder()
-	next := httptest.NewRequest("GET", "/v1/logs?namespace=default&until="+logs.NextUntil.UTC().Format(time.RFC3339), nil)
+	next := httptest.NewRequest(
+		"GET",
+		"/v1/logs?namespace=default&until="+logs.NextUntil.UTC().Format(time.RFC3339),
+		nil,
+	)
 
 	err := errors.Join(a.serveLogList(w, next), json.Unmarshal(w.Body.Bytes(), &logs))
 	if err != nil || len(logs.Items) != 2 {

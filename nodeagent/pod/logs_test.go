@@ -192,7 +192,11 @@ func TestLogsOfEarlierRunsAreBoundedBySize(t *testing.T) {
 		for attempt := range 12 {
 			path := LogPath(dir, "main", attempt)
 
-			err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600), os.Truncate(path, size))
+			err := errors.Join(
+				os.MkdirAll(filepath.Dir(path), 0o700),
+				os.WriteFile(path, nil, 0o600),
+				os.Truncate(path, size),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -24,7 +24,11 @@ func TestComputePlan(t *testing.T) {
 			restore(s)
 			s.Restored.Meta.Generation = generation
 			s.Restored.Effective.Size = size
-			s.Restored.Status.Backup.Restore = api.BackupRun{Generation: 1, Reason: api.ReasonRestoreFailed, TooSmall: true}
+			s.Restored.Status.Backup.Restore = api.BackupRun{
+				Generation: 1,
+				Reason:     api.ReasonRestoreFailed,
+				TooSmall:   true,
+			}
 		}
 	}
 	check := func(phase api.RunPhase) func(*state) {

@@ -233,6 +233,12 @@ func (r *Repository) Forget(ctx context.Context, host string, keep Retention) er
 	}})
 }
 
+// RemoveLeftovers deletes the packs that no snapshot uses, such as those of an interrupted backup. It rewrites none,
+// so it needs no space.
+func (r *Repository) RemoveLeftovers(ctx context.Context) error {
+	return r.run(ctx, command{args: []string{"prune", "--quiet", "--max-unused=unlimited", "--max-repack-size=0"}})
+}
+
 // Remove removes one snapshot. Its data stays until Forget next removes a snapshot.
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	if !isID(id) {

@@ -80,8 +80,16 @@ func (s *imageStore) Export(ctx context.Context, name string, omit []string, w i
 
 	isSent := func(blob ocispec.Descriptor) bool { return !slices.Contains(omit, blob.Digest.String()) }
 
-	err = checked.Export(ctx, w, archive.WithImage(s.client.ImageService(), image.Name()),
-		archive.WithSkipMissing(checked.ContentStore()), archive.WithSkipDockerManifest(), archive.WithBlobFilter(isSent))
+	err = checked.Export(
+		ctx,
+		w,
+		archive.WithImage(s.client.ImageService(), image.Name()),
+		archive.WithSkipMissing(
+			checked.ContentStore(),
+		),
+		archive.WithSkipDockerManifest(),
+		archive.WithBlobFilter(isSent),
+	)
 	if err != nil {
 		return fmt.Errorf("export image %s: %w", name, err)
 	}

@@ -51,8 +51,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	}
 
 	if err != nil && stageErr == nil && roomErr != nil {
+		a.freeSpace(ctx, repo)
+
 		err = fmt.Errorf("the node's disk is full (%w): free space there, or back up to another disk", roomErr)
-		err = errors.Join(err, a.cfg.Store.RemoveShadow(a.id))
 	}
 
 	if err != nil {
@@ -83,6 +84,20 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	}
 
 	return nil
+}
+
+// freeSpace gives back what a backup into a repository on the node's disk has taken before that was full.
+func (a attempt) freeSpace(ctx context.Context, repo *repository) {
+	err := a.cfg.Store.RemoveShadow(a.id)
+
+	if latest, _ := a.read(); canPrune(latest) {
+		err = errors.Join(err, repo.RemoveLeftovers(ctx))
+		repo.removePartialPacks()
+	}
+
+	if err != nil {
+		a.log.Warn("space of a failed backup not freed", "error", err)
+	}
 }
 
 // recordLoss makes all earlier backups suspect, because any may lack the packs that the store has lost.

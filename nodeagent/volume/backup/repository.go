@@ -136,6 +136,33 @@ func (r *repository) close() {
 	}
 }
 
+// removePartialPacks deletes the temporary files of an interrupted restic in a directory, which prune does not see.
+// A team may control that directory, so no link is followed.
+func (r *repository) removePartialPacks() {
+	const packDirs, maxNames = 256, 10_000
+
+	for i := range packDirs {
+		fd, err := unix.Openat2(int(r.dir.Fd()), fmt.Sprintf("data/%02x", i), &unix.OpenHow{
+			Flags:   unix.O_DIRECTORY | unix.O_CLOEXEC,
+			Resolve: unix.RESOLVE_NO_SYMLINKS,
+		})
+		if err != nil {
+			continue
+		}
+
+		dir := os.NewFile(uintptr(fd), "packs")
+		names, _ := dir.Readdirnames(maxNames) // what stays only takes space
+
+		for _, name := range names {
+			if strings.Contains(name, "-tmp-") {
+				_ = unix.Unlinkat(fd, name, 0)
+			}
+		}
+
+		dir.Close()
+	}
+}
+
 // explain adds the repository to an error of it.
 func (r *repository) explain(err error) error {
 	if errors.Is(err, restic.ErrWrongPassword) {

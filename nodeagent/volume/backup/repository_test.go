@@ -53,3 +53,28 @@ func TestDirectoryIsNeitherInventedNorReachedThroughLinks(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyPartialPacksOfTheRepositoryAreRemoved(t *testing.T) {
+	t.Chdir(t.TempDir())
+
+	dir, err := os.Open(".")
+	err = errors.Join(err, os.MkdirAll("data/ff", 0o700), os.Mkdir("other", 0o700), os.Symlink("../other", "data/00"))
+
+	stays := map[string]bool{"data/ff/ff12": true, "data/ff/ff34-tmp-1": false, "other/a-tmp-1": true}
+	for path := range stays {
+		err = errors.Join(err, os.WriteFile(path, nil, 0o600))
+	}
+
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+
+	(&repository{dir: dir}).removePartialPacks()
+
+	for path, want := range stays {
+		if _, err := os.Stat(path); (err == nil) != want {
+			t.Errorf("%s: got %v, want that it stays: %t", path, err, want)
+		}
+	}
+}

@@ -82,5 +82,8 @@ var (
 // LogSinceParam and LogUntilParam select the lines of a log by their time.
 var (
 	LogSinceParam = Param{Name: "since", Doc: "No lines before this time: in RFC 3339, or a duration ago, such as 10m."}
-	LogUntilParam = Param{Name: "until", Doc: "No lines after this time, which is like since. tail counts back from it."}
+	LogUntilParam = Param{
+		Name: "until",
+		Doc:  "No lines after this time, which is like since. tail counts back from it.",
+	}
 )
