@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/browsertest"
 )
 
 // BenchmarkOverview shows the overview of large clusters whose pods change all the time. It reports the
@@ -23,7 +24,7 @@ func BenchmarkOverview(b *testing.B) {
 
 	for _, size := range []struct{ nodes, pods, changes int }{{1000, 10_000, 500}, {5000, 100_000, 500}} {
 		b.Run(fmt.Sprintf("nodes=%d/pods=%d", size.nodes, size.pods), func(b *testing.B) {
-			r := startConsole(b, newBrowser(b), client.InProcess(&largeCluster{
+			r := startConsole(b, browsertest.New(b), client.InProcess(&largeCluster{
 				nodes:   size.nodes,
 				pods:    size.pods,
 				changes: size.changes,

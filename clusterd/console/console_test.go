@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/browsertest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -36,7 +37,7 @@ func TestConsole(t *testing.T) {
 
 	c := testcluster.Start(t, testcluster.Config{Nodes: 4, Lacks: lacks})
 	createShop(t, c)
-	r := startConsole(t, newBrowser(t), c.Client())
+	r := startConsole(t, browsertest.New(t), c.Client())
 	r.setSeries("apps/checkout", newHour(4))
 	r.setSeries("routes/shop", newHour(6))
 	r.responses.Store("/v1/nodes/w1/series?range=3600s", newHour(0))
@@ -71,7 +72,7 @@ func TestOverviewShowsSnapshots(t *testing.T) {
 		SecretFile: "missing.env",
 	}})
 
-	r := startConsole(t, newBrowser(t), c.Client())
+	r := startConsole(t, browsertest.New(t), c.Client())
 	r.awaitText(t, "old, and only on the servers.")
 	r.awaitText(t, "1 server needs attention.")
 	r.awaitText(t, "open missing.env")
@@ -94,7 +95,7 @@ func TestVolumeListsItsBackups(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r := startConsole(t, newBrowser(t), c.Client())
+	r := startConsole(t, browsertest.New(t), c.Client())
 	r.open(t, "/volumes/default/data")
 	r.awaitText(t, "4f2a91c0")
 	r.awaitText(t, "suspect: restored only by its ID")
@@ -120,7 +121,7 @@ func TestPodsShowThePrimary(t *testing.T) {
 		})
 	}
 
-	r := startConsole(t, newBrowser(t), c.Client())
+	r := startConsole(t, browsertest.New(t), c.Client())
 	r.open(t, "/apps/default/cache")
 	r.awaitText(t, "None of them is the primary.")
 
@@ -693,7 +694,7 @@ func TestReconnect(t *testing.T) {
 	requireBrowser(t)
 
 	c := testcluster.Start(t, testcluster.Config{Nodes: 1, Etcd: true})
-	r := startConsole(t, newBrowser(t), c.Client())
+	r := startConsole(t, browsertest.New(t), c.Client())
 	r.awaitText(t, "Live")
 
 	c.Server.Stop()

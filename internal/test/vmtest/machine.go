@@ -26,7 +26,8 @@ const bootLimit = 10 * time.Minute
 // kernelOptions make emulation faster. With random addresses, qemu translates a program again
 // each time it starts. Without the TSC, reading the clock is an access to a device. With precise timers,
 // the short sleeps of Go programs take much of the CPU.
-const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off cryptomgr.notests"
+const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off " +
+	"cryptomgr.notests init_on_alloc=0"
 
 // machine is a virtual machine with Debian. The host can reach its ssh and API ports. Unless it is bridged,
 // the machine has no access to any network.
@@ -140,7 +141,7 @@ func (m *machine) boot(ctx context.Context) error {
 
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
 		"-daemonize", "-display", "none", "-pidfile", m.path("pid"), "-serial", "file:"+m.path("console.log"),
-		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", memory,
+		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "qemu64", "-smp", "1", "-m", memory,
 		"-kernel", filepath.Join(m.image, "vmlinuz"),
 		"-initrd", filepath.Join(m.image, "initrd"),
 		"-append", options,

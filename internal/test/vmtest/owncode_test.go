@@ -5,7 +5,9 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -16,8 +18,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
 	"github.com/miekg/dns"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/browsertest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/s3test"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -25,7 +29,8 @@ import (
 
 // TestOwnCode follows the guide Your own code on a small rented machine. Each subtest depends on the previous ones.
 func TestOwnCode(t *testing.T) {
-	testkit.Require(t, testkit.Root, testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl", "script"))
+	testkit.Require(t, testkit.Root,
+		testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl", "script", "chromium"))
 
 	l := ownCodeLab{newLab(t, "own-code", &machine{image: testkit.Path(".cache/vm/rented"), isRented: true})}
 	l.startInternet(t)
@@ -145,6 +150,24 @@ ufw limit 22/tcp; ufw allow 80,443/tcp; ufw --force enable`)
 	l.must(t, "! curl -ksS -m 10 https://10.0.1.1:7443/", "(28)")
 }
 
+// slowMachine overrides timeouts of the example, because the emulated CPU is up to 100 times slower.
+const slowMachine = `
+module "db" {
+  health = { interval = "30s", timeout = "30s", grace_period = "20m" }
+  update = { deadline = "20m" }
+}
+
+resource "clusterd_app" "web" {
+  env    = merge(local.env, { GUNICORN_CMD_ARGS = "--timeout 600" })
+  health = { http = "/up", headers = { Host = var.host }, interval = "30s", timeout = "30s" }
+  update = { deadline = "20m" }
+}
+
+locals {
+  backup = { to = var.backup_to, secret = clusterd_secret.backup.name, max_freeze = "30s" }
+}
+`
+
 func (l ownCodeLab) testDeploy(t *testing.T) {
 	// Neither a registry nor a mirror is in reach. django:3 has the same Debian packages.
 	l.must(t, fmt.Sprintf(`cp -r %s %s .
@@ -153,6 +176,7 @@ clusterd image load %s`,
 		testkit.Path("examples/django"), testkit.Path("examples/modules"), testkit.ImagePath("postgres-15")))
 
 	l.write(t, "home/django/terraform.tfvars", l.read(t, "Deploy", "hcl"))
+	l.write(t, "home/django/override.tf", slowMachine)
 	l.follow(t, "Deploy", "Apply complete")
 
 	l.must(t, "clusterd route ca >ca.crt; "+visit+"/login", "<h1>Files</h1>")
@@ -213,13 +237,13 @@ func (l ownCodeLab) awaitUpload(t *testing.T) {
 	l.must(t, visit+"/documents/1", page)
 }
 
-// checkNoRequestFails requests a page that needs the database, once per second while do runs.
+// checkNoRequestFails requests a page that needs the database, every five seconds while do runs.
 func (l ownCodeLab) checkNoRequestFails(t *testing.T, do func()) {
 	t.Helper()
 
 	var out strings.Builder
 
-	loop := l.command(t, "for i in $(seq 3000); do "+visit+"/ >/dev/null; ! rm done 2>&- || break; sleep 1; done")
+	loop := l.command(t, "for i in $(seq 1000); do "+visit+"/ >/dev/null; ! rm done 2>&- || break; sleep 5; done")
 	loop.Stdout = &out
 
 	if err := loop.Start(); err != nil {
@@ -285,7 +309,7 @@ func (l ownCodeLab) testUnattendedUpgrade(t *testing.T) {
 }
 
 func (l ownCodeLab) testAlert(t *testing.T) {
-	l.must(t, "! clusterd run broken --image files -- python3 missing.py")
+	l.must(t, "! clusterd run files --name broken -- false")
 	l.await(t, "grep app/default/broken chat.log")
 	l.must(t, "clusterd delete app broken")
 }
@@ -299,8 +323,58 @@ func (l ownCodeLab) testReboot(t *testing.T) {
 
 	l.awaitUpload(t)
 	l.await(t, "clusterd status")
-	l.follow(t, "What happened last night?", "checked index.html")
-	_ = before
+	l.follow(t, "What happened last night?", "checked index.html", "shut down or rebooted", "app/default/broken")
+
+	until := "?until=" + before.UTC().Format(time.RFC3339)
+	browser, console := l.openConsole(t)
+
+	for page, count := range map[string]int{"/nodes/m1": 3, "/apps/default/web": 5} {
+		if err := chromedp.Do(browser, chromedp.Navigate(console+page+until)); err != nil {
+			t.Fatal(err)
+		}
+
+		testkit.EventuallyNoError(t, page+" shows the hour before the reboot", func() error {
+			const script = `document.querySelectorAll('.plot:has(.line[d*="L"])').length`
+
+			if got, err := chromedp.Run(browser, chromedp.Evaluate[int](script)); got != count {
+				return errors.Join(err, fmt.Errorf("got %d plots with a line, want %d", got, count))
+			}
+
+			return nil
+		})
+	}
+}
+
+// openConsole returns a browser that is logged in to clusterd ui, and the console's URL.
+func (l ownCodeLab) openConsole(t *testing.T) (browser context.Context, url string) {
+	ui := l.command(t, "exec clusterd ui --no-browser --port 7440 >ui.log 2>&1")
+	if err := ui.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = ui.Wait() }) // the end of the test kills it
+
+	const findLink = "grep -m 1 -o 'http://[^ ]*' ui.log"
+
+	l.await(t, findLink)
+
+	browser = browsertest.New(t)
+	link := strings.TrimSpace(l.must(t, findLink+"; rm ui.log"))
+
+	if err := chromedp.Do(browser, chromedp.Navigate(link)); err != nil {
+		t.Fatal(err)
+	}
+
+	testkit.EventuallyNoError(t, "the console shows the reboot", func() error {
+		text, err := chromedp.Run(browser, chromedp.Evaluate[string]("document.body.innerText"))
+		if !strings.Contains(text, "shut down or rebooted") {
+			return errors.Join(err, fmt.Errorf("got the page %q", text))
+		}
+
+		return nil
+	})
+
+	return browser, "http://127.0.0.1:7440"
 }
 
 func (l ownCodeLab) testNewLaptop(t *testing.T) {

@@ -36,8 +36,9 @@ const (
 	maxExpansion  = 2000
 	// archiveOverhead is for the headers, attestations and indexes of an archive, which no quota counts.
 	archiveOverhead = 16 << 20
-	// minUnpackRate is how many bytes a node must unpack per second. It reports no progress meanwhile.
-	minUnpackRate = 5 << 20
+	// minUnpackRate is how many bytes a node must unpack per second. It reports no progress meanwhile, and a
+	// cheap machine whose CPU is throttled could otherwise never get an image.
+	minUnpackRate = 256 << 10
 )
 
 // serveLoad answers POST …/images. The body is an archive with one image, which may lack layers that the namespace
