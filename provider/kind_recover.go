@@ -43,9 +43,11 @@ func describeRecovery(m *api.Meta) string {
 }
 
 // findLost returns the object that o declares, if it belongs to a state that the user has declared lost.
-func (r *kindResource[O]) findLost(ctx context.Context, o O) (now O, isLost bool, err error) {
+func (r *kindResource[O]) findLost(ctx context.Context, o O, plan hcl.Attributes) (now O, isLost bool, err error) {
 	ref := r.getRef(o.GetMeta())
-	if r.cluster.lostStates == "" {
+
+	// A saved plan does not carry the variable. With adopt, its apply would silently differ from what it shows.
+	if r.cluster.lostStates == "" || plan.GetBool("adopt", false) {
 		return now, false, nil
 	}
 
@@ -72,7 +74,7 @@ func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *
 
 	// The other checks of the plan report a cluster that does not answer.
 	_ = r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
-		_, isLost, err = r.findLost(ctx, c.planned)
+		_, isLost, err = r.findLost(ctx, c.planned, c.plan)
 		return err
 	})
 
@@ -97,7 +99,7 @@ func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *
 func (r *kindResource[O]) recoverOrCreate(
 	ctx context.Context, writer *kindResource[O], o O, plan hcl.Attributes,
 ) (written O, source origin, err error) {
-	now, isLost, err := r.findLost(ctx, o)
+	now, isLost, err := r.findLost(ctx, o, plan)
 	if err != nil {
 		return now, created, err
 	}

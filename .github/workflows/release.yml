@@ -22,7 +22,7 @@ jobs:
     needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    container: buildpack-deps:bookworm # runc must work with the C library of Debian 12
+    container: buildpack-deps:bookworm
     environment: release
     permissions:
       contents: write

@@ -806,7 +806,7 @@ func testChanges(t *testing.T) {
 	}
 
 	want = regexp.MustCompile(row + `create +app/default/web\n`)
-	if out := ok(t, "changes", "web", "--since", "1h"); !want.MatchString(out) {
+	if out := ok(t, "changes", "web", "--since", "7d"); !want.MatchString(out) {
 		t.Errorf("changes of the app: got\n%swant %s", out, want)
 	}
 

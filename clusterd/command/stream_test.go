@@ -275,6 +275,10 @@ func testOneOff(t *testing.T) {
 		return r.code == 0 && !strings.Contains(r.out, "-run-")
 	})
 
+	if out := ok(t, "changes", "app/web"); !strings.Contains(out, " run ") {
+		t.Errorf("got the changes\n%s\nwant the commands among them", out)
+	}
+
 	refused(t, "runs no one-off command", "job", "cancel", "pod/"+podNames(t)[0])
 
 	for _, args := range []string{"app/web", "report -it", "report --", "report sh"} {

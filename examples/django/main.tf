@@ -59,6 +59,9 @@ resource "clusterd_app" "web" {
   ports   = { http = 8000 }
   health  = { http = "/up", headers = { Host = var.host } } # Django refuses other hosts
 
+  # Two releases may use the uploads at the same time, so the new pod starts before the old one stops.
+  update = { surge = 1 }
+
   depends_on = [clusterd_job.migrate]
 }
 
@@ -81,6 +84,8 @@ resource "clusterd_app" "worker" {
   env     = local.env
   secrets = local.secrets
   mounts  = local.mounts
+
+  init_process = true # as PID 1, Python would ignore the signal to stop
 
   depends_on = [clusterd_job.migrate]
 }

@@ -81,7 +81,12 @@ type Client struct {
 // New returns a Client. It does not connect.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
-		dialer:     dialer{dial: cfg.chooseDial(), tls: cfg.TLS, inFlight: new(singleflight.Group)},
+		dialer: dialer{
+			dial:     cfg.chooseDial(),
+			ssh:      new(sshdial.Dialer),
+			tls:      cfg.TLS,
+			inFlight: new(singleflight.Group),
+		},
 		servers:    &servers{},
 		token:      cfg.Token,
 		tokens:     cfg.Tokens,
@@ -576,7 +581,7 @@ func (f *failedAttempts) chooseError(last outcome) error {
 		chosen.Message = "cannot reach any of " + all + "; last error: " + chosen.Message
 	}
 
-	if chosen.Unreached && f.foreign != nil {
+	if chosen.Unreached && f.foreign != nil && f.unready != nil {
 		chosen.Message += "; " + f.foreign.Error()
 	}
 

@@ -19,6 +19,7 @@ import (
 // dialer opens connections to servers.
 type dialer struct {
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	ssh      *sshdial.Dialer
 	tls      *tls.Config         // may be nil
 	inFlight *singleflight.Group // by address
 }
@@ -111,7 +112,7 @@ func (d dialer) dialTarget(ctx context.Context, at target, protocols ...string) 
 // dialRaw returns a connection without TLS, and the time that its handshake may take.
 func (d dialer) dialRaw(ctx context.Context, at target) (net.Conn, time.Duration, error) {
 	if address, err := sshdial.Parse(at.base); err == nil {
-		conn, err := sshdial.Dial(address)
+		conn, err := d.ssh.Dial(address)
 		return conn, sshdial.LoginTimeout, err
 	}
 

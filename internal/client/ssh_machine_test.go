@@ -115,10 +115,16 @@ func TestThroughSSH(t *testing.T) {
 
 	t.Run("a refused login is not repeated", func(t *testing.T) {
 		before := sshd.CountConnections()
-		err := echo(t, connect(t, ca, "ssh://stranger@alias"))
+		c := connect(t, ca, "ssh://stranger@alias")
 
-		if got := sshd.CountConnections() - before; got != 1 || !api.Is(err, api.Denied) {
-			t.Errorf("got %v after %d connections, want a denial after 1", err, got)
+		for range 2 {
+			if err := echo(t, c); !api.Is(err, api.Denied) || strings.Count(err.Error(), "cannot reach") != 1 {
+				t.Errorf("got %v, want one denial", err)
+			}
+		}
+
+		if got := sshd.CountConnections() - before; got != 1 {
+			t.Errorf("got %d connections, want 1", got)
 		}
 	})
 

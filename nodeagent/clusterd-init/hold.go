@@ -31,6 +31,8 @@ func hold() {
 		}
 	}
 
+	_ = os.WriteFile("/proc/self/comm", []byte(stoppingName), 0) // after an error, the command's own code counts
+
 	deadline := time.Now().Add(holdTimeout)
 
 	err := syscall.Kill(-1, syscall.SIGTERM)
@@ -39,6 +41,14 @@ func hold() {
 
 		err = syscall.Kill(-1, 0)
 	}
+}
+
+// stoppingName is the process name of PID 1 after its signal. Unlike a file, it needs no writable directory.
+const stoppingName = "hold-stopping"
+
+func isHoldStopping() bool {
+	name, _ := os.ReadFile("/proc/1/comm")
+	return string(name) == stoppingName+"\n"
 }
 
 // resume becomes the command in the arguments of PID 1, where the runtime has put the image's entrypoint before it.

@@ -41,6 +41,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -76,6 +77,7 @@ const (
 	exitUsage       = 2
 	exitCannotStart = 126
 	exitNotFound    = 127
+	exitTerminated  = 128 + int(syscall.SIGTERM)
 )
 
 func main() {
@@ -129,18 +131,27 @@ func runCommand(mode string, args []string) (code int) {
 	signal.Notify(stop, stopSignal)
 
 	command := start(args)
+	isOneOff := slices.Equal(args, []string{os.Args[0], modeResume})
 
 	go func() {
 		<-stop
 
-		if mode == modeKeep {
+		switch {
+		case isOneOff: // a hangup would give a data script no time to clean up
+			_ = syscall.Kill(1, syscall.SIGTERM)
+		case mode == modeKeep:
 			hangUp(command)
-		} else {
+		default:
 			killDescendants()
 		}
 	}()
 
 	code = wait(command)
+
+	// A script that handles SIGTERM may exit with 0, and a pipeline would take its work for complete.
+	if isOneOff && code == 0 && isHoldStopping() {
+		fail(exitTerminated, "the pod was stopped before the command had ended")
+	}
 
 	if mode == modeEnd {
 		reap(killTimeout, killDescendants)

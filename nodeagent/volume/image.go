@@ -113,7 +113,10 @@ func removeFile(path string) error {
 
 // reserve grows a file and allocates its blocks, if the disk's file system
 // supports that.
-func reserve(path string, size int64) error {
+func reserve(path string, size int64) error { return reserveIf(path, size, checkFreeSpace) }
+
+// reserveIf is reserve with another check of the free space.
+func reserveIf(path string, size int64, check func(*os.File, int64) error) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -122,7 +125,7 @@ func reserve(path string, size int64) error {
 
 	// The free space is checked first. A failing allocation first takes all free blocks, so
 	// that writes of other programs fail meanwhile.
-	if err = checkFreeSpace(f, size); err == nil {
+	if err = check(f, size); err == nil {
 		err = unix.Fallocate(int(f.Fd()), 0, 0, size)
 	}
 

@@ -122,7 +122,25 @@ func (s *Store) undoTrim(uid string) error {
 		return nil
 	}
 
-	if err := fillHoles(s.image(uid)); err != nil {
+	var image unix.Stat_t
+	if err := unix.Stat(s.image(uid), &image); err != nil {
+		return err
+	}
+
+	// The data may take most of the space that the node keeps free. Otherwise, a switch to other data on a nearly full
+	// disk would trim the working image, and then mount neither of the two.
+	check := func(_ *os.File, size int64) error {
+		const keptFree = 160 << 20 // a node is ready down to 128 MiB
+
+		disk, err := diskspace.Read(s.volumes())
+		if err == nil && disk.Free-(size-image.Blocks*512) < min(keptFree, computeKeptFree(disk.Size)/2) {
+			return unix.ENOSPC
+		}
+
+		return err
+	}
+
+	if err := reserveIf(s.image(uid), image.Size, check); err != nil {
 		return fmt.Errorf("needs its whole size again; free space on the node: %w", err)
 	}
 

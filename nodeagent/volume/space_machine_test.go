@@ -191,7 +191,14 @@ func TestDataWithoutVolumeCostsItsFiles(t *testing.T) {
 	undo := h.fillDisk(1 << 20)
 	h.mustRefuseMount("a volume whose blocks are not allocated")
 	undo()
+
+	// Unlike a new volume, it may take a part of what the node keeps free.
+	var trimmed unix.Stat_t
+	must(t, unix.Stat(h.image(copiedID), &trimmed))
+
+	undo = h.fillDisk(trimmed.Size - trimmed.Blocks*512 - 2<<20)
 	h.startPod()
+	undo()
 
 	h.copyTo(newNode(t))
 	must(t, h.trim(h.sealedImage(copiedID)))

@@ -159,12 +159,10 @@ func (m *measurement) sum(services []*api.Service) *workload.Demand {
 			continue
 		}
 
-		sum.UsedAt = selectLatest(sum.UsedAt, m.at.Add(-time.Duration(d.IdleSeconds)*time.Second))
+		sum.UsedAt = workload.SelectLatest(sum.UsedAt, m.at.Add(-time.Duration(d.IdleSeconds)*time.Second))
 		sum.Average += float64(d.Average) / 1000
 		sum.HasPods = sum.HasPods || d.HasPods
 	}
 
 	return sum
 }
-
-func selectLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }

@@ -116,7 +116,7 @@ func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
 		}
 
 		required = l.healthyFor
-		since = selectLatest(since, c.Last.At)
+		since = workload.SelectLatest(since, c.Last.At)
 	}
 
 	return required - now.Sub(since)

@@ -343,7 +343,7 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		p.requeue(end.Sub(p.now))
 		return nil, true
 	default:
-		ro.ProgressAt = selectLatest(ro.ProgressAt, end)
+		ro.ProgressAt = workload.SelectLatest(ro.ProgressAt, end)
 	}
 
 	return nil, false

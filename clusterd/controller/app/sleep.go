@@ -85,7 +85,7 @@ func (p *Plan) isIdle(app *api.App, s workload.State) bool {
 		return false
 	}
 
-	since := selectLatest(demand.UsedAt, p.Status.Sleep.WokeAt, p.Status.Rollout.EndedAt)
+	since := workload.SelectLatest(demand.UsedAt, p.Status.Sleep.WokeAt, p.Status.Rollout.EndedAt)
 
 	return demand.At.Sub(since) >= app.Effective.Scale.Idle.D()
 }

@@ -98,7 +98,7 @@ func computePlan(ownerUID string, s workload.State) (p plan) {
 		case pod.Meta.IsDeleting() || pod.Spec.OneOff.UID != ownerUID:
 		case pod.Spec.OneOff.Detached && kept < maxKept:
 			kept++
-			left = retention - s.Now.Sub(pickLater(pod.Status.EndedAt, pod.Meta.CreatedAt))
+			left = retention - s.Now.Sub(workload.SelectLatest(pod.Status.EndedAt, pod.Meta.CreatedAt))
 		case pod.Spec.OneOff.Detached, pod.Status.Phase != api.PhaseSucceeded:
 			left = computeLeaseLeft(pod, s) // its client has yet to see how it ended
 		}
@@ -135,7 +135,5 @@ func findStopReason(pod *api.Pod, ownerUID string, s workload.State) api.Reason 
 
 // computeLeaseLeft starts the lease again after an outage of the control plane, in which no client could renew it.
 func computeLeaseLeft(pod *api.Pod, s workload.State) time.Duration {
-	return api.OneOffLease - s.Now.Sub(pickLater(pod.Meta.WrittenAt, s.ResumedAt))
+	return api.OneOffLease - s.Now.Sub(workload.SelectLatest(pod.Meta.WrittenAt, s.ResumedAt))
 }
-
-func pickLater(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -60,7 +59,10 @@ func FormatUFW(openings []Opening) (commands []string) {
 		case o.Protocol == "":
 			command += FormatNetwork(" to ", o.To)
 		case o.To.IsValid() || o.From.IsValid():
-			command += cmp.Or(FormatNetwork(" to ", o.To), " to any") + " port " + o.FormatPorts() + " proto " + o.Protocol
+			command += cmp.Or(
+				FormatNetwork(" to ", o.To),
+				" to any",
+			) + " port " + o.FormatPorts() + " proto " + o.Protocol
 		default:
 			command += " " + o.FormatPorts() + "/" + o.Protocol
 		}
@@ -79,29 +81,42 @@ func FormatFirewalld(openings []Opening) []string {
 		policy    = permanent + " --policy=clusterd"
 	)
 
-	var ports, sources []string
+	var commands []string
+	var sources string
+
 	for _, o := range openings {
-		switch {
-		case o.Direction == Forward:
-			sources = append(sources, FormatNetwork(" --add-source=", o.From))
-		case o.Direction == Input && !o.To.IsValid():
-			for _, port := range o.Ports {
-				if option := fmt.Sprintf(" --add-port=%d/%s", port, o.Protocol); !slices.Contains(ports, option) {
-					ports = append(ports, option)
-				}
+		if o.Direction == Forward {
+			sources += FormatNetwork(" --add-source=", o.From)
+		}
+
+		if o.Direction != Input || o.To.IsValid() {
+			continue
+		}
+
+		command := permanent
+
+		for _, port := range o.Ports {
+			if o.From.IsValid() {
+				command += fmt.Sprintf(" --add-rich-rule='rule family=ipv4 %s port port=%d protocol=%s accept'",
+					FormatNetwork("source address=", o.From), port, o.Protocol)
+			} else {
+				command += fmt.Sprintf(" --add-port=%d/%s", port, o.Protocol)
 			}
 		}
+
+		commands = append(commands, command)
 	}
 
-	return []string{
-		permanent + strings.Join(ports, ""),
-		permanent + " --zone=trusted" + strings.Join(sources, ""),
-		permanent + " --new-policy=clusterd",
-		policy + " --add-ingress-zone=ANY",
-		policy + " --add-egress-zone=trusted",
-		policy + " --set-target=ACCEPT",
-		"firewall-cmd --reload",
+	if sources != "" {
+		commands = append(commands,
+			permanent+" --zone=trusted"+sources,
+			permanent+" --new-policy=clusterd",
+			policy+" --add-ingress-zone=ANY",
+			policy+" --add-egress-zone=trusted",
+			policy+" --set-target=ACCEPT")
 	}
+
+	return append(commands, "firewall-cmd --reload")
 }
 
 // FormatNetwork returns an option with a network as its value, or "" if the network is zero.

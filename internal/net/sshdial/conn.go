@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -20,11 +21,24 @@ import (
 // LoginTimeout is how long a new connection may take to answer. ssh may ask for a passphrase in that time.
 const LoginTimeout = 30 * time.Second
 
-// ErrRefused means that a retry cannot help. It could also make fail2ban lock the user out.
+// ErrRefused means that a retry cannot help.
 var ErrRefused = errors.New("cannot log in with ssh")
 
+// refusalDelay keeps a program that never gives up, such as the console, below the default limit of fail2ban: five
+// failures in ten minutes.
+const refusalDelay = 5 * time.Minute
+
+// Dialer opens connections. The zero value is ready to use.
+type Dialer struct {
+	refusals sync.Map // errors of the last refusalDelay, by Address
+}
+
 // Dial starts ssh, and returns at once. If ssh fails, reads and writes return its message.
-func Dial(a Address) (net.Conn, error) {
+func (d *Dialer) Dial(a Address) (net.Conn, error) {
+	if err, isRefused := d.refusals.Load(a); isRefused {
+		return nil, err.(error)
+	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	cmd, stderr := newCommand(ctx, a)
 
@@ -56,6 +70,11 @@ func Dial(a Address) (net.Conn, error) {
 
 		if err := cmd.Wait(); ctx.Err() == nil {
 			c.err = explain(a, err, stderr)
+		}
+
+		if errors.Is(c.err, ErrRefused) {
+			d.refusals.Store(a, c.err)
+			time.AfterFunc(refusalDelay, func() { d.refusals.Delete(a) })
 		}
 
 		close(c.exited)
@@ -177,8 +196,8 @@ func explain(a Address, err error, stderr *Tail) error {
 	case refusedLogin.Match(*stderr):
 		return fmt.Errorf("%w: check your key, and ~/.ssh/known_hosts%s", ErrRefused, stderr.Quote())
 	case refusedForwarding.Match(*stderr):
-		return fmt.Errorf("%s does not forward to %s: check that its server runs, and that its sshd has "+
-			"AllowTcpForwarding yes or local", a.host, a.api)
+		return fmt.Errorf("%s does not forward to %s: check that its server runs, and that sshd allows it "+
+			"(AllowTcpForwarding, and permitopen of your key)", a.host, a.api)
 	}
 
 	return fmt.Errorf("ssh: %w%s", err, stderr.Quote())

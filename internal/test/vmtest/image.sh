@@ -133,7 +133,7 @@ if [[ $suite == bookworm ]]; then
 	download_packages docker docker.io ufw
 	download_packages cloud-init cloud-init
 fi
-download_packages mirror e2fsprogs libseccomp2 restic # for clusterd's packages
+download_packages mirror e2fsprogs restic # for clusterd's packages
 if [[ $variant == rented ]]; then
 	size=20GB
 	add_security_update

@@ -1,7 +1,8 @@
 // Command vmtest tests clusterd's packages on the platform of the installation guide: Debian
 // 12 with systemd, cgroup v2, AppArmor and shared mounts. It boots an emulated virtual
 // machine, follows the guide there, and prints a line for each check. Run it with `make
-// test-vm PART=release`, which builds what it needs. The test of this package covers clusterd install.
+// test-vm PART=release`, which builds what it needs. The tests of this package cover clusterd install and
+// the guide Your own code.
 //
 // To work on a check, keep the machine and repeat single steps:
 //

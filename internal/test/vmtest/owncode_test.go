@@ -160,7 +160,7 @@ module "db" {
 resource "clusterd_app" "web" {
   env    = merge(local.env, { GUNICORN_CMD_ARGS = "--timeout 600" })
   health = { http = "/up", headers = { Host = var.host }, interval = "30s", timeout = "30s" }
-  update = { deadline = "20m" }
+  update = { surge = 1, deadline = "20m" }
 }
 
 locals {

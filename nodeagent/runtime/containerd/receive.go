@@ -84,9 +84,7 @@ func (s *imageStore) Export(ctx context.Context, name string, omit []string, w i
 		ctx,
 		w,
 		archive.WithImage(s.client.ImageService(), image.Name()),
-		archive.WithSkipMissing(
-			checked.ContentStore(),
-		),
+		archive.WithSkipMissing(checked.ContentStore()),
 		archive.WithSkipDockerManifest(),
 		archive.WithBlobFilter(isSent),
 	)

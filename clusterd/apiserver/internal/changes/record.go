@@ -109,6 +109,13 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		o = old
 	}
 
+	// The arguments are left out, because they may have a password.
+	if old == nil && o != nil && o.Kind == state.Pods && o.Indexed(api.OneOffIndex) != "" {
+		if pod, err := state.View[*api.Pod](o); err == nil {
+			return change{Verb: api.ChangeRun, Ref: api.WorkloadOf(pod)}
+		}
+	}
+
 	if o == nil || o.Kind == nil || o.Kind.Info.Derived {
 		return c
 	}

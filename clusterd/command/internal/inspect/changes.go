@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -20,7 +19,7 @@ import (
 func (c commands) newChangesCommand() *cobra.Command {
 	var (
 		allNamespaces bool
-		since         time.Duration
+		since         cli.TimeFlag
 		limit         int
 	)
 
@@ -42,7 +41,7 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 				q.Set("namespace", c.Cluster.Namespace())
 			}
 
-			if since > 0 {
+			if since.IsSet() {
 				q.Set("since", since.String())
 			}
 
@@ -60,7 +59,7 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 	f := cmd.Flags()
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false,
 		"list the changes of all namespaces, and of objects without one")
-	f.DurationVar(&since, "since", 0, "list only changes of this last duration, such as 24h")
+	f.Var(&since, "since", "list only changes since this time, such as 24h or 2026-01-02")
 	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
 
 	return cmd

@@ -32,7 +32,7 @@ type status struct {
 
 func (c commands) newStatusCommand() *cobra.Command {
 	var format string
-	var since time.Duration
+	var since cli.TimeFlag
 
 	cmd := &cobra.Command{
 		Use:   "status",
@@ -54,10 +54,6 @@ They are kept for 30 days, and do not change the exit code.`,
 				return fmt.Errorf("--output must be text or json, got %q", format)
 			}
 
-			if since < 0 {
-				return fmt.Errorf("--since must be positive, such as 24h, got %s", since)
-			}
-
 			return nil
 		},
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
@@ -66,19 +62,19 @@ They are kept for 30 days, and do not change the exit code.`,
 	}
 
 	cmd.Flags().StringVarP(&format, "output", "o", "text", "output format: text or json")
-	cmd.Flags().DurationVar(&since, "since", 0, "also list the problems of this last duration, such as 24h")
+	cmd.Flags().Var(&since, "since", "also list the problems since this time, such as 24h or 2026-01-02")
 
 	return cmd
 }
 
 // printStatus prints the problems of the cluster. It returns cli.ExitCode(1) if there is one.
-func (c commands) printStatus(ctx context.Context, cl *client.Client, since time.Duration, asJSON bool) error {
+func (c commands) printStatus(ctx context.Context, cl *client.Client, since cli.TimeFlag, asJSON bool) error {
 	st, err := readStatus(ctx, cl, c.Cluster.NamespaceFlag())
 	if err != nil {
 		return err
 	}
 
-	if since > 0 {
+	if since.IsSet() {
 		query := url.Values{"since": {since.String()}, "namespace": {c.Cluster.NamespaceFlag()}}
 
 		var recorded api.RecordedProblems

@@ -41,7 +41,7 @@ func (c commands) newWhyCommand() *cobra.Command {
 	})
 
 	listProblems := c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-		return c.printStatus(ctx, cl, 0, false)
+		return c.printStatus(ctx, cl, cli.TimeFlag{}, false)
 	})
 
 	return connection.addTo(&cobra.Command{

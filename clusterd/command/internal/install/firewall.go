@@ -177,25 +177,37 @@ func (p *plan) checkFirewalls() {
 		closed := m.findClosed(slices.Concat(pods, listPeerOpenings(peers[i], peers)))
 		all := slices.Concat(closed, routes)
 
+		// The facts of firewalld have no ports, so only the probes tell.
+		isUnreached := slices.ContainsFunc(p.blocked, func(e endpoint) bool { return e.owner == m.name })
+		isKnownToBlock := isUnreached || len(m.findClosed(pods)) > 0
+
 		switch {
 		case m.firewall == ufw && len(closed) > 0:
 			p.problems = append(p.problems, formatAdvice(m.target+": ufw blocks the cluster", firewall.FormatUFW(all)))
 		case m.firewall == ufw && len(routes) > 0:
 			p.notes = append(p.notes, formatAdvice(m.target+": ufw blocks routes", firewall.FormatUFW(all)))
-		case m.firewall == firewalld && len(m.findClosed(pods)) > 0: // its facts have no ports
+		case m.firewall == firewalld && isKnownToBlock:
 			commands := firewall.FormatFirewalld(all)
-			p.problems = append(p.problems, formatAdvice(m.target+": firewalld blocks pods", commands))
+			p.problems = append(p.problems, formatAdvice(m.target+": firewalld blocks the cluster", commands))
 		}
 	}
 
-	if !p.isClusterBlocked {
+	if !slices.ContainsFunc(p.blocked, func(e endpoint) bool { return !e.isNew }) {
 		return
 	}
 
-	// The other machines were not examined, and their UDP ports cannot be probed.
+	// The other machines were not examined, and their UDP ports cannot be probed. They may be like the first.
+	kind := ufw
+	format := firewall.FormatUFW
+
+	if p.members[0].firewall == firewalld {
+		kind = firewalld
+		format = firewall.FormatFirewalld
+	}
+
 	for _, other := range peers[len(p.members):] {
-		commands := firewall.FormatUFW(listPeerOpenings(other, peers))
-		p.problems = append(p.problems, formatAdvice(other.name+": if it has ufw, that needs rules", commands))
+		commands := format(listPeerOpenings(other, peers))
+		p.problems = append(p.problems, formatAdvice(other.name+": if it has "+string(kind)+", add rules", commands))
 	}
 }
 

@@ -29,7 +29,7 @@ func TestOneRoundOpensTheFirewall(t *testing.T) {
 				"allow from 203.0.113.2 to any port 7443,7444,7946,7947 proto tcp",
 			},
 		},
-		"firewalld": {start: installed.StartFirewalld, want: []string{"--add-port=7444/tcp", "--add-source=10.244."}},
+		"firewalld": {start: installed.StartFirewalld, want: []string{"113.2 port port=7444", "--add-source=10.244."}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			network := filepath.Join(t.TempDir(), "network")

@@ -52,8 +52,7 @@ type plan struct {
 	members  []member
 	problems []string
 	notes    []string
-
-	isClusterBlocked bool // a member does not reach a server that already runs
+	blocked  []endpoint // that a member does not reach
 }
 
 // member is the plan for one machine.

@@ -315,7 +315,7 @@ func TestFirewallAdvice(t *testing.T) {
 
 	for name, test := range map[string]struct {
 		facts         string // of m2, which joins m1
-		isBlocked     bool
+		blocked       []endpoint
 		problem, note string
 	}{
 		"no firewall":              {},
@@ -323,8 +323,8 @@ func TestFirewallAdvice(t *testing.T) {
 		"closed routes are a note": {facts: pods + vpn, note: "ufw allow 80,443/tcp"},
 		"only members are let in":  {facts: pods + web, problem: "ufw allow from 203.0.113.1 to any port 7443,"},
 		"machines that are not named": {
-			isBlocked: true,
-			problem:   "ufw allow from 203.0.113.2 to any port 7946 proto udp",
+			blocked: []endpoint{{owner: "m1"}},
+			problem: "ufw allow from 203.0.113.2 to any port 7946 proto udp",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -333,7 +333,7 @@ func TestFirewallAdvice(t *testing.T) {
 
 			p := computePlan(r, newCluster(), newMachines(t, "", test.facts)[1:])
 			p.notes = nil
-			p.isClusterBlocked = test.isBlocked
+			p.blocked = test.blocked
 			p.checkFirewalls()
 
 			check := func(got []string, want string) {

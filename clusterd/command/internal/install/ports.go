@@ -167,7 +167,7 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 		p.problems = append(p.problems, describeBlockedPorts(&m, blocked[i])...)
 	}
 
-	p.isClusterBlocked = slices.ContainsFunc(slices.Concat(blocked...), func(e endpoint) bool { return !e.isNew })
+	p.blocked = slices.Concat(blocked...)
 
 	return nil
 }

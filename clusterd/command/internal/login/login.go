@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -125,7 +126,11 @@ func (c commands) chooseCluster(address string) (name string, stored credentials
 	settings := c.Cluster.Settings()
 	given := settings.Cluster
 
-	if address != "" && !strings.Contains(address, "://") {
+	switch {
+	case address == "" || strings.Contains(address, "://"):
+	case strings.Contains(address, "@"): // as for clusterd install
+		address = sshdial.FormatAddress(address)
+	default:
 		address = "https://" + address
 	}
 

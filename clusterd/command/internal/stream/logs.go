@@ -27,8 +27,8 @@ type logOptions struct {
 	container  string
 	follow     bool
 	tail       int // last lines; negative for all
-	since      logTime
-	until      logTime
+	since      cli.TimeFlag
+	until      cli.TimeFlag
 	previous   bool
 	timestamps bool
 }
@@ -76,9 +76,9 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 				return fmt.Errorf("%q cannot be combined with --selector: use one of them", args[0])
 			case len(labels) == 0 && len(args) != 1:
 				return errors.New("name an app, a job or a pod, or select apps with -l <key>=<value>")
-			case opts.until.isSet() && opts.follow:
+			case opts.until.IsSet() && opts.follow:
 				return errors.New("--until cannot be combined with --follow: use one of them")
-			case opts.until.isSet() && opts.until.at.Before(opts.since.at):
+			case opts.until.IsSet() && opts.until.At.Before(opts.since.At):
 				return errors.New("--until is before --since: swap them, as in --since 2h --until 1h")
 			}
 
@@ -461,8 +461,8 @@ func (o logOptions) newLogQuery(source logSource) url.Values {
 	setIf(o.container != "", "container", o.container)
 	setIf(o.follow && !source.replaced, "follow", "true")
 	setIf(o.tail >= 0, "tail", strconv.Itoa(o.tail))
-	setIf(o.since.isSet(), "since", o.since.String())
-	setIf(o.until.isSet(), "until", o.until.String())
+	setIf(o.since.IsSet(), "since", o.since.String())
+	setIf(o.until.IsSet(), "until", o.until.String())
 	setIf(source.previous, "previous", "true")
 	setIf(source.uid != "", "uid", source.uid)
 	setIf(source.node != "" && source.daemon == nil, "node", source.node)

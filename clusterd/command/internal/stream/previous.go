@@ -124,7 +124,7 @@ func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) (api.Po
 func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection) (logs []api.PodLog, err error) {
 	const maxPages = 100 // a hostile node could always have more
 
-	if !l.opts.since.isSet() && !l.opts.until.isSet() {
+	if !l.opts.since.IsSet() && !l.opts.until.IsSet() {
 		return nil, nil
 	}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"os"
@@ -62,6 +63,17 @@ func (c commands) runOneOff(ctx context.Context, cl *client.Client, object strin
 		defer stop()
 	}
 
+	// Before a pipe to head, this program would otherwise die without removing the pod.
+	brokenPipe := make(chan os.Signal, 1)
+
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
+
+	// An interpreter without its script does nothing, and succeeds.
+	if !opts.stdin && !opts.Detach && isRedirected(c.In) {
+		fmt.Fprintln(c.Err, "Note: the command gets no input without -i.")
+	}
+
 	pod, err := c.createOneOff(ctx, cl, object, opts.OneOffRequest)
 	if err != nil {
 		return err
@@ -95,6 +107,14 @@ func (c commands) runOneOff(ctx context.Context, cl *client.Client, object strin
 	return err
 }
 
+// isRedirected reports whether the input is a pipe or a file.
+func isRedirected(in io.Reader) bool {
+	file, _ := in.(*os.File)
+	info, err := file.Stat()
+
+	return err == nil && (info.Mode().IsRegular() || info.Mode().Type() == os.ModeNamedPipe)
+}
+
 // createOneOff creates the pod, and prints how it differs from those of the workload.
 func (c commands) createOneOff(
 	ctx context.Context, cl *client.Client, object string, req api.OneOffRequest,
@@ -119,6 +139,11 @@ func (c commands) createOneOff(
 	}
 
 	notes := output.EscapeControls(c.Err)
+
+	if len(pod.Spec.Command) > 0 && len(pod.Spec.Args) > 0 {
+		fmt.Fprintf(notes, "Note: these are arguments for the job's command, %s. "+
+			"To run another program, add --no-entrypoint.\n", pod.Spec.Command[0])
+	}
 
 	for _, target := range slices.Sorted(maps.Keys(pod.Spec.Mounts)) {
 		if api.Deref(pod.Spec.Mounts[target].ReadOnly) && !api.Deref(owner.Spec.Mounts[target].ReadOnly) {

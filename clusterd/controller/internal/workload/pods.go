@@ -3,7 +3,9 @@ package workload
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
@@ -115,3 +117,6 @@ func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api
 func ListOneOffPods(snap *reconcile.Snapshot, of api.Ref) []*api.Pod {
 	return reconcile.By(snap, api.Pods, api.OneOffIndex, of.Namespace, of.String())
 }
+
+// SelectLatest returns the latest of one or more times.
+func SelectLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
