@@ -85,6 +85,7 @@ resource "clusterd_app" "worker" {
   secrets = local.secrets
   mounts  = local.mounts
 
+  update       = { surge = 1 }
   init_process = true # as PID 1, Python would ignore the signal to stop
 
   depends_on = [clusterd_job.migrate]

@@ -62,17 +62,19 @@ func (r *seriesRecorder) run(ctx context.Context) {
 		counts := r.readTraffic(ctx)
 		usage, err := r.measureApps(ctx)
 
-		// The first step has no earlier readings to compare with. A step with a slow runtime counts, because it may
-		// be the one that explains a crash.
-		if !previous.IsZero() {
-			r.store.Record(end, history.Measurement{
-				Machine:   machine,
-				Apps:      usage,
-				LacksApps: err != nil,
-				Counts:    counts,
-			})
-			recorded.Notify()
+		// In the first step, pods have no earlier readings to compare with. Its requests count, and so does a step
+		// with a slow runtime, which may be the one that explains a crash.
+		if previous.IsZero() {
+			usage = nil
 		}
+
+		r.store.Record(end, history.Measurement{
+			Machine:   machine,
+			Apps:      usage,
+			LacksApps: err != nil || previous.IsZero(),
+			Counts:    counts,
+		})
+		recorded.Notify()
 
 		previous = end
 	}

@@ -49,7 +49,8 @@ func TestSeriesOutlastsPodsAndReboots(t *testing.T) {
 		for age, want := range map[time.Duration]series.Sample{
 			0:                {Steps: 1, Usage: series.Usage{Pods: 1, CPU: 50e3, Memory: 64 << 20}},
 			15 * time.Minute: {Steps: 1, Usage: series.Usage{Pods: 2, CPU: 350e3, Memory: 128 << 20}},
-			30 * time.Minute: {Partial: true}, // before the agent started
+			39 * series.Step: {Steps: 1, Partial: true}, // the first step, in which requests already count
+			30 * time.Minute: {Partial: true},           // before the agent started
 		} {
 			if got := report[119-age/series.Step]; got != want {
 				c.Errorf("%s ago: got %+v, want %+v", age, got, want)

@@ -81,7 +81,7 @@ func TestExplainNamesWhatTheNamespaceAllows(t *testing.T) {
 	}{
 		"metadata":         {api.Allow{}, metadata, "are refused", "allow = { metadata = true }"},
 		"allowed metadata": {api.Allow{Metadata: new(true)}, metadata, "are allowed", `has "outside"`},
-		"gateway":          {api.Allow{}, Endpoint{Address: gateway}, "are allowed", `has "outside"`},
+		"gateway":          {api.Allow{}, Endpoint{Address: Gateway}, "are allowed", `has "outside"`},
 		"beyond the bound": {bounded, printer, "are refused", "allow.access.to of namespace shop"},
 		"within the bound": {bounded, stripe, "depend on the port", "allows only some ports"},
 	} {
