@@ -12,7 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-func TestMain(m *testing.M) { testkit.Main(m) }
+func TestMain(m *testing.M) {
+	testkit.Isolate()
+	testkit.Main(m)
+}
 
 // TestRedirectIsNotFollowed checks that the token is not sent to the target of a redirect,
 // not even to the same host without TLS.
