@@ -24,19 +24,43 @@ const LoginTimeout = 30 * time.Second
 // ErrRefused means that a retry cannot help.
 var ErrRefused = errors.New("cannot log in with ssh")
 
-// refusalDelay keeps a program that never gives up, such as the console, below the default limit of fail2ban: five
-// failures in ten minutes.
-const refusalDelay = 5 * time.Minute
+// Without these delays, a program that never gives up, such as the console, would lock its user out of the machine.
+const (
+	refusalDelay = 5 * time.Minute  // fail2ban allows five failed logins in ten minutes
+	failureDelay = 10 * time.Second // ufw limit allows five connections in 30 seconds, and counts those it rejects
+)
 
 // Dialer opens connections. The zero value is ready to use.
 type Dialer struct {
-	refusals sync.Map // errors of the last refusalDelay, by Address
+	failures sync.Map // of type failure, by Address
+}
+
+// failure is the last attempt for an address that has not reached the server.
+type failure struct {
+	err     error
+	retryAt time.Time
+}
+
+// recordFailure allows one retry at once, because the attempt may have found a stale shared connection.
+func (d *Dialer) recordFailure(a Address, err error) {
+	f := failure{err: err}
+
+	switch last, hasFailed := d.failures.Load(a); {
+	case errors.Is(err, ErrRefused):
+		f.retryAt = time.Now().Add(refusalDelay)
+	case hasFailed && time.Since(last.(failure).retryAt) < time.Minute:
+		f.retryAt = time.Now().Add(failureDelay)
+	default:
+		f.retryAt = time.Now()
+	}
+
+	d.failures.Store(a, f)
 }
 
 // Dial starts ssh, and returns at once. If ssh fails, reads and writes return its message.
 func (d *Dialer) Dial(a Address) (net.Conn, error) {
-	if err, isRefused := d.refusals.Load(a); isRefused {
-		return nil, err.(error)
+	if last, hasFailed := d.failures.Load(a); hasFailed && time.Now().Before(last.(failure).retryAt) {
+		return nil, last.(failure).err
 	}
 
 	ctx, stop := context.WithCancel(context.Background())
@@ -63,7 +87,7 @@ func (d *Dialer) Dial(a Address) (net.Conn, error) {
 		// A shared connection keeps the output open when its client is killed.
 		defer context.AfterFunc(ctx, func() { stdout.Close() })()
 
-		_, _ = io.Copy(far, stdout) // as above
+		received, _ := io.Copy(far, stdout) // as above
 
 		stdin.Close()
 		time.AfterFunc(closeDelay, stop)
@@ -72,9 +96,8 @@ func (d *Dialer) Dial(a Address) (net.Conn, error) {
 			c.err = explain(a, err, stderr)
 		}
 
-		if errors.Is(c.err, ErrRefused) {
-			d.refusals.Store(a, c.err)
-			time.AfterFunc(refusalDelay, func() { d.refusals.Delete(a) })
+		if c.err != nil && received == 0 {
+			d.recordFailure(a, c.err)
 		}
 
 		close(c.exited)

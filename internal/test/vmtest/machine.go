@@ -21,7 +21,7 @@ import (
 
 // bootLimit is how long the machine may take to boot. It is emulated, and other programs
 // may need the CPUs.
-const bootLimit = 10 * time.Minute
+const bootLimit = 20 * time.Minute
 
 // kernelOptions make emulation faster. With random addresses, qemu translates a program again
 // each time it starts. Without the TSC, reading the clock is an access to a device. With precise timers,

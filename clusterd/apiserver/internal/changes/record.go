@@ -110,8 +110,9 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	}
 
 	// The arguments are left out, because they may have a password.
-	if old == nil && o != nil && o.Kind == state.Pods && o.Indexed(api.OneOffIndex) != "" {
-		if pod, err := state.View[*api.Pod](o); err == nil {
+	if old == nil && o != nil && o.Kind == state.Pods {
+		typed, _ := o.View() // admission has decoded it
+		if pod, ok := typed.(*api.Pod); ok && pod.Spec.OneOff != nil {
 			return change{Verb: api.ChangeRun, Ref: api.WorkloadOf(pod)}
 		}
 	}
