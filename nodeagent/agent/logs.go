@@ -109,8 +109,10 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	if query.Tail > 0 {
 		for first = len(paths) - 1; first > 0; first-- {
 			lines := 0
-			for range logfile.ReadLines(ctx, paths[first], query) {
-				lines++
+			for _, err := range logfile.ReadLines(ctx, paths[first], query) {
+				if err == nil {
+					lines++
+				}
 			}
 
 			if lines >= query.Tail {

@@ -68,6 +68,7 @@ func TestOnlyPartialPacksOfTheRepositoryAreRemoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer dir.Close()
 
 	(&repository{dir: dir}).removePartialPacks()
