@@ -5,8 +5,8 @@ package provider_test
 import (
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -60,13 +60,10 @@ func TestApplyWaitsForProxies(t *testing.T) {
 	}
 
 	if got := create("first"); got != "" {
-		t.Errorf("without a proxy: got %q, want no diagnostics", got)
+		t.Errorf("before the proxy hangs: got %q, want no diagnostics", got)
 	}
 
-	err = node.Client().Call(t.Context(), "POST", "/v1/nodes/hung/applied", nil, api.AppliedReport{Revision: 1}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	node.ProxyPause.Begin(time.Hour)
 
 	got := create("web")
 	for _, kind := range []string{"App", "Service"} {

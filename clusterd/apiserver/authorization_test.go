@@ -134,7 +134,6 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbLogs, "GET", one+"/profile", "")
 				try(api.VerbMaintain, "GET", one+"/maintenance", "")
 				try(api.VerbMaintain, "POST", one+"/maintenance", "{}")
-				try(api.VerbStatus, "POST", one+"/applied", "{}")
 				try(api.VerbStatus, "POST", one+"/wake", "{}")
 				try(api.VerbStatus, "POST", one+"/lease", "{}")
 			case api.Servers.Name:

@@ -76,7 +76,7 @@ func TestOverload(t *testing.T) {
 		}
 
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
-		if code, body := call(s, node, "POST", "/v1/nodes/w1/applied", `{"revision":1}`); code != 204 {
+		if code, body := call(s, node, "POST", "/v1/nodes/w1/wake", `{"services":[]}`); code != 204 {
 			t.Errorf("report of a node: got %d %s, want 204", code, body)
 		}
 

@@ -285,7 +285,7 @@ var allowedForOwnObjects = []string{
 	"GET /v1/namespaces/{namespace}/configs/{name}/versions/{hash}",
 	"PUT /v1/nodes/{name}/status",
 	"PUT /v1/nodes/{name}/volumes",
-	"POST /v1/nodes/{name}/applied",
+	"GET /v1/nodes/{name}/objects",
 	"POST /v1/nodes/{name}/lease",
 	"POST /v1/batch",
 	"POST /v1/events",

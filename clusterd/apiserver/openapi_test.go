@@ -164,7 +164,6 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			`{"writes":[{"create":{"kind":"Namespace","meta":{"name":"shop"},"spec":{}}}]}`)
 		send("POST", "/v1/events", "/v1/events",
 			`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"tried","message":"once"}}`)
-		send("POST", "/v1/nodes/{name}/applied", "/v1/nodes/w1/applied", `{"revision":1}`)
 	})
 }
 

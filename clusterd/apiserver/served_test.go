@@ -1,13 +1,11 @@
 package apiserver
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -39,16 +37,14 @@ func TestServedWaitsForProxies(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"slow": nil, "dead": nil, "no-proxy": nil}}
 		expect := newServedCheck(t, s, "services", "pods")
-		acknowledge := func(node string, revision int64) {
-			wantResponse(t, s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
-				"/v1/nodes/"+node+"/applied", fmt.Sprintf(`{"revision":%d}`, revision), 204, "")
-		}
+		slow := connectProxy(t, s, "slow")
 
+		slow.report(1)
+		connectProxy(t, s, "dead").report(1)
 		makeNode(t, c, "no-proxy", "1", "1Gi")
 
 		for _, name := range []string{"slow", "dead", "disconnected"} {
 			node := makeNode(t, c, name, "1", "1Gi")
-			acknowledge(name, 1)
 
 			if name == "dead" {
 				node.Status.Health.Verdict = api.VerdictDead
@@ -68,10 +64,10 @@ func TestServedWaitsForProxies(t *testing.T) {
 		// The hung node delays no further request. Its name needs the permission to read pods.
 		newServedCheck(t, s, "services")("services/web", `{"served":false,"waiting":1}`, 0)
 
-		acknowledge("slow", revision)
+		slow.report(revision)
 
 		revision = putSlice(t, c, api.EndpointsSpec{Service: "web", ServiceRevision: 1})
-		time.AfterFunc(3*time.Second, func() { acknowledge("slow", revision) })
+		time.AfterFunc(3*time.Second, func() { slow.report(revision) })
 		expect("services/web", servedAnswer, 3*time.Second)
 	})
 }

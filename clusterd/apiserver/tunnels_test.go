@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -237,15 +238,6 @@ func TestWaitUntilAnswered(t *testing.T) {
 		busy := makePod(t, c, "busy", "10m", "16Mi").Meta.UID
 		makePod(t, c, "idle", "10m", "16Mi")
 
-		report := func(node string, want int, uids ...string) {
-			body := string(state.Marshal(api.AppliedReport{Revision: 1, Pending: uids}))
-
-			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
-				"/v1/nodes/"+node+"/applied", body)
-			if code != want {
-				t.Errorf("%s reports %d pods: got %d %s, want %d", node, len(uids), code, got, want)
-			}
-		}
 		expect := func(pod, answered string, wantTime time.Duration, wantPending ...string) {
 			t.Helper()
 
@@ -261,16 +253,22 @@ func TestWaitUntilAnswered(t *testing.T) {
 			}
 		}
 
-		report("w1", 400, make([]string, api.MaxPendingPods+1)...)
-		report("w1", 204, slices.Repeat([]string{strings.Repeat("a", api.MaxUIDLength)}, api.MaxPendingPods)...)
-		report("w2", 204, "z", "y", busy)
-		report("dead", 204, busy)
+		most := slices.Repeat([]string{strings.Repeat("a", api.MaxUIDLength)}, api.MaxPendingPods)
+		connectProxy(t, s, "w1").report(1, most...)
 
+		w2 := connectProxy(t, s, "w2")
+		w2.report(1, "z", "y", busy)
+
+		dead := connectProxy(t, s, "dead")
+		dead.report(1, busy)
+		_ = dead.conn.Close()
+
+		synctest.Wait()
 		expect("idle", "true", 0)
 		expect("busy", "false", 0, "w2")
 		expect("busy", "true", 2*time.Second, "w2")
 
-		time.AfterFunc(time.Second, func() { report("w2", 204) })
+		time.AfterFunc(time.Second, func() { w2.report(1) })
 		expect("busy", "true", time.Second)
 	})
 }
@@ -292,8 +290,7 @@ func TestPendingRequestsOutliveAgentsAndServers(t *testing.T) {
 		}
 
 		makePod(t, c, "busy", "10m", "16Mi")
-		call(s, state.Identity{Role: state.RoleNode, Name: "answered"}, "POST",
-			"/v1/nodes/answered/applied", `{"revision":1}`)
+		connectProxy(t, s, "answered").report(1)
 
 		var got api.DrainedAnswer
 
@@ -359,25 +356,24 @@ func TestWaitUntilDrained(t *testing.T) {
 
 		eps.Spec.Addresses[0].Fallback = false
 		revision := must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t).Meta.Revision
-		apply := func(node string, revision int64) {
-			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
-				"/v1/nodes/"+node+"/applied", fmt.Sprintf(`{"revision":%d}`, revision))
-			if code != 204 {
-				t.Errorf("%s reports applied endpoints: got %d %s, want 204", node, code, got)
-			}
-		}
-		apply("w1", revision)
-		apply("w2", revision-1)
+		w1, w2 := connectProxy(t, s, "w1"), connectProxy(t, s, "w2")
+
+		w1.report(revision)
+		w2.report(revision - 1)
 
 		ans, took := drained("2s")
 		if ans.Drained || took != 2*time.Second || !slices.Equal(ans.Waiting, []string{"w2"}) {
 			t.Errorf("w2 has not applied the endpoints: %+v after %s, want a timeout that names w2", ans, took)
 		}
 
-		time.AfterFunc(300*time.Millisecond, func() { apply("w2", revision) })
+		time.AfterFunc(300*time.Millisecond, func() { w2.report(revision) })
 
 		if ans, took := drained("2s"); !ans.Drained || took != 300*time.Millisecond {
 			t.Errorf("w2 applies the endpoints after 300ms: %+v after %s, want drained then", ans, took)
+		}
+
+		if len(w1.questions) != 0 || len(w2.questions) != 1 || <-w2.questions != fmt.Sprint(revision) {
+			t.Errorf("want one question for revision %d, only to the node that is behind", revision)
 		}
 	})
 }

@@ -93,14 +93,6 @@ func TestNewerMachines(t *testing.T) {
 				202,
 				422,
 			},
-			{
-				"POST",
-				"/v1/nodes/{name}/applied",
-				"/v1/nodes/w1/applied",
-				addUnknownFields(t, `{"revision":7}`),
-				204,
-				422,
-			},
 			{"POST", "/v1/nodes/{name}/wake", "/v1/nodes/w1/wake", addUnknownFields(t, `{"services":[]}`), 204, 422},
 			{
 				"PUT",
@@ -182,8 +174,7 @@ func TestNewerMachines(t *testing.T) {
 			}
 		}
 
-		if s.nodes.AppliedRevision("w1") != 7 ||
-			must(client.Of(c, api.Nodes).Get(t.Context(), "", "w2"))(t).Meta.Labels["zone"] != "a" {
+		if must(client.Of(c, api.Nodes).Get(t.Context(), "", "w2"))(t).Meta.Labels["zone"] != "a" {
 			t.Error("known fields of a body with unknown fields were lost")
 		}
 

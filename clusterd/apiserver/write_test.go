@@ -309,8 +309,8 @@ func TestNodePermissions(t *testing.T) {
 				`{"writes":[{"delete":{"ref":{"kind":"Pod","namespace":"default","name":"on-w1"}}}]}`,
 				403,
 			},
-			{"POST", "/v1/nodes/w1/applied", `{"revision":3}`, 204},
-			{"POST", "/v1/nodes/w2/applied", `{"revision":3}`, 403},
+			{"GET", "/v1/nodes/w1/objects", "", 200},
+			{"GET", "/v1/nodes/w2/objects", "", 403},
 			{
 				"POST",
 				"/v1/events",

@@ -36,6 +36,11 @@ func Open(cfg Config) (*Cluster, error) {
 		return nil, Plan{Name: cfg.Name}.Check()
 	}
 
+	// dev down --purge would delete the providers of all local clusters.
+	if filepath.Join(Root, cfg.Name) == getTerraformDir("") {
+		return nil, fmt.Errorf("the name %s is reserved for the providers of local clusters: choose another", cfg.Name)
+	}
+
 	run := filepath.Join(runRoot, cfg.Name)
 	if cfg.Dir == "" {
 		cfg.Dir = filepath.Join(Root, cfg.Name)

@@ -117,7 +117,6 @@ func (s *Simulated) runNodes(ctx context.Context, control *server.Server, plan s
 		CPU:     "8",
 		Memory:  "16Gi",
 		Pods:    250,
-		Proxied: true,
 		Logs:    filepath.Join(s.dataDir(), "logs"),
 
 		ImitatesWorkloads: true,

@@ -69,6 +69,7 @@ type ResponsesAnswer struct {
 	Items       []Responses `json:"items" doc:"One item for each route with requests, and for each revision of an app."`
 	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which most recent requests have failed at one edge or more."`
 	Unreachable []string    `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
+	HasTraffic  bool        `json:"has_traffic,omitempty" doc:"An edge has had a request for any route in the last three minutes."`
 }
 
 // Responses has the results of the recent requests of a route, or of one revision of an app.

@@ -14,6 +14,9 @@ type HeldSecret struct {
 	Awaits  string    `json:"awaits" doc:"A job or stateful app that gets the version first, such as job/db-setup."`
 }
 
+// ContentName returns the secret as the contents of pods and rollouts name it, such as secret/db.
+func (h HeldSecret) ContentName() string { return secretPrefix + h.Name }
+
 // Describe returns what the app waits for, as a sentence without its subject.
 func (h HeldSecret) Describe() string {
 	return fmt.Sprintf("keeps the previous version of secret %s until %s has run with the new one", h.Name, h.Awaits)
@@ -22,7 +25,7 @@ func (h HeldSecret) Describe() string {
 // FindHeld returns the hold of a version of a secret such as secret/db, or nil.
 func (s *AppStatus) FindHeld(of, version string) *HeldSecret {
 	for _, held := range s.HeldSecrets {
-		if secretPrefix+held.Name == of && held.Version == version {
+		if held.ContentName() == of && held.Version == version {
 			return &held
 		}
 	}

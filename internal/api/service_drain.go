@@ -6,8 +6,12 @@ const (
 	MaxUIDLength   = 64
 )
 
-// AppliedReport is the body of POST /v1/nodes/{name}/applied: the service proxy of a node
-// acknowledges the endpoints that it has applied.
+// AppliedProtocol is the protocol to which a server upgrades GET /v1/applied in the tunnel of a node. The server
+// sends a line with each revision that it waits for. The node sends lines with an AppliedReport: at first, until it
+// has that revision, and whenever its pending pods change.
+const AppliedProtocol = "clusterd-applied"
+
+// AppliedReport acknowledges the endpoints that the service proxy of a node has applied.
 type AppliedReport struct {
 	Revision int64    `json:"revision" doc:"All endpoint changes up to this revision are applied."`
 	Pending  []string `json:"pending,omitempty" doc:"UIDs of the pods that get no new requests from the node's edge, but have not begun to answer all earlier ones. At most 1000."`

@@ -26,22 +26,6 @@ func ListAndWatch[O api.Any](ctx context.Context, k *Kind[O], namespace string, 
 	return NewWatcher(k, namespace, filter, h).Run(ctx)
 }
 
-// KeepWatching is ListAndWatch for a caller that lists the objects itself. It starts after the revision from,
-// and returns an api.Gone error if the server no longer has the last revision. It does not call h.Listed.
-func KeepWatching[O api.Any](
-	ctx context.Context,
-	k *Kind[O],
-	namespace string,
-	filter Filter,
-	from int64,
-	h Handlers[O],
-) error {
-	watcher := NewWatcher(k, namespace, filter, h)
-	watcher.List = nil
-
-	return watcher.Resume(ctx, from)
-}
-
 // NewWatcher returns the Watcher that ListAndWatch runs, for callers that replace a part of it.
 func NewWatcher[O api.Any](k *Kind[O], namespace string, filter Filter, h Handlers[O]) Watcher[api.WatchEvent[O]] {
 	return Watcher[api.WatchEvent[O]]{
@@ -121,7 +105,7 @@ func (RetryFunc) Reset() {}
 // Watcher is the loop that lists objects and then watches them. It resumes a broken watch at the last
 // revision, and lists again if the server no longer has that revision. Most callers use Kind.ListAndWatch.
 type Watcher[E Event] struct {
-	// List loads all objects, and returns their revision. If it is nil, api.Gone ends the loop.
+	// List loads all objects, and returns their revision.
 	List func(ctx context.Context) (revision int64, err error)
 	// Watch yields the events after a revision, and ends with an error.
 	Watch func(ctx context.Context, from int64) iter.Seq2[E, error]
@@ -156,10 +140,6 @@ func (w Watcher[E]) run(ctx context.Context, at position) error {
 		err := w.attempt(ctx, &at)
 
 		if api.Is(err, api.Gone) {
-			if w.List == nil {
-				return err
-			}
-
 			at.needsList = true
 
 			// A compaction is no outage. But if this attempt began with a list, the next list must wait:

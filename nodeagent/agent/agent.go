@@ -24,6 +24,7 @@
 //	POST   /v1/daemon/maintenance                                 installs a version, or reboots
 //	POST   /v1/driver                                             calls a volume driver
 //	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
+//	GET    /v1/applied   Upgrade: clusterd-applied
 //	GET    /v1/usage
 //	GET    /v1/usage/machine
 //	GET    /v1/demand                                             open requests at the edge
@@ -56,6 +57,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -67,6 +69,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
@@ -80,6 +83,8 @@ const startupHold = 10 * time.Second
 type Config struct {
 	Name    string         // of the node
 	Status  api.NodeStatus // without the fields that the agent observes; Lacks is about the machine
+	Stream  *stream.Stream // the caller runs it after New
+	Applied *stream.Acknowledger
 	Client  *client.Client
 	Leader  *client.Client // for requests that only the leader answers; nil: Client
 	Runtime runtime.Runtime
@@ -143,9 +148,6 @@ type Config struct {
 	Metrics http.Handler
 	// Checks look for problems of the node. A node with a problem gets no new pods.
 	Checks []Check
-	// Connected is called with each server (host:port) that a tunnel was opened to. May
-	// be nil.
-	Connected func(server string)
 	// Identity is renewed when the servers ask for that or reject it. May be nil.
 	Identity *pki.Identity
 	TLS      *tls.Config
@@ -171,6 +173,7 @@ type Agent struct {
 	moves        *move.Manager
 	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
+	followers    []func(context.Context) // one for each subscription of the stream
 }
 
 // New returns an Agent. Nothing happens until Run.
@@ -257,8 +260,33 @@ func New(cfg Config) *Agent {
 	a.moves = a.newMoveManager()
 	a.volumes.moves = a.moves
 	a.mux = a.routes()
+	a.subscribe()
 
 	return a
+}
+
+// subscribe subscribes to the topics that the agent needs. Their batches wait until Run.
+func (a *Agent) subscribe() {
+	follow := func(topic nodestream.Topic, run func(context.Context, *stream.Subscription)) {
+		changes := a.cfg.Stream.Subscribe(topic)
+		a.followers = append(a.followers, func(ctx context.Context) { run(ctx, changes) })
+	}
+
+	follow(nodestream.Volumes, a.volumes.run)
+	follow(nodestream.OutgoingVolumes, a.followMoves)
+
+	if !a.cfg.Idle {
+		follow(nodestream.Pods, a.followPods)
+		follow(nodestream.Images, a.followImages)
+	}
+
+	if a.cfg.Nodes != nil {
+		follow(nodestream.Nodes, a.followNodes)
+	}
+
+	if a.cfg.TLS != nil {
+		follow(nodestream.Servers, a.keepTunnels)
+	}
 }
 
 // Handler answers the requests of the servers.
@@ -288,17 +316,14 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.askRuntimeFirst(ctx)
 	wg.Go(func() { a.followRuntime(ctx) })
 
-	if !a.cfg.Idle {
-		wg.Go(func() { a.followPods(ctx) })
-		wg.Go(func() { a.followImages(ctx) })
+	for _, follow := range a.followers {
+		wg.Go(func() { follow(ctx) })
 	}
 
 	wg.Go(func() { a.lease.run(ctx) })
 	wg.Go(func() { a.statusWriter.run(ctx) })
 
-	if a.cfg.Nodes != nil {
-		wg.Go(func() { a.followNodes(ctx) })
-	} else {
+	if a.cfg.Nodes == nil { // otherwise followNodes finds out whether the status must be written
 		a.cfg.StatusChanged.Notify()
 	}
 
@@ -309,15 +334,9 @@ func (a *Agent) Run(ctx context.Context) error {
 		wg.Go(func() { a.peers.run(ctx) })
 	}
 
-	wg.Go(func() { a.volumes.run(ctx) })
 	wg.Go(func() { a.drivers.Run(ctx) })
-	wg.Go(func() { a.followMoves(ctx) })
 	wg.Go(func() { a.series.run(ctx) })
 	wg.Go(func() { a.machine.run(ctx) })
-
-	if a.cfg.TLS != nil {
-		wg.Go(func() { a.keepTunnels(ctx) })
-	}
 
 	if a.cfg.Logs != "" {
 		wg.Go(func() { a.removeOldLogs(ctx) })
@@ -328,8 +347,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	return a.pods.Run(ctx)
 }
 
-func (a *Agent) followPods(ctx context.Context) {
-	follow(ctx, a.cfg.Client, api.Pods, client.By("node", a.cfg.Name), a.log, a.pods.SetPods, a.applyPodEvent)
+func (a *Agent) followPods(ctx context.Context, changes *stream.Subscription) {
+	stream.FollowEach(ctx, changes, a.pods.SetPods, a.applyPodEvent)
 }
 
 func (a *Agent) applyPodEvent(event api.WatchEvent[*api.Pod]) {
@@ -343,8 +362,8 @@ func (a *Agent) applyPodEvent(event api.WatchEvent[*api.Pod]) {
 
 // followNodes passes on changes of nodes. If the cluster has another status of this node
 // than the agent, the agent writes it again.
-func (a *Agent) followNodes(ctx context.Context) {
-	followAll(ctx, a.cfg.Client, api.Nodes, nil, a.log, func(all []*api.Node) {
+func (a *Agent) followNodes(ctx context.Context, changes *stream.Subscription) {
+	stream.FollowAll(ctx, changes, func(all []*api.Node) {
 		a.cfg.Nodes(all)
 		a.peers.setNodes(all)
 

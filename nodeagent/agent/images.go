@@ -7,11 +7,12 @@ import (
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
 
-func (a *Agent) followImages(ctx context.Context) {
+func (a *Agent) followImages(ctx context.Context, changes *stream.Subscription) {
 	setAll := func(all []*api.Image, _ int64) { a.images.SetLoaded(all) }
-	follow(ctx, a.cfg.Client, api.Images, nil, a.log, setAll, a.images.UpdateLoaded)
+	stream.FollowEach(ctx, changes, setAll, a.images.UpdateLoaded)
 }
 
 func (a *Agent) serveImages(w http.ResponseWriter, r *http.Request) error {

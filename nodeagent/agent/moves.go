@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 )
 
@@ -27,10 +27,10 @@ func (a *Agent) newMoveManager() *move.Manager {
 }
 
 // followMoves runs the moves whose source is this node, until ctx ends.
-func (a *Agent) followMoves(ctx context.Context) {
+func (a *Agent) followMoves(ctx context.Context, changes *stream.Subscription) {
 	defer a.moves.Close()
 
-	followAll(ctx, a.cfg.Client, api.Volumes, client.By("source", a.cfg.Name), a.log, func(all []*api.Volume) {
+	stream.FollowAll(ctx, changes, func(all []*api.Volume) {
 		a.moves.SetOutgoing(ctx, all)
 		a.volumes.requestReport() // the step decides whether a sealed file is an unknown volume
 	})

@@ -45,6 +45,7 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/images", a.serveImages)
 	handle("GET /v1/images/archive", a.serveArchive)
 	handle("PUT /v1/images", a.serveLoad)
+	mux.Handle("GET /v1/applied", a.cfg.Applied)
 
 	if a.cfg.Identity != nil {
 		handle("POST /v1/renewal", a.serveRenewal)

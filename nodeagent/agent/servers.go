@@ -8,6 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
 
 // Addresses returns the addresses (host:port) of the servers, sorted and without
@@ -49,7 +50,7 @@ func Seeds(ctx context.Context, c *client.Client) (gossips []string) {
 }
 
 // keepTunnels keeps a connection to every server of the cluster.
-func (a *Agent) keepTunnels(ctx context.Context) {
+func (a *Agent) keepTunnels(ctx context.Context, changes *stream.Subscription) {
 	a.checks.waitForFirstResults() // with a connection, the status from before a reboot would make the node ready
 
 	var dialers sync.WaitGroup
@@ -75,7 +76,7 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 
 	setAddresses(a.cfg.Servers)
 
-	followAll(ctx, a.cfg.Client, api.Servers, nil, a.log, func(all []*api.Server) {
+	stream.FollowAll(ctx, changes, func(all []*api.Server) {
 		if len(all) == 0 { // the server that sent this exists, so the list must be wrong
 			return
 		}
@@ -91,9 +92,6 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 // keepTunnel keeps a connection to the server at address (host:port) until ctx ends.
 func (a *Agent) keepTunnel(ctx context.Context, address string) {
 	dialer := &tunnel.Dialer{Addr: address, TLS: a.cfg.TLS, Handler: a.mux, Log: a.log.Named("tunnel")}
-	if a.cfg.Connected != nil {
-		dialer.Connected = func() { a.cfg.Connected(address) }
-	}
 
 	if a.cfg.Identity != nil {
 		dialer.Rejected = a.cfg.Identity.ReportRejected

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 )
@@ -110,14 +111,14 @@ func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
 
 // run resizes and removes the node's volumes as declared until ctx ends, and reports
 // their state.
-func (k *volumeKeeper) run(ctx context.Context) {
+func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 
 	var declared atomic.Pointer[[]*api.Volume]
 
 	watcher.Go(func() {
-		followAll(ctx, k.client, api.Volumes, client.By("node", k.node), k.log, func(all []*api.Volume) {
+		stream.FollowAll(ctx, changes, func(all []*api.Volume) {
 			declared.Store(&all)
 			k.requestReport()
 

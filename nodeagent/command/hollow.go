@@ -49,7 +49,6 @@ nodes. They are called <name>-1, <name>-2, … and end with the process.`,
 	f.StringVar(&group.CPU, "allocatable-cpu", "8", "CPU that pods may reserve on each node")
 	f.StringVar(&group.Memory, "allocatable-memory", "16Gi", "memory that pods may reserve on each node")
 	f.IntVar(&group.Pods, "allocatable-pods", 250, "maximum number of pods on each node")
-	f.BoolVar(&group.Proxied, "proxy", true, "follow all endpoints on each node, like a machine's service proxy does")
 	f.BoolVar(&group.Idle, "idle", false, "do not run the pods of the nodes, to measure the control plane alone")
 
 	logConfig.Register(f)

@@ -34,7 +34,6 @@ func TestHollowNodes(t *testing.T) {
 		CPU:     "4",
 		Memory:  "4Gi",
 		Pods:    10,
-		Proxied: true,
 	}
 
 	join := supervisor.JoinConfig{Server: cluster.Addr(), Token: cluster.NewJoinToken()}

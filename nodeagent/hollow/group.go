@@ -40,8 +40,6 @@ type Group struct {
 	Memory string
 	Pods   int
 
-	// Proxied makes each node follow all endpoints, like a service proxy.
-	Proxied bool
 	// Idle makes the nodes ignore their pods.
 	Idle bool
 	// ImitatesWorkloads is that of Config.
@@ -111,7 +109,6 @@ func (c *Group) join(ctx context.Context, i int, log hclog.Logger) (m *Member, e
 		Servers: []string{c.Server},
 		Token:   c.Token,
 		Seed:    pki.NewSeed(),
-		Proxied: c.Proxied,
 		Labels:  map[string]string{"zone": fmt.Sprint("z", i%max(c.Zones, 1))},
 		Node: Config{
 			Name:    name,

@@ -25,6 +25,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
@@ -37,6 +38,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
 
 // Config of a Node. Name and Client are required.
@@ -87,6 +89,8 @@ type Node struct {
 
 	// AgentPause and RuntimePause stall the agent of Run and the container runtime. Containers keep running.
 	AgentPause, RuntimePause Pause
+	// ProxyPause delays the acknowledgements of endpoints.
+	ProxyPause Pause
 	// Backlog makes all pods look as if connections wait to be accepted.
 	Backlog atomic.Bool
 	// Client, unless it is 0, numbers the connection that occupies all pods, so that their checks time out.
@@ -138,13 +142,25 @@ func (n *Node) Run(ctx context.Context) error {
 }
 
 // Agent returns a new agent for the node. Only one may run at a time.
-func (n *Node) Agent() *agent.Agent {
+func (n *Node) Agent() *Agent {
 	var containers runtime.Runtime = n.Runtime
 	if n.cfg.ImitatesWorkloads {
 		containers = imitatingRuntime{n.Runtime, client.Of(n.cfg.Client, api.Pods)}
 	}
 
-	return agent.New(agent.Config{
+	objects := stream.New(n.cfg.Client, n.cfg.Name, cmp.Or(n.cfg.Log, hclog.NewNullLogger()))
+	objects.Decode = decodeCheaply
+
+	a := &Agent{
+		node:      n,
+		stream:    objects,
+		endpoints: objects.Subscribe(nodestream.Endpoints),
+		applied:   &stream.Acknowledger{},
+	}
+
+	a.Agent = agent.New(agent.Config{
+		Stream:         a.stream,
+		Applied:        a.applied,
 		Name:           n.cfg.Name,
 		Client:         n.cfg.Client,
 		Leader:         n.cfg.Leader,
@@ -182,6 +198,8 @@ func (n *Node) Agent() *agent.Agent {
 			BootID:      fmt.Sprintf("hollow-%d", n.boots),
 		},
 	})
+
+	return a
 }
 
 // Reboot ends all containers, like a power failure does. The node's agent must not run

@@ -18,7 +18,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
@@ -27,7 +26,7 @@ import (
 type cluster struct {
 	*testing.T
 	node   *hollow.Node
-	agent  *agent.Agent // the one that runs, or ran last
+	agent  *hollow.Agent // the one that runs, or ran last
 	rt     *fake.Runtime
 	client *client.Client
 	pods   *client.Kind[*api.Pod]

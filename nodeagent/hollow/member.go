@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"net/http"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,7 +12,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
@@ -27,9 +23,6 @@ type MemberConfig struct {
 	Token   pki.JoinToken
 	Seed    pki.Seed // the same if the join is repeated; empty: a new one
 	Labels  map[string]string
-	// Proxied makes the node follow all endpoints and acknowledge them to the servers,
-	// like the service proxy of a machine does. Pods that stop wait for that.
-	Proxied bool
 	Node    Config // without the fields that result from the join
 }
 
@@ -39,15 +32,14 @@ type Member struct {
 	*Node
 	GossipKeys [][]byte
 
-	name    string
-	proxied bool
-	log     hclog.Logger
-	id      *pki.Identity
-	client  *client.Client
-	leader  *client.Client
+	name   string
+	log    hclog.Logger
+	id     *pki.Identity
+	client *client.Client
+	leader *client.Client
 
 	mu      sync.Mutex
-	reports map[string]*client.Client // by server
+	servers []string // host:port
 }
 
 // Join makes a node a member of the cluster. Run starts it.
@@ -74,7 +66,7 @@ func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 		n.Log = hclog.NewNullLogger()
 	}
 
-	m := &Member{GossipKeys: res.GossipKeys, name: n.Name, proxied: cfg.Proxied, log: n.Log, id: res.Identity}
+	m := &Member{GossipKeys: res.GossipKeys, name: n.Name, servers: cfg.Servers, log: n.Log, id: res.Identity}
 	urls := agent.URLs(cfg.Servers)
 
 	m.client, err = client.New(client.Config{
@@ -91,10 +83,6 @@ func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 		return nil, err
 	}
 
-	if err := m.setReportServers(cfg.Servers); err != nil {
-		return nil, err
-	}
-
 	n.Client = m.client
 	n.Leader = m.leader
 	n.Servers = cfg.Servers
@@ -106,34 +94,16 @@ func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 	return m, nil
 }
 
-// setReportServers creates a client for each server, because each must receive the
-// acknowledgements.
-func (m *Member) setReportServers(servers []string) error {
-	reports := map[string]*client.Client{}
-	for _, addr := range servers {
-		c, err := m.client.WithAddresses(agent.URLs([]string{addr}))
-		if err != nil {
-			return err
-		}
-
-		reports[addr] = c
-	}
-
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	m.reports = reports
-
-	return nil
-}
-
 func (m *Member) setServers(all []*api.Server) {
 	addrs := agent.Addresses(all)
+
+	m.mu.Lock()
+	m.servers = addrs
+	m.mu.Unlock()
 
 	err := errors.Join(
 		m.client.SetAddresses(agent.URLs(addrs)),
 		m.leader.SetAddresses(agent.URLs(addrs)),
-		m.setReportServers(addrs),
 	)
 	if err != nil {
 		m.log.Warn("list of servers not updated", "servers", addrs, "error", err)
@@ -148,12 +118,7 @@ func (m *Member) Close() { m.client.Close() }
 
 // Run runs the node until ctx ends. Its containers keep running after that.
 func (m *Member) Run(ctx context.Context) error {
-	parts := []daemon.Runner{m.Node, daemon.Func(m.keepCertificateRenewed)}
-	if m.proxied {
-		parts = append(parts, daemon.Func(m.acknowledge))
-	}
-
-	return daemon.Run(ctx, parts...)
+	return daemon.Run(ctx, m.Node, daemon.Func(m.keepCertificateRenewed))
 }
 
 // keepCertificateRenewed renews the node's certificate before it expires. If another machine has joined with
@@ -172,7 +137,7 @@ func (m *Member) keepCertificateRenewed(ctx context.Context) error {
 // renewCertificate gets a new certificate from any server.
 func (m *Member) renewCertificate(ctx context.Context) error {
 	m.mu.Lock()
-	servers := slices.Sorted(maps.Keys(m.reports))
+	servers := m.servers
 	m.mu.Unlock()
 
 	_, err := pki.RenewAtAny(ctx, servers, daemon.UserAgent("nodeagent"), m.id)
@@ -189,63 +154,4 @@ func (m *Member) Seeds(ctx context.Context) []string {
 	defer cancel()
 
 	return agent.Seeds(ctx, m.client)
-}
-
-// acknowledge replaces the service proxy. It acknowledges each revision of the endpoints
-// without programming anything.
-func (m *Member) acknowledge(ctx context.Context) error {
-	isAcknowledged := false // the servers know that all changes so far are applied
-
-	watcher := client.NewWatcher(client.Of(m.client, api.EndpointSlices), "", nil, client.Handlers[*api.Endpoints]{
-		Listed: func([]*api.Endpoints, int64) { isAcknowledged = false },
-	})
-	watcher.Changed = func(event api.WatchEvent[*api.Endpoints]) error {
-		if event.Type != api.EventBookmark { // a bookmark follows
-			isAcknowledged = false
-			return nil
-		}
-
-		if isAcknowledged {
-			return nil
-		}
-
-		if err := m.reportApplied(ctx, event.Revision); err != nil {
-			return errNotAcknowledged
-		}
-
-		isAcknowledged = true
-
-		return nil
-	}
-	watcher.Retry = client.RetryFunc(func(ctx context.Context, err error) error {
-		isAcknowledged = false // the first bookmark of the next watch is acknowledged again
-
-		if errors.Is(err, errNotAcknowledged) {
-			return wait.Sleep(ctx, time.Second)
-		}
-
-		return wait.Sleep(ctx, 100*time.Millisecond)
-	})
-
-	_ = watcher.Run(ctx) // it ends only with ctx
-
-	return nil
-}
-
-var errNotAcknowledged = errors.New("a server did not receive the applied revision")
-
-// reportApplied sends the revision to every server, also if one of them fails.
-func (m *Member) reportApplied(ctx context.Context, revision int64) error {
-	m.mu.Lock()
-	reports := slices.Collect(maps.Values(m.reports))
-	m.mu.Unlock()
-
-	path := client.Path(api.Nodes.Info(), "", m.name) + "/applied"
-
-	var errs []error
-	for _, c := range reports {
-		errs = append(errs, c.Call(ctx, http.MethodPost, path, nil, api.AppliedReport{Revision: revision}, nil))
-	}
-
-	return errors.Join(errs...)
 }

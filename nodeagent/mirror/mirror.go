@@ -2,13 +2,14 @@
 // node that restarts while no server answers continues with the last known state.
 //
 // Mirror works for any kind, and publishes snapshots. Services publishes single events, and Nodes
-// saves what the agent watches. All of them write in the background, and retry failed writes.
+// saves what the agent watches. All of them write only the changes, in the background, and retry failed writes.
 package mirror
 
 import (
 	"cmp"
 	"context"
 	"iter"
+	"maps"
 	"path/filepath"
 	"slices"
 	"time"
@@ -16,12 +17,23 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
 
-// saveInterval is the shortest time between two writes of the file.
-const saveInterval = time.Second
+// The shortest time between two writes of a file. Services and access groups change with every pod of the cluster,
+// and each write costs the disk some blocks, however small it is.
+const (
+	saveInterval     = time.Second
+	busySaveInterval = 5 * time.Second
+)
+
+// object is a pointer to an object of the API.
+type object interface {
+	api.Any
+	comparable
+}
 
 // Snapshot has all objects of a kind at one revision. Receivers must not change it.
 type Snapshot[O api.Any] struct {
@@ -31,38 +43,47 @@ type Snapshot[O api.Any] struct {
 }
 
 // Mirror is the copy of one kind.
-type Mirror[O api.Any] struct {
-	client *client.Client
-	kind   *api.Kind[O]
-	path   string
-	log    hclog.Logger
+type Mirror[O object] struct {
+	topic   nodestream.Topic
+	changes *stream.Subscription
+	journal *statefile.Journal[O]
+	log     hclog.Logger
 
 	saved       Snapshot[O] // read by Open
 	subscribers []func(Snapshot[O])
 }
 
-// Open reads the copy that was saved in dir. A missing or damaged file counts as unknown.
-func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.Logger) *Mirror[O] {
+// Open reads the copy of a topic that was saved in dir. A missing or damaged file counts as unknown.
+func Open[O object](from *stream.Stream, topic nodestream.Topic, dir string, log hclog.Logger) *Mirror[O] {
 	m := &Mirror[O]{
-		client: c,
-		kind:   kind,
-		path:   filepath.Join(dir, kind.Plural+".json"),
-		log:    log.With("kind", kind.Plural),
+		topic:   topic,
+		changes: from.Subscribe(topic),
+		journal: newJournal[O](dir, topic),
+		log:     log.With("kind", topic.Name),
 	}
-	m.saved.Objects, m.saved.IsKnown = readSaved[[]O](m.path, m.log)
+
+	saved := readSaved(m.journal, m.log)
+	m.saved = Snapshot[O]{Objects: slices.SortedFunc(maps.Values(saved), compareNames), IsKnown: saved != nil}
 
 	return m
 }
 
-// readSaved decodes a file. ok is false if the file is missing or damaged.
-func readSaved[T any](path string, log hclog.Logger) (saved T, ok bool) {
-	saved, ok, err := statefile.Read[T](path)
+func newJournal[V comparable](dir string, topic nodestream.Topic) *statefile.Journal[V] {
+	return &statefile.Journal[V]{Path: filepath.Join(dir, topic.Name+".json")}
+}
+
+// readSaved returns the entries of a journal, or nil if its file is missing or damaged.
+func readSaved[V comparable](journal *statefile.Journal[V], log hclog.Logger) map[string]V {
+	saved, err := journal.Read()
 	if err != nil {
 		log.Warn("saved objects not read; waiting for a server", "error", err)
 	}
 
-	return saved, ok
+	return saved
 }
+
+// keyOf returns the key of an object in its journal.
+func keyOf(o api.Any) string { return o.GetMeta().Namespace + "/" + o.GetMeta().Name }
 
 // Saved returns the copy that Open has read. Call it before Run.
 func (m *Mirror[O]) Saved() Snapshot[O] { return m.saved }
@@ -78,59 +99,51 @@ func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
 func (m *Mirror[O]) Run(ctx context.Context) error {
 	m.saved = Snapshot[O]{}
 
-	saver := statefile.StartSaver[content](m.path, saveInterval, m.log)
+	interval := saveInterval
+	if m.topic == nodestream.AccessGroups {
+		interval = busySaveInterval
+	}
+
+	saver := statefile.StartJournalSaver(m.journal, interval, m.log)
 	defer saver.Close()
 
-	var encoder listEncoder[O]
-	var objects []O // sorted
-	changed := false
-	publish := func(revision int64) {
-		changed = false
-		all := slices.Clone(objects)
-		encode := func() ([]byte, error) { return encoder.encode(all) }
-		saver.Save(func() content { return encode })
+	var current []O // sorted
+
+	m.changes.Follow(ctx, func(b *stream.Batch) {
+		next := applyBatch(current, b, m.topic)
+		current = next
+
+		saver.Save(func() map[string]O { return indexByKey(next) })
 
 		for _, f := range m.subscribers {
-			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
+			f(Snapshot[O]{Objects: next, Revision: b.Revision, IsKnown: true})
 		}
-	}
+	}, saver.RequestFlush)
 
-	return client.ListAndWatch(ctx, client.Of(m.client, m.kind), "", nil, client.Handlers[O]{
-		Listed: func(all []O, revision int64) {
-			objects = sortByName(all)
-			publish(revision)
-		},
-		Changed: func(event api.WatchEvent[O]) {
-			switch {
-			case isChange(event):
-				objects = applyEvent(objects, event)
-				changed = true
-			case changed: // a bookmark completes the changes before it
-				publish(event.Revision)
-			}
-		},
-		Failed: newFailureHandler(saver, m.log),
-	})
+	return ctx.Err()
 }
 
-// newFailureHandler returns the function that handles a failed list or watch. It saves the last
-// changes at once, because a node that restarts without a server has only the file.
-func newFailureHandler[T any](saver *statefile.Saver[T], log hclog.Logger) func(err error, isFirst bool) {
-	return func(err error, isFirst bool) {
-		saver.RequestFlush()
-
-		level := hclog.Debug
-		if isFirst && !api.Is(err, api.NotFound) { // during an upgrade, servers may not know a new kind yet
-			level = hclog.Warn
-		}
-
-		log.Log(level, "watch ended; retrying", "error", err)
+func indexByKey[O api.Any](objects []O) map[string]O {
+	byKey := make(map[string]O, len(objects))
+	for _, o := range objects {
+		byKey[keyOf(o)] = o
 	}
+
+	return byKey
 }
 
-// isChange reports whether an event is a put or a delete.
-func isChange[O api.Any](event api.WatchEvent[O]) bool {
-	return event.Type == api.EventPut || event.Type == api.EventDelete
+// applyBatch returns a copy of a sorted list with the changes of a batch.
+func applyBatch[O api.Any](objects []O, b *stream.Batch, topic nodestream.Topic) []O {
+	if b.IsComplete {
+		return slices.SortedFunc(slices.Values(stream.Objects[O](b, topic)), compareNames)
+	}
+
+	objects = slices.Clone(objects)
+	for event := range stream.Events[O](b, topic) {
+		objects = applyEvent(objects, event)
+	}
+
+	return objects
 }
 
 // applyEvent puts or deletes an object in a sorted list.
@@ -151,10 +164,7 @@ func applyEvent[O api.Any](objects []O, event api.WatchEvent[O]) []O {
 
 // Diff yields the old and the new state of the objects that differ between two snapshots. One of
 // them is nil for a created or deleted object. An unchanged object costs one comparison of pointers.
-func Diff[O interface {
-	api.Any
-	comparable
-}](before, after []O) iter.Seq2[O, O] {
+func Diff[O object](before, after []O) iter.Seq2[O, O] {
 	return func(yield func(was, is O) bool) {
 		for i, j := 0, 0; i < len(before) || j < len(after); {
 			order := 0
@@ -183,11 +193,6 @@ func Diff[O interface {
 			}
 		}
 	}
-}
-
-// sortByName returns a sorted copy of a list.
-func sortByName[O api.Any](objects []O) []O {
-	return slices.SortedFunc(slices.Values(objects), compareNames)
 }
 
 func compareNames[O api.Any](a, b O) int {

@@ -1,31 +1,34 @@
 package mirror
 
 import (
-	"path/filepath"
+	"maps"
 	"reflect"
 	"slices"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
-// Nodes is the saved copy of the cluster's nodes. It has no watch of its own, because the agent has one.
+// Nodes is the saved copy of the cluster's nodes. It has no subscription of its own, because the agent has one.
 // It keeps only what routing needs, so other changes of a node's status cause no write.
 type Nodes struct {
-	saver  *statefile.Saver[[]*api.Node]
-	saved  []*api.Node // read by OpenNodes
-	newest []*api.Node // last passed to saver
+	saver  *statefile.Saver[map[string]*api.Node]
+	saved  []*api.Node          // read by OpenNodes
+	newest map[string]*api.Node // last passed to saver
 }
 
 // OpenNodes reads the nodes that were saved in dir. Callers must close the result.
 func OpenNodes(dir string, log hclog.Logger) *Nodes {
-	path := filepath.Join(dir, "nodes.json")
+	journal := newJournal[*api.Node](dir, nodestream.Nodes)
 	log = log.With("kind", api.Nodes.Plural)
-	saved, _ := readSaved[[]*api.Node](path, log)
 
-	return &Nodes{saver: statefile.StartSaver[[]*api.Node](path, saveInterval, log), saved: saved}
+	return &Nodes{
+		saved: slices.SortedFunc(maps.Values(readSaved(journal, log)), compareNames),
+		saver: statefile.StartJournalSaver(journal, saveInterval, log),
+	}
 }
 
 // Saved returns the names, subnets, addresses and keys that OpenNodes has read.
@@ -35,19 +38,23 @@ func (n *Nodes) Saved() []*api.Node { return n.saved }
 // Save writes the nodes in the background if they have changed, and retries until that succeeds.
 // Calls must not overlap.
 func (n *Nodes) Save(all []*api.Node) {
-	trimmed := make([]*api.Node, len(all))
-	for i, node := range all {
-		trimmed[i] = trimNode(node)
+	trimmed := make(map[string]*api.Node, len(all))
+
+	for _, node := range all {
+		name := node.Meta.Name
+
+		trimmed[name] = trimNode(node)
+		if reflect.DeepEqual(trimmed[name], n.newest[name]) {
+			trimmed[name] = n.newest[name] // the journal compares pointers
+		}
 	}
 
-	slices.SortFunc(trimmed, compareNames)
-
-	if reflect.DeepEqual(trimmed, n.newest) {
+	if maps.Equal(trimmed, n.newest) {
 		return
 	}
 
 	n.newest = trimmed
-	n.saver.Save(func() []*api.Node { return trimmed })
+	n.saver.Save(func() map[string]*api.Node { return trimmed })
 	n.saver.RequestFlush() // these fields rarely change, and a pod is unreachable without them
 }
 

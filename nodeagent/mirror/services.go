@@ -2,229 +2,142 @@ package mirror
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"path/filepath"
+	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
-
-// servicesSaveInterval replaces saveInterval for services. Their file is large, and changes with every pod.
-const servicesSaveInterval = 5 * time.Second
 
 // ServiceSink gets all services and endpoints of the cluster. The proxy, the resolver, the announcer
 // and the edge are sinks. Calls do not overlap.
 type ServiceSink interface {
-	// Reset replaces all services and endpoints. revision is that of the endpoints. It is 0
-	// if they were read from disk.
+	// Reset replaces all services and endpoints. revision is 0 if they were read from disk.
 	Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64)
 	// Service takes in a put or delete. A bookmark follows when the sink has all changes up to its revision.
+	// Of the status, only the part external is up to date.
 	Service(api.WatchEvent[*api.Service])
-	// Endpoints is like Service, for endpoint slices. Its revision is 0, and bookmarks are delayed, while the
-	// sink lacks a service for which slices were written. So a revision of the endpoints includes their services.
+	// Endpoints is like Service, for endpoint slices. The revision of its bookmarks includes the services.
 	Endpoints(api.WatchEvent[*api.Endpoints])
 }
 
 // Services is the copy of all services and their endpoints. Unlike a Mirror, it passes on single events,
 // so the cost of a change does not depend on the number of services.
 type Services struct {
-	client *client.Client
-	path   string
-	log    hclog.Logger
-	sinks  []ServiceSink
-	saver  *statefile.Saver[content]
+	changes *stream.Subscription
+	journal *statefile.Journal[savedService]
+	log     hclog.Logger
+	sinks   []ServiceSink
 
-	// The encoders belong to the saver.
-	servicesEncoder  listEncoder[*api.Service]
-	endpointsEncoder listEncoder[*api.Endpoints]
-
-	mu       sync.Mutex
-	current  savedServices
-	progress progress
+	mu      sync.Mutex // the saver reads current
+	current map[string]savedService
 }
 
-// progress relates the watches of services and endpoints, either of which may be ahead.
-type progress struct {
-	services int64 // the sinks have all changes of services up to this revision
-	required int64 // the newest revision of a service for which they have a slice
-	bookmark int64 // revision of the delayed bookmark of the endpoints; 0 if there is none
-}
-
-// savedServices is the content of the file. Both lists are sorted by namespace and name.
-type savedServices struct {
-	Services  []*api.Service   `json:"services"`
-	Endpoints []*api.Endpoints `json:"endpoints"`
+// savedService is a service or an endpoint slice. They share one file, so that a reboot finds both at one revision.
+type savedService struct {
+	Service   *api.Service   `json:"service,omitempty"`
+	Endpoints *api.Endpoints `json:"endpoints,omitempty"`
 }
 
 // NewServices returns the copy of the services that is saved in dir. Run passes it to the sinks.
-func NewServices(c *client.Client, dir string, log hclog.Logger, sinks ...ServiceSink) *Services {
+func NewServices(from *stream.Stream, dir string, log hclog.Logger, sinks ...ServiceSink) *Services {
 	return &Services{
-		client: c,
-		path:   filepath.Join(dir, "services.json"),
-		log:    log,
-		sinks:  sinks,
+		changes: from.Subscribe(nodestream.Services, nodestream.Endpoints),
+		journal: newJournal[savedService](dir, nodestream.Services),
+		log:     log.With("kind", api.Services.Plural),
+		sinks:   sinks,
+		current: map[string]savedService{},
 	}
 }
 
 // Run passes the saved services to the sinks, and then every change, until ctx ends.
 func (s *Services) Run(ctx context.Context) error {
-	log := s.log.With("kind", api.Services.Plural)
-
-	s.saver = statefile.StartSaver[content](s.path, servicesSaveInterval, log)
-	defer s.saver.Close()
-
-	if saved, ok := readSaved[savedServices](s.path, log); ok {
-		s.reset(saved.Services, saved.Endpoints, 0)
+	if saved := readSaved(s.journal, s.log); saved != nil {
+		s.resetSinks(saved, 0)
 	}
 
-	client.Retry(ctx, s.follow, newFailureHandler(s.saver, log))
+	saver := statefile.StartJournalSaver(s.journal, busySaveInterval, s.log)
+	defer saver.Close()
+
+	s.changes.Follow(ctx, func(b *stream.Batch) {
+		s.updateCurrent(b)
+		saver.Save(s.copyCurrent)
+
+		if b.IsComplete {
+			s.resetSinks(s.current, b.Revision)
+			return
+		}
+
+		for _, sink := range s.sinks {
+			passChanges(b, nodestream.Services, sink.Service)
+			passChanges(b, nodestream.Endpoints, sink.Endpoints)
+		}
+	}, saver.RequestFlush)
 
 	return ctx.Err()
 }
 
-// follow lists both kinds, and then watches them. It returns when a watch cannot be resumed.
-func (s *Services) follow(ctx context.Context) error {
-	endpoints, endpointsRevision, err := client.Of(s.client, api.EndpointSlices).List(ctx, "", nil)
-	if err != nil {
-		return fmt.Errorf("list endpoints: %w", err)
+// passChanges passes the events of a topic to a sink, with a bookmark if there are any.
+func passChanges[O api.Any](b *stream.Batch, topic nodestream.Topic, sink func(api.WatchEvent[O])) {
+	for event := range stream.Events[O](b, topic) {
+		sink(event)
 	}
 
-	// The services come second, so that they are at least as new as their endpoints.
-	services, servicesRevision, err := client.Of(s.client, api.Services).List(ctx, "", nil)
-	if err != nil {
-		return fmt.Errorf("list services: %w", err)
+	if b.HasChanged(topic) {
+		sink(api.WatchEvent[O]{Type: api.EventBookmark, Revision: b.Revision})
+	}
+}
+
+func (s *Services) resetSinks(all map[string]savedService, revision int64) {
+	var services []*api.Service
+	var endpoints []*api.Endpoints
+
+	for _, entry := range all {
+		if entry.Service != nil {
+			services = append(services, entry.Service)
+		} else {
+			endpoints = append(endpoints, entry.Endpoints)
+		}
 	}
 
-	s.progress = progress{services: servicesRevision}
-	s.reset(services, endpoints, endpointsRevision)
-	s.saver.Save(s.copyCurrent)
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-
-	var watches sync.WaitGroup
-	watches.Go(func() { cancel(watch(ctx, s, api.Services, servicesRevision, s.handleService)) })
-	watches.Go(func() { cancel(watch(ctx, s, api.EndpointSlices, endpointsRevision, s.handleEndpoints)) })
-	watches.Wait()
-
-	return context.Cause(ctx)
-}
-
-// watch passes every event after the revision from to handle. It resumes a broken stream, and
-// returns an error if that is impossible.
-func watch[O api.Any](
-	ctx context.Context, s *Services, kind *api.Kind[O], from int64, handle func(api.WatchEvent[O]),
-) error {
-	handleFailure := newFailureHandler(s.saver, s.log.With("kind", kind.Plural))
-
-	// A bookmark completes the changes before it. The first one of a stream is passed on in any
-	// case: the node then reports its applied revision, which a restarted server does not know.
-	passBookmark := true
-
-	return client.KeepWatching(ctx, client.Of(s.client, kind), "", nil, from, client.Handlers[O]{
-		Changed: func(event api.WatchEvent[O]) {
-			isBookmark := event.Type == api.EventBookmark
-			if !isBookmark || passBookmark {
-				handle(event)
-			}
-
-			passBookmark = !isBookmark
-		},
-		Failed: func(err error, isFirst bool) {
-			passBookmark = true
-			handleFailure(err, isFirst)
-		},
-	})
-}
-
-func (s *Services) reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.current = savedServices{Services: sortByName(services), Endpoints: sortByName(endpoints)}
+	slices.SortFunc(services, compareNames)
+	slices.SortFunc(endpoints, compareNames)
 
 	for _, sink := range s.sinks {
 		sink.Reset(services, endpoints, revision)
 	}
 }
 
-func (s *Services) handleService(event api.WatchEvent[*api.Service]) {
+func (s *Services) updateCurrent(b *stream.Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if isChange(event) {
-		s.current.Services = applyEvent(s.current.Services, event)
-		s.saver.Save(s.copyCurrent)
+	if b.IsComplete {
+		clear(s.current)
 	}
 
-	for _, sink := range s.sinks {
-		sink.Service(event)
-	}
+	for _, topic := range []nodestream.Topic{nodestream.Services, nodestream.Endpoints} {
+		for event := range stream.Events[api.Any](b, topic) {
+			key := topic.Name + "/" + keyOf(event.Object)
+			service, _ := event.Object.(*api.Service)
+			endpoints, _ := event.Object.(*api.Endpoints)
 
-	s.progress.services = max(s.progress.services, event.ResumeFrom())
-	s.releaseBookmark()
+			s.current[key] = savedService{Service: service, Endpoints: endpoints}
+			if event.Type == api.EventDelete {
+				delete(s.current, key)
+			}
+		}
+	}
 }
 
-func (s *Services) handleEndpoints(event api.WatchEvent[*api.Endpoints]) {
+func (s *Services) copyCurrent() map[string]savedService {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if !isChange(event) {
-		s.progress.bookmark = event.Revision
-		s.releaseBookmark()
-
-		return
-	}
-
-	s.current.Endpoints = applyEvent(s.current.Endpoints, event)
-	s.saver.Save(s.copyCurrent)
-
-	if event.Type == api.EventPut {
-		s.progress.required = max(s.progress.required, event.Object.Spec.ServiceRevision)
-	}
-
-	if s.progress.services < s.progress.required {
-		event.Revision = 0
-	}
-
-	for _, sink := range s.sinks {
-		sink.Endpoints(event)
-	}
-}
-
-// releaseBookmark passes the last bookmark of the endpoints to the sinks, unless their services are behind.
-// The caller holds mu.
-func (s *Services) releaseBookmark() {
-	if s.progress.bookmark == 0 || s.progress.services < s.progress.required {
-		return
-	}
-
-	for _, sink := range s.sinks {
-		sink.Endpoints(api.WatchEvent[*api.Endpoints]{Type: api.EventBookmark, Revision: s.progress.bookmark})
-	}
-
-	s.progress.bookmark = 0
-}
-
-// copyCurrent returns the next content of the file.
-func (s *Services) copyCurrent() content {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	saved := savedServices{Services: slices.Clone(s.current.Services), Endpoints: slices.Clone(s.current.Endpoints)}
-
-	return func() ([]byte, error) {
-		services, servicesErr := s.servicesEncoder.encode(saved.Services)
-		endpoints, endpointsErr := s.endpointsEncoder.encode(saved.Endpoints)
-		file := slices.Concat([]byte(`{"services":`), services, []byte(`,"endpoints":`), endpoints, []byte("}"))
-
-		return file, errors.Join(servicesErr, endpointsErr)
-	}
+	return maps.Clone(s.current)
 }

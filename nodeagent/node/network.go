@@ -79,7 +79,7 @@ func (n *Node) openEdge() error {
 	cfg.Command = []string{"nodeagent", "edge"}
 	cfg.LogDir = n.cfg.dataPath("logs")
 	cfg.Nodes = n.nodes.Saved()
-	cfg.ReportPending = n.servers.ReportPending
+	cfg.ReportPending = n.applied.ReportPending
 	cfg.Cluster = n.listAddresses
 	cfg.StatusChanged = n.statusChanged.Notify
 	cfg.Log = n.log.Named("edge")
@@ -157,7 +157,7 @@ func (n *Node) openProxy() (err error) {
 		Pods:       n.membership.Pods,
 		Subnet:     n.membership.Subnet,
 		Services:   n.membership.Services,
-		Applied:    n.edge.HoldBack(n.servers.ReportApplied),
+		Applied:    n.edge.HoldBack(n.applied.ReportApplied),
 		Programmed: metrics.RegisterProgrammed(n.metrics),
 		Log:        n.log,
 	})

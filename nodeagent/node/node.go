@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
@@ -38,6 +39,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/csi"
@@ -51,6 +53,8 @@ type Node struct {
 	membership membership.Membership
 	identity   *pki.Identity
 	servers    *membership.Servers
+	stream     *stream.Stream
+	applied    stream.Acknowledger
 
 	// status has the parts of the node's status that are known at the start.
 	status api.NodeStatus
@@ -133,10 +137,10 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 // running after that.
 func (n *Node) Run(ctx context.Context) error {
 	// The resolver precedes the proxy, which acknowledges the changes for both.
-	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log,
-		n.resolver, n.proxy, n.roles, n.announcer, n.edge)
+	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
 
 	return daemon.Run(ctx,
+		daemon.WithName("stream", n.stream),
 		daemon.WithName("network settings", n.networks),
 		daemon.WithName("network", n.network),
 		daemon.WithName("proxy", n.proxy),
@@ -228,9 +232,10 @@ func (n *Node) keepCredentials(ctx context.Context) error {
 }
 
 func (n *Node) openMirrors() error {
-	n.networks = mirror.Open(n.servers.Client, api.Networks, n.cfg.DataDir, n.log)
-	n.routes = mirror.Open(n.servers.Client, api.Routes, n.cfg.DataDir, n.log)
-	n.accessGroups = mirror.Open(n.servers.Client, api.AccessGroups, n.cfg.DataDir, n.log)
+	n.stream = stream.New(n.servers.Client, n.cfg.Name, n.log)
+	n.networks = mirror.Open[*api.Network](n.stream, nodestream.Networks, n.cfg.DataDir, n.log)
+	n.routes = mirror.Open[*api.Route](n.stream, nodestream.Routes, n.cfg.DataDir, n.log)
+	n.accessGroups = mirror.Open[*api.AccessGroup](n.stream, nodestream.AccessGroups, n.cfg.DataDir, n.log)
 
 	n.nodes = mirror.OpenNodes(n.cfg.DataDir, n.log)
 	n.onClose(n.nodes.Close)

@@ -47,15 +47,22 @@ func (w *worker) findImageName(ref string) string {
 
 // retryImages makes the next plan pull missing images without delay.
 func (w *worker) retryImages() {
+	isPulling := false
+
 	for ref, img := range w.observed.Images {
+		isPulling = isPulling || img.Pulling
 		if !img.Present && !img.Pulling {
 			delete(w.observed.Images, ref)
 		}
 	}
+
+	w.mayLackImage.Store(isPulling)
 }
 
 // pullImage pulls an image in the background.
 func (w *worker) pullImage(ctx context.Context, ref string) {
+	w.mayLackImage.Store(true)
+
 	img := w.observed.Images[ref]
 	img.Pulling = true
 	if img.FirstTry.IsZero() {

@@ -161,15 +161,21 @@ func withdraw(w *worker, reason string) {
 }
 
 // RetryImages makes pods look for missing images immediately, because an image was loaded.
-func (m *Manager) RetryImages() { m.enqueueForAll((*worker).retryImages) }
-
-// Replan makes every pod compute a new plan, because the node's run lease has changed.
-func (m *Manager) Replan() { m.enqueueForAll(func(*worker) {}) }
-
-func (m *Manager) enqueueForAll(task func(*worker)) {
+func (m *Manager) RetryImages() {
 	m.enqueue(func() {
 		for _, w := range m.pods {
-			w.enqueue(func() { task(w) })
+			if w.mayLackImage.Load() { // each image that is loaded anywhere in the cluster leads here
+				w.enqueue(w.retryImages)
+			}
+		}
+	})
+}
+
+// Replan makes every pod compute a new plan, because the node's run lease has changed.
+func (m *Manager) Replan() {
+	m.enqueue(func() {
+		for _, w := range m.pods {
+			w.enqueue(func() {})
 		}
 	})
 }

@@ -64,12 +64,13 @@ type worker struct {
 	removed      chan struct{} // closed by Manager
 
 	// These fields belong to Manager.
-	deleted     bool        // the API server has deleted the pod
-	isWithdrawn bool        // the API server has deleted the pod, or has not listed it for this node
-	isLeaving   atomic.Bool // the pod is withdrawn or being deleted; its successors read it
-	returned    *api.Pod    // the pod as reported after that; it gets a new worker when this one has finished
-	needsLease  bool
-	isPerNode   bool
+	deleted      bool        // the API server has deleted the pod
+	isWithdrawn  bool        // the API server has deleted the pod, or has not listed it for this node
+	isLeaving    atomic.Bool // the pod is withdrawn or being deleted; its successors read it
+	mayLackImage atomic.Bool // a pull runs, or may have failed
+	returned     *api.Pod    // the pod as reported after that; it gets a new worker when this one has finished
+	needsLease   bool
+	isPerNode    bool
 }
 
 // retry delays attempts at something that fails.

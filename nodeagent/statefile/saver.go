@@ -12,9 +12,9 @@ import (
 // Saver writes the newest state to a file in the background. It retries a failed write, because
 // the next change may be months away.
 type Saver[T any] struct {
-	path     string
-	interval time.Duration
-	log      hclog.Logger
+	writeFile func(T) error
+	interval  time.Duration
+	log       hclog.Logger
 
 	unsaved   atomic.Pointer[func() T] // nil if the file is up to date
 	wake      wait.Signal              // there is unsaved state
@@ -27,14 +27,23 @@ type Saver[T any] struct {
 // StartSaver returns a Saver that writes at most once per interval, unless a flush is requested.
 // Callers must close it.
 func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *Saver[T] {
+	return startSaver(func(state T) error { return Write(path, state) }, interval, log.With("path", path))
+}
+
+// StartJournalSaver is StartSaver for a journal.
+func StartJournalSaver[V comparable](j *Journal[V], interval time.Duration, log hclog.Logger) *Saver[map[string]V] {
+	return startSaver(j.Write, interval, log.With("path", j.Path))
+}
+
+func startSaver[T any](writeFile func(T) error, interval time.Duration, log hclog.Logger) *Saver[T] {
 	s := &Saver[T]{
-		path:     path,
-		interval: interval,
-		log:      log,
-		wake:     wait.NewSignal(),
-		flush:    wait.NewSignal(),
-		closing:  make(chan struct{}),
-		closed:   make(chan struct{}),
+		writeFile: writeFile,
+		interval:  interval,
+		log:       log,
+		wake:      wait.NewSignal(),
+		flush:     wait.NewSignal(),
+		closing:   make(chan struct{}),
+		closed:    make(chan struct{}),
 	}
 	go s.run()
 
@@ -90,10 +99,10 @@ func (s *Saver[T]) write() {
 		return
 	}
 
-	err := Write(s.path, (*getState)())
+	err := s.writeFile((*getState)())
 	if err != nil {
 		if !s.hasFailed {
-			s.log.Warn("state not saved; retrying", "path", s.path, "error", err)
+			s.log.Warn("state not saved; retrying", "error", err)
 		}
 
 		s.unsaved.CompareAndSwap(nil, getState)

@@ -30,23 +30,18 @@ func Read[T any](path string) (value T, ok bool, err error) {
 // Write replaces a file atomically and durably. Only its owner can read it.
 // Calls for the same file must not overlap.
 func Write(path string, value any) error {
-	b, err := encode(value)
+	b, err := json.Marshal(value)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
 
-	_ = atomicfile.RemoveLeftovers(path) // they only take space, and the next write tries again
-
-	return atomicfile.Write(path, b)
+	return replaceFile(path, b)
 }
 
-// encode trusts a value that encodes itself. json.Marshal would parse the result again.
-func encode(value any) ([]byte, error) {
-	if m, ok := value.(json.Marshaler); ok {
-		return m.MarshalJSON()
-	}
+func replaceFile(path string, content []byte) error {
+	_ = atomicfile.RemoveLeftovers(path) // they only take space, and the next write tries again
 
-	return json.Marshal(value)
+	return atomicfile.Write(path, content)
 }
 
 // Remove deletes a file if it exists.

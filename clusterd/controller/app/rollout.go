@@ -43,7 +43,7 @@ func (p *Plan) startRollout(app *api.App, s workload.State) {
 	st.HeldSecrets = nil
 
 	for _, held := range s.HeldSecrets {
-		if resolved.Contents["secret/"+held.Name] != held.Version { // an app that needs a new key cannot wait
+		if resolved.Contents[held.ContentName()] != held.Version { // an app that needs a new key cannot wait
 			st.HeldSecrets = append(st.HeldSecrets, held)
 		}
 	}

@@ -55,8 +55,6 @@ type Dialer struct {
 	Addr    string      // host:port of the server
 	TLS     *tls.Config // the node's certificate and the CA
 	Handler http.Handler
-	// Connected is called after each successful connection, if it is not nil.
-	Connected func()
 	// Rejected is called, if it is not nil, after a server has refused the connection, or after one side
 	// has not accepted the certificate of the other.
 	Rejected func()
@@ -133,10 +131,6 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (wasConnected bool
 	}
 
 	log.Info("tunnel to server connected")
-
-	if d.Connected != nil {
-		d.Connected()
-	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

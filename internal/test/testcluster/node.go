@@ -42,7 +42,6 @@ func (c *Cluster) newNode(name string, servers []string, token string) (*Node, e
 		Servers: servers,
 		Token:   parsed,
 		Seed:    pki.NewSeed(),
-		Proxied: true,
 		Node: hollow.Config{
 			Name:     name,
 			Logs:     filepath.Join(c.dir, name, "logs"),

@@ -318,7 +318,7 @@ func TestAccessRulesReachTheEdge(t *testing.T) {
 func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)
-	path := n.cfg.keyFile().path
+	path := n.cfg.keyFile().journal.Path
 	issue := func(key string) {
 		n.key.Store(key)
 		n.route = new(*n.route)

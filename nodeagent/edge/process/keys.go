@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -79,26 +80,31 @@ func areCurrent[S routeSecret](routes map[string]*api.Route, secrets map[string]
 // secretFile has one kind of secrets on disk, by route. The file exists exactly while the node serves routes,
 // so that of the key pairs also decides whether to start the edge after a reboot without servers.
 type secretFile[S routeSecret] struct {
-	path  string
 	noun  string // in errors
 	fetch func(context.Context, *client.Client, *api.Route) (S, error)
 	saved map[string]S // nil: the file does not exist
+
+	journal statefile.Journal[S]
 }
 
 func (c Config) keyFile() secretFile[*keyPair] {
-	return secretFile[*keyPair]{path: filepath.Join(c.DataDir, "keys.json"), noun: "certificate", fetch: fetchKeyPair}
+	return secretFile[*keyPair]{
+		journal: statefile.Journal[*keyPair]{Path: filepath.Join(c.DataDir, "keys.json")},
+		noun:    "certificate",
+		fetch:   fetchKeyPair,
+	}
 }
 
 func (c Config) trustFile() secretFile[*trust] {
 	return secretFile[*trust]{
-		path:  filepath.Join(c.DataDir, "trust.json"),
-		noun:  "users and certificate authorities",
-		fetch: fetchTrust,
+		journal: statefile.Journal[*trust]{Path: filepath.Join(c.DataDir, "trust.json")},
+		noun:    "users and certificate authorities",
+		fetch:   fetchTrust,
 	}
 }
 
 func (f *secretFile[S]) load() (err error) {
-	if f.saved, _, err = statefile.Read[map[string]S](f.path); err != nil {
+	if f.saved, err = f.journal.Read(); err != nil {
 		f.saved = map[string]S{} // the file exists
 	}
 
@@ -109,14 +115,25 @@ func (f *secretFile[S]) load() (err error) {
 func (f *secretFile[S]) save(secrets map[string]S) error {
 	if secrets == nil {
 		f.saved = nil
-		return statefile.Remove(f.path)
+		return statefile.Remove(f.journal.Path)
 	}
 
 	if f.saved != nil && maps.Equal(secrets, f.saved) {
 		return nil
 	}
 
-	if err := statefile.Write(f.path, secrets); err != nil {
+	// The private key of a deleted route must not stay on the disk.
+	isRemoved := func(key string) bool {
+		_, exists := secrets[key]
+		return !exists
+	}
+
+	write := f.journal.Write
+	if f.saved == nil || slices.ContainsFunc(slices.Collect(maps.Keys(f.saved)), isRemoved) {
+		write = f.journal.Replace
+	}
+
+	if err := write(secrets); err != nil {
 		return err
 	}
 

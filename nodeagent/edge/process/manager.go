@@ -386,8 +386,8 @@ func Remove(cfg Config) error {
 	Stop(cfg)
 
 	return errors.Join(
-		statefile.Remove(cfg.keyFile().path),
-		statefile.Remove(cfg.trustFile().path),
+		statefile.Remove(cfg.keyFile().journal.Path),
+		statefile.Remove(cfg.trustFile().journal.Path),
 		os.RemoveAll(cfg.rootDir()),
 	)
 }

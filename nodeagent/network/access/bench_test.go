@@ -3,9 +3,7 @@
 package access
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
@@ -13,9 +11,10 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream/streamtest"
 )
 
 // BenchmarkChange measures one change from the bytes of its watch event until the kernel has it.
@@ -69,37 +68,33 @@ func followGroups(b *testing.B, groups []*api.AccessGroup) (put func(*api.Access
 	var err error
 	networktest.New(b, 1)[0].Do(func() { f, err = Open(cfg) })
 	must(b, err)
-	events := make(chan []byte)
 	programmed := make(chan error, 1)
-	m := mirror.Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get("watch") == "" {
-			_ = json.NewEncoder(w).Encode(api.List[*api.AccessGroup]{Items: groups, Revision: 1})
-			return
-		}
-
-		for lines := range events {
-			w.Write(lines)
-			http.NewResponseController(w).Flush()
-		}
-	})), api.AccessGroups, b.TempDir(), cfg.Log)
+	server, objects := streamtest.New()
+	m := mirror.Open[*api.AccessGroup](objects, nodestream.AccessGroups, b.TempDir(), cfg.Log)
 	m.Subscribe(func(s mirror.Snapshot[*api.AccessGroup]) { f.SetGroups(s); programmed <- f.Failure() })
 	must(b, <-programmed) // the saved copy
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = m.Run(b.Context()) })
 	wg.Go(func() { _ = f.Run(b.Context()) })
-	b.Cleanup(func() { close(events); wg.Wait(); f.Close() })
+	wg.Go(func() { _ = objects.Run(b.Context()) })
+	b.Cleanup(func() { wg.Wait(); f.Close() })
+
+	var list []string
+	for _, g := range groups {
+		list = append(list, streamtest.Encode(nodestream.AccessGroups, api.EventPut, g))
+	}
+
+	server.Send(append(list, streamtest.Bookmark(1))...)
 	must(b, <-programmed) // the list
 
 	revision := 1
 
 	return func(g *api.AccessGroup) time.Duration {
-		object, err := json.Marshal(g)
-		must(b, err)
+		line := streamtest.Encode(nodestream.AccessGroups, api.EventPut, g)
 		revision++
 		startedAt := time.Now()
-		events <- fmt.Appendf(nil,
-			`{"type":"put","revision":%d,"object":%s}`+"\n"+`{"type":"bookmark","revision":%[1]d}`+"\n",
-			revision, object)
+
+		server.Send(line, streamtest.Bookmark(revision))
 		must(b, <-programmed)
 
 		return time.Since(startedAt)

@@ -5,6 +5,7 @@ package access
 import (
 	"maps"
 	"net/netip"
+	"reflect"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
@@ -60,10 +61,22 @@ func (f *Firewall) save() error {
 	f.mu.Unlock()
 
 	if c == nil {
+		f.saved = nil
 		return statefile.Remove(f.cfg.Path)
 	}
 
-	return statefile.Write(f.cfg.Path, c)
+	if reflect.DeepEqual(c, f.saved) { // most lists that change are those of other nodes' pods
+		return nil
+	}
+
+	f.saved = nil
+	if err := statefile.Write(f.cfg.Path, c); err != nil {
+		return err
+	}
+
+	f.saved = c
+
+	return nil
 }
 
 // restore adds the checkpoint of the previous agent to the state, if there is one.

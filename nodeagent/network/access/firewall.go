@@ -54,7 +54,8 @@ type Config struct {
 type Firewall struct {
 	cfg    Config
 	log    hclog.Logger
-	saving sync.Mutex // taken before mu
+	saving sync.Mutex  // taken before mu
+	saved  *checkpoint // content of the file, or nil if that is unknown; saving protects it
 
 	mu        sync.Mutex
 	state     state

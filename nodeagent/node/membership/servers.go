@@ -3,9 +3,7 @@ package membership
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -35,12 +33,6 @@ type ServersConfig struct {
 // Servers are the API servers that the node talks to. Any of them returns the current
 // list, which is saved for the next start. The configured servers are always tried, too.
 //
-// The node reports to each server up to which revision its proxy has programmed the
-// endpoints. Servers keep that in memory only, and a stopping pod may ask any of them.
-// Each server has its own goroutine, so that an unreachable one does not delay the
-// others. The revision is sent again whenever the node connects to a server, because the
-// server may have been restarted.
-//
 // All clients share one connection to each server.
 type Servers struct {
 	// Client uses one server, and another one if that fails.
@@ -53,17 +45,9 @@ type Servers struct {
 	keysChanged wait.Signal // notified when servers may have other keys than the node
 
 	mu         sync.Mutex
-	reporters  map[string]*reporter // by host:port
-	applied    api.AppliedReport    // its revision is 0 while it is not known
+	addresses  []string // host:port, sorted
 	membership Membership
 	keys       []api.KeyIDs // of the servers
-}
-
-// reporter reports the applied revision to one server.
-type reporter struct {
-	client *client.Client
-	wake   wait.Signal
-	stop   chan struct{}
 }
 
 // OpenServers returns the servers of a membership. It sends no request. Callers must close the result.
@@ -84,11 +68,11 @@ func OpenServers(cfg ServersConfig) (*Servers, error) {
 		cfg:         cfg,
 		log:         cfg.Log,
 		keysChanged: wait.NewSignal(),
-		reporters:   map[string]*reporter{},
+		addresses:   slices.Compact(slices.Sorted(slices.Values(cfg.Membership.Servers))),
 		membership:  cfg.Membership,
 	}
 
-	return s, s.setReporters(cfg.Membership.Servers)
+	return s, nil
 }
 
 // Run keeps the node's certificate and keys current until ctx ends. Its error matches
@@ -117,115 +101,7 @@ func (s *Servers) RecordRefusal(reason error) error {
 }
 
 // Close closes all connections.
-func (s *Servers) Close() {
-	_ = s.setReporters(nil) // only starting a reporter can fail
-	s.Client.Close()
-}
-
-// setReporters starts a reporter for each new server and stops those of removed servers.
-func (s *Servers) setReporters(addrs []string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	for addr, r := range s.reporters {
-		if !slices.Contains(addrs, addr) {
-			close(r.stop)
-			delete(s.reporters, addr)
-		}
-	}
-
-	for _, addr := range addrs {
-		if s.reporters[addr] != nil {
-			continue
-		}
-
-		c, err := s.Client.WithAddresses(agent.URLs([]string{addr}))
-		if err != nil {
-			return err
-		}
-
-		r := &reporter{client: c, wake: wait.NewSignal(), stop: make(chan struct{})}
-		s.reporters[addr] = r
-		go s.report(r)
-		r.wake.Notify()
-	}
-
-	return nil
-}
-
-// reportTimeout bounds one report, and reportRetry is the wait before another.
-const (
-	reportTimeout = 3 * time.Second
-	reportRetry   = time.Second
-)
-
-// report sends the applied revision to one server whenever it has changed, until r is
-// stopped.
-func (s *Servers) report(r *reporter) {
-	path := client.Path(api.Nodes.Info(), "", s.cfg.Membership.Name) + "/applied"
-	for {
-		select {
-		case <-r.stop:
-			return
-		case <-r.wake:
-		}
-
-		s.mu.Lock()
-		applied := s.applied
-		s.mu.Unlock()
-
-		if applied.Revision == 0 {
-			continue
-		}
-
-		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
-		err := r.client.Call(ctx, http.MethodPost, path, nil, applied, nil)
-		cancel()
-
-		if err != nil {
-			time.AfterFunc(reportRetry, r.wake.Notify)
-		}
-	}
-}
-
-// ReportApplied sets the revision up to which the proxy has programmed the endpoints.
-func (s *Servers) ReportApplied(_ context.Context, revision int64) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.applied.Revision = revision
-	s.wakeReporters()
-
-	return nil
-}
-
-// ReportPending sets the pods that the edge has removed, but for which it has pending requests.
-func (s *Servers) ReportPending(uids []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if !slices.Equal(uids, s.applied.Pending) {
-		s.applied.Pending = uids
-		s.wakeReporters()
-	}
-}
-
-// wakeReporters sends the report to all servers. The caller holds mu.
-func (s *Servers) wakeReporters() {
-	for _, r := range s.reporters {
-		r.wake.Notify()
-	}
-}
-
-// ResendApplied sends the applied revision to a server again.
-func (s *Servers) ResendApplied(addr string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if r := s.reporters[addr]; r != nil {
-		r.wake.Notify()
-	}
-}
+func (s *Servers) Close() { s.Client.Close() }
 
 // SetServers updates the list of servers and their keys.
 func (s *Servers) SetServers(all []*api.Server) {
@@ -249,13 +125,16 @@ func (s *Servers) SetServers(all []*api.Server) {
 		return
 	}
 
+	s.mu.Lock()
+	s.addresses = addrs
+	s.mu.Unlock()
+
 	urls := agent.URLs(Membership{Servers: addrs, Configured: s.cfg.Membership.Configured}.AllServers())
 
 	// Each of these is tried, even if another one fails.
 	err := errors.Join(
 		s.Client.SetAddresses(urls),
 		s.Leader.SetAddresses(urls),
-		s.setReporters(addrs),
 		s.updateMembership(func(m *Membership) { m.Servers = addrs }),
 	)
 	if err != nil {
@@ -351,7 +230,7 @@ func (s *Servers) Addresses() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return slices.Sorted(maps.Keys(s.reporters))
+	return slices.Clone(s.addresses)
 }
 
 // renewCertificate gets a new certificate and the current gossip keys from any server.

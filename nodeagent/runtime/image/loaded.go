@@ -96,12 +96,28 @@ func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
 		delete(s.catalog.deleted, name)
 	}
 
+	isConcerned := s.isConcerned(name, event.Object)
 	s.mu.Unlock()
-	s.wake.Notify()
+
+	if isConcerned {
+		s.wake.Notify()
+	}
 
 	if isAdded && s.cfg.ImageAdded != nil {
 		s.cfg.ImageAdded()
 	}
+}
+
+// isConcerned reports whether the node has a loaded image, or its status names the node. Every node gets the changes
+// of all images, and must not ask its runtime after each of them. The caller holds s.mu.
+func (s *Store) isConcerned(name string, object *api.Image) bool {
+	_, hasCopy := s.catalog.neededAt[name]
+	return hasCopy || s.isNamedBy(object)
+}
+
+// isNamedBy reports whether the status of an image says that this node has a copy, or must get one.
+func (s *Store) isNamedBy(object *api.Image) bool {
+	return slices.Contains(object.Status.Nodes, s.cfg.Node) || slices.Contains(object.Status.Targets, s.cfg.Node)
 }
 
 // findLoaded is api.FindLoadedImage for the images that the node knows.
@@ -166,10 +182,18 @@ func (s *Store) followLoaded(ctx context.Context) {
 // syncLoaded reports which loaded images the node has, removes those that it no longer needs, and copies those that
 // it must keep.
 func (s *Store) syncLoaded(ctx context.Context) error {
-	// The objects are read first. An object that names this node is then older than the list of its images.
+	// The objects that name this node are read first, or a copy that arrives meanwhile would be reported as lost.
 	s.mu.Lock()
-	objects, deleted := maps.Clone(s.catalog.images), maps.Clone(s.catalog.deleted)
+	deleted := maps.Clone(s.catalog.deleted)
 	isListed := s.catalog.isListed
+	objects := map[string]*api.Image{}
+
+	for name, object := range s.catalog.images {
+		if s.isNamedBy(object) {
+			objects[name] = object
+		}
+	}
+
 	s.mu.Unlock()
 
 	if !isListed {
@@ -192,6 +216,12 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 	var errs []error
 
 	for _, img := range local {
+		s.mu.Lock()
+		if object := s.catalog.images[img.Reference]; object != nil {
+			objects[img.Reference] = object
+		}
+		s.mu.Unlock()
+
 		has[img.Reference] = true
 		s.recordLoaded(img, objects[img.Reference])
 

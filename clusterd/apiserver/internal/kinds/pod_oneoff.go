@@ -201,7 +201,7 @@ func resolveContents(
 	source.Kept = map[string]string{}
 
 	for _, held := range status.HeldSecrets {
-		source.Kept["secret/"+held.Name] = status.Rollout.Contents["secret/"+held.Name]
+		source.Kept[held.ContentName()] = status.Rollout.Contents[held.ContentName()]
 	}
 
 	resolved := source.Resolve(template)

@@ -19,7 +19,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -350,7 +349,7 @@ func (m *machine) disconnect() {
 }
 
 // keepTunnel keeps the link of the machine open, like a tunnel.Dialer.
-func (m *machine) keepTunnel(ctx context.Context, identity *pki.Identity, running *agent.Agent) {
+func (m *machine) keepTunnel(ctx context.Context, identity *pki.Identity, running *hollow.Agent) {
 	for delay := time.Duration(0); wait.Sleep(ctx, delay) == nil; {
 		delay = 500 * time.Millisecond
 
@@ -368,7 +367,7 @@ func (m *machine) keepTunnel(ctx context.Context, identity *pki.Identity, runnin
 }
 
 // serveTunnel returns when the tunnel has ended. It reports whether both sides had accepted it.
-func (m *machine) serveTunnel(ctx context.Context, l *leader, identity *pki.Identity, running *agent.Agent) bool {
+func (m *machine) serveTunnel(ctx context.Context, l *leader, identity *pki.Identity, running *hollow.Agent) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 

@@ -1,13 +1,13 @@
 package nodes
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -15,106 +15,45 @@ import (
 
 // Pods stop without losing connections: the agent stops the pod's containers only after the proxies of all
 // nodes send new connections to other pods. The proxies report which revision of the endpoints they use, and
-// for which removed pods their edge still has requests. These reports are not in the store.
+// for which removed pods their edge still has requests.
 
-// maxReportBytes is enough for the most pods in an api.AppliedReport.
-const maxReportBytes = 128 << 10
-
-// proxyReports has the last report of the proxy of each node.
-type proxyReports struct {
-	mu      sync.Mutex
-	byNode  map[string]api.AppliedReport
-	overdue map[string]int64 // by node: a revision that it has not acknowledged within servedTimeout
-	changed chan struct{}    // closed and replaced after each change
-}
-
-func newProxyReports() *proxyReports {
-	return &proxyReports{
-		byNode:  map[string]api.AppliedReport{},
-		overdue: map[string]int64{},
-		changed: make(chan struct{}),
-	}
-}
-
-func (p *proxyReports) set(node string, report api.AppliedReport) {
-	slices.Sort(report.Pending)
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	if last := p.byNode[node]; report.Revision == last.Revision && slices.Equal(report.Pending, last.Pending) {
-		return
+// checkDrained returns what the nodes report about a pod that the endpoints lack since a revision. wasPending are
+// the nodes that had requests for it before.
+func (m *Manager) checkDrained(
+	snap *state.Snapshot, uid string, revision int64, wasPending []string,
+) (answer api.DrainedAnswer) {
+	// Edges outlive agents and servers, so the requests of a silent node count as pending until it is dead.
+	for _, node := range wasPending {
+		report, _ := m.applied.get(node)
+		if isSilent := report.Revision == 0 && mayServe(readHealth(snap, node)); isSilent || isPending(report, uid) {
+			answer.Pending = append(answer.Pending, node)
+		}
 	}
 
-	p.byNode[node] = report // the revision may be lower than before if the proxy has restarted
-	close(p.changed)
-	p.changed = make(chan struct{})
-}
-
-// AppliedRevision returns the revision of endpoints that the proxy of a node reported last.
-func (m *Manager) AppliedRevision(node string) int64 {
-	m.applied.mu.Lock()
-	defer m.applied.mu.Unlock()
-
-	return m.applied.byNode[node].Revision
-}
-
-// checkDrained returns what the nodes report about a pod that the endpoints lack since a revision.
-func (p *proxyReports) checkDrained(
-	nodes []string, uid string, revision int64,
-) (answer api.DrainedAnswer, changed <-chan struct{}) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	for _, n := range nodes {
-		report := p.byNode[n]
+	for _, node := range m.Connected() {
+		report, _ := m.applied.get(node)
 		if report.Revision < revision {
-			answer.Waiting = append(answer.Waiting, n)
+			answer.Waiting = append(answer.Waiting, node)
 		}
 
-		if _, isPending := slices.BinarySearch(report.Pending, uid); isPending {
-			answer.Pending = append(answer.Pending, n)
+		if isPending(report, uid) {
+			answer.Pending = append(answer.Pending, node)
 		}
 	}
 
 	slices.Sort(answer.Waiting)
 	slices.Sort(answer.Pending)
+
+	answer.Pending = slices.Compact(answer.Pending)
 	answer.Drained = answer.Waiting == nil
 
-	return answer, p.changed
+	return answer
 }
 
-// listUnreported returns the nodes whose agent has not reported to this server, or is not connected now. Their
-// edges outlive agents and servers, so their requests count as pending until the node is dead.
-func (m *Manager) listUnreported(snap *state.Snapshot, nodes, connected []string) []string {
-	return slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
-		hasReported := slices.Contains(connected, name) && m.AppliedRevision(name) > 0
-		node, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
-
-		return hasReported || err != nil || node == nil || !mayServe(node.Status.Health)
-	})
-}
-
-// serveApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
-func (m *Manager) serveApplied(w http.ResponseWriter, r *httpapi.Request) error {
-	node := r.PathValue("name")
-	if err := auth.AuthorizeNode(r.By, node); err != nil {
-		return err
-	}
-
-	report, err := httpapi.DecodeBody[api.AppliedReport](w, r, maxReportBytes, httpapi.CheckerFor(r.By))
-	if err != nil {
-		return err
-	}
-
-	if count := len(report.Pending); count > api.MaxPendingPods {
-		return api.Errorf(api.BadRequest, "pending must have at most %d pods, got %d", api.MaxPendingPods, count)
-	}
-
-	m.applied.set(node, report)
-	w.WriteHeader(http.StatusNoContent)
-
-	return nil
+// isPending reports whether the edge of a node has requests that a pod has not begun to answer.
+func isPending(report api.AppliedReport, uid string) bool {
+	_, isListed := slices.BinarySearch(report.Pending, uid)
+	return isListed
 }
 
 // Limits for the query parameter timeout.
@@ -154,7 +93,7 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 
 	r.ReleaseSlots()
 
-	answer, err := m.waitUntilDrained(r, pod, snap, timeout)
+	answer, err := m.waitUntilDrained(r, pod, timeout)
 	if err != nil {
 		return err
 	}
@@ -165,50 +104,53 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 }
 
 func (m *Manager) waitUntilDrained(
-	r *httpapi.Request, pod *state.Object, snap *state.Snapshot, timeout time.Duration,
+	r *httpapi.Request, pod *state.Object, timeout time.Duration,
 ) (answer api.DrainedAnswer, err error) {
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+
+	removedAt, err := m.waitForRemoval(ctx, pod)
+	if err != nil || removedAt == 0 {
+		return answer, cmp.Or(err, r.Context().Err())
+	}
 
 	waitsForRequests := r.URL.Query().Get("answered") == "true"
 	wasPending := slices.Compact(slices.Sorted(slices.Values(r.URL.Query()["pending"])))
+	hasApplied := func(report api.AppliedReport) bool { return report.Revision >= removedAt }
+	isAnswered := func(report api.AppliedReport) bool { return report.Revision > 0 && !isPending(report, pod.Meta.UID) }
 
-	removedAt := int64(0) // revision of the endpoints without the pod
+	m.applied.askAll(removedAt)
+
 	for {
-		cacheChanged := m.Cache.Changed()
-		if current := m.Cache.Current(); current != nil {
-			snap = current
+		answer = m.checkDrained(m.Cache.Current(), pod.Meta.UID, removedAt, wasPending)
+
+		switch {
+		case ctx.Err() != nil:
+			return answer, r.Context().Err()
+		case !answer.Drained:
+			m.applied.await(ctx, answer.Waiting, hasApplied)
+		case waitsForRequests && len(answer.Pending) > 0:
+			m.applied.await(ctx, answer.Pending, isAnswered)
+		default:
+			return answer, nil
 		}
+	}
+}
 
-		if removedAt == 0 {
-			removedAt, err = findRemoval(snap, pod)
-			if err != nil {
-				return answer, err
-			}
-		}
+// waitForRemoval returns the result of findRemoval once that is not 0, or when ctx ends.
+func (m *Manager) waitForRemoval(ctx context.Context, pod *state.Object) (int64, error) {
+	for {
+		changed := m.Cache.Changed()
 
-		var proxiesChanged <-chan struct{}
-		if removedAt != 0 {
-			connected := m.Connected()
-			unreported := m.listUnreported(snap, wasPending, connected) // first, or a report could fall between the two
-			answer, proxiesChanged = m.applied.checkDrained(connected, pod.Meta.UID, removedAt)
-			answer.Pending = slices.Compact(slices.Sorted(slices.Values(append(unreported, answer.Pending...))))
-
-			isHeld := waitsForRequests && len(answer.Pending) > 0
-			if answer.Drained && !isHeld {
-				return answer, nil
-			}
-
-			cacheChanged = nil
+		revision, err := findRemoval(m.Cache.Current(), pod)
+		if err != nil || revision != 0 {
+			return revision, err
 		}
 
 		select {
-		case <-cacheChanged:
-		case <-proxiesChanged:
-		case <-timer.C:
-			return answer, nil
-		case <-r.Context().Done():
-			return answer, r.Context().Err()
+		case <-changed:
+		case <-ctx.Done():
+			return 0, nil
 		}
 	}
 }

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/rand/v2"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -72,8 +74,19 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 		sums.byObject[ref] = map[string]*responseSum{}
 	}
 
-	silent := askAll(edges, ask, func(_ *api.Node, report api.ResponsesAnswer) { sums.add(report) })
+	hasTraffic := false
+	silent := askAll(m.quiet.selectDue(edges), ask, func(node *api.Node, report api.ResponsesAnswer) {
+		sums.add(report)
+
+		if report.HasTraffic || len(report.Items) > 0 {
+			hasTraffic = true
+		} else {
+			m.quiet.postpone(node.Meta.Name, len(edges))
+		}
+	})
+
 	answer := sums.export(query.Objects)
+	answer.HasTraffic = hasTraffic
 
 	for _, node := range silent {
 		if mayServe(node.Status.Health) {
@@ -82,6 +95,48 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 	}
 
 	return answer
+}
+
+// By default every node is an edge, but the load balancer of a large cluster uses few of them. With more than
+// manyEdges, an edge without any request is asked again only after quietPerEdge for each edge: 50 of them a second.
+const (
+	manyEdges    = 100
+	quietPerEdge = 20 * time.Millisecond
+)
+
+// quietEdges are the edges that had no traffic when they were last asked.
+type quietEdges struct {
+	mu    sync.Mutex
+	dueAt map[string]time.Time // by node
+}
+
+// postpone records that one of so many edges has no traffic.
+func (q *quietEdges) postpone(node string, edges int) {
+	if edges <= manyEdges {
+		return
+	}
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if q.dueAt == nil {
+		q.dueAt = map[string]time.Time{}
+	}
+
+	// The jitter keeps them from being due together.
+	delay := time.Duration(edges) * quietPerEdge
+	q.dueAt[node] = time.Now().Add(delay/2 + rand.N(delay))
+}
+
+// selectDue returns the edges that are not postponed.
+func (q *quietEdges) selectDue(edges []*api.Node) []*api.Node {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	now := time.Now()
+	maps.DeleteFunc(q.dueAt, func(_ string, dueAt time.Time) bool { return !now.Before(dueAt) })
+
+	return slices.DeleteFunc(slices.Clone(edges), func(n *api.Node) bool { return !q.dueAt[n.Meta.Name].IsZero() })
 }
 
 // responseSums has the reports of several edges.

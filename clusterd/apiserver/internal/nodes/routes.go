@@ -159,16 +159,6 @@ func (m *Manager) Routes() []httpapi.Route {
 			},
 		},
 		{
-			Pattern:    "POST /v1/nodes/{name}/applied",
-			Kind:       state.Nodes,
-			Permission: api.VerbStatus,
-			Routine:    true,
-			Serve:      m.serveApplied,
-			Summary:    "Acknowledge the endpoint changes that a node's service proxy has applied",
-			In:         reflect.TypeFor[api.AppliedReport](),
-			Status:     http.StatusNoContent,
-		},
-		{
 			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/transfer/{operation}",
 			Kind:       state.Volumes,
 			Permission: api.VerbStatus,

@@ -42,7 +42,7 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 	var answer api.ServedAnswer
 
 	if len(endpoints.outdated) == 0 {
-		behind, err := m.waitForProxies(r.Context(), snap, endpoints.revision)
+		behind, err := m.waitForProxies(r.Context(), endpoints.revision)
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 // pause sleeps between two checks, longer as the wait goes on. In a large cluster, polling costs less than a
-// check after every write and report.
+// check after every write.
 func pause(ctx context.Context, began time.Time) error {
 	return wait.Sleep(ctx, min(2*time.Millisecond+time.Since(began)/5, 200*time.Millisecond))
 }
@@ -89,28 +89,36 @@ func (m *Manager) waitForEndpoints(
 }
 
 // waitForProxies waits until the connected nodes have acknowledged a revision. It returns the others, sorted.
-func (m *Manager) waitForProxies(ctx context.Context, snap *state.Snapshot, revision int64) ([]string, error) {
-	for began := time.Now(); ; {
-		snap = cmp.Or(m.Cache.Current(), snap)
+func (m *Manager) waitForProxies(ctx context.Context, revision int64) ([]string, error) {
+	limited, cancel := context.WithTimeout(ctx, servedTimeout)
+	defer cancel()
+
+	// Without a report, the agent has just started, and is about to list the endpoints.
+	isDone := func(report api.AppliedReport) bool { return report.Revision == 0 || report.Revision >= revision }
+
+	m.applied.askAll(revision)
+
+	for ctx.Err() == nil {
+		snap := m.Cache.Current()
 		behind := slices.DeleteFunc(m.Connected(), func(node string) bool {
-			applied := m.AppliedRevision(node) // 0 for a simulated node without a proxy
-			return applied == 0 || applied >= revision || readHealth(snap, node).Gone()
+			report, _ := m.applied.get(node)
+			return isDone(report) || readHealth(snap, node).Gone()
 		})
 
-		hasTimedOut := time.Since(began) >= servedTimeout
-		if hasTimedOut {
+		if limited.Err() != nil {
 			m.applied.markOverdue(behind, revision)
 		}
 
-		if hasTimedOut || !slices.ContainsFunc(behind, m.applied.isResponsive) {
+		awaited := slices.DeleteFunc(slices.Clone(behind), m.applied.isOverdue)
+		if len(awaited) == 0 {
 			slices.Sort(behind)
 			return behind, nil
 		}
 
-		if err := pause(ctx, began); err != nil {
-			return nil, err
-		}
+		m.applied.await(limited, awaited, isDone)
 	}
+
+	return nil, ctx.Err()
 }
 
 // markOverdue records that nodes have not acknowledged a revision in time. No request waits for them until they
@@ -124,12 +132,12 @@ func (p *proxyReports) markOverdue(nodes []string, revision int64) {
 	}
 }
 
-// isResponsive reports whether a node has no overdue acknowledgement.
-func (p *proxyReports) isResponsive(node string) bool {
+// isOverdue reports whether a node has an overdue acknowledgement.
+func (p *proxyReports) isOverdue(node string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	return p.byNode[node].Revision >= p.overdue[node]
+	return api.Deref(p.byNode[node]).Revision < p.overdue[node]
 }
 
 // readHealth returns the health of a node. A deleted node has left.

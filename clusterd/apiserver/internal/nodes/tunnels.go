@@ -4,11 +4,13 @@
 package nodes
 
 import (
+	"context"
 	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"sync"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -56,6 +58,7 @@ type Config struct {
 // Manager manages the connections to agents.
 type Manager struct {
 	Config
+	quiet     quietEdges
 	applied   *proxyReports
 	usages    usageCache
 	transfers slots.Pool // of images between nodes
@@ -94,6 +97,13 @@ func (m *Manager) serveTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 	r, stop := r.WithRevocation(m.Connections, auth.Action{})
 	defer stop()
 
+	var proxy sync.WaitGroup
+	defer proxy.Wait()
+
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+
+	proxy.Go(func() { m.FollowProxy(ctx, r.By.Name) })
 	m.Tunnels.ServeUpgrade(w, r.Request, r.By.Name)
 
 	return nil

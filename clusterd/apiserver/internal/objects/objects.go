@@ -5,6 +5,7 @@ package objects
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -42,4 +43,6 @@ type Handler struct {
 	RecordListSize func(k *state.Kind, n int)
 	// Ended is closed when the server stops. It ends all watches.
 	Ended <-chan struct{}
+
+	nodeStreams atomic.Int64 // number of nodes that watch this server
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -242,13 +241,7 @@ func (h *Handler) listFirstPage(r *httpapi.Request, sel *state.Selector, limit i
 	}
 
 	p := page{revision: snap.Revision}
-	add := func(o *state.Object) bool { return !sel.Matches(o) || p.add(o, limit) }
-	if len(sel.Fields) > 0 {
-		field := slices.Sorted(maps.Keys(sel.Fields))[0]
-		snap.EachWhere(sel.Kind, field, sel.Fields[field], add)
-	} else {
-		snap.Each(sel.Kind.Prefix(sel.Namespace), "", add)
-	}
+	eachSelected(snap, sel, func(o *state.Object) bool { return p.add(o, limit) })
 
 	return p, nil
 }

@@ -71,6 +71,7 @@ func (h *Handler) Routes() (all []httpapi.Route) {
 		h.effectRoutes(),
 		h.volumeRoutes(),
 		h.contentRoutes(),
+		h.nodeStreamRoutes(),
 	)
 }
 

@@ -1,16 +1,22 @@
 package objects
 
 import (
-	"bytes"
+	"bufio"
 	"context"
 	"encoding/json"
+	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
+	"sync"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 )
 
 // ServeWatch streams changes as lines of JSON. With ?from=R it starts after revision R. Otherwise it
@@ -23,30 +29,20 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 		return err
 	}
 
-	from, err := parseFrom(r)
+	snap, from, err := h.findStart(r)
 	if err != nil {
 		return err
-	}
-
-	snap, err := r.Latest(h.Cache)
-	if err != nil {
-		return err
-	}
-
-	if from > snap.Revision { // the revision is from before the cluster was restored from a snapshot
-		return api.Errorf(api.Gone, "revision %d is newer than the store, which is at revision %d: list again",
-			from, snap.Revision)
 	}
 
 	var existing []state.Event
 	if from == 0 {
 		from = snap.Revision
-		existing = listAsEvents(snap, sel)
+		existing = appendExisting(nil, snap, sel)
 	}
 
 	watcher, ok := h.Cache.Watch(*sel, from)
 	if !ok {
-		return api.Errorf(api.Gone, "changes since revision %d are no longer available: list again", from)
+		return newGoneError(from)
 	}
 
 	defer watcher.Close()
@@ -54,121 +50,152 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	r, stop := r.WithRevocation(h.Connections, auth.ReadAction(sel, r.By.Identity))
 	defer stop()
 
+	setStreamHeaders(w, snap.Revision)
+
+	for to := httpapi.NewBoundedWriter(w); ; existing = nil {
+		events, revision, isExpired := watcher.Take()
+		if !sendEvents(to, append(existing, events...), encode, revision, isExpired) {
+			return nil
+		}
+
+		if !h.awaitEvents(r.Context(), watcher, 0) {
+			return nil
+		}
+	}
+}
+
+// findStart returns the latest snapshot, and the revision after which a watch starts, or 0.
+func (h *Handler) findStart(r *httpapi.Request) (snap *state.Snapshot, from int64, err error) {
+	if text := r.URL.Query().Get("from"); text != "" {
+		from, err = strconv.ParseInt(text, 10, 64)
+		if err != nil || from < 0 {
+			return nil, 0, api.Errorf(api.BadRequest, "from must be the revision of a list, got %q", text)
+		}
+	}
+
+	snap, err = r.Latest(h.Cache)
+	if err != nil {
+		return nil, 0, err
+	}
+
+	if from > snap.Revision { // the revision is from before the cluster was restored from a snapshot
+		return nil, 0, api.Errorf(api.Gone, "revision %d is newer than the store, which is at revision %d: list again",
+			from, snap.Revision)
+	}
+
+	return snap, from, nil
+}
+
+func newGoneError(from int64) error {
+	return api.Errorf(api.Gone, "changes since revision %d are no longer available: list again", from)
+}
+
+func setStreamHeaders(w http.ResponseWriter, revision int64) {
 	header := w.Header()
 	header.Set("Content-Type", "application/x-ndjson")
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Accel-Buffering", "no")
-	header.Set(api.HeaderRevision, strconv.FormatInt(snap.Revision, 10))
-
-	h.streamEvents(r.Context(), watcher, existing, httpapi.NewBoundedWriter(w), encode)
-
-	return nil
+	header.Set(api.HeaderRevision, strconv.FormatInt(revision, 10))
 }
 
-// parseFrom returns the revision after which a watch starts, or 0.
-func parseFrom(r *httpapi.Request) (int64, error) {
-	text := r.URL.Query().Get("from")
-	if text == "" {
-		return 0, nil
-	}
-
-	from, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || from < 0 {
-		return 0, api.Errorf(api.BadRequest, "from must be the revision of a list, got %q", text)
-	}
-
-	return from, nil
-}
-
-// listAsEvents returns a put event for each selected object.
-func listAsEvents(snap *state.Snapshot, sel *state.Selector) (events []state.Event) {
-	snap.Each(sel.Kind.Prefix(sel.Namespace), "", func(o *state.Object) bool {
-		if sel.Matches(o) {
-			events = append(events, state.Event{Kind: api.EventPut, Revision: o.Meta.Revision, Object: o})
-		}
-
+// appendExisting appends a put event for each selected object.
+func appendExisting(events []state.Event, snap *state.Snapshot, sel *state.Selector) []state.Event {
+	eachSelected(snap, sel, func(o *state.Object) bool {
+		events = append(events, state.Event{Kind: api.EventPut, Revision: o.Meta.Revision, Object: o, Selector: sel})
 		return true
 	})
 
 	return events
 }
 
-// streamEvents sends first, and then the events of watcher, until the watch or the server ends.
-func (h *Handler) streamEvents(
-	ctx context.Context, watcher *state.Watcher, first []state.Event, to *httpapi.BoundedWriter, encode encoder,
-) {
-	for {
-		events, revision, isExpired := watcher.Take()
-		events = append(first, events...)
-		first = nil
+// eachSelected calls yield for the selected objects, in the order of their keys.
+func eachSelected(snap *state.Snapshot, sel *state.Selector, yield func(*state.Object) bool) {
+	visit := func(o *state.Object) bool { return !sel.Matches(o) || yield(o) }
 
-		if isExpired {
-			tooSlow := api.Errorf(api.Gone, "the client reads events too slowly: list again")
-			_ = writeEvents(to, events, encode, revision, tooSlow) // the watch ends in any case
-
-			return
-		}
-
-		if len(events) > 0 {
-			if err := writeEvents(to, events, encode, revision, nil); err != nil {
-				return // the client disconnected or does not read
-			}
-		}
-
-		select {
-		case <-watcher.Ready:
-		case <-ctx.Done():
-			return
-		case <-h.Ended:
-			return
-		}
+	if len(sel.Fields) > 0 {
+		field := slices.Sorted(maps.Keys(sel.Fields))[0]
+		snap.EachWhere(sel.Kind, field, sel.Fields[field], visit)
+	} else {
+		snap.Each(sel.Kind.Prefix(sel.Namespace), "", visit)
 	}
 }
 
-// writeEvents writes events as lines of JSON, in chunks: the first events of a watch can be all
-// objects of a kind, which should not be in memory twice.
-func writeEvents(
-	to *httpapi.BoundedWriter,
-	events []state.Event,
-	encode encoder,
-	revision int64,
-	failed *api.Error,
-) error {
-	var b bytes.Buffer
-	for _, event := range events {
-		b.WriteString(`{"type":"`)
-		b.WriteString(string(event.Kind))
-		b.WriteString(`","revision":`)
-		b.WriteString(strconv.FormatInt(event.Revision, 10))
+// awaitEvents waits until a watcher has events, and then for delay unless one is urgent. It returns false if the
+// watch or the server has ended.
+func (h *Handler) awaitEvents(ctx context.Context, watcher *state.Watcher, delay time.Duration) bool {
+	select {
+	case <-watcher.Ready:
+	case <-ctx.Done():
+		return false
+	case <-h.Ended:
+		return false
+	}
 
-		if event.Object != nil {
-			b.WriteString(`,"object":`)
-			b.Write(encode(event.Object, nil))
-		}
-
-		b.WriteString("}\n")
-
-		if b.Len() >= httpapi.MaxChunk {
-			if _, err := to.Write(b.Bytes()); err != nil {
-				return err
-			}
-
-			b.Reset()
+	if delay > 0 {
+		select {
+		case <-watcher.Urgent:
+		case <-time.After(delay):
+		case <-ctx.Done():
 		}
 	}
 
-	if failed != nil {
-		failed.Title = http.StatusText(int(failed.Code))
+	return ctx.Err() == nil
+}
 
-		event := map[string]any{"type": api.EventError, "revision": revision, "error": failed}
-		if err := json.NewEncoder(&b).Encode(event); err != nil {
+// sendEvents sends a result of Watcher.Take. It returns false if the watch has expired, or the client has
+// disconnected or does not read.
+func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder, revision int64, isExpired bool) bool {
+	if err := writeEvents(to, events, encode); err != nil {
+		return false
+	}
+
+	if isExpired {
+		tooSlow := api.Errorf(api.Gone, "the client reads events too slowly: list again")
+		tooSlow.Title = http.StatusText(int(tooSlow.Code))
+
+		// The watch ends in any case.
+		_ = json.NewEncoder(to).Encode(map[string]any{"type": api.EventError, "revision": revision, "error": tooSlow})
+	}
+
+	return to.Flush() == nil && !isExpired
+}
+
+// eventWriters are shared by all watches, most of which are idle at any time.
+var eventWriters = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, httpapi.MaxChunk) }}
+
+// writeEvents writes events as lines of JSON, in chunks: they can be all objects of a kind, which should not be in
+// memory twice.
+func writeEvents(to io.Writer, events []state.Event, encode encoder) error {
+	out := eventWriters.Get().(*bufio.Writer)
+	defer eventWriters.Put(out)
+
+	out.Reset(to)
+	defer out.Reset(nil)
+
+	for _, event := range events {
+		line := out.AvailableBuffer()
+		if event.Selector != nil && event.Selector.NodeTopic != "" {
+			line = append(line, nodestream.TopicPrefix...)
+			line = append(line, event.Selector.NodeTopic...)
+			line = append(line, `",`...)
+		} else {
+			line = append(line, '{')
+		}
+
+		line = append(line, `"type":"`...)
+		line = append(line, event.Kind...)
+		line = append(line, `","revision":`...)
+		line = strconv.AppendInt(line, event.Revision, 10)
+
+		if event.Object != nil {
+			line = append(line, `,"object":`...)
+			line = append(line, encode(event.Object, nil)...)
+		}
+
+		if _, err := out.Write(append(line, "}\n"...)); err != nil {
 			return err
 		}
 	}
 
-	if _, err := to.Write(b.Bytes()); err != nil {
-		return err
-	}
-
-	return to.Flush()
+	return out.Flush()
 }

@@ -33,6 +33,7 @@ type Cache struct {
 	readIndex   readIndex
 	broadcaster broadcaster
 	ownWrites   ownWrites
+	replay      replay
 }
 
 // NewCache returns an empty cache of st. Call Run to fill it.
@@ -239,9 +240,7 @@ func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 			old = building.remove(event.Key)
 		}
 
-		if next.hasKind() || old.hasKind() {
-			changes = append(changes, change{revision: event.Revision, old: old, next: next})
-		}
+		changes = appendChange(changes, event.Revision, old, next)
 	}
 
 	building.Revision = max(building.Revision, batch.Revision)
@@ -344,7 +343,7 @@ func (c *Cache) Latest(ctx context.Context) (*Snapshot, error) {
 // Watch registers a watcher for the changes after revision from. It returns false if the
 // cache no longer has all of them. The caller must close the watcher.
 func (c *Cache) Watch(s Selector, from int64) (*Watcher, bool) {
-	return c.broadcaster.watch(s, from)
+	return c.broadcaster.watch([]Selector{s}, from)
 }
 
 // ScheduleBookmarks gives a bookmark to the watchers that need one now. The server calls it
@@ -355,7 +354,7 @@ func (c *Cache) ScheduleBookmarks() { c.broadcaster.scheduleBookmarks() }
 // objects in memory. The server calls it at regular intervals.
 func (c *Cache) ExpireHistory() { c.broadcaster.expireHistory() }
 
-// CountWatchers returns the number of open watches.
+// CountWatchers returns the number of open watches. The stream of a node counts once for each topic.
 func (c *Cache) CountWatchers() int { return c.broadcaster.count() }
 
 // LimitWatches sets how many changes the cache keeps for watches that continue from an

@@ -31,6 +31,17 @@ type change struct {
 	revision  int64
 	old, next *Object
 	published time.Time
+
+	isOnlyForUsers bool // the streams of nodes leave it out
+}
+
+// appendChange appends a write, unless it is that of a key without an object.
+func appendChange(changes []change, revision int64, old, next *Object) []change {
+	if !old.hasKind() && !next.hasKind() {
+		return changes
+	}
+
+	return append(changes, change{revision: revision, old: old, next: next, isOnlyForUsers: isOnlyForUsers(old, next)})
 }
 
 // broadcaster sends changes to watchers, like watch.Broadcaster of Kubernetes. It finds the
@@ -38,19 +49,19 @@ type change struct {
 // pod costs nothing for the watchers of other nodes.
 type broadcaster struct {
 	mu         sync.Mutex
-	revision   int64                            // all changes up to this revision have been published
-	oldest     int64                            // history has all changes after this revision
-	history    []change                         // in the order of their revisions
-	minHistory int                              // history keeps this many recent changes, or up to twice as many
-	maxPending int                              // how many events may wait for one watcher
-	watchers   map[string]map[*Watcher]struct{} // by topic
+	revision   int64                             // all changes up to this revision have been published
+	oldest     int64                             // history has all changes after this revision
+	history    []change                          // in the order of their revisions
+	minHistory int                               // history keeps this many recent changes, or up to twice as many
+	maxPending int                               // how many events may wait for each selector of a watcher
+	watchers   map[string]map[*Selector]*Watcher // by topic, and by the selector that has it
 }
 
 func newBroadcaster() broadcaster {
 	return broadcaster{
 		minHistory: defaultHistory,
 		maxPending: defaultPending,
-		watchers:   map[string]map[*Watcher]struct{}{},
+		watchers:   map[string]map[*Selector]*Watcher{},
 	}
 }
 
@@ -69,6 +80,7 @@ type Selector struct {
 	Within    []string          // namespaces and patterns to which all namespaces are limited; nil: no limit
 	Labels    map[string]string // labels that the objects have
 	Fields    map[string]string // values of indexed fields; none is ""
+	NodeTopic string            // name of its topic in the stream of a node; empty for other lists and watches
 }
 
 // Matches reports whether o is selected. o may be nil.
@@ -125,17 +137,19 @@ func (s *Selector) topic() string {
 type Event struct {
 	Kind     api.EventType
 	Revision int64
-	Object   *Object // nil in a bookmark
+	Object   *Object   // nil in a bookmark
+	Selector *Selector // the one that has selected Object
 }
 
 // eventOf returns the event that a watcher with the selector gets for a change; false if it
 // gets none. An object that the selector no longer matches is deleted for the watcher.
 func (s *Selector) eventOf(c change) (Event, bool) {
 	switch {
+	case c.isOnlyForUsers && s.NodeTopic != "":
 	case s.Matches(c.next):
-		return Event{Kind: api.EventPut, Revision: c.revision, Object: c.next}, true
+		return Event{Kind: api.EventPut, Revision: c.revision, Object: c.next, Selector: s}, true
 	case s.Matches(c.old):
-		return Event{Kind: api.EventDelete, Revision: c.revision, Object: c.old}, true
+		return Event{Kind: api.EventDelete, Revision: c.revision, Object: c.old, Selector: s}, true
 	}
 
 	return Event{}, false
@@ -145,8 +159,10 @@ func (s *Selector) eventOf(c change) (Event, bool) {
 type Watcher struct {
 	// Ready receives a value when Take has something to return.
 	Ready wait.Signal
+	// Urgent receives a value when that includes an object that was selected by a field, such as a pod of one node.
+	Urgent wait.Signal
 
-	selector    Selector
+	selectors   []Selector
 	broadcaster *broadcaster // its lock protects the fields below
 	pending     []Event
 	isExpired   bool // it has missed changes
@@ -157,7 +173,7 @@ type Watcher struct {
 }
 
 // watch registers a watcher, see Cache.Watch.
-func (b *broadcaster) watch(s Selector, from int64) (*Watcher, bool) {
+func (b *broadcaster) watch(selectors []Selector, from int64) (*Watcher, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -167,21 +183,26 @@ func (b *broadcaster) watch(s Selector, from int64) (*Watcher, bool) {
 
 	w := &Watcher{
 		Ready:       wait.NewSignal(),
-		selector:    s,
+		Urgent:      wait.NewSignal(),
+		selectors:   selectors,
 		broadcaster: b,
 		bookmarkDue: true,
 	}
 
 	for _, c := range b.listAfter(from) {
-		w.add(c)
+		for i := range selectors {
+			w.add(&selectors[i], c)
+		}
 	}
 
-	topic := s.topic()
-	if b.watchers[topic] == nil {
-		b.watchers[topic] = map[*Watcher]struct{}{}
-	}
+	for i := range selectors {
+		topic := selectors[i].topic()
+		if b.watchers[topic] == nil {
+			b.watchers[topic] = map[*Selector]*Watcher{}
+		}
 
-	b.watchers[topic][w] = struct{}{}
+		b.watchers[topic][&selectors[i]] = w
+	}
 
 	return w, true
 }
@@ -207,17 +228,48 @@ func (b *broadcaster) copyHistory(from int64) (changes []change, revision int64,
 	return slices.Clone(b.listAfter(from)), b.revision, true
 }
 
+// describeHistory returns the revision after which the history has all changes, and how many it keeps at least.
+func (b *broadcaster) describeHistory() (oldest int64, size int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	return b.oldest, b.minHistory
+}
+
+// prependHistory adds the changes after the revision from, up to until, unless the history no longer begins there.
+func (b *broadcaster) prependHistory(from, until int64, changes []change) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	if b.oldest != until {
+		return
+	}
+
+	b.oldest = from
+	b.history = append(changes, b.listAfter(until)...)
+
+	// More nodes are about to ask for them, and expireHistory needs times that do not fall.
+	now := time.Now()
+	for i := range b.history {
+		b.history[i].published = now
+	}
+}
+
 // add adds the event of a change, if the watcher gets one. The caller holds the lock.
-func (w *Watcher) add(c change) {
-	ev, ok := w.selector.eventOf(c)
+func (w *Watcher) add(s *Selector, c change) {
+	ev, ok := s.eventOf(c)
 	if !ok || w.isExpired {
 		return
 	}
 
 	w.pending = append(w.pending, ev)
-	if len(w.pending) > w.broadcaster.maxPending {
+	if len(w.pending) > w.broadcaster.maxPending*len(w.selectors) {
 		w.expire()
 		return
+	}
+
+	if len(s.Fields) > 0 {
+		w.Urgent.Notify()
 	}
 
 	w.Ready.Notify()
@@ -243,6 +295,14 @@ func (w *Watcher) Take() (events []Event, revision int64, isExpired bool) {
 		return nil, b.revision, true
 	}
 
+	// A signal that is left over from these events would end the batch of the next ones early.
+	for _, signal := range []wait.Signal{w.Ready, w.Urgent} {
+		select {
+		case <-signal:
+		default:
+		}
+	}
+
 	events = w.pending
 	w.pending = nil
 
@@ -262,11 +322,13 @@ func (w *Watcher) Close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	topic := w.selector.topic()
-	delete(b.watchers[topic], w)
+	for i := range w.selectors {
+		topic := w.selectors[i].topic()
+		delete(b.watchers[topic], &w.selectors[i])
 
-	if len(b.watchers[topic]) == 0 {
-		delete(b.watchers, topic)
+		if len(b.watchers[topic]) == 0 {
+			delete(b.watchers, topic)
+		}
 	}
 }
 
@@ -277,7 +339,11 @@ func (b *broadcaster) scheduleBookmarks() {
 	defer b.mu.Unlock()
 
 	for _, watchers := range b.watchers {
-		for w := range watchers {
+		for s, w := range watchers {
+			if s != &w.selectors[0] {
+				continue // an interval counts once for each watcher
+			}
+
 			w.intervals++
 			if b.needsBookmark(w) {
 				w.bookmarkDue = true
@@ -308,8 +374,8 @@ func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func
 		c.published = now
 		b.history = append(b.history, c)
 		for _, topic := range c.topics() {
-			for w := range b.watchers[topic] { // each watcher has one topic
-				w.add(c)
+			for s, w := range b.watchers[topic] { // each selector has one topic
+				w.add(s, c)
 			}
 		}
 	}
@@ -374,13 +440,13 @@ func (b *broadcaster) reset(revision int64, setSnapshot func()) {
 	b.oldest = revision
 
 	for _, watchers := range b.watchers {
-		for w := range watchers {
+		for _, w := range watchers {
 			w.expire()
 		}
 	}
 }
 
-// count returns the number of watchers.
+// count returns the number of selectors that are watched.
 func (b *broadcaster) count() (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

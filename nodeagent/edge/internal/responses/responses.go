@@ -54,6 +54,7 @@ type History struct {
 	records map[api.Ref]map[string]*record // by object and revision
 	failed  map[api.Ref]*record            // those of routes with a recent failure
 	sweptAt int64
+	addedAt int64 // second of the last request
 }
 
 type record struct {
@@ -99,6 +100,8 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	if h.records == nil || at-h.sweptAt > api.ResponseSeconds {
 		h.sweep(at)
 	}
+
+	h.addedAt = at
 
 	r := h.records[object][revision]
 	if r == nil {
@@ -246,6 +249,7 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 	defer h.mu.Unlock()
 
 	now := toSecond(time.Now())
+	answer.HasTraffic = h.records != nil && now-h.addedAt < api.ResponseSeconds
 
 	for object := range asked {
 		for revision, r := range h.records[object] {

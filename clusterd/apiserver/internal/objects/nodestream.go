@@ -1,0 +1,127 @@
+package objects
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// A change that goes to all nodes waits for others, because a server pays for each message, and little for its size.
+// The wait grows with the number of streams, so a server sends at most 4,000 such messages a second, and a cluster
+// with fewer than 40 nodes does not wait at all.
+const (
+	batchDelayPerStream = 250 * time.Microsecond
+	minBatchDelay       = 10 * time.Millisecond
+	maxBatchDelay       = time.Second
+)
+
+func (h *Handler) nodeStreamRoutes() []httpapi.Route {
+	return []httpapi.Route{{
+		Pattern:    "GET /v1/nodes/{name}/objects",
+		Kind:       state.Nodes,
+		Operation:  httpapi.OperationList,
+		Permission: api.VerbRead,
+		Serve:      h.serveNodeStream,
+		Summary:    "List or watch all objects that a node follows, as events. Only that node may do so",
+		Media:      "application/x-ndjson",
+		Query: []httpapi.Param{
+			{Name: "watch", Doc: "true: stream the changes, in batches that end with a bookmark."},
+			{Name: "from", Doc: "Revision of the bookmark after which a watch starts. Without it, the response is a list."},
+		},
+	}}
+}
+
+// serveNodeStream answers GET /v1/nodes/{name}/objects, see package nodestream.
+func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) error {
+	node := r.PathValue("name")
+	if r.By.Role == state.RoleUser { // the revocation of a watch checks the right to only one kind
+		return api.Errorf(api.Denied, "only a node can read its stream: list or watch each kind instead")
+	}
+
+	selectors := state.SelectForNode(node)
+	for _, sel := range selectors {
+		if err := auth.Authorize(r.By, auth.ReadAction(&sel, r.By.Identity)); err != nil {
+			return err
+		}
+	}
+
+	snap, from, err := h.findStart(r)
+	if err != nil {
+		return err
+	}
+
+	if !r.Flag("watch") || from == 0 {
+		writeNodeList(w, r, snap, selectors)
+		return nil
+	}
+
+	r, stop := r.WithRevocation(h.Connections, auth.Action{})
+	defer stop()
+
+	watcher, ok := h.Cache.WatchForNode(r.Context(), node, from)
+	if !ok {
+		return newGoneError(from)
+	}
+	defer watcher.Close()
+
+	h.nodeStreams.Add(1)
+	defer h.nodeStreams.Add(-1)
+
+	setStreamHeaders(w, snap.Revision)
+
+	for to := httpapi.NewBoundedWriter(w); ; {
+		events, revision, isExpired := watcher.Take()
+		if !sendEvents(to, dropSuperseded(events), encodeWhole, revision, isExpired) {
+			return nil
+		}
+
+		if !h.awaitEvents(r.Context(), watcher, chooseBatchDelay(h.nodeStreams.Load())) {
+			return nil
+		}
+	}
+}
+
+// chooseBatchDelay returns how long a change waits for others on a server with so many streams of nodes.
+func chooseBatchDelay(streams int64) time.Duration {
+	return min(time.Duration(streams)*batchDelayPerStream, maxBatchDelay).Truncate(minBatchDelay)
+}
+
+// writeNodeList writes a put event for each selected object, and a bookmark.
+func writeNodeList(w http.ResponseWriter, r *httpapi.Request, snap *state.Snapshot, selectors []state.Selector) {
+	var events []state.Event
+	for _, sel := range selectors {
+		events = appendExisting(events, snap, &sel)
+	}
+
+	events = append(events, state.Event{Kind: api.EventBookmark, Revision: snap.Revision})
+
+	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
+	defer slowClient.Stop()
+
+	setStreamHeaders(w, snap.Revision)
+
+	_ = writeEvents(httpapi.NewBoundedWriter(w), events, encodeWhole) // without the bookmark, the node lists again
+}
+
+// dropSuperseded removes the puts that a later put of the same object replaces. It keeps all events of pods and
+// volumes, which only their own node gets.
+func dropSuperseded(events []state.Event) []state.Event {
+	isSharedPut := func(e state.Event) bool { return e.Kind == api.EventPut && len(e.Selector.Fields) == 0 }
+
+	newest := map[string]int64{} // revision by UID
+
+	for _, e := range events {
+		if isSharedPut(e) {
+			newest[e.Object.Meta.UID] = e.Revision
+		}
+	}
+
+	return slices.DeleteFunc(events, func(e state.Event) bool {
+		return isSharedPut(e) && e.Revision < newest[e.Object.Meta.UID]
+	})
+}

@@ -1,0 +1,184 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
+)
+
+// SelectForNode returns a selector for each topic of a node's stream.
+func SelectForNode(node string) []Selector {
+	selectors := make([]Selector, len(nodestream.Topics))
+	for i, topic := range nodestream.Topics {
+		selectors[i] = Selector{Kind: KindOf(topic.Kind), NodeTopic: topic.Name}
+		if topic.Index != "" {
+			selectors[i].Fields = map[string]string{topic.Index: node}
+		}
+	}
+
+	return selectors
+}
+
+// isOnlyForUsers reports whether a write changes nothing but parts of a status that no node reads. Each release has
+// several such writes, which would go to every node.
+func isOnlyForUsers(old, next *Object) bool {
+	if !old.hasKind() || !next.hasKind() || !slices.Contains([]*Kind{Services, Images}, next.Kind) {
+		return false
+	}
+
+	isSameObject := old.Meta.UID == next.Meta.UID && old.Meta.IsDeleting() == next.Meta.IsDeleting() &&
+		maps.Equal(old.Meta.Labels, next.Meta.Labels)
+	if !isSameObject || !bytes.Equal(old.Spec, next.Spec) || !bytes.Equal(old.Effective, next.Effective) {
+		return false
+	}
+
+	was, wasErr := old.Shared()
+	is, isErr := next.Shared()
+
+	return cmp.Or(wasErr, isErr) == nil && reflect.DeepEqual(selectStatusForNodes(was), selectStatusForNodes(is))
+}
+
+// selectStatusForNodes returns the part of a status that nodes read.
+func selectStatusForNodes(object api.Any) any {
+	switch o := object.(type) {
+	case *api.Service:
+		return o.Status.External
+	case *api.Image:
+		status := o.Status
+		status.Use = ""
+		status.UsedBy = nil
+
+		return status
+	}
+
+	return object.GetStatus()
+}
+
+// replay reads changes from the store that the history of the cache lacks.
+type replay struct {
+	mu sync.Mutex // one replay serves all nodes that wait for it
+
+	// After a failure, the other nodes list at once, instead of trying the same in turn.
+	failedFrom int64
+	failedAt   time.Time
+}
+
+// replayTimeout is how long nodes wait for a replay before they list instead.
+const replayTimeout = 10 * time.Second
+
+// WatchForNode is Watch for the stream of a node. It reads the changes that the cache lacks from the history of the
+// store, so that a restart of a server does not make all nodes list at once.
+func (c *Cache) WatchForNode(ctx context.Context, node string, from int64) (*Watcher, bool) {
+	selectors := SelectForNode(node)
+	if w, ok := c.broadcaster.watch(selectors, from); ok {
+		return w, true
+	}
+
+	c.replay.mu.Lock()
+	defer c.replay.mu.Unlock()
+
+	hasFailed := from <= c.replay.failedFrom && time.Since(c.replay.failedAt) < HistoryTime
+	// A restore into an external etcd writes the level again. Revisions before that are those of another cluster.
+	if hasFailed || from < c.Current().RevisionOf(LevelKey) {
+		return nil, false
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), replayTimeout) // other nodes wait, too
+	defer cancel()
+
+	// The history may lose its oldest changes during a replay, so there can be several.
+	for {
+		if w, ok := c.broadcaster.watch(selectors, from); ok {
+			return w, true
+		}
+
+		oldest, limit := c.broadcaster.describeHistory()
+
+		changes, err := c.readChanges(ctx, from, oldest, limit)
+		if err != nil {
+			c.log.Debug("changes not replayed; nodes list instead", "from", from, "error", err)
+			c.replay.failedFrom = from
+			c.replay.failedAt = time.Now()
+
+			if ctx.Err() != nil { // a slow store would cost each node that time
+				c.replay.failedFrom = oldest
+			}
+
+			return nil, false
+		}
+
+		c.broadcaster.prependHistory(from, oldest, changes)
+	}
+}
+
+// readChanges returns the changes of objects after the revision from, up to until. It fails if the store no longer
+// has them, or has more than limit.
+func (c *Cache) readChanges(ctx context.Context, from, until int64, limit int) (changes []change, err error) {
+	events, err := c.readEvents(ctx, from, until, limit)
+	if err != nil {
+		return nil, err
+	}
+
+	previous := map[string]*Object{}
+
+	for _, event := range events {
+		old, isKnown := previous[event.Key]
+		if !isKnown {
+			page, err := c.store.List(ctx, store.Range{Prefix: event.Key, Limit: 1, Revision: from})
+			if err != nil {
+				return nil, err
+			}
+
+			if len(page.Entries) > 0 && page.Entries[0].Key == event.Key {
+				old = c.decode(page.Entries[0])
+			}
+		}
+
+		var next *Object
+		if !event.Deleted {
+			next = c.decode(event.Entry)
+		}
+
+		previous[event.Key] = next
+		changes = appendChange(changes, event.Revision, old, next)
+	}
+
+	return changes, nil
+}
+
+// readEvents is readChanges without decoding.
+func (c *Cache) readEvents(ctx context.Context, from, until int64, limit int) (events []store.Event, _ error) {
+	for batch, err := range c.store.Watch(ctx, Root, from) {
+		if err != nil {
+			return nil, err
+		}
+
+		for _, event := range batch.Events {
+			if event.Revision <= until && !strings.HasPrefix(event.Key, internalPrefix) {
+				events = append(events, event)
+			}
+		}
+
+		if len(events) > limit {
+			return nil, fmt.Errorf("there are more than %d changes", limit)
+		}
+
+		if batch.Revision >= until {
+			return events, nil
+		}
+	}
+
+	return nil, errors.New("the store did not send its history in time")
+}

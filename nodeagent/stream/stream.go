@@ -1,0 +1,206 @@
+// Package stream is a node's end of the stream of objects, see package nodestream. It also acknowledges the
+// endpoints that the node has applied.
+//
+// Invariants:
+//   - A subscriber gets whole batches in order, so it sees only states that the store has had.
+//   - Each subscriber runs in its own goroutine, so a slow one does not delay the others.
+//   - A broken stream resumes at its last batch. The node lists again only if the server lacks the changes since.
+package stream
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// Event is one line of the stream. Subscribers share its object, and must not change it.
+type Event = api.WatchEvent[api.Any]
+
+// Stream passes the objects that a node follows to its subscribers. Use New.
+type Stream struct {
+	// Decode decodes a put or delete. Simulated nodes replace it before Run, to share their objects.
+	Decode func(topic nodestream.Topic, line []byte) (Event, error)
+
+	client *client.Client
+	path   string
+	log    hclog.Logger
+
+	topics        map[string]nodestream.Topic // those with a subscriber, by name
+	subscriptions []*Subscription
+	revision      int64 // of the last batch; 0 if the node has to list
+}
+
+// New returns the stream of a node. It sends no request until Run.
+func New(c *client.Client, node string, log hclog.Logger) *Stream {
+	return &Stream{
+		Decode: DecodeEvent,
+		client: c,
+		path:   client.Path(api.Nodes.Info(), "", node) + "/objects",
+		log:    log,
+		topics: map[string]nodestream.Topic{},
+	}
+}
+
+// Run follows the objects until ctx ends, and then returns nil.
+func (s *Stream) Run(ctx context.Context) error {
+	client.Retry(ctx, s.follow, func(err error, isFirst bool) {
+		level := hclog.Debug
+
+		switch {
+		case isFirst && api.Is(err, api.Unauthenticated): // a deleted node is rejected until a person intervenes
+			level = hclog.Error
+		case isFirst:
+			level = hclog.Warn
+		}
+
+		s.log.Log(level, "watch ended; retrying", "error", err)
+
+		for _, sub := range s.subscriptions {
+			sub.lost.Notify()
+		}
+	})
+
+	return nil
+}
+
+// follow watches until the first error. It lists first if it cannot resume.
+func (s *Stream) follow(ctx context.Context) error {
+	if s.revision != 0 {
+		if err := s.read(ctx); !api.Is(err, api.Gone) {
+			return err
+		}
+
+		s.revision = 0
+	}
+
+	if err := s.read(ctx); err != nil {
+		return err
+	}
+
+	return s.read(ctx)
+}
+
+// Bounds of the buffer for one line. The store accepts no object of that size.
+const (
+	minLineBuffer = 32 << 10
+	maxLineBuffer = 16 << 20
+)
+
+// read lists if the stream has no revision, and otherwise watches. Only a list ends without an error.
+func (s *Stream) read(ctx context.Context) error {
+	isList := s.revision == 0
+
+	req := client.Request{Method: http.MethodGet, Path: s.path}
+	if !isList {
+		req.Query = url.Values{"watch": {"true"}, "from": {strconv.FormatInt(s.revision, 10)}}
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	resp, err := s.client.Do(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	lines := bufio.NewScanner(resp.Body)
+	lines.Buffer(make([]byte, minLineBuffer), maxLineBuffer)
+
+	for {
+		batch, err := s.readBatch(lines)
+		if err != nil {
+			return err
+		}
+
+		batch.IsComplete = isList
+		s.publish(ctx, batch)
+		s.revision = batch.Revision
+
+		if isList {
+			return nil
+		}
+	}
+}
+
+// readBatch reads the events up to a bookmark. It skips the topics and types that a newer server may send.
+func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
+	batch := &Batch{events: map[string][]Event{}}
+
+	for lines.Scan() {
+		if rest, hasTopic := bytes.CutPrefix(lines.Bytes(), []byte(nodestream.TopicPrefix)); hasTopic {
+			name, _, _ := bytes.Cut(rest, []byte(`"`))
+
+			topic, isSubscribed := s.topics[string(name)]
+			if !isSubscribed {
+				continue
+			}
+
+			event, err := s.Decode(topic, lines.Bytes())
+			if err != nil {
+				return nil, fmt.Errorf("read %s: %w", topic.Name, cmp.Or(lines.Err(), err))
+			}
+
+			if event.Type == api.EventPut || event.Type == api.EventDelete {
+				batch.events[topic.Name] = append(batch.events[topic.Name], event)
+			}
+
+			continue
+		}
+
+		var event Event
+
+		switch err := wire.Unmarshal(lines.Bytes(), &event); {
+		case err != nil:
+			return nil, fmt.Errorf("read a bookmark: %w", cmp.Or(lines.Err(), err))
+		case event.Error != nil:
+			return nil, event.Error
+		case event.Type == api.EventBookmark && event.Revision > 0:
+			batch.Revision = event.Revision
+			return batch, nil
+		}
+	}
+
+	return nil, fmt.Errorf("read the next batch: %w", cmp.Or(lines.Err(), io.EOF))
+}
+
+// DecodeEvent decodes a line with a put or delete.
+func DecodeEvent(topic nodestream.Topic, line []byte) (Event, error) {
+	event := Event{Object: topic.Kind.New()}
+
+	err := wire.Unmarshal(line, &event)
+	if err == nil && event.Object == nil {
+		err = errors.New("the event has no object")
+	}
+
+	return event, err
+}
+
+// publish passes a batch to the subscribers that it concerns.
+func (s *Stream) publish(ctx context.Context, batch *Batch) {
+	for _, sub := range s.subscriptions {
+		if !batch.IsComplete && !slices.ContainsFunc(sub.topics, batch.HasChanged) {
+			continue
+		}
+
+		select {
+		case sub.batches <- batch:
+		case <-ctx.Done():
+		}
+	}
+}
