@@ -22,6 +22,8 @@ type apiClient struct {
 	url   string
 	token string
 	http  *http.Client
+
+	isNode bool // it uses the formats of a kubelet: protobuf, and strategic merge patches
 }
 
 func newAPIClient(url, caFile, token string) (*apiClient, error) {
@@ -52,7 +54,13 @@ func (c *apiClient) send(ctx context.Context, method, path string, content any) 
 	req.Header.Set("Authorization", "Bearer "+c.token)
 	req.Header.Set("Content-Type", "application/json")
 
-	if method == http.MethodPatch {
+	if c.isNode {
+		req.Header.Set("Accept", "application/vnd.kubernetes.protobuf")
+	}
+
+	if method == http.MethodPatch && c.isNode {
+		req.Header.Set("Content-Type", "application/strategic-merge-patch+json")
+	} else if method == http.MethodPatch {
 		req.Header.Set("Content-Type", "application/apply-patch+yaml")
 		req.URL.RawQuery = "fieldManager=peers"
 	}

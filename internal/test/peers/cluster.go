@@ -18,6 +18,8 @@ type cluster interface {
 	startNode(ctx context.Context, m *machine) error
 	// simulateNodes adds nodes that accept pods, but do not run them.
 	simulateNodes(ctx context.Context, n int) error
+	// runWatchingNodes runs simulated nodes until ctx ends. They watch what real ones do, and report pods as ready.
+	runWatchingNodes(ctx context.Context, n int) error
 	// awaitAdmission returns when the API accepts pods.
 	awaitAdmission(ctx context.Context) error
 	// loadImages puts the images on all nodes.
@@ -28,6 +30,8 @@ type cluster interface {
 	putApp(ctx context.Context, a app) error
 	// putService creates the service of the app web, at nodePort.
 	putService(ctx context.Context) error
+	// putInternalService creates a service without a node port for an app.
+	putInternalService(ctx context.Context, app string) error
 	// deleteWeb deletes the app web and its service.
 	deleteWeb(ctx context.Context) error
 	putConfig(ctx context.Context, name, value string, isNew bool) error

@@ -62,7 +62,13 @@ func (c *clusterdCluster) startNode(ctx context.Context, m *machine) error {
 // simulateNodes runs the nodes on a machine of their own, so that they do not count for the server.
 func (c *clusterdCluster) simulateNodes(ctx context.Context, n int) error {
 	m := c.nodes()[0]
-	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--idle", "--proxy=false", "--address", m.address())
+	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--idle", "--address", m.address())
+}
+
+// runWatchingNodes returns at once, because the nodes end with their machine.
+func (c *clusterdCluster) runWatchingNodes(ctx context.Context, n int) error {
+	m := c.nodes()[0]
+	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--address", m.address())
 }
 
 // join starts nodeagent with a new join token.
@@ -184,6 +190,11 @@ func (c *clusterdCluster) putApp(ctx context.Context, a app) error {
 
 func (c *clusterdCluster) putService(ctx context.Context) error {
 	return c.put(ctx, clusterdNamespace+"services/", appName, newServiceSpec(appName))
+}
+
+func (c *clusterdCluster) putInternalService(ctx context.Context, app string) error {
+	spec := object{"app": app, "ports": object{"http": object{"port": 80}}}
+	return c.put(ctx, clusterdNamespace+"services/", app, spec)
 }
 
 func (c *clusterdCluster) deleteWeb(ctx context.Context) error {

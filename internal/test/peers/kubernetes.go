@@ -252,7 +252,7 @@ func (c *kubernetesCluster) simulateNodes(ctx context.Context, n int) error {
 	size := object{"cpu": "8", "memory": "16Gi", "pods": "250"} // like those of clusterd
 
 	for i := range n {
-		name := fmt.Sprint("hollow-", i)
+		name := formatNodeName(i)
 		node := object{
 			"metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}},
 			"status": object{

@@ -124,6 +124,13 @@ func (c *kubernetesCluster) putService(ctx context.Context) error {
 	})
 }
 
+func (c *kubernetesCluster) putInternalService(ctx context.Context, app string) error {
+	return c.api.call(ctx, http.MethodPost, kubernetesNamespace+"services", object{
+		"metadata": object{"name": app},
+		"spec":     object{"selector": object{"app": app}, "ports": []object{{"port": 80}}},
+	})
+}
+
 func (c *kubernetesCluster) deleteWeb(ctx context.Context) error {
 	return errors.Join(
 		c.api.call(ctx, http.MethodDelete, kubernetesNamespace+"services/"+appName, nil),

@@ -28,15 +28,18 @@ import (
 
 // config has the settings of a run.
 type config struct {
-	bin        string // directory with the programs of clusterd
-	kubernetes string // directory with the programs of Kubernetes
-	images     string // directory with the archives of nginx
-	logs       string
-	data       string // parent of the directories of the machines
-	terraform  string
-	rounds     int
-	rows       string
-	settle     time.Duration
+	bin           string // directory with the programs of clusterd
+	kubernetes    string // directory with the programs of Kubernetes
+	images        string // directory with the archives of nginx
+	logs          string
+	data          string // parent of the directories of the machines
+	terraform     string
+	rounds        int
+	rows          string
+	only          string // the one system to measure; empty for all
+	apps          int    // in the row release
+	watchingNodes int    // in the row release
+	settle        time.Duration
 }
 
 func main() {
@@ -53,6 +56,9 @@ func main() {
 	flag.StringVar(&cfg.terraform, "terraform", "terraform", "Terraform or OpenTofu")
 	flag.IntVar(&cfg.rounds, "rounds", 5, "how often each row is measured")
 	flag.StringVar(&cfg.rows, "rows", "", "rows to measure, separated by commas; the default is all")
+	flag.StringVar(&cfg.only, "only", "", "the one column to measure, such as clusterd; the default is all")
+	flag.IntVar(&cfg.apps, "apps", 500, "apps in the row release")
+	flag.IntVar(&cfg.watchingNodes, "nodes", 200, "simulated nodes in the row release")
 	flag.DurationVar(&cfg.settle, "settle", 30*time.Second, "longest wait for a quiet machine before a measurement")
 	flag.Parse()
 
@@ -114,6 +120,10 @@ func (cfg config) runRounds(ctx context.Context, selected []measurement, all *re
 
 	for round := range cfg.rounds {
 		for _, system := range orderSystems(round) {
+			if cfg.only != "" && cfg.only != string(system) {
+				continue
+			}
+
 			t := &trial{config: cfg, system: system, round: round + 1, results: all}
 
 			if err := t.run(ctx, selected); err != nil {

@@ -31,7 +31,7 @@ var (
 	untuned       = []system{clusterd, kubernetes} // for what tuning does not improve
 )
 
-// measurements are in the order of a trial. idle needs a new cluster, and the last two destroy it.
+// measurements are in the order of a trial. idle needs a new cluster, and the last three destroy it.
 var measurements = []measurement{
 	{name: "size", systems: untuned, run: (*trial).measureSize, needsProvider: true},
 	{name: "up", systems: orchestrators, run: (*trial).measureUp},
@@ -47,6 +47,8 @@ var measurements = []measurement{
 	{name: "retained", systems: untuned, run: (*trial).measureRetained},
 	{name: "cut", systems: orchestrators, run: (*trial).measurePowerCut},
 	{name: "bind", systems: orchestrators, run: (*trial).measureBinding},
+	// With its default rate limits, Kubernetes takes many minutes to create the apps.
+	{name: "release", systems: []system{clusterd, tuned}, run: (*trial).measureRelease},
 }
 
 // selectMeasurements returns the measurements in a list of names, or all for an empty list.
@@ -543,13 +545,15 @@ func (t *trial) measureBinding(ctx context.Context) error {
 	return nil
 }
 
+func formatAppName(i int) string { return fmt.Sprint("app-", i) }
+
 // createApps creates apps with the default parallelism of Terraform.
 func (t *trial) createApps(ctx context.Context, apps, replicas int) error {
 	var writers errgroup.Group
 	writers.SetLimit(10)
 
 	for i := range apps {
-		a := app{name: fmt.Sprint("app-", i), image: firstImage, replicas: replicas}
+		a := app{name: formatAppName(i), image: firstImage, replicas: replicas}
 		writers.Go(func() error { return t.cluster.putApp(ctx, a) })
 	}
 

@@ -51,6 +51,8 @@ func (cfg config) check(selected []measurement) error {
 	switch {
 	case cfg.rounds < 1:
 		return fmt.Errorf("ROUNDS must be at least 1, got %d", cfg.rounds)
+	case cfg.only != "" && !slices.Contains(systems, system(cfg.only)):
+		return fmt.Errorf("-only must be one of %q, got %q", systems, cfg.only)
 	case cfg.kubernetes == "":
 		return errors.New("KUBERNETES is not set. " + programSources)
 	}
