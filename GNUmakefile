@@ -326,9 +326,10 @@ bench-peers: deps build images ## Compare clusterd with Kubernetes (KUBERNETES=D
 	@go run $(ASROOT) ./internal/test/peers -kubernetes '$(KUBERNETES)' -rounds $(or $(ROUNDS),5) -rows '$(ROWS)' -terraform '$(TERRAFORM_PROGRAM)'
 
 .PHONY: sim
-sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000 PODS=10000 RUN_NODES=300 RUN_PODS=3000)
-	go test -run '^$$' -bench BareBinds -benchtime 3s ./clusterd/apiserver/internal/store/etcd
-	go run ./internal/test/sim -bin bin -servers $(or $(SERVERS),1) -nodes $(or $(NODES),1000) -pods $(or $(PODS),10000) -run-nodes $(or $(RUN_NODES),300) -run-pods $(or $(RUN_PODS),3000)
+sim: build ## Measure a large, busy cluster with simulated nodes (SERVERS=1 NODES=1000 APPS=3000 ROUNDS=3 PHASES=busy)
+	go run $(if $(findstring node,$(PHASES)),$(ASROOT)) ./internal/test/sim -bin bin -servers $(or $(SERVERS),1) \
+		-nodes $(or $(NODES),1000) -apps $(or $(APPS),3000) -rounds $(or $(ROUNDS),3) \
+		$(if $(PHASES),-phases '$(PHASES)') -profiles '$(PROFILES)'
 
 ##@ Releases
 

@@ -3,12 +3,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -20,7 +21,7 @@ import (
 
 // cluster consists of servers and simulated nodes, each of them a process.
 type cluster struct {
-	sizes
+	config
 	dir     string
 	keep    bool
 	addr    string // of the first server's API
@@ -31,12 +32,24 @@ type cluster struct {
 	hollows []*process
 	client  *client.Client
 
-	releases []func() // end the reservations of the addresses
+	realNodes []*process
+	view      *view
+	filled    int      // number of apps
+	available chan app // those that no release is changing
+
+	reservations []func() // each ends the reservation of an address
 }
 
 // start starts a server with a new data directory, and waits until it responds.
-func start(ctx context.Context, s sizes) (*cluster, error) {
-	c := &cluster{sizes: s, dir: s.log, keep: s.log != ""}
+func start(ctx context.Context, cfg config) (*cluster, error) {
+	c := &cluster{
+		config:    cfg,
+		dir:       cmp.Or(cfg.log, "/var/tmp"), // /tmp may be in memory
+		keep:      cfg.log != "",
+		view:      newView(),
+		available: make(chan app, cfg.apps),
+	}
+
 	var err error
 	if c.keep {
 		err = os.MkdirAll(c.dir, 0o755)
@@ -114,15 +127,6 @@ func (c *cluster) addServers(ctx context.Context) error {
 // listServers returns all servers.
 func (c *cluster) listServers() []*process { return append([]*process{c.server}, c.others...) }
 
-// readCPU returns the CPU time that all servers have used.
-func (c *cluster) readCPU() (sum time.Duration) {
-	for _, p := range c.listServers() {
-		sum += p.readCPU()
-	}
-
-	return sum
-}
-
 // startServer starts the first server, also after a stop.
 func (c *cluster) startServer(ctx context.Context) (err error) {
 	data := filepath.Join(c.dir, "server")
@@ -163,17 +167,16 @@ func (c *cluster) startServer(ctx context.Context) (err error) {
 	})
 }
 
-// startNodes starts n simulated nodes in this many processes, and waits until all of them are
-// ready for pods.
-func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...string) error {
+// startNodes starts the simulated nodes, and waits until all of them are ready for pods.
+func (c *cluster) startNodes(ctx context.Context) error {
 	file, err := c.createToken(ctx, api.RoleNode)
 	if err != nil {
 		return err
 	}
 
-	for i := range processes {
-		some := n / processes
-		if i < n%processes {
+	for i := range c.processes {
+		some := c.nodes / c.processes
+		if i < c.nodes%c.processes {
 			some++
 		}
 
@@ -183,7 +186,7 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 		}
 		log := filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i))
 
-		p, err := run(filepath.Join(c.bin, "nodeagent"), log, append(command, args...)...)
+		p, err := run(filepath.Join(c.bin, "nodeagent"), log, command...)
 		if err != nil {
 			return err
 		}
@@ -191,36 +194,7 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 		c.hollows = append(c.hollows, p)
 	}
 
-	// Watch them: listing thousands of nodes repeatedly would cause most of the load.
-	watching, stop := context.WithCancel(ctx)
-	defer stop()
-
-	var count atomic.Int64
-
-	ready := map[string]bool{}
-	observe := func(nodes ...*api.Node) {
-		for _, node := range nodes {
-			if node.Status.Health.Schedulable() {
-				ready[node.Meta.Name] = true
-			} else {
-				delete(ready, node.Meta.Name)
-			}
-		}
-
-		count.Store(int64(len(ready)))
-	}
-	handlers := client.Handlers[*api.Node]{
-		Listed: func(nodes []*api.Node, _ int64) { observe(nodes...) },
-		Changed: func(event api.WatchEvent[*api.Node]) {
-			if event.Type == api.EventPut {
-				observe(event.Object)
-			}
-		},
-	}
-
-	go func() { _ = client.ListAndWatch(watching, client.Of(c.client, api.Nodes), "", nil, handlers) }() // until stop
-
-	return c.await(ctx, "all nodes are ready", func() bool { return count.Load() == int64(n) })
+	return c.await(ctx, "all nodes are ready", func() bool { return len(c.view.listReadyNodes()) == c.nodes })
 }
 
 // createToken creates a join token, and returns its file.
@@ -260,7 +234,7 @@ func (c *cluster) await(ctx context.Context, what string, met func() bool) error
 			return fmt.Errorf("%s: %w", what, dead)
 		}
 
-		if wait.Sleep(ctx, 50*time.Millisecond) != nil {
+		if wait.Sleep(ctx, 20*time.Millisecond) != nil {
 			return fmt.Errorf("timeout after %s: %s", c.timeout, what)
 		}
 	}
@@ -269,7 +243,7 @@ func (c *cluster) await(ctx context.Context, what string, met func() bool) error
 }
 
 func (c *cluster) findExited() error {
-	for _, p := range append(c.listServers(), c.hollows...) {
+	for _, p := range slices.Concat(c.listServers(), c.hollows, c.realNodes) {
 		select {
 		case <-p.ended:
 			return fmt.Errorf("a process has exited, see %s", p.log)
@@ -282,9 +256,7 @@ func (c *cluster) findExited() error {
 
 // stop stops all processes, simulated nodes first.
 func (c *cluster) stop() {
-	c.stopNodes()
-
-	for _, p := range c.listServers() {
+	for _, p := range slices.Concat(c.hollows, c.listServers()) {
 		if p != nil {
 			p.stop()
 		}
@@ -294,22 +266,13 @@ func (c *cluster) stop() {
 		c.client.Close()
 	}
 
-	for _, release := range c.releases {
+	for _, release := range c.reservations {
 		release()
 	}
 
 	if !c.keep {
 		os.RemoveAll(c.dir)
 	}
-}
-
-// stopNodes stops the simulated nodes.
-func (c *cluster) stopNodes() {
-	for _, p := range c.hollows {
-		p.stop()
-	}
-
-	c.hollows = nil
 }
 
 // reserveAddress returns a free address on loopback. It stays reserved until the cluster stops.
@@ -319,7 +282,7 @@ func (c *cluster) reserveAddress() (string, error) {
 		return "", err
 	}
 
-	c.releases = append(c.releases, release)
+	c.reservations = append(c.reservations, release)
 
 	return address.String(), nil
 }

@@ -1,188 +1,183 @@
 //go:build linux
 
-// Command sim measures a cluster at scale: real clusterd servers with etcd on disk, and
-// simulated nodes in separate processes, connected by TCP. It prints the results in Go's
-// benchmark format. Run it with `make sim`.
+// Command sim measures a large, busy cluster: real clusterd servers with etcd on disk, simulated nodes in separate
+// processes, and complete apps. It prints medians in Go's benchmark format. Run it with `make sim`.
+// docs/guides/benchmarks.md describes the method.
 //
 // Invariants:
-//   - All measured requests use the API over TLS.
-//   - All processes end with this program, and nothing needs root.
-//   - Each duration is reported with the CPU time, because durations depend on the load of
-//     the machine.
+//   - All requests use the public API over TLS, so it can measure other builds.
+//   - Load starts on schedule, even if earlier requests have not ended. A slow server does not get less of it.
+//   - Servers and simulated nodes end with this program. Only the phase node needs root.
 package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// sizes are the parameters of the measurements.
-type sizes struct {
-	bin       string
-	log       string
+// config has the settings of a run.
+type config struct {
+	bin      string
+	log      string
+	profiles string
+	phases   []string
+
 	servers   int
 	nodes     int
-	pods      int
-	replicas  int // per app
 	processes int
-	runNodes  int // nodes that run their pods
-	runPods   int
-	proxied   int // nodes in the measurement of services
-	rate      int // requests per second
-	steady    time.Duration
-	timeout   time.Duration
+	apps      int
+	baseApps  int
+
+	rounds   int
+	releases int
+	rate     float64 // releases per second
+	idle     time.Duration
+	window   time.Duration
+	timeout  time.Duration
+}
+
+// phase is a measurement on the filled cluster.
+type phase struct {
+	name    string
+	measure func(*cluster, context.Context) error
+}
+
+// phases are in the order of a run. node is the last, because its firewall also handles the packets of the others.
+var phases = []phase{
+	{"release", (*cluster).measureReleases},
+	{"busy", (*cluster).measureBusy},
+	{"restart", (*cluster).measureRestart},
+	{"node", (*cluster).measureRealNode},
 }
 
 func main() {
-	var s sizes
-	flag.StringVar(&s.bin, "bin", "bin", "directory of clusterd and nodeagent")
-	flag.StringVar(&s.log, "log", "", "directory for logs and data; the default is a temporary directory")
-	flag.IntVar(&s.servers, "servers", 1,
+	var cfg config
+	flag.StringVar(&cfg.bin, "bin", "bin", "directory of clusterd and nodeagent")
+	flag.StringVar(&cfg.log, "log", "", "directory on a disk that keeps logs and data; the default is a temporary one")
+	flag.StringVar(&cfg.profiles, "profiles", "", "directory for CPU and heap profiles of the first server, by phase")
+	flag.IntVar(&cfg.servers, "servers", 1,
 		"number of servers; CPU time is the sum of all servers, memory is that of the first")
-	flag.IntVar(&s.nodes, "nodes", 1000, "simulated nodes that do not run their pods")
-	flag.IntVar(&s.pods, "pods", 10_000, "pods to schedule to these nodes")
-	flag.IntVar(&s.runNodes, "run-nodes", 300, "simulated nodes that run their pods")
-	flag.IntVar(&s.runPods, "run-pods", 3000, "pods to run on these nodes")
-	flag.IntVar(&s.replicas, "replicas", 100, "pods per app")
-	flag.IntVar(&s.processes, "processes", 2, "number of processes for the simulated nodes")
-	flag.IntVar(&s.proxied, "proxied", 100,
-		"simulated nodes with a service proxy, to measure how fast changes reach all of them")
-	flag.IntVar(&s.rate, "rate", 200, "API requests per second")
-	flag.DurationVar(&s.steady, "steady", 20*time.Second, "how long to measure an idle cluster")
-	flag.DurationVar(&s.timeout, "timeout", 10*time.Minute, "timeout of each step")
+	flag.IntVar(&cfg.nodes, "nodes", 1000, "simulated nodes")
+	flag.IntVar(&cfg.processes, "processes", 2, "number of processes for the simulated nodes")
+	flag.IntVar(&cfg.apps, "apps", 3000, "complete apps of two pods")
+	flag.IntVar(&cfg.baseApps, "base-apps", 100, "apps with which the phase release runs first; 0 skips that")
+	flag.IntVar(&cfg.rounds, "rounds", 3, "how often each phase is measured")
+	flag.IntVar(&cfg.releases, "releases", 2, "releases in a round of the phase release")
+	flag.Float64Var(&cfg.rate, "rate", 2, "releases per second in the phase busy")
+	flag.DurationVar(&cfg.idle, "idle", 10*time.Second, "idle time in a round of the phase release")
+	flag.DurationVar(&cfg.window, "window", 30*time.Second, "how long a round of busy or node starts releases")
+	flag.DurationVar(&cfg.timeout, "timeout", 5*time.Minute, "timeout of each wait")
+
+	selected := flag.String("phases", "release,busy,restart", "any of release, busy, restart and node")
 	flag.Parse()
+	cfg.phases = strings.Split(*selected, ",")
 
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-
-	if err := s.run(ctx); err != nil {
+	if err := cfg.run(); err != nil {
 		fmt.Fprintln(os.Stderr, "Error: "+err.Error())
 		os.Exit(1)
 	}
 }
 
-func (s sizes) run(ctx context.Context) error {
-	fmt.Printf("goos: %s\ngoarch: %s\n", runtime.GOOS, runtime.GOARCH)
-	fmt.Println("pkg: github.com/clusterd/terraform-provider-clusterd/internal/test/sim")
-	fmt.Printf("servers: %d\n# load at the start: %s\n", s.servers, readLoad())
-
-	for _, part := range []struct {
-		name    string
-		nodes   int
-		measure func(context.Context, *cluster) error
-	}{
-		{"services", s.proxied, s.measureServices},
-		{"run", s.runNodes, s.measureRunning},
-		{"bind", s.nodes, s.measureBinding},
-	} {
-		if part.nodes == 0 {
-			continue
-		}
-
-		if err := s.withCluster(ctx, part.measure); err != nil {
-			return fmt.Errorf("%s: %w", part.name, err)
+func (cfg config) check() error {
+	for _, name := range cfg.phases {
+		if !slices.ContainsFunc(phases, func(p phase) bool { return p.name == name }) {
+			return fmt.Errorf("-phases must have names from release,busy,restart,node, got %q", name)
 		}
 	}
 
-	fmt.Printf("# load at the end: %s\n", readLoad())
+	if min(cfg.apps, cfg.rounds, cfg.releases, cfg.processes) < 1 || cfg.rate <= 0 {
+		return errors.New("-apps, -rounds, -releases, -processes and -rate must be positive")
+	}
+
+	if err := testkit.Root(); err != nil && slices.Contains(cfg.phases, "node") {
+		return fmt.Errorf("the phase node %w", err)
+	}
 
 	return nil
 }
 
-// withCluster runs f with a new cluster.
-func (s sizes) withCluster(ctx context.Context, f func(context.Context, *cluster) error) error {
-	c, err := start(ctx, s)
+func (cfg config) run() error {
+	if err := cfg.check(); err != nil {
+		return err
+	}
+
+	if slices.Contains(cfg.phases, "node") {
+		testkit.Isolate() // a real node changes routes and the firewall
+	}
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	fmt.Printf("goos: %s\ngoarch: %s\n", runtime.GOOS, runtime.GOARCH)
+	fmt.Println("pkg: github.com/clusterd/terraform-provider-clusterd/internal/test/sim")
+	fmt.Printf("servers: %d\n# load at the start: %s\n", cfg.servers, readLoad())
+
+	c, err := start(ctx, cfg)
 	if err != nil {
 		return err
 	}
 	defer c.stop()
 
-	return f(ctx, c)
-}
+	stopWatching := runInBackground(ctx, c.view.listWatchers(c.client)...)
+	defer stopWatching()
 
-// measureServices measures an idle server, and how long it takes until every node's proxy has
-// applied a change of a service.
-func (s sizes) measureServices(ctx context.Context, c *cluster) error {
-	if err := s.measureIdle(ctx, "Idle", c, c.server); err != nil {
-		return err
+	for _, step := range cfg.listSteps() {
+		fmt.Printf("# %s begins at %s\n", step.name, time.Now().Format(time.TimeOnly))
+
+		if err := c.runProfiled(ctx, step); err != nil {
+			return fmt.Errorf("%s: %w", step.name, err)
+		}
 	}
-
-	if err := c.startNodes(ctx, s.proxied, 1, "--proxy=true"); err != nil {
-		return err
-	}
-
-	return s.measureChanges(ctx, c)
-}
-
-// measureRunning measures nodes that run their pods.
-func (s sizes) measureRunning(ctx context.Context, c *cluster) error {
-	if err := s.measureJoin(ctx, c, s.runNodes); err != nil {
-		return err
-	}
-
-	all := append([]*process{c.server}, c.hollows...)
-	if err := s.measureIdle(ctx, fmt.Sprintf("Steady/nodes=%d", s.runNodes), c, all...); err != nil {
-		return err
-	}
-
-	if err := s.measurePods(ctx, c, "Running", s.runNodes, s.runPods); err != nil {
-		return err
-	}
-
-	return s.measureIdle(ctx, fmt.Sprintf("Steady/nodes=%d/pods=%d", s.runNodes, s.runPods), c, all...)
-}
-
-// measureBinding measures the control plane without running pods, and the API at that size.
-func (s sizes) measureBinding(ctx context.Context, c *cluster) error {
-	if err := s.measureJoin(ctx, c, s.nodes, "--idle"); err != nil {
-		return err
-	}
-
-	if err := s.measurePods(ctx, c, "Bound", s.nodes, s.pods); err != nil {
-		return err
-	}
-
-	err := s.measureIdle(ctx, fmt.Sprintf("Bound/steady/nodes=%d/pods=%d", s.nodes, s.pods), c, c.server)
-	if err != nil {
-		return err
-	}
-
-	if err := s.measureRequests(ctx, c); err != nil || s.servers > 1 {
-		return err // there is no cold start with several servers, because the others continue
-	}
-
-	if err := s.measureReconnect(ctx, c); err != nil {
-		return err
-	}
-
-	return s.measureColdStart(ctx, c)
-}
-
-// measureJoin measures how long nodes take to join, and how much memory they need.
-func (s sizes) measureJoin(ctx context.Context, c *cluster, nodes int, args ...string) error {
-	before := c.server.readMemory()
-
-	took, err := measureTime(func() error {
-		return c.startNodes(ctx, nodes, s.processes, append(args, "--proxy=false")...)
-	})
-	if err != nil {
-		return err
-	}
-
-	hollow := 0.0
-	for _, p := range c.hollows {
-		hollow += p.readMemory()
-	}
-
-	report(fmt.Sprintf("Join/nodes=%d", nodes), nodes, took,
-		value{hollow * 1000 / float64(nodes), "KB/hollow-node"},
-		value{(c.server.readMemory() - before) * 1000 / float64(nodes), "server-KB/node"})
 
 	return nil
+}
+
+// listSteps returns the selected phases, after those that build the cluster.
+func (cfg config) listSteps() []phase {
+	fillTo := func(apps int) func(*cluster, context.Context) error {
+		return func(c *cluster, ctx context.Context) error { return c.measureFill(ctx, apps) }
+	}
+
+	steps := []phase{{"join", (*cluster).measureJoin}}
+	if slices.Contains(cfg.phases, "release") && cfg.baseApps > 0 && cfg.baseApps < cfg.apps {
+		steps = append(steps,
+			phase{"base-fill", fillTo(cfg.baseApps)}, phase{"base-release", (*cluster).measureReleases})
+	}
+
+	steps = append(steps, phase{"fill", fillTo(cfg.apps)})
+
+	for _, p := range phases {
+		if slices.Contains(cfg.phases, p.name) {
+			steps = append(steps, p)
+		}
+	}
+
+	return steps
+}
+
+// runInBackground starts tasks. The returned function ends their context, and waits for them.
+func runInBackground(ctx context.Context, tasks ...func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+
+	var running sync.WaitGroup
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+
+	return func() {
+		cancel()
+		running.Wait()
+	}
 }

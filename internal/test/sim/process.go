@@ -16,7 +16,8 @@ import (
 
 // process is a started process of the cluster.
 type process struct {
-	cmd   *exec.Cmd
+	proc  procfs.Proc
+	cmd   *exec.Cmd // nil if another process has started it
 	log   string
 	ended chan struct{} // closed when the process has exited
 }
@@ -35,6 +36,10 @@ func run(program, log string, args ...string) (*process, error) {
 
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w; build it with: make build", program, err)
+	}
+
+	if p.proc, err = procfs.NewProc(p.cmd.Process.Pid); err != nil {
+		return nil, err
 	}
 
 	go func() {
@@ -62,20 +67,56 @@ func (p *process) stop() {
 
 // readMemory returns the proportional set size of the process in MB.
 func (p *process) readMemory() float64 {
-	return float64(usage.ReadMemory(fmt.Sprint("/proc/", p.cmd.Process.Pid)).Proportional) / 1e6
+	return float64(usage.ReadMemory(fmt.Sprint("/proc/", p.proc.PID)).Proportional) / 1e6
 }
 
-// readCPU returns the CPU time that the process has used, or 0 after it has exited.
+// readPeakMemory returns the largest resident set size since the start of the process in MB, with mapped files.
+func (p *process) readPeakMemory() float64 {
+	status, _ := p.proc.NewStatus() // zero after it has exited
+	return float64(status.VmHWM) / 1e6
+}
+
+// readCPU returns the CPU time that the process has used.
 func (p *process) readCPU() time.Duration {
-	proc, err := procfs.NewProc(p.cmd.Process.Pid)
-	if err != nil {
-		return 0
-	}
-
-	stat, err := proc.Stat()
-	if err != nil {
-		return 0
-	}
-
+	stat, _ := p.proc.Stat() // zero after it has exited
 	return time.Duration(stat.CPUTime() * float64(time.Second))
+}
+
+func (p *process) readIO() procfs.ProcIO {
+	counters, _ := p.proc.IO() // zero after it has exited
+	return counters
+}
+
+// listTree returns the process and its descendants.
+func (p *process) listTree() []*process {
+	tree := []*process{p}
+	all, _ := procfs.AllProcs() // run has opened /proc
+
+	for _, other := range all {
+		if stat, err := other.Stat(); err == nil && stat.PPID == p.proc.PID {
+			tree = append(tree, (&process{proc: other}).listTree()...)
+		}
+	}
+
+	return tree
+}
+
+func sum[N float64 | time.Duration](processes []*process, read func(*process) N) (total N) {
+	for _, p := range processes {
+		total += read(p)
+	}
+
+	return total
+}
+
+func sumCPU(processes []*process) time.Duration { return sum(processes, (*process).readCPU) }
+
+// sumBytesRead returns what processes have read from connections and files.
+func sumBytesRead(processes []*process) float64 {
+	return sum(processes, func(p *process) float64 { return float64(p.readIO().RChar) })
+}
+
+// sumBytesWritten returns what processes have written to disks.
+func sumBytesWritten(processes []*process) float64 {
+	return sum(processes, func(p *process) float64 { return float64(p.readIO().WriteBytes) })
 }

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"runtime"
 	"time"
 
@@ -18,29 +19,57 @@ type value struct {
 	unit string
 }
 
-// report prints one line in Go's benchmark format: n operations that took this long in
-// total.
-func report(name string, n int, took time.Duration, values ...value) {
-	fmt.Printf("BenchmarkSim%s-%d\t%8d\t%12.0f ns/op",
-		name, runtime.NumCPU(), n, float64(took.Nanoseconds())/float64(max(n, 1)))
+// report measures some rounds, which must return the same units. It prints each as a comment, and their medians
+// in Go's benchmark format, with the memory of the first server.
+func (c *cluster) report(name string, rounds int, measure func() ([]value, error)) error {
+	var medians []value
 
-	for _, v := range values {
-		fmt.Printf("\t%10.4g %s", v.n, v.unit)
+	byUnit := map[string][]float64{}
+	peak := 0.0
+
+	for round := range rounds {
+		values, err := measure()
+		if err != nil {
+			return err
+		}
+
+		values = append(values, value{c.server.readMemory(), "server-MB"})
+		peak = max(peak, c.server.readPeakMemory())
+
+		if rounds > 1 {
+			fmt.Printf("# round %d:%s\n", round+1, formatValues(values))
+		}
+
+		medians = nil
+
+		for _, v := range values {
+			byUnit[v.unit] = append(byUnit[v.unit], v.n)
+			medians = append(medians, value{usage.Quantile(byUnit[v.unit], 0.5), v.unit})
+		}
 	}
 
-	fmt.Println()
+	medians = append(medians, value{peak, "server-peak-RSS-MB"})
+	fmt.Printf("BenchmarkSim%s/nodes=%d/apps=%d-%d\t%d%s\n",
+		name, c.nodes, c.filled, runtime.NumCPU(), rounds, formatValues(medians))
+
+	return nil
 }
 
-// measureTime returns how long f took.
-func measureTime(f func() error) (time.Duration, error) {
-	began := time.Now()
-	err := f()
+func formatValues(values []value) string {
+	var line []byte
+	for _, v := range values {
+		line = fmt.Appendf(line, "\t%.2f %s", v.n, v.unit)
+	}
 
-	return time.Since(began), err
+	return string(line)
 }
 
-// computeQuantile returns the quantile q (0 to 1) of times in milliseconds.
+// computeQuantile returns the quantile q (0 to 1) of times in milliseconds, or NaN without any.
 func computeQuantile(times []time.Duration, q float64) float64 {
+	if len(times) == 0 {
+		return math.NaN()
+	}
+
 	return float64(usage.Quantile(times, q).Microseconds()) / 1000
 }
 
