@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -19,36 +18,29 @@ type slowReader struct {
 	http.ResponseWriter
 	ctx      context.Context
 	rate     int
-	deadline time.Time
-	received int // number of bytes
-	maxWrite int // largest write in bytes
+	expire   func() // ends ctx, as a deadline ends a connection
+	received int    // number of bytes
+	maxWrite int    // largest write in bytes
 }
 
 func (r *slowReader) Flush() {}
 func (r *slowReader) SetWriteDeadline(t time.Time) error {
-	r.deadline = t
+	time.AfterFunc(time.Until(t), r.expire)
 	return nil
 }
 
 func (r *slowReader) Write(b []byte) (int, error) {
 	r.maxWrite = max(r.maxWrite, len(b))
 	duration := 24 * time.Hour
-	timeout := make(<-chan time.Time)
 
 	if r.rate > 0 {
 		duration = time.Duration(len(b)) * time.Second / time.Duration(r.rate)
-	}
-
-	if !r.deadline.IsZero() {
-		timeout = time.After(time.Until(r.deadline))
 	}
 
 	select {
 	case <-time.After(duration):
 		r.received += len(b)
 		return len(b), nil
-	case <-timeout:
-		return 0, os.ErrDeadlineExceeded
 	case <-r.ctx.Done():
 		return 0, r.ctx.Err()
 	}

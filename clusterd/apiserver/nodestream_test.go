@@ -73,7 +73,7 @@ func TestOnlyLargeClustersWaitForBatches(t *testing.T) {
 		putSlice(t, c, api.EndpointsSpec{App: "a"})
 		expect("endpoints", 0)
 
-		for range 79 {
+		for range 39 {
 			batches = watchAsNode(t, s)
 		}
 

@@ -400,7 +400,6 @@ type writeDeadlineRecorder struct {
 	http.ResponseWriter
 	mu       sync.Mutex
 	deadline time.Time // zero without a deadline
-	wasSet   bool      // a deadline was set before
 }
 
 func (d *writeDeadlineRecorder) Flush() {}
@@ -409,7 +408,6 @@ func (d *writeDeadlineRecorder) SetWriteDeadline(t time.Time) error {
 	defer d.mu.Unlock()
 
 	d.deadline = t
-	d.wasSet = d.wasSet || !t.IsZero()
 
 	return nil
 }
@@ -432,8 +430,8 @@ func TestIdleWatchHasNoDeadline(t *testing.T) {
 			time.Sleep(state.BookmarkIntervals * reviewInterval)
 			synctest.Wait()
 			w.mu.Lock()
-			if !w.wasSet || !w.deadline.IsZero() {
-				t.Errorf("write deadline of an idle watch: %s (set during writes: %v), want none", w.deadline, w.wasSet)
+			if !w.deadline.IsZero() {
+				t.Errorf("write deadline of an idle watch: %s, want none", w.deadline)
 			}
 
 			w.mu.Unlock()

@@ -124,7 +124,7 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (wasConnected bool
 
 	detectPeerFailure(conn)
 
-	mux, err := yamux.Server(idleConn{conn}, muxConfig(log))
+	mux, err := yamux.Server(&wholeFrameConn{Conn: idleConn{conn}}, muxConfig(log))
 	if err != nil {
 		conn.Close()
 		return false, err

@@ -58,7 +58,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 
 	detectPeerFailure(conn)
 
-	mux, err := yamux.Client(conn, muxConfig(h.log))
+	mux, err := yamux.Client(&wholeFrameConn{Conn: conn}, muxConfig(h.log))
 	if err != nil { // only for an invalid configuration
 		conn.Close()
 		h.log.Error("cannot open tunnel", "node", node, "error", err)

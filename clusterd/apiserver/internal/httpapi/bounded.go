@@ -29,12 +29,12 @@ func NewBoundedWriter(w http.ResponseWriter) *BoundedWriter {
 }
 
 func (w *BoundedWriter) Write(b []byte) (written int, err error) {
-	defer w.clearDeadline()
-
 	for chunk := range slices.Chunk(b, MaxChunk) {
-		w.setDeadline()
-
+		stop := w.startTimeout()
 		n, err := w.to.Write(chunk)
+
+		stop()
+
 		written += n
 		if err != nil {
 			return written, err
@@ -46,17 +46,24 @@ func (w *BoundedWriter) Write(b []byte) (written int, err error) {
 
 // Flush sends buffered data.
 func (w *BoundedWriter) Flush() error {
-	defer w.clearDeadline()
-
-	w.setDeadline()
+	defer w.startTimeout()()
 
 	return w.controller.Flush()
 }
 
-func (w *BoundedWriter) setDeadline() {
-	_ = w.controller.SetWriteDeadline(time.Now().Add(WriteTimeout)) // not all writers support deadlines
-}
+// startTimeout makes the current write fail after WriteTimeout. It sets a deadline only then, because each change
+// of a deadline wakes the goroutine of an HTTP/2 connection: that was a fifth of the cost of a watch.
+func (w *BoundedWriter) startTimeout() (stop func()) {
+	expired := make(chan struct{})
+	timer := time.AfterFunc(WriteTimeout, func() {
+		defer close(expired)
 
-// clearDeadline must follow the last chunk, because the connection may then be idle, or serve
-// other requests.
-func (w *BoundedWriter) clearDeadline() { _ = w.controller.SetWriteDeadline(time.Time{}) }
+		_ = w.controller.SetWriteDeadline(time.Now()) // not all writers support deadlines
+	})
+
+	return func() {
+		if !timer.Stop() {
+			<-expired // a response must not be used after its handler has returned
+		}
+	}
+}

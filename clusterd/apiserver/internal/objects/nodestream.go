@@ -12,11 +12,11 @@ import (
 )
 
 // A change that goes to all nodes waits for others, because a server pays for each message, and little for its size.
-// The wait grows with the number of streams, so a server sends at most 4,000 such messages a second, and a cluster
+// The wait grows with the number of streams, so a server sends about 2,000 such messages a second, and a cluster
 // with fewer than 40 nodes does not wait at all.
 const (
-	batchDelayPerStream = 250 * time.Microsecond
-	minBatchDelay       = 10 * time.Millisecond
+	batchDelayPerStream = 500 * time.Microsecond
+	minBatchDelay       = 20 * time.Millisecond
 	maxBatchDelay       = time.Second
 )
 

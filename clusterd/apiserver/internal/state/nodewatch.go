@@ -89,9 +89,7 @@ func (c *Cache) WatchForNode(ctx context.Context, node string, from int64) (*Wat
 	c.replay.mu.Lock()
 	defer c.replay.mu.Unlock()
 
-	hasFailed := from <= c.replay.failedFrom && time.Since(c.replay.failedAt) < HistoryTime
-	// A restore into an external etcd writes the level again. Revisions before that are those of another cluster.
-	if hasFailed || from < c.Current().RevisionOf(LevelKey) {
+	if from <= c.replay.failedFrom && time.Since(c.replay.failedAt) < HistoryTime {
 		return nil, false
 	}
 

@@ -61,9 +61,6 @@ func TestNodesResumeAfterARestart(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, "list"},
-		"restore into an external etcd": {func(t *testing.T, c *Cache, _ int64) {
-			commitEach(t, c.store, store.Put(LevelKey, []byte("{}")))
-		}, "list"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
