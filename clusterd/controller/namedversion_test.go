@@ -184,13 +184,16 @@ func TestSecretIsHeldByKey(t *testing.T) {
 		install("db", first)
 		tc.rollOut("static", `{"image":"good:1","secrets":{"C":"api/cdn"}}`, time.Minute)
 		tc.rollOut("web", `{"image":"good:1","secrets":{"C":"api/cdn","D":"api/db"}}`, time.Minute)
+		tc.rollOut("whole", `{"image":"good:1","mounts":{"/keys":{"secret":"api"}}}`, time.Minute)
 
 		second := write("second")
 		install("cdn", second)
 		tc.waitForVersion("static", "secret/api", second)
 
-		if got := tc.getApp("web").Status.Rollout.Contents["secret/api"]; got != first {
-			tc.t.Errorf("got version %s before job/db has run, want %s", got, first)
+		for _, app := range []string{"web", "whole"} {
+			if got := tc.getApp(app).Status.Rollout.Contents["secret/api"]; got != first {
+				tc.t.Errorf("got version %s for %s before job/db has run, want %s", got, app, first)
+			}
 		}
 
 		var command api.Pod
@@ -204,6 +207,7 @@ func TestSecretIsHeldByKey(t *testing.T) {
 		}
 
 		install("db", second)
+		tc.waitForVersion("whole", "secret/api", second)
 		tc.waitForVersion("web", "secret/api", second)
 	})
 }

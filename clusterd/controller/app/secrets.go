@@ -90,8 +90,20 @@ const (
 // findAwaited returns an installer that has yet to run with a key of the app, or the zero value. Each key counts by
 // itself, because a job that uploads assets with one key does not make the password in another one valid.
 func findAwaited(snap *reconcile.Snapshot, app *api.App, of, version string) installer {
+	content := api.Deref(reconcile.Get(snap, api.Contents, app.Meta.Namespace, api.ContentName(of, version))).Spec
+
+	var keys []string
+
 	for _, use := range app.Effective.FollowedUses(of) {
-		found := findInstaller(snap, app.Meta.Namespace, of, use.Key, version)
+		keys = append(keys, use.Key)
+	}
+
+	if slices.Contains(keys, "") { // a mount of the whole secret
+		keys = slices.Concat(keys, content.Keys, content.BinaryKeys)
+	}
+
+	for _, key := range keys {
+		found := findInstaller(snap, app.Meta.Namespace, of, key, version)
 		if found.name != "" && found.progress != installed {
 			return found
 		}
