@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -48,6 +49,7 @@ type testCluster struct {
 	tunnels     *agentTunnels
 	leaderPause hollow.Pause // see holdWhileLeaderIsPaused
 	webhooks    receivers
+	cache       atomic.Pointer[reconcile.Cache] // of the leader
 }
 
 // runCluster runs f with a cluster that has the given number of nodes. If wrap is not nil, it changes
@@ -142,6 +144,8 @@ func runFaultyCluster(
 
 // followLeadership runs the controllers while the server is the leader, with the fence of each term.
 func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handler, feed reconcile.Feed) {
+	handler = plantest.ForbidWaiting(tc.t, handler)
+
 	end := func() {}
 	for fence := range tc.server.LeaderTerms(ctx) {
 		end()
@@ -177,6 +181,8 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 	cache := reconcile.NewCache(feed, log)
 	pods := scheduler.New(scheduler.Config{Client: c, Cache: cache, Log: log})
 
+	tc.cache.Store(cache)
+
 	defer tc.server.Effects().ShareObjects(func(ref api.Ref) api.Any { return cache.Current().Find(ref) })()
 
 	// All of these end only with ctx.
@@ -191,7 +197,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 			Signals:   tc.signals,
 			Leases:    tc.server.Leases(),
 			Vault:     tc.server.Vault(0),
-			Drivers:   tc.server.Drivers(),
+			Drivers:   awaitedDrivers{tc},
 			Healing:   tc.server.Effects(),
 			Now:       tc.now,
 			Log:       log,

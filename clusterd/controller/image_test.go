@@ -321,3 +321,34 @@ func TestReleasesGoOnInAFullQuota(t *testing.T) {
 		})
 	})
 }
+
+func TestSharedImageFollowsItsUsersInOtherNamespaces(t *testing.T) {
+	t.Parallel()
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		node := tc.startImageNode("w1")
+		defer node.powerOff()
+
+		expectUse := func(want api.ImageUse) {
+			tc.waitFor(fmt.Sprintf("the use is %q", want), time.Minute, func() bool {
+				return tc.listImages()[0].Status.Use == want
+			})
+		}
+
+		tc.ns = ""
+		tc.loadImage("web", "shared")
+
+		tc.ns = "shop"
+		tc.setNamespace(api.NamespaceSpec{})
+
+		tc.rollOut("web", `{"image":"web"}`, time.Minute)
+		expectUse(api.ImageInUse)
+
+		tc.loadImage("other", "own")
+		tc.rollOut("web", `{"image":"other"}`, time.Minute)
+		expectUse(api.ImageInHistory)
+
+		deleteAndWait(tc, api.Apps, tc.ns, "web")
+		expectUse("")
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -28,6 +29,7 @@ type Cache struct {
 	feed   Feed
 	log    hclog.Logger
 	stalls *stall.Monitor
+	reads  atomic.Int64
 
 	mu          sync.Mutex // held while subscribers run, so nobody gets a snapshot that they have not seen
 	current     *Snapshot
@@ -100,6 +102,8 @@ func (c *Cache) publish(snap *Snapshot, changes Changes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	snap.reads = &c.reads
+
 	for _, notify := range c.subscribers {
 		(*notify)(snap, changes)
 	}
@@ -107,6 +111,19 @@ func (c *Cache) publish(snap *Snapshot, changes Changes) {
 	c.current = snap
 	close(c.published)
 	c.published = make(chan struct{})
+}
+
+// CountReads returns how many objects were reconciled or listed from snapshots so far. Unlike CPU time, this measure
+// of work is the same on each machine.
+func (c *Cache) CountReads() int64 { return c.reads.Load() }
+
+// readCounter adds to the result of CountReads, once its snapshot is published.
+type readCounter struct{ reads *atomic.Int64 }
+
+func (c readCounter) countReads(objects int) {
+	if c.reads != nil {
+		c.reads.Add(int64(objects))
+	}
 }
 
 // Current returns the newest snapshot. It is empty and has revision 0 until the cache is filled.

@@ -51,6 +51,7 @@ type item struct {
 	takenAt time.Time     // when it got its worker
 	dirty   bool          // added again while busy
 	backoff *wait.Backoff // nil unless the last attempt has failed
+	resumed chan struct{} // nil unless it waits for a worker after a pause
 }
 
 func newQueue(share int, findTenant func(api.Ref) string) *queue {
@@ -188,17 +189,61 @@ func (q *queue) moveDueItems(now time.Time) (delay time.Duration) {
 		}
 
 		heap.Pop(&q.due)
-
-		name := q.findTenant(it.ref)
-		if q.tenants[name] == nil {
-			q.tenants[name] = &tenant{name: name}
-		}
-
-		it.tenant = q.tenants[name]
-		it.tenant.waiting = append(it.tenant.waiting, it)
+		q.addToTenant(it)
 	}
 
 	return time.Hour
+}
+
+// addToTenant lets an item wait for a worker. The caller holds mu.
+func (q *queue) addToTenant(it *item) {
+	name := q.findTenant(it.ref)
+	if q.tenants[name] == nil {
+		q.tenants[name] = &tenant{name: name}
+	}
+
+	it.tenant = q.tenants[name]
+	it.tenant.waiting = append(it.tenant.waiting, it)
+}
+
+// pause takes the worker from a ref. The ref stays busy, so that no other worker begins with it.
+func (q *queue) pause(r api.Ref) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	it := q.items[r]
+	q.release(it)
+	it.busy = true
+}
+
+// resume lets a paused ref wait for a worker. The channel is closed when it has one.
+func (q *queue) resume(r api.Ref) <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	it := q.items[r]
+	it.resumed = make(chan struct{})
+
+	q.addToTenant(it)
+	q.wake.Notify()
+
+	return it.resumed
+}
+
+// handOver ends the pause of a ref that next has returned. It returns false if the ref was not paused.
+func (q *queue) handOver(r api.Ref) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	it := q.items[r]
+	if it.resumed == nil {
+		return false
+	}
+
+	close(it.resumed)
+	it.resumed = nil
+
+	return true
 }
 
 // release marks an item as no longer busy, and charges its time to its tenant. The caller holds mu.

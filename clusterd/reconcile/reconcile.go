@@ -10,6 +10,7 @@
 //   - An object that is enqueued while it is reconciled is reconciled again.
 //   - Failures are retried forever with exponential backoff.
 //   - Namespaces share the workers of a loop fairly.
+//   - No worker waits for a node: such calls run in Request.Await.
 package reconcile
 
 import (
@@ -44,16 +45,14 @@ type Loop struct {
 	// writes then do not make them fail.
 	IgnoresStatus bool
 	// Workers is the number of objects of one namespace and its previews that are reconciled at the same time. With
-	// the default of 1, the whole loop reconciles one at a time, and namespaces take turns.
+	// the default of 1, the whole loop reconciles one at a time, and namespaces take turns. Otherwise it has one
+	// more worker, which keeps a namespace with slow objects from delaying the others.
 	Workers int
-	// SpareWorkers is the number of further workers, which keep a namespace with slow objects from delaying the
-	// others. A loop with several Workers has at least one.
-	SpareWorkers int
 }
 
 // Request has all that one plan may read, and the way to write it.
 type Request struct {
-	Ref      api.Ref // without a name, it stands for many objects and has no precondition
+	Ref      api.Ref // without a kind or name, it stands for many objects and has no precondition
 	Snapshot *Snapshot
 	Client   *client.Client // later snapshots of the loop include its writes; only Commit adds the precondition
 	Log      hclog.Logger
@@ -66,7 +65,7 @@ func (r *Request) Commit(ctx context.Context, writes []api.BatchWrite, further .
 	var preconditions []api.BatchPrecondition
 
 	switch {
-	case r.Ref.Name == "":
+	case r.Ref.Kind == "" || r.Ref.Name == "":
 	case r.loop.IgnoresStatus:
 		preconditions = append(preconditions, r.Snapshot.RequireSameSpec(r.Ref))
 	default:
@@ -116,6 +115,10 @@ type runningLoop struct {
 	// newest spares the queue from locking the cache, which calls the queue under that lock.
 	newest atomic.Pointer[Snapshot]
 
+	calls       callLimiter
+	startWorker func()
+	stopped     <-chan struct{} // closed when the loop ends
+
 	mu       sync.Mutex
 	written  int64 // revision that includes all writes, except failed ones that are not resolved
 	failed   int   // number of writes that have failed; they may have been committed nevertheless
@@ -124,7 +127,17 @@ type runningLoop struct {
 
 // Run runs the loop until ctx ends. The caller runs the cache.
 func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog.Logger) {
-	running := &runningLoop{Loop: l, cache: cache, log: log.Named(l.Name)}
+	var wg sync.WaitGroup
+
+	running := &runningLoop{
+		Loop:    l,
+		cache:   cache,
+		log:     log.Named(l.Name),
+		calls:   callLimiter{byLimit: map[callLimit]*semaphore{}},
+		stopped: ctx.Done(),
+	}
+	running.startWorker = func() { wg.Go(func() { running.runWorker(ctx) }) }
+
 	running.queue = newQueue(max(l.Workers, 1), running.findTenant)
 	running.newest.Store(cache.Current())
 	running.client = c.WithWriteObserver(running.recordWrite)
@@ -138,7 +151,6 @@ func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog
 	})
 	defer stop()
 
-	var wg sync.WaitGroup
 	for _, source := range l.Watch {
 		if source.signal != nil {
 			wg.Go(func() { source.followSignal(ctx, cache, running.queue) })
@@ -147,11 +159,11 @@ func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog
 
 	workers := 1
 	if l.Workers > 1 {
-		workers = l.Workers + max(l.SpareWorkers, 1)
+		workers = l.Workers + 1
 	}
 
 	for range workers {
-		wg.Go(func() { running.runWorker(ctx) })
+		running.startWorker()
 	}
 
 	wg.Wait()
@@ -177,6 +189,11 @@ func (l *runningLoop) runWorker(ctx context.Context) {
 		ref, err := l.queue.next(ctx)
 		if err != nil {
 			return
+		}
+
+		wasPaused := l.queue.handOver(ref)
+		if wasPaused {
+			return // the goroutine of that request is this worker from now on
 		}
 
 		requeueAfter, err := l.reconcileOnce(ctx, ref)
@@ -208,6 +225,8 @@ func (l *runningLoop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAf
 	if err != nil {
 		return 0, err
 	}
+
+	snap.countReads(1)
 
 	return l.Reconcile(ctx, &Request{Ref: ref, Snapshot: snap, Client: l.client, Log: l.log, loop: l})
 }

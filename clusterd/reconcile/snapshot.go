@@ -15,6 +15,8 @@ import (
 //
 // Get, List and By are functions, because Go would compile methods for each kind in each package that uses any.
 type Snapshot struct {
+	readCounter
+
 	Revision int64
 
 	entries *btree.BTreeG[entry]
@@ -232,6 +234,8 @@ func collect[O api.Any](s *Snapshot, index int, namespace, value string) (object
 
 		return true
 	})
+
+	s.countReads(len(objects))
 
 	return objects
 }

@@ -3,8 +3,10 @@ package reconcile
 import (
 	"context"
 	"reflect"
+	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // Source enqueues objects in a loop, either after changes of one kind or after signals.
@@ -68,6 +70,39 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 // OnSignal is like Signal, and enqueues the result of refs.
 func OnSignal(c <-chan struct{}, refs func(*Snapshot) []api.Ref) Source {
 	return Source{signal: c, refs: func(s *Snapshot, _ api.Any) []api.Ref { return refs(s) }}
+}
+
+// Trigger enqueues objects in one loop for a cause that is not in the store, such as a measurement.
+type Trigger struct {
+	added wait.Signal
+
+	mu   sync.Mutex
+	refs []api.Ref
+}
+
+// NewTrigger returns a Trigger. A loop must watch its Source.
+func NewTrigger() *Trigger { return &Trigger{added: wait.NewSignal()} }
+
+// Enqueue does not block.
+func (t *Trigger) Enqueue(refs ...api.Ref) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.refs = append(t.refs, refs...)
+	t.added.Notify()
+}
+
+// Source returns the source of the objects.
+func (t *Trigger) Source() Source {
+	return OnSignal(t.added, func(*Snapshot) []api.Ref {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+
+		refs := t.refs
+		t.refs = nil
+
+		return refs
+	})
 }
 
 // If returns a list with ref if it is affected by a change, and otherwise an empty one.

@@ -49,9 +49,7 @@ func NewLoop() reconcile.Loop {
 
 				return append(listAllOwners(snap), g.Spec.Of)
 			}),
-			reconcile.On(api.Namespaces, func(snap *reconcile.Snapshot, o *api.Namespace) []api.Ref {
-				return append(reconcile.If(netpolicy.DefaultsOf(o.Effective) != nil, o.Ref()), listBounded(snap, o)...)
-			}),
+			reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listOwnersOfPolicy),
 			reconcile.On(api.Apps, func(_ *reconcile.Snapshot, o *api.App) []api.Ref {
 				return reconcile.If(o.Spec.Access != nil, o.Ref())
 			}),
@@ -86,6 +84,11 @@ func listAllOwners(snap *reconcile.Snapshot) (owners []api.Ref) {
 	}
 
 	return owners
+}
+
+// listOwnersOfPolicy returns the owners of the groups that have the defaults or the upper bound of a namespace.
+func listOwnersOfPolicy(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
+	return append(reconcile.If(netpolicy.DefaultsOf(ns.Effective) != nil, ns.Ref()), listBounded(snap, ns)...)
 }
 
 // listBounded returns the owners of the published rules in a namespace, if it has an upper bound.

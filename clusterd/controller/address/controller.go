@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -33,7 +34,7 @@ func NewLoop() reconcile.Loop {
 			reconcile.On(api.Namespaces, func(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
 				return planIf(!ns.Status.PassiveSince.IsZero())
 			}),
-			reconcile.On(api.Nodes, func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
+			workload.OnNodes(func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
 				return planIf(len(n.Status.Networks) > 0)
 			}),
 			reconcile.On(api.Services, func(_ *reconcile.Snapshot, s *api.Service) []api.Ref {

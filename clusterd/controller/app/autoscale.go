@@ -1,17 +1,12 @@
 package app
 
 import (
-	"context"
 	"math"
-	"net/http"
-	"net/url"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 const (
@@ -259,93 +254,4 @@ func (p *Plan) countPlaced(pods []*api.Pod) int {
 	}
 
 	return n
-}
-
-// autoscaler measures the usage of apps that have scale set. It writes nothing: the app controller
-// stores the result in the status.
-type autoscaler struct {
-	mu   sync.Mutex
-	apps map[string]*scaledApp // by UID
-}
-
-type scaledApp struct {
-	mu         sync.Mutex
-	measuredAt time.Time
-	estimates  []estimate
-}
-
-func newAutoscaler() *autoscaler {
-	return &autoscaler{apps: map[string]*scaledApp{}}
-}
-
-// countReplicas returns how many replicas an app should have, and when to call it again.
-func (s *autoscaler) countReplicas(
-	ctx context.Context, c *client.Client, app *api.App, pods []*api.Pod, demand *workload.Demand,
-) (replicas int, requeueAfter time.Duration) {
-	scaled := s.getApp(app.Meta.UID)
-	scaled.mu.Lock()
-	defer scaled.mu.Unlock()
-
-	now := api.Now()
-	if left := scaleInterval - now.Sub(scaled.measuredAt); left > 0 {
-		return app.Status.Desired, left
-	}
-
-	scaled.measuredAt = now
-
-	var used map[string]*api.PodUsage
-	if app.Effective.Scale.UsesResources() {
-		used = getUsage(ctx, c, app.Meta.Namespace)
-	}
-
-	l := computeLoad(app, pods, used, now)
-	l.demand = demand
-	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, l, scaled.estimates, now)
-
-	return replicas, scaleInterval
-}
-
-func (s *autoscaler) getApp(uid string) *scaledApp {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if s.apps[uid] == nil {
-		s.apps[uid] = &scaledApp{}
-	}
-
-	return s.apps[uid]
-}
-
-// getUsage returns the usage of the pods in a namespace by UID. It is empty if the API fails.
-func getUsage(ctx context.Context, c *client.Client, namespace string) map[string]*api.PodUsage {
-	var answer api.UsageAnswer
-
-	err := c.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer)
-	if err != nil {
-		return nil
-	}
-
-	used := map[string]*api.PodUsage{}
-	for i := range answer.Items {
-		used[answer.Items[i].UID] = &answer.Items[i]
-	}
-
-	return used
-}
-
-// retainApps removes the estimates of all apps but these.
-func (s *autoscaler) retainApps(apps []*api.App) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	uids := map[string]bool{}
-	for _, app := range apps {
-		uids[app.Meta.UID] = true
-	}
-
-	for uid := range s.apps {
-		if !uids[uid] {
-			delete(s.apps, uid)
-		}
-	}
 }

@@ -32,7 +32,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // Scheduler chooses nodes for pods before they are created.
@@ -51,6 +50,9 @@ var (
 	appsWithoutPullSecret = reconcile.NewSubset(api.Apps, func(a *api.App) bool {
 		return api.Deref(a.Status.Refused).Reason == api.ReasonMissingSecret
 	})
+	volumesByAttachment = reconcile.NewIndex(api.Volumes, func(v *api.Volume) []string {
+		return v.Status.Driver.Nodes()
+	})
 )
 
 type controller struct {
@@ -65,11 +67,12 @@ type controller struct {
 
 // NewLoops returns the loops of the app controller. Without a scheduler, pods are created without nodes.
 func NewLoops(scheduler Scheduler) []reconcile.Loop {
+	plans := reconcile.NewTrigger()
 	c := &controller{
 		scheduler:  scheduler,
-		autoscaler: newAutoscaler(),
-		demand:     &demandMonitor{measured: wait.NewSignal()},
-		requests:   &requestMonitor{changed: wait.NewSignal()},
+		autoscaler: &autoscaler{plans: plans},
+		demand:     &demandMonitor{plans: plans},
+		requests:   &requestMonitor{plans: plans},
 	}
 
 	watch := []reconcile.Source{
@@ -77,16 +80,17 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		reconcile.OwnerOf(api.Pods, api.Apps, func(p *api.Pod) string { return p.Spec.App }),
 		reconcile.OwnerOf(api.Volumes, api.Apps, func(v *api.Volume) string { return api.AppOfVolume(&v.Meta) }),
 		reconcile.On(api.Volumes, listAppsOfMove),
-		reconcile.On(api.Nodes, listAppsOfNode),
-		reconcile.On(api.Namespaces, listPerNodeApps),
+		workload.OnNodes(listAppsOfNode),
+		reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listPerNodeApps),
 		reconcile.On(api.Jobs, listAppsAwaitingJob),
 		reconcile.On(api.Apps, listAppsAwaitingApp),
-		c.requests.source(),
+		plans.Source(),
 	}
 	watch = slices.Concat(watch, workload.OnContents(listUsers), c.demand.sources())
 
 	return []reconcile.Loop{
 		{Name: "app", Workers: 4, Watch: watch, Reconcile: c.reconcile},
+		c.autoscaler.newLoop(),
 		c.demand.newLoop(),
 		c.requests.newLoop(),
 	}
@@ -137,7 +141,6 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	pods := reconcile.By(snap, api.Pods, "app", r.Ref.Namespace, r.Ref.Name)
 
 	if app == nil {
-		c.autoscaler.retainApps(reconcile.List(snap, api.Apps, ""))
 		c.roomFreedAt.Delete(r.Ref)
 
 		return 0, c.apply(ctx, r, nil, ComputePlan(nil, workload.State{Pods: pods}), nil)
@@ -155,9 +158,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state.Requests = c.requests.findVerdict(snap, app)
 	c.demand.observe(snap, app, &state)
 
-	var nextScale time.Duration
-	if app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsSleeping() {
-		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, r.Client, app, pods, state.Demand)
+	if isAutoscaled(app) {
+		state.Scaled = c.autoscaler.countReplicas(app, state)
 	}
 
 	for replans := 0; ; replans++ {
@@ -167,7 +169,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 		err := c.apply(ctx, r, app, p, preconditions)
 		if err == nil {
-			return workload.Earlier(p.requeueAfter, nextScale), nil
+			return p.requeueAfter, nil
 		}
 
 		canReplan := recordObstacle(&state, p, err)
@@ -235,8 +237,8 @@ func listServed(snap *reconcile.Snapshot, node string) []*api.Pod {
 
 // hasAttachment reports whether a node may have a volume of a driver.
 func hasAttachment(snap *reconcile.Snapshot, node, driver string) bool {
-	return slices.ContainsFunc(reconcile.List(snap, api.Volumes, ""), func(v *api.Volume) bool {
-		return api.Deref(v.Effective.Driver).Name == driver && v.Status.Driver.FindAttachment(node) != nil
+	return slices.ContainsFunc(volumesByAttachment.List(snap, "", node), func(v *api.Volume) bool {
+		return api.Deref(v.Effective.Driver).Name == driver
 	})
 }
 

@@ -12,11 +12,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // demandInterval is the time between two questions to the edges.
 const demandInterval = 5 * time.Second
+
+var appsWithDemand = reconcile.NewSubset(api.Apps, needsDemand)
 
 // routesByWoken finds routes by the references of the services that they wake.
 var routesByWoken = reconcile.NewIndex(api.Routes, func(r *api.Route) (services []string) {
@@ -30,7 +31,7 @@ var routesByWoken = reconcile.NewIndex(api.Routes, func(r *api.Route) (services 
 // demandMonitor asks the edges for the requests of all apps at once. It has a loop of its own, so that a slow edge
 // delays no plan, least of all that of an app that wakes.
 type demandMonitor struct {
-	measured wait.Signal
+	plans *reconcile.Trigger
 
 	answeredAt time.Time
 	latest     atomic.Pointer[measurement] // nil after a failure
@@ -53,7 +54,11 @@ func (m *demandMonitor) newLoop() reconcile.Loop {
 		return reconcile.If(needsDemand(app), api.Apps.Ref("", ""))
 	})
 
-	return reconcile.Loop{Name: "demand", Watch: []reconcile.Source{start}, Reconcile: m.measure}
+	return reconcile.Loop{
+		Name:      "demand",
+		Watch:     []reconcile.Source{start},
+		Reconcile: reconcile.WithoutWorker("edges", m.measure),
+	}
 }
 
 func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
@@ -61,7 +66,7 @@ func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requ
 		return left, nil
 	}
 
-	if !slices.ContainsFunc(reconcile.List(r.Snapshot, api.Apps, ""), needsDemand) {
+	if appsWithDemand.IsEmpty(r.Snapshot) {
 		m.latest.Store(nil)
 		return 0, nil
 	}
@@ -81,7 +86,7 @@ func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requ
 
 	m.answeredAt = time.Now()
 	m.latest.Store(next)
-	m.measured.Notify()
+	m.plans.Enqueue(listMaySleep(r.Snapshot)...)
 
 	return demandInterval, nil
 }
@@ -89,7 +94,6 @@ func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requ
 // sources returns what enqueues apps when the results of observe may have changed.
 func (m *demandMonitor) sources() []reconcile.Source {
 	return []reconcile.Source{
-		reconcile.OnSignal(m.measured, listMaySleep),
 		reconcile.On(api.Services, listAppOf),
 		reconcile.On(api.Routes, func(snap *reconcile.Snapshot, r *api.Route) (refs []api.Ref) {
 			for _, ref := range api.ListWokenServices(r) {
@@ -103,8 +107,8 @@ func (m *demandMonitor) sources() []reconcile.Source {
 
 // listMaySleep returns the apps that a measurement can put to sleep.
 func listMaySleep(snap *reconcile.Snapshot) (refs []api.Ref) {
-	for _, app := range reconcile.List(snap, api.Apps, "") {
-		if app.Effective.CanSleep() && needsDemand(app) {
+	for _, app := range appsWithDemand.List(snap, "") {
+		if app.Effective.CanSleep() {
 			refs = append(refs, batch.RefOf(api.Apps, app))
 		}
 	}

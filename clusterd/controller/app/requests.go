@@ -17,7 +17,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -58,7 +57,7 @@ func isJudged(app *api.App) bool {
 
 // requestMonitor judges all rollouts at once. It has a loop of its own, so that a slow edge delays no plan.
 type requestMonitor struct {
-	changed wait.Signal
+	plans *reconcile.Trigger
 
 	askedAt  time.Time
 	verdicts atomic.Pointer[map[api.Ref]workload.RequestVerdict]
@@ -80,15 +79,8 @@ func (m *requestMonitor) newLoop() reconcile.Loop {
 			reconcile.OnKind(api.Services, ifAnyIsJudged),
 			reconcile.OnKind(api.Routes, ifAnyIsJudged),
 		},
-		Reconcile: m.judgeRollouts,
+		Reconcile: reconcile.WithoutWorker("edges", m.judgeRollouts),
 	}
-}
-
-// source enqueues apps when a verdict has changed.
-func (m *requestMonitor) source() reconcile.Source {
-	return reconcile.OnSignal(m.changed, func(snap *reconcile.Snapshot) []api.Ref {
-		return reconcile.ListRefs(api.Apps, judgedApps.List(snap, "")...)
-	})
 }
 
 // findVerdict returns the last verdict about the current rollout of an app.
@@ -127,8 +119,8 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 	}
 
 	verdicts := map[api.Ref]workload.RequestVerdict{}
-	hasChanged := false
 
+	var changed []api.Ref
 	var logReads sync.WaitGroup
 
 	for _, app := range apps {
@@ -144,15 +136,14 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		}
 
 		verdicts[app.Ref()] = next
-		hasChanged = hasChanged || next != last
+		if next != last {
+			changed = append(changed, app.Ref())
+		}
 	}
 
 	logReads.Wait()
 	m.verdicts.Store(&verdicts)
-
-	if hasChanged {
-		m.changed.Notify()
-	}
+	m.plans.Enqueue(changed...)
 
 	return interval, nil
 }

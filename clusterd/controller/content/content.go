@@ -124,26 +124,32 @@ func NewLoop() reconcile.Loop {
 		Watch: []reconcile.Source{
 			reconcile.Each(api.Configs),
 			reconcile.Each(api.Secrets),
-			onUser(api.Contents, func(c *api.Content) []string { return []string{c.Spec.Of} }),
-			onUser(api.Pods, workload.ListPodContents),
-			onUser(api.Apps, workload.ListAppContents),
-			onUser(api.Routes, workload.ListRouteContents),
-			onUser(api.Volumes, workload.ListVolumeContents),
-			onUser(api.Jobs, workload.ListJobContents),
+			reconcile.On(api.Contents, toRefs(func(c *api.Content) []string { return []string{c.Spec.Of} })),
+			reconcile.OnChange(api.Pods, workload.SelectEnd, toRefs(workload.ListPodContents)),
+			reconcile.OnChange(api.Apps, selectOfApp, toRefs(workload.ListAppContents)),
+			reconcile.On(api.Routes, toRefs(workload.ListRouteContents)),
+			reconcile.On(api.Volumes, toRefs(workload.ListVolumeContents)),
+			reconcile.On(api.Jobs, toRefs(workload.ListJobContents)),
 		},
 		Reconcile: reconcileVersions,
 	}
 }
 
-// onUser returns a source that enqueues the configs and secrets of each changed object.
-func onUser[O api.Any](k *api.Kind[O], listContents func(O) []string) reconcile.Source {
-	return reconcile.On(k, func(_ *reconcile.Snapshot, o O) (refs []api.Ref) {
+// selectOfApp returns what decides the versions that an app needs.
+func selectOfApp(a *api.App) any {
+	st := &a.Status
+	return []any{a.Effective.UsedContents(), st.Rollout.Number, st.Rollout.Contents, len(st.History)}
+}
+
+// toRefs returns a function that lists the configs and secrets of an object as references.
+func toRefs[O api.Any](listContents func(O) []string) func(*reconcile.Snapshot, O) []api.Ref {
+	return func(_ *reconcile.Snapshot, o O) (refs []api.Ref) {
 		for _, of := range listContents(o) {
 			refs = append(refs, api.ContentRef(o.GetMeta().Namespace, of))
 		}
 
 		return refs
-	})
+	}
 }
 
 func reconcileVersions(ctx context.Context, r *reconcile.Request) (time.Duration, error) {

@@ -33,10 +33,8 @@ type Drivers interface {
 	) (api.DriverResult, error)
 }
 
-const (
-	workers      = 8 // they wait for drivers
-	spareWorkers = 24
-)
+// workers also limits the calls of one namespace to one pod of a driver.
+const workers = 8
 
 var (
 	// podsByVolume finds pods by the names of their volumes with drivers.
@@ -74,9 +72,8 @@ func NewLoop(drivers Drivers) reconcile.Loop {
 			reconcile.On(api.Pods, listVolumesOfPod),
 			reconcile.On(api.Nodes, func(snap *reconcile.Snapshot, _ *api.Node) []api.Ref { return listWaiting(snap) }),
 		},
-		Reconcile:    ctrl.reconcile,
-		Workers:      workers,
-		SpareWorkers: spareWorkers,
+		Reconcile: ctrl.reconcile,
+		Workers:   workers,
 	}
 }
 
@@ -180,12 +177,7 @@ func (c *controller) callUntilSuccess(
 	status.Driver.Error = ""
 
 	for _, next := range calls {
-		recipient := controller
-		if next.isForNode() {
-			recipient = nil
-		}
-
-		result, err := c.drivers.CallDriver(ctx, v, next.action, next.node, recipient)
+		result, err := c.callDriver(ctx, r, v, next, controller)
 		hasNeverExisted := next.action == api.DriverCreate && api.Is(err, api.Invalid)
 
 		switch {
@@ -206,6 +198,26 @@ func (c *controller) callUntilSuccess(
 	}
 
 	return false, putStatus(ctx, r, v, status)
+}
+
+// callDriver sends a call to its node, or else to the controller.
+func (c *controller) callDriver(
+	ctx context.Context, r *reconcile.Request, v *api.Volume, next call, controller *api.Pod,
+) (result api.DriverResult, err error) {
+	recipient := next.node
+
+	if next.isForNode() {
+		controller = nil
+	} else if controller != nil {
+		recipient = controller.Meta.UID
+	}
+
+	err = r.Await(ctx, v.Effective.Driver.Name+" at "+recipient, func(ctx context.Context) (err error) {
+		result, err = c.drivers.CallDriver(ctx, v, next.action, next.node, controller)
+		return err
+	})
+
+	return result, err
 }
 
 // putStatus writes the status of a volume that has not changed since it was read.

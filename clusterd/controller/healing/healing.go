@@ -67,7 +67,13 @@ func selectGeneration[O api.Any](o O) any { return o.GetMeta().Generation }
 
 func selectOfApp(a *api.App) any {
 	st := &a.Status
-	return []any{a.Meta.Generation, st.Desired, st.Replicas, st.Rollout.Number, st.Rollout.Phase, st.Rollout.HeldSince}
+
+	replicas := st.Replicas
+	if st.Rollout.Phase == api.RolloutInProgress && st.Rollout.HeldSince.IsZero() {
+		replicas = 0 // each step of a rollout changes the number, and its end causes a check anyway
+	}
+
+	return []any{a.Meta.Generation, st.Desired, replicas, st.Rollout.Number, st.Rollout.Phase, st.Rollout.HeldSince}
 }
 
 func selectOfJob(j *api.Job) any { return []any{j.Meta.Generation, j.Status.LastRun().Phase} }

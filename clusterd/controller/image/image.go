@@ -8,60 +8,108 @@ package image
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 const (
-	// minInterval is the pause after a plan. It reads all workloads, which change all the time in a large cluster.
-	minInterval = time.Second
-	// maxInterval is the longest time between two plans. The loop does not watch pods.
-	maxInterval = 5 * time.Minute
+	// After a plan, the next one of its images waits pausePerObject for each object that it has read, and at most
+	// maxPause. Thousands of apps may share an image, and one of them changes all the time.
+	pausePerObject = time.Millisecond
+	maxPause       = 10 * time.Second
+	// retentionInterval is how often unused images are checked. Timers do not follow a clock that is set.
+	retentionInterval = 5 * time.Minute
 )
 
-// allImages stands for all images, because those of one name depend on each other.
-var allImages = api.Images.Ref("", "")
+// allCopies stands for the search for the images that changes of nodes affect.
+var allCopies = api.Images.Ref("", "")
 
-var loaded = reconcile.NewSubset(api.Images, func(*api.Image) bool { return true })
+type controller struct {
+	plans       *reconcile.Trigger
+	pausedUntil map[api.Ref]time.Time
+}
 
 // NewLoop returns the controller of loaded images.
 func NewLoop() reconcile.Loop {
-	var watch []reconcile.Source
+	c := &controller{plans: reconcile.NewTrigger(), pausedUntil: map[api.Ref]time.Time{}}
 
-	for _, k := range []api.AnyKind{api.Images, api.Apps, api.Jobs, api.Nodes, api.Namespaces} {
-		watch = append(watch, reconcile.OnKind(k, func(snap *reconcile.Snapshot, _ api.Any) []api.Ref {
-			return reconcile.If(!loaded.IsEmpty(snap), allImages)
-		}))
+	return reconcile.Loop{
+		Name: "image",
+		Watch: []reconcile.Source{
+			reconcile.On(api.Images, listPlansOfImage),
+			onUser(api.Apps, selectOfApp, listNamesOfApp),
+			onUser(api.Jobs, selectOfJob, listNamesOfJob),
+			onUser(api.Pods, workload.SelectEnd, listNamesOfPod),
+			reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listPlansOfNamespace),
+			reconcile.OnChange(api.Nodes, selectOfNode, func(*reconcile.Snapshot, *api.Node) []api.Ref {
+				return []api.Ref{allCopies}
+			}),
+			c.plans.Source(),
+		},
+		Reconcile: c.reconcile,
 	}
-
-	return reconcile.Loop{Name: "image", Watch: watch, Reconcile: reconcileImages}
 }
 
-func reconcileImages(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
-	images := loaded.List(r.Snapshot, "")
-	if len(images) == 0 {
+func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	if left := time.Until(c.pausedUntil[r.Ref]); left > 0 {
+		return left, nil
+	}
+
+	snap := r.Snapshot
+	if r.Ref == allCopies {
+		c.enqueueMisplaced(snap)
 		return 0, nil
 	}
 
-	workloads := imageuse.Workloads{
-		Apps: reconcile.List(r.Snapshot, api.Apps, ""),
-		Jobs: reconcile.List(r.Snapshot, api.Jobs, ""),
-		Pods: reconcile.List(r.Snapshot, api.Pods, ""),
+	named := imagesByName.List(snap, r.Ref.Namespace, r.Ref.Name)
+
+	images := slices.DeleteFunc(slices.Clone(named), func(i *api.Image) bool { return planOf(i) != r.Ref })
+	if len(images) == 0 {
+		delete(c.pausedUntil, r.Ref)
+		return 0, nil
 	}
 
-	namespaces := map[string]*api.Namespace{}
-	for _, ns := range reconcile.List(r.Snapshot, api.Namespaces, "") {
-		namespaces[ns.Meta.Name] = ns
+	w := imageuse.Workloads{
+		Apps: appsByName.List(snap, r.Ref.Namespace, r.Ref.Name),
+		Jobs: jobsByName.List(snap, r.Ref.Namespace, r.Ref.Name),
+		Pods: podsByName.List(snap, r.Ref.Namespace, r.Ref.Name),
 	}
+	c.pause(r.Ref, len(named)+len(w.Apps)+len(w.Jobs)+len(w.Pods))
 
-	p := computePlan(images, workloads, r.Snapshot.Nodes(), namespaces, api.Now())
+	owner := reconcile.Get(snap, api.Namespaces, "", r.Ref.Namespace)
+	p := computePlan(images, imageuse.Find(named, w), snap.Nodes(), owner, api.Now())
 	r.LogPlan(p)
 
+	if slices.ContainsFunc(images, isUnused) {
+		requeueAfter = retentionInterval
+	}
+
+	return requeueAfter, applyPlan(ctx, r, p)
+}
+
+func (c *controller) pause(ref api.Ref, objects int) {
+	c.pausedUntil[ref] = time.Now().Add(min(time.Duration(objects)*pausePerObject, maxPause))
+}
+
+// enqueueMisplaced enqueues the images that need other nodes. It reads no workloads.
+func (c *controller) enqueueMisplaced(snap *reconcile.Snapshot) {
+	images := reconcile.List(snap, api.Images, "")
+	c.pause(allCopies, len(images))
+
+	for _, image := range images {
+		if isMisplaced(image, reconcile.Get(snap, api.Namespaces, "", api.FindImageOwner(image)), snap.Nodes()) {
+			c.plans.Enqueue(planOf(image))
+		}
+	}
+}
+
+func applyPlan(ctx context.Context, r *reconcile.Request, p plan) error {
 	var errs []error
 
 	apply := func(w batch.Write) error {
@@ -83,7 +131,5 @@ func reconcileImages(ctx context.Context, r *reconcile.Request) (requeueAfter ti
 		}
 	}
 
-	_ = wait.Sleep(ctx, minInterval) // the loop ends with ctx
-
-	return maxInterval, errors.Join(errs...)
+	return errors.Join(errs...)
 }

@@ -41,16 +41,14 @@ func (p plan) String() string {
 }
 
 // computePlan keeps the images that are needed on enough nodes, and removes the others after api.ImageRetention.
+// ns owns the images, and is nil for shared ones.
 func computePlan(
-	images []*api.Image, w imageuse.Workloads, nodes map[string]*api.Node, namespaces map[string]*api.Namespace,
+	images []*api.Image, users map[*api.Image][]imageuse.User, nodes map[string]*api.Node, ns *api.Namespace,
 	now time.Time,
 ) (p plan) {
-	users := imageuse.Find(images, w)
 	hasRecentTag := findRecentlyTagged(images)
 
 	for _, image := range images {
-		ns := namespaces[api.FindImageOwner(image)]
-
 		status := describeUse(image, users[image])
 		status.Nodes, status.Evicted = evictCopies(image, ns, nodes)
 
@@ -71,6 +69,18 @@ func computePlan(
 	}
 
 	return p
+}
+
+func isUnused(image *api.Image) bool { return !image.Status.UnusedSince.IsZero() }
+
+// isMisplaced reports whether a plan would change the nodes of an image whose use is the same.
+func isMisplaced(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node) bool {
+	holders, evicted := evictCopies(image, ns, nodes)
+	if !slices.Equal(holders, image.Status.Nodes) || !slices.Equal(evicted, image.Status.Evicted) {
+		return true
+	}
+
+	return !isUnused(image) && !slices.Equal(chooseTargets(image, ns, holders, nodes), image.Status.Targets)
 }
 
 // describeUse returns a status with the use of an image. That of a shared image names no objects, because they
@@ -173,22 +183,22 @@ func chooseTargets(
 	}
 
 	// Rendezvous hashing spreads the names over the nodes, and keeps the releases of one name together.
-	rank := func(node string) uint32 {
-		hash := fnv.New32a()
-		hash.Write([]byte(node + " " + image.Meta.Namespace + " " + image.Spec.Repository))
+	ranks := map[string]uint32{}
 
-		return hash.Sum32()
+	for name, n := range nodes {
+		isNeeded := slices.Contains(image.Spec.Architectures, n.Status.Arch) && lacksCopies(n.Status.Arch)
+		if isNeeded && n.Status.Health.Schedulable() && keepsCopies(n, ns) && !slices.Contains(holders, name) {
+			hash := fnv.New32a()
+			hash.Write([]byte(name + " " + image.Meta.Namespace + " " + image.Spec.Repository))
+			ranks[name] = hash.Sum32()
+		}
 	}
 
-	byRank := func(a, b string) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(a, b)) }
+	byRank := func(a, b string) int { return cmp.Or(cmp.Compare(ranks[a], ranks[b]), strings.Compare(a, b)) }
 
-	for _, name := range slices.SortedFunc(maps.Keys(nodes), byRank) {
-		n := nodes[name]
-		canKeep := n.Status.Health.Schedulable() && keepsCopies(n, ns)
-		isNeeded := slices.Contains(image.Spec.Architectures, n.Status.Arch) && lacksCopies(n.Status.Arch)
-
-		if canKeep && isNeeded && !slices.Contains(holders, name) {
-			copies[n.Status.Arch]++
+	for _, name := range slices.SortedFunc(maps.Keys(ranks), byRank) {
+		if architecture := nodes[name].Status.Arch; lacksCopies(architecture) {
+			copies[architecture]++
 			targets = append(targets, name)
 		}
 	}

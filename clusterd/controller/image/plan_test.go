@@ -62,7 +62,8 @@ func TestWhatKeepsAnImage(t *testing.T) {
 		"an app of another namespace": {app(api.Meta{Namespace: "other"}, template, api.AppStatus{}), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := computePlan([]*api.Image{image}, c.workloads, nil, nil, plantest.Now)
+			images := []*api.Image{image}
+			p := computePlan(images, imageuse.Find(images, c.workloads), nil, nil, plantest.Now)
 
 			isRight := len(p.remove) == 1
 			if c.want != "" {
@@ -82,7 +83,7 @@ func TestOnlyRecentTagsKeepAnImage(t *testing.T) {
 		images = append(images, newImage(n, fmt.Sprint(n)))
 	}
 
-	if p := computePlan(images, imageuse.Workloads{}, nil, nil, plantest.Now); !slices.Equal(p.remove, images[:2]) {
+	if p := computePlan(images, nil, nil, nil, plantest.Now); !slices.Equal(p.remove, images[:2]) {
 		t.Errorf("got the plan\n%swant the two oldest removed", p)
 	}
 }
@@ -103,10 +104,22 @@ func TestCopiesReplaceThoseOnDeadAndDrainedNodes(t *testing.T) {
 	image := newImage(1, "latest")
 	image.Status.Nodes = []string{"dead", "deleted", "drained", "holder"}
 
-	got := computePlan([]*api.Image{image}, imageuse.Workloads{}, nodes, nil, plantest.Now).update[0].Status
+	got := computePlan([]*api.Image{image}, nil, nodes, nil, plantest.Now).update[0].Status
 	slices.Sort(got.Targets)
 
 	if fmt.Sprint(got.Nodes, got.Targets) != "[drained holder] [free1 free2]" {
 		t.Errorf("got %+v, want it on drained and holder, and copies to free1 and free2", got)
+	}
+}
+
+// An image whose users the indexes miss would be removed.
+func TestAllSpellingsHaveOneBaseName(t *testing.T) {
+	digest := "@" + newImage(1).Spec.Digest
+
+	for _, reference := range []string{"web", "web:1", "web" + digest, "library/web:1" + digest, "a.test:5000/b/web"} {
+		parsed, err := api.ParseImage(reference)
+		if got := cutBaseName(reference); err != nil || got != "web" || cutBaseName(parsed.Name()) != got {
+			t.Errorf("got %q (%v) for %s, want web", got, err, reference)
+		}
 	}
 }

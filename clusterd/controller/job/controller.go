@@ -35,7 +35,7 @@ func NewLoop(now func() time.Time) reconcile.Loop {
 			reconcile.Each(api.Jobs),
 			reconcile.OnActivation(api.Jobs),
 			reconcile.OwnerOf(api.Pods, api.Jobs, func(p *api.Pod) string { return p.Spec.Job }),
-			reconcile.On(api.Nodes, listJobsOfNode),
+			workload.OnNodes(listJobsOfNode),
 		),
 		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 			return reconcileJob(ctx, r, now())

@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -47,7 +48,7 @@ func NewLoop(signals health.Source, leases Leases) reconcile.Loop {
 	return reconcile.Loop{
 		Name: "node",
 		Watch: []reconcile.Source{
-			reconcile.On(api.Nodes, func(*reconcile.Snapshot, *api.Node) []api.Ref { return []api.Ref{allNodes} }),
+			workload.OnNodes(func(*reconcile.Snapshot, *api.Node) []api.Ref { return []api.Ref{allNodes} }),
 			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
 				if p.Status.Phase.HasEnded() {
 					return nil

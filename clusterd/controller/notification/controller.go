@@ -32,6 +32,8 @@ const (
 	checkInterval     = 10 * time.Second
 	heartbeatInterval = time.Minute
 	maxBackoff        = 5 * time.Minute
+	// reusePerObject is how long each object of the cluster extends the use of one list of problems.
+	reusePerObject = time.Millisecond
 	// workers is the number of receivers that must hang at once to delay another one.
 	workers = 32
 )
@@ -49,6 +51,10 @@ type controller struct {
 
 	mu      sync.Mutex
 	senders map[string]*sender // by name
+
+	reportMu    sync.Mutex // held during a search for problems
+	report      explain.Report
+	reportUntil time.Time
 }
 
 // sender is what the leader remembers of one notification. Only the worker of that notification uses it.
@@ -165,7 +171,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		alerts = repeatOpen(alerts)
 	}
 
-	p := computePlan(readState(r, alerts).limitTo(n.Spec), api.Now())
+	p := computePlan(c.readState(r, alerts).limitTo(n.Spec), api.Now())
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 
@@ -254,12 +260,28 @@ func readVersion(snap *reconcile.Snapshot, of api.SecretURL) string {
 	return fmt.Sprint(secret.GetMeta().UID, "/", secret.GetMeta().Generation)
 }
 
-func readState(r *reconcile.Request, alerts []api.Alert) state {
-	var cluster explain.Cluster
-	for _, kind := range explain.ProblemKinds {
-		cluster.Objects = append(cluster.Objects, r.Snapshot.ListKind(kind.Info().Name, "")...)
+// listProblems returns the problems of the cluster. The search reads all objects, so the notifications of a large
+// cluster share its result. Callers must not change that.
+func (c *controller) listProblems(snap *reconcile.Snapshot) explain.Report {
+	c.reportMu.Lock()
+	defer c.reportMu.Unlock()
+
+	if time.Now().Before(c.reportUntil) {
+		return c.report
 	}
 
+	var cluster explain.Cluster
+	for _, kind := range explain.ProblemKinds {
+		cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
+	}
+
+	c.reportUntil = time.Now().Add(min(time.Duration(len(cluster.Objects))*reusePerObject, checkInterval/2))
+	c.report = explain.ListProblems(cluster, api.Now())
+
+	return c.report
+}
+
+func (c *controller) readState(r *reconcile.Request, alerts []api.Alert) state {
 	gone := map[api.Ref]bool{}
 
 	for _, alert := range alerts {
@@ -267,7 +289,7 @@ func readState(r *reconcile.Request, alerts []api.Alert) state {
 		gone[alert.Problem.Object] = o == nil || o.GetMeta().IsDeleting()
 	}
 
-	return state{self: r.Ref, alerts: alerts, report: explain.ListProblems(cluster, api.Now()), gone: gone}
+	return state{self: r.Ref, alerts: alerts, report: c.listProblems(r.Snapshot), gone: gone}
 }
 
 // toStatus returns the failure of the URL in a field of the spec. Both failed and previous may be nil.

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -106,8 +107,10 @@ func (c *testCluster) startLeader() {
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = cache.Run(ctx) })
 
+	ofLoops := client.InProcess(plantest.ForbidWaiting(c.t, http.HandlerFunc(c.serveAPI)))
+
 	for _, loop := range loops {
-		wg.Go(func() { loop.Run(ctx, cache, c.client, log) })
+		wg.Go(func() { loop.Run(ctx, cache, ofLoops, log) })
 	}
 
 	c.stopLeader = func() {

@@ -47,6 +47,8 @@ const (
 	// acmeRetention is how long an ACME certificate outlives its route. Let's Encrypt issues five
 	// certificates per week for the same hosts.
 	acmeRetention = 7 * 24 * time.Hour
+	// acmePeer stands for all that an order waits for: the authority, name servers and edges.
+	acmePeer = "acme"
 )
 
 var routesByService = reconcile.NewIndex(api.Routes, func(r *api.Route) []string { return r.Effective.ServiceNames() })
@@ -59,9 +61,8 @@ type controller struct {
 	log      hclog.Logger
 }
 
-// NewLoops returns the controllers of routes. Routes with ACME have their own workers, so that a slow
-// authority delays no other route. A namespace gets a quarter of them, because its hosts decide how long an
-// order takes.
+// NewLoops returns the controllers of routes. Routes with ACME have their own loop, so that a route that gives up ACME
+// does not wait for its last order.
 func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 	c := &controller{
 		vault:    vault,
@@ -73,10 +74,10 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 	watch := []reconcile.Source{
 		reconcile.Each(api.Routes),
 		reconcile.OnActivation(api.Routes),
-		reconcile.On(api.Networks, func(snap *reconcile.Snapshot, _ *api.Network) []api.Ref {
+		reconcile.OnChange(api.Networks, selectOfNetwork, func(snap *reconcile.Snapshot, _ *api.Network) []api.Ref {
 			return listRefs(reconcile.List(snap, api.Routes, ""))
 		}),
-		reconcile.On(api.Services, func(snap *reconcile.Snapshot, s *api.Service) []api.Ref {
+		reconcile.OnChange(api.Services, selectOfService, func(snap *reconcile.Snapshot, s *api.Service) []api.Ref {
 			return listRefs(routesByService.List(snap, s.Meta.Namespace, s.Meta.Name))
 		}),
 		reconcile.On(api.Secrets, func(snap *reconcile.Snapshot, s *api.Secret) []api.Ref {
@@ -93,7 +94,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 
 	return []reconcile.Loop{
 		{Name: "route", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsNoACME)},
-		{Name: "acme", Watch: watch, Workers: 4, SpareWorkers: 12, Reconcile: c.reconcileIf(needsACME)},
+		{Name: "acme", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsACME)},
 		c.newTrustLoop(),
 		newFailureLoop(),
 		{
@@ -105,6 +106,16 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 		},
 		newDNSCleanupLoop(c.dns),
 	}
+}
+
+func selectOfNetwork(n *api.Network) any { return n.Effective }
+
+// selectOfService leaves out how many endpoints a service has, which each step of a rollout changes.
+func selectOfService(s *api.Service) any {
+	status := s.Status
+	status.Endpoints = min(status.Endpoints, 1)
+
+	return []any{s.Meta.Generation, s.Effective, status}
 }
 
 func needsACME(s state) bool   { return s.selectIssuer() == api.IssuerACME }
@@ -145,9 +156,12 @@ func (c *controller) reconcile(
 
 	switch p.step {
 	case stepOrder:
-		return u.order(ctx)
+		return reconcile.WithoutWorker(acmePeer, u.orderIfCurrent)(ctx, r)
 	case stepCheck:
-		u.checkRenewal(ctx)
+		err = r.Await(ctx, acmePeer, func(ctx context.Context) error {
+			u.checkRenewal(ctx)
+			return nil
+		})
 	case stepSign:
 		err = u.sign(ctx)
 	case stepCopy:
@@ -191,6 +205,21 @@ type update struct {
 	request      *reconcile.Request
 	storedStatus api.RouteStatus  // status as last read or written; save skips equal writes
 	storedRecord routecert.Record // record as last read or written
+}
+
+// orderIfCurrent orders a certificate, unless the route or the settings have changed while it waited behind other
+// orders. That change starts the next plan.
+func (u *update) orderIfCurrent(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+	if err := r.Refresh(ctx); err != nil {
+		return 0, err
+	}
+
+	settings := api.Deref(reconcile.Get(r.Snapshot, api.Networks, "", api.NetworkName)).Effective.ACME
+	if r.Snapshot.RequireUnchanged(r.Ref).Revision != u.Route.Meta.Revision || !reflect.DeepEqual(settings, u.ACME) {
+		return 0, nil
+	}
+
+	return u.order(ctx)
 }
 
 // sign installs a certificate from the cluster's own authority.

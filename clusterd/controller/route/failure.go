@@ -58,7 +58,7 @@ func newFailureLoop() reconcile.Loop {
 
 			askedAt = time.Now()
 
-			return interval, updateFailures(ctx, r)
+			return interval, r.Await(ctx, "edges", func(ctx context.Context) error { return updateFailures(ctx, r) })
 		},
 	}
 }

@@ -2,6 +2,7 @@
 package imageuse
 
 import (
+	"bytes"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -52,10 +53,10 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 	for _, app := range w.Apps {
 		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
 		add(ref, api.ImageInUse, app.Effective.Images(), app.Spec.Images())
-		add(ref, api.ImageInHistory, listRolloutImages(app.Status.Rollout), nil)
+		add(ref, api.ImageInHistory, ListRolloutImages(app.Status.Rollout), nil)
 
 		for _, rollout := range app.Status.History {
-			add(ref, api.ImageInHistory, listRolloutImages(rollout), nil)
+			add(ref, api.ImageInHistory, ListRolloutImages(rollout), nil)
 		}
 	}
 
@@ -72,15 +73,18 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 	return users
 }
 
-// listRolloutImages returns the images of a rollout by container.
-func listRolloutImages(r api.Rollout) map[string]string {
-	// Most of a spec is of no interest, and this runs for all rollouts of the cluster.
+// ListRolloutImages returns the images of a rollout by container.
+func ListRolloutImages(r api.Rollout) map[string]string {
 	var spec struct {
 		Init     map[string]struct{ Image string }
 		Sidecars map[string]struct{ Image string }
 	}
 
-	_ = json.Unmarshal(r.Spec, &spec) // a rollout without a spec has only its main image
+	// This runs for the whole history at each write of an app, and most apps have one container. A key can be escaped.
+	has := func(text string) bool { return bytes.Contains(r.Spec, []byte(text)) }
+	if has(`init"`) || has(`sidecars"`) || has(`\u`) {
+		_ = json.Unmarshal(r.Spec, &spec) // the API server has validated it
+	}
 
 	images := map[string]string{api.MainContainer: r.Image}
 	for name, c := range spec.Init {

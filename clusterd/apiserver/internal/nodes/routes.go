@@ -71,6 +71,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Out:        reflect.TypeFor[api.UsageAnswer](),
 			Query: []httpapi.Param{
 				{Name: "namespace", Doc: "Only pods of this namespace."},
+				{Name: "app", Doc: "Only pods of apps with this name."},
 				{Name: "node", Doc: "Only pods on this node."},
 			},
 		},

@@ -36,7 +36,7 @@ func (c *usageCache) get(node string) *nodeUsage {
 	}
 
 	if c.byNode[node] == nil {
-		c.byNode[node] = &nodeUsage{}
+		c.byNode[node] = &nodeUsage{lock: make(chan struct{}, 1)}
 	}
 
 	return c.byNode[node]
@@ -44,14 +44,16 @@ func (c *usageCache) get(node string) *nodeUsage {
 
 // nodeUsage is the usage of the pods of a node.
 type nodeUsage struct {
-	mu        sync.Mutex // held during a request to the node, so that concurrent readers share its response
+	lock      chan struct{} // full during a request to the node, so that concurrent readers share its response
 	fetchedAt time.Time
 	items     []api.PodUsage
+	err       error // cached too, or each reader would wait for a hung node in turn
 }
 
-// serveUsage answers GET /v1/usage with the usage of all pods, or of those in a namespace or on a node.
+// serveUsage answers GET /v1/usage with the usage of all pods, or of those of a namespace, app or node.
 func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request) error {
 	namespace := r.URL.Query().Get("namespace")
+	app := r.URL.Query().Get("app")
 	node := r.URL.Query().Get("node")
 
 	pods := &state.Selector{Kind: state.Pods, Namespace: namespace}
@@ -65,7 +67,9 @@ func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request) error {
 
 	return m.respondWithUsage(w, r, namespace, func(o *state.Object) bool {
 		isOnNode := node == "" || state.BoundNode(o) == node
-		return isOnNode && pods.Matches(o)
+		isOfApp := app == "" || o.Indexed("app") == app
+
+		return isOnNode && isOfApp && pods.Matches(o)
 	})
 }
 
@@ -108,6 +112,8 @@ func (m *Manager) respondWithUsage(
 		return true
 	})
 
+	r.ReleaseSlots()
+
 	out := api.UsageAnswer{Items: []api.PodUsage{}}
 	ask := func(node string) ([]api.PodUsage, error) { return m.fetchUsage(r.Context(), node) }
 
@@ -138,21 +144,27 @@ func (m *Manager) respondWithUsage(
 func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, error) {
 	cached := m.usages.get(node)
 
-	cached.mu.Lock()
-	defer cached.mu.Unlock()
+	select {
+	case cached.lock <- struct{}{}:
+		defer func() { <-cached.lock }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 
 	if time.Since(cached.fetchedAt) < usageTTL {
-		return cached.items, nil
+		return cached.items, cached.err
 	}
 
 	var usage api.UsageAnswer
 
 	// Other requests wait for the response too, so it must not end with this one.
-	if err := m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage); err != nil {
-		return nil, err
+	cached.err = m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage)
+	cached.fetchedAt = time.Now()
+
+	if cached.err != nil {
+		return nil, cached.err
 	}
 
-	cached.fetchedAt = time.Now()
 	for i := range usage.Items {
 		reported.Bound(&usage.Items[i], cached.fetchedAt, cached.fetchedAt)
 	}

@@ -1,0 +1,132 @@
+package app
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// autoscaler measures the usage of apps that have scale set. It has a loop of its own, so that a slow node delays no
+// plan, and only the measurements of the apps that run there. It writes nothing: the next plan stores the result.
+type autoscaler struct {
+	plans *reconcile.Trigger
+	apps  sync.Map // a *scaledApp by api.Ref
+}
+
+type scaledApp struct {
+	uid       string
+	askedAt   time.Time                   // only the autoscaler's loop uses it
+	unread    atomic.Pointer[usageSample] // passes from that loop to the next plan
+	estimates []estimate                  // only plans use them
+}
+
+// usageSample is one measurement of an app.
+type usageSample struct {
+	at   time.Time
+	used map[string]*api.PodUsage // by UID; pods of silent nodes are missing
+}
+
+func isAutoscaled(app *api.App) bool {
+	return app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsSleeping()
+}
+
+func (s *autoscaler) newLoop() reconcile.Loop {
+	start := reconcile.OnChange(api.Apps,
+		func(app *api.App) any { return isAutoscaled(app) },
+		func(_ *reconcile.Snapshot, app *api.App) []api.Ref {
+			return reconcile.If(app.Effective.Scale != nil, app.Ref())
+		})
+
+	return reconcile.Loop{Name: "usage", Watch: []reconcile.Source{start}, Reconcile: s.measure}
+}
+
+func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	app := reconcile.Get(r.Snapshot, api.Apps, r.Ref.Namespace, r.Ref.Name)
+	if app == nil || app.Effective.Scale == nil {
+		s.apps.Delete(r.Ref)
+		return 0, nil
+	}
+
+	if !isAutoscaled(app) {
+		return 0, nil
+	}
+
+	scaled := s.findApp(app)
+	if scaled == nil {
+		scaled = &scaledApp{uid: app.Meta.UID}
+		s.apps.Store(r.Ref, scaled)
+	}
+
+	if left := scaleInterval - time.Since(scaled.askedAt); left > 0 {
+		return left, nil
+	}
+
+	sample := &usageSample{at: api.Now()}
+	scaled.askedAt = time.Now()
+
+	if app.Effective.Scale.UsesResources() {
+		sample.used = fetchUsage(ctx, r)
+	}
+
+	scaled.unread.Store(sample)
+	s.plans.Enqueue(r.Ref)
+
+	return max(scaleInterval-time.Since(scaled.askedAt), time.Millisecond), nil
+}
+
+// fetchUsage returns the usage of an app's pods by UID. It is empty if the API fails.
+func fetchUsage(ctx context.Context, r *reconcile.Request) map[string]*api.PodUsage {
+	var answer api.UsageAnswer
+
+	// Apps need no common limit, because the API server sends each node one request at a time.
+	err := r.Await(ctx, "nodes of "+r.Ref.String(), func(ctx context.Context) error {
+		query := url.Values{"namespace": {r.Ref.Namespace}, "app": {r.Ref.Name}}
+		return r.Client.Call(ctx, http.MethodGet, "/v1/usage", query, nil, &answer)
+	})
+	if err != nil {
+		return nil
+	}
+
+	used := map[string]*api.PodUsage{}
+	for i := range answer.Items {
+		used[answer.Items[i].UID] = &answer.Items[i]
+	}
+
+	return used
+}
+
+// findApp returns nil before the first measurement of an app.
+func (s *autoscaler) findApp(app *api.App) *scaledApp {
+	stored, _ := s.apps.Load(app.Ref())
+	if scaled, ok := stored.(*scaledApp); ok && scaled.uid == app.Meta.UID {
+		return scaled
+	}
+
+	return nil
+}
+
+// countReplicas returns how many replicas an app should have. Each measurement counts once.
+func (s *autoscaler) countReplicas(app *api.App, state workload.State) (replicas int) {
+	scaled := s.findApp(app)
+	if scaled == nil {
+		return app.Status.Desired
+	}
+
+	sample := scaled.unread.Swap(nil)
+	if sample == nil {
+		return app.Status.Desired
+	}
+
+	l := computeLoad(app, state.Pods, sample.used, state.Now)
+	l.demand = state.Demand
+	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, l, scaled.estimates, sample.at)
+
+	return replicas
+}
