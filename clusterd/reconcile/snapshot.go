@@ -5,8 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/btree"
-
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/ordered"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -17,7 +16,7 @@ import (
 type Snapshot struct {
 	Revision int64
 
-	entries *btree.BTreeG[entry]
+	entries ordered.Set[entry]
 	nodes   func() map[string]*api.Node // shared by snapshots until a node changes
 }
 
@@ -44,7 +43,7 @@ func (a entry) isBefore(b entry) bool {
 func newSnapshot() *Snapshot {
 	const degree = 8 // each change copies one node of each level
 
-	s := &Snapshot{entries: btree.NewG(degree, entry.isBefore)}
+	s := &Snapshot{entries: ordered.New(degree, entry.isBefore)}
 	s.nodes = sync.OnceValue(s.collectNodes)
 
 	return s

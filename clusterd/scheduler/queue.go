@@ -3,8 +3,7 @@ package scheduler
 import (
 	"iter"
 
-	"github.com/google/btree"
-
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/ordered"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 )
 
@@ -12,7 +11,7 @@ import (
 // thousand out of possibly a hundred thousand.
 type queue struct {
 	all     map[string]placement.Candidate // by UID
-	ordered *btree.BTreeG[placement.Candidate]
+	ordered ordered.Set[placement.Candidate]
 	waiting map[string]bool // UIDs of pods that wait for a change of the cluster
 }
 
@@ -21,7 +20,7 @@ func newQueue() *queue {
 
 	return &queue{
 		all:     map[string]placement.Candidate{},
-		ordered: btree.NewG(32, isBefore),
+		ordered: ordered.New(32, isBefore),
 		waiting: map[string]bool{},
 	}
 }

@@ -14,8 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/btree"
-
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/ordered"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -52,7 +51,7 @@ type Queue struct {
 	// Clients whose next request fits into their share are in one of two sets.
 	// eligible has those whose virtual time has come, ordered by arrival; ahead has
 	// those that were served more than others, ordered by virtual time.
-	eligible, ahead *btree.BTreeG[*client]
+	eligible, ahead ordered.Set[*client]
 }
 
 // client is a client with requests in progress or waiting.
@@ -60,7 +59,7 @@ type client struct {
 	inUse    int    // slots in use
 	nextTime uint64 // virtual time at which its next request may start
 	waiting  []*request
-	set      *btree.BTreeG[*client] // the set that it is in; nil if no request of it can be next
+	set      ordered.Set[*client] // the set that it is in; nil if no request of it can be next
 }
 
 // arrival returns when the first waiting request arrived.
@@ -80,8 +79,8 @@ func New(cfg Config) *Queue {
 	return &Queue{
 		cfg:      cfg,
 		clients:  map[string]*client{},
-		eligible: btree.NewG(degree, func(a, b *client) bool { return a.arrival() < b.arrival() }),
-		ahead: btree.NewG(degree, func(a, b *client) bool {
+		eligible: ordered.New(degree, func(a, b *client) bool { return a.arrival() < b.arrival() }),
+		ahead: ordered.New(degree, func(a, b *client) bool {
 			if a.nextTime != b.nextTime {
 				return a.nextTime < b.nextTime
 			}

@@ -5,8 +5,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/google/btree"
-
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/ordered"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -14,9 +13,9 @@ import (
 // get it from the Cache or from a Txn.
 type Snapshot struct {
 	Revision int64
-	objects  *btree.BTreeG[*Object]
-	indexes  *btree.BTreeG[indexEntry]
-	loads    *btree.BTreeG[NodeLoad]
+	objects  ordered.Set[*Object]
+	indexes  ordered.Set[indexEntry]
+	loads    ordered.Set[NodeLoad]
 
 	cloning sync.Mutex // cloning a tree writes to it, and plans clone the snapshot that the committer has, too
 }
@@ -39,9 +38,9 @@ func NewSnapshot(revision int64) *Snapshot {
 
 	return &Snapshot{
 		Revision: revision,
-		objects:  btree.NewG(degree, func(a, b *Object) bool { return a.Key < b.Key }),
-		indexes:  btree.NewG(degree, isIndexedBefore),
-		loads:    btree.NewG(degree, func(a, b NodeLoad) bool { return a.Node < b.Node }),
+		objects:  ordered.New(degree, func(a, b *Object) bool { return a.Key < b.Key }),
+		indexes:  ordered.New(degree, isIndexedBefore),
+		loads:    ordered.New(degree, func(a, b NodeLoad) bool { return a.Node < b.Node }),
 	}
 }
 
