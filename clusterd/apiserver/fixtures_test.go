@@ -47,8 +47,12 @@ func run(t *testing.T, cfg Config) (s *Server, stop func()) {
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
 
+	snapshots := make(chan []*state.Snapshot, 1)
+	go func() { snapshots <- collectSnapshots(ctx, s) }()
+
 	return s, func() {
 		cancel()
+		checkSharedObjects(t, <-snapshots)
 
 		if err := <-done; err != nil {
 			t.Error(err)

@@ -20,7 +20,7 @@ var (
 	adminLimits = flowcontrol.Config{Slots: 64, SlotsPerClient: 64, QueuedPerClient: 1024}
 )
 
-// effectsLimits apply to the effects of changes, which only need a processor, and can decode the whole cluster. The
+// effectsLimits apply to the effects of changes, which only need a processor, and can read the whole cluster. The
 // queue holds 20 plans with one token, each with Terraform's 10 requests at a time.
 var effectsLimits = flowcontrol.Config{Slots: 3, SlotsPerClient: 2, QueuedPerClient: 256}
 

@@ -13,7 +13,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -309,15 +308,10 @@ func (a *authenticator) checkLogin(snap *state.Snapshot, t *api.Token) (*api.Tok
 
 // findToken returns the token with this ID, or an empty one if it does not exist.
 func (a *authenticator) findToken(snap *state.Snapshot, id string) *api.Token {
-	o := snap.Get(state.Tokens.Key("", id))
-	if o == nil {
+	token, err := state.View[*api.Token](snap.Get(state.Tokens.Key("", id)))
+	if err != nil || token == nil {
 		return &api.Token{}
 	}
 
-	var token api.Token
-	if err := wire.Unmarshal(o.Body, &token); err != nil {
-		return &api.Token{}
-	}
-
-	return &token
+	return token
 }

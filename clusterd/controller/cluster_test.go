@@ -177,8 +177,6 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 	cache := reconcile.NewCache(feed, log)
 	pods := scheduler.New(scheduler.Config{Client: c, Cache: cache, Log: log})
 
-	defer tc.server.Effects().ShareObjects(func(ref api.Ref) api.Any { return cache.Current().Find(ref) })()
-
 	// All of these end only with ctx.
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = cache.Run(ctx) })

@@ -7,7 +7,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 )
 
@@ -73,8 +72,6 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 		daemon.Func(func(ctx context.Context) error { return s.recordProblems(ctx, cache, fence) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
-			defer s.api.Effects().ShareObjects(func(ref api.Ref) api.Any { return cache.Current().Find(ref) })()
-
 			return controller.Run(ctx, controller.Config{
 				Client:    system,
 				Cache:     cache,

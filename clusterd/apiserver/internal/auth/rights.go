@@ -1,12 +1,10 @@
 package auth
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // TokenRights returns the rights of a token. get returns an object by its store key. Roles that do
@@ -29,15 +27,15 @@ func TokenRights(t api.TokenSpec, get func(key string) *state.Object) (all api.R
 			continue
 		}
 
-		var role api.RoleSpec
-		if err := wire.Unmarshal(o.Spec, &role); err != nil {
-			return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
+		role, err := state.View[*api.Role](o)
+		if err != nil {
+			return nil, err
 		}
 
 		if namespace == "" {
-			all = append(all, role.Rights()...)
+			all = append(all, role.Spec.Rights()...)
 		} else {
-			all = append(all, role.Rights().In(namespace)...)
+			all = append(all, role.Spec.Rights().In(namespace)...)
 		}
 	}
 

@@ -19,7 +19,7 @@ func (v *Vault) CanClaim(ctx context.Context, namespace, host string) (bool, err
 		return false, err
 	}
 
-	grants, err := hosts.ReadGrants(snap)
+	grants, err := hosts.ReadGrants(snap, namespace, host)
 
 	return err == nil && grants.Check(namespace, host) == nil, err
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"iter"
 	"maps"
@@ -263,7 +262,7 @@ func (l *Log) find(
 		}
 
 		var rec record
-		if err := json.Unmarshal(e.Value, &rec); err != nil {
+		if err := wire.Unmarshal(e.Value, &rec); err != nil {
 			return found, 0, fmt.Errorf("decode %s: %w", e.Key, err)
 		}
 

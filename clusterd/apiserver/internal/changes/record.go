@@ -111,7 +111,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 
 	// The arguments are left out, because they may have a password.
 	if old == nil && o != nil && o.Kind == state.Pods {
-		typed, _ := o.View() // admission has decoded it
+		typed, _ := o.Shared() // admission has decoded it
 		if pod, ok := typed.(*api.Pod); ok && pod.Spec.OneOff != nil {
 			return change{Verb: api.ChangeRun, Ref: api.WorkloadOf(pod)}
 		}

@@ -12,7 +12,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
@@ -28,15 +27,6 @@ type Finder struct {
 	Admission *kinds.Admission
 	Vault     *certificates.Vault
 	Simulator scenario.Simulator // if nil, placement is not checked
-
-	findShared atomic.Pointer[func(api.Ref) api.Any]
-}
-
-// ShareObjects lets f use the objects that the controllers of a leader have decoded, until the caller calls stop. That
-// saves a third of the cost. find returns any version of an object, or nil.
-func (f *Finder) ShareObjects(find func(api.Ref) api.Any) (stop func()) {
-	f.findShared.Store(&find)
-	return func() { f.findShared.CompareAndSwap(&find, nil) }
 }
 
 // fault is something that is broken in one snapshot.

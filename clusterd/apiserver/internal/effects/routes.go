@@ -1,7 +1,6 @@
 package effects
 
 import (
-	"bytes"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
@@ -35,12 +34,7 @@ func newBackendFault(object api.Ref, service *api.Service, problem api.ObjectCau
 
 // findRouteFaults returns the faults of the services and routes of a namespace, and of other routes that use it.
 func (v view) findRouteFaults(namespace string) (faults []fault) {
-	authService := []byte(`"` + namespace + `/`)
-	mayUseNamespace := func(o *state.Object) bool {
-		return o.Meta.Namespace == namespace || bytes.Contains(o.Effective, authService) // much faster than decoding
-	}
-
-	for _, route := range listFunc(v, api.Routes, "", mayUseNamespace) {
+	for _, route := range listUsers(v, api.Routes, namespace) {
 		if v.getError() != nil {
 			return nil
 		}

@@ -1,11 +1,9 @@
 package effects
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
@@ -24,8 +22,13 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 		return nil
 	}
 
-	for _, use := range v.listSecretUses() {
-		if !secrets[use.secret] {
+	var namespaces []string
+	for secret := range secrets {
+		namespaces = append(namespaces, secret.Namespace)
+	}
+
+	for _, use := range v.listSecretUses(namespaces) {
+		if !secrets[use.secret] || !isStaying(v.getStored(use.user)) {
 			continue
 		}
 
@@ -54,13 +57,14 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 	return faults
 }
 
-func (v view) listSecretUses() (uses []secretUse) {
+// listSecretUses returns at least the uses of the secrets of some namespaces.
+func (v view) listSecretUses(namespaces []string) (uses []secretUse) {
 	add := func(user api.Ref, secret, summary string, keys ...string) {
 		ref := api.ResolveSecret(user.Namespace, secret)
 		uses = append(uses, secretUse{user: user, secret: ref, keys: keys, summary: summary})
 	}
 
-	for _, volume := range listFunc(v, api.Volumes, "", isStaying) {
+	for _, volume := range listUsers(v, api.Volumes, namespaces...) {
 		ref := api.Volumes.Ref(volume.Meta.Namespace, volume.Meta.Name)
 
 		if backup := volume.Effective.Backup; backup.IsEnabled() {
@@ -72,8 +76,7 @@ func (v view) listSecretUses() (uses []secretUse) {
 		}
 	}
 
-	mayBeDriver := func(o *state.Object) bool { return isStaying(o) && bytes.Contains(o.Effective, []byte(`"driver"`)) }
-	for _, app := range listFunc(v, api.Apps, "", mayBeDriver) {
+	for _, app := range listUsers(v, api.Apps, namespaces...) {
 		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
 		add(ref, api.Deref(app.Effective.Driver).Secret, "could no longer mount volumes")
 	}

@@ -1,8 +1,6 @@
 package kinds
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -75,19 +73,16 @@ func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 
 	for _, key := range keys {
 		owner := t.Peek(key)
-		if owner == nil || !bytes.Contains(owner.Effective, []byte(`"access"`)) { // much faster than decoding
+		if owner == nil {
 			continue
 		}
 
-		var spec struct {
-			Access *api.Access
-			Allow  struct{ Access *api.Access } // of the namespace
-		}
-		if err := json.Unmarshal(owner.Effective, &spec); err != nil {
-			return fmt.Errorf("decode the effective spec of %s: %w", owner.Ref(), err)
+		typed, err := owner.Shared()
+		if err != nil {
+			return err
 		}
 
-		if spec.Access.HasRules() || spec.Allow.Access.HasRules() {
+		if hasAccessRules(typed) {
 			pod.Spec.Restricted = true
 			o.Spec = state.Marshal(pod.Spec)
 			break
@@ -95,4 +90,17 @@ func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 	}
 
 	return nil
+}
+
+func hasAccessRules(o api.Any) bool {
+	switch o := o.(type) {
+	case *api.App:
+		return o.Effective.Access.HasRules()
+	case *api.Job:
+		return o.Effective.Access.HasRules()
+	case *api.Namespace:
+		return o.Effective.Access.HasRules() || api.Deref(o.Effective.Allow).Access.HasRules()
+	}
+
+	return false
 }

@@ -265,12 +265,12 @@ func (p *Plan) warnUnrouted(snap *state.Snapshot, old, app *api.App) error {
 func hasRoute(snap *state.Snapshot, app *api.App) (bool, error) {
 	isOwn := map[api.Ref]bool{}
 
-	snap.EachWhere(state.Services, "app", app.Meta.Name, func(o *state.Object) bool {
-		isOwn[o.Ref()] = o.Meta.Namespace == app.Meta.Namespace
+	snap.EachWhereIn(state.Services, app.Meta.Namespace, "app", app.Meta.Name, func(o *state.Object) bool {
+		isOwn[o.Ref()] = true
 		return true
 	})
 
-	routes, err := state.ViewAll(snap, api.Routes) // those of other namespaces may use it for forward auth
+	routes, err := state.Search(snap, api.Routes, state.UsersOf(app.Meta.Namespace))
 	if err != nil {
 		return false, err
 	}

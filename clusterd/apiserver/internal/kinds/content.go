@@ -130,11 +130,7 @@ func checkContentsExist(t *Txn, pod *api.Pod) error {
 // listLastVersions returns the versions of a config or secret that were current when it was deleted.
 // There are several if it was created again and deleted again.
 func listLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
-	t.Snapshot().EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
-		if o.Meta.Namespace != namespace || len(o.Status) == 0 { // spares decoding it
-			return true
-		}
-
+	t.Snapshot().EachWhereIn(state.Contents, namespace, "of", of, func(o *state.Object) bool {
 		version, err := state.View[*api.Content](o)
 		if err == nil && !version.Status.DeletedAt.IsZero() {
 			out = append(out, version.Spec.Candidate())

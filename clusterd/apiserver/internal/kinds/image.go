@@ -24,14 +24,16 @@ const (
 // ListUsableImages returns the loaded images that a namespace may use: only the shared ones for "". Callers must not
 // change them.
 func ListUsableImages(snap *state.Snapshot, namespace string) ([]*api.Image, error) {
-	images, err := state.ViewIn(snap, api.Images, api.SharedImageNamespace)
-	if err != nil {
-		return nil, err
+	if namespace == api.SharedImageNamespace {
+		return state.ViewIn(snap, api.Images, namespace)
 	}
 
-	images = slices.DeleteFunc(images, func(i *api.Image) bool { return !api.CanUseImage(namespace, i) })
-	if namespace == "" || namespace == api.SharedImageNamespace {
-		return images, nil
+	images, err := state.Search(snap, api.Images, state.SharedImages)
+
+	// The right to write images in one namespace must not reach all others.
+	images = slices.DeleteFunc(images, func(i *api.Image) bool { return i.Meta.Namespace != api.SharedImageNamespace })
+	if err != nil || namespace == "" {
+		return images, err
 	}
 
 	own, err := state.ViewIn(snap, api.Images, namespace)
@@ -48,16 +50,46 @@ func findLoadedImage(t *Txn, namespace, reference string) (found *api.Image, isL
 	return found, isLoaded, err
 }
 
-// ListImageUsers returns the users of the images of a namespace, or of the shared images for "".
-func ListImageUsers(snap *state.Snapshot, namespace string) (users map[*api.Image][]imageuse.User, err error) {
-	images, err := state.ViewAll(snap, api.Images)
+// ListTagUsers returns the users of images among the apps and jobs that name a tag of a loaded image. They are those
+// of a namespace, or of all for "".
+func ListTagUsers(
+	snap *state.Snapshot, namespace string, loaded api.ImageSpec,
+) (map[*api.Image][]imageuse.User, error) {
+	w, err := listWorkloads(snap, namespace)
 	if err != nil {
 		return nil, err
 	}
 
-	w, err := listWorkloads(snap, namespace)
+	lacksTag := func(declared api.PodTemplate) bool {
+		return !slices.ContainsFunc(declared.ImagePaths(), func(image api.ImagePath) bool {
+			ref, err := api.ParseImage(image.Reference)
+			return err == nil && loaded.Matches(ref)
+		})
+	}
 
-	return imageuse.Find(images, w), err
+	// The search for users decodes each rollout in the history of an app.
+	return findImageUsers(snap, namespace, imageuse.Workloads{
+		Apps: slices.DeleteFunc(w.Apps, func(a *api.App) bool { return lacksTag(a.Spec.PodTemplate) }),
+		Jobs: slices.DeleteFunc(w.Jobs, func(j *api.Job) bool { return lacksTag(j.Spec.PodTemplate) }),
+	})
+}
+
+// findImageUsers returns the users of each image among workloads of a namespace, or of all for "".
+func findImageUsers(
+	snap *state.Snapshot, namespace string, w imageuse.Workloads,
+) (users map[*api.Image][]imageuse.User, err error) {
+	var images []*api.Image
+	if namespace == "" {
+		images, err = state.ViewAll(snap, api.Images) // an own image hides a shared one
+	} else {
+		images, err = ListUsableImages(snap, namespace)
+	}
+
+	if err != nil {
+		return nil, err
+	}
+
+	return imageuse.Find(images, w), nil
 }
 
 func listWorkloads(snap *state.Snapshot, namespace string) (w imageuse.Workloads, err error) {
@@ -317,7 +349,12 @@ func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, 
 		return false, err
 	}
 
-	byImage, err := ListImageUsers(t.Snapshot(), api.FindImageOwner(image))
+	workloads, err := listWorkloads(t.Snapshot(), api.FindImageOwner(image))
+	if err != nil {
+		return false, err
+	}
+
+	byImage, err := findImageUsers(t.Snapshot(), api.FindImageOwner(image), workloads)
 	if err != nil {
 		return false, err
 	}

@@ -189,7 +189,7 @@ func newUnresolvedError(ref api.Ref, image string, result DigestResult) error {
 // readRolloutDigests returns the image digests of an earlier rollout that is restored.
 func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error) {
 	if old != nil {
-		typed, err := old.Typed()
+		typed, err := old.Shared()
 		if err != nil {
 			return nil, err
 		}
@@ -229,9 +229,9 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 }
 
 // readPodTemplates returns the pod templates of the spec and of the effective spec of an app or
-// job. They are empty for other kinds.
+// job. They are empty for other kinds. Callers must not change them.
 func readPodTemplates(t *Txn, o *state.Object) (declared, effective api.PodTemplate, err error) {
-	typed, err := o.Typed()
+	typed, err := o.Shared()
 	if err != nil {
 		return declared, effective, err
 	}

@@ -62,7 +62,7 @@ func checkNewPreview(t *Txn, template, ns *api.Namespace) error {
 			name, len(previews), limit)
 	}
 
-	grants, err := hosts.ReadGrants(t.Snapshot())
+	grants, err := hosts.ReadGrants(t.Snapshot(), name, ns.Effective.Allow.Hosts...)
 	if err != nil {
 		return err
 	}
@@ -129,6 +129,6 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 
 // listPreviews returns the previews of a template, including those that are being deleted.
 func listPreviews(t *Txn, template string) ([]*api.Namespace, error) {
-	all, err := state.ViewStaged(t.Txn, api.Namespaces)
+	all, err := state.SearchStaged(t.Txn, api.Namespaces, state.PreviewsOf(template))
 	return slices.DeleteFunc(all, func(ns *api.Namespace) bool { return ns.Spec.PreviewOf != template }), err
 }

@@ -165,7 +165,7 @@ func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error 
 		return nil
 	}
 
-	others, err := listOtherMachines(t, r.node)
+	others, err := listOtherMachines(t, r.node, status.OtherAddresses...)
 	if err != nil {
 		return err
 	}
@@ -180,10 +180,16 @@ func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error 
 	return nil
 }
 
-// listOtherMachines returns the servers and the running nodes by their address, except those that are evidently
-// the machine of the calling node: they have its name, or the address from which it connects.
-func listOtherMachines(t *Txn, self string) (map[string]api.Ref, error) {
-	nodes, err := state.ViewAll(t.Base(), api.Nodes)
+// listOtherMachines returns the servers, and the running nodes with one of the addresses, by their address. It leaves
+// out those that are evidently the machine of the calling node: they have its name, or the address from which it
+// connects.
+func listOtherMachines(t *Txn, self string, addresses ...string) (map[string]api.Ref, error) {
+	var terms []state.Term
+	for _, address := range addresses {
+		terms = append(terms, state.WithAddress(address))
+	}
+
+	nodes, err := state.Search(t.Base(), api.Nodes, terms...)
 	if err != nil {
 		return nil, err
 	}

@@ -267,9 +267,9 @@ func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 
 	live[api.QuotaObjectBytes] += int64(len(o.Status)) // it has earlier specs
 
-	t.Snapshot().EachWhere(state.Pods, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {
+	t.Snapshot().EachWhereIn(state.Pods, o.Meta.Namespace, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {
 		switch {
-		case p.Meta.Namespace != o.Meta.Namespace || t.IsRemoved(p.Key):
+		case t.IsRemoved(p.Key):
 		case p.Load.Pods > 0:
 			live = live.Plus(p.Charge)
 		default: // it has ended

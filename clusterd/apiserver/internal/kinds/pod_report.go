@@ -107,7 +107,7 @@ func admitHostAddress(t *Txn, pod *api.Pod, node *api.Node, status *api.PodStatu
 			node.Status.Address, node.Meta.Name, status.IP)
 	}
 
-	others, err := listOtherMachines(t, node.Meta.Name)
+	others, err := listOtherMachines(t, node.Meta.Name, status.IP)
 	if err != nil {
 		return err
 	}

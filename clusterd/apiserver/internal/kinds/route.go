@@ -20,7 +20,7 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 		return err
 	}
 
-	grants, err := hosts.ReadStagedGrants(t.Txn, route.Meta.Namespace)
+	grants, err := hosts.ReadStagedGrants(t.Txn, route.Meta.Namespace, route.Spec.Hosts...)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func ObserveProtections(
 	}
 
 	if route.Effective.HasDelegation() {
-		protections.Routes, err = state.ViewAll(snap, api.Routes)
+		protections.Routes, err = state.Search(snap, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
 	}
 
 	return protections, err

@@ -161,12 +161,12 @@ func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 
 	t.Read(backupGuard(name))
 
-	volumes, err := state.ViewStaged(t.Txn, api.Volumes)
+	volumes, err := state.ViewStaged(t.Txn, api.Volumes, name)
 	changed := 0
 
 	for _, v := range volumes {
 		backup := v.Spec.ChooseBackup(ns.Spec)
-		if v.Meta.Namespace != name || reflect.DeepEqual(backup, v.Effective.Backup) {
+		if reflect.DeepEqual(backup, v.Effective.Backup) {
 			continue
 		}
 

@@ -126,7 +126,7 @@ func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
 func checkHandleIsFree(t *Txn, v *api.Volume) error {
 	t.WriteGuard(handleGuard)
 
-	all, err := state.ViewStaged(t.Txn, api.Volumes)
+	all, err := state.SearchStaged(t.Txn, api.Volumes, state.WithHandle(v.Spec.Driver.Handle))
 	if err != nil {
 		return err
 	}

@@ -112,7 +112,7 @@ func (g *grant) renewSpec(t *kinds.Txn) (spec api.TokenSpec, err error) {
 	}
 
 	if g.claims == nil {
-		return old.Spec, nil
+		return api.Clone(old.Spec), nil // the caller changes its session
 	}
 
 	spec, err = g.newSpec(t.Now)

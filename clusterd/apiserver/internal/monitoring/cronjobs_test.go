@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"bufio"
 	"fmt"
 	"strings"
 	"testing"
@@ -25,7 +26,7 @@ func TestCronJobMetrics(t *testing.T) {
 
 	var text strings.Builder
 
-	out := newTextWriter(&text)
+	out := bufio.NewWriter(&text)
 	writeMetrics(out, listScheduled([]*api.Job{backup, once}), identifyCronJob, cronJobMetrics)
 
 	if err := out.Flush(); err != nil || strings.Contains(text.String(), "migrate") {

@@ -79,21 +79,20 @@ func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error 
 	release := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
 	defer release.Stop()
 
-	out := newTextWriter(httpapi.NewBoundedWriter(w))
-	writeMetrics(out, pods, identifyPod, podMetrics)
-	writeMetrics(out, listRevisions(pods), identifyRevision, revisionMetrics)
-	writeAppMetrics(out, apps)
-	writeMetrics(out, listScheduled(jobs), identifyCronJob, cronJobMetrics)
-	writeMetrics(out, listRuns(jobs), identifyRun, runMetrics)
-	writeMetrics(out, volumes, identifyVolume, volumeMetrics)
-	writeMetrics(out, routes, identifyRoute, routeMetrics)
-	writeMetrics(out, nodes, identifyNode, nodeMetrics)
-	writeMetrics(out, namespaces, identifyNamespace, namespaceMetrics)
-	writeInfoMetric(out, v, state.Services, "service")
-	writeInfoMetric(out, v, state.Configs, "configmap")
-	writeInfoMetric(out, v, state.Secrets, "secret")
-
-	_ = out.Flush() // an error means that the client has disconnected
+	httpapi.RespondLarge(w, r, func(out *bufio.Writer) {
+		writeMetrics(out, pods, identifyPod, podMetrics)
+		writeMetrics(out, listRevisions(pods), identifyRevision, revisionMetrics)
+		writeAppMetrics(out, apps)
+		writeMetrics(out, listScheduled(jobs), identifyCronJob, cronJobMetrics)
+		writeMetrics(out, listRuns(jobs), identifyRun, runMetrics)
+		writeMetrics(out, volumes, identifyVolume, volumeMetrics)
+		writeMetrics(out, routes, identifyRoute, routeMetrics)
+		writeMetrics(out, nodes, identifyNode, nodeMetrics)
+		writeMetrics(out, namespaces, identifyNamespace, namespaceMetrics)
+		writeInfoMetric(out, v, state.Services, "service")
+		writeInfoMetric(out, v, state.Configs, "configmap")
+		writeInfoMetric(out, v, state.Secrets, "secret")
+	})
 
 	return nil
 }

@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"bufio"
 	"cmp"
 	"fmt"
 	"net/http"
@@ -76,7 +77,9 @@ func (h *Handler) serveTargets(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	httpapi.Respond(w, http.StatusOK, v.snap.Revision, state.Marshal(targets))
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set(api.HeaderRevision, strconv.FormatInt(v.snap.Revision, 10))
+	httpapi.RespondLarge(w, r, func(out *bufio.Writer) { _, _ = out.Write(append(state.Marshal(targets), '\n')) })
 
 	return nil
 }

@@ -2,14 +2,11 @@ package monitoring
 
 import (
 	"bufio"
-	"io"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 )
 
 // sampler sends a sample of a metric. labels has names and values in turn.
@@ -26,6 +23,12 @@ type metric[T any] struct {
 // one, as the format requires, so no metric has to be kept in memory.
 func writeMetrics[T any](out *bufio.Writer, objects []T, identify func(T) []string, metrics []metric[T]) {
 	line := make([]byte, 0, 512)
+
+	identities := make([]string, len(objects))
+	for i, o := range objects {
+		identities[i] = string(appendLabels(line, identify(o)))
+	}
+
 	for _, m := range metrics {
 		kind := "gauge"
 		if strings.HasSuffix(m.name, "_total") {
@@ -35,18 +38,24 @@ func writeMetrics[T any](out *bufio.Writer, objects []T, identify func(T) []stri
 		// out keeps its first error, and Flush returns it.
 		_, _ = out.WriteString("# HELP " + m.name + " " + m.help + "\n# TYPE " + m.name + " " + kind + "\n")
 
-		for _, o := range objects {
-			m.sample(o, func(value float64, labels ...string) {
-				line = append(line[:0], m.name...)
-				line = append(line, '{')
-				line = appendLabels(line, identify(o))
-				line = appendLabels(line, labels)
-				line = append(line[:len(line)-1], "} "...) // replaces the last comma
-				line = strconv.AppendFloat(line, value, 'g', -1, 64)
-				line = append(line, '\n')
+		var identity string
 
-				_, _ = out.Write(line)
-			})
+		send := func(value float64, labels ...string) {
+			line = append(line[:0], m.name...)
+			line = append(line, '{')
+			line = append(line, identity...)
+			line = appendLabels(line, labels)
+			line = append(line[:len(line)-1], "} "...) // replaces the last comma
+			line = strconv.AppendFloat(line, value, 'g', -1, 64)
+			line = append(line, '\n')
+
+			_, _ = out.Write(line)
+		}
+
+		for i, o := range objects {
+			identity = identities[i]
+
+			m.sample(o, send)
 		}
 	}
 }
@@ -96,6 +105,3 @@ func sendTime(send sampler, t time.Time) {
 		send(float64(t.Unix()))
 	}
 }
-
-// newTextWriter returns a writer that sends text in large chunks.
-func newTextWriter(w io.Writer) *bufio.Writer { return bufio.NewWriterSize(w, httpapi.MaxChunk) }

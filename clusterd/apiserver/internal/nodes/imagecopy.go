@@ -205,15 +205,14 @@ func listPodsFor(snap *state.Snapshot, node string) (pods []*api.Pod, err error)
 
 	add(node, func(*api.Pod) bool { return true })
 
-	snap.Each(state.Volumes.Prefix(""), "", func(volume *state.Object) bool {
-		if move := state.MoveOf(volume); move.To == node && move.ActiveSource() != "" {
-			add(move.ActiveSource(), func(pod *api.Pod) bool { return pod.Meta.Namespace == volume.Meta.Namespace })
+	incoming, searchErr := state.Search(snap, api.Volumes, state.MovingTo(node))
+	for _, volume := range incoming {
+		if source := volume.Status.Move.ActiveSource(); source != "" {
+			add(source, func(pod *api.Pod) bool { return pod.Meta.Namespace == volume.Meta.Namespace })
 		}
+	}
 
-		return true
-	})
-
-	return pods, err
+	return pods, errors.Join(err, searchErr)
 }
 
 // copyImage responds with the archive of the first source that sends one. It writes nothing if none does. A node

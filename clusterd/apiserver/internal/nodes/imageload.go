@@ -413,7 +413,7 @@ func (m *Manager) sendImage(
 
 // listOutdated returns the apps and jobs that name a tag of a new image, and keep the digest that it had before.
 func listOutdated(snap *state.Snapshot, by state.Caller, namespace string, loaded api.ImageSpec) ([]string, error) {
-	byImage, err := kinds.ListImageUsers(snap, namespace)
+	byImage, err := kinds.ListTagUsers(snap, namespace, loaded)
 
 	var outdated []string
 

@@ -155,7 +155,11 @@ func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string
 		}
 	}
 
-	connected := m.Connected()
+	isConnected := map[string]bool{}
+	for _, name := range m.Connected() {
+		isConnected[name] = true
+	}
+
 	candidates := map[string][]candidate{}
 
 	var architectures []string // of the connected nodes
@@ -163,7 +167,7 @@ func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string
 
 	for _, node := range nodes {
 		name, architecture := node.Meta.Name, node.Status.Arch
-		if architecture == "" || !slices.Contains(connected, name) {
+		if architecture == "" || !isConnected[name] {
 			continue
 		}
 

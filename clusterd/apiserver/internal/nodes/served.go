@@ -168,7 +168,7 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 	case *api.Service:
 		services = append(services, o)
 	case *api.App:
-		services, err = viewWhere(snap, api.Services, o.Meta.Namespace, "app", o.Meta.Name)
+		services, err = state.ViewWhere(snap, api.Services, o.Meta.Namespace, "app", o.Meta.Name)
 
 		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil
 		if hasOwnSlices {
@@ -192,12 +192,12 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 func (e *endpointsState) addSlices(
 	snap *state.Snapshot, owner *api.Meta, index string, spec api.ServiceSpec, reason api.Reason,
 ) error {
-	owned, err := viewWhere(snap, api.EndpointSlices, owner.Namespace, index, owner.Name)
+	owned, err := state.ViewWhere(snap, api.EndpointSlices, owner.Namespace, index, owner.Name)
 	if err != nil {
 		return err
 	}
 
-	pods, err := viewWhere(snap, api.Pods, owner.Namespace, "app", spec.App)
+	pods, err := state.ViewWhere(snap, api.Pods, owner.Namespace, "app", spec.App)
 	if err != nil {
 		return err
 	}
@@ -230,22 +230,4 @@ func (e *endpointsState) addSlices(
 	maps.Copy(e.outdated, routed) // these pods no longer serve
 
 	return nil
-}
-
-// viewWhere returns the objects of a namespace whose index has a value. Callers must not change them.
-func viewWhere[O api.Any](snap *state.Snapshot, k *api.Kind[O], namespace, index, value string) (all []O, err error) {
-	snap.EachWhere(state.Kinds[k.Plural], index, value, func(o *state.Object) bool {
-		if o.Meta.Namespace != namespace {
-			return true
-		}
-
-		var typed O
-		if typed, err = state.View[O](o); err == nil {
-			all = append(all, typed)
-		}
-
-		return err == nil
-	})
-
-	return all, err
 }

@@ -1,7 +1,6 @@
 package objects
 
 import (
-	"encoding/json"
 	"net/http"
 	"reflect"
 	"strings"
@@ -103,13 +102,7 @@ func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, name
 }
 
 // usesVersion reports whether a pod that has not ended uses a version of a config or secret.
-func usesVersion(pod *state.Object, of, hash string) bool {
-	if state.PhaseOf(pod).HasEnded() {
-		return false
-	}
-
-	var spec struct{ Contents map[string]string }
-	err := json.Unmarshal(pod.Spec, &spec)
-
-	return err == nil && spec.Contents[of] == hash
+func usesVersion(o *state.Object, of, hash string) bool {
+	pod, err := state.View[*api.Pod](o)
+	return err == nil && !pod.Status.Phase.HasEnded() && pod.Spec.Contents[of] == hash
 }

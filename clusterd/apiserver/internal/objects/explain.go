@@ -41,12 +41,12 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		return snap.Missing(r.Ref())
 	}
 
-	typed, err := o.Typed()
+	typed, err := o.Shared()
 	if err != nil {
 		return err
 	}
 
-	stored, err := getTyped[*api.Events](snap, state.EventsKey(o.Ref()))
+	stored, err := state.View[*api.Events](snap.Get(state.EventsKey(o.Ref())))
 	if err != nil {
 		return err
 	}
@@ -75,13 +75,13 @@ func (h *Handler) explainObject(
 	var depsErr error // first error of the dependencies
 	deps := explain.Dependencies{
 		Node: func(name string) *api.Node {
-			n, err := getTyped[*api.Node](snap, state.Nodes.Key("", name))
+			n, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
 			depsErr = cmp.Or(depsErr, err)
 
 			return n
 		},
 		Volume: func(namespace, name string) *api.Volume {
-			v, err := getTyped[*api.Volume](snap, state.Volumes.Key(namespace, name))
+			v, err := state.View[*api.Volume](snap.Get(state.Volumes.Key(namespace, name)))
 			depsErr = cmp.Or(depsErr, err)
 
 			return v
@@ -95,14 +95,14 @@ func (h *Handler) explainObject(
 
 	switch v := o.(type) {
 	case *api.App:
-		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Meta.Name)
+		pods, err = state.ViewWhere(snap, api.Pods, v.Meta.Namespace, "app", v.Meta.Name)
 		deps.Routes, depsErr = state.ViewIn(snap, api.Routes, v.Meta.Namespace)
 		explanation = explain.App(v, pods, deps)
 	case *api.Job:
-		pods, err = listPods(snap, "job", v.Meta.Namespace, v.Meta.Name)
+		pods, err = state.ViewWhere(snap, api.Pods, v.Meta.Namespace, "job", v.Meta.Name)
 		explanation = explain.Job(v, pods, deps)
 	case *api.Service:
-		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Spec.App)
+		pods, err = state.ViewWhere(snap, api.Pods, v.Meta.Namespace, "app", v.Spec.App)
 
 		var backend explain.Backend
 		backend, depsErr = readBackend(snap, v)
@@ -149,7 +149,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 			continue
 		}
 
-		pods, err := listPods(snap, "app", namespace, service.Spec.App)
+		pods, err := state.ViewWhere(snap, api.Pods, namespace, "app", service.Spec.App)
 		if err != nil {
 			return observed, err
 		}
@@ -157,7 +157,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		observed.Pods = append(observed.Pods, pods...)
 	}
 
-	grants, err := hosts.ReadGrants(snap)
+	grants, err := hosts.ReadGrants(snap, namespace, route.Spec.Hosts...)
 	if err != nil {
 		return observed, err
 	}
@@ -191,49 +191,12 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 
 // readBackend returns the objects with the access rules for the pods of a service.
 func readBackend(snap *state.Snapshot, s *api.Service) (explain.Backend, error) {
-	app, err := getTyped[*api.App](snap, state.Apps.Key(s.Meta.Namespace, s.Spec.App))
+	app, err := state.View[*api.App](snap.Get(state.Apps.Key(s.Meta.Namespace, s.Spec.App)))
 	if err != nil {
 		return explain.Backend{}, err
 	}
 
-	namespace, err := getTyped[*api.Namespace](snap, state.Namespaces.Key("", s.Meta.Namespace))
+	namespace, err := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", s.Meta.Namespace)))
 
 	return explain.Backend{App: app, Namespace: namespace}, err
-}
-
-// getTyped returns the object at key, or nil if it does not exist.
-func getTyped[O api.Any](snap *state.Snapshot, key string) (none O, err error) {
-	o := snap.Get(key)
-	if o == nil {
-		return none, nil
-	}
-
-	typed, err := o.Typed()
-	if err != nil {
-		return none, err
-	}
-
-	return typed.(O), nil
-}
-
-// listPods returns the pods of a namespace that have the given name in an index, such as "app".
-func listPods(snap *state.Snapshot, index, namespace, name string) (pods []*api.Pod, err error) {
-	snap.EachWhere(state.Pods, index, name, func(o *state.Object) bool {
-		if o.Meta.Namespace != namespace {
-			return true
-		}
-
-		var typed api.Any
-
-		typed, err = o.Typed()
-		if err != nil {
-			return false
-		}
-
-		pods = append(pods, typed.(*api.Pod))
-
-		return true
-	})
-
-	return pods, err
 }

@@ -146,7 +146,9 @@ func (h *Handler) serveList(w http.ResponseWriter, r *httpapi.Request) error {
 	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
 	defer slowClient.Stop()
 
-	writePage(w, p, encode)
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set(api.HeaderRevision, strconv.FormatInt(p.revision, 10))
+	httpapi.RespondLarge(w, r, func(out *bufio.Writer) { writePage(out, p, encode) })
 
 	return nil
 }
@@ -168,12 +170,7 @@ func parseLimit(r *httpapi.Request) (int, error) {
 
 // writePage writes the response to a list. It ignores errors, which mean that the client has
 // disconnected.
-func writePage(w http.ResponseWriter, p page, encode encoder) {
-	header := w.Header()
-	header.Set("Content-Type", "application/json")
-	header.Set(api.HeaderRevision, strconv.FormatInt(p.revision, 10))
-
-	out := bufio.NewWriterSize(httpapi.NewBoundedWriter(w), httpapi.MaxChunk) // one write per object would be slow
+func writePage(out *bufio.Writer, p page, encode encoder) {
 	_, _ = out.WriteString(`{"items":[`)
 
 	for i, o := range p.objects {
@@ -193,7 +190,6 @@ func writePage(w http.ResponseWriter, p page, encode encoder) {
 	}
 
 	_, _ = out.WriteString("}\n")
-	_ = out.Flush()
 }
 
 // page is a part of a list. All pages of a list show the same revision.
@@ -245,7 +241,7 @@ func (h *Handler) listFirstPage(r *httpapi.Request, sel *state.Selector, limit i
 	add := func(o *state.Object) bool { return !sel.Matches(o) || p.add(o, limit) }
 	if len(sel.Fields) > 0 {
 		field := slices.Sorted(maps.Keys(sel.Fields))[0]
-		snap.EachWhere(sel.Kind, field, sel.Fields[field], add)
+		snap.EachWhereIn(sel.Kind, sel.Namespace, field, sel.Fields[field], add)
 	} else {
 		snap.Each(sel.Kind.Prefix(sel.Namespace), "", add)
 	}

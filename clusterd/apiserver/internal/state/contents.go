@@ -16,11 +16,7 @@ func (s *Snapshot) NewContentSource(namespace string, decode func(*Object) api.A
 			return nil
 		},
 		ListVersions: func(of string) (versions []*api.Content) {
-			s.EachWhere(Contents, "of", of, func(o *Object) bool {
-				if o.Meta.Namespace != namespace {
-					return true
-				}
-
+			s.EachWhereIn(Contents, namespace, "of", of, func(o *Object) bool {
 				if version, isDecoded := decode(o).(*api.Content); isDecoded {
 					versions = append(versions, version)
 				}

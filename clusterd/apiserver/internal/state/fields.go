@@ -32,6 +32,10 @@ func DataNode(o *Object) string {
 
 // PhaseOf returns the phase of a pod.
 func PhaseOf(o *Object) api.Phase {
+	if o.Brief != nil {
+		return o.Brief.Phase
+	}
+
 	var status struct{ Phase api.Phase }
 	if len(o.Status) > 0 && json.Unmarshal(o.Status, &status) != nil {
 		return ""

@@ -70,9 +70,7 @@ func (o *Object) stored() *Object {
 	}
 
 	c := *o
-	if c.Pod != nil {
-		c.deriveFrom(c.Pod)
-	} else if err := c.Derive(); err != nil {
+	if err := c.Derive(); err != nil {
 		panic(err) // cannot happen: this server has encoded it
 	}
 

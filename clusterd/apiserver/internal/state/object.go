@@ -43,6 +43,9 @@ type Object struct {
 	Brief   *PodBrief       // of a pod
 
 	Namespace *api.Namespace // a namespace with its Go type, because each write in it reads it; shared
+
+	shared api.Any  // see Shared; nil while the object is written
+	terms  []string // names of the Terms that select it
 }
 
 // PodBrief has what an overview of many pods shows, in addition to the indexed fields and Load.
@@ -94,6 +97,11 @@ func Decode(e store.Entry) (*Object, error) {
 	}
 
 	o.setBody(stored)
+
+	// The controllers of a leader need all other kinds anyway, and any server may become the leader.
+	if k != EventRings {
+		o.shared, _ = o.View() // Derive and Shared report the error
+	}
 
 	return o, o.Derive()
 }
@@ -169,16 +177,17 @@ func (o *Object) Derive() error {
 		return nil
 	}
 
-	if len(o.Kind.Info.Indexes) == 0 && !TakesQuota(o.Kind) && o.Kind != Nodes && o.Kind != Namespaces {
+	isSearched := len(o.Kind.Info.Indexes) > 0 || o.Kind == Nodes || o.Kind == Namespaces || o.Kind == Images
+	if !isSearched && !TakesQuota(o.Kind) {
 		return nil
 	}
 
 	needed := o
 	if o.Kind == Apps || o.Kind == Jobs { // nothing derives from their other copies of the template
-		needed = &Object{Kind: o.Kind, Meta: o.Meta, Effective: o.Effective}
+		needed = &Object{Kind: o.Kind, Meta: o.Meta, Effective: o.Effective, shared: o.shared}
 	}
 
-	typed, err := needed.View()
+	typed, err := needed.Shared()
 	if err != nil {
 		return err
 	}
@@ -193,6 +202,7 @@ func (o *Object) deriveFrom(typed api.Any) {
 	o.SetCharge(typed)
 	o.Node, _ = typed.(*api.Node)
 	o.Namespace, _ = typed.(*api.Namespace)
+	o.terms = listTerms(o.Kind, typed)
 
 	o.Index = make([]string, len(o.Kind.Info.Indexes))
 	for i, field := range o.Kind.Info.Indexes {
@@ -289,10 +299,12 @@ func (o *Object) Typed() (api.Any, error) {
 	return typed, nil
 }
 
-// Shared returns the object's Go type for callers that do not change it. That is faster than
-// Typed.
+// Shared returns the object's Go type for callers that do not change it. A stored object is decoded only once, so
+// requests, controllers and the scheduler all get the same value.
 func (o *Object) Shared() (api.Any, error) {
 	switch {
+	case o.shared != nil:
+		return o.shared, nil
 	case o.Pod != nil:
 		return o.Pod, nil
 	case o.Node != nil:
@@ -345,6 +357,8 @@ func (o *Object) Copy() *Object {
 	c.Namespace = nil
 	c.Pod = nil
 	c.Brief = nil
+	c.shared = nil
+	c.terms = nil
 
 	return &c
 }

@@ -72,6 +72,7 @@ func (w *ownWrites) take(e store.Entry) *Object {
 
 	o := *written
 	o.Pod = pod
+	o.shared = pod
 	o.Meta = &pod.Meta
 	o.Value = nil
 	o.setBody(e.Value)

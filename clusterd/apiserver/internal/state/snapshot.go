@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/ordered"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -16,6 +17,7 @@ type Snapshot struct {
 	objects  ordered.Set[*Object]
 	indexes  ordered.Set[indexEntry]
 	loads    ordered.Set[NodeLoad]
+	scanned  *atomic.Int64 // see CountScanned
 
 	cloning sync.Mutex // cloning a tree writes to it, and plans clone the snapshot that the committer has, too
 }
@@ -41,6 +43,7 @@ func NewSnapshot(revision int64) *Snapshot {
 		objects:  ordered.New(degree, func(a, b *Object) bool { return a.Key < b.Key }),
 		indexes:  ordered.New(degree, isIndexedBefore),
 		loads:    ordered.New(degree, func(a, b NodeLoad) bool { return a.Node < b.Node }),
+		scanned:  new(atomic.Int64),
 	}
 }
 
@@ -58,7 +61,7 @@ func indexName(k *Kind, field, value string) string {
 	return k.Info.Plural + "\x00" + field + "\x00" + value
 }
 
-// searchKeys recycles the objects that Get passes to the tree as search keys. They were 5 %
+// searchKeys recycles the objects that are passed to the trees as search keys. They were 5 %
 // of the server's allocations.
 var searchKeys = sync.Pool{New: func() any { return new(Object) }}
 
@@ -105,15 +108,36 @@ func MissingNamespace(ref api.Ref) *api.Error {
 // It begins behind the key after.
 func (s *Snapshot) Each(prefix, after string, yield func(*Object) bool) {
 	s.objects.AscendGreaterOrEqual(&Object{Key: max(prefix, after+"\x00")}, func(o *Object) bool {
-		return strings.HasPrefix(o.Key, prefix) && yield(o)
+		return strings.HasPrefix(o.Key, prefix) && s.visit(o, yield)
 	})
 }
 
+// visit passes an object of a scan to yield, and counts it.
+func (s *Snapshot) visit(o *Object, yield func(*Object) bool) bool {
+	s.scanned.Add(1)
+	return yield(o)
+}
+
+// CountScanned returns how many objects all scans and searches have visited since the cache was loaded. It lets tests
+// prove that a request reads no whole kind, which allocates too little to show otherwise.
+func (s *Snapshot) CountScanned() int64 { return s.scanned.Load() }
+
 // EachWhere calls yield for the objects of k whose index field has the value.
 func (s *Snapshot) EachWhere(k *Kind, field, value string, yield func(*Object) bool) {
+	s.EachWhereIn(k, "", field, value, yield)
+}
+
+// EachWhereIn is EachWhere for one namespace, or for all if it is "". Many teams have an app with the same name.
+func (s *Snapshot) EachWhereIn(k *Kind, namespace, field, value string, yield func(*Object) bool) {
 	name := indexName(k, field, value)
-	s.indexes.AscendGreaterOrEqual(indexEntry{name, &Object{}}, func(e indexEntry) bool {
-		return e.name == name && yield(e.object)
+	prefix := k.Prefix(namespace)
+
+	from := searchKeys.Get().(*Object)
+	defer searchKeys.Put(from)
+
+	from.Key = prefix
+	s.indexes.AscendGreaterOrEqual(indexEntry{name, from}, func(e indexEntry) bool {
+		return e.name == name && strings.HasPrefix(e.object.Key, prefix) && s.visit(e.object, yield)
 	})
 }
 
@@ -142,6 +166,10 @@ func (s *Snapshot) reindex(old, o *Object) {
 				s.indexes.Delete(indexEntry{name, old})
 			}
 		}
+
+		for _, name := range old.terms {
+			s.indexes.Delete(indexEntry{name, old})
+		}
 	}
 
 	if o != nil {
@@ -149,6 +177,10 @@ func (s *Snapshot) reindex(old, o *Object) {
 			if name != "" {
 				s.indexes.ReplaceOrInsert(indexEntry{name, o})
 			}
+		}
+
+		for _, name := range o.terms {
+			s.indexes.ReplaceOrInsert(indexEntry{name, o})
 		}
 	}
 
@@ -198,6 +230,7 @@ func (s *Snapshot) freeze() *Snapshot {
 		objects:  s.objects.Clone(),
 		indexes:  s.indexes.Clone(),
 		loads:    s.loads.Clone(),
+		scanned:  s.scanned,
 	}
 }
 
@@ -231,22 +264,45 @@ func ViewIn[O api.Any](s *Snapshot, k *api.Kind[O], namespace string) (all []O, 
 	return all, err
 }
 
-// ViewStaged is like ViewAll, but includes the changes that t has staged. The transaction does not
+// ViewWhere is ViewIn for the objects whose index field has the value.
+func ViewWhere[O api.Any](s *Snapshot, k *api.Kind[O], namespace, field, value string) (all []O, err error) {
+	s.EachWhereIn(Kinds[k.Plural], namespace, field, value, func(o *Object) bool {
+		var typed O
+		if typed, err = View[O](o); err == nil {
+			all = append(all, typed)
+		}
+
+		return err == nil
+	})
+
+	return all, err
+}
+
+// ViewStaged is like ViewIn, but includes the changes that t has staged. The transaction does not
 // depend on the result.
-func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
-	all, err := ViewAll(t.Snapshot(), k)
-	if err != nil || len(t.Staged) == 0 {
-		return all, err
+func ViewStaged[O api.Any](t *Txn, k *api.Kind[O], namespace string) ([]O, error) {
+	stored, err := ViewIn(t.Snapshot(), k, namespace)
+	if err != nil {
+		return nil, err
 	}
 
-	kind := Kinds[k.Plural]
+	return applyStaged(t, Kinds[k.Plural], namespace, stored)
+}
+
+// applyStaged returns stored objects with the changes that t has staged in a namespace, or in all if it is "".
+func applyStaged[O api.Any](t *Txn, kind *Kind, namespace string, all []O) ([]O, error) {
+	if len(t.Staged) == 0 {
+		return all, nil
+	}
+
+	prefix := kind.Prefix(namespace)
 	all = slices.DeleteFunc(all, func(o O) bool {
 		_, isStaged := t.Staged[kind.Key(o.GetMeta().Namespace, o.GetMeta().Name)]
 		return isStaged
 	})
 
 	for _, o := range t.Staged {
-		if o == nil || o.Kind != kind {
+		if o == nil || !strings.HasPrefix(o.Key, prefix) {
 			continue
 		}
 

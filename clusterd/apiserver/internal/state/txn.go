@@ -71,9 +71,15 @@ func (t *Txn) Result() *Snapshot {
 	for key, o := range t.Staged {
 		if o == nil {
 			result.remove(key)
-		} else {
-			result.put(o.stored())
+			continue
 		}
+
+		stored := o.stored()
+		if stored.hasKind() { // a large config would be decoded for each app that uses it
+			stored.shared, _ = stored.Shared() // its readers get the error
+		}
+
+		result.put(stored)
 	}
 
 	return result

@@ -165,7 +165,10 @@ export const cluster = {
 // isNodeDown reports whether a node has failed. A node that has left the cluster has not.
 export const isNodeDown = node => !['ready', 'joining', 'left'].includes(node.verdict)
 
-// describeLastWrite returns a text that changes with each write of a declared object.
+let lastWrite = { text: '', heldUntil: 0 }
+
+// describeLastWrite returns a text that changes after each write of a declared object. Pages then read the records of
+// changes again, which the server has to scan. So the text stays for a second for each thousand objects.
 export function describeLastWrite() {
   let last = ''
   let count = 0
@@ -179,7 +182,14 @@ export function describeLastWrite() {
     }
   }
 
-  return `${last} ${count}`
+  const text = `${last} ${count}`
+
+  // Reading the clock of the cluster renders the page again when it ticks.
+  if (text !== lastWrite.text && Math.max(cluster.now.value, Date.now()) >= lastWrite.heldUntil) {
+    lastWrite = { text, heldUntil: Date.now() + 1000 * Math.floor(count / 1000) }
+  }
+
+  return lastWrite.text
 }
 
 let socket = null

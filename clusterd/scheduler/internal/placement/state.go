@@ -27,6 +27,8 @@ type State struct {
 	index map[string]int // by name
 	nodes []node
 	loads []load
+	// deleted counts the nodes with isDeleted. Without it, each new node would search all others for a vacancy.
+	deleted int
 
 	// borrowers has the UIDs of placed pods by that of their lender, which may have ended. A lender has several only
 	// while the state has learned of a new one, but not yet of the end of the previous one.
@@ -160,6 +162,7 @@ func (s *State) indexOf(name string) int {
 		s.nodes[i] = unknown
 	} else {
 		i = len(s.nodes)
+		s.deleted++
 		s.nodes = append(s.nodes, unknown)
 		s.loads = append(s.loads, load{})
 		for _, c := range s.counts {
@@ -176,6 +179,10 @@ func (s *State) indexOf(name string) int {
 // findVacancy returns the index of a deleted node without pods and failures, or -1. Without reuse, decisions
 // would take ever longer in a cluster whose nodes come and go.
 func (s *State) findVacancy() int {
+	if s.deleted == 0 {
+		return -1
+	}
+
 	for i, n := range s.nodes {
 		if !n.isDeleted || s.loads[i].free[resourcePods] != n.capacity[resourcePods] {
 			continue
@@ -253,7 +260,11 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	n.freeDisk = freeDisk
 	n.closed = closed
 	n.isRecovering = isRecovering(o)
-	n.isDeleted = false
+
+	if n.isDeleted {
+		n.isDeleted = false
+		s.deleted--
+	}
 
 	l := &s.loads[i]
 	l.free.add(+1, &capacity)
@@ -273,7 +284,11 @@ func (s *State) DeleteNode(name string) Changes {
 	n.closed = closedDeleted
 	n.draining = nil
 	n.isRecovering = false
-	n.isDeleted = true
+
+	if !n.isDeleted {
+		n.isDeleted = true
+		s.deleted++
+	}
 
 	return PodsChanged
 }

@@ -9,6 +9,53 @@ import (
 
 // FindUnplaceable implements scenario.Simulator.
 func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
+	// This runs several times for each release. Nearly all workloads fit the few nodes that their namespace uses, and
+	// further nodes cannot change that, except as further domains for max_skew.
+	nearby := c
+	nearby.Nodes = listUsedNodes(c)
+
+	causes := findUnplaceable(nearby)
+	if len(nearby.Nodes) == len(c.Nodes) {
+		return causes
+	}
+
+	c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), func(w *scenario.Workload) bool {
+		return causes[w.Ref] == "" && api.Deref(w.Slots[0].Next.Spec.Placement).MaxSkew == nil
+	})
+	if len(c.Workloads) == 0 {
+		return nil
+	}
+
+	return findUnplaceable(c)
+}
+
+// listUsedNodes returns the nodes with a pod of a workload, or with a volume.
+func listUsedNodes(c scenario.Cluster) (used []*api.Node) {
+	isUsed := map[string]bool{}
+
+	for _, v := range c.Volumes {
+		isUsed[v.Status.Node] = true
+		isUsed[v.Effective.Node] = true
+	}
+
+	for _, w := range c.Workloads {
+		for _, slot := range w.Slots {
+			if slot.Current != nil {
+				isUsed[slot.Current.Spec.Node] = true
+			}
+		}
+	}
+
+	for _, n := range c.Nodes {
+		if isUsed[n.Meta.Name] {
+			used = append(used, n)
+		}
+	}
+
+	return used
+}
+
+func findUnplaceable(c scenario.Cluster) map[api.Ref]string {
 	s := NewState()
 	isLeaving := map[string]bool{}
 

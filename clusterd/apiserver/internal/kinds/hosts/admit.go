@@ -13,17 +13,16 @@ import (
 // planned again and then sees the other.
 const guardKey = state.GuardPrefix + "hosts"
 
-// ReadStagedGrants returns the grants of all namespaces. The transaction fails if a host of
-// the given one is revoked meanwhile.
-func ReadStagedGrants(t *state.Txn, namespace string) (Grants, error) {
+// ReadStagedGrants is ReadGrants for a transaction, which fails if a host of the namespace is revoked meanwhile.
+func ReadStagedGrants(t *state.Txn, namespace string, hosts ...string) (Grants, error) {
 	t.Read(state.Namespaces.Key("", namespace))
 
-	namespaces, err := state.ViewStaged(t, api.Namespaces)
+	overlapping, err := state.SearchStaged(t, api.Namespaces, state.Overlapping(hosts...)...)
 	if err != nil {
 		return nil, err
 	}
 
-	return newGrants(namespaces), nil
+	return newGrants(t.Peek, namespace, overlapping)
 }
 
 // CheckRoute refuses the hosts of a route that its namespace may not claim.
@@ -95,7 +94,7 @@ func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) err
 
 	t.Read(guardKey)
 
-	routes, err := state.ViewStaged(t, api.Routes)
+	routes, err := state.SearchStaged(t, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
 	if err != nil {
 		return err
 	}

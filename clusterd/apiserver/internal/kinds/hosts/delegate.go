@@ -45,7 +45,7 @@ func SetDelegator(t *state.Txn, old *state.Object, route *api.Route) error {
 // findDelegator returns the namespace of another route that has all hosts of a route, and delegates to it, or "".
 // A wildcard does not count: a namespace with a host below it may want that host for itself.
 func findDelegator(t *state.Txn, route *api.Route) (string, error) {
-	routes, err := state.ViewStaged(t, api.Routes)
+	routes, err := state.SearchStaged(t, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
 	if err != nil {
 		return "", err
 	}

@@ -18,23 +18,34 @@ import (
 // Grants has allow.hosts by namespace.
 type Grants map[string][]string
 
-// ReadGrants returns the grants of all namespaces.
-func ReadGrants(snap *state.Snapshot) (Grants, error) {
-	namespaces, err := state.ViewAll(snap, api.Namespaces)
+// ReadGrants returns the grants that decide whether a namespace may claim some hosts, and any host that they match.
+func ReadGrants(snap *state.Snapshot, namespace string, hosts ...string) (Grants, error) {
+	overlapping, err := state.Search(snap, api.Namespaces, state.Overlapping(hosts...)...)
 	if err != nil {
 		return nil, err
 	}
 
-	return newGrants(namespaces), nil
+	return newGrants(snap.Get, namespace, overlapping)
 }
 
-func newGrants(namespaces []*api.Namespace) Grants {
+// newGrants returns the grants of the namespace own, and of others. get returns an object by its store key.
+func newGrants(get func(key string) *state.Object, own string, others []*api.Namespace) (Grants, error) {
 	g := Grants{}
-	for _, ns := range namespaces {
+	for _, ns := range others {
 		g[ns.Meta.Name] = api.Deref(ns.Effective.Allow).Hosts
 	}
 
-	return g
+	// Without its entries, the default namespace would seem to have the right to all free hosts.
+	for _, name := range []string{own, api.DefaultNamespace} {
+		ns, err := state.View[*api.Namespace](get(state.Namespaces.Key("", name)))
+		if err != nil {
+			return nil, err
+		}
+
+		g[name] = api.Deref(api.Deref(ns).Effective.Allow).Hosts
+	}
+
+	return g, nil
 }
 
 // Check returns an error if the routes of a namespace may not claim a host, which may be a wildcard.

@@ -172,7 +172,7 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 	t.WriteGuard(networkGuard)
 
-	services, err := state.ViewStaged(t, api.Services)
+	services, err := state.ViewStaged(t, api.Services, "")
 	if err != nil {
 		return err
 	}

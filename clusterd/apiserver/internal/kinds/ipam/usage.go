@@ -48,7 +48,7 @@ func (u *usage) addExternalAddresses(t *state.Txn, self api.Ref) error {
 		}
 	}
 
-	networks, err := state.ViewStaged(t, api.Networks)
+	networks, err := state.ViewStaged(t, api.Networks, "")
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (u *usage) addExternalAddresses(t *state.Txn, self api.Ref) error {
 		add(api.NetworkRef, api.Deref(network.Effective.Edge).ExternalSpec)
 	}
 
-	services, err := state.ViewStaged(t, api.Services)
+	services, err := state.SearchStaged(t, api.Services, state.ExternalServices)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (u *usage) addExternalAddresses(t *state.Txn, self api.Ref) error {
 
 // addMachines adds the addresses and ports of all servers and nodes.
 func (u *usage) addMachines(t *state.Txn) error {
-	servers, err := state.ViewStaged(t, api.Servers)
+	servers, err := state.ViewStaged(t, api.Servers, "")
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (u *usage) addMachines(t *state.Txn) error {
 		u.addMachine(server.Ref(), server.Spec.Address, server.Spec.Gossip, server.Spec.Peer)
 	}
 
-	nodes, err := state.ViewStaged(t, api.Nodes)
+	nodes, err := state.ViewStaged(t, api.Nodes, "")
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,102 @@
+package httpapi
+
+import (
+	"bufio"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/klauspost/compress/gzip"
+)
+
+// minCompressed is the size in bytes from which compression saves more than it costs.
+const minCompressed = 4 << 10
+
+var (
+	buffers     = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, MaxChunk) }}
+	compressors = sync.Pool{New: func() any {
+		w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
+		return w
+	}}
+)
+
+// RespondLarge sends the body that write produces, with gzip if it is large and the client accepts that. Clients in
+// this process do not. It ignores errors, which mean that the client has disconnected.
+//
+// The body must have no secret values: its compressed size would confirm guesses of them (BREACH). It is not for
+// watches either, each of which would hold a compressor of almost 1 MB.
+func RespondLarge(w http.ResponseWriter, r *Request, write func(out *bufio.Writer)) {
+	w.Header().Add("Vary", "Accept-Encoding")
+
+	body := &largeBody{to: NewBoundedWriter(w), header: w.Header(), mayCompress: isGzipAccepted(r.Header)}
+	out := getBuffer(body)
+	write(out)
+
+	flushAndRelease(out)
+	body.finish()
+}
+
+func getBuffer(to io.Writer) *bufio.Writer {
+	out := buffers.Get().(*bufio.Writer)
+	out.Reset(to)
+
+	return out
+}
+
+func flushAndRelease(out *bufio.Writer) {
+	_ = out.Flush()
+
+	out.Reset(nil)
+	buffers.Put(out)
+}
+
+// isGzipAccepted reports whether Accept-Encoding names gzip with a weight above 0 (RFC 9110, section 12.5.3).
+func isGzipAccepted(h http.Header) bool {
+	for entry := range strings.SplitSeq(strings.ToLower(h.Get("Accept-Encoding")), ",") {
+		coding, weight, hasWeight := strings.Cut(strings.ReplaceAll(entry, " ", ""), ";q=")
+		if coding == "gzip" {
+			q, _ := strconv.ParseFloat(weight, 64) // an invalid one refuses it
+			return !hasWeight || q > 0
+		}
+	}
+
+	return false
+}
+
+// largeBody chooses the encoding at its first write, which is a full buffer or the whole body.
+type largeBody struct {
+	to          io.Writer
+	header      http.Header
+	mayCompress bool
+
+	compressor *gzip.Writer  // nil for a plain body
+	compressed *bufio.Writer // the compressor writes a few hundred bytes at a time, and each write sets a deadline
+}
+
+func (b *largeBody) Write(chunk []byte) (int, error) {
+	if b.mayCompress && len(chunk) >= minCompressed {
+		b.header.Set("Content-Encoding", "gzip")
+
+		b.compressed = getBuffer(b.to)
+		b.compressor = compressors.Get().(*gzip.Writer)
+		b.compressor.Reset(b.compressed)
+		b.to = b.compressor
+	}
+
+	b.mayCompress = false
+
+	return b.to.Write(chunk)
+}
+
+func (b *largeBody) finish() {
+	if b.compressor == nil {
+		return
+	}
+
+	_ = b.compressor.Close()
+
+	compressors.Put(b.compressor)
+	flushAndRelease(b.compressed)
+}

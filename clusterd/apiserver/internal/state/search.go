@@ -1,0 +1,175 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Term selects the objects of any namespace that a check depends on, so that it need not read a whole kind. Unlike
+// the indexed fields of a kind, terms are no part of the API, and an object can have many. See decision 0126.
+type Term struct {
+	field, value string
+	isPrefix     bool // it also selects longer values
+}
+
+var (
+	// SharedImages selects the images that all namespaces may use.
+	SharedImages = Term{field: "shared"}
+	// ExternalServices selects the services with an external address.
+	ExternalServices = Term{field: "external"}
+)
+
+// UsersOf selects the routes that may use a service of a namespace, and the volumes and drivers with its secrets.
+func UsersOf(namespace string) Term { return Term{field: "uses", value: namespace} }
+
+// PreviewsOf selects the namespaces that are previews of a template.
+func PreviewsOf(template string) Term { return Term{field: "template", value: template} }
+
+// MovingTo selects the volumes whose move has a node as its target.
+func MovingTo(node string) Term { return Term{field: "target", value: node} }
+
+// WithHandle selects the volumes with a handle, of any driver.
+func WithHandle(handle string) Term { return Term{field: "handle", value: handle} }
+
+// WithAddress selects the nodes with a main address.
+func WithAddress(address string) Term { return Term{field: "address", value: address} }
+
+// Overlapping selects the routes with a host, and the namespaces with an entry of allow.hosts, that matches one of the
+// hosts or is matched by it. Both may be wildcards.
+func Overlapping(hosts ...string) (terms []Term) {
+	for _, host := range hosts {
+		own := newHostTerm(host)
+		own.value, own.isPrefix = strings.CutSuffix(own.value, "*")
+		terms = append(terms, own)
+
+		for i := range len(host) {
+			if host[i] == '.' {
+				terms = append(terms, newHostTerm("*"+host[i:]))
+			}
+		}
+	}
+
+	return terms
+}
+
+// newHostTerm reverses a host, so that all hosts below a wildcard have a common prefix.
+func newHostTerm(host string) Term {
+	reversed := []byte(host)
+	slices.Reverse(reversed)
+
+	return Term{field: "host", value: string(reversed)}
+}
+
+// name returns the name of the term's entries in the index. No indexed field of a kind begins with a dot.
+func (t Term) name(k *Kind) string { return indexName(k, "."+t.field, t.value) }
+
+// listTerms returns the names of the terms that select an object.
+func listTerms(k *Kind, typed api.Any) (names []string) {
+	addIf := func(isSelected bool, t Term) {
+		if isSelected {
+			names = append(names, t.name(k))
+		}
+	}
+	add := func(t Term) { addIf(t.value != "", t) }
+
+	namespace := typed.GetMeta().Namespace
+	addSecret := func(name string) { addIf(name != "", UsersOf(api.ResolveSecret(namespace, name).Namespace)) }
+
+	switch o := typed.(type) {
+	case *api.App:
+		addSecret(api.Deref(o.Effective.Driver).Secret)
+	case *api.Image:
+		addIf(o.Spec.Shared, SharedImages)
+	case *api.Namespace:
+		add(PreviewsOf(o.Spec.PreviewOf))
+
+		for _, host := range api.Deref(o.Effective.Allow).Hosts {
+			add(newHostTerm(host))
+		}
+	case *api.Node:
+		add(WithAddress(o.Status.Address))
+	case *api.Route:
+		add(UsersOf(namespace))
+
+		for _, auth := range o.Effective.ListForwardAuth() {
+			add(UsersOf(auth.ServiceRef(namespace).Namespace))
+		}
+
+		for _, host := range o.Spec.Hosts {
+			add(newHostTerm(host))
+		}
+	case *api.Service:
+		addIf(o.Effective.IsExternal(), ExternalServices)
+	case *api.Volume:
+		driver := api.Deref(o.Effective.Driver)
+		addSecret(driver.Secret)
+		addSecret(api.Deref(o.Effective.Backup).Secret)
+
+		add(WithHandle(cmp.Or(driver.Handle, o.Status.Driver.Handle)))
+		add(MovingTo(o.Status.Move.To))
+	}
+
+	slices.Sort(names)
+
+	return slices.Compact(names)
+}
+
+// search returns the objects of a kind that any of the terms selects, in the order of their keys.
+func (s *Snapshot) search(k *Kind, terms []Term) (found []*Object) {
+	isSearched := map[Term]bool{} // the hosts of a route have the same wildcards above them
+
+	for _, term := range terms {
+		if isSearched[term] {
+			continue
+		}
+
+		isSearched[term] = true
+		name := term.name(k)
+
+		s.indexes.AscendGreaterOrEqual(indexEntry{name, beforeAll}, func(e indexEntry) bool {
+			isSelected := e.name == name || (term.isPrefix && strings.HasPrefix(e.name, name))
+			if isSelected {
+				found = append(found, e.object)
+			}
+
+			return isSelected
+		})
+	}
+
+	s.scanned.Add(int64(len(found)))
+	slices.SortFunc(found, func(a, b *Object) int { return strings.Compare(a.Key, b.Key) })
+
+	return slices.Compact(found)
+}
+
+// beforeAll is a search key that precedes all objects.
+var beforeAll = &Object{}
+
+// Search returns the objects of a kind that any of the terms selects, in the order of their keys. Callers must not
+// change them.
+func Search[O api.Any](s *Snapshot, k *api.Kind[O], terms ...Term) (all []O, err error) {
+	for _, o := range s.search(Kinds[k.Plural], terms) {
+		typed, err := View[O](o)
+		if err != nil {
+			return nil, err
+		}
+
+		all = append(all, typed)
+	}
+
+	return all, nil
+}
+
+// SearchStaged is like Search, but also returns all objects of the kind that t has staged, whether the terms select
+// them or not. The transaction does not depend on the result.
+func SearchStaged[O api.Any](t *Txn, k *api.Kind[O], terms ...Term) ([]O, error) {
+	stored, err := Search(t.Snapshot(), k, terms...)
+	if err != nil {
+		return nil, err
+	}
+
+	return applyStaged(t, Kinds[k.Plural], "", stored)
+}
