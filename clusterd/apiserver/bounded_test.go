@@ -63,7 +63,8 @@ func TestSlowClients(t *testing.T) {
 				0:      httpapi.WriteTimeout + time.Second,
 			} {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
-				w := &slowReader{ResponseWriter: httptest.NewRecorder(), ctx: ctx, rate: rate}
+				connection, expire := context.WithCancel(ctx)
+				w := &slowReader{ResponseWriter: httptest.NewRecorder(), ctx: connection, expire: expire, rate: rate}
 				served := make(chan struct{})
 				go func() {
 					defer close(served)

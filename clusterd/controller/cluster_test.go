@@ -183,8 +183,6 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 
 	tc.cache.Store(cache)
 
-	defer tc.server.Effects().ShareObjects(func(ref api.Ref) api.Any { return cache.Current().Find(ref) })()
-
 	// All of these end only with ctx.
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = cache.Run(ctx) })

@@ -3,7 +3,6 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"net/http"
 	"slices"
 	"time"
@@ -160,42 +159,29 @@ const noEndpoints = -1
 
 // findRemoval returns the revision since which no service sends new connections to the pod: the newest one of
 // the endpoints of its app's services. It returns 0 if a service still uses the pod.
-func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err error) {
-	revision = noEndpoints
+func findRemoval(snap *state.Snapshot, pod *state.Object) (int64, error) {
+	services, err := state.ViewWhere(snap, api.Services, pod.Meta.Namespace, "app", pod.Indexed("app"))
+	if err != nil {
+		return 0, err
+	}
 
-	snap.EachWhere(state.Services, "app", pod.Indexed("app"), func(svc *state.Object) bool {
-		if svc.Meta.Namespace != pod.Meta.Namespace {
-			return true
+	getsConnections := func(e api.Endpoint) bool { return e.UID == pod.Meta.UID && (!e.Draining || e.Fallback) }
+	revision := int64(noEndpoints)
+
+	for _, service := range services {
+		endpoints, err := state.ViewWhere(snap, api.EndpointSlices, pod.Meta.Namespace, "service", service.Meta.Name)
+		if err != nil {
+			return 0, err
 		}
 
-		snap.EachWhere(state.EndpointSlices, "service", svc.Meta.Name, func(slice *state.Object) bool {
-			if slice.Meta.Namespace != pod.Meta.Namespace {
-				return true
+		for _, slice := range endpoints {
+			if slices.ContainsFunc(slice.Spec.Addresses, getsConnections) {
+				return 0, nil
 			}
 
-			var spec api.EndpointsSpec
+			revision = max(revision, slice.Meta.Revision)
+		}
+	}
 
-			err = json.Unmarshal(slice.Spec, &spec)
-			if err != nil {
-				return false
-			}
-
-			for _, a := range spec.Addresses {
-				getsConnections := !a.Draining || a.Fallback
-				if a.UID == pod.Meta.UID && getsConnections {
-					revision = 0
-				}
-			}
-
-			if revision != 0 {
-				revision = max(revision, slice.Meta.Revision)
-			}
-
-			return revision != 0
-		})
-
-		return err == nil && revision != 0
-	})
-
-	return revision, err
+	return revision, nil
 }

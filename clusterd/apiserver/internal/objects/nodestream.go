@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"bufio"
 	"net/http"
 	"slices"
 	"time"
@@ -105,7 +106,7 @@ func writeNodeList(w http.ResponseWriter, r *httpapi.Request, snap *state.Snapsh
 
 	setStreamHeaders(w, snap.Revision)
 
-	_ = writeEvents(httpapi.NewBoundedWriter(w), events, encodeWhole) // without the bookmark, the node lists again
+	httpapi.RespondLarge(w, r, func(out *bufio.Writer) { writeEvents(out, events, encodeWhole) })
 }
 
 // dropSuperseded removes the puts that a later put of the same object replaces. It keeps all events of pods and

@@ -4,12 +4,10 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"io"
 	"maps"
 	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -114,7 +112,7 @@ func eachSelected(snap *state.Snapshot, sel *state.Selector, yield func(*state.O
 
 	if len(sel.Fields) > 0 {
 		field := slices.Sorted(maps.Keys(sel.Fields))[0]
-		snap.EachWhere(sel.Kind, field, sel.Fields[field], visit)
+		snap.EachWhereIn(sel.Kind, sel.Namespace, field, sel.Fields[field], visit)
 	} else {
 		snap.Each(sel.Kind.Prefix(sel.Namespace), "", visit)
 	}
@@ -145,7 +143,7 @@ func (h *Handler) awaitEvents(ctx context.Context, watcher *state.Watcher, delay
 // sendEvents sends a result of Watcher.Take. It returns false if the watch has expired, or the client has
 // disconnected or does not read.
 func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder, revision int64, isExpired bool) bool {
-	if err := writeEvents(to, events, encode); err != nil {
+	if err := httpapi.WriteBuffered(to, func(out *bufio.Writer) { writeEvents(out, events, encode) }); err != nil {
 		return false
 	}
 
@@ -160,18 +158,8 @@ func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder,
 	return to.Flush() == nil && !isExpired
 }
 
-// eventWriters are shared by all watches, most of which are idle at any time.
-var eventWriters = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, httpapi.MaxChunk) }}
-
-// writeEvents writes events as lines of JSON, in chunks: they can be all objects of a kind, which should not be in
-// memory twice.
-func writeEvents(to io.Writer, events []state.Event, encode encoder) error {
-	out := eventWriters.Get().(*bufio.Writer)
-	defer eventWriters.Put(out)
-
-	out.Reset(to)
-	defer out.Reset(nil)
-
+// writeEvents writes events as lines of JSON. They can be all objects of a kind, which should not be in memory twice.
+func writeEvents(out *bufio.Writer, events []state.Event, encode encoder) {
 	for _, event := range events {
 		line := out.AvailableBuffer()
 		if event.Selector != nil && event.Selector.NodeTopic != "" {
@@ -193,9 +181,7 @@ func writeEvents(to io.Writer, events []state.Event, encode encoder) error {
 		}
 
 		if _, err := out.Write(append(line, "}\n"...)); err != nil {
-			return err
+			return // out keeps the error
 		}
 	}
-
-	return out.Flush()
 }
