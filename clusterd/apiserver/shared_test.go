@@ -71,3 +71,22 @@ func TestRequestsAndControllersShareObjects(t *testing.T) {
 		}
 	})
 }
+
+func TestVersionsShareUnchangedSections(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		read := func() *api.App {
+			snap := must(s.cache.Latest(t.Context()))(t)
+			return must(state.View[*api.App](snap.Get(state.Apps.Key(api.DefaultNamespace, "web"))))(t)
+		}
+
+		app := must(client.Of(c, api.Apps).Put(t.Context(), newApp("web")))(t)
+		before := read()
+
+		app.Status.Ready = 1
+		must(client.Of(c, api.Apps).PutStatus(t.Context(), app))(t)
+
+		if after := read(); after.Status.Ready != 1 || after.Effective.Replicas != before.Effective.Replicas {
+			t.Errorf("got %+v, want the new status, and the pointers of %+v", after, before.Effective)
+		}
+	})
+}

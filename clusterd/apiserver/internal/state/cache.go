@@ -175,7 +175,12 @@ func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 
 // decode returns the object of an entry, or nil if it is unreadable.
 func (c *Cache) decode(e store.Entry) *Object {
-	o, err := Decode(e)
+	var previous *Object
+	if snap := c.Current(); snap != nil {
+		previous = snap.Get(e.Key)
+	}
+
+	o, err := decodeAfter(previous, e)
 	if err != nil {
 		c.log.Error("unreadable object in the store ignored", "error", err)
 		return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,7 +70,10 @@ type Envelope struct {
 }
 
 // Decode returns the object of an entry in the store.
-func Decode(e store.Entry) (*Object, error) {
+func Decode(e store.Entry) (*Object, error) { return decodeAfter(nil, e) }
+
+// decodeAfter is Decode for an object whose previous version may be known.
+func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 	o := &Object{Key: e.Key, Meta: &api.Meta{Revision: e.Revision}}
 
 	plural, _, _ := strings.Cut(strings.TrimPrefix(e.Key, Root), "/")
@@ -100,7 +104,11 @@ func Decode(e store.Entry) (*Object, error) {
 
 	// The controllers of a leader need all other kinds anyway, and any server may become the leader.
 	if k != EventRings {
-		o.shared, _ = o.View() // Derive and Shared report the error
+		o.shared, _ = o.viewAfter(previous) // Derive and Shared report the error
+	}
+
+	if o.shared != nil {
+		o.Meta = o.shared.GetMeta()
 	}
 
 	return o, o.Derive()
@@ -318,24 +326,35 @@ func (o *Object) Shared() (api.Any, error) {
 
 // View returns a new value of the object's Go type. It shares the labels and other maps of
 // the object's meta, so the caller must not change these.
-func (o *Object) View() (api.Any, error) {
+func (o *Object) View() (api.Any, error) { return o.viewAfter(nil) }
+
+// viewAfter is like View, but shares the unchanged sections with the previous version, which may be nil. Most writes
+// change only the status, and the history of the cache keeps thousands of versions.
+func (o *Object) viewAfter(previous *Object) (api.Any, error) {
 	typed := o.Kind.New()
 	*typed.GetMeta() = *o.Meta
 
+	was := api.Deref(previous)
 	sections := []struct {
-		raw  json.RawMessage
-		into any
+		raw, previous json.RawMessage
+		of            func(api.Any) any
 	}{
-		{o.Spec, typed.GetSpec()},
-		{o.Effective, typed.GetEffective()},
-		{o.Status, typed.GetStatus()},
+		{o.Spec, was.Spec, api.Any.GetSpec},
+		{o.Effective, was.Effective, api.Any.GetEffective},
+		{o.Status, was.Status, api.Any.GetStatus},
 	}
+
 	for _, section := range sections {
 		if len(section.raw) == 0 {
 			continue
 		}
 
-		if err := wire.Unmarshal(section.raw, section.into); err != nil {
+		if was.shared != nil && bytes.Equal(section.raw, section.previous) {
+			reflect.ValueOf(section.of(typed)).Elem().Set(reflect.ValueOf(section.of(was.shared)).Elem())
+			continue
+		}
+
+		if err := wire.Unmarshal(section.raw, section.of(typed)); err != nil {
 			return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
 		}
 	}
