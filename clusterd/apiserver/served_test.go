@@ -35,13 +35,11 @@ func newServedCheck(t *testing.T, s *Server, kinds ...string) func(object, want 
 
 func TestServedWaitsForProxies(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"slow": nil, "dead": nil, "no-proxy": nil}}
+		s.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"slow": nil, "dead": nil}}
 		expect := newServedCheck(t, s, "services", "pods")
-		slow := connectProxy(t, s, "slow")
+		slow := connectProxy(t, s, "slow") // it has just connected, and not reported yet
 
-		slow.report(1)
 		connectProxy(t, s, "dead").report(1)
-		makeNode(t, c, "no-proxy", "1", "1Gi")
 
 		for _, name := range []string{"slow", "dead", "disconnected"} {
 			node := makeNode(t, c, name, "1", "1Gi")

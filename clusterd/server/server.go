@@ -15,12 +15,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -588,4 +586,4 @@ func getPeer(cs *tls.ConnectionState) (role, name string, ok bool) {
 // tunnels adapts the hub to the interface of the API server.
 type tunnels struct{ *tunnel.Hub }
 
-func (t tunnels) Connected() []string { return slices.Sorted(maps.Keys(t.Hub.Connected())) }
+func (t tunnels) Connected() []string { return t.ListNodes() }

@@ -2,8 +2,8 @@
 // endpoints that the node has applied.
 //
 // Invariants:
-//   - A subscriber gets whole batches in order, so it sees only states that the store has had.
-//   - Each subscriber runs in its own goroutine, so a slow one does not delay the others.
+//   - A subscriber gets whole batches in order. Each ends in a state that the store has had.
+//   - Each subscriber runs in its own goroutine, so a slow one delays the others only after maxQueued batches.
 //   - A broken stream resumes at its last batch. The node lists again only if the server lacks the changes since.
 package stream
 
@@ -196,6 +196,10 @@ func (s *Stream) publish(ctx context.Context, batch *Batch) {
 	for _, sub := range s.subscriptions {
 		if !batch.IsComplete && !slices.ContainsFunc(sub.topics, batch.HasChanged) {
 			continue
+		}
+
+		if len(sub.batches) == maxQueued {
+			s.log.Warn("a part of the agent does not keep up; all changes wait for it", "topic", sub.topics[0].Name)
 		}
 
 		select {

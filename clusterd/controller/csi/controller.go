@@ -9,6 +9,7 @@ package csi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -181,6 +182,8 @@ func (c *controller) callUntilSuccess(
 		hasNeverExisted := next.action == api.DriverCreate && api.Is(err, api.Invalid)
 
 		switch {
+		case errors.Is(err, errOutdated):
+			return true, err
 		case api.Is(err, api.Precondition) || ctx.Err() != nil:
 			return true, nil // the change starts the next plan
 		case err == nil && next.action == api.DriverDelete, hasNeverExisted && v.Meta.IsDeleting():
@@ -213,11 +216,33 @@ func (c *controller) callDriver(
 	}
 
 	err = r.Await(ctx, v.Effective.Driver.Name+" at "+recipient, func(ctx context.Context) (err error) {
+		// The call may have waited behind others for a pod that hangs, and has been replaced since.
+		if err := r.Refresh(ctx); err != nil || !isStillPlanned(r.Snapshot, v, next, controller) {
+			return errOutdated
+		}
+
 		result, err = c.drivers.CallDriver(ctx, v, next.action, next.node, controller)
+
 		return err
 	})
 
 	return result, err
+}
+
+var errOutdated = api.Errorf(api.Precondition, "the plan has changed while the call was waiting")
+
+// isStillPlanned reports whether a plan on snap would have a call for the same version of a volume. controller may
+// be nil.
+func isStillPlanned(snap *reconcile.Snapshot, v *api.Volume, next call, controller *api.Pod) bool {
+	if snap.RequireUnchanged(v.Ref()).Revision != v.Meta.Revision {
+		return false
+	}
+
+	s, controllers := observe(snap, v)
+	isRecipient := func(p *api.Pod) bool { return p.Meta.UID == controller.Meta.UID }
+	hasRecipient := controller == nil || slices.ContainsFunc(controllers, isRecipient)
+
+	return hasRecipient && slices.Contains(computePlan(s).calls, next)
 }
 
 // putStatus writes the status of a volume that has not changed since it was read.

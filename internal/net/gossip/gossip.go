@@ -303,7 +303,8 @@ func (g *Gossip) join(all bool) bool {
 	}
 
 	// Seeds may need a request to an API server, so skip it while all seeds are alive.
-	if all || len(g.lastSeeds) == 0 || len(missing()) > 0 || time.Since(g.seedsAt) > maxSeedsAge {
+	isAlone := len(g.lastSeeds) == 0 && len(alive) == 1
+	if all || isAlone || len(missing()) > 0 || time.Since(g.seedsAt) > maxSeedsAge {
 		if known := g.seeds(); len(known) > 0 { // if there is no response, keep the previous seeds
 			g.lastSeeds = known
 		}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -230,6 +232,14 @@ func (h *Hub) Connected() map[string]time.Time {
 	}
 
 	return out
+}
+
+// ListNodes returns the names of the connected nodes, in no order.
+func (h *Hub) ListNodes() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	return slices.AppendSeq(make([]string, 0, len(h.nodes)), maps.Keys(h.nodes))
 }
 
 // Changes returns a channel that receives a signal after a node has connected or

@@ -115,6 +115,7 @@ func (b *busyRound) measure(ctx context.Context) ([]value, error) {
 		{podLossInterval, b.deletePod},
 		{b.window, b.openConsole},
 		{consoleInterval, newReader(readObject, "/v1/me")},
+		{consoleInterval, newReader(readCluster, "/v1/changes?since=1h&limit=500")},
 		{scrapeInterval, newReader(scrape, "/metrics")},
 		{scrapeInterval, newReader(readCluster, "/v1/metrics/objects")},
 		{scrapeInterval, newReader(readCluster, "/v1/prometheus/targets")},
@@ -256,7 +257,7 @@ func (b *busyRound) planAndApply(ctx context.Context, a app) error {
 		return fmt.Errorf("%s is not served: %d nodes have not acknowledged its endpoints", a.name(), answer.Waiting)
 	}
 
-	return b.get(ctx, readCluster, "/v1/changes?since=1h&limit=500") // the console reads this after each write
+	return nil
 }
 
 func (b *busyRound) deletePod(ctx context.Context, _ int) error {

@@ -74,10 +74,10 @@ func main() {
 	flag.IntVar(&cfg.apps, "apps", 3000, "complete apps of two pods")
 	flag.IntVar(&cfg.baseApps, "base-apps", 100, "apps with which the phase release runs first; 0 skips that")
 	flag.IntVar(&cfg.rounds, "rounds", 3, "how often each phase is measured")
-	flag.IntVar(&cfg.releases, "releases", 2, "releases in a round of the phase release")
+	flag.IntVar(&cfg.releases, "releases", 4, "releases in a round of the phase release")
 	flag.Float64Var(&cfg.rate, "rate", 2, "releases per second in the phase busy")
-	flag.DurationVar(&cfg.idle, "idle", 10*time.Second, "idle time in a round of the phase release")
-	flag.DurationVar(&cfg.window, "window", 30*time.Second, "how long a round of busy or node starts releases")
+	flag.DurationVar(&cfg.idle, "idle", 15*time.Second, "idle time in a round of the phase release")
+	flag.DurationVar(&cfg.window, "window", time.Minute, "how long a round of busy or node starts releases")
 	flag.DurationVar(&cfg.timeout, "timeout", 5*time.Minute, "timeout of each wait")
 
 	selected := flag.String("phases", "release,busy,restart", "any of release, busy, restart and node")

@@ -61,7 +61,7 @@ func (c *cluster) measureFill(ctx context.Context, apps int) error {
 // awaitQuiet waits until the work of the previous step has ended. It gives up on a cluster that is never quiet,
 // because that is a result.
 func (c *cluster) awaitQuiet(ctx context.Context, others ...*process) error {
-	const window, attempts, quietCPU = 2 * time.Second, 15, time.Second
+	const window, attempts, quietCPU = 5 * time.Second, 12, 1200 * time.Millisecond
 
 	all := slices.Concat(c.listServers(), c.hollows, others)
 

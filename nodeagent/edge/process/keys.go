@@ -122,11 +122,8 @@ func (f *secretFile[S]) save(secrets map[string]S) error {
 		return nil
 	}
 
-	// The private key of a deleted route must not stay on the disk.
-	isRemoved := func(key string) bool {
-		_, exists := secrets[key]
-		return !exists
-	}
+	// A private key or a password hash must not stay on the disk after its removal, so only new routes are appended.
+	isRemoved := func(key string) bool { return secrets[key] != f.saved[key] }
 
 	write := f.journal.Write
 	if f.saved == nil || slices.ContainsFunc(slices.Collect(maps.Keys(f.saved)), isRemoved) {

@@ -3,9 +3,11 @@
 package access
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
@@ -47,6 +49,11 @@ func (s *state) buildCheckpoint() *checkpoint {
 			c.Names = append(c.Names, savedName{resolvedName: name, Expiry: expiry})
 		}
 	}
+
+	// In the order of a map, equal checkpoints would differ.
+	slices.SortFunc(c.Names, func(a, b savedName) int {
+		return cmp.Or(a.Expiry.Compare(b.Expiry), a.Address.Compare(b.Address), cmp.Compare(a.Host, b.Host))
+	})
 
 	return c
 }

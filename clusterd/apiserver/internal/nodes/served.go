@@ -93,8 +93,7 @@ func (m *Manager) waitForProxies(ctx context.Context, revision int64) ([]string,
 	limited, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 
-	// Without a report, the agent has just started, and is about to list the endpoints.
-	isDone := func(report api.AppliedReport) bool { return report.Revision == 0 || report.Revision >= revision }
+	isDone := func(report api.AppliedReport) bool { return report.Revision >= revision }
 
 	m.applied.askAll(revision)
 

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
@@ -129,31 +131,56 @@ func (c *Cache) readChanges(ctx context.Context, from, until int64, limit int) (
 		return nil, err
 	}
 
-	previous := map[string]*Object{}
+	previous, err := c.readObjects(ctx, events, from)
+	if err != nil {
+		return nil, err
+	}
 
 	for _, event := range events {
-		old, isKnown := previous[event.Key]
-		if !isKnown {
-			page, err := c.store.List(ctx, store.Range{Prefix: event.Key, Limit: 1, Revision: from})
-			if err != nil {
-				return nil, err
-			}
-
-			if len(page.Entries) > 0 && page.Entries[0].Key == event.Key {
-				old = c.decode(page.Entries[0])
-			}
-		}
-
 		var next *Object
 		if !event.Deleted {
 			next = c.decode(event.Entry)
 		}
 
+		changes = appendChange(changes, event.Revision, previous[event.Key], next)
 		previous[event.Key] = next
-		changes = appendChange(changes, event.Revision, old, next)
 	}
 
 	return changes, nil
+}
+
+// parallelReads keeps a replay short if the store is far away. Pods cannot drain while nodes wait for it.
+const parallelReads = 64
+
+// readObjects returns the objects that the keys of some events had at a revision.
+func (c *Cache) readObjects(ctx context.Context, events []store.Event, revision int64) (map[string]*Object, error) {
+	objects := map[string]*Object{}
+	for _, event := range events {
+		objects[event.Key] = nil
+	}
+
+	var mu sync.Mutex
+
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(parallelReads)
+
+	for _, key := range slices.Collect(maps.Keys(objects)) {
+		reads.Go(func() error {
+			page, err := c.store.List(ctx, store.Range{Prefix: key, Limit: 1, Revision: revision})
+			if err != nil || len(page.Entries) == 0 || page.Entries[0].Key != key {
+				return err
+			}
+
+			mu.Lock()
+			defer mu.Unlock()
+
+			objects[key] = c.decode(page.Entries[0])
+
+			return nil
+		})
+	}
+
+	return objects, reads.Wait()
 }
 
 // readEvents is readChanges without decoding.
