@@ -254,6 +254,14 @@ func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, 
 	for {
 		resp, last := c.attempt(ctx, r, idempotencyKey)
 		if last.err == nil {
+			if r.Query.Has("watch") {
+				resp.Body = watchBody{ReadCloser: resp.Body, broken: func() {
+					if ctx.Err() == nil {
+						c.servers.failOver(last.target)
+					}
+				}}
+			}
+
 			return resp, nil
 		}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"slices"
 	"strings"
@@ -164,6 +165,23 @@ func (s *servers) failOver(failed target) {
 
 	s.resolved = nil
 	s.current = (s.current + 1) % len(s.bases)
+}
+
+// watchBody reports when the connection of a watch breaks, so that the next attempt goes to another server. A second
+// timeout at a frozen one would keep a node behind for longer than a stopping pod waits for it.
+type watchBody struct {
+	io.ReadCloser
+
+	broken func()
+}
+
+func (b watchBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		b.broken()
+	}
+
+	return n, err
 }
 
 // hasOthers reports whether a server, or an address of the current one, is not among tried.

@@ -196,3 +196,27 @@ func TestShortDeadlinesGetPastSilentAddress(t *testing.T) {
 		}
 	})
 }
+
+func TestBrokenWatchContinuesAtAnotherServer(t *testing.T) {
+	for name, isBroken := range map[string]bool{"broken": true, "ended": false} {
+		t.Run(name, func(t *testing.T) {
+			cluster := newTestCluster(t)
+			first := cluster.serve(func(w http.ResponseWriter, _ *http.Request) {
+				_ = http.NewResponseController(w).Flush()
+
+				if isBroken {
+					panic(http.ErrAbortHandler)
+				}
+			})
+			c := cluster.newClient(nil, first, cluster.serve(http.NotFound))
+
+			defer c.Close()
+
+			for _, err := range Of(c, api.Pods).Watch(t.Context(), "", nil, 1) {
+				if hasSwitched := c.Address() != "https://"+first; hasSwitched != isBroken {
+					t.Errorf("got the server %s after %q, want another than %s: %t", c.Address(), err, first, isBroken)
+				}
+			}
+		})
+	}
+}

@@ -30,7 +30,8 @@ func newHollowCommand() *cobra.Command {
 		Long: `Simulate many nodes in one process. Each runs the real agent with its own certificate,
 connections and pods, but its containers are simulated. They run forever, except for
 images with special names, such as exit-1-after-5s. One gossip member represents all
-nodes. They are called <name>-1, <name>-2, … and end with the process.`,
+nodes. They are called <name>-1, <name>-2, … and end with the process. Do not join
+them to a cluster with real workloads, whose pods and loaded images they would take.`,
 		Example: `  nodeagent hollow --nodes 1000 --server 10.0.0.1:7443 --token-file join-token`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runHollow(cmd.Context(), group, join, logConfig) },

@@ -183,6 +183,7 @@ func (c *cluster) release(ctx context.Context, apply func(context.Context, app) 
 	if err != nil {
 		return err
 	}
+
 	defer func() { c.available <- a }()
 
 	a.version++

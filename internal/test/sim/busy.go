@@ -265,6 +265,7 @@ func (b *busyRound) deletePod(ctx context.Context, _ int) error {
 	if err != nil {
 		return err
 	}
+
 	defer func() { b.available <- a }()
 
 	names := slices.Collect(maps.Keys(b.view.listPods(a)))

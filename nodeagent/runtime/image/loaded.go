@@ -220,6 +220,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 		if object := s.catalog.images[img.Reference]; object != nil {
 			objects[img.Reference] = object
 		}
+
 		s.mu.Unlock()
 
 		has[img.Reference] = true

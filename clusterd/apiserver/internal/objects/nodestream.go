@@ -32,7 +32,10 @@ func (h *Handler) nodeStreamRoutes() []httpapi.Route {
 		Media:      "application/x-ndjson",
 		Query: []httpapi.Param{
 			{Name: "watch", Doc: "true: stream the changes, in batches that end with a bookmark."},
-			{Name: "from", Doc: "Revision of the bookmark after which a watch starts. Without it, the response is a list."},
+			{
+				Name: "from",
+				Doc:  "Revision of the bookmark after which a watch starts. Without it, the response is a list.",
+			},
 		},
 	}}
 }
@@ -68,6 +71,7 @@ func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) err
 	if !ok {
 		return newGoneError(from)
 	}
+
 	defer watcher.Close()
 
 	h.nodeStreams.Add(1)

@@ -35,6 +35,7 @@ func takeForNode(t *testing.T, c *Cache, from int64) string {
 	if !ok {
 		return "list"
 	}
+
 	defer w.Close()
 
 	var got []string

@@ -162,6 +162,7 @@ func (s *State) indexOf(name string) int {
 		s.nodes[i] = unknown
 	} else {
 		i = len(s.nodes)
+
 		s.deleted++
 		s.nodes = append(s.nodes, unknown)
 		s.loads = append(s.loads, load{})
