@@ -75,6 +75,11 @@ func (c *cluster) measureBusy(ctx context.Context) error {
 		return err
 	}
 
+	// Real nodes have their own cores, so the servers come first from now on. A fill would starve such nodes.
+	for _, p := range c.hollows {
+		p.lowerPriority()
+	}
+
 	err = c.report("Busy", c.rounds, func() ([]value, error) {
 		round := &busyRound{cluster: c, samples: map[latency][]time.Duration{}}
 		return round.measure(ctx)

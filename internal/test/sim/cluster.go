@@ -180,15 +180,13 @@ func (c *cluster) startNodes(ctx context.Context) error {
 			some++
 		}
 
-		// Real nodes have their own cores, so the servers come first.
 		command := []string{
-			"-n", "10", filepath.Join(c.bin, "nodeagent"),
 			"hollow", "--nodes", fmt.Sprint(some), "--name", fmt.Sprintf("h%d", i),
 			"--server", c.addr, "--token-file", file,
 		}
 		log := filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i))
 
-		p, err := run("nice", log, command...)
+		p, err := run(filepath.Join(c.bin, "nodeagent"), log, command...)
 		if err != nil {
 			return err
 		}

@@ -65,6 +65,16 @@ func (p *process) stop() {
 	}
 }
 
+// lowerPriority gives the process a third of the weight of others. Linux has a priority for each thread.
+func (p *process) lowerPriority() {
+	const nice = 5
+
+	threads, _ := procfs.AllThreads(p.proc.PID) // none after it has exited
+	for _, thread := range threads {
+		_ = syscall.Setpriority(syscall.PRIO_PROCESS, thread.PID, nice) // it may have ended
+	}
+}
+
 // readMemory returns the proportional set size of the process in MB.
 func (p *process) readMemory() float64 {
 	return float64(usage.ReadMemory(fmt.Sprint("/proc/", p.proc.PID)).Proportional) / 1e6
