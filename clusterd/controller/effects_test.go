@@ -268,7 +268,8 @@ func (s *effectSim) findBroken() map[api.Ref]bool {
 	}
 	checkApps()
 
-	for round := range len(s.nodes) {
+	// An app has one more pod while the replacement for a tainted node is pending.
+	for round := range len(s.nodes) + 1 {
 		for _, pods := range left {
 			if round < len(pods) {
 				m := pods[round].Meta
