@@ -94,11 +94,12 @@ func (p *printer) linkName(ref api.Ref) any {
 	return ref.Name
 }
 
-// linkKey returns a reference to a key of a config or secret, such as db/url.
+// linkKey returns a reference to a key of a config or secret, such as db/url. Text of another form stays as it is,
+// so that validation rejects what the user wrote.
 func (p *printer) linkKey(kind, namespace, text string) any {
 	name, key, version := api.ContentKey(text)
 	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
-	if address == "" {
+	if address == "" || key == "" {
 		return text
 	}
 
@@ -168,7 +169,7 @@ func (p *printer) linkPod(namespace string, template object) {
 func (p *printer) linkContent(kind, namespace, text string) any {
 	name, key, _ := api.ContentKey(text)
 	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
-	if p.module != nil && address != "" {
+	if p.module != nil && address != "" && key != "" {
 		return expression(fmt.Sprintf(`%s.refs["%s"]`, address, escape(key)))
 	}
 
@@ -181,7 +182,7 @@ func (p *printer) linkMount(kind, namespace, text string) any {
 	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
 
 	switch {
-	case address == "":
+	case address == "" || strings.Contains(text, "/"):
 		return text
 	case p.module != nil || version != "":
 		return expression(address + ".ref")

@@ -122,6 +122,41 @@ func TestPrintedConfigurationIsComplete(t *testing.T) {
 	})
 }
 
+// TestReferencesKeepTheirText puts references of the right and of the wrong form wherever a printed object can be
+// linked. Random specs hardly ever name an object of their own namespace.
+func TestReferencesKeepTheirText(t *testing.T) {
+	const (
+		appSpec = `{"pull_auth":REF,"secrets":{"A":REF},"configs":{"B":REF},"files":{"/a":{"secret":REF,"config":REF}},
+			"mounts":{"/b":{"secret":REF,"config":REF,"volume":REF}}}`
+		routeSpec = `{"hosts":[],"service":REF,"tls":{"secret":REF},
+			"paths":{"/":{"services":{REF:1},"auth":{"basic":REF,"service":REF}}}}`
+	)
+
+	for _, ref := range []string{"db", "db/", "db/url", "db//", "db/${x}"} {
+		objects := []api.Any{
+			api.Apps.New(), api.Routes.New(), api.Secrets.New(), api.Configs.New(), api.Volumes.New(), api.Services.New(),
+		}
+
+		for _, o := range objects {
+			*o.GetMeta() = api.Meta{Namespace: "a", Name: "db"}
+		}
+
+		for i, spec := range []string{appSpec, routeSpec} {
+			spec = strings.ReplaceAll(spec, "REF", `"`+ref+`"`)
+			if err := json.Unmarshal([]byte(spec), objects[i].GetSpec()); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		var b bytes.Buffer
+		if err := Print(&b, objects, Options{Imports: true}); err != nil {
+			t.Fatal(err)
+		}
+
+		checkConfiguration(t, objects, b.Bytes())
+	}
+}
+
 // names are names of objects. Some of them have the same label, or that of a variable.
 var names = []string{"web", "db", "a-b", "a-b-2", "b", "a", "web-web", "db-secret"}
 
@@ -218,7 +253,7 @@ func fill(t *rapid.T, v reflect.Value) {
 }
 
 // checkConfiguration checks that the resources of a configuration declare the given objects.
-func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
+func checkConfiguration(t rapid.TB, objects []api.Any, text []byte) {
 	file, diags := hclsyntax.ParseConfig(text, "main.tf", hcl.InitialPos)
 	if diags.HasErrors() {
 		t.Fatalf("parse the configuration: %s\n%s", diags, text)
@@ -305,6 +340,8 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 			got[name] = decode(t, raw)
 		}
 
+		delete(got, "depends_on") // no part of a spec
+
 		raw, err := json.Marshal(o.GetSpec())
 		if err != nil {
 			t.Fatal(err)
@@ -340,7 +377,7 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 }
 
 // decode decodes JSON. Numbers become strings, because the provider accepts both.
-func decode(t *rapid.T, raw []byte) any {
+func decode(t rapid.TB, raw []byte) any {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.UseNumber()
 
