@@ -2,6 +2,7 @@ package objects
 
 import (
 	"bufio"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"time"
@@ -13,11 +14,11 @@ import (
 )
 
 // A change that goes to all nodes waits for others, because a server pays for each message, and little for its size.
-// The wait grows with the number of streams, so a server sends about 2,000 such messages a second, and a cluster
+// The wait grows with the number of streams, so a server sends about 1,300 such messages a second, and a cluster
 // with fewer than 40 nodes does not wait at all.
 const (
-	batchDelayPerStream = 500 * time.Microsecond
-	minBatchDelay       = 20 * time.Millisecond
+	batchDelayPerStream = time.Millisecond
+	minBatchDelay       = 40 * time.Millisecond
 	maxBatchDelay       = time.Second
 )
 
@@ -93,7 +94,13 @@ func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) err
 
 // chooseBatchDelay returns how long a change waits for others on a server with so many streams of nodes.
 func chooseBatchDelay(streams int64) time.Duration {
-	return min(time.Duration(streams)*batchDelayPerStream, maxBatchDelay).Truncate(minBatchDelay)
+	longest := min(time.Duration(streams)*batchDelayPerStream, maxBatchDelay)
+	if longest < minBatchDelay {
+		return 0
+	}
+
+	// One change wakes all streams. Without jitter they would send at once, and requests would queue behind them.
+	return longest - rand.N(longest/2)
 }
 
 // writeNodeList writes a put event for each selected object, and a bookmark.
