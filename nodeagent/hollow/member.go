@@ -32,7 +32,6 @@ type Member struct {
 	*Node
 	GossipKeys [][]byte
 
-	name   string
 	log    hclog.Logger
 	id     *pki.Identity
 	client *client.Client
@@ -66,7 +65,7 @@ func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 		n.Log = hclog.NewNullLogger()
 	}
 
-	m := &Member{GossipKeys: res.GossipKeys, name: n.Name, servers: cfg.Servers, log: n.Log, id: res.Identity}
+	m := &Member{GossipKeys: res.GossipKeys, servers: cfg.Servers, log: n.Log, id: res.Identity}
 	urls := agent.URLs(cfg.Servers)
 
 	m.client, err = client.New(client.Config{

@@ -217,7 +217,11 @@ func (c *controller) callDriver(
 
 	err = r.Await(ctx, v.Effective.Driver.Name+" at "+recipient, func(ctx context.Context) (err error) {
 		// The call may have waited behind others for a pod that hangs, and has been replaced since.
-		if err := r.Refresh(ctx); err != nil || !isStillPlanned(r.Snapshot, v, next, controller) {
+		if err := r.Refresh(ctx); err != nil {
+			return fmt.Errorf("%w: %w", err, errOutdated)
+		}
+
+		if !isStillPlanned(r.Snapshot, v, next, controller) {
 			return errOutdated
 		}
 

@@ -53,11 +53,11 @@ func (cfg config) check(selected []measurement) error {
 		return fmt.Errorf("ROUNDS must be at least 1, got %d", cfg.rounds)
 	case cfg.only != "" && !slices.Contains(systems, system(cfg.only)):
 		return fmt.Errorf("-only must be one of %q, got %q", systems, cfg.only)
-	case cfg.kubernetes == "":
+	case cfg.needsKubernetes() && cfg.kubernetes == "":
 		return errors.New("KUBERNETES is not set. " + programSources)
 	}
 
-	if missing := cfg.findMissingPrograms(selected); len(missing) > 0 {
+	if missing := cfg.findMissingPrograms(selected); cfg.needsKubernetes() && len(missing) > 0 {
 		return fmt.Errorf("%s lacks %s. %s", cfg.kubernetes, strings.Join(missing, ", "), programSources)
 	}
 
@@ -67,6 +67,8 @@ func (cfg config) check(selected []measurement) error {
 
 	return checkKernelLimits()
 }
+
+func (cfg config) needsKubernetes() bool { return cfg.only != string(clusterd) }
 
 func (cfg config) findMissingPrograms(selected []measurement) (missing []string) {
 	isInDir := func(dir, name string) bool {
@@ -164,14 +166,15 @@ func (cfg config) describeVersions(ctx context.Context) (string, error) {
 
 	list := fmt.Sprintf("- %d cores, %s, cgroup v%d\n", runtime.NumCPU(), runtime.GOARCH, cgroupVersion)
 
-	for _, command := range [][]string{
-		{"uname", "-sr"},
-		{filepath.Join(cfg.bin, "clusterd"), "version"},
-		{filepath.Join(cfg.kubernetes, "kubelet"), "--version"},
-		{filepath.Join(cfg.kubernetes, "etcd"), "--version"},
-		{filepath.Join(cfg.kubernetes, "containerd"), "--version"},
-		{cfg.runc(), "--version"},
-	} {
+	commands := [][]string{{"uname", "-sr"}, {filepath.Join(cfg.bin, "clusterd"), "version"}, {cfg.runc(), "--version"}}
+
+	if cfg.needsKubernetes() {
+		for _, program := range []string{"kubelet", "etcd", "containerd"} {
+			commands = append(commands, []string{filepath.Join(cfg.kubernetes, program), "--version"})
+		}
+	}
+
+	for _, command := range commands {
 		output, err := runCommand(exec.CommandContext(ctx, command[0], command[1:]...))
 		if err != nil {
 			return "", err
