@@ -44,6 +44,7 @@ func TestQuorumAccidents(t *testing.T) {
 			}
 
 			s.drain("", nil)
+			s.excuseRepair()
 			s.requirePhase(s.rollOut("db", quorumSpec("good:last"), 10*time.Minute), api.RolloutComplete)
 			s.waitForStored("wiki is ready", 5*time.Minute, func() bool { return s.getApp("wiki").Status.Ready == 1 })
 			s.requireOnlyOn("wiki", home)
@@ -322,6 +323,14 @@ func (s *quorumSim) excuse() {
 	s.update(func() { s.excusedUntil = time.Now().Add(workload.DetectionTime) })
 }
 
+// excuseRepair must precede a rollout. If no member is ready, that replaces all at once, also those whose machines
+// have just come back and so have a quorum for a moment.
+func (s *quorumSim) excuseRepair() {
+	if s.getApp("db").Status.Ready == 0 {
+		s.excuse()
+	}
+}
+
 func (s *quorumSim) cutPower(node *diskNode) {
 	s.excuse()
 	s.powerOff(node)
@@ -342,6 +351,10 @@ func (s *quorumSim) causeQuorumAccident(step int) {
 	drain := func(volumes string) {
 		s.changeNode(node.name, func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "10s", Volumes: volumes} })
 	}
+	update := func(spec string) {
+		s.excuseRepair()
+		s.applyApp("db", spec)
+	}
 	accidents := []struct {
 		name  string
 		cause func()
@@ -359,8 +372,8 @@ func (s *quorumSim) causeQuorumAccident(step int) {
 			s.stopServer()
 			s.startServer(s.store.Copy(0), false)
 		}},
-		{"update", func() { s.applyApp("db", quorumSpec(image)) }},
-		{"update to more than fits", func() { s.applyApp("db", strings.Replace(quorumSpec(image), "1500m", "64", 1)) }},
+		{"update", func() { update(quorumSpec(image)) }},
+		{"update to more than fits", func() { update(strings.Replace(quorumSpec(image), "1500m", "64", 1)) }},
 		{"update the app with a host directory", func() { s.applyApp("wiki", hostSpec(image, "")) }},
 		{"claim the room", func() {
 			s.applyApp("hog", `{"image":"good:1","replicas":4,"cpu":"7","placement":{"priority":80}}`)
