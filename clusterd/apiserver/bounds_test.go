@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -109,7 +109,7 @@ func TestEffectsEndWithTheirClient(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		node := makeNode(t, c, "w1", "1", "1Gi")
 		txn := s.admission.BeginProposal(must(s.cache.Latest(t.Context()))(t), state.Caller{Identity: system})
-		mustSucceed(t, kinds.ProposeDeletion(txn, state.Nodes, api.Nodes.Ref("", node.Meta.Name)))
+		mustSucceed(t, admission.ProposeDeletion(txn, state.Nodes, api.Nodes.Ref("", node.Meta.Name)))
 
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -487,8 +487,8 @@ func TestSilentRegistryDelaysWritesBriefly(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if took := time.Since(began); took > kinds.DigestTimeout+100*time.Millisecond {
-			t.Errorf("the batch took %s, want at most %s", took, kinds.DigestTimeout)
+		if took := time.Since(began); took > admission.DigestTimeout+100*time.Millisecond {
+			t.Errorf("the batch took %s, want at most %s", took, admission.DigestTimeout)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
@@ -275,7 +275,7 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 		"its plan panics": {fail: func(s *Server) (failed bool) {
 			defer func() { failed = strings.Contains(fmt.Sprint(recover()), "a bug") }()
 
-			_, _ = s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*kinds.Txn) error {
+			_, _ = s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*admission.Txn) error {
 				panic("a bug")
 			})
 
@@ -284,7 +284,7 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 		"its client leaves": {fail: func(s *Server) bool {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
-			_, err := s.admission.Commit(ctx, state.Caller{Identity: ann}, func(t *kinds.Txn) error {
+			_, err := s.admission.Commit(ctx, state.Caller{Identity: ann}, func(t *admission.Txn) error {
 				t.Set(state.GuardPrefix+"x", nil)
 				return nil
 			})

@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -17,7 +17,7 @@ func (s *Server) setPassiveSince(ctx context.Context) error {
 		return nil
 	}
 
-	return kinds.SetPassiveSince(ctx, s.store, *s.cfg.PassiveSince)
+	return admission.SetPassiveSince(ctx, s.store, *s.cfg.PassiveSince)
 }
 
 // IsPassive reports whether the cluster was restored and not activated, or whether that is not known yet.
@@ -50,18 +50,18 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 	wasPassive := s.IsPassive()
 
 	isRestored := func(v *api.Volume) bool { return v.Status.RestoreFrom != nil }
-	if err := s.changeVolumes(r, isRestored, kinds.RecheckBackups); err != nil {
+	if err := s.changeVolumes(r, isRestored, admission.RecheckBackups); err != nil {
 		return err
 	}
 
-	revision, err := s.admission.Commit(r.Context(), r.By, kinds.Activate)
+	revision, err := s.admission.Commit(r.Context(), r.By, admission.Activate)
 	if err != nil {
 		return err
 	}
 
 	// Only now, because a passive cluster would refuse these backups again.
 	mustRetry := func(v *api.Volume) bool { return wasPassive && v.Status.Backup.Run.Reason == api.ReasonBackupFailed }
-	if err := s.changeVolumes(r, mustRetry, kinds.RequestBackup); err != nil {
+	if err := s.changeVolumes(r, mustRetry, admission.RequestBackup); err != nil {
 		return err
 	}
 
@@ -77,18 +77,18 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 
 // changeVolumes commits a change for each volume that matches.
 func (s *Server) changeVolumes(
-	r *request, matches func(*api.Volume) bool, change func(*kinds.Txn, api.Ref) error,
+	r *request, matches func(*api.Volume) bool, change func(*admission.Txn, api.Ref) error,
 ) error {
 	var volumes []*api.Volume
 
-	_, err := s.admission.DryRun(r.Context(), r.By, func(t *kinds.Txn) (err error) {
+	_, err := s.admission.DryRun(r.Context(), r.By, func(t *admission.Txn) (err error) {
 		volumes, err = state.ViewAll(t.Snapshot(), api.Volumes)
 		return err
 	})
 
 	for _, v := range volumes {
 		if err == nil && matches(v) {
-			_, err = s.admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error { return change(t, v.Ref()) })
+			_, err = s.admission.Commit(r.Context(), r.By, func(t *admission.Txn) error { return change(t, v.Ref()) })
 		}
 	}
 

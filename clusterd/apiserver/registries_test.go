@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -76,7 +76,7 @@ func TestQueriesPerNamespace(t *testing.T) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
 
-		for i := range kinds.MaxNamespaceQueries / 2 {
+		for i := range admission.MaxNamespaceQueries / 2 {
 			wg.Go(func() {
 				call(s, system, "POST", fmt.Sprintf("/v1/namespaces/default/apps/web%d/plan", i),
 					`{"spec":{"image":"a:1","sidecars":{"b":{"image":"b:1"},"c":{"image":"c:1"}}}}`)
@@ -85,8 +85,8 @@ func TestQueriesPerNamespace(t *testing.T) {
 
 		synctest.Wait()
 
-		if got := queries.Load(); got != kinds.MaxNamespaceQueries {
-			t.Errorf("got %d queries at a time, want %d", got, kinds.MaxNamespaceQueries)
+		if got := queries.Load(); got != admission.MaxNamespaceQueries {
+			t.Errorf("got %d queries at a time, want %d", got, admission.MaxNamespaceQueries)
 		}
 	})
 }

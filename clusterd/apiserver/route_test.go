@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
@@ -127,8 +127,8 @@ func TestConcurrentHostClaims(t *testing.T) {
 		snap := must(s.cache.Latest(t.Context()))(t)
 		for i, name := range []string{"a", "b"} {
 			txn := s.admission.Begin(snap, state.Caller{Identity: system})
-			in := must(kinds.ParseSpec(state.Routes, "default", name, []byte(formatRoute("one.test"))))(t)
-			if _, _, err := kinds.PutSpec(txn, in, kinds.Precondition{}); err != nil {
+			in := must(admission.ParseSpec(state.Routes, "default", name, []byte(formatRoute("one.test"))))(t)
+			if _, _, err := admission.PutSpec(txn, in, admission.Precondition{}); err != nil {
 				t.Fatal(err)
 			}
 

@@ -12,6 +12,7 @@ func (s *Server) routes() []httpapi.Route {
 	return slices.Concat(
 		s.objects.Routes(),
 		s.nodes.Routes(),
+		s.images.Routes(),
 		s.podIdentity.Routes(),
 		s.Vault(0).Routes(),
 		s.drivers.Routes(),

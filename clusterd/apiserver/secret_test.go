@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/rotation"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
@@ -35,7 +35,7 @@ func readSecretValues(t *testing.T, s *Server, name string) map[string]string {
 		t.Fatalf("secret %s does not exist", name)
 	}
 
-	_, v, err := kinds.ReadContent(s.admission.Begin(snap, state.Caller{}), "default", "secret/"+name, spec.Hash)
+	_, v, err := admission.ReadContent(s.admission.Begin(snap, state.Caller{}), "default", "secret/"+name, spec.Hash)
 	if err != nil || v == nil {
 		t.Fatalf("no values of %s: %v", name, err)
 	}

@@ -56,6 +56,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
@@ -65,9 +67,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/images"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/logins"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
@@ -102,13 +103,13 @@ func NewMemoryStore() *MemoryStore { return store.NewMemory() }
 type ExternalEtcd = store.ExternalEtcd
 
 // Registry resolves the tags of images to digests.
-type Registry = kinds.Registry
+type Registry = admission.Registry
 
 // LoginVerifier checks the ID tokens of logins.
 type LoginVerifier = logins.Verifier
 
 // Planner predicts on which nodes pods would run.
-type Planner = kinds.Planner
+type Planner = admission.Planner
 
 // Tunnels connects to the agents of nodes.
 type Tunnels = nodes.Tunnels
@@ -223,11 +224,12 @@ type Server struct {
 	objects               *objects.Handler
 	logins                *logins.Handler
 	nodes                 *nodes.Manager
+	images                *images.Manager
 	drivers               *drivers.Broker
 	monitoring            *monitoring.Handler
 	podIdentity           *podidentity.Issuer
 	events                *events.Recorder
-	admission             *kinds.Admission
+	admission             *admission.Admission
 	idempotency           *idempotency.Recorder
 	changes               *changes.Log
 	auditBudgets          auditBudgets
@@ -314,8 +316,8 @@ func (s *Server) initState(networks ipam.Networks) {
 		MaxBytes:  maxChangesSize,
 	})
 
-	s.admission = &kinds.Admission{
-		Queries:   slots.Pool{Size: kinds.MaxQueries, PerNamespace: kinds.MaxNamespaceQueries},
+	s.admission = &admission.Admission{
+		Queries:   slots.Pool{Size: admission.MaxQueries, PerNamespace: admission.MaxNamespaceQueries},
 		Committer: s.committer,
 		Networks:  networks,
 		Keys:      s.keyring,
@@ -349,11 +351,18 @@ func (s *Server) initHandlers() {
 		Cache:       s.cache,
 		Admission:   s.admission,
 		Connections: s.connections,
-		Spool:       spool.Dir(s.cfg.SpoolDir),
 		Log:         s.log,
 		Refuse:      s.writeError,
-		Problem:     s.toAPIError,
 		Audit:       s.auditStream,
+	})
+
+	s.images = images.New(images.Config{
+		Agents:    s.nodes,
+		Cache:     s.cache,
+		Admission: s.admission,
+		Spool:     spool.Dir(s.cfg.SpoolDir),
+		Log:       s.log,
+		Problem:   s.toAPIError,
 	})
 
 	s.objects = &objects.Handler{
@@ -462,7 +471,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {
-	return kinds.ExpireVolumeReports(ctx, s.store, s.cfg.ReplacedVolumes)
+	return admission.ExpireVolumeReports(ctx, s.store, s.cfg.ReplacedVolumes)
 }
 
 // leaderRetry is the delay before a step of the start is repeated while the store has no leader.
@@ -492,11 +501,11 @@ func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Conte
 // the cluster. The default namespace cannot be deleted, so it shows that the cluster exists.
 func (s *Server) bootstrap(ctx context.Context) error {
 	t := s.admission.Begin(state.NewSnapshot(0), state.SystemCaller("bootstrap"))
-	if err := kinds.WriteDefaultNamespace(t); err != nil {
+	if err := admission.WriteDefaultNamespace(t); err != nil {
 		return err
 	}
 
-	if err := kinds.WriteDefaultRoles(t); err != nil {
+	if err := admission.WriteDefaultRoles(t); err != nil {
 		return err
 	}
 

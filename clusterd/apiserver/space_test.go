@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -119,7 +119,7 @@ func TestRefusedWriteIsPlannedAgainForAFullStore(t *testing.T) {
 
 				attempts := 0
 
-				_, err := s.admission.Commit(t.Context(), state.Caller{Identity: ann}, func(*kinds.Txn) error {
+				_, err := s.admission.Commit(t.Context(), state.Caller{Identity: ann}, func(*admission.Txn) error {
 					if err := s.space.Measure(t.Context(), measuredStore{size: size}); err != nil {
 						return err
 					}

@@ -1,6 +1,6 @@
 // Package command is the command line of clusterd.
 //
-// The packages below internal have the commands, grouped by purpose. Commands have no
+// The packages below it have the commands, grouped by purpose. Commands have no
 // code for single kinds of objects: tables and names come from api.Kinds.
 package command
 
@@ -14,19 +14,28 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/admin"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/debug"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/deletion"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/importing"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/inspect"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/install"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/login"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/stream"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/access"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/debug"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/deletion"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/image"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/importing"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/inspect"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/install"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/login"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/node"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/server"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/snapshot"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/stream"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/upgrade"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/volume"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/helper"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 )
 
 // Main runs the command line and returns the exit code: 0 for success, 1 for an error,
@@ -102,9 +111,18 @@ is enough where only one kind is possible.`,
 	root.AddCommand(workload.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupChange, importing.Command(env))...)
 	root.AddCommand(deletion.Commands(env)...)
-	root.AddCommand(cli.InGroup(cli.GroupOperate, install.Command(env))...)
-	root.AddCommand(admin.Commands(env)...)
-	root.AddCommand(cli.InGroup(cli.GroupOperate, newDevCommand(env))...)
+	root.AddCommand(node.Commands(env)...)
+	root.AddCommand(volume.Commands(env)...)
+	root.AddCommand(image.Commands(env)...)
+	root.AddCommand(access.Commands(env)...)
+	root.AddCommand(snapshot.Commands(env)...)
+	root.AddCommand(cli.InGroup(cli.GroupOperate,
+		install.Command(env),
+		server.Command(env),
+		upgrade.NewUpgradeCommand(env),
+		helper.NewCommand(maintenance.Server, provision.ServerDataDir),
+		newDevCommand(env),
+	)...)
 	root.AddCommand(newVersionCommand(env))
 
 	for _, cmd := range root.Commands() {

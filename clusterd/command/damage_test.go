@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"

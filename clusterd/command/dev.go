@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"

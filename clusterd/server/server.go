@@ -26,7 +26,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/login"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/oidc"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
@@ -213,7 +213,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Planner:      s.planner,
 		Simulator:    scheduler.Simulator{},
 		Registry:     images,
-		Logins:       &login.Verifier{Cluster: addresses, Log: s.log.Named("login")},
+		Logins:       &oidc.Verifier{Cluster: addresses, Log: s.log.Named("login")},
 		Keys:         s.creds.current.Load().set,
 		SpoolDir:     filepath.Join(s.cfg.DataDir, spoolDir),
 		Log:          s.log,

@@ -3,8 +3,8 @@ package certificates
 import (
 	"context"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 )

@@ -13,9 +13,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -24,7 +24,7 @@ import (
 // Finder finds the faults of snapshots.
 type Finder struct {
 	Cache     *state.Cache
-	Admission *kinds.Admission
+	Admission *admission.Admission
 	Vault     *certificates.Vault
 	Simulator scenario.Simulator // if nil, placement is not checked
 }
@@ -49,7 +49,7 @@ type faultKey struct {
 }
 
 // Compute returns what the changes that a transaction has staged would break, as far as its caller may know.
-func (f *Finder) Compute(ctx context.Context, t *kinds.Txn) (api.Effects, error) {
+func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, error) {
 	before := f.newView(ctx, t.Base())
 	after := before.at(t.Result())
 	checked := findScope(t.Staged, before, after)

@@ -3,7 +3,7 @@ package effects
 import (
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -73,7 +73,7 @@ func (v view) checkRoute(route *api.Route) (faults []fault) {
 		faults = append(faults, newUnservedFault(ref, "", problem))
 	}
 
-	protections, err := kinds.ObserveProtections(v.snap, route, v.Vault.ResolveTrust)
+	protections, err := admission.ObserveProtections(v.snap, route, v.Vault.ResolveTrust)
 	v.fail(err)
 
 	for _, problem := range protections.FindProblems(route) {

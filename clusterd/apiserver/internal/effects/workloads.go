@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -97,15 +97,15 @@ func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
 		unplaceable = v.Simulator.FindUnplaceable(c)
 	}
 
-	admission := v.Admission.NewPodChecker(v.snap)
-	readUsers := sync.OnceValue(func() kinds.ImageUsers { return kinds.ReadImageUsers(c.Pods) })
+	checker := v.Admission.NewPodChecker(v.snap)
+	readUsers := sync.OnceValue(func() admission.ImageUsers { return admission.ReadImageUsers(c.Pods) })
 
 	for _, w := range c.Workloads {
 		if v.getError() != nil {
 			return nil
 		}
 
-		faults = append(faults, v.findRefusals(admission, w)...)
+		faults = append(faults, v.findRefusals(checker, w)...)
 		faults = append(faults, findRootImages(w, readUsers)...)
 
 		if missing := v.findMissingContent(w); missing != nil {
@@ -165,10 +165,10 @@ func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 }
 
 // findRefusals returns a fault for each field for which admission would refuse the next pod of a workload.
-func (v view) findRefusals(admission kinds.PodChecker, w *scenario.Workload) (faults []fault) {
+func (v view) findRefusals(checker admission.PodChecker, w *scenario.Workload) (faults []fault) {
 	slot := w.Slots[0]
 
-	rejections, err := admission.Check(v.getStored(w.Ref), *slot.Next, slot.Current != nil)
+	rejections, err := checker.Check(v.getStored(w.Ref), *slot.Next, slot.Current != nil)
 	v.fail(err)
 
 	for _, rejection := range rejections {
@@ -197,7 +197,7 @@ func (v view) findRefusals(admission kinds.PodChecker, w *scenario.Workload) (fa
 }
 
 // findRootImages returns the containers that a node would refuse to start as root.
-func findRootImages(w *scenario.Workload, readUsers func() kinds.ImageUsers) (faults []fault) {
+func findRootImages(w *scenario.Workload, readUsers func() admission.ImageUsers) (faults []fault) {
 	next := &w.Slots[0].Next.Spec
 	if !next.Policy.ForbidsRoot {
 		return nil

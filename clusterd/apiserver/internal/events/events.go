@@ -16,9 +16,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -51,14 +51,14 @@ type buffer struct {
 type Recorder struct {
 	cache     *state.Cache
 	space     *space.Monitor
-	admission *kinds.Admission
+	admission *admission.Admission
 	log       hclog.Logger
 	buffer    buffer
 	writing   sync.Mutex // held while events are written
 }
 
 // New returns a Recorder.
-func New(cache *state.Cache, space *space.Monitor, admission *kinds.Admission, log hclog.Logger) *Recorder {
+func New(cache *state.Cache, space *space.Monitor, admission *admission.Admission, log hclog.Logger) *Recorder {
 	return &Recorder{
 		cache:     cache,
 		space:     space,
@@ -385,7 +385,7 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 		return nil
 	}
 
-	_, err = rec.admission.Commit(ctx, state.SystemCaller("events"), func(t *kinds.Txn) error {
+	_, err = rec.admission.Commit(ctx, state.SystemCaller("events"), func(t *admission.Txn) error {
 		if t.Read(k.Key(subject.Namespace, subject.Name)) == nil {
 			return nil
 		}
@@ -397,7 +397,7 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 }
 
 // stageEvents adds events to the ring of subject, and creates the ring if it has none.
-func stageEvents(t *kinds.Txn, subject api.Ref, events []api.Event) error {
+func stageEvents(t *admission.Txn, subject api.Ref, events []api.Event) error {
 	ring := api.EventsOf(subject)
 	old := t.Read(state.EventsKey(subject))
 
@@ -413,7 +413,7 @@ func stageEvents(t *kinds.Txn, subject api.Ref, events []api.Event) error {
 		spec.Entries = appendEvent(spec.Entries, e)
 	}
 
-	in := &kinds.Write{
+	in := &admission.Write{
 		Kind: state.EventRings,
 		Meta: api.Meta{Namespace: ring.Namespace, Name: ring.Name, Owner: &subject},
 		Spec: state.Marshal(spec),
@@ -422,14 +422,14 @@ func stageEvents(t *kinds.Txn, subject api.Ref, events []api.Event) error {
 		return createRing(t, in)
 	}
 
-	_, err := kinds.ReplaceObject(t, old, in)
+	_, err := admission.ReplaceObject(t, old, in)
 
 	return err
 }
 
-// createRing stages the first events of an object. Unlike kinds.PutSpec, it does not check the
+// createRing stages the first events of an object. Unlike admission.PutSpec, it does not check the
 // namespace.
-func createRing(t *kinds.Txn, in *kinds.Write) error {
+func createRing(t *admission.Txn, in *admission.Write) error {
 	in.Typed = in.Kind.New()
 
 	o := &state.Object{
@@ -441,9 +441,9 @@ func createRing(t *kinds.Txn, in *kinds.Write) error {
 	o.Meta.UID = api.NewUID()
 	o.Meta.Generation = 1
 	o.Meta.CreatedAt = t.Now
-	kinds.RecordWriter(t, o)
+	admission.RecordWriter(t, o)
 
-	if err := kinds.AdmitSpec(t, nil, o, in); err != nil {
+	if err := admission.AdmitSpec(t, nil, o, in); err != nil {
 		return err
 	}
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -34,7 +34,7 @@ type Recorder struct {
 	Store      store.Store
 	Cache      *state.Cache
 	Space      *space.Monitor
-	Admission  *kinds.Admission
+	Admission  *admission.Admission
 	Leadership *leadership.Leadership
 	Log        hclog.Logger
 }
@@ -82,7 +82,7 @@ func (q *Request) IsRepeated() bool { return q.record != nil }
 func (q *Request) Revision() int64 { return q.record.Meta.Revision }
 
 // Do calls plan, which stages writes, unless the request was executed before.
-func (q *Request) Do(t *kinds.Txn, plan func() (Record, error)) error {
+func (q *Request) Do(t *admission.Txn, plan func() (Record, error)) error {
 	if q.key == "" {
 		_, err := plan()
 		return err
@@ -171,7 +171,7 @@ func (c *Recorder) Run(ctx context.Context) {
 // removeExpired removes the records in snap that are older than retention.
 func (c *Recorder) removeExpired(ctx context.Context, snap *state.Snapshot) error {
 	for expired := range slices.Chunk(listExpired(snap), maxRemoved) {
-		_, err := c.Admission.Commit(ctx, state.SystemCaller("store"), func(t *kinds.Txn) error {
+		_, err := c.Admission.Commit(ctx, state.SystemCaller("store"), func(t *admission.Txn) error {
 			for _, key := range expired {
 				t.RemoveIfExists(key)
 			}

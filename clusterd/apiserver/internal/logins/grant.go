@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -28,7 +28,7 @@ type grant struct {
 }
 
 // stage writes the token, and returns its spec.
-func (g *grant) stage(t *kinds.Txn) (spec api.TokenSpec, err error) {
+func (g *grant) stage(t *admission.Txn) (spec api.TokenSpec, err error) {
 	name := g.login.Meta.Name
 	if o := t.Read(state.Logins.Key("", name)); o == nil || o.Meta.Revision != g.login.Meta.Revision {
 		return spec, state.Conflict(api.Unready, g.login.Ref(), "has just changed: try again")
@@ -54,12 +54,12 @@ func (g *grant) stage(t *kinds.Txn) (spec api.TokenSpec, err error) {
 		}
 	}
 
-	in, err := kinds.ParseSpec(state.Tokens, "", g.secret.ID, state.Marshal(map[string]any{"spec": spec}))
+	in, err := admission.ParseSpec(state.Tokens, "", g.secret.ID, state.Marshal(map[string]any{"spec": spec}))
 	if err != nil {
 		return spec, err
 	}
 
-	_, _, err = kinds.PutSpec(t, in, kinds.Precondition{CreateOnly: !g.isRenewal})
+	_, _, err = admission.PutSpec(t, in, admission.Precondition{CreateOnly: !g.isRenewal})
 
 	return spec, err
 }
@@ -100,7 +100,7 @@ func (g *grant) newSpec(now time.Time) (spec api.TokenSpec, err error) {
 }
 
 // renewSpec returns the token to extend. It stays the same token, so that its open streams continue.
-func (g *grant) renewSpec(t *kinds.Txn) (spec api.TokenSpec, err error) {
+func (g *grant) renewSpec(t *admission.Txn) (spec api.TokenSpec, err error) {
 	old, err := state.View[*api.Token](t.Read(state.Tokens.Key("", g.secret.ID)))
 	if err != nil {
 		return spec, err
@@ -124,7 +124,7 @@ func (g *grant) renewSpec(t *kinds.Txn) (spec api.TokenSpec, err error) {
 }
 
 // makeRoom keeps the tokens of a login within their limits, before one is added.
-func makeRoom(t *kinds.Txn, session *api.LoginSession) (err error) {
+func makeRoom(t *admission.Txn, session *api.LoginSession) (err error) {
 	var own []*api.Token
 
 	t.Base().EachWhere(state.Tokens, "subject", session.SubjectKey(), func(o *state.Object) bool {
@@ -167,8 +167,8 @@ func makeRoom(t *kinds.Txn, session *api.LoginSession) (err error) {
 }
 
 // removeToken deletes a token if it exists.
-func removeToken(t *kinds.Txn, name string) error {
-	_, err := kinds.DeleteObject(t, state.Tokens, api.Tokens.Ref("", name), kinds.Deletion{})
+func removeToken(t *admission.Txn, name string) error {
+	_, err := admission.DeleteObject(t, state.Tokens, api.Tokens.Ref("", name), admission.Deletion{})
 	if api.Is(err, api.NotFound) {
 		return nil
 	}

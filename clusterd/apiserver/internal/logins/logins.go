@@ -16,8 +16,8 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/podidentity"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -36,7 +36,7 @@ type Verifier interface {
 // Handler serves api.LoginPath.
 type Handler struct {
 	Cache     *state.Cache
-	Admission *kinds.Admission
+	Admission *admission.Admission
 	Verifier  Verifier // nil: only pods can log in
 	Pods      *podidentity.Issuer
 
@@ -159,7 +159,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	var spec api.TokenSpec
 
-	_, err = h.Admission.Commit(r.Context(), writer, func(t *kinds.Txn) (err error) {
+	_, err = h.Admission.Commit(r.Context(), writer, func(t *admission.Txn) (err error) {
 		spec, err = g.stage(t)
 		return err
 	})
@@ -247,7 +247,7 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r.AddAuditedAction(api.VerbLogout, api.Logins.Ref("", token.Spec.Login.Name))
 
-	_, err := h.Admission.Commit(r.Context(), writer, func(t *kinds.Txn) error {
+	_, err := h.Admission.Commit(r.Context(), writer, func(t *admission.Txn) error {
 		return removeToken(t, token.Meta.Name)
 	})
 	if err != nil {

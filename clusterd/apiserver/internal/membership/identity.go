@@ -3,7 +3,7 @@ package membership
 import (
 	"fmt"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
@@ -48,7 +48,7 @@ type keyRequest struct {
 }
 
 // stageIdentity stages the identity that a node has after a request, and returns its holder.
-func stageIdentity(t *kinds.Txn, node string, old identity, req keyRequest) pki.Holder {
+func stageIdentity(t *admission.Txn, node string, old identity, req keyRequest) pki.Holder {
 	isGranted := req.key == old.Key && req.machine == old.Holder.Machine
 	if isGranted {
 		return old.Holder

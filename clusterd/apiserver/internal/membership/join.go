@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
@@ -101,7 +101,7 @@ func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 	var node pki.JoinNode
 	var holder pki.Holder
 
-	commit := func(t *kinds.Txn) (err error) {
+	commit := func(t *admission.Txn) (err error) {
 		if req.Role == pki.Server {
 			return m.joinServer(t, req)
 		}
@@ -233,7 +233,7 @@ func (m *Manager) listServerAddresses() []string {
 // joinNode counts the use of the token, and stores the node and its key in one transaction. An
 // existing node keeps its subnet, and its previous key is no longer valid.
 func (m *Manager) joinNode(
-	t *kinds.Txn, req pki.JoinRequest, key keyRequest,
+	t *admission.Txn, req pki.JoinRequest, key keyRequest,
 ) (joined pki.JoinNode, holder pki.Holder, err error) {
 	id, err := decodeIdentity(t.Read(state.NodeIdentityKey(req.Name)))
 	if err != nil {
@@ -305,7 +305,7 @@ func (m *Manager) checkPodsOfDeletedNode(snap *state.Snapshot, name string, toke
 
 // createNode stages a new node. If the token has labels or is for one machine, the machine cannot choose its labels,
 // because they decide which pods and which keys of routes a node gets.
-func createNode(t *kinds.Txn, req pki.JoinRequest, token api.TokenSpec) (*state.Object, error) {
+func createNode(t *admission.Txn, req pki.JoinRequest, token api.TokenSpec) (*state.Object, error) {
 	labels := req.Labels
 	if len(token.NodeLabels) > 0 || token.Name != "" {
 		labels = token.NodeLabels
@@ -319,20 +319,20 @@ func createNode(t *kinds.Txn, req pki.JoinRequest, token api.TokenSpec) (*state.
 		}
 	}
 
-	in, err := kinds.ParseSpec(state.Nodes, "", req.Name, state.Marshal(api.Node{
+	in, err := admission.ParseSpec(state.Nodes, "", req.Name, state.Marshal(api.Node{
 		Meta: api.Meta{Name: req.Name, Labels: labels},
 	}))
 	if err != nil {
 		return nil, err
 	}
 
-	node, _, err := kinds.PutSpec(t, in, kinds.Precondition{})
+	node, _, err := admission.PutSpec(t, in, admission.Precondition{})
 
 	return node, err
 }
 
 // takeOverNode stages that the caller has joined as an existing node, unless its previous machine is in use.
-func (m *Manager) takeOverNode(t *kinds.Txn, node *state.Object) error {
+func (m *Manager) takeOverNode(t *admission.Txn, node *state.Object) error {
 	if err := m.checkNameIsFree(node); err != nil {
 		return err
 	}
@@ -342,7 +342,7 @@ func (m *Manager) takeOverNode(t *kinds.Txn, node *state.Object) error {
 	}
 
 	node = node.Copy()
-	kinds.RecordWriter(t, node)
+	admission.RecordWriter(t, node)
 	t.Put(node)
 
 	return nil
@@ -351,7 +351,7 @@ func (m *Manager) takeOverNode(t *kinds.Txn, node *state.Object) error {
 // checkJoinToken checks the join token of a request, and returns it. The returned function counts its
 // use, except for a retry, which was counted before.
 func checkJoinToken(
-	t *kinds.Txn, req pki.JoinRequest, isRetry bool,
+	t *admission.Txn, req pki.JoinRequest, isRetry bool,
 ) (spec api.TokenSpec, countUse func(), err error) {
 	var stored *state.Object
 	var token api.Token
@@ -376,7 +376,7 @@ func checkJoinToken(
 	case token.Spec.Role != string(req.Role):
 		return reject("this join token is for a %s, not for a %s; %s", token.Spec.Role, req.Role, fix)
 	case auth.IsExpired(&token, t.Now):
-		return reject("the join token expired on %s; %s", kinds.FormatTime(token.Spec.ExpiresAt), fix)
+		return reject("the join token expired on %s; %s", admission.FormatTime(token.Spec.ExpiresAt), fix)
 	case token.Spec.Name != "" && token.Spec.Name != req.Name:
 		return reject("the join token is for %s %s, but this machine has the name %s: start it with --name %s, or %s",
 			req.Role, token.Spec.Name, req.Name, token.Spec.Name, fix)
@@ -427,7 +427,7 @@ func (m *Manager) checkNameIsFree(node *state.Object) error {
 
 // isRetriedJoin reports whether the same request has already created the member, and only its
 // response was lost. A retry must not use the token twice.
-func isRetriedJoin(t *kinds.Txn, kind *state.Kind, req pki.JoinRequest) bool {
+func isRetriedJoin(t *admission.Txn, kind *state.Kind, req pki.JoinRequest) bool {
 	member := t.Peek(kind.Key("", req.Name))
 	return member != nil && t.By.RequestID != "" && member.Meta.WriteID == t.By.RequestID
 }

@@ -9,8 +9,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -20,7 +20,7 @@ import (
 
 // joinServer counts the use of the token and creates the Server in one transaction. It removes
 // dead servers, so the name of a dead server can be reused.
-func (m *Manager) joinServer(t *kinds.Txn, req pki.JoinRequest) error {
+func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {
 	isRetry := isRetriedJoin(t, state.Servers, req)
 
 	_, countUse, err := checkJoinToken(t, req, isRetry)
@@ -79,7 +79,7 @@ func (m *Manager) checkAddresses(req pki.JoinRequest) error {
 
 // makeRoomForServer removes the dead servers. It returns an error if one of the others has the name
 // or the peer address of the new one.
-func (m *Manager) makeRoomForServer(t *kinds.Txn, req pki.JoinRequest) error {
+func (m *Manager) makeRoomForServer(t *admission.Txn, req pki.JoinRequest) error {
 	for _, server := range listServers(t) {
 		var spec api.ServerSpec
 		if err := json.Unmarshal(server.Spec, &spec); err != nil {
@@ -110,8 +110,8 @@ func (m *Manager) makeRoomForServer(t *kinds.Txn, req pki.JoinRequest) error {
 }
 
 // createJoiningServer stages the Server, with a status that the server replaces when it starts.
-func createJoiningServer(t *kinds.Txn, req pki.JoinRequest) error {
-	in, err := kinds.ParseSpec(state.Servers, "", req.Name, state.Marshal(api.Server{
+func createJoiningServer(t *admission.Txn, req pki.JoinRequest) error {
+	in, err := admission.ParseSpec(state.Servers, "", req.Name, state.Marshal(api.Server{
 		Meta: api.Meta{Name: req.Name},
 		Spec: api.ServerSpec{Address: req.Address, Gossip: req.Gossip, Peer: req.Peer},
 	}))
@@ -119,7 +119,7 @@ func createJoiningServer(t *kinds.Txn, req pki.JoinRequest) error {
 		return err
 	}
 
-	created, _, err := kinds.PutSpec(t, in, kinds.Precondition{})
+	created, _, err := admission.PutSpec(t, in, admission.Precondition{})
 	if err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (m *Manager) checkStoreMode(req pki.JoinRequest) error {
 	return nil
 }
 
-func listServers(t *kinds.Txn) (all []*state.Object) {
+func listServers(t *admission.Txn) (all []*state.Object) {
 	t.Snapshot().Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
 		all = append(all, o)
 		return true

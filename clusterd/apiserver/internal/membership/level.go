@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -110,7 +110,7 @@ func (m *Manager) RunLevel(ctx context.Context) error {
 }
 
 // readLevels returns the current level of the cluster, and the one that it can have.
-func readLevels(t *kinds.Txn) (from, to int, err error) {
+func readLevels(t *admission.Txn) (from, to int, err error) {
 	cluster, err := t.Snapshot().ClusterLevel()
 	if err != nil {
 		return 0, 0, err
@@ -154,7 +154,7 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 		return err
 	}
 
-	_, err = m.Admission.Commit(ctx, by, func(t *kinds.Txn) (err error) {
+	_, err = m.Admission.Commit(ctx, by, func(t *admission.Txn) (err error) {
 		from, to, err = readLevels(t)
 		if err != nil || from == to {
 			return err
@@ -175,7 +175,7 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 }
 
 // checkJoinLevel returns an error if a new server does not support the level of the cluster.
-func checkJoinLevel(t *kinds.Txn, req pki.JoinRequest) error {
+func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
 	t.Read(state.LevelKey)
 
 	cluster, err := t.Snapshot().ClusterLevel()

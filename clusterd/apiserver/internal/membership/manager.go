@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -32,7 +32,7 @@ type Manager struct {
 	External   *store.ExternalEtcd // if the operator runs the store
 	Cache      *state.Cache
 	Keyring    *keyring.Keyring
-	Admission  *kinds.Admission
+	Admission  *admission.Admission
 	Leadership *leadership.Leadership
 
 	Issuer Issuer // nil: machines cannot join

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -33,11 +33,11 @@ func (e *RemovedError) Error() string {
 		return "this server was removed from the cluster"
 	}
 
-	return fmt.Sprintf("this server was removed from the cluster by %s on %s", e.By, kinds.FormatTime(e.At))
+	return fmt.Sprintf("this server was removed from the cluster by %s on %s", e.By, admission.FormatTime(e.At))
 }
 
 // RemoveServer checks whether a Server can be deleted, and stages the marker of its removal.
-func (m *Manager) RemoveServer(t *kinds.Txn, server *state.Object) error {
+func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 	if err := m.checkRemoval(t, server); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (m *Manager) RemoveServer(t *kinds.Txn, server *state.Object) error {
 // checkRemoval returns an error unless a majority of the remaining servers is alive. Servers
 // with an external etcd must have stopped instead, because a deletion does not disconnect them
 // from it.
-func (m *Manager) checkRemoval(t *kinds.Txn, server *state.Object) error {
+func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 	if m.External != nil {
 		if !m.isDead(server) {
 			return state.Conflict(api.Conflict, server.Ref(),
@@ -91,7 +91,7 @@ func (m *Manager) checkRemoval(t *kinds.Txn, server *state.Object) error {
 }
 
 // recordRemoval stages the marker of a removed server.
-func recordRemoval(t *kinds.Txn, name string) {
+func recordRemoval(t *admission.Txn, name string) {
 	t.Set(removedKey(name), state.Marshal(RemovedError{By: t.By.String(), At: t.Now}))
 }
 

@@ -7,8 +7,8 @@ import (
 	"net/http"
 	"regexp"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
@@ -163,7 +163,7 @@ func (m *Manager) renew(
 func (m *Manager) commitRenewal(
 	ctx context.Context, by state.Caller, checked identity, req keyRequest,
 ) (next pki.Holder, err error) {
-	_, err = m.Admission.Commit(ctx, by, func(t *kinds.Txn) error {
+	_, err = m.Admission.Commit(ctx, by, func(t *admission.Txn) error {
 		id, err := decodeIdentity(t.Read(state.NodeIdentityKey(by.Name)))
 		if err != nil {
 			return err

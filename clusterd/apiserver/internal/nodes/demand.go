@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -124,14 +124,14 @@ func (m *Manager) serveWake(w http.ResponseWriter, r *httpapi.Request) error {
 		return api.Errorf(api.BadRequest, "services must have at most %d entries, got %d", api.MaxWakes, n)
 	}
 
-	_, err = m.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
+	_, err = m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		if err := checkEdge(t.Base(), node); err != nil {
 			return err
 		}
 
 		var errs []error
 		for _, service := range request.Services {
-			errs = append(errs, kinds.WakeApp(t, service))
+			errs = append(errs, admission.WakeApp(t, service))
 		}
 
 		return errors.Join(errs...)

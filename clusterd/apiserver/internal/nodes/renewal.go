@@ -14,7 +14,7 @@ func (m *Manager) RequestRenewal(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, renewalRequestTimeout)
 	defer cancel()
 
-	resp, err := m.callAgent(ctx, node, http.MethodPost, "/v1/renewal", nil)
+	resp, err := m.CallAgent(ctx, node, http.MethodPost, "/v1/renewal", nil)
 	if err != nil {
 		return err
 	}

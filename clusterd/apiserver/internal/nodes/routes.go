@@ -9,8 +9,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var omitParam = httpapi.Param{Name: "omit", Doc: "Digest of a layer that the caller has. Repeatable."}
-
 // Routes returns the routes that reach the agents of nodes, and those that agents call.
 func (m *Manager) Routes() []httpapi.Route {
 	all := []httpapi.Route{
@@ -214,44 +212,6 @@ func (m *Manager) Routes() []httpapi.Route {
 			Status:     http.StatusNoContent,
 		},
 		{
-			Pattern:    "GET /v1/namespaces/{namespace}/usable-images",
-			Permission: api.VerbRead,
-			Serve:      m.serveUsableImages,
-			Summary:    "List the loaded images that the pods of a namespace may use: its own, and the shared ones",
-			Out:        reflect.TypeFor[api.UsableImages](),
-		},
-		{
-			Pattern:    "GET /v1/namespaces/{namespace}/images/{name}/archive",
-			Kind:       state.Images,
-			Permission: api.VerbRead,
-			Serve:      m.serveLoadedArchive,
-			Summary:    "Download a loaded image from a node that has it. Only a node that needs it may do that",
-			Media:      "application/x-tar",
-			Query:      []httpapi.Param{omitParam},
-		},
-		{
-			Pattern:    "PUT /v1/namespaces/{namespace}/images/{name}/copy",
-			Kind:       state.Images,
-			Permission: api.VerbStatus,
-			Routine:    true,
-			Serve:      m.serveCopyReport,
-			Summary:    "Report whether the calling node has a loaded image",
-			In:         reflect.TypeFor[api.ImageCopyReport](),
-			Status:     http.StatusNoContent,
-		},
-		{
-			Pattern:    "GET /v1/namespaces/{namespace}/pulled-image",
-			Permission: api.VerbRead,
-			Serve:      m.servePulledArchive,
-			Summary:    "Download an image from a node that has pulled it. Only a node that needs it may do that",
-			Media:      "application/x-tar",
-			Query: []httpapi.Param{
-				{Name: "reference", Doc: "Image of a pod, with its digest."},
-				{Name: "grant", Doc: "Namespace, name and version of the pod's pull secret."},
-				omitParam,
-			},
-		},
-		{
 			Pattern:    "GET /v1/nodes/{name}/images",
 			Kind:       state.Nodes,
 			Permission: api.VerbRead,
@@ -268,9 +228,6 @@ func (m *Manager) Routes() []httpapi.Route {
 			Media:      "text/plain",
 		},
 	}
-
-	all = append(all, m.listLoadRoutes("/v1/namespaces/{namespace}/images", "a namespace")...)
-	all = append(all, m.listLoadRoutes("/v1/images", "all namespaces")...)
 
 	for _, k := range []*state.Kind{state.Apps, state.Services} {
 		all = append(all, httpapi.Route{
@@ -305,35 +262,4 @@ func (m *Manager) Routes() []httpapi.Route {
 	}
 
 	return all
-}
-
-// listLoadRoutes returns the routes that change the images of a scope.
-func (m *Manager) listLoadRoutes(path, scope string) []httpapi.Route {
-	return []httpapi.Route{
-		{
-			Pattern:    "POST " + path + "/offer",
-			Permission: api.VerbLoad,
-			Serve:      m.serveImageOffer,
-			Summary:    "Ask which layers the upload of an image for " + scope + " may leave out",
-			In:         reflect.TypeFor[api.ImageOffer](),
-			Out:        reflect.TypeFor[api.ImageOfferAnswer](),
-		},
-		{
-			Pattern:    "POST " + path,
-			Permission: api.VerbLoad,
-			Serve:      m.serveLoad,
-			Summary:    "Load an archive with one image, in OCI layout or Docker's format, for " + scope,
-			Body:       "application/x-tar",
-			Media:      "application/x-ndjson",
-			Out:        reflect.TypeFor[api.ImageProgress](),
-		},
-		{
-			Pattern:    "DELETE " + path,
-			Permission: api.VerbLoad,
-			Serve:      m.serveRemoveImage,
-			Summary:    "Remove a tag or an unused image that was loaded for " + scope,
-			Status:     http.StatusNoContent,
-			Query:      []httpapi.Param{{Name: "reference", Doc: "Name of the image, with a tag or digest."}},
-		},
-	}
 }

@@ -1,11 +1,13 @@
 // Package nodes serves the agents of nodes, and passes requests on to them: logs, commands and
-// ports of pods, their usage, images, and the drain of connections. It passes requests for the
+// ports of pods, their usage, and the drain of connections. It passes requests for the
 // log or a profile of another server on in the same way.
 package nodes
 
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httputil"
@@ -14,13 +16,11 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/spool"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -43,14 +43,12 @@ type Config struct {
 
 	Tunnels     Tunnels // nil: agents cannot connect
 	Cache       *state.Cache
-	Admission   *kinds.Admission
+	Admission   *admission.Admission
 	Connections *auth.Connections
-	Spool       spool.Dir
 	Log         hclog.Logger
 
-	// Refuse writes the response for an error, and Problem returns the error that it has.
-	Refuse  func(http.ResponseWriter, *http.Request, error) api.Code
-	Problem func(*http.Request, error) *api.Error
+	// Refuse writes the response for an error.
+	Refuse func(http.ResponseWriter, *http.Request, error) api.Code
 	// Audit records a stream when it begins.
 	Audit func(*httpapi.Request)
 }
@@ -58,20 +56,16 @@ type Config struct {
 // Manager manages the connections to agents.
 type Manager struct {
 	Config
-	quiet     quietEdges
-	applied   *proxyReports
-	usages    usageCache
-	transfers slots.Pool // of images between nodes
-	uploads   slots.Pool // of images
+	quiet   quietEdges
+	applied *proxyReports
+	usages  usageCache
 }
 
 // New returns a Manager.
 func New(c Config) *Manager {
 	return &Manager{
-		Config:    c,
-		applied:   newProxyReports(),
-		transfers: slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers},
-		uploads:   slots.Pool{Size: maxTransfers, PerNamespace: maxTransfers / 2},
+		Config:  c,
+		applied: newProxyReports(),
 	}
 }
 
@@ -313,4 +307,33 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 	m.forward(w, r, agentRequest{action: action, subject: ref, node: ref.Name, client: client, path: path})
 
 	return nil
+}
+
+// CallAgent sends a request to the agent of a node, and returns its response if that is a success.
+func (m *Manager) CallAgent(ctx context.Context, node, method, path string, body io.Reader) (*http.Response, error) {
+	if m.Tunnels == nil {
+		return nil, errNoTunnels()
+	}
+
+	client, err := m.Tunnels.Client(node)
+	if err != nil {
+		return nil, err
+	}
+
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+node+path, body)
+	if err != nil {
+		return nil, err
+	}
+
+	resp, err := client.Do(req)
+	if failure, ok := errors.AsType[*url.Error](err); ok {
+		return nil, fmt.Errorf("it stopped answering: %w", failure.Err) // without the long URL
+	}
+
+	if err == nil && resp.StatusCode >= http.StatusMultipleChoices {
+		defer resp.Body.Close()
+		return nil, errors.New(readProblem(resp))
+	}
+
+	return resp, err
 }

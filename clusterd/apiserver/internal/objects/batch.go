@@ -8,10 +8,10 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -37,7 +37,7 @@ func (h *Handler) batchRoutes() []httpapi.Route {
 
 // stagedWrite adds one write of a batch to a transaction. It was validated as far as that is
 // possible without the state of the cluster.
-type stagedWrite func(t *kinds.Txn) error
+type stagedWrite func(t *admission.Txn) error
 
 // serveBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
 func (h *Handler) serveBatch(w http.ResponseWriter, r *httpapi.Request) error {
@@ -53,7 +53,7 @@ func (h *Handler) serveBatch(w http.ResponseWriter, r *httpapi.Request) error {
 
 	request := h.Idempotency.Begin(r)
 
-	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
+	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		return request.Do(t, func() (idempotency.Record, error) {
 			return idempotency.Record{Code: http.StatusOK}, stageBatch(t, batch.Preconditions, writes)
 		})
@@ -97,7 +97,7 @@ func prepareWrites(r *httpapi.Request, ops []api.BatchWrite) ([]stagedWrite, err
 
 // stageBatch checks the preconditions of a batch and stages its writes. It continues after a write
 // that fails, to report all of them.
-func stageBatch(t *kinds.Txn, preconditions []api.BatchPrecondition, writes []stagedWrite) error {
+func stageBatch(t *admission.Txn, preconditions []api.BatchPrecondition, writes []stagedWrite) error {
 	for i, p := range preconditions {
 		if err := checkPrecondition(t, p); err != nil {
 			return addErrorPath(fmt.Sprintf("preconditions[%d]", i), err)
@@ -191,15 +191,15 @@ func prepareSpec(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
 		return nil, err
 	}
 
-	in, err := kinds.ParseSpec(k, ref.Namespace, ref.Name, raw)
+	in, err := admission.ParseSpec(k, ref.Namespace, ref.Name, raw)
 	if err != nil {
 		return nil, err
 	}
 
 	in.RestoreRollout = op.Rollout
 
-	return func(t *kinds.Txn) error {
-		_, _, err := kinds.PutSpec(t, in, kinds.Precondition{CreateOnly: op.Create != nil})
+	return func(t *admission.Txn) error {
+		_, _, err := admission.PutSpec(t, in, admission.Precondition{CreateOnly: op.Create != nil})
 		return err
 	}, nil
 }
@@ -211,10 +211,10 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 		return nil, err
 	}
 
-	return func(t *kinds.Txn) error {
-		deletion := kinds.Deletion{UID: op.UID, Final: op.Final, Force: op.Force}
+	return func(t *admission.Txn) error {
+		deletion := admission.Deletion{UID: op.UID, Final: op.Final, Force: op.Force}
 
-		_, err := kinds.DeleteObject(t, k, op.Ref, deletion)
+		_, err := admission.DeleteObject(t, k, op.Ref, deletion)
 		isGone := api.Is(err, api.NotFound) || api.Is(err, api.Precondition)
 		if op.UID != "" && isGone {
 			return nil // the object with this UID was deleted before
@@ -231,13 +231,13 @@ func prepareStatus(by state.Caller, raw json.RawMessage) (stagedWrite, error) {
 		return nil, err
 	}
 
-	in, err := kinds.ParseStatus(k, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(by))
+	in, err := admission.ParseStatus(k, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(by))
 	if err != nil {
 		return nil, err
 	}
 
-	return func(t *kinds.Txn) error {
-		_, err := kinds.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
+	return func(t *admission.Txn) error {
+		_, err := admission.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
 		return err
 	}, nil
 }
@@ -272,7 +272,7 @@ func parseRef(raw json.RawMessage) (*state.Kind, api.Ref, error) {
 }
 
 // checkPrecondition returns an error if the object in the transaction does not match p.
-func checkPrecondition(t *kinds.Txn, p api.BatchPrecondition) error {
+func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 	k, err := state.FindKind(p.Ref.Kind)
 	if err != nil {
 		return err
@@ -296,7 +296,7 @@ func checkPrecondition(t *kinds.Txn, p api.BatchPrecondition) error {
 	case p.Absent && o == nil:
 		return nil
 	case p.Absent:
-		return state.Conflict(api.Precondition, p.Ref, "already exists: %s", kinds.DescribeLastWrite(o))
+		return state.Conflict(api.Precondition, p.Ref, "already exists: %s", admission.DescribeLastWrite(o))
 	case o == nil:
 		return state.Conflict(api.Precondition, p.Ref, "does not exist")
 	case p.UID != "" && p.UID != o.Meta.UID:

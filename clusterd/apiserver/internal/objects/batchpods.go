@@ -3,9 +3,9 @@ package objects
 import (
 	"fmt"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -26,7 +26,7 @@ func prepareBind(by state.Caller, binding *api.Binding) (stagedWrite, error) {
 		return nil, err
 	}
 
-	return func(t *kinds.Txn) error { return kinds.BindPod(t, *binding) }, nil
+	return func(t *admission.Txn) error { return admission.BindPod(t, *binding) }, nil
 }
 
 // preparePods prepares the creation of many pods. It validates their template only once.
@@ -42,12 +42,12 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 		}
 	}
 
-	template, err := kinds.ParseSpec(state.Pods, "", "", batch.Template)
+	template, err := admission.ParseSpec(state.Pods, "", "", batch.Template)
 	if err != nil {
 		return nil, err
 	}
 
-	return func(t *kinds.Txn) error {
+	return func(t *admission.Txn) error {
 		for _, each := range batch.Pods {
 			in := *template
 			in.Meta.Name = each.Name
@@ -60,7 +60,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 			in.Typed = &pod
 
 			if each.Node != "" {
-				spec, err := kinds.SetNodeInSpec(template.Spec, each.Node)
+				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
 				if err != nil {
 					return fmt.Errorf("decode spec of %s: %w", in.Ref(), err)
 				}
@@ -68,7 +68,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 				in.Spec = spec
 			}
 
-			if _, _, err := kinds.PutSpec(t, &in, kinds.Precondition{CreateOnly: true}); err != nil {
+			if _, _, err := admission.PutSpec(t, &in, admission.Precondition{CreateOnly: true}); err != nil {
 				return err
 			}
 		}

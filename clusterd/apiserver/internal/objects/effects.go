@@ -6,9 +6,9 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -121,7 +121,7 @@ func checkProposal(p api.Proposal) error {
 }
 
 // stageProposed authorizes and stages the changes in a field of a proposal.
-func stageProposed(t *kinds.Txn, field string, changes []api.ProposedChange) error {
+func stageProposed(t *admission.Txn, field string, changes []api.ProposedChange) error {
 	for i, change := range changes {
 		if err := stageProposedChange(t, change); err != nil {
 			return addErrorPath(fmt.Sprintf("%s[%d]", field, i), err)
@@ -131,7 +131,7 @@ func stageProposed(t *kinds.Txn, field string, changes []api.ProposedChange) err
 	return nil
 }
 
-func stageProposedChange(t *kinds.Txn, change api.ProposedChange) error {
+func stageProposedChange(t *admission.Txn, change api.ProposedChange) error {
 	if (change.Put == nil) == (change.Delete == nil) {
 		return api.Errorf(api.BadRequest, "must set exactly one of put and delete")
 	}
@@ -142,7 +142,7 @@ func stageProposedChange(t *kinds.Txn, change api.ProposedChange) error {
 			return err
 		}
 
-		return kinds.ProposeDeletion(t, k, *change.Delete)
+		return admission.ProposeDeletion(t, k, *change.Delete)
 	}
 
 	k, ref, err := parseRef(change.Put)
@@ -159,12 +159,12 @@ func stageProposedChange(t *kinds.Txn, change api.ProposedChange) error {
 		return err
 	}
 
-	in, err := kinds.ParseSpec(k, ref.Namespace, ref.Name, change.Put)
+	in, err := admission.ParseSpec(k, ref.Namespace, ref.Name, change.Put)
 	if err != nil {
 		return err
 	}
 
-	_, _, err = kinds.PutSpec(t, in, kinds.Precondition{})
+	_, _, err = admission.PutSpec(t, in, admission.Precondition{})
 
 	return err
 }

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
@@ -168,7 +168,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		}
 	}
 
-	observed.Protections, err = kinds.ObserveProtections(snap, route, h.ResolveTrust)
+	observed.Protections, err = admission.ObserveProtections(snap, route, h.ResolveTrust)
 	if err != nil {
 		return observed, err
 	}

@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -28,7 +28,7 @@ func (h *Handler) namespaceRoutes() []httpapi.Route {
 // serveCancelDeletion handles DELETE of a namespace's deletion. The namespace stays, with the
 // objects that were not deleted yet.
 func (h *Handler) serveCancelDeletion(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
+	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
 		if !old.Meta.IsDeleting() {
 			return old, nil
 		}

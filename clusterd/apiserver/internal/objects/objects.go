@@ -10,12 +10,12 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -26,11 +26,11 @@ type Handler struct {
 	Store        store.Store
 	Cache        *state.Cache
 	Keyring      *keyring.Keyring
-	Admission    *kinds.Admission
+	Admission    *admission.Admission
 	Idempotency  *idempotency.Recorder
 	Connections  *auth.Connections
-	Planner      kinds.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
-	ResolveTrust kinds.TrustResolver
+	Planner      admission.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
+	ResolveTrust admission.TrustResolver
 	Effects      *effects.Finder
 	EffectsQueue *flowcontrol.Queue
 	Log          hclog.Logger

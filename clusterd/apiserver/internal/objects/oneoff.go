@@ -4,9 +4,9 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -70,13 +70,13 @@ func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) e
 		return err
 	}
 
-	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, owner *state.Object) (*state.Object, error) {
-		return kinds.CreateOneOff(t, owner, req)
+	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, owner *state.Object) (*state.Object, error) {
+		return admission.CreateOneOff(t, owner, req)
 	})
 }
 
 func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) error {
-	err := h.changeOneOff(w, r, kinds.RenewOneOff)
+	err := h.changeOneOff(w, r, admission.RenewOneOff)
 	r.Audited = err == nil // an open console would use up the audit budget of its user
 
 	return err
@@ -84,13 +84,13 @@ func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) er
 
 func (h *Handler) serveStopOneOff(w http.ResponseWriter, r *httpapi.Request) error {
 	r.AddAuditedAction(api.VerbDelete, r.Ref())
-	return h.changeOneOff(w, r, kinds.StopOneOff)
+	return h.changeOneOff(w, r, admission.StopOneOff)
 }
 
 func (h *Handler) changeOneOff(
-	w http.ResponseWriter, r *httpapi.Request, change func(*kinds.Txn, *state.Object) *state.Object,
+	w http.ResponseWriter, r *httpapi.Request, change func(*admission.Txn, *state.Object) *state.Object,
 ) error {
-	return h.changeExisting(w, r, api.VerbExec, func(t *kinds.Txn, o *state.Object) (*state.Object, error) {
+	return h.changeExisting(w, r, api.VerbExec, func(t *admission.Txn, o *state.Object) (*state.Object, error) {
 		pod, err := state.View[*api.Pod](o)
 		if err != nil {
 			return nil, err

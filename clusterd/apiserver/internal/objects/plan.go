@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -40,8 +40,8 @@ func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 // planWrite runs the write of raw as a dry run on the latest state, and predicts the placement of its
 // pods. With ?nodes=true the placement covers each node, and image tags are not resolved. With
 // ?only_images=true it only resolves the tags.
-func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p kinds.Plan, revision int64, err error) {
-	in, err := kinds.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
+func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, revision int64, err error) {
+	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
 		return h.planInvalid(r, err)
 	}
@@ -51,15 +51,15 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p kinds.Plan, revis
 	}
 
 	if r.Flag("only_images") {
-		revision, err = h.Admission.DryRun(r.Context(), r.By, func(t *kinds.Txn) (err error) {
-			p.Images, err = kinds.LookUpDigests(t, in)
+		revision, err = h.Admission.DryRun(r.Context(), r.By, func(t *admission.Txn) (err error) {
+			p.Images, err = admission.LookUpDigests(t, in)
 			return err
 		})
 
 		return p, revision, err
 	}
 
-	p, revision, err = h.Admission.PlanWrite(r.Context(), r.By, in, kinds.PlanOptions{
+	p, revision, err = h.Admission.PlanWrite(r.Context(), r.By, in, admission.PlanOptions{
 		Planner:      h.Planner,
 		ResolveTrust: h.ResolveTrust,
 		EachNode:     r.Flag("nodes"),
@@ -71,7 +71,7 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p kinds.Plan, revis
 
 // planInvalid returns the plan of a body that admission cannot check: why it is not valid, and
 // whether its namespace is missing.
-func (h *Handler) planInvalid(r *httpapi.Request, invalid error) (p kinds.Plan, revision int64, err error) {
+func (h *Handler) planInvalid(r *httpapi.Request, invalid error) (p admission.Plan, revision int64, err error) {
 	if err := p.AddRejection(invalid); err != nil {
 		return p, 0, err
 	}

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
@@ -70,7 +70,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	}
 
 	options := []string{"limit", "continue", "watch", "from", "label", "stale"}
-	if kinds.RulesOf(r.Kind).EncodeBrief != nil {
+	if admission.RulesOf(r.Kind).EncodeBrief != nil {
 		options = append(options, viewParam)
 	}
 
@@ -304,7 +304,7 @@ func encodeWhole(o *state.Object, _ []byte) []byte { return o.Body }
 
 // chooseEncoder returns the encoder for a list or watch.
 func chooseEncoder(r *httpapi.Request) (encoder, error) {
-	encodeBrief := kinds.RulesOf(r.Kind).EncodeBrief
+	encodeBrief := admission.RulesOf(r.Kind).EncodeBrief
 
 	switch v := r.URL.Query().Get(viewParam); {
 	case v == "":

@@ -4,9 +4,9 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -58,9 +58,9 @@ func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 		return nil
 	}
 
-	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
+	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		for _, m := range plan.Moves {
-			if err := kinds.MarkForRebalance(t, m); err != nil {
+			if err := admission.MarkForRebalance(t, m); err != nil {
 				return err
 			}
 		}

@@ -3,9 +3,9 @@ package objects
 import (
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -22,12 +22,12 @@ func (h *Handler) serveNoteReplacement(w http.ResponseWriter, r *httpapi.Request
 		return err
 	}
 
-	note, err := httpapi.DecodeBody[api.Replacement](w, r, kinds.MaxReplacementSize, httpapi.CheckerFor(r.By))
+	note, err := httpapi.DecodeBody[api.Replacement](w, r, admission.MaxReplacementSize, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
 
-	_, err = h.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) error {
+	_, err = h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		o := t.Read(key)
 		if o == nil {
 			return t.Missing(r.Ref())
@@ -38,7 +38,7 @@ func (h *Handler) serveNoteReplacement(w http.ResponseWriter, r *httpapi.Request
 			return err
 		}
 
-		return kinds.NoteReplacement(t, o, note)
+		return admission.NoteReplacement(t, o, note)
 	})
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func (h *Handler) serveReplacements(w http.ResponseWriter, r *httpapi.Request) e
 		return snap.Missing(r.Ref())
 	}
 
-	notes, err := kinds.ListReplacements(snap.Get, r.Ref(), api.Now())
+	notes, err := admission.ListReplacements(snap.Get, r.Ref(), api.Now())
 	if err != nil {
 		return err
 	}

@@ -5,8 +5,8 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
@@ -121,7 +121,7 @@ func (h *Handler) listRoute(k *state.Kind, path string) httpapi.Route {
 			httpapi.StaleParam,
 		},
 	}
-	if doc := kinds.RulesOf(k).BriefDoc; doc != "" {
+	if doc := admission.RulesOf(k).BriefDoc; doc != "" {
 		list.Query = append(list.Query, httpapi.Param{Name: viewParam, Doc: doc})
 	}
 
@@ -152,7 +152,7 @@ func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
 		})
 	}
 
-	if kinds.RulesOf(k).ContainsObjects {
+	if admission.RulesOf(k).ContainsObjects {
 		query = append(query, httpapi.Param{
 			Name: "force",
 			Doc:  "true: also delete the objects in it, as with force_destroy.",
@@ -277,7 +277,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
 			Operation:  "status",
-			Permission: kinds.RulesOf(k).VerbOfPart(part),
+			Permission: admission.RulesOf(k).VerbOfPart(part),
 			Routine:    true,
 			Serve:      h.statusHandler(part),
 			Summary:    "Replace the " + part + " in the status of one object",

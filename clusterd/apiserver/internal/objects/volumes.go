@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"reflect"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
@@ -90,31 +90,31 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 
 // serveAcceptEmpty handles POST …/volumes/{name}/accept-empty.
 func (h *Handler) serveAcceptEmpty(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, kinds.AcceptEmptyVolume)
+	return h.changeExisting(w, r, api.VerbDelete, admission.AcceptEmptyVolume)
 }
 
 // serveKeep handles POST …/volumes/{name}/keep.
 func (h *Handler) serveKeep(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbWrite, kinds.KeepVolumeData)
+	return h.changeExisting(w, r, api.VerbWrite, admission.KeepVolumeData)
 }
 
 // serveAdopt handles POST …/volumes/{name}/adopt.
 func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 
-	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
+	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
 		if err := auth.AuthorizeAdoption(t.By, r.Action(api.VerbWrite, old)); err != nil {
 			return nil, err
 		}
 
-		return kinds.AdoptVolumeData(t, old, query.Get("node"), query.Get("id"))
+		return admission.AdoptVolumeData(t, old, query.Get("node"), query.Get("id"))
 	})
 }
 
 // serveFree handles DELETE /v1/nodes/{name}/volumes.
 func (h *Handler) serveFree(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
-		return kinds.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
+	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
+		return admission.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
 	})
 }
 
@@ -123,8 +123,8 @@ func (h *Handler) serveRestore(w http.ResponseWriter, r *httpapi.Request) error 
 	query := r.URL.Query()
 	request := api.RestoreRequest{At: query.Get("at"), Node: query.Get("node")}
 
-	return h.changeExisting(w, r, api.VerbDelete, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
-		return kinds.RestoreVolume(t, old, request)
+	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
+		return admission.RestoreVolume(t, old, request)
 	})
 }
 
@@ -216,13 +216,13 @@ func findRepository(
 		found.volume = api.Deref(source).Meta.UID
 	}
 
-	if !kinds.AllowsRepository(api.Deref(namespace.Allow), found.location) {
+	if !admission.AllowsRepository(api.Deref(namespace.Allow), found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
 			"namespace %q does not allow backups in the host directory %s: add it to allow.host_paths",
 			v.Meta.Namespace, found.location)
 	}
 
-	if !kinds.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
+	if !admission.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
 			"namespace %s may not use secret %s for %s: use to and secret of the namespace's backup, or an own secret",
 			v.Meta.Namespace, found.secret, found.location)

@@ -5,10 +5,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -38,7 +38,7 @@ func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	in, err := kinds.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
+	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
 		return err
 	}
@@ -47,8 +47,8 @@ func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	return h.commit(w, r, func(t *kinds.Txn) (*state.Object, int, error) {
-		o, created, err := kinds.PutSpec(t, in, pre)
+	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
+		o, created, err := admission.PutSpec(t, in, pre)
 		if created {
 			return o, http.StatusCreated, err
 		}
@@ -58,7 +58,7 @@ func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 // parseWriteOptions sets the fields of in that come from the query of a PUT.
-func parseWriteOptions(r *httpapi.Request, in *kinds.Write) error {
+func parseWriteOptions(r *httpapi.Request, in *admission.Write) error {
 	if err := parseDigests(r, in); err != nil {
 		return err
 	}
@@ -84,13 +84,13 @@ func parseWriteOptions(r *httpapi.Request, in *kinds.Write) error {
 			"images must be \"resolve\" to resolve the image tags again, or empty, got %q", images)
 	}
 
-	in.Takeover = kinds.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
+	in.Takeover = admission.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
 
 	return nil
 }
 
 // parseDigests sets the digests of in from the parameters digest=IMAGE@DIGEST.
-func parseDigests(r *httpapi.Request, in *kinds.Write) error {
+func parseDigests(r *httpapi.Request, in *admission.Write) error {
 	for _, text := range r.URL.Query()["digest"] {
 		if image, err := api.ParseImage(text); err != nil || image.Digest == "" {
 			return api.Errorf(api.BadRequest,
@@ -109,7 +109,7 @@ func parseDigests(r *httpapi.Request, in *kinds.Write) error {
 }
 
 // parsePrecondition parses the headers If-None-Match: * and If-Match: GENERATION, and the parameter claim.
-func parsePrecondition(r *httpapi.Request) (pre kinds.Precondition, err error) {
+func parsePrecondition(r *httpapi.Request) (pre admission.Precondition, err error) {
 	if v := r.Header.Get("If-None-Match"); v != "" {
 		if v != "*" {
 			return pre, api.Errorf(api.BadRequest, "If-None-Match must be * (create only), got %q", v)
@@ -134,7 +134,7 @@ func parsePrecondition(r *httpapi.Request) (pre kinds.Precondition, err error) {
 // commit runs stage in a transaction and responds with the object and HTTP status that it returns.
 // With ?dry_run=true nothing is written.
 func (h *Handler) commit(
-	w http.ResponseWriter, r *httpapi.Request, stage func(*kinds.Txn) (*state.Object, int, error),
+	w http.ResponseWriter, r *httpapi.Request, stage func(*admission.Txn) (*state.Object, int, error),
 ) error {
 	run := h.Admission.Commit
 	if r.Flag("dry_run") {
@@ -144,7 +144,7 @@ func (h *Handler) commit(
 	var response idempotency.Response
 	request := h.Idempotency.Begin(r)
 
-	revision, err := run(r.Context(), r.By, func(t *kinds.Txn) error {
+	revision, err := run(r.Context(), r.By, func(t *admission.Txn) error {
 		return request.Do(t, func() (idempotency.Record, error) {
 			o, code, err := stage(t)
 			if err != nil {
@@ -208,13 +208,13 @@ func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part st
 
 	ref := r.Ref()
 
-	in, err := kinds.ParseStatus(r.Kind, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(r.By))
+	in, err := admission.ParseStatus(r.Kind, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
 
-	return h.commit(w, r, func(t *kinds.Txn) (*state.Object, int, error) {
-		o, err := kinds.PutStatus(t, key, in, part)
+	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
+		o, err := admission.PutStatus(t, key, in, part)
 		return o, http.StatusOK, err
 	})
 }
@@ -240,14 +240,14 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if kinds.RulesOf(r.Kind).ContainsObjects {
+	if admission.RulesOf(r.Kind).ContainsObjects {
 		// The transaction checks with the cache whether the object is empty. Update the cache first.
 		if _, err := r.Latest(h.Cache); err != nil {
 			return err
 		}
 	}
 
-	d := kinds.Deletion{
+	d := admission.Deletion{
 		UID:        r.URL.Query().Get("uid"),
 		Generation: pre.Generation,
 		Claim:      pre.Claim,
@@ -255,8 +255,8 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 		Force:      r.Flag("force"),
 	}
 
-	return h.commit(w, r, func(t *kinds.Txn) (*state.Object, int, error) {
-		o, err := kinds.DeleteObject(t, r.Kind, r.Ref(), d)
+	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
+		o, err := admission.DeleteObject(t, r.Kind, r.Ref(), d)
 		return o, http.StatusOK, err
 	})
 }
@@ -265,7 +265,7 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 // hour, and its declared spec stays. Like a change of deletion_protection, this takes the
 // permission to write the object. The permission to delete is not enough.
 func (h *Handler) serveUnprotect(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbWrite, func(t *kinds.Txn, old *state.Object) (*state.Object, error) {
+	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
 		next := old.Copy()
 		next.Meta.UnprotectedUntil = t.Now.Add(api.UnprotectedFor)
 		t.Put(next)
@@ -277,14 +277,14 @@ func (h *Handler) serveUnprotect(w http.ResponseWriter, r *httpapi.Request) erro
 // changeExisting commits a change of the request's object, if the caller has the permission.
 func (h *Handler) changeExisting(
 	w http.ResponseWriter, r *httpapi.Request, verb api.Verb,
-	change func(*kinds.Txn, *state.Object) (*state.Object, error),
+	change func(*admission.Txn, *state.Object) (*state.Object, error),
 ) error {
 	key, err := r.Key()
 	if err != nil {
 		return err
 	}
 
-	return h.commit(w, r, func(t *kinds.Txn) (*state.Object, int, error) {
+	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
 		if err := auth.Authorize(t.By, r.Action(verb, old)); err != nil {
 			return nil, 0, err

@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -29,7 +29,7 @@ type Manager struct {
 	Store         store.Store
 	Cache         *state.Cache
 	Keyring       *keyring.Keyring
-	Admission     *kinds.Admission
+	Admission     *admission.Admission
 	Leadership    *leadership.Leadership
 	Log           hclog.Logger
 }
@@ -78,7 +78,7 @@ func (m *Manager) checkKeys(ctx context.Context) error {
 func (m *Manager) UpdateKeys(
 	ctx context.Context, by state.Caller, update func(*state.Snapshot, *keys.Set) (*keys.Set, error),
 ) (set *keys.Set, err error) {
-	_, err = m.Admission.Commit(ctx, by, func(t *kinds.Txn) error {
+	_, err = m.Admission.Commit(ctx, by, func(t *admission.Txn) error {
 		current, err := m.Keyring.Read(t.Txn)
 		if err != nil {
 			return err

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -34,7 +34,7 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 	for part := range slices.Chunk(ListSealedKeys(snap), secretsPerTxn) {
 		var reencrypted int
 
-		_, err := m.Admission.Commit(r.Context(), r.By, func(t *kinds.Txn) (err error) {
+		_, err := m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) (err error) {
 			reencrypted, err = m.reencryptSecrets(t, part)
 			return err
 		})
@@ -80,7 +80,7 @@ func ListSealedKeys(snap *state.Snapshot) (storeKeys []string) {
 
 // reencryptSecrets stages the values at storeKeys, encrypted with the current key. It returns
 // how many of them used an older key.
-func (m *Manager) reencryptSecrets(t *kinds.Txn, storeKeys []string) (n int, err error) {
+func (m *Manager) reencryptSecrets(t *admission.Txn, storeKeys []string) (n int, err error) {
 	set, err := m.Keyring.Read(t.Txn)
 	if err != nil {
 		return 0, err

@@ -1,0 +1,313 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var appRules = Rules{
+	admit:   admitApp,
+	replace: func(t *Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
+	charge:  chargeApp,
+	observe: observeWorkload,
+	plan:    planApp,
+	workload: &workloadRules{
+		podIndex: "app",
+		planPods: planAppPods,
+		getTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
+			app := o.(*api.App)
+			return app.Spec.PodTemplate, app.Effective.PodTemplate
+		},
+		applyDefaults: applyAppDefaults,
+	},
+}
+
+// applyAppDefaults gives an app the current defaults of its namespace only if its pods are replaced anyway. Otherwise
+// a change of replicas would restart it, which no plan could foresee if the same apply changes the defaults.
+func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
+	app := o.(*api.App)
+	app.Effective = app.Spec.Resolve(defaults, nil)
+
+	previous, err := state.View[*api.App](old)
+	if err != nil || previous == nil || in.Takeover.isReplacement() {
+		return err
+	}
+
+	if restored := previous.Status.RolloutOfNumber(in.RestoreRollout); in.RestoreRollout != 0 && restored != nil {
+		app.Effective = app.Spec.Resolve(&restored.Defaults, nil)
+		return nil
+	}
+
+	declared := previous.Spec.PodTemplate
+	effective := previous.Effective.PodTemplate
+	kept := app.Spec.Resolve(new(api.DefaultsOf(declared, effective)), nil)
+	revision := kept.Pinned(api.DigestsOf(declared, effective)).TemplateRevision()
+
+	if revision == previous.Effective.TemplateRevision() && !app.Spec.NeedsNewDefaults(declared) {
+		app.Effective = kept
+	}
+
+	return nil
+}
+
+func admitApp(t *Txn, old, o *state.Object, in *Write) error {
+	digests, err := admitPodTemplate(t, old, o, in)
+	if err != nil {
+		return err
+	}
+
+	app := in.Typed.(*api.App)
+	app.Effective = app.Effective.Pinned(digests)
+
+	if err := t.postponeBlocked(checkAppWriters(t, app)); err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(checkVolumeOwners(t, app)); err != nil {
+		return err
+	}
+
+	return checkWorkloadPolicy(t, app.Ref(), app.Effective.PodTemplate, app.Spec.Access)
+}
+
+func chargeApp(t *Txn, quota *api.Quota, old *state.Object, typed api.Any, r *quotaRequest) error {
+	previous, err := state.View[*api.App](old)
+	if err != nil {
+		return err
+	}
+
+	app := typed.(*api.App)
+	r.before = addExpected(t, quota, previous, r.before)
+	r.after = addExpected(t, quota, app, r.after)
+	r.perPod = app.Effective.ChargePod()
+	r.surge = app.Effective.CountChargedSurge()
+
+	return nil
+}
+
+// addExpected returns the charge c of an app with what its controller will request next: the volumes of its
+// ordinals, or the first pod with per_node. These are charged when they are created. Counting them before refuses
+// the app, and so its plan, and not only a write in the middle of a rollout. app may be nil.
+func addExpected(t *Txn, quota *api.Quota, app *api.App, c api.Charge) api.Charge {
+	switch {
+	case app == nil:
+		return c
+	case app.Effective.Elastic():
+		return c.Max(app.Effective.ChargePod())
+	case app.Effective.Stateful != nil:
+		return c.Plus(chargeOrdinalVolumes(t, quota, app))
+	}
+
+	return c
+}
+
+// chargeOrdinalVolumes returns what the volumes of a stateful app will use in addition, once its controller has
+// created and resized them.
+func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charge) {
+	sizes := map[string]api.Memory{}
+	app.Effective.EachMount(func(_, _ string, m api.Mount) {
+		if m.Size.Bytes() > sizes[m.Volume].Bytes() {
+			sizes[m.Volume] = m.Size
+		}
+	})
+
+	namespace, _ := readNamespace(t, app.Meta.Namespace) // the quota is from it
+	mostObjects := quota.Limit(api.QuotaObjects)
+	for ordinal := range app.Effective.MostReplicas() {
+		for name, size := range sizes {
+			spec := api.VolumeSpec{Size: size, Backup: namespace.Backup}
+
+			o := t.Peek(state.Volumes.Key(app.Meta.Namespace, api.VolumeOfOrdinal(name, ordinal)))
+			if existing, _ := state.View[*api.Volume](o); existing != nil {
+				spec.Backup = existing.Effective.Backup
+			}
+
+			missing := spec.Charge()
+			missing[api.QuotaObjects] = 1
+
+			if o != nil {
+				missing = missing.Minus(o.Charge).Max(api.Charge{})
+			}
+
+			sum = sum.Plus(missing)
+		}
+
+		if sum[api.QuotaObjects] > mostObjects { // bounds the work for a hostile spec
+			break
+		}
+	}
+
+	return sum
+}
+
+func planApp(ctx context.Context, run *dryRun, p *Plan) error {
+	p.warnUnmountedVolumes(ctx, run)
+	return planWorkload(ctx, run, p)
+}
+
+func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
+	old, err := state.View[*api.App](run.old)
+	if err != nil {
+		return "", err
+	}
+
+	app := next.(*api.App)
+	if err := p.warnUnrouted(run.base, old, app); err != nil {
+		return "", err
+	}
+
+	if err := p.warnAboutData(run, old, app); err != nil {
+		return "", err
+	}
+
+	p.addRollout(old, app)
+	p.warnDriverUpdate(old)
+
+	switch {
+	case app.Spec.Scale != nil:
+		countField = "spec.scale.min"
+	case api.Deref(app.Spec.PerNode):
+		countField = "spec.per_node"
+	case app.Spec.Replicas != nil:
+		countField = "spec.replicas"
+	}
+
+	return countField, nil
+}
+
+// addRollout adds how the change of an app replaces its current pods, and warns if all of them may be
+// down at once. It adds nothing if the pods stay. Parameter old is nil for a new app.
+func (p *Plan) addRollout(old, next *api.App) {
+	if old == nil || old.Status.Replicas == 0 {
+		return
+	}
+
+	if old.Effective.TemplateRevision() == next.Effective.TemplateRevision() {
+		return
+	}
+
+	update := api.Deref(next.Effective.Update)
+	mayStopAll := update.Surge.IsNone() && update.MinAvailable != nil && *update.MinAvailable == 0
+
+	p.Rolls = &api.Rolls{
+		Pods:        old.Status.Replicas,
+		MaxParallel: update.CountParallel(*cmp.Or(next.Effective.Replicas, &old.Status.Desired)),
+		Strategy:    update.Strategy,
+		Outage:      update.Strategy == api.StrategyRecreate || mayStopAll,
+	}
+	if !p.Rolls.Outage {
+		return
+	}
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnOutage,
+		Path:    "spec.update",
+		Summary: p.Rolls.String(),
+		Message: "The app is unavailable until new pods are ready. " + describeOutageAdvice(old, next),
+	})
+}
+
+// describeOutageAdvice returns how to avoid the outage during a rollout, or why that is not possible.
+func describeOutageAdvice(old, next *api.App) string {
+	switch volume := next.Effective.Writes(); {
+	case next.Spec.Stateful != nil && old.Status.Replicas == 1:
+		return "The old pod always stops before its replacement starts, and the app has only one."
+	case next.Spec.Stateful != nil || api.Deref(next.Spec.PerNode):
+		return "An old pod always stops before its replacement starts. " +
+			"To keep other pods running, set max_parallel below the number of pods."
+	case volume != "":
+		return "The old pod stops before the new one starts, because it writes to volume " + volume + ". " +
+			`If both may write at once, set writers = "node" for the volume, and surge = 1 with strategy = "rolling".`
+	case next.Effective.WritesHost() != "":
+		return "The old pod stops before the new one starts, because it can write to " + next.Effective.WritesHost() +
+			" on its node. If it only reads, set read_only = true. If both may write at once, set surge = 1."
+	}
+
+	return "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
+}
+
+// warnDriverUpdate adds a warning if the write replaces the pods of a driver that mounts volumes. old may be nil.
+func (p *Plan) warnDriverUpdate(old *api.App) {
+	if p.Rolls == nil || !old.Effective.Driver.ServesNode() {
+		return
+	}
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnDriverUpdate,
+		Path:    "spec.driver",
+		Summary: "The pods of driver " + old.Effective.Driver.Name + " are replaced",
+		Message: "Mounts that a process of the driver serves, as with FUSE, end with its pod. " +
+			"The pods that use them then fail and are replaced. To avoid that, drain the nodes first.",
+	})
+}
+
+// warnUnrouted warns if a changed app scales by requests, and no route leads to it. A new app gets no warning: its
+// route refers to it, so the same plan creates that route afterwards. Parameter old may be nil.
+func (p *Plan) warnUnrouted(snap *state.Snapshot, old, app *api.App) error {
+	if old == nil || !app.Effective.FollowsDemand() {
+		return nil
+	}
+
+	isRouted, err := hasRoute(snap, app)
+	if err == nil && !isRouted {
+		p.warn(api.NewNoRouteWarning(app))
+	}
+
+	return err
+}
+
+// hasRoute reports whether a route leads to a service of an app.
+func hasRoute(snap *state.Snapshot, app *api.App) (bool, error) {
+	isOwn := map[api.Ref]bool{}
+
+	snap.EachWhereIn(state.Services, app.Meta.Namespace, "app", app.Meta.Name, func(o *state.Object) bool {
+		isOwn[o.Ref()] = true
+		return true
+	})
+
+	routes, err := state.Search(snap, api.Routes, state.UsersOf(app.Meta.Namespace))
+	if err != nil {
+		return false, err
+	}
+
+	return slices.ContainsFunc(routes, func(r *api.Route) bool {
+		return slices.ContainsFunc(api.ListWokenServices(r), func(service api.Ref) bool { return isOwn[service] })
+	}), nil
+}
+
+// WakeApp asks the controller to end the sleep of the app behind a service. It writes at most once for each sleep,
+// and does nothing if there is no sleeping app. The caller authorizes the request.
+func WakeApp(t *Txn, service api.Ref) error {
+	svc, err := state.View[*api.Service](t.Peek(state.Services.Key(service.Namespace, service.Name)))
+	if err != nil || svc == nil {
+		return err
+	}
+
+	old := t.Read(state.Apps.Key(svc.Meta.Namespace, svc.Effective.App))
+
+	app, err := state.View[*api.App](old)
+	if err != nil || app == nil {
+		return err
+	}
+
+	status := &app.Status
+	if !status.IsSleeping() || status.Wake.Equal(status.Sleep.Since) {
+		return nil
+	}
+
+	o := old.Copy()
+
+	o.Status, err = setField(old.Status, status.Sleep.Since, "wake")
+	if err != nil {
+		return fmt.Errorf("wake %s: %w", old.Ref(), err)
+	}
+
+	t.Put(o)
+
+	return nil
+}

@@ -1,0 +1,293 @@
+package admission
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore. old may
+// be nil.
+func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
+	snap := run.base
+
+	before, err := listDataMounts(snap, old)
+	if err != nil {
+		return err
+	}
+
+	after, err := listDataMounts(snap, app)
+	if err != nil {
+		return err
+	}
+
+	p.warnLeftData(app, before, after)
+	p.warnInheritedData(run, app, subtractMounts(after, before))
+	p.warnOtherHostWriters(snap, app, subtractMounts(after, before))
+
+	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
+}
+
+// dataMount is a mount of storage that outlasts pods. Ordinal 0 stands for all ordinals.
+type dataMount struct {
+	api.Mount
+	field  string
+	volume *api.Volume // nil for a host directory, and if it does not exist yet
+}
+
+// String names the storage, such as "volume data-0".
+func (m dataMount) String() string {
+	switch {
+	case m.Host != "":
+		return "host directory " + m.Host
+	case m.Path != "":
+		return "directory " + m.Path + " of volume " + m.Volume
+	}
+
+	return "volume " + m.Volume
+}
+
+func (m dataMount) mayHaveData() bool {
+	status := api.Deref(m.volume).Status
+	return m.Host != "" || status.Data.HasExisted() || status.Driver.Size != ""
+}
+
+// listDataMounts returns the mounts of volumes and host directories. The app may be nil.
+func listDataMounts(snap *state.Snapshot, app *api.App) (mounts []dataMount, err error) {
+	api.Deref(app).Effective.EachMount(func(field, _ string, m api.Mount) {
+		if m.Size != "" {
+			m.Volume = api.VolumeOfOrdinal(m.Volume, 0)
+		}
+
+		if m.Scratch == "" {
+			v, failure := state.View[*api.Volume](snap.Get(state.Volumes.Key(app.Meta.Namespace, m.Volume)))
+			mounts = append(mounts, dataMount{Mount: m, field: field, volume: v})
+			err = errors.Join(err, failure)
+		}
+	})
+
+	return mounts, err
+}
+
+// subtractMounts returns the writable mounts whose storage none of the others has.
+func subtractMounts(mounts, others []dataMount) []dataMount {
+	isKept := map[string]bool{}
+	for _, m := range others {
+		isKept[m.Source("")] = true
+	}
+
+	return slices.DeleteFunc(slices.Clone(mounts), func(m dataMount) bool {
+		return api.Deref(m.ReadOnly) || isKept[m.Source("")]
+	})
+}
+
+// warnLeftData warns of storage with data that an app replaces by other storage.
+func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
+	added := subtractMounts(after, before)
+
+	isMounted := map[string]bool{}
+	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
+
+	for _, use := range app.Effective.ContentUses() {
+		isMounted[use.At] = true
+	}
+
+	for _, left := range subtractMounts(before, after) {
+		field := left.field
+		if !isMounted[field] && len(added) > 0 {
+			field = added[0].field
+		}
+
+		if isMounted[field] && left.mayHaveData() {
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnOtherData,
+				Path:    "spec." + field,
+				Summary: "The app leaves its data in " + left.String(),
+				Message: "The data is not copied, so the app starts empty unless the new storage has data already. " +
+					"To stay with the data, keep the previous mount.",
+			})
+		}
+	}
+}
+
+// warnInheritedData warns of new mounts whose ordinals get the volumes of a deleted app.
+func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
+	for _, m := range added {
+		if m.Size == "" || !m.mayHaveData() {
+			continue
+		}
+
+		owner := cmp.Or(api.AppOfVolume(&m.volume.Meta), app.Meta.Name)
+		isOwn := owner == app.Meta.Name || run.Replaces == api.Apps.Ref(app.Meta.Namespace, owner)
+
+		if !isOwn && run.base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnOtherData,
+				Path:    "spec." + m.field,
+				Summary: "The app starts on the data of the deleted app " + owner,
+				Message: "It inherits volume " + m.Volume + ", as a renamed app should. " +
+					"To start empty, choose another name for volume.",
+			})
+		}
+	}
+}
+
+// warnOtherHostWriters warns of new mounts of host directories to which another app of the namespace writes.
+func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []dataMount) {
+	if !app.Effective.StaysWithHost() {
+		return
+	}
+
+	snap.Each(state.Apps.Prefix(app.Meta.Namespace), "", func(o *state.Object) bool {
+		other, _ := state.View[*api.App](o) // one that cannot be decoded has no pods
+
+		api.Deref(other).Effective.EachMount(func(_, _ string, theirs api.Mount) {
+			i := slices.IndexFunc(added, func(m dataMount) bool { return m.Host != "" && m.Host == theirs.Host })
+			if i >= 0 && !api.Deref(theirs.ReadOnly) {
+				p.warn(api.PlanWarning{
+					Reason:  api.WarnSecondWriter,
+					Path:    "spec." + added[i].field,
+					Summary: "App " + o.Meta.Name + " also writes to " + added[i].String(),
+					Message: "Two databases on one directory damage it. If this app replaces that one, destroy that first.",
+				})
+			}
+		})
+
+		return true
+	})
+}
+
+// splitBackupAdvice is the message of api.WarnSplitBackup.
+const splitBackupAdvice = "Each volume is backed up at a different moment, so a database whose files are on several " +
+	"may not start after a restore. If the files belong together, mount directories of one volume with path."
+
+// warnSplitBackups warns if a pod writes to several volumes with backups.
+func (p *Plan) warnSplitBackups(snap *state.Snapshot, app *api.App, mounts []dataMount) error {
+	namespace, err := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", app.Meta.Namespace)))
+	if err != nil {
+		return err
+	}
+
+	saved := map[string]bool{}
+
+	for _, m := range mounts {
+		backup := api.Deref(namespace).Effective.Backup
+		if m.volume != nil {
+			backup = m.volume.Effective.Backup
+		}
+
+		if m.Volume != "" && !api.Deref(m.ReadOnly) && backup.IsEnabled() {
+			saved[m.Volume] = true
+		}
+	}
+
+	if len(saved) > 1 {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnSplitBackup,
+			Path:    "spec.mounts",
+			Summary: "Volumes " + strings.Join(slices.Sorted(maps.Keys(saved)), ", ") + " have separate backups",
+			Message: splitBackupAdvice,
+		})
+	}
+
+	return nil
+}
+
+// warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. That app
+// has no change, and so no plan.
+func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
+	if previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
+		return nil
+	}
+
+	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
+
+	for _, app := range apps {
+		claims := listVolumeClaims(app, 1)
+		if _, isClaimed := claims[v.Meta.Name]; isClaimed && len(claims) > 1 {
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnSplitBackup,
+				Path:    "spec.backup",
+				Summary: "The backups do not include the other volumes of app " + app.Meta.Name,
+				Message: splitBackupAdvice,
+			})
+		}
+	}
+
+	return err
+}
+
+// warnHostNodes warns if an app leaves the node of its host directories, or gets one by chance.
+func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
+	spec := app.Effective
+	if !spec.StaysWithHost() {
+		return nil
+	}
+
+	if spec.Stateful == nil && spec.MostReplicas() > 1 {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnSecondWriter,
+			Path:    "spec.mounts",
+			Summary: "Several pods write to host directory " + spec.WritesHost(),
+			Message: "They all run on its node. A database needs replicas = 1, or stateful = {} for a node per member. " +
+				`If the directory of any node will do, set placement.spread = "node".`,
+		})
+	}
+
+	if len(app.Status.Rollout.HostNodes) == 0 {
+		return p.warnAnyHost(snap, spec.PodTemplate, spec.MostReplicas())
+	}
+
+	for _, name := range app.Status.Rollout.HostNodes {
+		n, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
+		if err != nil {
+			return err
+		}
+
+		if name != "" && !spec.KeepsHostNode(n) {
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnOtherData,
+				Path:    "spec.placement",
+				Summary: "The app leaves its data in host directory " + spec.WritesHost() + " of node " + name,
+				Message: "That node was deleted, or placement.require excludes it. " +
+					"The data is not copied, so the app starts empty unless its new node has the data already.",
+			})
+		}
+	}
+
+	return nil
+}
+
+// warnAnyHost warns if pods write to a host directory, and placement selects more nodes than there are pods.
+func (p *Plan) warnAnyHost(snap *state.Snapshot, template api.PodTemplate, pods int) error {
+	if template.WritesHost() == "" {
+		return nil
+	}
+
+	nodes, err := state.ViewAll(snap, api.Nodes)
+	selected := 0
+
+	for _, n := range nodes {
+		if api.SelectsAll(api.Deref(template.Placement).Require, n.Meta.Labels) {
+			selected++
+		}
+	}
+
+	if selected > max(pods, 1) {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnOtherData,
+			Path:    "spec.placement",
+			Summary: fmt.Sprintf("Host directory %s can be that of any of %d nodes", template.WritesHost(), selected),
+			Message: "Each node has its own directory. Select the node with the data in placement.require, " +
+				"or use a volume. If the pod only reads, set read_only = true.",
+		})
+	}
+
+	return err
+}

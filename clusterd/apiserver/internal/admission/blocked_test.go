@@ -1,0 +1,155 @@
+package admission
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// finalRejections has the number of rejections without a blocker by function: no change of another
+// object resolves them. Terraform reports them without waiting.
+var finalRejections = map[string]int{
+	// The request is wrong.
+	"parseEnvelope":           2,
+	"ParseSpec":               3,
+	"AdmitSpec":               1,
+	"checkFileBudget":         1,
+	"ParseStatus":             1,
+	"checkDefaultAccess":      1,
+	"checkRole":               1,
+	"checkLogin":              2,
+	"authorizeCommands":       1,
+	"passOnBackup":            2,
+	"bindToLogin":             2,
+	"admitPreview":            1,
+	"admitTemplate":           2,
+	"authorizeNamespaceWrite": 1,
+	"checkCombinedValues":     1,
+	"checkEscalation":         1,
+	"checkDerivedWrite":       1,
+	"checkNodePorts":          1, // the daemons of every machine listen on the same ports
+	"reserveAlias":            1, // the alias is the service's own name
+	"checkPool":               1,
+	"SetDelegator":            1,
+	"refuse":                  1, // of the network's own settings
+	"allocateIP":              1,
+	"AllocateSubnet":          1,
+
+	// Terraform does not run one-off commands.
+	"checkOneOff": 4,
+	"buildOneOff": 1,
+
+	// The request does not fit the object's own state.
+	"PutSpec":              3,
+	"newGenerationError":   1,
+	"checkClaim":           1,
+	"checkVolumeIsEmpty":   1,
+	"NoteReplacement":      1,
+	"checkNamespaceUpdate": 2,
+	"checkVolumeUpdate":    1,
+	"admitDriver":          1,
+	"keepSubnet":           1,
+	"checkLenderUnchanged": 1,
+	"admitBackup":          1,
+	"readBaseVersion":      1,
+	"readRolloutDigests":   1,
+	"newUnresolvedError":   1,
+	"DeleteObject":         1,
+	"keepDefaultNamespace": 1,
+	"stageDeletion":        1,
+
+	// Data is protected until a person decides otherwise.
+	"checkObstacles":         1,
+	"checkHandleIsFree":      1,
+	"checkNamespaceDeletion": 1,
+
+	// Terraform neither loads nor removes images.
+	"checkImageLimit":     1,
+	"CheckImageLoader":    1,
+	"authorizeImageWrite": 1,
+	"RecordImage":         1,
+	"chargeImage":         1,
+	"checkImageDeletion":  1,
+
+	// Only controllers get these.
+	"bindVolumes":        5,
+	"checkDriverBinding": 3,
+	"checkContentsExist": 1,
+	"finalizeNamespace":  1,
+}
+
+// statusFiles check what nodes and controllers write, and the commands for the data of volumes.
+var statusFiles = []string{
+	"node_report.go", "pod_bind.go", "pod_report.go", "rebalance.go", "status.go", "volume_data.go", "volume_move.go",
+	"volume_restore.go",
+}
+
+// TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can
+// resolve it.
+func TestEveryRejectionHasAClass(t *testing.T) {
+	found := map[string]int{}
+
+	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		isSource := strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go")
+		if err != nil || !isSource || slices.Contains(statusFiles, path) {
+			return err
+		}
+
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
+		if err != nil {
+			return err
+		}
+
+		for _, declaration := range file.Decls {
+			if function, ok := declaration.(*ast.FuncDecl); ok {
+				found[function.Name.Name] += countFinalRejections(function)
+			}
+		}
+
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	all := maps.Clone(found)
+	maps.Copy(all, finalRejections)
+
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if found[name] != finalRejections[name] {
+			t.Errorf("%s has %d rejections without a blocker, want %d: "+
+				"add BlockedBy if a change of another object resolves one, or correct finalRejections",
+				name, found[name], finalRejections[name])
+		}
+	}
+}
+
+// countFinalRejections counts the API errors that a function creates without calling their BlockedBy.
+func countFinalRejections(function *ast.FuncDecl) (n int) {
+	ast.Inspect(function, func(node ast.Node) bool {
+		switch node := node.(type) {
+		case *ast.SelectorExpr:
+			if slices.Contains([]string{"state.Invalid", "state.InvalidField", "state.Conflict", "api.Errorf"},
+				types.ExprString(node)) {
+				n++
+			}
+
+			return node.Sel.Name != "BlockedBy"
+		case *ast.CompositeLit:
+			if types.ExprString(node.Type) == "api.Error" {
+				n++
+			}
+		}
+
+		return true
+	})
+
+	return n
+}

@@ -1,0 +1,171 @@
+package admission
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// allow.max_priority and allow.max_pids are upper bounds for fields that have a default. A declared value above the
+// bound is refused. A default above it is lowered in each new pod, so that nobody is refused for a value that they
+// never wrote, and a lower bound also applies to apps that are not written again. Likewise, a quota refuses
+// limits.memory = "unlimited", and gives each new container without a limit its reservation as one.
+
+// applyPodBounds lowers the defaults of a pod to the bounds of its namespace, and checks its other values.
+func applyPodBounds(t *Txn, o *state.Object, pod *api.Pod) error {
+	c, err := newPolicyCheck(t, o.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if c.allow.HighestPriority() < api.DefaultPriority || c.allow.HighestPIDs() < api.DefaultPIDs {
+		pod.Spec.PodTemplate = lowerDefaults(pod.Spec.PodTemplate, c.allow)
+		o.Spec = state.Marshal(pod.Spec)
+	}
+
+	if c.hasQuota && pod.Spec.MemoryLimit() == 0 {
+		pod.Spec.PodTemplate = limitMemory(pod.Spec.PodTemplate)
+		o.Spec = state.Marshal(pod.Spec)
+	}
+
+	return c.checkBounds(o, &pod.Spec.PodTemplate)
+}
+
+// checkBounds refuses a priority or a limit above the bounds of the namespace.
+func (c *policyCheck) checkBounds(o *state.Object, declared *api.PodTemplate) error {
+	c.requireAtMost("placement.priority", api.Deref(declared.Placement).Priority, c.allow.HighestPriority(),
+		"max_priority")
+	c.checkLimits("", declared.Limits)
+
+	for _, name := range slices.Sorted(maps.Keys(declared.Init)) {
+		c.checkLimits("init."+name+".", declared.Init[name].Limits)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(declared.Sidecars)) {
+		c.checkLimits("sidecars."+name+".", declared.Sidecars[name].Limits)
+	}
+
+	return c.err(o.Ref())
+}
+
+// checkLimits checks the limits of the container at a field path, which is empty or ends with a dot.
+func (c *policyCheck) checkLimits(path string, limits *api.Limits) {
+	c.requireAtMost(path+"limits.pids", api.Deref(limits).PIDs, c.allow.HighestPIDs(), "max_pids")
+
+	if c.hasQuota && api.Deref(limits).Memory == api.UnlimitedMemory {
+		c.errs.Addf("spec."+path+"limits.memory",
+			"cannot be unlimited, because namespace %q has a quota: set an amount, such as 1Gi", c.namespace)
+	}
+}
+
+// requireAtMost adds an error for the field if its value is above a bound. setting names the bound in allow.
+func (c *policyCheck) requireAtMost(field string, value *int, bound int, setting string) {
+	if value != nil && *value > bound {
+		c.errs.AddNotAllowed("spec."+field, fmt.Sprintf("%s above %d", field, bound),
+			"namespace %q allows at most %d, got %d: lower it, or set allow = { %s = %[3]d } on the namespace",
+			c.namespace, bound, *value, setting)
+	}
+}
+
+// lowerDefaults returns a copy of a pod's template in which no default is above its bound.
+func lowerDefaults(pod api.PodTemplate, allow api.Allow) api.PodTemplate {
+	lower := func(value *int, standard, bound int) *int {
+		if value == nil || *value == standard {
+			return new(min(standard, bound))
+		}
+
+		return value
+	}
+	lowerPIDs := func(limits *api.Limits) *api.Limits {
+		lowered := api.Deref(limits)
+		lowered.PIDs = lower(lowered.PIDs, api.DefaultPIDs, allow.HighestPIDs())
+
+		return &lowered
+	}
+
+	pod = api.Clone(pod)
+	pod.Placement = new(api.Deref(pod.Placement))
+	pod.Placement.Priority = lower(pod.Placement.Priority, api.DefaultPriority, allow.HighestPriority())
+	pod.Limits = lowerPIDs(pod.Limits)
+
+	for name, c := range pod.Init {
+		c.Limits = lowerPIDs(c.Limits)
+		pod.Init[name] = c
+	}
+
+	for name, c := range pod.Sidecars {
+		c.Limits = lowerPIDs(c.Limits)
+		pod.Sidecars[name] = c
+	}
+
+	return pod
+}
+
+// limitMemory returns a copy of a pod's template in which containers without a memory limit have their reservation
+// as one, which is what the quota charges for them.
+func limitMemory(pod api.PodTemplate) api.PodTemplate {
+	pod = api.Clone(pod)
+	for _, c := range pod.All() {
+		if api.Deref(c.Limits).Memory == api.UnlimitedMemory {
+			c.Limits.Memory = c.Memory // c shares its limits with pod
+		}
+	}
+
+	return pod
+}
+
+// warnMemoryLimits adds a warning if a namespace gets a quota while some of its apps and jobs have no memory limit.
+func (p *Plan) warnMemoryLimits(snap *state.Snapshot, previous, ns *api.Namespace) error {
+	const maxNames = 5
+
+	if previous == nil || previous.Effective.Quota != nil || api.Deref(ns).Effective.Quota == nil {
+		return nil
+	}
+
+	apps, err := state.ViewIn(snap, api.Apps, ns.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	jobs, err := state.ViewIn(snap, api.Jobs, ns.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	var names []string
+
+	for _, app := range apps {
+		if app.Effective.MemoryLimit() == 0 {
+			names = append(names, "app/"+app.Meta.Name)
+		}
+	}
+
+	for _, job := range jobs {
+		if job.Effective.MemoryLimit() == 0 {
+			names = append(names, "job/"+job.Meta.Name)
+		}
+	}
+
+	if len(names) == 0 {
+		return nil
+	}
+
+	if len(names) > maxNames {
+		names = append(names[:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
+	}
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnMemoryLimit,
+		Path:    "spec.quota",
+		Summary: "New pods in namespace " + ns.Meta.Name + " would get a memory limit",
+		Message: fmt.Sprintf("Containers of these have no limit: %s. With a quota, their new pods are killed above "+
+			"the reserved memory, by default %s. Set memory to what each needs first.",
+			strings.Join(names, ", "), api.DefaultMemory),
+	})
+
+	return nil
+}

@@ -1,0 +1,154 @@
+package admission
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var configRules = Rules{
+	prepare: func(t *Txn, _ *state.Object, in *Write) (*Write, error) {
+		return in, putContent(t, in, in.Typed.(*api.Config).Spec.Content("config/"+in.Meta.Name), nil)
+	},
+	release: func(t *Txn, old *state.Object, typed api.Any) error {
+		markContentDeleted(t, old.Ref(), typed.(*api.Config).Spec.Hash("config/"+old.Meta.Name))
+		return nil
+	},
+}
+
+var contentRules = Rules{
+	release: func(t *Txn, old *state.Object, _ api.Any) error {
+		t.RemoveIfExists(keyring.SealedKey(old.Meta.Namespace, old.Meta.Name))
+		return nil
+	},
+}
+
+// putContent stages a version of a config or secret unless it exists. secretValues are stored
+// encrypted.
+func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]string) error {
+	ns := in.Meta.Namespace
+	name := api.ContentName(c.Of, c.Hash)
+	if t.Read(state.Contents.Key(ns, name)) != nil {
+		return nil
+	}
+
+	owner := in.Ref()
+	o := &state.Object{
+		Key:  state.Contents.Key(ns, name),
+		Kind: state.Contents,
+		Spec: state.Marshal(c),
+		Meta: &api.Meta{
+			Name:       name,
+			Namespace:  ns,
+			UID:        api.NewUID(),
+			Owner:      &owner,
+			Generation: 1,
+			CreatedAt:  t.Now,
+		},
+	}
+
+	// Only the dry run of a guess has no hash, see mayBeGuess. The quota would reveal the size of the stored values.
+	if c.Hash != "" {
+		if err := chargeContent(t, owner, o, c); err != nil {
+			return err
+		}
+	}
+
+	RecordWriter(t, o)
+	t.Put(o)
+
+	if secretValues == nil {
+		return nil
+	}
+
+	keys, err := t.admission.Keys.Read(t.Txn)
+	if err != nil {
+		return err
+	}
+
+	key := keyring.SealedKey(ns, name)
+	t.Read(key)
+	t.Set(key, keys.Secrets.Seal(keyring.SealedName(ns, name), state.Marshal(secretValues)))
+
+	return nil
+}
+
+// markContentDeleted marks the current version of a config or secret that is being deleted.
+// Apps and jobs that still name the config or secret keep using the marked version. If the
+// store is nearly full, the version stays unmarked, because only deletions are allowed. Apps
+// then use the versions that their rollouts recorded.
+func markContentDeleted(t *Txn, ref api.Ref, hash string) {
+	if t.admission.Space.IsFull() {
+		return
+	}
+
+	of := strings.ToLower(ref.Kind) + "/" + ref.Name
+
+	version := t.Read(state.Contents.Key(ref.Namespace, api.ContentName(of, hash)))
+	if version == nil {
+		return
+	}
+
+	marked := version.Copy()
+	marked.Status = state.Marshal(api.ContentStatus{DeletedAt: t.Now})
+	t.Put(marked)
+}
+
+// hashRE matches the hash of a version. With another text, the name of a version could be that of another secret's.
+var hashRE = regexp.MustCompile(`^[0-9a-f]{16}$`)
+
+// ReadContent returns a version of a config or secret, and its values. The version is nil if it
+// does not exist.
+func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[string]string, error) {
+	if !hashRE.MatchString(hash) {
+		return nil, nil, nil
+	}
+
+	o := t.Read(state.Contents.Key(namespace, api.ContentName(of, hash)))
+	if o == nil {
+		return nil, nil, nil
+	}
+
+	return t.admission.Keys.Contents(o, t.Peek)
+}
+
+// checkContentsExist checks that the versions of configs and secrets that a new pod uses exist.
+// The transaction fails if one of them is removed before it commits.
+func checkContentsExist(t *Txn, pod *api.Pod) error {
+	for of, hash := range pod.Spec.Contents {
+		if t.Read(state.Contents.Key(pod.Meta.Namespace, api.ContentName(of, hash))) == nil {
+			return state.Conflict(api.Precondition, pod.Ref(), "version %s of %s no longer exists", hash, of)
+		}
+	}
+
+	return nil
+}
+
+// listLastVersions returns the versions of a config or secret that were current when it was deleted.
+// There are several if it was created again and deleted again.
+func listLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
+	t.Snapshot().EachWhereIn(state.Contents, namespace, "of", of, func(o *state.Object) bool {
+		version, err := state.View[*api.Content](o)
+		if err == nil && !version.Status.DeletedAt.IsZero() {
+			out = append(out, version.Spec.Candidate())
+		}
+
+		return true
+	})
+
+	return out
+}
+
+// chargeContent checks the quota for a new version of the config or secret owner.
+func chargeContent(t *Txn, owner api.Ref, o *state.Object, spec api.ContentSpec) error {
+	o.SetCharge(&api.Content{Meta: *o.Meta, Spec: spec})
+
+	return checkQuota(t, owner, quotaRequest{
+		key:   o.Key,
+		after: o.Charge,
+		field: func(string) string { return "spec" },
+	})
+}

@@ -1,0 +1,203 @@
+package admission
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Deletion contains the options of a deletion.
+type Deletion struct {
+	UID        string     // required UID; "" accepts any
+	Generation int64      // required generation; 0 accepts any
+	Claim      *api.Claim // deletes only if this resource still manages the object; nil always deletes
+	Final      bool       // removes an object of a two-step kind, after its controller has cleaned up
+	Force      bool       // deletes a volume that is mounted or on a dead node, and a namespace with objects
+}
+
+// DeleteObject deletes an object. Objects of two-step kinds are only marked as being deleted,
+// like objects with a finalizer in Kubernetes: their controller cleans up, and then deletes
+// them with Final. DeleteObject returns the marked object, or the last version of the removed
+// one.
+func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object, error) {
+	old := t.Read(k.Key(ref.Namespace, ref.Name))
+
+	verb := api.VerbDelete
+	if d.Final && k.Info.TwoStep {
+		verb = api.VerbFinalize
+	}
+
+	action := auth.Action{Verb: verb, Kind: k, Namespace: ref.Namespace, Name: ref.Name, Object: old}
+	if err := authorizeDeletion(t, action); err != nil {
+		return nil, err
+	}
+
+	switch {
+	case old == nil:
+		return nil, t.Missing(ref)
+	case d.Claim != nil && *d.Claim != old.Meta.Claim:
+		return old, nil // another resource has taken it over
+	case d.UID != "" && d.UID != old.Meta.UID:
+		return nil, state.Conflict(api.Precondition, ref, "was deleted and created again: its uid is %s, not %s",
+			old.Meta.UID, d.UID)
+	case d.Generation != 0 && d.Generation != old.Meta.Generation:
+		return nil, newGenerationError(old, d.Generation)
+	}
+
+	if keep := t.rulesOf(k).keep; keep != nil {
+		if isKept, err := keep(t, old, d); isKept || err != nil {
+			return old, err
+		}
+	}
+
+	return stageDeletion(t, old, d)
+}
+
+// authorizeDeletion authorizes a deletion. Its dry run is also allowed to those who may plan and read the object.
+func authorizeDeletion(t *Txn, a auth.Action) error {
+	plan := a
+	plan.Verb = api.VerbPlan
+
+	isPlan := t.isDryRun && a.Verb == api.VerbDelete
+	if isPlan && auth.IsAllowed(t.By, plan) && auth.CanRead(t.By, a.Kind.Ref(a.Namespace, a.Name)) {
+		return nil
+	}
+
+	return auth.Authorize(t.By, a)
+}
+
+// stageDeletion marks or removes an object that the caller may delete.
+func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error) {
+	k := old.Kind
+
+	removeNow := d.Final || !k.Info.TwoStep
+	if !d.Final {
+		isLost, err := checkDeletion(t, old, d)
+		if err != nil {
+			return nil, err
+		}
+
+		removeNow = removeNow || isLost
+	}
+
+	if !removeNow {
+		return markDeleted(t, old), nil
+	}
+
+	needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
+	if d.Final && needsMark && !old.Meta.IsDeleting() {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
+	}
+
+	if err := releaseResources(t, old); err != nil {
+		return nil, err
+	}
+
+	t.Remove(old.Key)
+
+	return old, nil
+}
+
+// checkDeletion refuses to start the deletion of an object that is protected or in use. It
+// reports whether the object must be removed at once, because nothing is left to clean up.
+func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+	if check := t.rulesOf(old.Kind).checkDeletion; check != nil {
+		return check(t, old, d)
+	}
+
+	if old.Meta.IsDeleting() {
+		return false, nil
+	}
+
+	return false, checkObstacles(t, old)
+}
+
+// checkObstacles refuses to delete an object that is protected, or has an obstacle of its kind.
+func checkObstacles(t *Txn, o *state.Object) error {
+	if obstacle := findDeletionObstacle(t, o); obstacle != "" {
+		return state.Conflict(api.Conflict, o.Ref(), "%s", obstacle)
+	}
+
+	return nil
+}
+
+// findDeletionObstacle returns why an object cannot be deleted, or "".
+func findDeletionObstacle(t *Txn, o *state.Object) string {
+	if isProtected(o, t.Now) {
+		return fmt.Sprintf(
+			"is protected from deletion: set deletion_protection = false first, "+
+				"or lift the protection for an hour with clusterd unprotect %s/%s -n %s",
+			strings.ToLower(o.Kind.Info.Name), o.Meta.Name, o.Meta.Namespace,
+		)
+	}
+
+	if find := t.rulesOf(o.Kind).findObstacle; find != nil {
+		return find(t, o)
+	}
+
+	return ""
+}
+
+// isProtected reports whether an object has deletion_protection, and no user has lifted it.
+func isProtected(o *state.Object, now time.Time) bool {
+	if o.Meta.IsUnprotected(now) || len(o.Effective) == 0 {
+		return false
+	}
+
+	var spec struct {
+		DeletionProtection bool `json:"deletion_protection"`
+	}
+
+	err := json.Unmarshal(o.Effective, &spec)
+
+	return err == nil && spec.DeletionProtection
+}
+
+// markDeleted stages the first step of a deletion, unless that was done before.
+func markDeleted(t *Txn, old *state.Object) *state.Object {
+	if old.Meta.IsDeleting() {
+		return old
+	}
+
+	o := old.Copy()
+	o.Meta.DeletedAt = &t.Now
+	t.Put(o)
+
+	return o
+}
+
+// releaseResources releases what an object has reserved, and removes data that belongs to it,
+// such as its events.
+func releaseResources(t *Txn, old *state.Object) error {
+	typed, err := old.Shared()
+	if err != nil {
+		return err
+	}
+
+	rules := t.rulesOf(old.Kind)
+	if rules.release != nil {
+		if err := rules.release(t, old, typed); err != nil {
+			return err
+		}
+	}
+
+	if !old.Kind.Info.Derived {
+		t.RemoveIfExists(replacementsKey(old.Ref()))
+	}
+
+	if rules.hasNoEvents {
+		return nil
+	}
+
+	// Most objects have no events. Peek avoids a conflict if the first one is written now.
+	if key := state.EventsKey(old.Ref()); t.Peek(key) != nil {
+		t.RemoveIfExists(key)
+	}
+
+	return nil
+}

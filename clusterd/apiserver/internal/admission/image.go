@@ -1,0 +1,378 @@
+package admission
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
+)
+
+var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
+
+const (
+	// imageGuard orders loads, so that a tag never has two digests.
+	imageGuard = state.GuardPrefix + "images"
+	// maxImages limits the loaded images of a namespace.
+	maxImages = 1000
+)
+
+// ListUsableImages returns the loaded images that a namespace may use: only the shared ones for "". Callers must not
+// change them.
+func ListUsableImages(snap *state.Snapshot, namespace string) ([]*api.Image, error) {
+	if namespace == api.SharedImageNamespace {
+		return state.ViewIn(snap, api.Images, namespace)
+	}
+
+	images, err := state.Search(snap, api.Images, state.SharedImages)
+
+	// The right to write images in one namespace must not reach all others.
+	images = slices.DeleteFunc(images, func(i *api.Image) bool { return i.Meta.Namespace != api.SharedImageNamespace })
+	if err != nil || namespace == "" {
+		return images, err
+	}
+
+	own, err := state.ViewIn(snap, api.Images, namespace)
+	own = slices.DeleteFunc(own, func(i *api.Image) bool { return i.Spec.Shared })
+
+	return append(own, images...), err
+}
+
+// findLoadedImage is api.FindLoadedImage for the images in the store.
+func findLoadedImage(t *Txn, namespace, reference string) (found *api.Image, isLoaded bool, err error) {
+	images, err := ListUsableImages(t.Base(), namespace)
+	found, isLoaded = api.FindLoadedImage(images, namespace, reference)
+
+	return found, isLoaded, err
+}
+
+// ListTagUsers returns the users of images among the apps and jobs that name a tag of a loaded image. They are those
+// of a namespace, or of all for "".
+func ListTagUsers(
+	snap *state.Snapshot, namespace string, loaded api.ImageSpec,
+) (map[*api.Image][]imageuse.User, error) {
+	w, err := listWorkloads(snap, namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	lacksTag := func(declared api.PodTemplate) bool {
+		return !slices.ContainsFunc(declared.ImagePaths(), func(image api.ImagePath) bool {
+			ref, err := api.ParseImage(image.Reference)
+			return err == nil && loaded.Matches(ref)
+		})
+	}
+
+	// The search for users decodes each rollout in the history of an app.
+	return findImageUsers(snap, namespace, imageuse.Workloads{
+		Apps: slices.DeleteFunc(w.Apps, func(a *api.App) bool { return lacksTag(a.Spec.PodTemplate) }),
+		Jobs: slices.DeleteFunc(w.Jobs, func(j *api.Job) bool { return lacksTag(j.Spec.PodTemplate) }),
+	})
+}
+
+// findImageUsers returns the users of each image among workloads of a namespace, or of all for "".
+func findImageUsers(
+	snap *state.Snapshot, namespace string, w imageuse.Workloads,
+) (users map[*api.Image][]imageuse.User, err error) {
+	var images []*api.Image
+	if namespace == "" {
+		images, err = state.ViewAll(snap, api.Images) // an own image hides a shared one
+	} else {
+		images, err = ListUsableImages(snap, namespace)
+	}
+
+	if err != nil {
+		return nil, err
+	}
+
+	return imageuse.Find(images, w), nil
+}
+
+func listWorkloads(snap *state.Snapshot, namespace string) (w imageuse.Workloads, err error) {
+	if w.Apps, err = state.ViewIn(snap, api.Apps, namespace); err != nil {
+		return w, err
+	}
+
+	if w.Jobs, err = state.ViewIn(snap, api.Jobs, namespace); err != nil {
+		return w, err
+	}
+
+	w.Pods, err = state.ViewIn(snap, api.Pods, namespace)
+
+	return w, err
+}
+
+// retainImages ends the countdown of the unused images that a workload names. That changes their objects, so a
+// controller that has not seen the workload yet cannot remove them.
+func retainImages(t *Txn, namespace string, effective api.PodTemplate) error {
+	for _, reference := range effective.Images() {
+		image, _, err := findLoadedImage(t, namespace, reference)
+		if err != nil {
+			return err
+		}
+
+		if image == nil {
+			continue
+		}
+
+		t.images.named = append(t.images.named, image.Ref())
+
+		err = UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) { status.UnusedSince = time.Time{} })
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// UpdateImageStatus changes the status of an image, if that exists.
+func UpdateImageStatus(t *Txn, ref api.Ref, change func(*api.ImageStatus)) error {
+	old := t.Read(state.Images.Key(ref.Namespace, ref.Name))
+	if old == nil {
+		return nil
+	}
+
+	typed, err := old.Typed()
+	if err != nil {
+		return err
+	}
+
+	status := typed.(*api.Image).Status
+	before := state.Marshal(status)
+	change(&status)
+
+	o := old.Copy()
+	o.Status = state.Marshal(status)
+
+	if !bytes.Equal(o.Status, before) {
+		t.Put(o)
+	}
+
+	return nil
+}
+
+// ReserveImage charges an image before any node gets it, so that concurrent loads on several servers cannot exceed the
+// quota together. RecordImage or ReleaseImage must follow.
+func ReserveImage(t *Txn, image *api.Image) error {
+	t.WriteGuard(imageGuard)
+
+	stored, err := readImage(t, image.Ref())
+	if err != nil {
+		return err
+	}
+
+	if stored == nil {
+		if err := checkImageLimit(t, image); err != nil {
+			return err
+		}
+	}
+
+	// Old images go only after the load: it may fail, and takes the layers that it leaves out from them.
+	merged := mergeImages(image, stored, t.Now)
+	if _, err := chargeImage(t, merged); err != nil {
+		return err
+	}
+
+	spec := merged.Spec
+	spec.Tags = nil
+	spec.Loading = true
+
+	if stored != nil && !stored.Spec.Loading {
+		spec = stored.Spec
+		spec.Parts = merged.Spec.Parts
+	}
+
+	return putImageSpec(t, image.Ref(), spec)
+}
+
+// ReleaseImage removes the reservation of a load that has failed. Nodes then remove what they have received.
+func ReleaseImage(t *Txn, ref api.Ref) error {
+	stored, err := readImage(t, ref)
+	if err != nil || stored == nil || !stored.Spec.Loading {
+		return err
+	}
+
+	return RemoveImage(t, ref)
+}
+
+// RecordImage stores an image that nodes have received, and takes its tags from the images that had them. It returns
+// the images that it has removed to stay within the quota.
+func RecordImage(t *Txn, image *api.Image, nodes []string) (removed []*api.Image, err error) {
+	t.WriteGuard(imageGuard)
+
+	stored, err := readImage(t, image.Ref())
+	if err != nil {
+		return nil, err
+	}
+
+	// Nodes have seen the deletion, and remove their copies.
+	if stored == nil {
+		return nil, api.Errorf(api.Conflict,
+			"the image was removed meanwhile, or another load of it has failed: load it again")
+	}
+
+	merged := mergeImages(image, stored, t.Now)
+
+	room, err := chargeImage(t, merged)
+	if err != nil {
+		return nil, err
+	}
+
+	others, err := state.ViewIn(t.Snapshot(), api.Images, image.Meta.Namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, other := range others {
+		isSameName := other.Spec.Repository == image.Spec.Repository && other.Spec.Shared == image.Spec.Shared
+		if !isSameName || other.Meta.Name == image.Meta.Name {
+			continue
+		}
+
+		if err := RemoveImageTags(t, other, image.Spec.Tags); err != nil {
+			return nil, err
+		}
+	}
+
+	room.apply(t) // after the tags, whose write would create a removed image again
+
+	if err := putImageSpec(t, image.Ref(), merged.Spec); err != nil {
+		return nil, err
+	}
+
+	return room.remove, UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) {
+		status.Nodes = mergeSorted(status.Nodes, nodes)
+		status.UnusedSince = time.Time{}
+	})
+}
+
+func readImage(t *Txn, ref api.Ref) (*api.Image, error) {
+	return state.View[*api.Image](t.Read(state.Images.Key(ref.Namespace, ref.Name)))
+}
+
+// mergeImages returns an upload with the tags and platforms of earlier loads of its digest. stored may be nil.
+func mergeImages(upload, stored *api.Image, now time.Time) *api.Image {
+	was := api.Deref(stored).Spec
+
+	spec := upload.Spec
+	spec.LoadedAt = now
+	spec.Tags = mergeSorted(spec.Tags, was.Tags)
+	spec.Architectures = mergeSorted(spec.Architectures, was.Architectures)
+	spec.Layers = mergeSorted(spec.Layers, was.Layers)
+
+	spec.Parts = slices.Concat(spec.Parts, was.Parts)
+	slices.SortFunc(spec.Parts, func(a, b api.ImagePart) int { return strings.Compare(a.ID, b.ID) })
+	spec.Parts = slices.Compact(spec.Parts)
+
+	merged := *upload
+	merged.Spec = spec
+
+	return &merged
+}
+
+func mergeSorted(a, b []string) []string {
+	merged := slices.Concat(a, b)
+	slices.Sort(merged)
+
+	return slices.Compact(merged)
+}
+
+// RemoveImageTags takes those of the tags from an image that it has.
+func RemoveImageTags(t *Txn, image *api.Image, tags []string) error {
+	spec := image.Spec
+	spec.Tags = slices.DeleteFunc(slices.Clone(spec.Tags), func(tag string) bool { return slices.Contains(tags, tag) })
+
+	if len(spec.Tags) == len(image.Spec.Tags) {
+		return nil
+	}
+
+	return putImageSpec(t, image.Ref(), spec)
+}
+
+func putImageSpec(t *Txn, ref api.Ref, spec api.ImageSpec) error {
+	in, err := ParseSpec(state.Images, ref.Namespace, ref.Name, state.Marshal(map[string]any{"spec": spec}))
+	if err != nil {
+		return err
+	}
+
+	t.images.isLoad = true
+	_, _, err = PutSpec(t, in, Precondition{})
+
+	return err
+}
+
+// RemoveImage deletes an image for a caller who may load images. It needs no permission to delete objects.
+func RemoveImage(t *Txn, ref api.Ref) error {
+	_, err := stageDeletion(t, t.Read(state.Images.Key(ref.Namespace, ref.Name)), Deletion{})
+	return err
+}
+
+// checkImageLimit refuses a new image if its namespace has too many.
+func checkImageLimit(t *Txn, added *api.Image) error {
+	usable, err := ListUsableImages(t.Snapshot(), api.FindImageOwner(added))
+	if err != nil {
+		return err
+	}
+
+	count := 0
+
+	for _, image := range usable {
+		if image.Spec.Shared == added.Spec.Shared {
+			count++
+		}
+	}
+
+	if count >= maxImages {
+		return api.Errorf(api.Conflict, "the limit of %d loaded images is reached: "+
+			"remove some with clusterd image rm", count)
+	}
+
+	return nil
+}
+
+// checkImageDeletion refuses to delete an image that a workload needs, unless it is lost anyway. Controllers
+// delete only images without users.
+func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, err error) {
+	image, err := state.View[*api.Image](old)
+	if err != nil || t.By.Role == state.RoleSystem || len(image.Status.Nodes) == 0 {
+		return false, err
+	}
+
+	// No new pod can use such an image, and it hides the one in the registry.
+	ns, err := readNamespace(t, image.Meta.Namespace)
+	if err != nil || !allowsLoad(api.Deref(ns.Allow), image.Spec) {
+		return false, err
+	}
+
+	workloads, err := listWorkloads(t.Snapshot(), api.FindImageOwner(image))
+	if err != nil {
+		return false, err
+	}
+
+	byImage, err := findImageUsers(t.Snapshot(), api.FindImageOwner(image), workloads)
+	if err != nil {
+		return false, err
+	}
+
+	for used, users := range byImage {
+		if used.Ref() != image.Ref() {
+			continue
+		}
+
+		var names []string
+		for _, ref := range imageuse.ListRefs(users) {
+			names = append(names, auth.Describe(t.By, ref))
+		}
+
+		return false, state.Conflict(api.Conflict, old.Ref(),
+			"%s is needed by %s, now or for a rollback: it is removed a day after its last use",
+			api.ShortImage(image.Spec.Reference()), strings.Join(names[:min(len(names), 5)], ", "))
+	}
+
+	return false, nil
+}

@@ -1,0 +1,244 @@
+package admission
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// When the spec of an app or job is written, the tags of its images are resolved to digests.
+//
+// A reference gets its digest from the first of these sources:
+//  1. the write, which carries the digests that its plan showed
+//  2. the object, if it has the reference already, so that a tag that moved does not start a rollout
+//  3. the image that a user loaded into the namespace, or for all namespaces
+//  4. the registry, unless an image with this name was loaded
+//
+// ResolveImages skips the first two. A digest of the write has the same effect as one in the spec, so it
+// gives no other access: nodes ask for credentials in both cases.
+//
+// Registries are not queried while a transaction is planned. Instead, the transaction fails with
+// errDigestsMissing, the registries are queried, and the transaction is planned again, see
+// Admission.withDigests. An image whose digest is still unknown is stored without one, and each
+// node resolves it.
+
+// ImageDigests contains the image digests that a transaction uses, by image reference.
+type ImageDigests struct {
+	results digestResults // of the registries
+	missing []digestQuery
+	// NoQueries disables queries to registries, for dry runs that do not need digests.
+	NoQueries bool
+
+	Unresolved map[string]DigestResult // why references have no digest
+}
+
+// errDigestsMissing ends the planning of a transaction until registries have been queried.
+var errDigestsMissing = errors.New("image digests must be queried first")
+
+var errTagNotLoaded = errors.New("only other tags of this name were loaded: load it with clusterd image load")
+
+// resolveDigests returns the digests of a template's images by reference.
+func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
+	switch {
+	case in.RestoreRollout != 0:
+		return readRolloutDigests(old, in)
+	case len(template.Floating()) == 0:
+		return nil, nil
+	case in.ResolveImages:
+		return resolveAllAgain(t, in.Ref(), template)
+	}
+
+	digests, isUnchanged, err := readCurrentDigests(t, old, template)
+	if err != nil {
+		return nil, err
+	}
+
+	maps.Copy(digests, in.Digests)
+
+	if isUnchanged {
+		return digests, nil
+	}
+
+	return digests, addMissingDigests(t, in.Meta.Namespace, template, digests)
+}
+
+// LookUpDigests returns the digests that the images of an app or job would get if it were new. It admits
+// nothing, so quota and the stored object do not change the result. It returns none while the namespace
+// does not exist, because that decides which registries are asked, and with which credentials.
+func LookUpDigests(t *Txn, in *Write) (map[string]string, error) {
+	workload := t.rulesOf(in.Kind).workload
+	if workload == nil || t.Peek(state.Namespaces.Key("", in.Meta.Namespace)) == nil {
+		return nil, nil
+	}
+
+	declared, _ := workload.getTemplates(in.Typed)
+
+	digests, err := resolveDigests(t, nil, in, declared)
+
+	return api.DigestsOf(declared, declared.Pinned(digests)), err
+}
+
+// hasOtherDigests reports whether a write carries another digest for an image of old.
+func hasOtherDigests(t *Txn, old *state.Object, in *Write) bool {
+	if len(in.Digests) == 0 {
+		return false
+	}
+
+	declared, effective, err := readPodTemplates(t, old)
+	current := api.DigestsOf(declared, effective)
+
+	return err != nil || slices.ContainsFunc(declared.Floating(), func(image string) bool {
+		return in.Digests[image] != "" && in.Digests[image] != current[image]
+	})
+}
+
+// readCurrentDigests returns the digests that old has, and none if old is nil. isUnchanged is true if
+// old has this template already. Its images without a digest then keep none: adding one would replace
+// all pods.
+func readCurrentDigests(
+	t *Txn, old *state.Object, template api.PodTemplate,
+) (digests map[string]string, isUnchanged bool, err error) {
+	if old == nil {
+		return map[string]string{}, false, nil
+	}
+
+	declared, effective, err := readPodTemplates(t, old)
+	if err != nil {
+		return nil, false, err
+	}
+
+	digests = api.DigestsOf(declared, effective)
+	unresolved := effective.Floating()
+
+	isNew := func(image string) bool { return digests[image] == "" && !slices.Contains(unresolved, image) }
+	if slices.ContainsFunc(template.Floating(), isNew) {
+		return digests, false, nil
+	}
+
+	current := state.Marshal(effective.WithoutVolumeSizes())
+	next := state.Marshal(template.Pinned(digests).WithoutVolumeSizes())
+
+	return digests, state.SameJSON(current, next), nil
+}
+
+// resolveAllAgain returns the current digests of all images. It fails if one is unknown, because the
+// digests that are in use are better than none.
+func resolveAllAgain(t *Txn, ref api.Ref, template api.PodTemplate) (map[string]string, error) {
+	digests := map[string]string{}
+	if err := addMissingDigests(t, ref.Namespace, template, digests); err != nil {
+		return nil, err
+	}
+
+	for _, image := range template.Floating() {
+		if digests[image] == "" {
+			return nil, newUnresolvedError(ref, image, t.Digests.Unresolved[image])
+		}
+	}
+
+	return digests, nil
+}
+
+// addMissingDigests adds the digests of the images that digests lacks, as far as they are known, and
+// records in t.Digests why others are not.
+func addMissingDigests(t *Txn, namespace string, template api.PodTemplate, digests map[string]string) error {
+	settings, err := readNamespace(t, namespace)
+	if err != nil {
+		return err
+	}
+
+	query := newDigestQuery(namespace, settings, template)
+	t.Digests.Unresolved = map[string]DigestResult{}
+
+	for _, image := range template.Floating() {
+		switch {
+		case digests[image] != "":
+		case !allowsImage(api.Deref(settings.Allow), image): // its registry gets no request
+			t.Digests.Unresolved[image] = DigestResult{Err: errRegistryNotAllowed}
+		default:
+			query.reference = image
+
+			result := lookUpDigest(t, query, template.Pull)
+			if result.digest != "" {
+				digests[image] = result.digest
+			} else if result.Err != nil {
+				t.Digests.Unresolved[image] = result
+			}
+		}
+	}
+
+	if len(t.Digests.missing) > 0 {
+		return errDigestsMissing
+	}
+
+	return nil
+}
+
+// newUnresolvedError returns the error for a reference that was to be resolved again.
+func newUnresolvedError(ref api.Ref, image string, result DigestResult) error {
+	cause := result.Err
+	if cause == nil {
+		cause = errors.New("it is not loaded, and the cluster does not query its registry")
+	}
+
+	return state.Conflict(api.Precondition, ref, "cannot resolve the digest of image %s: %v", image, cause)
+}
+
+// readRolloutDigests returns the image digests of an earlier rollout that is restored.
+func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error) {
+	if old != nil {
+		typed, err := old.Shared()
+		if err != nil {
+			return nil, err
+		}
+
+		if app, ok := typed.(*api.App); ok {
+			if r := app.Status.RolloutOfNumber(in.RestoreRollout); r != nil {
+				return r.Images, nil
+			}
+		}
+	}
+
+	return nil, state.Conflict(api.Precondition, in.Ref(), "has no rollout %d in its history", in.RestoreRollout)
+}
+
+// lookUpDigest returns the digest of an image that was loaded, or the result of its
+// registry. If the registry has not been queried yet, it adds q to the missing queries.
+func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
+	switch loaded, isLoaded, err := findLoadedImage(t, q.namespace, q.reference); {
+	case err != nil:
+		return DigestResult{Err: err}
+	case loaded != nil:
+		return DigestResult{digest: loaded.Spec.Digest}
+	case isLoaded:
+		return DigestResult{Err: errTagNotLoaded}
+	}
+
+	if t.admission.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
+		return DigestResult{}
+	}
+
+	result, ok := t.Digests.results[q]
+	if !ok && !slices.Contains(t.Digests.missing, q) {
+		t.Digests.missing = append(t.Digests.missing, q)
+	}
+
+	return result
+}
+
+// readPodTemplates returns the pod templates of the spec and of the effective spec of an app or
+// job. They are empty for other kinds. Callers must not change them.
+func readPodTemplates(t *Txn, o *state.Object) (declared, effective api.PodTemplate, err error) {
+	typed, err := o.Shared()
+	if err != nil {
+		return declared, effective, err
+	}
+
+	if workload := t.rulesOf(o.Kind).workload; workload != nil {
+		declared, effective = workload.getTemplates(typed)
+	}
+
+	return declared, effective, nil
+}

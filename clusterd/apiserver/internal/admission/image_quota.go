@@ -1,0 +1,164 @@
+package admission
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
+)
+
+// Loaded images count towards quota.storage. They share layers, so they are charged together. Old ones only fill the
+// room that is left: each write that needs it removes them in its transaction.
+
+// maxRemovedImages keeps a transaction within the limit of the store.
+const maxRemovedImages = 400
+
+// imageChanges is what a transaction has done with loaded images.
+type imageChanges struct {
+	isLoad  bool         // the server has measured and charged the images that are written
+	named   []api.Ref    // by the workloads that are written, or by the load; they must stay
+	removed []*api.Image // to stay within quota.storage
+}
+
+// imageRoom divides the loaded images of a namespace.
+type imageRoom struct{ kept, remove []*api.Image }
+
+func (r imageRoom) apply(t *Txn) {
+	for _, image := range r.remove {
+		key := state.Images.Key(image.Meta.Namespace, image.Meta.Name)
+		t.Read(key)
+		t.Remove(key)
+	}
+
+	t.images.removed = append(t.images.removed, r.remove...)
+}
+
+func chargedBytes(images []*api.Image) int64 { return api.ChargeImages(images)[api.QuotaStorage] }
+
+// listOwnImages returns the images that count towards the quota of a namespace, without those that t removes.
+func listOwnImages(t *Txn, namespace string) ([]*api.Image, error) {
+	images, err := state.ViewIn(t.Snapshot(), api.Images, namespace)
+
+	return slices.DeleteFunc(images, func(i *api.Image) bool {
+		return i.Spec.Shared || t.Peek(state.Images.Key(namespace, i.Meta.Name)) == nil
+	}), err
+}
+
+// fitImages removes images until the others take at most room bytes, or none is left that may go.
+func fitImages(t *Txn, namespace string, images []*api.Image, room int64) (imageRoom, error) {
+	if len(images) == 0 || chargedBytes(images) <= room {
+		return imageRoom{kept: images}, nil
+	}
+
+	workloads, err := listWorkloads(t.Snapshot(), namespace)
+	if err != nil {
+		return imageRoom{}, err
+	}
+
+	isNamed := func(i *api.Image) bool { return slices.Contains(t.images.named, i.Ref()) }
+	removable := slices.DeleteFunc(imageuse.ListRemovable(images, workloads, t.Now), isNamed)
+
+	divide := func(n int) imageRoom {
+		isRemoved := func(i *api.Image) bool { return slices.Contains(removable[:n], i) }
+		return imageRoom{kept: slices.DeleteFunc(slices.Clone(images), isRemoved), remove: removable[:n]}
+	}
+	isEnough := func(n int) bool { return chargedBytes(divide(n).kept) <= room }
+
+	return divide(sort.Search(min(len(removable), maxRemovedImages), isEnough)), nil
+}
+
+// chargeImage checks the quota for a load, and returns which images must go for it.
+func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
+	namespace := image.Meta.Namespace
+
+	ns, err := readNamespace(t, namespace)
+	if err != nil || image.Spec.Shared || api.Deref(ns.Quota).Storage == "" {
+		return none, err
+	}
+
+	t.WriteGuard(quotaGuard(namespace))
+	t.images.named = append(t.images.named, image.Ref())
+
+	before, err := listOwnImages(t, namespace)
+	if err != nil {
+		return none, err
+	}
+
+	isSame := func(i *api.Image) bool { return i.Meta.Name == image.Meta.Name }
+	before = slices.DeleteFunc(before, func(i *api.Image) bool { return isSame(i) && i.Spec.Loading })
+	after := append(slices.DeleteFunc(slices.Clone(before), isSame), image)
+
+	room := ns.Quota.Storage.Bytes() - sumOtherCharges(t, namespace, "")[api.QuotaStorage]
+
+	fitted, err := fitImages(t, namespace, after, room)
+	if err != nil || chargedBytes(fitted.kept) <= room {
+		return fitted, err
+	}
+
+	// A lost image must come back, also after the quota was lowered.
+	if api.SumImageStorage(after...) <= api.SumImageStorage(before...) {
+		return none, nil
+	}
+
+	others := slices.DeleteFunc(slices.Clone(fitted.kept), isSame)
+	needed := api.SumImageStorage(fitted.kept...) - api.SumImageStorage(others...)
+
+	return none, api.Errorf(api.Conflict, "image %s needs %s more storage when it is unpacked, but namespace %s has "+
+		"only %s of %s left: make the image smaller, or raise quota.storage of the namespace%s",
+		image.Spec.Name(), api.ImageSize(needed), namespace, api.Size(max(0, room-chargedBytes(others))),
+		ns.Quota.Storage, describeKeptImages(namespace, others))
+}
+
+// describeKeptImages returns the end of a refusal, which names the largest images. It is empty without any.
+func describeKeptImages(namespace string, images []*api.Image) string {
+	if len(images) == 0 {
+		return ""
+	}
+
+	sizes := map[*api.Image]int64{}
+	for _, image := range images {
+		sizes[image] = api.SumImageStorage(image)
+	}
+
+	images = slices.Clone(images)
+	slices.SortStableFunc(images, func(a, b *api.Image) int { return cmp.Compare(sizes[b], sizes[a]) })
+
+	return fmt.Sprintf("; loaded images take %s (%s): see clusterd image list -n %s, "+
+		"and remove unused ones with clusterd image rm", api.Size(chargedBytes(images)), joinImages(images), namespace)
+}
+
+func joinImages(images []*api.Image) string {
+	const maxNames = 3
+
+	var names []string
+	for _, image := range images[:min(len(images), maxNames)] {
+		names = append(names, api.ShortImage(image.Spec.Reference()))
+	}
+
+	if len(images) > maxNames {
+		names = append(names, fmt.Sprintf("and %d more", len(images)-maxNames))
+	}
+
+	return strings.Join(names, ", ")
+}
+
+// warnFewerImages adds a warning if a write takes the room of images to which apps could be rolled back.
+func (p *Plan) warnFewerImages(removed []*api.Image) {
+	removed = slices.DeleteFunc(slices.Clone(removed), func(i *api.Image) bool { return i.Status.Use == "" })
+	if len(removed) == 0 {
+		return
+	}
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnFewerImages,
+		Path:    "spec",
+		Summary: "Loaded images of earlier releases would be removed",
+		Message: fmt.Sprintf("Namespace %s needs the storage of %s. To roll back to these, you must load them again. "+
+			"To keep them, raise quota.storage of the namespace.", removed[0].Meta.Namespace, joinImages(removed)),
+	})
+}

@@ -1,0 +1,260 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// DigestTimeout is how long a write waits for all registries together.
+	DigestTimeout = 2500 * time.Millisecond
+	// MaxQueries limits the concurrent queries of a server. Beyond that, each namespace can have one.
+	MaxQueries = 512
+	// MaxNamespaceQueries limits the concurrent queries of all plans and writes of a namespace.
+	MaxNamespaceQueries = 32
+)
+
+var (
+	errRegistryNotAllowed = errors.New("the namespace does not allow its registry: see allow.registries")
+	errTooManyQueries     = errors.New("the server is busy with other lookups of images of this namespace")
+)
+
+// checkRegistry refuses the image in a field unless it is from a registry that the namespace allows.
+func (c *policyCheck) checkRegistry(field, image string) {
+	ref, err := api.ParseImage(image)
+	if err != nil || allowsImage(c.allow, image) { // validation reports the error
+		return
+	}
+
+	c.errs.AddNotAllowed("spec."+field, "this image",
+		"namespace %q allows only images from [%s]: use another image, or add %q to allow.registries of the namespace",
+		c.namespace, strings.Join(c.allow.Registries, ", "), ref.Registry+"/"+ref.Repository)
+}
+
+// checkLoadedImages refuses the images that a team had loaded before its namespace got allow.registries.
+func (c *policyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
+	if c.allow.Registries == nil {
+		return nil
+	}
+
+	images, err := ListUsableImages(t.Base(), c.namespace)
+
+	for _, field := range pod.ImagePaths() {
+		image, _ := api.FindLoadedImage(images, c.namespace, field.Reference)
+		if image == nil || allowsLoad(c.allow, image.Spec) || !allowsImage(c.allow, field.Reference) {
+			continue
+		}
+
+		c.errs.AddNotAllowed("spec."+field.Path, "this image",
+			"namespace %q has allow.registries, and this image was loaded by the team: remove it with "+
+				"clusterd image rm and push it to the registry, or let an admin load it again", c.namespace)
+	}
+
+	return err
+}
+
+// allowsLoad reports whether a namespace accepts a loaded image. Its name proves nothing, because the archive sets it.
+func allowsLoad(allow api.Allow, image api.ImageSpec) bool {
+	return allow.Registries == nil || image.Shared || image.Approved
+}
+
+// CanApproveImages reports whether allow.registries accepts the loads of a caller, who could also lift the rule.
+func CanApproveImages(by state.Caller, namespace string) bool {
+	write := auth.Action{Verb: api.VerbWrite, Kind: state.Namespaces, Name: namespace}
+	return auth.IsAllowed(by, write) && !auth.IsLimitedToPreviews(by, namespace)
+}
+
+// CheckImageLoader refuses a caller whose loads a namespace does not accept. ns is nil for shared images.
+func CheckImageLoader(by state.Caller, ns *api.Namespace) error {
+	registries := api.Deref(api.Deref(ns).Effective.Allow).Registries
+	if registries == nil || CanApproveImages(by, ns.Meta.Name) {
+		return nil
+	}
+
+	return api.Errorf(api.Denied, "namespace %q allows only images from [%s] (allow.registries): "+
+		"push the image there, or let an admin load it with clusterd image load -n %[1]s",
+		ns.Meta.Name, strings.Join(registries, ", "))
+}
+
+// authorizeImageWrite keeps a role that may write all kinds of a namespace from approving its own image.
+func authorizeImageWrite(t *Txn, _ *state.Object, in *Write) error {
+	spec := in.Typed.(*api.Image).Spec
+	isExempt := spec.Approved || spec.Shared
+
+	if t.images.isLoad || !isExempt || CanApproveImages(t.By, in.Meta.Namespace) {
+		return nil
+	}
+
+	return state.Conflict(api.Denied, in.Ref(), "only an admin can approve or share an image")
+}
+
+// allowsImage reports whether an image is in one of allow.registries, if that is set.
+func allowsImage(allow api.Allow, image string) bool {
+	if allow.Registries == nil {
+		return true
+	}
+
+	ref, err := api.ParseImage(image)
+	name := ref.Registry + "/" + ref.Repository
+
+	// Registry clients take a first element with a capital letter for a host.
+	isCanonical := err == nil && name == path.Clean(name) && name == strings.ToLower(name)
+
+	return isCanonical && isWithin(name, allow.Registries)
+}
+
+// Registry resolves image references to digests.
+type Registry interface {
+	// Digest queries the registry of an image with the given credentials, which may be empty.
+	// The error is shown to users and must not contain the credentials. Its code is NotFound
+	// if the image does not exist, and Denied if the registry rejects the credentials.
+	Digest(ctx context.Context, reference, username, password string) (string, error)
+}
+
+// digestQuery asks for the digest of an image.
+type digestQuery struct {
+	namespace string
+	pullAuth  string // name of the pull secret; "" for none
+	isDefault bool   // pullAuth is the default of the namespace
+	reference string
+}
+
+// newDigestQuery returns the query for the images of a template, without a reference.
+func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.PodTemplate) digestQuery {
+	return digestQuery{
+		namespace: namespace,
+		pullAuth:  cmp.Or(template.PullAuth, api.Deref(settings.Defaults).PullAuth),
+		isDefault: template.PullAuth == "",
+	}
+}
+
+// DigestResult is the result of a digestQuery.
+type DigestResult struct {
+	digest     string
+	Err        error   // why there is no digest; see Registry for its codes
+	PullSecret api.Ref // the pull secret, if it cannot be used or the registry rejects it
+}
+
+type digestResults map[digestQuery]DigestResult
+
+// queryRegistries runs the missing queries of t, and returns all results so far. A query that
+// timed out has a result too, so the write does not repeat it.
+func (a *Admission) queryRegistries(ctx context.Context, t *Txn) digestResults {
+	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
+	defer cancel()
+
+	results := digestResults{}
+	maps.Copy(results, t.Digests.results)
+
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+
+	for _, q := range t.Digests.missing {
+		wg.Go(func() {
+			result := a.queryRegistry(ctx, t, q)
+
+			mu.Lock()
+			defer mu.Unlock()
+
+			results[q] = result
+		})
+	}
+
+	wg.Wait()
+
+	return results
+}
+
+// queryRegistry asks the registry of one image for its digest, with the credentials of its pull secret.
+func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) DigestResult {
+	var pullSecret api.Ref
+	if q.pullAuth != "" {
+		pullSecret = state.Secrets.Ref(q.namespace, q.pullAuth)
+	}
+
+	username, password, err := a.readPullSecret(t.Base(), t.By, q)
+	if err != nil {
+		return DigestResult{Err: err, PullSecret: pullSecret}
+	}
+
+	release, err := a.Queries.Acquire(ctx, q.namespace, nil)
+	if err != nil {
+		return DigestResult{Err: errTooManyQueries}
+	}
+	defer release()
+
+	digest, err := a.Registry.Digest(ctx, q.reference, username, password)
+	if err == nil {
+		return DigestResult{digest: digest}
+	}
+
+	if !api.Is(err, api.Denied) {
+		pullSecret = api.Ref{}
+	}
+
+	return DigestResult{Err: err, PullSecret: pullSecret}
+}
+
+// readPullSecret returns the credentials in the pull secret of an image. They are empty if the
+// image has none.
+func (a *Admission) readPullSecret(
+	snap *state.Snapshot, by state.Caller, q digestQuery,
+) (username, password string, err error) {
+	if q.pullAuth == "" {
+		return "", "", nil
+	}
+
+	o := snap.Get(state.Secrets.Key(q.namespace, q.pullAuth))
+	if o == nil {
+		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", q.pullAuth)
+	}
+
+	var secret api.SecretSpec
+	if err := json.Unmarshal(o.Spec, &secret); err != nil {
+		return "", "", fmt.Errorf("decode %s: %w", o.Ref(), err)
+	}
+
+	version := snap.Get(state.Contents.Key(q.namespace, api.ContentName("secret/"+q.pullAuth, secret.Hash)))
+	if version == nil {
+		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no values", q.pullAuth)
+	}
+
+	_, values, err := a.Keys.Contents(version, snap.Get)
+	if err != nil {
+		return "", "", err
+	}
+
+	if q.isDefault && values[api.PullRegistryKey] == "" {
+		return "", "", errors.New(describeMissingRegistry(q.pullAuth, q.namespace))
+	}
+
+	if values[api.PullRegistryKey] == "" && !canRunPods(by, q.namespace) {
+		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no key registry, so a token that only plans "+
+			"could send it to any registry: add the key, such as registry.example.com", q.pullAuth)
+	}
+
+	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {
+		v, exists := values[key]
+		return v, exists
+	})
+
+	return username, password, nil
+}
+
+// canRunPods reports whether the caller may write workloads in a namespace, and so can get at its secrets.
+func canRunPods(by state.Caller, namespace string) bool {
+	return auth.IsAllowed(by, auth.Action{Verb: api.VerbWrite, Kind: state.Apps, Namespace: namespace}) ||
+		auth.IsAllowed(by, auth.Action{Verb: api.VerbWrite, Kind: state.Jobs, Namespace: namespace})
+}

@@ -1,0 +1,66 @@
+package admission
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var jobRules = Rules{
+	admit:   admitJob,
+	replace: func(_ *Txn, o *state.Object) error { return restartWorkload(o, "", "revision") }, // of the last run
+	charge:  chargeJob,
+	observe: observeWorkload,
+	plan:    planWorkload,
+	workload: &workloadRules{
+		podIndex: "job",
+		planPods: planJobPods,
+		getTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
+			job := o.(*api.Job)
+			return job.Spec.PodTemplate, job.Effective.PodTemplate
+		},
+		applyDefaults: func(o api.Any, _ *state.Object, _ *Write, defaults *api.Defaults) error {
+			job := o.(*api.Job)
+			job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
+
+			return nil
+		},
+	},
+}
+
+func admitJob(t *Txn, old, o *state.Object, in *Write) error {
+	digests, err := admitPodTemplate(t, old, o, in)
+	if err != nil {
+		return err
+	}
+
+	job := in.Typed.(*api.Job)
+	job.Effective = job.Effective.Pinned(digests)
+
+	return checkWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
+}
+
+func chargeJob(_ *Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *quotaRequest) error {
+	r.perPod = typed.(*api.Job).Effective.ChargePod()
+	return nil
+}
+
+func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
+	old, err := state.View[*api.Job](run.old)
+	if err != nil {
+		return "", err
+	}
+
+	job := next.(*api.Job)
+	isChanged := old == nil || job.Effective.Revision() != old.Status.Revision
+	p.Runs = isChanged && job.Spec.Schedule == "" && !api.Deref(job.Spec.Suspend)
+
+	if err := p.warnAnyHost(run.base, job.Effective.PodTemplate, 1); err != nil {
+		return "", err
+	}
+
+	if job.Spec.Parallelism != nil {
+		countField = "spec.parallelism"
+	}
+
+	return countField, nil
+}

@@ -1,0 +1,330 @@
+package admission
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var namespaceRules = Rules{
+	authorize: authorizeNamespaceWrite,
+	admit: admitTyped(func(t *Txn, old *state.Object, ns *api.Namespace) error {
+		if err := admitNamespace(t, old, ns); err != nil {
+			return err
+		}
+
+		return passOnBackup(t, old, ns)
+	}),
+	keep:        keepDefaultNamespace,
+	checkStatus: keepPassiveSince,
+	checkDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
+		return false, checkNamespaceDeletion(t, old, d.Force)
+	},
+	release:         finalizeNamespace,
+	ContainsObjects: true,
+	plan: func(_ context.Context, run *dryRun, p *Plan) error {
+		ns, err := state.View[*api.Namespace](run.next)
+		if err != nil {
+			return err
+		}
+
+		previous, err := state.View[*api.Namespace](run.old)
+		if err != nil {
+			return err
+		}
+
+		was := api.Deref(previous).Spec.Backup
+		p.warnFewerBackups(was, ns.Spec.Backup)
+		p.warnReadableKeys(was, ns)
+
+		if err := p.warnMemoryLimits(run.base, previous, ns); err != nil {
+			return err
+		}
+
+		return p.warnLongFreeze(run.base, ns.Spec.Backup, "")
+	},
+}
+
+func namespaceRef(name string) api.Ref { return api.Namespaces.Ref("", name) }
+
+// readNamespace returns the effective spec of a namespace. It is empty if the namespace does
+// not exist: checkNamespaceAccepts reports that. The caller must not change it.
+func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
+	o := t.Read(state.Namespaces.Key("", name))
+	if o == nil || len(o.Effective) == 0 {
+		return spec, nil
+	}
+
+	if o.Namespace != nil {
+		return o.Namespace.Effective, nil
+	}
+
+	if err := json.Unmarshal(o.Effective, &spec); err != nil {
+		return spec, fmt.Errorf("decode effective of %s: %w", o.Ref(), err)
+	}
+
+	return spec, nil
+}
+
+// checkNamespaceAccepts checks that the namespace of a new object exists and is not being
+// deleted. Until the apps of a namespace have stopped, controllers may still replace their
+// pods and the volumes of their ordinals.
+func checkNamespaceAccepts(t *Txn, in *Write) error {
+	if !in.Kind.Namespaced() {
+		return nil
+	}
+
+	ref := in.Ref()
+	ns := t.Read(state.Namespaces.Key("", ref.Namespace))
+	if ns == nil {
+		return state.MissingNamespace(ref)
+	}
+
+	canBeReplaced := in.Kind.Info.Derived || t.rulesOf(in.Kind).isRecreated
+
+	isReplacement := t.By.Role == state.RoleSystem && canBeReplaced
+	if ns.Meta.IsDeleting() && !isReplacement {
+		return state.Conflict(api.Conflict, ref,
+			"namespace %s is being deleted (requested at %s): wait until it no longer exists and create it again, "+
+				"or cancel the deletion with clusterd undelete namespace %[1]s",
+			ref.Namespace, FormatTime(*ns.Meta.DeletedAt),
+		).BlockedBy(api.BlockedDeleting, ns.Ref())
+	}
+
+	return nil
+}
+
+// checkNamespaceDeletion refuses to delete a namespace with objects that cannot be deleted,
+// because the deletion would never end. Without force or force_destroy, it also refuses to delete
+// one with objects that users have declared.
+func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
+	if ns.Meta.IsDeleting() {
+		return nil
+	}
+
+	if err := checkObstacles(t, ns); err != nil {
+		return err
+	}
+
+	spec, err := readNamespace(t, ns.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	var obstacles, declared []string
+
+	for _, k := range state.Kinds {
+		if !k.Namespaced() || k.Info.Derived {
+			continue
+		}
+
+		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
+			if staged, ok := t.Staged[o.Key]; ok {
+				o = staged
+			}
+
+			if o == nil || o.Meta.IsDeleting() {
+				return true
+			}
+
+			name := strings.ToLower(k.Info.Name) + " " + o.Meta.Name
+			if obstacle := findDeletionObstacle(t, o); obstacle != "" {
+				obstacles = append(obstacles, name+" "+obstacle)
+			}
+
+			isOfOrdinal := k == state.Volumes && api.AppOfVolume(o.Meta) != ""
+			if !isOfOrdinal {
+				declared = append(declared, name)
+			}
+
+			return true
+		})
+	}
+
+	if len(obstacles) > 0 {
+		return state.Conflict(api.Conflict, ns.Ref(), "cannot be deleted: %s", joinFirstObjects(obstacles, "; "))
+	}
+
+	if len(declared) == 0 || force || api.Deref(spec.ForceDestroy) {
+		return nil
+	}
+
+	return state.Conflict(api.Conflict, ns.Ref(),
+		"still contains %s: to delete all objects with it, first apply force_destroy = true, "+
+			"or run clusterd delete namespace %s --force", joinFirstObjects(declared, ", "), ns.Meta.Name,
+	).BlockedBy(api.BlockedNotEmpty, ns.Ref())
+}
+
+// joinFirstObjects sorts texts about objects, and joins the first of them.
+func joinFirstObjects(texts []string, separator string) string {
+	const maxListed = 5
+
+	slices.Sort(texts)
+
+	if more := len(texts) - maxListed; more > 0 {
+		texts = append(texts[:maxListed], fmt.Sprintf("and %d more objects", more))
+	}
+
+	return strings.Join(texts, separator)
+}
+
+// maxEventRingsPerWrite limits the transaction that removes a namespace. If the namespace has
+// more event rings, the controller deletes them first.
+const maxEventRingsPerWrite = 800
+
+// finalizeNamespace removes the events of a namespace, and fails if it has other objects. No
+// object can be created at the same time, because that reads the namespace as well.
+func finalizeNamespace(t *Txn, ns *state.Object, _ api.Any) error {
+	t.RemoveIfExists(quotaGuard(ns.Meta.Name))
+
+	for _, k := range state.Kinds {
+		if !k.Namespaced() {
+			continue
+		}
+
+		var left *state.Object
+		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
+			if t.IsRemoved(o.Key) {
+				return true
+			}
+
+			if k == state.EventRings && len(t.Staged) < maxEventRingsPerWrite {
+				t.RemoveIfExists(o.Key)
+				return true
+			}
+
+			left = o
+
+			return false
+		})
+
+		if left != nil {
+			return state.Conflict(api.Conflict, ns.Ref(), "is not empty: %s still exists", left.Ref())
+		}
+	}
+
+	return nil
+}
+
+// WriteDefaultNamespace creates the namespace default of a new cluster.
+func WriteDefaultNamespace(t *Txn) error {
+	in, err := parseDefaultNamespace()
+	if err != nil {
+		return err
+	}
+
+	_, _, err = PutSpec(t, in, Precondition{})
+
+	return err
+}
+
+func parseDefaultNamespace() (*Write, error) {
+	return ParseSpec(state.Namespaces, "", api.DefaultNamespace,
+		[]byte(`{"spec":{"description":"Default namespace"}}`))
+}
+
+// keepDefaultNamespace refuses to delete the namespace default. When the Terraform resource that manages it is
+// destroyed, it gets the settings of a new cluster instead. The objects in it stay.
+func keepDefaultNamespace(t *Txn, old *state.Object, d Deletion) (isKept bool, err error) {
+	if old.Meta.Name != api.DefaultNamespace {
+		return false, nil
+	}
+
+	if d.Claim == nil {
+		return true, state.Conflict(api.Conflict, old.Ref(),
+			"the default namespace cannot be deleted: delete the objects in it instead")
+	}
+
+	in, err := parseDefaultNamespace()
+	if err != nil {
+		return true, err
+	}
+
+	in.Takeover.Release = true
+	_, err = ReplaceObject(t, old, in)
+
+	return true, err
+}
+
+// authorizeNamespaceWrite refuses a write of a namespace that the right to manage previews does not cover,
+// unless the caller has the right for all namespaces. old is the current version, or nil.
+func authorizeNamespaceWrite(t *Txn, old *state.Object, in *Write) error {
+	next := in.Typed.(*api.Namespace)
+	if !auth.IsLimitedToPreviews(t.By, next.Meta.Name) {
+		return nil
+	}
+
+	if err := auth.AuthorizePreview(t.By, next); err != nil {
+		return err
+	}
+
+	var labels map[string]string
+	if old != nil {
+		current, err := state.View[*api.Namespace](old)
+		if err != nil {
+			return err
+		}
+
+		if err := auth.AuthorizePreview(t.By, current); err != nil {
+			return err
+		}
+
+		labels = current.Meta.Labels
+	}
+
+	if !maps.Equal(labels, in.Meta.Labels) {
+		return state.Conflict(api.Denied, in.Ref(),
+			"token %s may not change the labels of a namespace, because others may select by them: use description",
+			t.By.Name)
+	}
+
+	return nil
+}
+
+// admitNamespace checks a namespace, and applies templates: its own to ns, or ns to its previews.
+func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
+	if err := checkNamespaceUpdate(old, ns); err != nil {
+		return err
+	}
+
+	switch {
+	case ns.Spec.PreviewOf != "":
+		return admitPreview(t, old == nil, ns)
+	case ns.Spec.Previews != nil:
+		if err := admitTemplate(t, ns); err != nil {
+			return err
+		}
+	}
+
+	return checkDefaultAccess(ns)
+}
+
+// checkNamespaceUpdate refuses to turn a namespace that was meant to stay into one that is not.
+func checkNamespaceUpdate(old *state.Object, ns *api.Namespace) error {
+	previous, err := state.View[*api.Namespace](old)
+	if err != nil || previous == nil {
+		return err
+	}
+
+	if ns.Spec.PreviewOf != previous.Spec.PreviewOf {
+		return state.InvalidField(ns.Ref(), "spec.preview_of",
+			"cannot change from %q to %q: create a namespace with another name",
+			previous.Spec.PreviewOf, ns.Spec.PreviewOf)
+	}
+
+	isPermanent := previous.Spec.ExpiresAfter == "" && previous.Spec.PreviewOf == ""
+	if isPermanent && ns.Spec.ExpiresAfter != "" {
+		return state.InvalidField(ns.Ref(), "spec.expires_after",
+			"cannot be added to an existing namespace, whose objects were meant to stay: "+
+				"remove it, or create a namespace with another name")
+	}
+
+	return nil
+}

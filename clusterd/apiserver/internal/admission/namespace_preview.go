@@ -1,0 +1,134 @@
+package admission
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// A preview is a namespace whose quota, defaults, allow and access are those of its template. They are copied
+// into its effective spec when either of them is written. A write of a preview reads its template and writes the
+// template's guard key. So it neither misses a change of the template nor exceeds previews.max.
+
+// admitPreview gives a preview the settings of its template.
+func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {
+	name := ns.Spec.PreviewOf
+	if pattern := api.PreviewPattern(name); !api.MatchesNamespace(pattern, ns.Meta.Name) {
+		return state.InvalidField(ns.Ref(), "meta.name", "must match %s in a preview of %s, got %s",
+			pattern, name, ns.Meta.Name)
+	}
+
+	template, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", name)))
+	if err != nil {
+		return err
+	}
+
+	if template == nil || template.Meta.IsDeleting() || template.Effective.Previews == nil {
+		return newPreviewConflict(ns,
+			"there is no namespace %s that has previews: an administrator must set previews = {} in it", name)
+	}
+
+	if limits := template.Effective.Previews; !limits.AllowsExpiry(ns.Spec.ExpiresAfter) {
+		return state.InvalidField(ns.Ref(), "spec.expires_after",
+			"must be at most %s, which is previews.expires_after of namespace %s, got %s",
+			limits.ExpiresAfter, name, ns.Spec.ExpiresAfter,
+		).BlockedBy(api.BlockedTemplate, template.Ref())
+	}
+
+	ns.Effective = ns.Spec.InheritFrom(template, ns.Meta.Name)
+	t.WriteGuard(quotaGuard(name))
+
+	if !isNew {
+		return nil
+	}
+
+	return checkNewPreview(t, template, ns)
+}
+
+// checkNewPreview refuses a preview beyond previews.max, and one whose name gives it hosts of another namespace.
+func checkNewPreview(t *Txn, template, ns *api.Namespace) error {
+	name := template.Meta.Name
+
+	previews, err := listPreviews(t, name)
+	if err != nil {
+		return err
+	}
+
+	if limit := *template.Effective.Previews.Max; len(previews) >= limit {
+		return newPreviewConflict(ns, "namespace %s has %d of %d previews: destroy one, or raise its previews.max",
+			name, len(previews), limit)
+	}
+
+	grants, err := hosts.ReadGrants(t.Snapshot(), name, ns.Effective.Allow.Hosts...)
+	if err != nil {
+		return err
+	}
+
+	grants[name] = template.Effective.Allow.Hosts // it may be staged
+
+	for _, host := range ns.Effective.Allow.Hosts {
+		if grants.Check(name, host) != nil {
+			return newPreviewConflict(ns, "its host %s is in allow.hosts of another namespace: choose another name",
+				host)
+		}
+	}
+
+	return nil
+}
+
+// newPreviewConflict returns the error for a preview that a change of another namespace can resolve.
+func newPreviewConflict(ns *api.Namespace, format string, args ...any) error {
+	e := state.Conflict(api.Conflict, ns.Ref(), "cannot be a preview of %s", ns.Spec.PreviewOf).
+		BlockedBy(api.BlockedTemplate, api.Namespaces.Ref("", ns.Spec.PreviewOf))
+	e.Fields = api.Errors{{Path: "spec.preview_of", Message: fmt.Sprintf(format, args...)}}
+
+	return e
+}
+
+// admitTemplate passes the settings of a template on to its previews.
+func admitTemplate(t *Txn, template *api.Namespace) error {
+	if template.Spec.Quota == nil {
+		return state.InvalidField(template.Ref(), "spec.quota",
+			"is required with previews, because it limits each of them: set it, such as { cpu = 2, memory = \"4Gi\" }")
+	}
+
+	// A longer list could not be published to the nodes, which would keep enforcing the previous one.
+	inherited := api.NamespaceSpec{}.InheritFrom(template, template.Meta.Name)
+	if n := len(inherited.Allow.Access.To); n > api.MaxPeers {
+		return state.InvalidField(template.Ref(), "spec.access.to",
+			"must have at most %d entries including %s/* and outside, got %d: remove some, or set allow.access.to",
+			api.MaxPeers, template.Meta.Name, n)
+	}
+
+	t.Read(quotaGuard(template.Meta.Name))
+
+	previews, err := listPreviews(t, template.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	for _, preview := range previews {
+		current := t.Read(state.Namespaces.Key("", preview.Meta.Name))
+
+		effective := state.Marshal(preview.Spec.InheritFrom(template, preview.Meta.Name))
+		if state.SameJSON(current.Effective, effective) {
+			continue
+		}
+
+		o := current.Copy()
+		o.Effective = effective
+		o.Meta.Generation++ // controllers detect changes of the settings by it
+		t.Put(o)
+	}
+
+	return nil
+}
+
+// listPreviews returns the previews of a template, including those that are being deleted.
+func listPreviews(t *Txn, template string) ([]*api.Namespace, error) {
+	all, err := state.SearchStaged(t.Txn, api.Namespaces, state.PreviewsOf(template))
+	return slices.DeleteFunc(all, func(ns *api.Namespace) bool { return ns.Spec.PreviewOf != template }), err
+}

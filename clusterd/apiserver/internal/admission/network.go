@@ -1,0 +1,70 @@
+package admission
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var networkRules = Rules{
+	admit: admitTyped(func(t *Txn, _ *state.Object, network *api.Network) error {
+		return t.admission.Networks.AllocateNetwork(t.Txn, network)
+	}),
+	release: func(t *Txn, _ *state.Object, _ api.Any) error { return ipam.ReleaseNetwork(t.Txn) },
+	plan:    warnDNSSecrets,
+}
+
+// warnDNSSecrets warns of the secrets in acme.dns of a network that are missing, or lack a key. It leaves out
+// those that the caller may not read.
+func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
+	network, err := state.View[*api.Network](run.next)
+	if err != nil {
+		return err
+	}
+
+	zones := api.Deref(network.Spec.ACME).DNS
+
+	for _, domain := range slices.Sorted(maps.Keys(zones)) {
+		zone := zones[domain]
+
+		ref := zone.SecretRef()
+		if ref.Name == "" || !auth.CanRead(run.by, ref) {
+			continue
+		}
+
+		secret, err := state.View[*api.Secret](run.base.Get(state.Secrets.Key(ref.Namespace, ref.Name)))
+		if err != nil {
+			return err
+		}
+
+		missing := slices.DeleteFunc(zone.ListSecretKeys(), func(key string) bool {
+			return slices.Contains(api.Deref(secret).Effective.Keys, key)
+		})
+		w := api.PlanWarning{
+			Path:     "spec." + api.ACMEZonePath(domain) + ".secret",
+			Message:  "Until then, hosts in " + domain + " get no certificate.",
+			Requires: ref,
+		}
+
+		switch {
+		case secret == nil:
+			w.Reason = api.WarnMissingObject
+			w.Summary = "Secret " + zone.Secret + " does not exist yet"
+		case len(missing) > 0:
+			w.Reason = api.WarnMissingKey
+			w.Summary = "Secret " + zone.Secret + " needs " + strings.Join(missing, " and ")
+		default:
+			continue
+		}
+
+		p.warn(w)
+	}
+
+	return nil
+}

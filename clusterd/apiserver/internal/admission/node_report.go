@@ -1,0 +1,250 @@
+package admission
+
+import (
+	"encoding/base64"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+)
+
+// The status of a node is corrected and never refused, so that its operator can see what is wrong. Its address
+// and its public address may be those of other machines: nodes swap addresses, share a NAT gateway, run beside a
+// server, or are in two private networks. So a shared address must not give a node any control over the other one.
+
+// admitNodeStatus removes the addresses, names and keys that a node cannot have. If it needs them, it gets a
+// problem instead.
+func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
+	rules, err := readAddressRules(t, node)
+	if err != nil {
+		return err
+	}
+
+	rules.admitMainAddresses(status)
+	rules.admitNetworks(status)
+
+	if err := rules.admitOtherAddresses(t, status); err != nil {
+		return err
+	}
+
+	admitNodeDrivers(t, node.Meta.Name, status)
+
+	// No pod needs a capability that only a newer agent knows.
+	maps.DeleteFunc(status.Lacks, func(c api.NodeCapability, _ string) bool {
+		return !slices.Contains(api.NodeCapabilities, c)
+	})
+
+	isInvalidName := func(name string) bool { return api.CheckName(name) != nil }
+
+	status.Unreachable = slices.DeleteFunc(status.Unreachable, isInvalidName)
+	for i := range status.Network.Paths {
+		path := &status.Network.Paths[i]
+		path.Nodes = slices.DeleteFunc(path.Nodes[:min(len(path.Nodes), api.MaxPathNodes)], isInvalidName)
+	}
+
+	return admitPublicKey(t, node, status)
+}
+
+// addProblem reports to the operator of a node that the server has removed a value from its status.
+func addProblem(status *api.NodeStatus, format string, args ...any) {
+	problem := api.NodeProblem{Reason: api.ReasonNodeError, Message: fmt.Sprintf(format, args...)}
+	status.Problems = append(status.Problems, problem)
+}
+
+// addressRules decide which addresses a node can have.
+type addressRules struct {
+	node     string
+	subnet   netip.Prefix
+	internal []netip.Prefix // of all pods and services
+	pool     api.Pool       // of external addresses
+	isLocal  bool           // the node is on the machine of a server, so a loopback address may be its own
+}
+
+func readAddressRules(t *Txn, node *api.Node) (addressRules, error) {
+	network, err := t.Base().Network()
+	if err != nil {
+		return addressRules{}, err
+	}
+
+	servers, err := state.ViewAll(t.Base(), api.Servers)
+	if err != nil {
+		return addressRules{}, err
+	}
+
+	from := t.By.Address
+	isSource := func(s *api.Server) bool { return hostOf(s.Spec.Address) == from.String() }
+	subnet, _ := netip.ParsePrefix(node.Effective.Subnet) // an invalid one contains nothing
+	ranges := t.admission.Networks
+
+	return addressRules{
+		node:     node.Meta.Name,
+		subnet:   subnet,
+		internal: []netip.Prefix{ranges.Pods, ranges.Services, network.Effective.IPv6Prefix()},
+		pool:     network.Effective.Pool(),
+		isLocal:  !from.IsValid() || from.IsLoopback() || slices.ContainsFunc(servers, isSource),
+	}, nil
+}
+
+// parseAddress parses an IP address. It is invalid if another text has the same meaning.
+func parseAddress(text string) netip.Addr {
+	address, _ := netip.ParseAddr(text)
+	if address.Unmap().WithZone("").String() != text {
+		return netip.Addr{}
+	}
+
+	return address
+}
+
+func hostOf(hostPort string) string {
+	host, _, _ := net.SplitHostPort(hostPort)
+	return host
+}
+
+// isOfMachine reports whether an address can lead from other machines to a node.
+func (r addressRules) isOfMachine(address netip.Addr) bool {
+	isInternal := slices.ContainsFunc(r.internal, func(p netip.Prefix) bool { return p.Contains(address) })
+	return address.IsGlobalUnicast() && !isInternal && !cloudmetadata.Contains(address)
+}
+
+// admitMainAddresses checks the addresses to which other machines connect.
+func (r addressRules) admitMainAddresses(status *api.NodeStatus) {
+	admit := func(setting string, text *string) {
+		address := parseAddress(*text)
+		isOwnLoopback := r.isLocal && address.IsLoopback()
+		isValid := address.Is4() && (r.isOfMachine(address) || isOwnLoopback)
+
+		if *text != "" && !isValid {
+			addProblem(status, "%s must be an IPv4 address that is not loopback, link-local, of a metadata service, "+
+				"or in the ranges of pods and services, got %.64q: change it in the settings of nodeagent",
+				setting, *text)
+			*text = ""
+		}
+	}
+
+	admit("address", &status.Address)
+	admit("public_address", &status.PublicAddress)
+
+	gossip, err := netip.ParseAddrPort(status.Gossip)
+	if host := gossip.Addr().String(); err != nil || !slices.Contains(listMainAddresses(status), host) {
+		status.Gossip = ""
+	}
+
+	if !r.subnet.Contains(parseAddress(status.ProbeAddress)) {
+		status.ProbeAddress = ""
+	}
+}
+
+func listMainAddresses(status *api.NodeStatus) []string {
+	return []string{status.Address, status.PublicAddress}
+}
+
+// admitNetworks checks what decides which external addresses a node gets, and those that it holds.
+func (r addressRules) admitNetworks(status *api.NodeStatus) {
+	const minBits = 8 // a larger network would attract all external addresses
+
+	status.Networks = slices.DeleteFunc(status.Networks, func(text string) bool {
+		network, err := netip.ParsePrefix(text)
+		return err != nil || network.Bits() < minBits || network.Addr().Is4In6() || !r.isOfMachine(network.Addr())
+	})
+
+	status.ExternalAddresses = slices.DeleteFunc(status.ExternalAddresses, func(text string) bool {
+		address := parseAddress(text)
+		return !address.IsValid() || !r.pool.Contains(address)
+	})
+}
+
+// admitOtherAddresses checks the further addresses that access rules count as the node. Nodes may share them,
+// such as that of Docker's bridge.
+func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error {
+	if len(status.OtherAddresses) == 0 {
+		return nil
+	}
+
+	others, err := listOtherMachines(t, r.node, status.OtherAddresses...)
+	if err != nil {
+		return err
+	}
+
+	status.OtherAddresses = slices.DeleteFunc(status.OtherAddresses, func(text string) bool {
+		address := parseAddress(text)
+		_, isTaken := others[text]
+
+		return isTaken || !r.isOfMachine(address) || r.pool.Contains(address)
+	})
+
+	return nil
+}
+
+// listOtherMachines returns the servers, and the running nodes with one of the addresses, by their address. It leaves
+// out those that are evidently the machine of the calling node: they have its name, or the address from which it
+// connects.
+func listOtherMachines(t *Txn, self string, addresses ...string) (map[string]api.Ref, error) {
+	var terms []state.Term
+	for _, address := range addresses {
+		terms = append(terms, state.WithAddress(address))
+	}
+
+	nodes, err := state.Search(t.Base(), api.Nodes, terms...)
+	if err != nil {
+		return nil, err
+	}
+
+	servers, err := state.ViewAll(t.Base(), api.Servers)
+	if err != nil {
+		return nil, err
+	}
+
+	machines := map[string]api.Ref{}
+
+	for _, n := range nodes {
+		verdict := n.Status.Health.Verdict
+		if n.Meta.Name != self && verdict != api.VerdictDead && verdict != api.VerdictLeft {
+			machines[n.Status.Address] = n.Ref()
+		}
+	}
+
+	for _, s := range servers {
+		if s.Meta.Name != self && !t.By.Address.IsLoopback() {
+			machines[hostOf(s.Spec.Address)] = s.Ref()
+		}
+	}
+
+	delete(machines, t.By.Address.String())
+
+	return machines, nil
+}
+
+// admitPublicKey removes a WireGuard key that is invalid or that another node had first. Nodes use each key for
+// only one peer, so a copy would cut off its owner.
+func admitPublicKey(t *Txn, node *api.Node, status *api.NodeStatus) error {
+	const keySize = 32
+
+	text := status.Network.PublicKey
+	if text == "" || text == node.Status.Network.PublicKey {
+		return nil
+	}
+
+	key, err := base64.StdEncoding.DecodeString(text)
+	if err != nil || len(key) != keySize || base64.StdEncoding.EncodeToString(key) != text {
+		status.Network.PublicKey = ""
+		return nil
+	}
+
+	nodes, err := state.ViewAll(t.Base(), api.Nodes)
+	if err != nil {
+		return err
+	}
+
+	if i := slices.IndexFunc(nodes, func(n *api.Node) bool { return n.Status.Network.PublicKey == text }); i >= 0 {
+		status.Network.PublicKey = ""
+		addProblem(status, "its WireGuard key belongs to node %s: "+
+			"delete network/wireguard.key in its data directory, and restart nodeagent", nodes[i].Meta.Name)
+	}
+
+	return nil
+}

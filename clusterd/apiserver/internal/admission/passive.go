@@ -1,0 +1,144 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// SetPassiveSince makes a restored store passive, or active for the zero time: its snapshot may be of a passive
+// cluster. It runs before nodes and controllers can read, and can be repeated.
+func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error {
+	markCluster := func(o *state.Object) (json.RawMessage, error) {
+		if o.Meta.Name != api.DefaultNamespace {
+			return o.Status, nil
+		}
+
+		return withPassiveSince(o.Status, since)
+	}
+
+	// The address controller does the same, but a node may read its assignments first.
+	markAddress := func(o *state.Object) (json.RawMessage, error) {
+		if len(o.Status) == 0 {
+			return o.Status, nil
+		}
+
+		var status struct{ External api.ExternalStatus }
+		if err := json.Unmarshal(o.Status, &status); err != nil || status.External.Node == "" {
+			return o.Status, err
+		}
+
+		status.External.Passive = !since.IsZero()
+
+		return setField(o.Status, status.External, api.ExternalPart)
+	}
+
+	return cmp.Or(
+		changeStatusOfAll(ctx, s, state.Namespaces, markCluster),
+		changeStatusOfAll(ctx, s, state.Services, markAddress),
+		changeStatusOfAll(ctx, s, state.Networks, markAddress),
+	)
+}
+
+// RecheckBackups makes the node of a volume look for newer backups, if it has restored the latest one for a passive
+// cluster. The original may have made more since, which the first backup after the activation would hide.
+func RecheckBackups(t *Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil || !t.Snapshot().IsPassive() {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	from := v.Status.RestoreFrom
+	if from == nil || cmp.Or(from.At, api.AtLatest) != api.AtLatest || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	v.Status.CheckRequest = api.NewUID()
+	v.Status.AcceptsEmpty = false
+
+	o := old.Copy()
+	o.Status = state.Marshal(v.Status)
+	t.Put(o)
+
+	return nil
+}
+
+// RequestBackup makes the node of a volume back it up without the delay that follows a failure. During that delay,
+// the volume would still advise to activate the cluster.
+func RequestBackup(t *Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	v.Status.Intent.Backup = api.NewUID()
+
+	o := old.Copy()
+	o.Status = state.Marshal(v.Status)
+	t.Put(o)
+
+	return nil
+}
+
+// Activate ends the passive state of a cluster. It does not change an active one.
+func Activate(t *Txn) error {
+	old := t.Read(state.Namespaces.Key("", api.DefaultNamespace))
+
+	ns, err := state.View[*api.Namespace](old)
+	if err != nil || api.PassiveSince(ns).IsZero() {
+		return err
+	}
+
+	o := old.Copy()
+	if o.Status, err = withPassiveSince(o.Status, time.Time{}); err != nil {
+		return err
+	}
+
+	t.Put(o)
+
+	return nil
+}
+
+// keepPassiveSince keeps a write of a namespace's status from activating the cluster, or from making it passive.
+func keepPassiveSince(_ *Txn, old, o *state.Object, _ string) error {
+	previous, err := state.View[*api.Namespace](old)
+	if err != nil {
+		return err
+	}
+
+	o.Status, err = withPassiveSince(o.Status, previous.Status.PassiveSince)
+
+	return err
+}
+
+func withPassiveSince(encoded json.RawMessage, since time.Time) (json.RawMessage, error) {
+	var status api.NamespaceStatus
+	if len(encoded) > 0 {
+		if err := json.Unmarshal(encoded, &status); err != nil {
+			return nil, err
+		}
+	}
+
+	if status.PassiveSince.Equal(since) {
+		return encoded, nil
+	}
+
+	status.PassiveSince = since
+
+	return state.Marshal(status), nil
+}

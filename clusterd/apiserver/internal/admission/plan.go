@@ -1,0 +1,179 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
+)
+
+// Plan collects the errors, warnings and effects of a planned write.
+type Plan struct{ api.WritePlan }
+
+// warn adds a warning.
+func (p *Plan) warn(w api.PlanWarning) { p.Warnings = append(p.Warnings, w) }
+
+// AddRejection adds the reason why the write would be rejected. An invalid object is an error. What
+// other changes may resolve before the write is only a warning. Any other error is returned.
+func (p *Plan) AddRejection(err error) error {
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok {
+		return err
+	}
+
+	switch {
+	case e.Code == api.Invalid && e.Blocker == nil:
+		p.Errors = append(p.Errors, e.Fields...)
+		if len(e.Fields) == 0 {
+			p.Errors = append(p.Errors, api.FieldError{Message: e.Message})
+		}
+
+		return nil
+	case e.Blocker != nil, e.Code == api.Conflict, e.Code == api.Precondition, e.Code == api.NotFound:
+		p.Warnings = append(p.Warnings, e.Warnings()...)
+		return nil
+	}
+
+	return err
+}
+
+// PlanOptions are what a plan uses beyond the state of the cluster.
+type PlanOptions struct {
+	Planner      Planner // may be nil: then the plan has no placement
+	ResolveTrust TrustResolver
+	EachNode     bool // the placement covers each node, and registries are not queried
+	// Replaces is an object of the same kind that is deleted before the write, as in a rename. It may be zero.
+	Replaces api.Ref
+}
+
+// PlanWrite returns what a write would do on the latest state. The revision may be 0 if it would be rejected.
+func (a *Admission) PlanWrite(
+	ctx context.Context, by state.Caller, in *Write, options PlanOptions,
+) (p Plan, revision int64, err error) {
+	run := dryRun{PlanOptions: options, by: by}
+	revision, err = a.DryRun(ctx, by, func(t *Txn) error { return run.stage(t, in) })
+
+	for _, rejection := range run.blocked {
+		p.Warnings = append(p.Warnings, rejection.Warnings()...)
+	}
+
+	if err == nil {
+		p.warnFewerImages(run.txn.images.removed)
+	}
+
+	p.Quota = run.quota
+	if auth.CanRead(by, in.Ref()) { // even the paths would tell whether a guessed value is right
+		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")
+	}
+
+	if err != nil {
+		err = p.AddRejection(err)
+	} else if plan := RulesOf(in.Kind).plan; plan != nil {
+		err = plan(ctx, &run, &p)
+	}
+
+	p.markMissing(run.base, run.by)
+
+	return p, revision, err
+}
+
+// markMissing marks the warnings that wait for an object which does not exist. For example, a missing namespace
+// allows no host mounts either. snap is nil if the transaction has not started.
+func (p *Plan) markMissing(snap *state.Snapshot, by state.Caller) {
+	for i, w := range p.Warnings {
+		ref := cmp.Or(api.Deref(w.Blocker).Object, w.Requires)
+		if snap == nil || ref.Name == "" || !auth.CanRead(by, ref) {
+			continue
+		}
+
+		if k, err := state.FindKind(ref.Kind); err == nil && snap.Get(k.Key(ref.Namespace, ref.Name)) == nil {
+			p.Warnings[i].Missing = true
+		}
+	}
+}
+
+// dryRun is what the transaction of a planned write has found.
+type dryRun struct {
+	PlanOptions
+	txn      *Txn // has ended; for reads of what it has staged
+	by       state.Caller
+	base     *state.Snapshot // before the write
+	old      *state.Object   // nil if the write creates the object
+	next     *state.Object   // nil if the write is rejected
+	replaced *state.Object   // nil unless the plan has left out the object of Replaces
+	blocked  []*api.Error    // rejections that other objects can resolve
+	quota    []api.QuotaEffect
+	workloadState
+}
+
+// stage stages a write, and records what it would do.
+func (d *dryRun) stage(t *Txn, in *Write) (err error) {
+	if err := d.removeReplaced(t, in); err != nil {
+		return err
+	}
+
+	t.isPlan = true
+	t.Digests.NoQueries = d.EachNode
+
+	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	d.txn = t
+	d.base = t.Base()
+	d.next, _, err = PutSpec(t, in, Precondition{})
+	d.blocked = t.Blocked
+
+	if observe := RulesOf(in.Kind).observe; observe != nil {
+		return cmp.Or(observe(t, in, d), err)
+	}
+
+	return err
+}
+
+// removeReplaced makes t continue on a state without the replaced object, so that its hosts, ports, addresses,
+// volumes and quota are free.
+func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
+	// Without the permission, a caller could guess which object of another team has a host or port.
+	if d.Replaces.Name == "" || !auth.CanRead(d.by, d.Replaces) {
+		return nil
+	}
+
+	d.replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
+	if d.replaced == nil {
+		return nil
+	}
+
+	// A namespace still has its objects. The plan of its deletion reports that.
+	if err := releaseResources(t, d.replaced); err != nil && !api.Is(err, api.Conflict) {
+		return err
+	}
+
+	t.Remove(d.replaced.Key)
+	t.Txn = state.NewTxn(t.Result(), d.by)
+
+	return nil
+}
+
+// oldSpec returns the spec before the write, which is empty for a new object.
+func (d *dryRun) oldSpec() json.RawMessage {
+	if d.old == nil {
+		return json.RawMessage(`{}`)
+	}
+
+	return d.old.Spec
+}
+
+// newSpec returns the spec after the write. That of a secret never has its values.
+func (d *dryRun) newSpec(in *Write) json.RawMessage {
+	switch {
+	case !RulesOf(in.Kind).hasSecretSpec:
+		return in.Spec
+	case d.next != nil:
+		return d.next.Spec
+	}
+
+	return d.oldSpec()
+}

@@ -1,0 +1,283 @@
+package admission
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var podRules = Rules{
+	prepare:     copyPod,
+	admit:       admitPod,
+	partVerbs:   map[string]api.Verb{"move": api.VerbMove},
+	admitReport: admitBounded(admitPodStatus),
+	checkStatus: checkPhaseChange,
+	release:     releasePod,
+	canSkipMark: true, // for pods that no node runs any more
+	EncodeBrief: encodeBriefPod,
+	BriefDoc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
+		"node, revision, phase, ready, reason, the reason of fatal, restarts, and the sums of the requested " +
+		"cpu and memory.",
+}
+
+// copyPod returns a write with its own pod, because admission changes the pod, and the write may be planned again.
+func copyPod(_ *Txn, _ *state.Object, in *Write) (*Write, error) {
+	in = new(*in)
+	in.Typed = new(*in.Typed.(*api.Pod))
+
+	return in, nil
+}
+
+func admitPod(t *Txn, old, o *state.Object, in *Write) error {
+	pod := in.Typed.(*api.Pod)
+	if old == nil {
+		o.Pod = pod // spares the cache from decoding it
+	}
+
+	// Controllers create pods from templates that were checked, but the namespace may have lost privileges
+	// since. As in Kubernetes, that applies to new pods, and running ones stay.
+	if old == nil || t.By.Role == state.RoleUser {
+		if err := applyNamespaceRules(t, o, pod); err != nil {
+			return err
+		}
+	}
+
+	if err := recordPodPolicy(t, old, o, pod); err != nil {
+		return err
+	}
+
+	if err := checkLenderUnchanged(old, pod); err != nil {
+		return err
+	}
+
+	if err := checkPlacement(t, old, o, pod); err != nil {
+		return err
+	}
+
+	if old != nil { // the other steps apply to new pods
+		return keepVolumeIDs(old, o, pod)
+	}
+
+	if err := markRestricted(t, o, pod); err != nil {
+		return err
+	}
+
+	if err := setDefaultPullAuth(t, o, pod); err != nil {
+		return err
+	}
+
+	if err := checkContentsExist(t, pod); err != nil {
+		return err
+	}
+
+	return chargePod(t, o, pod)
+}
+
+// applyNamespaceRules gives a pod the bounds of its namespace, and refuses what that does not allow.
+func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
+	if err := t.postponeBlocked(applyPodBounds(t, o, pod)); err != nil {
+		return err
+	}
+
+	return checkPodPolicy(t, pod.Ref(), pod.Spec.PodTemplate)
+}
+
+// releasePod frees the resources of a removed pod for the following writes of the transaction.
+func releasePod(t *Txn, old *state.Object, _ api.Any) error {
+	if pod := t.Snapshot().Get(old.Key).NodeLoad(); pod.Node != "" && !t.removedPods[old.Key] {
+		t.removedPods[old.Key] = true
+		t.boundLoad[pod.Node] = t.boundLoad[pod.Node].Minus(pod.Load)
+	}
+
+	return nil
+}
+
+// setDefaultPullAuth gives a new pod without pull_auth the default pull secret of its namespace.
+// This is not part of the spec of apps and jobs, so that a change of the default replaces no
+// pods. Without the secret, the pod is refused, and its controller tries again.
+func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
+	if pod.Spec.PullAuth != "" || pod.Spec.Pull == api.PullNever {
+		return nil
+	}
+
+	ns, err := readNamespace(t, pod.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	name := api.Deref(ns.Defaults).PullAuth
+	if name == "" {
+		return nil
+	}
+
+	versions, err := listSecretVersions(t, pod.Meta.Namespace, name)
+	if err != nil {
+		return err
+	}
+
+	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
+	resolved := api.ResolveContents(onlyPull, func(string) []api.ContentCandidate { return versions })
+	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
+		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
+	})
+
+	problem := ""
+	switch {
+	case resolved.Missing != nil:
+		problem = resolved.Missing.Message + " in the defaults of namespace " + pod.Meta.Namespace
+	case !hasRegistry:
+		problem = describeMissingRegistry(name, pod.Meta.Namespace)
+	}
+
+	if problem != "" {
+		e := state.Conflict(api.Conflict, pod.Ref(), "needs the default pull secret of namespace %s",
+			pod.Meta.Namespace).BlockedBy(api.BlockedMissing, api.Secrets.Ref(pod.Meta.Namespace, name))
+		e.Fields = api.Errors{{Path: api.DefaultPullAuthPath, Message: problem}}
+
+		return e
+	}
+
+	contents := maps.Clone(pod.Spec.Contents)
+	if contents == nil {
+		contents = map[string]string{}
+	}
+
+	maps.Copy(contents, resolved.Contents)
+
+	pod.Spec.PullAuth = name
+	pod.Spec.Contents = contents
+	o.Spec = state.Marshal(pod.Spec)
+
+	return nil
+}
+
+// describeMissingRegistry returns why a secret cannot be the default pull secret of a namespace. The
+// default applies to all images, and without the key every registry would get the credentials.
+func describeMissingRegistry(secret, namespace string) string {
+	return fmt.Sprintf(
+		"secret %s has no key registry, which names the only registry that gets the credentials, "+
+			"such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s",
+		secret, namespace,
+	)
+}
+
+// chargePod checks the quota for a new pod that the charge of its app or job may not cover.
+func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
+	key := ""
+	switch {
+	case pod.Spec.App != "":
+		key = state.Apps.Key(pod.Meta.Namespace, pod.Spec.App)
+	case pod.Spec.Job != "":
+		key = state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job)
+	case pod.Spec.OneOff != nil:
+		return chargeOneOff(t, o, pod)
+	default:
+		return nil
+	}
+
+	owner := t.Read(key) // nil if the snapshot is older than the owner
+	if owner == nil {
+		return nil
+	}
+
+	ns, err := readNamespace(t, pod.Meta.Namespace)
+	if err != nil || ns.Quota == nil {
+		return err
+	}
+
+	o.SetCharge(pod)
+
+	isBeyond, err := countNewPod(t, owner)
+	if err != nil {
+		return err
+	}
+
+	if !isBeyond && isCoveredBy(owner, o) {
+		t.createdPods[key] = t.createdPods[key].Plus(o.Charge)
+		return nil
+	}
+
+	r := quotaRequest{
+		key:    key,
+		before: currentCharge(t, owner),
+		field:  func(string) string { return api.QuotaPath },
+		perPod: o.Charge,
+	}
+
+	t.createdPods[key] = t.createdPods[key].Plus(o.Charge)
+	r.after = currentCharge(t, owner)
+
+	return checkQuota(t, o.Ref(), r)
+}
+
+// countNewPod counts a new pod of an app. It returns whether the app then has more pods than its charge includes and
+// are free, which a surge in percent allows.
+func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
+	if owner.Elastic {
+		return true, nil
+	}
+
+	app, err := state.View[*api.App](owner)
+	if err != nil {
+		return false, err
+	}
+
+	if t.appPods[owner.Key] == 0 {
+		t.appPods[owner.Key] = sumPodCharges(t, owner)[api.QuotaReplicas]
+	}
+
+	t.appPods[owner.Key]++
+
+	free := int64(1)
+	if !app.Status.Rollout.HeldSince.IsZero() {
+		free++ // a canary may be held for days, and must not block a drain
+	}
+
+	return t.appPods[owner.Key] > owner.Charge[api.QuotaReplicas]+free, nil
+}
+
+// isCoveredBy reports whether a pod is one of those that its owner declares. After a failed rollout and during a
+// canary, an app gets the declared number of pods of an earlier spec, which may be much larger.
+func isCoveredBy(owner, pod *state.Object) bool {
+	pods := owner.Charge[api.QuotaReplicas]
+	if pods == 0 {
+		return false
+	}
+
+	for _, r := range []api.Resource{api.QuotaCPU, api.QuotaMemory, api.QuotaStorage} {
+		if pod.Charge[r] > owner.Charge[r]/pods {
+			return false
+		}
+	}
+
+	return len(pod.Spec) <= 2*len(owner.Effective) // a pod has a few more fields than its template
+}
+
+// sumPodCharges returns the quota that the pods of an object use, including those that the transaction creates.
+func sumPodCharges(t *Txn, o *state.Object) api.Charge {
+	live := t.createdPods[o.Key]
+
+	workload := t.rulesOf(o.Kind).workload
+	if workload == nil {
+		return live
+	}
+
+	live[api.QuotaObjectBytes] += int64(len(o.Status)) // it has earlier specs
+
+	t.Snapshot().EachWhereIn(state.Pods, o.Meta.Namespace, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {
+		switch {
+		case t.IsRemoved(p.Key):
+		case p.Load.Pods > 0:
+			live = live.Plus(p.Charge)
+		default: // it has ended
+			live[api.QuotaObjectBytes] += p.Charge[api.QuotaObjectBytes]
+		}
+
+		return true
+	})
+
+	return live
+}

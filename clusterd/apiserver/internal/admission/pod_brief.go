@@ -1,0 +1,89 @@
+package admission
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// encodeBriefPod returns the fields of a pod that an overview of thousands of pods needs. They have the
+// same places as in the whole pod, so clients decode both in the same way. CPU, memory and restarts
+// are the sums of all containers. CPU and memory are missing after the pod has ended, because it
+// reserves nothing then.
+func encodeBriefPod(o *state.Object, buffer []byte) []byte {
+	e := fieldEncoder{append(buffer, `{"kind":"Pod","meta":{"revision":`...)}
+	e.buf = strconv.AppendInt(e.buf, o.Meta.Revision, 10)
+	e.addText("name", o.Meta.Name)
+	e.addText("namespace", o.Meta.Namespace)
+	e.addText("uid", o.Meta.UID)
+	e.addText("created_at", o.Meta.CreatedAt.Format(time.RFC3339Nano))
+
+	e.begin(`},"spec":{`)
+	e.addText("app", o.Indexed("app"))
+	e.addText("job", o.Indexed("job"))
+	e.addText("node", o.Indexed("node"))
+	e.addText("revision", o.Brief.Revision)
+
+	if o.Load.CPU > 0 {
+		e.addText("cpu", strconv.FormatInt(o.Load.CPU, 10)+"m")
+	}
+
+	if o.Load.Memory > 0 {
+		e.addText("memory", strconv.FormatInt(o.Load.Memory, 10))
+	}
+
+	e.begin(`},"status":{`)
+	e.add("ready", strconv.FormatBool(o.Brief.Ready))
+	e.addText("phase", string(o.Brief.Phase))
+	e.addText("reason", string(o.Brief.Reason))
+
+	if o.Brief.Fatal != "" {
+		e.begin(`,"fatal":{`)
+		e.addText("reason", string(o.Brief.Fatal))
+		e.buf = append(e.buf, '}')
+	}
+
+	if o.Brief.Restarts > 0 {
+		e.add("containers", `{"`+api.MainContainer+`":{"restarts":`+strconv.Itoa(o.Brief.Restarts)+`}}`)
+	}
+
+	return append(e.buf, "}}"...)
+}
+
+// fieldEncoder appends the fields of a JSON object. That takes a tenth of the time of a JSON encoder.
+type fieldEncoder struct{ buf []byte }
+
+// begin appends the end of an object and the beginning of the next one.
+func (e *fieldEncoder) begin(text string) { e.buf = append(e.buf, text...) }
+
+// add appends a field with a JSON value.
+func (e *fieldEncoder) add(name, value string) {
+	if e.buf[len(e.buf)-1] != '{' {
+		e.buf = append(e.buf, ',')
+	}
+
+	e.buf = append(e.buf, '"')
+	e.buf = append(e.buf, name...)
+	e.buf = append(e.buf, `":`...)
+	e.buf = append(e.buf, value...)
+}
+
+// addText appends a text, unless it is empty.
+func (e *fieldEncoder) addText(name, text string) {
+	if text == "" {
+		return
+	}
+
+	for i := range len(text) {
+		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+			e.add(name, string(state.Marshal(text)))
+			return
+		}
+	}
+
+	e.add(name, `"`)
+	e.buf = append(e.buf, text...)
+	e.buf = append(e.buf, '"')
+}

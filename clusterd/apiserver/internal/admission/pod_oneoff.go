@@ -1,0 +1,250 @@
+package admission
+
+import (
+	"crypto/rand"
+	"errors"
+	"maps"
+	"regexp"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxOneOffPods limits the one-off pods of a namespace that have not ended. No spec declares their number.
+const maxOneOffPods = 50
+
+// CreateOneOff creates a pod that runs a command with the template of an app or job.
+func CreateOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (*state.Object, error) {
+	if err := checkOneOff(t, owner, req); err != nil {
+		return nil, err
+	}
+
+	spec, err := buildOneOff(t, owner, req)
+	if err != nil {
+		return nil, err
+	}
+
+	// The pod has no labels, so that nothing which selects the workload's pods finds it.
+	name := api.Label(owner.Meta.Name, "-run-"+strings.ToLower(rand.Text()[:6]))
+
+	in, err := ParseSpec(state.Pods, owner.Meta.Namespace, name, state.Marshal(map[string]any{"spec": spec}))
+	if err != nil {
+		return nil, err
+	}
+
+	t.createsOneOff = true
+	o, _, err := PutSpec(t, in, Precondition{CreateOnly: true})
+
+	return o, err
+}
+
+func checkOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) error {
+	t.WriteGuard(quotaGuard(owner.Meta.Namespace)) // concurrent requests must see each other's pods
+
+	switch {
+	case len(req.Args) == 0:
+		return api.Errorf(api.BadRequest, "args must have the command to run")
+	case owner.Meta.IsDeleting():
+		return state.Conflict(api.Conflict, owner.Ref(), "is being deleted")
+	case req.WriteVolumes && sumPodCharges(t, owner)[api.QuotaReplicas] > 0:
+		return state.Conflict(api.Conflict, owner.Ref(),
+			"has pods, so the command would be a second writer: stop them first, or use clusterd exec")
+	case sumOneOffCharges(t, owner.Meta.Namespace)[api.QuotaReplicas] >= maxOneOffPods:
+		return state.Conflict(api.Conflict, owner.Ref(),
+			"its namespace already runs %d one-off commands: wait, or stop one with clusterd job cancel pod/NAME",
+			maxOneOffPods)
+	}
+
+	return nil
+}
+
+// buildOneOff returns the spec of a one-off pod.
+func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.PodSpec, err error) {
+	typed, err := owner.View()
+	if err != nil {
+		return spec, err
+	}
+
+	var status api.AppStatus
+	if app, isApp := typed.(*api.App); isApp {
+		status = app.Status
+	}
+
+	_, template := t.rulesOf(owner.Kind).workload.getTemplates(typed)
+	spec = api.PodSpec{
+		PodTemplate: adaptTemplate(api.Clone(template), owner.Ref(), req),
+		OneOff:      &api.OneOff{Of: owner.Ref(), UID: owner.Meta.UID, Detached: req.Detach},
+		Once:        true,
+	}
+
+	if nodes := status.Rollout.HostNodes; len(nodes) > 0 {
+		spec.HostNode = nodes[0]
+	}
+
+	if err := adaptMounts(t, owner.Meta.Namespace, &spec.PodTemplate, req.WriteVolumes); err != nil {
+		return spec, err
+	}
+
+	resolved, err := resolveContents(t, owner.Meta.Namespace, spec.PodTemplate, &status)
+	if err != nil {
+		return spec, err
+	}
+
+	if resolved.Missing != nil {
+		return spec, state.Conflict(api.Conflict, owner.Ref(), "cannot run a command: %s", resolved.Missing.Message)
+	}
+
+	spec.Contents = resolved.Contents
+
+	return spec, nil
+}
+
+var variableReference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
+
+// adaptTemplate gives a template the command of a request, and removes what only a serving pod needs.
+func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.PodTemplate {
+	t.Args = nil
+	for _, arg := range req.Args { // $(NAME) is meant for a shell here
+		t.Args = append(t.Args, variableReference.ReplaceAllString(arg, `$$$0`))
+	}
+
+	// The command of an app starts its server, which would take the user's command as arguments.
+	hasServerCommand := of.Kind == api.Apps.Name && len(t.Command) > 0
+	if hasServerCommand || req.NoEntrypoint {
+		t.Command = t.Args
+		t.Args = nil
+	}
+
+	if of.Kind == api.Jobs.Name {
+		env := map[string]string{api.IndexEnv: "0"}
+		maps.Copy(env, t.Env)
+		t.Env = env
+	}
+
+	if req.NoDeps {
+		t.Init = nil
+		t.Sidecars = nil
+	}
+
+	if req.Memory != "" {
+		t.Memory = req.Memory
+		t.Limits.Memory = req.Memory
+	}
+
+	t.Ports = nil
+	t.Health = nil
+
+	if t.Driver.ServesNode() {
+		t.HostNetwork = nil // only a driver has it without allow.host_network
+	}
+
+	t.Driver = nil
+	t.Stop.PreStop = nil
+	t.Hostname = "" // a broker's tools would otherwise take this pod for the broker
+
+	delete(t.Placement.AntiAffinity, of.Name)
+
+	return t
+}
+
+// adaptMounts gives a one-off pod the volumes of the first ordinal. Unless mayWrite is set, data with a single writer
+// becomes read-only, also while nothing writes to it: the next pod of the workload must not wait for a console.
+func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite bool) error {
+	for name, c := range template.All() {
+		for target, m := range c.Mounts {
+			isOfOrdinal := m.Size != ""
+			if isOfOrdinal {
+				m.Volume = api.VolumeOfOrdinal(m.Volume, 0)
+				m.Size = ""
+			}
+
+			hasOneWriter := m.Host != "" || isOfOrdinal
+
+			if m.Volume != "" && !isOfOrdinal {
+				v, err := state.View[*api.Volume](t.Read(state.Volumes.Key(namespace, m.Volume)))
+				if err != nil {
+					return err
+				}
+
+				hasOneWriter = v == nil || !v.Effective.IsShared()
+			}
+
+			if hasOneWriter && !mayWrite && !api.Deref(m.ReadOnly) {
+				m = api.Mount{Volume: m.Volume, Path: m.Path, Host: m.Host, ReadOnly: new(true)}
+
+				// A container that prepares or replicates the data would fail, and the command would never start.
+				delete(template.Init, name)
+				delete(template.Sidecars, name)
+			}
+
+			c.Mounts[target] = m
+		}
+	}
+
+	return nil
+}
+
+// resolveContents returns the versions of configs and secrets that a controller would give to a new pod.
+func resolveContents(
+	t *Txn, namespace string, template api.PodTemplate, status *api.AppStatus,
+) (api.ResolvedContents, error) {
+	var errs []error
+
+	source := t.Snapshot().NewContentSource(namespace, func(o *state.Object) api.Any {
+		typed, err := o.View()
+		errs = append(errs, err)
+
+		return typed
+	})
+	source.Used = status.ListRolloutContents()
+	source.Kept = map[string]string{}
+
+	for _, held := range status.HeldSecrets {
+		source.Kept[held.ContentName()] = status.Rollout.Contents[held.ContentName()]
+	}
+
+	resolved := source.Resolve(template)
+
+	return resolved, errors.Join(errs...)
+}
+
+// chargeOneOff checks the quota for a new one-off pod.
+func chargeOneOff(t *Txn, o *state.Object, pod *api.Pod) error {
+	o.SetCharge(pod)
+
+	return checkQuota(t, o.Ref(), quotaRequest{
+		key:   o.Key,
+		after: o.Charge,
+		field: func(string) string { return api.QuotaPath },
+	})
+}
+
+// sumOneOffCharges returns the quota that the one-off pods of a namespace use. No app or job is charged for them.
+func sumOneOffCharges(t *Txn, namespace string) (sum api.Charge) {
+	t.Snapshot().Each(state.Pods.Prefix(namespace), "", func(p *state.Object) bool {
+		switch {
+		case p.Indexed(api.OneOffIndex) == "":
+		case p.Load.Pods > 0:
+			sum = sum.Plus(p.Charge)
+		default: // it has ended
+			sum[api.QuotaObjectBytes] += p.Charge[api.QuotaObjectBytes]
+		}
+
+		return true
+	})
+
+	return sum
+}
+
+// RenewOneOff extends the lease of a one-off pod.
+func RenewOneOff(t *Txn, pod *state.Object) *state.Object {
+	next := pod.Copy()
+	next.Meta.WrittenAt = t.Now
+	t.Put(next)
+
+	return next
+}
+
+// StopOneOff requests the deletion of a one-off pod.
+func StopOneOff(t *Txn, pod *state.Object) *state.Object { return markDeleted(t, pod) }

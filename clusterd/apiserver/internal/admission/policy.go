@@ -1,0 +1,217 @@
+package admission
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkPodPolicy refuses pods that need privileges which their namespace does not allow, such as
+// privileged containers or host networking. The write depends on the namespace, so a privilege
+// that is revoked at the same time cannot be used.
+func checkPodPolicy(t *Txn, ref api.Ref, pod api.PodTemplate) error {
+	c, err := newPolicyCheck(t, ref.Namespace)
+	if err != nil {
+		return err
+	}
+
+	// A driver that mounts volumes is privileged, so the network of its node is no further right.
+	if api.Deref(pod.HostNetwork) && !pod.Driver.ServesNode() {
+		c.require("host_network", api.Deref(c.allow.HostNetwork), "host networking", "host_network = true")
+	}
+
+	if api.Deref(pod.HostUsers) {
+		c.require("host_users", api.Deref(c.allow.HostUsers), "pods without a user namespace", "host_users = true")
+	}
+
+	if d := pod.Driver; d != nil {
+		c.require("driver.name", slices.Contains(c.allow.Drivers, d.Name),
+			"the CSI driver "+d.Name, fmt.Sprintf("drivers = [%q]", d.Name))
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Sysctls)) {
+		c.require(fmt.Sprintf("sysctls[%q]", name), c.allow.AllowsSysctl(name),
+			"the sysctl "+name, fmt.Sprintf("sysctls = [%q]", name))
+	}
+
+	for i, taint := range api.Deref(pod.Placement).Tolerate {
+		field := fmt.Sprintf("placement.tolerate[%d]", i)
+		c.require(field, c.allow.AllowsToleration(taint),
+			"the toleration "+taint, fmt.Sprintf("tolerate = [%q]", taint))
+	}
+
+	if err := c.checkLoadedImages(t, pod); err != nil {
+		return err
+	}
+
+	c.checkContainer("", pod.Container)
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Init)) {
+		c.checkContainer("init."+name+".", api.Container(pod.Init[name]))
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(pod.Sidecars)) {
+		c.checkContainer("sidecars."+name+".", pod.Sidecars[name])
+	}
+
+	pod.EachMount(func(field, _ string, m api.Mount) {
+		if m.Host == "" {
+			return
+		}
+
+		c.require(field+".host", isWithin(m.Host, c.allow.HostPaths),
+			"host mounts of "+m.Host, fmt.Sprintf("host_paths = [%q]", m.Host))
+	})
+
+	return c.err(ref)
+}
+
+// recordPodPolicy gives a new pod the policy of its namespace, which the scheduler and its node enforce. An existing
+// pod keeps its policy. The policy in the request is ignored.
+func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
+	c, err := newPolicyCheck(t, pod.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Pod](old)
+	if err != nil {
+		return err
+	}
+
+	policy := c.allow.ForPods()
+	if previous != nil {
+		policy = previous.Spec.Policy
+	}
+
+	if pod.Spec.Policy != policy {
+		pod.Spec.Policy = policy
+		o.Spec = state.Marshal(pod.Spec)
+	}
+
+	return nil
+}
+
+// policyCheck compares the fields of a spec with what its namespace allows, and collects
+// the fields that are not allowed.
+type policyCheck struct {
+	namespace string
+	template  string // empty unless the namespace is a preview
+	allow     api.Allow
+	hasQuota  bool
+	errs      api.Errors
+}
+
+func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
+	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", namespace)))
+	if err != nil {
+		return nil, err
+	}
+
+	settings := api.Deref(ns).Effective
+
+	return &policyCheck{
+		namespace: namespace,
+		template:  settings.PreviewOf,
+		allow:     api.Deref(settings.Allow),
+		hasQuota:  settings.Quota != nil,
+	}, nil
+}
+
+// require adds an error for the field unless it is allowed. privilege names what the field asks for, such as
+// "host networking". setting is the attribute of allow that would permit it, in HCL.
+func (c *policyCheck) require(field string, allowed bool, privilege, setting string) {
+	if !allowed {
+		c.errs.AddNotAllowed("spec."+field, privilege,
+			"namespace %q does not allow %s: remove this setting, or set allow = { %s } on the namespace",
+			c.namespace, privilege, setting)
+	}
+}
+
+// checkContainer checks the container at a field path, which is empty or ends with a dot.
+func (c *policyCheck) checkContainer(path string, container api.Container) {
+	c.checkRegistry(path+"image", container.Image)
+
+	for _, name := range api.PriorityUlimits {
+		if container.Ulimits[name] != "" {
+			c.require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"),
+				"the ulimit "+name, `capabilities = ["SYS_NICE"]`)
+		}
+	}
+
+	security := container.Security
+	if security == nil {
+		return
+	}
+
+	path += "security."
+	privileged := api.Deref(c.allow.Privileged)
+
+	if api.Deref(security.Privileged) {
+		c.require(path+"privileged", privileged, "privileged containers", "privileged = true")
+	}
+
+	if c.allow.ForPods().ForbidsRoot {
+		const escalation, setting = "privilege escalation to root", "root = true"
+
+		c.require(path+"user", !api.IsRootUser(security.User), "running as root", setting)
+
+		if api.Deref(security.Privileged) { // which makes false the default of no_new_privileges
+			c.require(path+"privileged", false, escalation, setting)
+		} else {
+			c.require(path+"no_new_privileges", security.NoNewPrivileges == nil || *security.NoNewPrivileges,
+				escalation, setting)
+		}
+
+		for i, name := range security.Add {
+			c.require(fmt.Sprintf("%sadd[%d]", path, i), strings.TrimPrefix(name, "CAP_") != "SETUID",
+				escalation, setting)
+		}
+	}
+
+	if security.Seccomp == api.ProfileUnconfined {
+		c.require(path+"seccomp", privileged, "disabling seccomp", "privileged = true")
+	}
+
+	if security.AppArmor == api.ProfileUnconfined {
+		c.require(path+"apparmor", privileged, "disabling AppArmor", "privileged = true")
+	}
+
+	for i, name := range security.Add {
+		name = strings.TrimPrefix(name, "CAP_")
+		c.require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name),
+			"the capability "+name, fmt.Sprintf("capabilities = [%q]", name))
+	}
+
+	for i, device := range security.Devices {
+		field := fmt.Sprintf("%sdevices[%d]", path, i)
+		c.require(field, slices.Contains(c.allow.Devices, device),
+			"the device "+device, fmt.Sprintf("devices = [%q]", device))
+	}
+}
+
+// allowsCapability reports whether containers may add a capability, given without CAP_.
+func (c *policyCheck) allowsCapability(name string) bool {
+	return slices.Contains(api.DefaultCapabilities, name) ||
+		slices.ContainsFunc(c.allow.Capabilities, func(p string) bool { return strings.TrimPrefix(p, "CAP_") == name })
+}
+
+func (c *policyCheck) err(ref api.Ref) error {
+	if c.errs == nil {
+		return nil
+	}
+
+	return state.Invalid(ref, c.errs).BlockedBy(api.BlockedNotAllowed, api.Namespaces.Ref("", c.namespace))
+}
+
+// isWithin reports whether path is one of dirs or below one of them. All paths must be clean.
+// The node checks that no part of the path is a symbolic link.
+func isWithin(path string, dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool {
+		return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
+	})
+}

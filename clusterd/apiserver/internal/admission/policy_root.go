@@ -1,0 +1,114 @@
+package admission
+
+import (
+	"bytes"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// ImageUsers has whether images run as root. Only nodes read the user of an image, so admission cannot enforce
+// allow.root for it. Plans rely on what the nodes have reported for earlier pods.
+type ImageUsers map[namespacedImage]bool
+
+// namespacedImage is an image of an effective spec. Another team may have another image with the same name.
+type namespacedImage struct{ namespace, image string }
+
+// ReadImageUsers returns what the started containers of pods show about their images.
+func ReadImageUsers(pods []*api.Pod) ImageUsers {
+	users := ImageUsers{}
+
+	for _, pod := range pods {
+		for name, c := range pod.Spec.All() {
+			if st, exists := pod.Status.Containers[name]; exists && (st.RootImage || st.State != api.ContainerWaiting) {
+				image := namespacedImage{pod.Meta.Namespace, c.Image}
+				users[image] = users[image] || st.RootImage
+			}
+		}
+	}
+
+	return users
+}
+
+// RootContainer is a container that takes its user from an image that runs as root, or may.
+type RootContainer struct {
+	Name    string
+	IsKnown bool // a pod has run the image
+}
+
+// String returns why the container does not start without allow.root.
+func (c RootContainer) String() string {
+	runs := " may run"
+	if c.IsKnown {
+		runs = " runs"
+	}
+
+	return "the image of container " + c.Name + runs + " as root, which allow.root of the namespace forbids: " +
+		"set security.user to another user, such as 10001"
+}
+
+// FindRootContainers returns those of an effective template, sorted by name.
+func (u ImageUsers) FindRootContainers(namespace string, t api.PodTemplate) (found []RootContainer) {
+	containers := t.All()
+
+	for _, name := range slices.Sorted(maps.Keys(containers)) {
+		c := containers[name]
+		isRoot, isKnown := u[namespacedImage{namespace, c.Image}]
+
+		if mayBeRoot := isRoot || !isKnown; mayBeRoot && api.Deref(c.Security).User == "" {
+			found = append(found, RootContainer{Name: name, IsKnown: isKnown})
+		}
+	}
+
+	return found
+}
+
+// warnRootImages warns of the containers that their node would refuse. A rename would otherwise delete the last pods
+// from before allow.root = false, and then fail.
+func (p *Plan) warnRootImages(run *dryRun) (err error) {
+	if !run.policy.ForbidsRoot {
+		return nil
+	}
+
+	var pods []*api.Pod
+
+	namespace := run.next.Meta.Namespace
+	run.base.Each(state.Pods.Prefix(namespace), "", func(o *state.Object) bool {
+		if bytes.Contains(o.Status, []byte(`"root_image"`)) { // much faster than decoding
+			var pod *api.Pod
+			pod, err = state.View[*api.Pod](o)
+			pods = append(pods, pod)
+		}
+
+		return err == nil
+	})
+
+	if err != nil {
+		return err
+	}
+
+	for _, c := range ReadImageUsers(pods).FindRootContainers(namespace, run.effective) {
+		if !c.IsKnown {
+			continue
+		}
+
+		// The provider drops a warning about an attribute that is not known yet.
+		path := "spec"
+		if _, isInit := run.effective.Init[c.Name]; isInit {
+			path = api.FieldPath("spec.init", c.Name)
+		} else if c.Name != api.MainContainer {
+			path = api.FieldPath("spec.sidecars", c.Name)
+		}
+
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnRefusedNow,
+			Path:    path + ".security.user",
+			Summary: "New pods would not start",
+			Message: c.String(),
+		})
+	}
+
+	return nil
+}

@@ -1,0 +1,28 @@
+package admission
+
+import (
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+func TestMain(m *testing.M) { testkit.Main(m) }
+
+func TestIsWithin(t *testing.T) {
+	for name, tc := range map[string]struct {
+		path, dir string
+		want      bool
+	}{
+		"the directory itself":         {"/var/log", "/var/log", true},
+		"below the directory":          {"/var/log/web", "/var/log", true},
+		"name with the same beginning": {"/var/logs", "/var/log", false},
+		"parent":                       {"/var", "/var/log", false},
+		"below the root":               {"/etc", "/", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := isWithin(tc.path, []string{"/opt", tc.dir}); got != tc.want {
+				t.Errorf("isWithin(%q, %q) = %t, want %t", tc.path, tc.dir, got, tc.want)
+			}
+		})
+	}
+}

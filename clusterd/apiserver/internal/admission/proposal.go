@@ -1,0 +1,128 @@
+package admission
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// BeginProposal returns a transaction for changes that are only judged. It must not be committed. Its writes pass
+// the checks that another object can resolve, and ask no registry.
+func (a *Admission) BeginProposal(snap *state.Snapshot, by state.Caller) *Txn {
+	t := a.Begin(snap, by)
+	t.isDryRun = true
+	t.isPlan = true
+	t.Digests.NoQueries = true
+
+	return t
+}
+
+// ProposeDeletion stages what is left once an object is deleted, without regard to obstacles: the same apply may
+// remove them first. A node stays as drained and being deleted, because its volumes can still move.
+func ProposeDeletion(t *Txn, k *state.Kind, ref api.Ref) error {
+	old := t.Read(k.Key(ref.Namespace, ref.Name))
+
+	action := auth.Action{Verb: api.VerbDelete, Kind: k, Namespace: ref.Namespace, Name: ref.Name, Object: old}
+	if err := authorizeDeletion(t, action); err != nil || old == nil {
+		return err
+	}
+
+	switch k {
+	case state.Nodes:
+		node, err := state.View[*api.Node](old)
+		if err != nil {
+			return err
+		}
+
+		drained := node.Effective
+		drained.Drain = new(api.Deref(drained.Drain))
+
+		o := old.Copy()
+		o.Spec = state.Marshal(drained)
+		o.Effective = state.Marshal(drained.WithDefaults())
+		markDeleted(t, o)
+
+		return nil
+	case state.Namespaces:
+		if isKept, err := keepDefaultNamespace(t, old, Deletion{Claim: &old.Meta.Claim}); isKept {
+			return err
+		}
+
+		for _, contained := range state.Kinds {
+			if contained.Namespaced() {
+				t.Snapshot().Each(contained.Prefix(ref.Name), "", func(o *state.Object) bool {
+					t.Remove(o.Key)
+					return true
+				})
+			}
+		}
+	}
+
+	t.Remove(old.Key)
+
+	return releaseResources(t, old)
+}
+
+// PodChecker tells whether admission would accept the pods that controllers create in one state of the cluster.
+type PodChecker struct {
+	t    *Txn
+	used map[string]api.Charge // by namespace; summing it for each job would be quadratic
+}
+
+// NewPodChecker returns a PodChecker for a snapshot.
+func (a *Admission) NewPodChecker(snap *state.Snapshot) PodChecker {
+	return PodChecker{t: a.Begin(snap, state.Caller{}), used: map[string]api.Charge{}}
+}
+
+// Check returns the rejections of a new pod of an app or job, which takes the place of a lost one if isReplacement is
+// true. Each has a blocker.
+func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) (rejections []*api.Error, err error) {
+	t := c.t
+	t.isPlan = true
+	t.Blocked = nil
+
+	o := &state.Object{Kind: state.Pods, Meta: &pod.Meta}
+
+	if err := t.postponeBlocked(applyNamespaceRules(t, o, &pod)); err != nil {
+		return nil, err
+	}
+
+	if err := t.postponeBlocked(setDefaultPullAuth(t, o, &pod)); err != nil {
+		return nil, err
+	}
+
+	// The quota never refuses the pods that their owner declares, see chargePod.
+	ns, err := readNamespace(t, pod.Meta.Namespace)
+	if err != nil || ns.Quota == nil || !owner.Elastic {
+		return t.Blocked, err
+	}
+
+	o.SetCharge(&pod)
+
+	others := sumPodCharges(t, owner)
+	if isReplacement {
+		others = others.Minus(o.Charge)
+	}
+
+	r := quotaRequest{
+		before: owner.Charge.WithPods(others, owner.Elastic),
+		after:  owner.Charge.WithPods(others.Plus(o.Charge), owner.Elastic),
+		field:  func(string) string { return api.QuotaPath },
+		perPod: o.Charge,
+	}
+
+	used, isSummed := c.used[pod.Meta.Namespace]
+	if !isSummed {
+		used = sumOtherCharges(t, pod.Meta.Namespace, "")
+		c.used[pod.Meta.Namespace] = used
+	}
+
+	used = used.Minus(currentCharge(t, owner))
+	if r.images, err = r.planImageRoom(t, pod.Meta.Namespace, ns.Quota, used); err != nil {
+		return nil, err
+	}
+
+	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, used))
+
+	return t.Blocked, err
+}

@@ -1,0 +1,280 @@
+package admission
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// The quota of a namespace is checked in the transaction of each write that increases its
+// use. The use is computed from the objects each time, because a stored counter could drift.
+// Such writes also write a guard key of the namespace, so two concurrent writes cannot exceed
+// the quota together. Writes that do not increase the use always pass, even if the quota was
+// lowered below the current use.
+
+// quotaRequest is a change of the quota that one object uses.
+type quotaRequest struct {
+	key           string // of the object
+	before, after api.Charge
+	field         func(resource string) string // path of the field that requests a resource
+	perPod        api.Charge                   // of each of its pods, for messages
+	surge         int                          // number of its pods that are charged for rollouts, for messages
+	images        imageRoom                    // what stays of the loaded images, if the request is for more storage
+}
+
+// chargeSpec computes the quota that the spec and the labels of o use, and checks it. typed is o with its
+// effective spec.
+func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
+	if o.Kind.Info.Derived {
+		return checkDerivedWrite(t, o)
+	}
+
+	if !state.TakesQuota(o.Kind) {
+		return nil
+	}
+
+	o.SetCharge(typed)
+
+	ns, err := readNamespace(t, o.Meta.Namespace)
+	if err != nil || ns.Quota == nil {
+		return err
+	}
+
+	r := quotaRequest{
+		key:   o.Key,
+		after: o.Charge,
+		field: func(resource string) string { return api.QuotaField(typed.GetSpec(), resource) },
+	}
+	if old != nil {
+		r.before = old.Charge
+	}
+
+	if charge := t.rulesOf(o.Kind).charge; charge != nil {
+		if err := charge(t, ns.Quota, old, typed, &r); err != nil {
+			return err
+		}
+	}
+
+	return checkQuota(t, o.Ref(), r)
+}
+
+// chargeLabels checks the quota for a write that keeps the spec of old.
+func chargeLabels(t *Txn, old, o *state.Object) error {
+	typed, err := o.View()
+	if err != nil {
+		return err
+	}
+
+	return chargeSpec(t, old, o, typed)
+}
+
+// checkDerivedWrite refuses that a user writes a pod or another derived object in a namespace with a quota.
+// Such objects are charged through the object for which a controller writes them.
+func checkDerivedWrite(t *Txn, o *state.Object) error {
+	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad || t.createsOneOff {
+		return nil
+	}
+
+	ns, err := readNamespace(t, o.Meta.Namespace)
+	if err != nil || ns.Quota == nil {
+		return err
+	}
+
+	return state.InvalidField(o.Ref(), "spec",
+		"namespace %s has a quota, so only the cluster writes its %s: declare an app, job, service or config instead",
+		o.Meta.Namespace, o.Kind.Info.Plural)
+}
+
+// checkQuota returns an error about ref if the quota of its namespace does not allow r.
+func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
+	if !r.after.Exceeds(r.before) {
+		return nil
+	}
+
+	ns, err := readNamespace(t, ref.Namespace)
+	if err != nil || ns.Quota == nil {
+		return err
+	}
+
+	t.WriteGuard(quotaGuard(ref.Namespace))
+
+	others := sumOtherCharges(t, ref.Namespace, r.key)
+	if r.images, err = r.planImageRoom(t, ref.Namespace, ns.Quota, others); err != nil {
+		return err
+	}
+
+	if err := r.check(ref, ns.Quota, others); err != nil {
+		return t.postponeBlocked(err)
+	}
+
+	r.images.apply(t)
+
+	return nil
+}
+
+// planImageRoom returns which loaded images must go for r. They are of no interest unless r needs more storage.
+func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, others api.Charge) (imageRoom, error) {
+	if quota.Storage == "" || r.after[api.QuotaStorage] <= r.before[api.QuotaStorage] {
+		return imageRoom{}, nil
+	}
+
+	images, err := listOwnImages(t, namespace)
+	if err != nil {
+		return imageRoom{}, err
+	}
+
+	return fitImages(t, namespace, images, quota.Storage.Bytes()-others.Plus(r.after)[api.QuotaStorage])
+}
+
+// check returns the result of compare as a rejection of ref, or nil.
+func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) error {
+	fields := r.compare(ref.Namespace, quota, others)
+	if fields == nil {
+		return nil
+	}
+
+	e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
+		BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
+	e.Fields = fields
+
+	return e
+}
+
+func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }
+
+// compare returns an error for each resource of which r requests more than is left. others is
+// the use by all other objects of the namespace.
+func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Charge) (errs api.Errors) {
+	others = others.Plus(api.ChargeImages(r.images.kept))
+
+	for _, limit := range quota.Limits() {
+		resource := limit.Resource
+		left := limit.Amount - others[resource]
+
+		if r.after[resource] <= max(r.before[resource], left) {
+			continue
+		}
+
+		images := ""
+		if resource == api.QuotaStorage {
+			images = describeKeptImages(namespace, r.images.kept)
+		}
+
+		errs.Addf(r.field(resource.String()),
+			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace%s",
+			r.describe(resource), namespace, resource.Format(max(left, 0)), resource.Format(limit.Amount),
+			resource.Unit(), resource, images)
+	}
+
+	return errs
+}
+
+// describe returns how much of a resource r requests.
+func (r quotaRequest) describe(resource api.Resource) string {
+	amount := resource.Format(r.after[resource])
+
+	text := fmt.Sprintf("requests %s %s", amount, resource.Unit())
+
+	pods := r.after[api.QuotaReplicas]
+	isOfContainers := resource == api.QuotaCPU || resource == api.QuotaMemory
+	haveOneSize := r.after[resource] == pods*r.perPod[resource]
+
+	if pods > 1 && isOfContainers && haveOneSize {
+		text = fmt.Sprintf("%d pods with %s %s request %s",
+			pods, resource.Format(r.perPod[resource]), resource.Unit(), amount)
+	}
+
+	if r.surge > 0 && r.perPod[resource] > 0 {
+		text += fmt.Sprintf(" (update.surge or update.canary adds %d to the number of pods)", r.surge)
+	}
+
+	return text
+}
+
+// sumOtherCharges returns the quota that the objects of a namespace use after the transaction,
+// without the object at key and without loaded images.
+func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
+	add := func(o *state.Object) {
+		if o != nil && o.Key != key {
+			sum = sum.Plus(currentCharge(t, o))
+		}
+	}
+
+	for _, k := range state.Charged {
+		t.Snapshot().Each(k.Prefix(namespace), "", func(o *state.Object) bool {
+			add(t.Peek(o.Key))
+			return true
+		})
+
+		for _, o := range t.Staged {
+			isInNamespace := o != nil && o.Kind == k && o.Meta.Namespace == namespace
+			if isInNamespace && t.Snapshot().Get(o.Key) == nil { // the transaction creates it
+				add(o)
+			}
+		}
+	}
+
+	return sum.Plus(sumOneOffCharges(t, namespace))
+}
+
+// currentCharge returns the quota that an object uses: what it declares, or what it and its pods
+// use if that is more.
+func currentCharge(t *Txn, o *state.Object) api.Charge {
+	return o.Charge.WithPods(sumPodCharges(t, o), o.Elastic)
+}
+
+// computeQuotaEffect returns how the write of a workload changes the use of its namespace's quota, even if the
+// quota does not allow it. The result is nil without a quota. old is the previous version of
+// the object, or nil.
+func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect, error) {
+	ns, err := readNamespace(t, in.Meta.Namespace)
+	if err != nil || ns.Quota == nil {
+		return nil, err
+	}
+
+	o := &state.Object{Key: in.Kind.Key(in.Meta.Namespace, in.Meta.Name), Kind: in.Kind, Meta: &in.Meta, Spec: in.Spec}
+
+	typed, err := o.Typed()
+	if err != nil {
+		return nil, err
+	}
+
+	rules := t.rulesOf(in.Kind)
+	if err := rules.workload.applyDefaults(typed, old, in, ns.Defaults); err != nil {
+		return nil, err
+	}
+
+	o.SetCharge(typed)
+
+	others := sumOtherCharges(t, in.Meta.Namespace, o.Key)
+	before := others
+	if old != nil {
+		before = others.Plus(currentCharge(t, old))
+	}
+
+	own := quotaRequest{after: o.Charge} // the pods of an app follow its spec
+	if o.Elastic {
+		own.after = currentCharge(t, o)
+	}
+
+	if err := rules.charge(t, ns.Quota, nil, typed, &own); err != nil {
+		return nil, err
+	}
+
+	images, err := listOwnImages(t, in.Meta.Namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	before = before.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
+
+	// A write that is refused for another resource has not made room, but would.
+	after := others.Plus(own.after)
+	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
+
+	fitted, err := fitImages(t, in.Meta.Namespace, images, room)
+
+	return ns.Quota.Effect(before, after.Plus(api.ChargeImages(fitted.kept))), err
+}

@@ -1,0 +1,163 @@
+package admission
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var (
+	roleRules  = Rules{admit: admitTyped(checkRole)}
+	tokenRules = Rules{admit: admitTyped(checkToken)}
+)
+
+// Users can only grant permissions that they have, as with RBAC in Kubernetes. Otherwise they
+// could write a role or token with more permissions and use it themselves.
+
+// checkRole refuses a role with permissions that the caller does not have.
+func checkRole(t *Txn, _ *state.Object, r *api.Role) error {
+	if api.BuiltIn(r.Meta.Name) {
+		return state.InvalidField(r.Ref(), "meta.name", "%s is a built-in role: choose another name", r.Meta.Name)
+	}
+
+	return checkEscalation(t, r.Ref(), r.Spec.Rights())
+}
+
+// checkToken refuses a token with permissions that the caller does not have. This includes the
+// permissions before the write: otherwise, the caller could set a new secret for a stronger
+// token and use it.
+func checkToken(t *Txn, old *state.Object, token *api.Token) error {
+	if token.Spec.Login != nil && t.By.Role == state.RoleSystem {
+		return nil // checkLogin has checked its roles
+	}
+
+	if err := bindToLogin(t, old, token); err != nil {
+		return err
+	}
+
+	if err := checkRolesExist(t, token.Ref(), "spec.roles", token.Spec.Roles); err != nil {
+		return err
+	}
+
+	specs := []api.TokenSpec{token.Spec}
+	if old != nil {
+		var spec api.TokenSpec
+		if err := json.Unmarshal(old.Spec, &spec); err != nil {
+			return fmt.Errorf("decode %s: %w", old.Ref(), err)
+		}
+
+		specs = append(specs, spec)
+	}
+
+	for _, spec := range specs {
+		rights, err := auth.TokenRights(spec, t.Read)
+		if err != nil {
+			return err
+		}
+
+		if err := checkEscalation(t, token.Ref(), rights); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// checkRolesExist refuses to grant a role that does not exist, because it could later get any permissions. path is
+// the field of the object that has the roles.
+func checkRolesExist(t *Txn, object api.Ref, path string, roles []string) error {
+	for i, role := range roles {
+		_, name := api.SplitRole(role)
+
+		isAdmin := role == api.RoleAdmin && object.Kind == api.Logins.Name // a token has it in another field
+		if isAdmin || t.Read(state.Roles.Key("", name)) != nil {
+			continue
+		}
+
+		missing := state.InvalidField(object, fmt.Sprintf("%s[%d]", path, i),
+			"role %s does not exist: create it first", name).BlockedBy(api.BlockedMissing, api.Roles.Ref("", name))
+		if err := t.postponeBlocked(missing); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// checkEscalation refuses to grant rights that the caller does not have.
+func checkEscalation(t *Txn, ref api.Ref, rights api.Rights) error {
+	if t.By.Role == state.RoleSystem {
+		return nil
+	}
+
+	if missing, found := t.By.Rights.FirstMissing(rights); found {
+		return state.Conflict(api.Denied, ref,
+			"token %s cannot grant permissions it does not have: it lacks %s; "+
+				"use a token that has them, such as an admin token",
+			t.By.Name, missing.Rule().HCL())
+	}
+
+	return nil
+}
+
+// WriteDefaultRoles creates the roles of a new cluster. If an administrator deletes one, it must not be
+// created again: that would restore the permissions of tokens that still name it.
+func WriteDefaultRoles(t *Txn) error {
+	for name, spec := range map[string]api.RoleSpec{api.Deployer: newDeployerRole(), api.Planner: newPlannerRole()} {
+		in, err := ParseSpec(state.Roles, "", name, state.Marshal(map[string]any{"spec": spec}))
+		if err != nil {
+			return err
+		}
+
+		if _, _, err := PutSpec(t, in, Precondition{}); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// newDeployerRole returns the permissions of the role api.Deployer: everything that Terraform needs
+// for workloads and previews, and read access to what runs. A shell in pods adds nothing for somebody who can
+// deploy any code. It allows no changes of quotas. A token has the role in only one namespace as shop/deployer.
+func newDeployerRole() api.RoleSpec {
+	return api.RoleSpec{
+		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" +
+			api.Deployer + ".",
+		Rules: map[string]api.Rule{
+			"deploy":   allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbWrite, api.VerbDelete),
+			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
+			"logs":     allowEverywhere([]string{api.Pods.Plural}, api.VerbLogs),
+			"debug":    allowEverywhere([]string{api.Pods.Plural}, api.VerbExec, api.VerbConnect),
+			"images":   allowEverywhere([]string{api.Images.Plural}, api.VerbLoad),
+			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPreview),
+		},
+	}
+}
+
+// newPlannerRole returns the permissions of the role api.Planner, which can plan what a deployer can apply. It
+// does not allow to read logs, because programs print secrets.
+func newPlannerRole() api.RoleSpec {
+	return api.RoleSpec{
+		Description: "Runs terraform plan, and changes nothing. For one namespace only: <namespace>/" +
+			api.Planner + ".",
+		Rules: map[string]api.Rule{
+			"plan":     allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbPlan),
+			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
+			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPlan),
+		},
+	}
+}
+
+// allowEverywhere returns a rule for all namespaces.
+func allowEverywhere(kinds []string, verbs ...api.Verb) api.Rule {
+	rule := api.Rule{Namespaces: []string{api.Every}, Kinds: kinds}
+	for _, verb := range verbs {
+		rule.Verbs = append(rule.Verbs, string(verb))
+	}
+
+	return rule
+}

@@ -1,0 +1,158 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+var routeRules = Rules{admit: admitTyped(admitRoute), plan: planProtections}
+
+func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
+	if err := hosts.SetDelegator(t.Txn, old, route); err != nil {
+		return err
+	}
+
+	grants, err := hosts.ReadStagedGrants(t.Txn, route.Meta.Namespace, route.Spec.Hosts...)
+	if err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(grants.CheckRoute(route)); err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(checkRoutePolicy(t, route)); err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(hosts.CheckIssuer(t.Txn, route)); err != nil {
+		return err
+	}
+
+	return hosts.Claim(t.Txn, grants, old, route)
+}
+
+// TrustResolver returns the users and certificate authorities of a route, and their problems.
+type TrustResolver func(get func(key string) *state.Object, route *api.Route) (api.Trust, []api.TrustProblem, error)
+
+// ObserveProtections collects what the logins and the delegations of a route depend on.
+func ObserveProtections(
+	snap *state.Snapshot, route *api.Route, resolveTrust TrustResolver,
+) (protections explain.Protections, err error) {
+	_, protections.Trust, err = resolveTrust(snap.Get, route)
+	if err != nil {
+		return protections, err
+	}
+
+	protections.AuthServices = map[api.Ref]*api.Service{}
+	for _, auth := range route.Effective.ListForwardAuth() {
+		ref := auth.ServiceRef(route.Meta.Namespace)
+
+		protections.AuthServices[ref], err = state.View[*api.Service](
+			snap.Get(state.Services.Key(ref.Namespace, ref.Name)),
+		)
+		if err != nil {
+			return protections, err
+		}
+	}
+
+	if route.Effective.HasDelegation() {
+		protections.Routes, err = state.Search(snap, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
+	}
+
+	return protections, err
+}
+
+// planProtections warns of the rules of a route that would bypass a protection, and of what its protections lack.
+func planProtections(_ context.Context, run *dryRun, p *Plan) error {
+	route, err := state.View[*api.Route](run.next)
+	if err != nil {
+		return err
+	}
+
+	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
+
+	if hasUnusedVerify(route.Effective) {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnUnprotected,
+			Path:    "spec.defaults.verify",
+			Summary: "The route verifies no certificate",
+			Message: `No rule uses TLS, so requests would reach the pods unencrypted. Set protocol = "https", ` +
+				"or remove verify.",
+		})
+	}
+
+	protections, err := ObserveProtections(run.base, route, run.ResolveTrust)
+	if err != nil {
+		return err
+	}
+
+	for _, problem := range protections.FindProblems(route) {
+		if problem.Reason == api.ReasonPodsNotReady {
+			continue // the app reports its pods
+		}
+
+		// markMissing cannot find the other route of a delegation, because its name is unknown.
+		lacksOwner := problem.Reason == api.ReasonNotDelegated && problem.At == "hosts"
+
+		w := api.PlanWarning{
+			Reason:  api.WarnUnserved,
+			Path:    "spec." + problem.At,
+			Summary: "The route would not serve some requests",
+			Message: problem.Message + ". " + problem.Fix,
+			Missing: lacksOwner || problem.Reason == api.ReasonDelegateMissing,
+		}
+		if problem.Ref != route.Ref() {
+			w.Requires = problem.Ref
+		}
+
+		p.warn(w)
+	}
+
+	return nil
+}
+
+// hasUnusedVerify reports whether the defaults of a route have verify, although none of its rules uses TLS.
+func hasUnusedVerify(spec api.RouteSpec) bool {
+	if api.Deref(spec.Defaults).Verify == nil {
+		return false
+	}
+
+	for _, rule := range spec.Rules() {
+		if rule.Protocol == api.ProtocolHTTPS || strings.HasPrefix(rule.URL, "https:") {
+			return false
+		}
+	}
+
+	return true
+}
+
+// checkRoutePolicy refuses targets outside the cluster that the namespace does not allow.
+func checkRoutePolicy(t *Txn, route *api.Route) error {
+	c, err := newPolicyCheck(t, route.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(route.Spec.Paths)) {
+		if target, err := api.ParseTargetURL(route.Spec.Paths[key].URL); err == nil {
+			host := target.Hostname()
+			c.require(
+				api.FieldPath("paths", key)+".url",
+				c.allow.AllowsURLHost(host),
+				"routing to the external host "+host,
+				fmt.Sprintf("urls = [%q]", host),
+			)
+		}
+	}
+
+	return c.err(route.Ref())
+}

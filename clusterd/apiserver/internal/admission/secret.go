@@ -1,0 +1,256 @@
+package admission
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Each write of a config or secret also stores its version, an immutable object of the kind
+// Content, in the same transaction.
+//
+// The values of secrets never leave this file unencrypted. The spec that is stored contains
+// only their hash. The values are encrypted and stored under a separate key that no route
+// serves.
+
+var secretRules = Rules{
+	prepare:       encryptSecret,
+	hasSecretSpec: true,
+	release: func(t *Txn, old *state.Object, typed api.Any) error {
+		markContentDeleted(t, old.Ref(), typed.(*api.Secret).Spec.Hash)
+		return nil
+	},
+}
+
+// encryptSecret generates missing values, stages the encrypted values, and returns the write
+// with their hash in place of the values.
+func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
+	secret := in.Typed.(*api.Secret)
+	of := "secret/" + in.Meta.Name
+
+	base, baseValues, err := readBaseVersion(t, old, in, secret.Spec.Hash)
+	if err != nil {
+		return nil, err
+	}
+
+	values, binaryKeys := completeValues(secret.Spec, base, baseValues)
+
+	isGuess := mayBeGuess(t, in, secret.Spec)
+	if !isGuess { // the limit would reveal the length of the stored values
+		if err := checkCombinedValues(in, secret.Spec, values, binaryKeys); err != nil {
+			return nil, err
+		}
+	}
+
+	keys, err := t.admission.Keys.Read(t.Txn)
+	if err != nil {
+		return nil, err
+	}
+
+	generators := api.Clone(secret.Spec).WithDefaults().Generate
+
+	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
+	if len(binaryKeys) > 0 {
+		hashed += "\x00" + string(state.Marshal(binaryKeys))
+	}
+
+	version := api.ContentSpec{
+		Of:         of,
+		Keys:       slices.Sorted(maps.Keys(values)),
+		BinaryKeys: binaryKeys,
+		Generate:   secret.Spec.Generate,
+		Hash:       keys.Secrets.HashValues(hashed, values),
+		Size:       measureValues(values),
+	}
+	version.Footprint = api.MeasureData(version.SplitData(values))
+
+	concealed := *secret
+	concealed.Spec.Data = nil
+	concealed.Spec.BinaryData = nil
+	concealed.Spec.Hash = version.Hash
+
+	if isGuess { // nothing may depend on whether this version exists
+		concealed.Spec.Hash = ""
+		version.Hash = ""
+	}
+
+	if err := putContent(t, in, version, values); err != nil {
+		return nil, err
+	}
+
+	stored := *in
+	stored.Typed = &concealed
+	stored.Spec = state.Marshal(concealed.Spec)
+	concealed.Spec.Keys = version.Keys // only for the effective spec
+
+	return &stored, nil
+}
+
+// mayBeGuess reports whether a write has values from a caller who may only plan the secret. The hash of the
+// values, or any other sign that they equal the stored ones, would confirm a guess.
+func mayBeGuess(t *Txn, in *Write, spec api.SecretSpec) bool {
+	write := auth.Action{Verb: api.VerbWrite, Kind: state.Secrets, Namespace: in.Meta.Namespace, Name: in.Meta.Name}
+	return len(spec.Data)+len(spec.BinaryData) > 0 && !auth.IsAllowed(t.By, write)
+}
+
+// checkCombinedValues checks that added and kept values together are within the limits of a secret.
+func checkCombinedValues(in *Write, spec api.SecretSpec, values map[string]string, binaryKeys []string) error {
+	if spec.Hash == "" || len(spec.Data)+len(spec.BinaryData) == 0 {
+		return nil
+	}
+
+	declared := maps.Clone(values)
+	for key := range spec.Generate {
+		delete(declared, key)
+	}
+
+	var combined api.SecretSpec
+	combined.Data, combined.BinaryData = api.ContentSpec{BinaryKeys: binaryKeys}.SplitData(declared)
+
+	var errs api.Errors
+	errs.Add("spec", combined.Validate())
+
+	if len(errs) > 0 {
+		return state.Invalid(in.Ref(), errs)
+	}
+
+	return nil
+}
+
+// measureValues returns the size of a secret's values in the store. It is rounded up, so that it does not reveal
+// the length of a password.
+func measureValues(values map[string]string) api.Memory {
+	const step = 4 << 10
+
+	return api.Memory(api.Size(int64(len(state.Marshal(values))+step-1) / step * step))
+}
+
+// readBaseVersion returns the version of a secret whose values a write keeps: the one with the
+// declared hash, or else the current one. It is nil for a new secret.
+func readBaseVersion(
+	t *Txn, old *state.Object, in *Write, declared string,
+) (*api.ContentSpec, map[string]string, error) {
+	hash := declared
+	if hash == "" && old != nil {
+		var previous api.SecretSpec
+		if err := json.Unmarshal(old.Spec, &previous); err != nil {
+			return nil, nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
+		}
+
+		hash = previous.Hash
+	}
+
+	base, values, err := ReadContent(t, in.Meta.Namespace, "secret/"+in.Meta.Name, hash)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	if declared != "" && base == nil {
+		return nil, nil, state.InvalidField(in.Ref(), "spec.hash",
+			"the version with this hash is no longer stored: set data instead")
+	}
+
+	return base, values, nil
+}
+
+// completeValues returns all values of a secret. A spec with a hash, or that omits both maps of data, keeps the
+// other data of base. An empty map is not omitted. A generated value stays as long as its settings do.
+func completeValues(
+	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
+) (values map[string]string, binaryKeys []string) {
+	generated := api.Deref(base).Generate
+
+	values = map[string]string{}
+	maps.Copy(values, api.MergeData(spec.Data, spec.BinaryData))
+	binaryKeys = slices.Sorted(maps.Keys(spec.BinaryData))
+
+	omitsData := spec.Data == nil && spec.BinaryData == nil
+	if omitsData || spec.Hash != "" {
+		for key, value := range baseValues {
+			_, wasGenerated := generated[key]
+			_, isGenerated := spec.Generate[key]
+			_, isWritten := values[key]
+
+			if wasGenerated || isGenerated || isWritten {
+				continue
+			}
+
+			values[key] = value
+			if slices.Contains(base.BinaryKeys, key) {
+				binaryKeys = append(binaryKeys, key)
+			}
+		}
+
+		slices.Sort(binaryKeys)
+	}
+
+	for key, settings := range spec.Generate {
+		if previous, ok := generated[key]; ok && previous.Same(settings) {
+			values[key] = baseValues[key]
+			continue
+		}
+
+		values[key] = generateValue(settings)
+	}
+
+	return values, binaryKeys
+}
+
+// generateValue returns a random value of a secret.
+func generateValue(g api.Generate) string {
+	chars := api.Charsets[g.Charset]
+	if chars == "" {
+		chars = api.Charsets["alnum"]
+	}
+
+	length := 32
+	if g.Length != nil {
+		length = *g.Length
+	}
+
+	value := make([]byte, 0, length)
+	for len(value) < length {
+		random := make([]byte, length-len(value))
+		rand.Read(random)
+
+		for _, b := range random {
+			if int(b) < 256-256%len(chars) { // the others would favour the first characters
+				value = append(value, chars[int(b)%len(chars)])
+			}
+		}
+	}
+
+	return string(value)
+}
+
+// listSecretVersions returns the current version of a secret, or the last ones if it was deleted.
+func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate, error) {
+	of := "secret/" + name
+
+	secret, err := state.View[*api.Secret](t.Read(state.Secrets.Key(namespace, name)))
+	if err != nil {
+		return nil, err
+	}
+
+	if secret == nil {
+		return listLastVersions(t, namespace, of), nil
+	}
+
+	versionKey := state.Contents.Key(namespace, api.ContentName(of, secret.Spec.Hash))
+
+	version, err := state.View[*api.Content](t.Read(versionKey))
+	if err != nil || version == nil {
+		return nil, err
+	}
+
+	declared := version.Spec.Candidate()
+	declared.Declared = true
+
+	return []api.ContentCandidate{declared}, nil
+}

@@ -1,0 +1,10 @@
+package admission
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var serverRules = Rules{
+	release: func(t *Txn, old *state.Object, _ api.Any) error { return t.admission.RemoveServer(t, old) },
+}

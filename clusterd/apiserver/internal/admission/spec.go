@@ -1,0 +1,240 @@
+package admission
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Precondition restricts which state of an object PutSpec may change.
+type Precondition struct {
+	CreateOnly bool
+	Generation int64      // required generation; 0 accepts any
+	Claim      *api.Claim // required claim; nil accepts any
+}
+
+// PutSpec creates an object, or replaces its spec and labels.
+func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool, err error) {
+	ref := in.Ref()
+	if err := t.admission.Space.Check(ref); err != nil {
+		return nil, false, err
+	}
+
+	old := t.Read(in.Kind.Key(ref.Namespace, ref.Name))
+	if authorize := t.rulesOf(in.Kind).authorize; authorize != nil {
+		if err := authorize(t, old, in); err != nil {
+			return nil, false, err
+		}
+	}
+
+	switch {
+	case old == nil && pre.Generation != 0:
+		return nil, false, t.Missing(ref)
+	case old == nil && in.Meta.UID != "" && !pre.CreateOnly:
+		return nil, false, state.Conflict(api.NotFound, ref,
+			"was deleted since it was read: to create it again, leave out meta.uid")
+	case old == nil:
+		o, err = createObject(t, in)
+		return o, true, err
+	case isRetry(t, old):
+		return old, false, nil
+	case pre.CreateOnly && !old.Meta.IsDeleting():
+		return nil, false, state.Conflict(api.Conflict, ref, "already exists: %s", DescribeLastWrite(old))
+	case in.Meta.UID != "" && in.Meta.UID != old.Meta.UID:
+		return nil, false, state.Conflict(api.Precondition, ref, "was deleted and created again since it was read: %s",
+			DescribeLastWrite(old))
+	case pre.Generation != 0 && pre.Generation != old.Meta.Generation:
+		return nil, false, newGenerationError(old, pre.Generation)
+	case old.Meta.IsDeleting():
+		return nil, false, state.Conflict(api.Conflict, ref,
+			"is being deleted (requested at %s): wait until it no longer exists", FormatTime(*old.Meta.DeletedAt),
+		).BlockedBy(api.BlockedDeleting, ref)
+	}
+
+	if err := checkClaim(old, cmp.Or(in.Takeover.Replaced, pre.Claim)); err != nil {
+		return nil, false, err
+	}
+
+	o, err = ReplaceObject(t, old, in)
+
+	return o, false, err
+}
+
+// isRetry reports whether an earlier attempt of the request has written old, and its response was lost.
+func isRetry(t *Txn, old *state.Object) bool {
+	isStored := old.Meta.Revision != 0
+	return isStored && t.By.RequestID != "" && old.Meta.WriteID == t.By.RequestID
+}
+
+// newGenerationError returns the error for an object that does not have the required generation.
+func newGenerationError(o *state.Object, required int64) error {
+	return state.Conflict(api.Precondition, o.Ref(), "changed since it was read: its generation is %d, not %d; %s",
+		o.Meta.Generation, required, DescribeLastWrite(o))
+}
+
+// FormatTime returns t as it appears in messages.
+func FormatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// DescribeLastWrite returns who last wrote an object's spec, and when.
+func DescribeLastWrite(o *state.Object) string {
+	return fmt.Sprintf("last written by %s on %s", o.Meta.WrittenBy, FormatTime(o.Meta.WrittenAt))
+}
+
+func createObject(t *Txn, in *Write) (*state.Object, error) {
+	if err := t.postponeBlocked(checkNamespaceAccepts(t, in)); err != nil {
+		return nil, err
+	}
+
+	in, err := prepareWrite(t, nil, in)
+	if err != nil {
+		return nil, err
+	}
+
+	ref := in.Ref()
+
+	o := &state.Object{
+		Key:  in.Kind.Key(ref.Namespace, ref.Name),
+		Kind: in.Kind,
+		Spec: in.Spec,
+		Meta: &api.Meta{
+			Name:       ref.Name,
+			Namespace:  ref.Namespace,
+			UID:        in.UID,
+			Labels:     in.Meta.Labels,
+			Owner:      in.Meta.Owner,
+			Generation: 1,
+			CreatedAt:  t.Now,
+		},
+	}
+	if o.Meta.UID == "" {
+		o.Meta.UID = api.NewUID()
+	}
+
+	o.Meta.Claim = chooseClaim(t, o.Meta, in)
+	o.Meta.ClaimedFrom = t.By.Location
+	RecordWriter(t, o)
+
+	if err := AdmitSpec(t, nil, o, in); err != nil {
+		return nil, err
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// ReplaceObject replaces the spec and the labels of old. It returns old if nothing changes.
+func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) {
+	previous := old
+	if in.Takeover.isReplacement() {
+		previous = nil // generates new values for secrets, as for a new object
+	}
+
+	in, err := prepareWrite(t, previous, in)
+	if err != nil {
+		return nil, err
+	}
+
+	o := old.Copy()
+	o.Meta.Labels = in.Meta.Labels
+	if in.Meta.Owner != nil {
+		o.Meta.Owner = in.Meta.Owner
+	}
+
+	changesImages := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in) // with the same spec too
+	sameSpec := state.SameJSON(old.Spec, in.Spec) && !changesImages && !in.Takeover.isReplacement()
+	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
+	sameManager := !in.Takeover.Adopt && !in.Takeover.Release
+
+	if sameSpec && sameMeta && sameManager {
+		return old, nil
+	}
+
+	RecordWriter(t, o)
+
+	if t.By.Role == state.RoleUser && !api.IsProvider(t.By.Program) {
+		o.Meta.EditedAt = t.Now
+	}
+
+	if err := applyTakeover(t, o, in.Takeover); err != nil {
+		return nil, err
+	}
+
+	// terraform state mv gives an object to another state without a new claim.
+	if t.By.Location != "" || !o.Meta.Claim.IsRelated(old.Meta.Claim) {
+		o.Meta.ClaimedFrom = t.By.Location
+	}
+
+	if !sameSpec {
+		o.Spec = in.Spec
+		o.Meta.Generation++
+		if err := AdmitSpec(t, old, o, in); err != nil {
+			return nil, err
+		}
+
+		changesOnlyImages := changesImages && o.Meta.Claim == old.Meta.Claim && state.SameJSON(old.Spec, o.Spec)
+		if changesOnlyImages && state.SameJSON(old.Effective, o.Effective) {
+			return old, nil // the object has these digests already
+		}
+	} else if !sameMeta {
+		if err := chargeLabels(t, old, o); err != nil {
+			return nil, err
+		}
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// RecordWriter stores the caller, its program, its run and its request ID in the object's metadata.
+func RecordWriter(t *Txn, o *state.Object) {
+	o.Meta.Origin = t.By.Origin
+	o.Meta.WrittenBy = t.By.String()
+	o.Meta.WrittenAt = t.Now
+	o.Meta.WriteID = t.By.RequestID
+
+	if program, _, _ := strings.Cut(t.By.Program, " "); program != "" {
+		o.Meta.WrittenBy += " (" + program[:min(len(program), 64)] + ")"
+	}
+}
+
+// AdmitSpec checks a new spec, reserves the resources that it needs, and sets the effective
+// spec of o. old is the previous version of the object, or nil.
+func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
+	o.Kind.Default(in.Typed)
+
+	if admit := t.rulesOf(o.Kind).admit; admit != nil {
+		if err := t.postponeBlocked(admit(t, old, o, in)); err != nil {
+			return err
+		}
+	}
+
+	if err := chargeSpec(t, old, o, in.Typed); err != nil || o.Kind.Info.Derived {
+		return err
+	}
+
+	// Defaults add entries, also those of the namespace. Without this, an app could be accepted and its pods refused.
+	if errs := o.Kind.Bounds().Check("spec", api.Measure(in.Typed.GetEffective())); errs != nil {
+		errs[0].Message = "with its defaults, it " + errs[0].Message
+		return state.Invalid(in.Ref(), errs)
+	}
+
+	o.Effective = state.Section(in.Typed, "Effective")
+
+	return nil
+}
+
+func prepareWrite(t *Txn, old *state.Object, in *Write) (*Write, error) {
+	if prepare := t.rulesOf(in.Kind).prepare; prepare != nil {
+		return prepare(t, old, in)
+	}
+
+	return in, nil
+}

@@ -1,0 +1,218 @@
+package admission
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+)
+
+// Some kinds have status fields with their own writer and permission, such as the intent of an
+// app. They are listed in api.Info.Parts. Each is written alone, and a write of the status
+// keeps it.
+
+// PutStatus replaces the status of an object without its parts. If part is not empty, it
+// replaces only that part.
+func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error) {
+	old := t.Read(key)
+	if old == nil && t.By.Role == state.RoleNode {
+		// Without the object, it is unknown whether it belonged to the node. NotFound tells the
+		// node to clean up.
+		return nil, t.Missing(in.Ref())
+	}
+
+	action := auth.Action{
+		Verb:      t.rulesOf(in.Kind).VerbOfPart(part),
+		Kind:      in.Kind,
+		Namespace: in.Meta.Namespace,
+		Name:      in.Meta.Name,
+		Part:      part,
+		Object:    old,
+	}
+	if err := auth.Authorize(t.By, action); err != nil {
+		return nil, err
+	}
+
+	if old == nil {
+		return nil, t.Missing(in.Ref())
+	}
+
+	if in.Meta.UID != "" && in.Meta.UID != old.Meta.UID {
+		return nil, state.Conflict(api.Precondition, in.Ref(), "was deleted and created again since it was read")
+	}
+
+	if err := checkIntentSize(in, part); err != nil {
+		return nil, err
+	}
+
+	admitted, err := admitReport(t, old, in.status, part)
+	if err != nil {
+		return nil, err
+	}
+
+	status, err := mergeStatus(old.Status, admitted, in.Kind.Info.Parts, part)
+	if err != nil {
+		return nil, fmt.Errorf("merge status of %s: %w", in.Ref(), err)
+	}
+
+	if state.SameJSON(old.Status, status) {
+		return old, nil
+	}
+
+	o := old.Copy()
+	o.Status = status
+
+	if check := t.rulesOf(in.Kind).checkStatus; check != nil {
+		if err := check(t, old, o, part); err != nil {
+			return nil, err
+		}
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// intentPart is the part in which any kind takes the requests of users.
+const intentPart = "intent"
+
+// maxIntentBytes limits the intent of an app, job or route. Teams write it, and no quota is checked for it.
+const maxIntentBytes = 8 << 10
+
+// checkIntentSize refuses an intent with which a team could fill the store.
+func checkIntentSize(in *Write, part string) error {
+	if part != intentPart {
+		return nil
+	}
+
+	var fields map[string]json.RawMessage
+	if err := json.Unmarshal(in.status, &fields); err != nil {
+		return fmt.Errorf("decode status of %s: %w", in.Ref(), err)
+	}
+
+	if size := len(fields[part]); size > maxIntentBytes {
+		return state.InvalidField(in.Ref(), "status.intent", "must have at most %d bytes, got %d", maxIntentBytes, size)
+	}
+
+	return nil
+}
+
+// mergeStatus returns next with the parts of old. If part is not empty, it returns old with that
+// part of next.
+func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.RawMessage, error) {
+	if len(parts) == 0 {
+		return next, nil
+	}
+
+	var oldFields, nextFields map[string]json.RawMessage
+	if len(old) > 0 {
+		if err := wire.Unmarshal(old, &oldFields); err != nil {
+			return nil, err
+		}
+	}
+
+	if err := wire.Unmarshal(next, &nextFields); err != nil {
+		return nil, err
+	}
+
+	base := nextFields
+	source := oldFields
+	isFromSource := func(field string) bool {
+		// Go's JSON decoder ignores case, so a field "Health" would replace the part "health".
+		return slices.ContainsFunc(parts, func(p string) bool { return strings.EqualFold(p, field) })
+	}
+	if part != "" {
+		base = oldFields
+		source = nextFields
+		isFromSource = func(field string) bool { return field == part }
+	}
+
+	merged := map[string]json.RawMessage{}
+	for field, value := range base {
+		if !isFromSource(field) {
+			merged[field] = value
+		}
+	}
+
+	for field, value := range source {
+		if isFromSource(field) {
+			merged[field] = value
+		}
+	}
+
+	return state.Marshal(merged), nil
+}
+
+// VerbOfPart returns the permission that a write of a status part requires; part is empty for
+// the rest of the status.
+func (r *Rules) VerbOfPart(part string) api.Verb {
+	if part == intentPart {
+		return api.VerbWrite
+	}
+
+	return cmp.Or(r.partVerbs[part], api.VerbStatus)
+}
+
+// admitReport returns what is stored of a status or a part that nodes write. It returns others unchanged.
+func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string) (json.RawMessage, error) {
+	rules := t.rulesOf(old.Kind)
+
+	switch admitPart := rules.admitParts[part]; {
+	case admitPart != nil:
+		return admitPart(t, old, status)
+	case t.By.Role != state.RoleNode:
+		return status, nil
+	case rules.admitReport == nil:
+		return nil, fmt.Errorf("kind %s has no rule for the reports of nodes", old.Kind.Info.Name)
+	}
+
+	return rules.admitReport(t, old, status)
+}
+
+// admitBounded returns a rule that bounds all fields of a status, and lets admit check their meaning. The result is
+// encoded again, so that every reader finds the values that were checked.
+func admitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) statusFunc {
+	return func(t *Txn, old *state.Object, raw json.RawMessage) (json.RawMessage, error) {
+		previous, err := state.View[O](old)
+		if err != nil {
+			return nil, err
+		}
+
+		var status S
+
+		hasUnknown, err := strictjson.DecodeKnown(raw, &status)
+		if err != nil {
+			return nil, state.InvalidField(old.Ref(), "status", "%.200v", err)
+		}
+
+		// The fallback must not change, or the agent would correct the status again and again.
+		reported.Bound(&status, t.Now, old.Meta.CreatedAt)
+
+		if err := admit(t, previous, &status); err != nil {
+			return nil, err
+		}
+
+		if !hasUnknown {
+			return state.Marshal(status), nil
+		}
+
+		return marshalWithUnknown(status, raw), nil
+	}
+}
+
+// maxUnknownBytes limits the fields of a status that only a newer agent knows.
+const maxUnknownBytes = 4 << 10
+
+// marshalWithUnknown returns a checked status with those fields of the reported one that only a newer agent knows.
+func marshalWithUnknown(checked any, raw json.RawMessage) json.RawMessage {
+	return strictjson.CopyUnknown(state.Marshal(checked), raw, reflect.TypeOf(checked), maxUnknownBytes)
+}

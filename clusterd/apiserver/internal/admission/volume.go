@@ -1,0 +1,367 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+var volumeRules = Rules{
+	admit:       admitVolume,
+	replace:     checkVolumeIsEmpty,
+	isRecreated: true, // for the ordinals of apps that have not stopped yet
+	partVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
+	admitParts: map[string]statusFunc{
+		"data":   admitVolumeData,
+		"copy":   admitBounded(admitVolumeCopy),
+		"backup": admitBounded(admitBackupStatus),
+	},
+	checkStatus:   checkMoveStatus,
+	findObstacle:  describeDataOnDeadNode,
+	checkDeletion: checkVolumeDeletion,
+	release: func(t *Txn, old *state.Object, _ api.Any) error {
+		t.RemoveIfExists(volumeGuard(old.Meta.Namespace, old.Meta.Name))
+		return nil
+	},
+	plan: planVolume,
+}
+
+func admitVolume(t *Txn, old, o *state.Object, in *Write) error {
+	if t.By.Role == state.RoleUser {
+		o.Meta.Owner = nil // the app that has created it no longer decides about its protection
+	}
+
+	v := in.Typed.(*api.Volume)
+	if err := admitBackup(t, old, v); err != nil {
+		return err
+	}
+
+	if err := admitDriver(t, old, v); err != nil {
+		return err
+	}
+
+	if err := t.postponeBlocked(checkFewerWriters(t, old, v)); err != nil {
+		return err
+	}
+
+	return checkVolumeUpdate(old, v)
+}
+
+// checkVolumeIsEmpty refuses to replace a volume that has data.
+func checkVolumeIsEmpty(_ *Txn, o *state.Object) error {
+	if node := state.DataNode(o); node != "" {
+		return state.Conflict(api.Conflict, o.Ref(),
+			"has data on node %s, but a replacement must start empty: delete the volume first", node)
+	}
+
+	return nil
+}
+
+func planVolume(_ context.Context, run *dryRun, p *Plan) error {
+	v, err := state.View[*api.Volume](run.next)
+	if err != nil {
+		return err
+	}
+
+	if err := p.warnMove(run.base, run.old, v); err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Volume](run.old)
+	if err != nil {
+		return err
+	}
+
+	p.warnFewerBackups(api.Deref(previous).Effective.Backup, v.Effective.Backup)
+
+	if err := p.warnPartialBackup(run.txn, previous, v); err != nil {
+		return err
+	}
+
+	return p.warnLongFreeze(run.base, v.Effective.Backup, cmp.Or(v.Effective.Node, v.Status.Node))
+}
+
+// volumeGuard returns the guard key of a volume. Each bind of a pod with the volume writes it,
+// and the deletion of the volume reads it. So two pods cannot become writers at the same time,
+// and a volume cannot be deleted while a pod is bound to it.
+func volumeGuard(namespace, name string) string {
+	return state.GuardPrefix + "volume/" + namespace + "/" + name
+}
+
+// decodeVolume returns a volume that the caller may change.
+func decodeVolume(o *state.Object) (*api.Volume, error) {
+	typed, err := o.Typed()
+	if err != nil {
+		return nil, err
+	}
+
+	return typed.(*api.Volume), nil
+}
+
+// checkVolumeUpdate refuses to shrink a volume.
+func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
+	if old == nil {
+		return nil
+	}
+
+	previous, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	var errs api.Errors
+	if v.Spec.Size.Bytes() < findSmallestSize(previous).Bytes() {
+		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data",
+			findSmallestSize(previous), v.Spec.Size)
+	}
+
+	if errs != nil {
+		return state.Invalid(v.Ref(), errs)
+	}
+
+	return nil
+}
+
+// bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
+// local volume that has no node yet is bound to the same node. Only one pod may write to a volume that
+// is not shared. The pod gets the IDs of the volumes' data.
+func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
+	var shared []string
+	var volumes []*api.Volume
+
+	ids := map[string]string{}
+	isOtherWriter := func(p *state.Object, use api.VolumeUse) bool { return p.Key != o.Key && !use.ReadOnly }
+
+	for _, use := range pod.Spec.Uses() {
+		object := t.Read(state.Volumes.Key(pod.Meta.Namespace, use.Name))
+		if object == nil {
+			return state.Conflict(api.Conflict, o.Ref(), "volume %s does not exist", use.Name)
+		}
+
+		v, err := decodeVolume(object)
+		if err != nil {
+			return err
+		}
+
+		if v.Meta.IsDeleting() {
+			return state.Conflict(api.Conflict, o.Ref(), "volume %s is being deleted", use.Name)
+		}
+
+		if v.Status.Move.HoldsPods() {
+			return state.Conflict(api.Conflict, o.Ref(), "volume %s %s", use.Name, api.DescribeMove(v))
+		}
+
+		if node := cmp.Or(v.Status.Node, v.Effective.Node); node != "" && node != pod.Spec.Node {
+			return state.Conflict(api.Conflict, o.Ref(), "volume %s is on node %s", use.Name, node)
+		}
+
+		if err := checkDriverBinding(t, o, pod, v); err != nil {
+			return err
+		}
+
+		if v.Effective.IsShared() {
+			shared = append(shared, use.Name)
+		} else if writer := findVolumeUser(t, v, isOtherWriter); writer != "" && !use.ReadOnly {
+			return state.Conflict(api.Conflict, o.Ref(),
+				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
+		}
+
+		if err := checkVolumeNotHeld(t, o.Ref(), v); err != nil {
+			return err
+		}
+
+		t.WriteGuard(volumeGuard(pod.Meta.Namespace, use.Name))
+		ids[use.Name] = api.VolumeDataID(v)
+		volumes = append(volumes, v)
+
+		if v.Status.Node != "" || v.Effective.Driver != nil {
+			continue
+		}
+
+		v.Status.Node = pod.Spec.Node
+		v.Status.Phase = api.VolumeBound
+
+		bound := object.Copy()
+		bound.Status = state.Marshal(v.Status)
+		t.Put(bound)
+	}
+
+	if err := bindDrivers(o, pod, volumes); err != nil {
+		return err
+	}
+
+	if err := setSharedVolumes(o, pod, shared); err != nil {
+		return err
+	}
+
+	return setVolumeIDs(o, pod, ids)
+}
+
+// setVolumeIDs stores in the spec of a pod which data it gets, whatever its author has declared.
+func setVolumeIDs(o *state.Object, pod *api.Pod, ids map[string]string) (err error) {
+	if maps.Equal(ids, pod.Spec.VolumeIDs) {
+		return nil
+	}
+
+	pod.Spec.VolumeIDs = ids
+	o.Spec, err = setField(o.Spec, ids, "volume_ids")
+
+	return err
+}
+
+// keepVolumeIDs keeps the data of a pod that has a node when its spec is replaced.
+func keepVolumeIDs(old, o *state.Object, pod *api.Pod) error {
+	previous, err := state.View[*api.Pod](old)
+	if err != nil || previous.Spec.Node == "" {
+		return err
+	}
+
+	if err := setDrivers(o, pod, previous.Spec.VolumeDrivers, previous.Spec.OnIsolation); err != nil {
+		return err
+	}
+
+	if err := setSharedVolumes(o, pod, previous.Spec.SharedVolumes); err != nil {
+		return err
+	}
+
+	return setVolumeIDs(o, pod, previous.Spec.VolumeIDs)
+}
+
+// userFilter selects pods by how they use a volume.
+type userFilter func(pod *state.Object, use api.VolumeUse) bool
+
+func anyUser(*state.Object, api.VolumeUse) bool { return true }
+
+// mountsVolume reports whether a pod mounts the volume in a way that the filter selects.
+func mountsVolume(pod *state.Object, v *api.Volume, isSelected userFilter) bool {
+	return pod.Meta.Namespace == v.Meta.Namespace && slices.ContainsFunc(pod.Uses, func(use api.VolumeUse) bool {
+		return use.Name == v.Meta.Name && isSelected(pod, use)
+	})
+}
+
+// canMountOn reports whether pods on a node, which may be "", can have the current data of a volume.
+func canMountOn(v *api.Volume, node string) bool {
+	return node != "" && (v.Effective.Driver != nil || node == v.Status.Node)
+}
+
+// eachPossibleUser calls yield for the stored pods that have a node, and may mount a volume there.
+func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
+	switch {
+	case v.Effective.Driver != nil:
+		t.Snapshot().Each(state.Pods.Prefix(v.Meta.Namespace), "", func(pod *state.Object) bool {
+			return state.BoundNode(pod) == "" || yield(pod)
+		})
+	case v.Status.Node != "":
+		t.Snapshot().EachWhere(state.Pods, "node", v.Status.Node, yield)
+	}
+}
+
+// findVolumeUser returns the name of a selected pod that has a node and mounts the volume, or "".
+func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) {
+	for _, pod := range t.Staged {
+		if pod == nil || pod.Kind != state.Pods || !canMountOn(v, state.BoundNode(pod)) {
+			continue
+		}
+
+		derived := *pod // a staged object has no Uses yet
+
+		err := derived.Derive()
+		if err == nil && mountsVolume(&derived, v, isSelected) {
+			return pod.Meta.Name
+		}
+	}
+
+	eachPossibleUser(t, v, func(pod *state.Object) bool {
+		if _, isStaged := t.Staged[pod.Key]; !isStaged && mountsVolume(pod, v, isSelected) {
+			user = pod.Meta.Name
+		}
+
+		return user == ""
+	})
+
+	return user
+}
+
+// checkVolumeDeletion refuses to delete a volume that is protected or that pods use. With d.Force
+// it stops these pods instead, and reports whether the volume must be removed at once, because
+// its node is dead or its driver fails, and cannot delete the data.
+func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+	if old.Meta.IsDeleting() && !d.Force {
+		return false, nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return false, err
+	}
+
+	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
+
+	if d.Force && !isProtected(old, t.Now) {
+		isStuck := v.Meta.IsDeleting() && v.Status.HasDriverProblem()
+		return v.Status.Phase == api.VolumeLost || isStuck, stopVolumeUsers(t, v)
+	}
+
+	if err := checkObstacles(t, old); err != nil {
+		return false, err
+	}
+
+	if pod := findVolumeUser(t, v, anyUser); pod != "" {
+		const advice = "first stop its app or job, or remove the mount; if one apply does both, use -target for the app"
+
+		return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: %s", pod, advice).
+			BlockedBy(api.BlockedInUse, api.Pods.Ref(v.Meta.Namespace, pod))
+	}
+
+	return false, nil
+}
+
+// stopVolumeUsers deletes the pods that mount a volume. Other pods cannot mount it, because it
+// is being deleted.
+func stopVolumeUsers(t *Txn, v *api.Volume) error {
+	for _, pod := range listVolumeUsers(t, v) {
+		if _, err := DeleteObject(t, state.Pods, pod.Ref(), Deletion{}); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// listVolumeUsers returns the pods that mount a volume and are not being deleted.
+func listVolumeUsers(t *Txn, v *api.Volume) (users []*state.Object) {
+	eachPossibleUser(t, v, func(p *state.Object) bool {
+		if mountsVolume(p, v, anyUser) && !p.Meta.IsDeleting() {
+			users = append(users, p)
+		}
+
+		return true
+	})
+
+	return users
+}
+
+// describeDataOnDeadNode returns why a volume on a dead node cannot be deleted: its data may come back. It returns ""
+// for other volumes, and if the node was deleted, because then the data is gone.
+func describeDataOnDeadNode(t *Txn, o *state.Object) string {
+	v, err := state.View[*api.Volume](o)
+	if err != nil || v.Status.Phase != api.VolumeLost || v.Status.IsHeld() {
+		return ""
+	}
+
+	if t.Peek(state.Nodes.Key("", v.Status.Node)) == nil {
+		return ""
+	}
+
+	return fmt.Sprintf(
+		"has its data on node %[1]s, which is dead: "+
+			"start the node again, or give up the data with clusterd delete volume %[2]s -n %[3]s --force; "+
+			"a stateful pod that may still run there also needs clusterd node confirm-off %[1]s",
+		v.Status.Node, v.Meta.Name, v.Meta.Namespace,
+	)
+}

@@ -1,0 +1,496 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxVolumeMessage limits what a node says about a volume, in bytes.
+const maxVolumeMessage = 1 << 10
+
+var dataIDPattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,63}$`)
+
+// checkVolumeNotHeld refuses a write to the object ref if pods must wait for the data of v.
+func checkVolumeNotHeld(t *Txn, ref api.Ref, v *api.Volume) error {
+	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
+	if err != nil {
+		return err
+	}
+
+	if hold := api.FindVolumeHold(v, nodes); hold != nil {
+		return state.Conflict(api.Conflict, ref, "volume %s is unavailable: %s", v.Meta.Name, hold.Message)
+	}
+
+	return nil
+}
+
+// admitVolumeData checks what a node reports about the data of a volume. The report of a new file system
+// is what permits pods to use it.
+func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
+	v, err := state.View[*api.Volume](old)
+	if err != nil {
+		return nil, err
+	}
+
+	var report api.VolumeStatus
+	if err := json.Unmarshal(status, &report); err != nil {
+		return nil, state.InvalidField(old.Ref(), "status.data", "%v", err)
+	}
+
+	data := report.Data
+	previous := v.Status.Data
+
+	switch {
+	case cmp.Or(data.ID, v.Meta.UID) != api.VolumeDataID(v):
+		return nil, state.Conflict(api.Precondition, old.Ref(), "has got other data since it was read")
+	case data.New && previous.HasExisted() && !previous.New:
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has had data, so it is not created again")
+	case data.New && data.Restored.ID == "" && api.FindPendingRestore(v) != nil:
+		return nil, state.Conflict(api.Conflict, old.Ref(), "waits for a restore, so it is not created empty")
+	case data.New:
+		if err := checkVolumeNotHeld(t, old.Ref(), v); err != nil {
+			return nil, err
+		}
+	}
+
+	if previous.HasExisted() {
+		data.Restored = previous.Restored
+	}
+
+	data.Restored.ID = dataIDPattern.FindString(data.Restored.ID)
+	data.Size = cmp.Or(cleanSize(data.Size), previous.Size)
+	data.Message = clip(data.Message, maxVolumeMessage)
+	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
+	data.SpacePercent = min(max(data.SpacePercent, 0), 100)
+	data.InodesPercent = min(max(data.InodesPercent, 0), 100)
+
+	if !slices.Contains([]api.Reason{"", api.ReasonDataMissing, api.ReasonVolumeDamaged}, data.Reason) {
+		data.Reason = api.ReasonNodeError
+	}
+
+	return marshalWithUnknown(api.VolumeStatus{Data: data}, status), nil
+}
+
+// clip returns at most the first bytes of a text that a node has reported.
+func clip(text string, bytes int) string {
+	return strings.ToValidUTF8(text[:min(len(text), bytes)], "")
+}
+
+// cleanSize returns a size that a node has reported, or "" if it is none.
+func cleanSize(size api.Memory) api.Memory {
+	const maxLength = 24
+	if len(size) > maxLength || size.Bytes() <= 0 {
+		return ""
+	}
+
+	return size
+}
+
+// admitNodeVolumes returns those of the volumes on a node's disk that the cluster does not know.
+func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
+	node, err := state.View[*api.Node](old)
+	if err != nil {
+		return nil, err
+	}
+
+	var report api.NodeStatus
+	if err := json.Unmarshal(status, &report); err != nil {
+		return nil, state.InvalidField(old.Ref(), "status.volumes", "%v", err)
+	}
+
+	seen, err := listDataIDs(t, node.Meta.Name)
+	if err != nil {
+		return nil, err
+	}
+
+	isFreed := map[string]bool{}
+	for _, stored := range node.Status.Volumes.Unknown {
+		isFreed[stored.ID] = stored.Freed
+	}
+
+	if node.Status.Volumes.Outdated {
+		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Unknown); err != nil {
+			return nil, err
+		}
+	}
+
+	next := api.NodeVolumes{Free: cleanSize(report.Volumes.Free)}
+
+	for _, stored := range report.Volumes.Unknown {
+		if seen[stored.ID] || !dataIDPattern.MatchString(stored.ID) {
+			continue
+		}
+
+		seen[stored.ID] = true
+
+		if len(next.Unknown) == api.MaxUnknownVolumes {
+			next.More++
+			continue
+		}
+
+		if api.CheckName(stored.Namespace) != nil || api.CheckName(stored.Name) != nil {
+			stored.Namespace = ""
+			stored.Name = ""
+		}
+
+		stored.Size = cleanSize(stored.Size)
+		stored.Freed = isFreed[stored.ID]
+		next.Unknown = append(next.Unknown, stored)
+	}
+
+	// Only a restore starts this state, so that no node can hold up all new volumes by itself.
+	next.Outdated = node.Status.Volumes.Outdated && next.More > 0
+
+	return state.Marshal(api.NodeStatus{Volumes: next}), nil
+}
+
+// listDataIDs returns the IDs of the data of the volumes on a node.
+func listDataIDs(t *Txn, node string) (ids map[string]bool, err error) {
+	ids = map[string]bool{}
+	t.Snapshot().EachWhere(state.Volumes, "node", node, func(o *state.Object) bool {
+		var v *api.Volume
+
+		v, err = state.View[*api.Volume](o)
+		if err == nil {
+			ids[api.VolumeDataID(v)] = true
+		}
+
+		return err == nil
+	})
+
+	return ids, cmp.Or(err, listMovedIDs(t, node, ids))
+}
+
+// AcceptEmptyVolume lets a volume whose pods wait for its data start empty. The data gets a new ID, so the
+// previous data is an unknown volume if it comes back.
+func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	isWaiting := v.Status.IsHeld() || v.Status.Reason == api.ReasonRestoreFailed
+
+	awaitsFirstData := isWaiting && !v.Status.Data.HasExisted()
+	if v.Status.Phase != api.VolumeLost && !awaitsFirstData {
+		return nil, state.Conflict(api.Conflict, old.Ref(),
+			"is %s, not lost: to discard its data, delete the volume", cmp.Or(v.Status.Phase, api.VolumePending))
+	}
+
+	return replaceVolumeData(t, old, v, api.VolumeStatus{
+		Phase:        api.VolumePending,
+		DataID:       api.NewUID(),
+		AcceptsEmpty: true,
+	})
+}
+
+// KeepVolumeData confirms the data that a volume has after a restore, or gets by from, whatever other data nodes and
+// backups have.
+func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	hasData := v.Status.Data.HasExisted() && v.Status.Data.Reason != api.ReasonDataMissing
+	knowsOfBackups := api.FindBackupHold(v) != nil // a check that has yet to run is not waived
+	hasHeldSource := api.FindPendingRestore(v) != nil && knowsOfBackups
+
+	if !hasData && !hasHeldSource {
+		return nil, state.Conflict(api.Conflict, old.Ref(),
+			"has no data to keep: clusterd get volumes -o wide says what it waits for")
+	}
+
+	if v.Status.Unconfirmed == "" && !knowsOfBackups {
+		return old, nil
+	}
+
+	o := old.Copy()
+	if o.Status, err = setField(o.Status, knowsOfBackups || v.Status.AcceptsEmpty, "accepts_empty"); err != nil {
+		return nil, err
+	}
+
+	if o.Status, err = setField(o.Status, "", "unconfirmed"); err != nil {
+		return nil, err
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// AdoptVolumeData gives a volume the unknown data that has its name. Parameters node and id choose among
+// several. They may be empty, but node only if the volume is on that node. Data that the volume has had becomes
+// an unknown volume.
+func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	twin, err := chooseTwin(t, v, node, id)
+	if err != nil {
+		return nil, err
+	}
+
+	if declared := v.Effective.Node; declared != "" && declared != twin.Node {
+		return nil, state.Conflict(
+			api.Conflict,
+			old.Ref(),
+			"is declared on node %s, but the data is on node %s: change or remove node of the volume first",
+			declared,
+			twin.Node,
+		)
+	}
+
+	isWorking := v.Status.Phase == api.VolumeBound && v.Status.Data.HasExisted()
+	if isWorking && isProtected(old, t.Now) {
+		return nil, state.Conflict(api.Conflict, old.Ref(),
+			"has its data and is protected: to switch to other data, first run clusterd unprotect volume/%s -n %s",
+			v.Meta.Name, v.Meta.Namespace)
+	}
+
+	// Any node can claim to have data, and would get the pods with their secrets.
+	if !slices.Contains([]string{node, v.Status.Node, v.Effective.Node}, twin.Node) {
+		return nil, state.Conflict(api.Conflict, old.Ref(),
+			"would move to node %s, which reports data with its name: if you expect the data there, add --node %s",
+			twin.Node, twin.Node)
+	}
+
+	// This write conflicts with one that frees the same data.
+	_, err = changeUnknownVolume(t, twin.Node, twin.ID, func(all []api.StoredVolume, i int) []api.StoredVolume {
+		return slices.Delete(all, i, i+1)
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	status := api.VolumeStatus{
+		Phase:  api.VolumeBound,
+		Node:   twin.Node,
+		DataID: twin.ID,
+		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
+	}
+
+	if v.Effective.Backup.IsEnabled() { // its successor on another node may have left newer backups
+		status.CheckRequest = api.NewUID()
+		status.Backup = api.BackupStatus{ID: twin.ID, Kept: v.Status.Backup.Kept}
+	}
+
+	return replaceVolumeData(t, old, v, status)
+}
+
+// chooseTwin returns the only unknown data with the name of a volume that matches node and id.
+func chooseTwin(t *Txn, v *api.Volume, node, id string) (api.VolumeTwin, error) {
+	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
+	if err != nil {
+		return api.VolumeTwin{}, err
+	}
+
+	twins := slices.DeleteFunc(api.FindVolumeTwins(v, nodes), func(twin api.VolumeTwin) bool {
+		return cmp.Or(node, twin.Node) != twin.Node || cmp.Or(id, twin.ID) != twin.ID
+	})
+
+	switch len(twins) {
+	case 0:
+		return api.VolumeTwin{}, state.Conflict(api.Conflict, v.Ref(),
+			"no node has such data with its name: clusterd get volumes lists the unknown volumes")
+	case 1:
+		return twins[0], nil
+	}
+
+	return api.VolumeTwin{}, state.Conflict(api.Conflict, v.Ref(),
+		"%d unknown volumes have its name: choose one, such as with --node %s --id %s; clusterd get volumes lists them",
+		len(twins), twins[0].Node, twins[0].ID)
+}
+
+// replaceVolumeData gives a volume a status with other data. Its pods are stopped, because each is bound to
+// the previous data.
+func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.VolumeStatus) (*state.Object, error) {
+	if v.Meta.IsDeleting() {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "is being deleted")
+	}
+
+	if d := v.Effective.Driver; d != nil {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "takes no other data, because it has driver %s", d.Name)
+	}
+
+	t.WriteGuard(volumeGuard(v.Meta.Namespace, v.Meta.Name))
+
+	replaceVolumeUsers(t, v)
+
+	o := old.Copy()
+	o.Status = state.Marshal(status)
+	t.Put(o)
+
+	return o, nil
+}
+
+// replaceVolumeUsers stops the pods that mount a volume, so that their owners create new ones.
+func replaceVolumeUsers(t *Txn, v *api.Volume) {
+	for _, pod := range listVolumeUsers(t, v) {
+		if current := t.Read(pod.Key); current != nil {
+			markDeleted(t, current)
+		}
+	}
+}
+
+// FreeUnknownVolume asks a node to delete the data of an unknown volume, and returns the node.
+func FreeUnknownVolume(t *Txn, node, id string) (*state.Object, error) {
+	return changeUnknownVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
+		all[i].Freed = true
+		return all
+	})
+}
+
+// changeUnknownVolume writes a node with the unknown volumes that change returns. Its argument i is the
+// index of the one with the ID.
+func changeUnknownVolume(
+	t *Txn, name, id string, change func(all []api.StoredVolume, i int) []api.StoredVolume,
+) (*state.Object, error) {
+	old := t.Read(state.Nodes.Key("", name))
+	if old == nil {
+		return nil, t.Missing(api.Nodes.Ref("", name))
+	}
+
+	node, err := state.View[*api.Node](old)
+	if err != nil {
+		return nil, err
+	}
+
+	volumes := node.Status.Volumes
+
+	i := slices.IndexFunc(volumes.Unknown, func(stored api.StoredVolume) bool { return stored.ID == id })
+	if i < 0 {
+		return nil, state.Conflict(api.Conflict, old.Ref(),
+			"has no unknown volume with the ID %q: clusterd describe node %s lists them", id, name)
+	}
+
+	volumes.Unknown = change(slices.Clone(volumes.Unknown), i)
+
+	o := old.Copy()
+	if o.Status, err = setField(o.Status, volumes, "volumes"); err != nil {
+		return nil, err
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// ExpireVolumeReports prepares a store that was restored or recovered. Nodes may have data that is newer than
+// its state, so no pod starts on a volume until all have reported. Consents of users to lose data expire,
+// because they were about an earlier state of the disks. replaced has the volumes that are known to
+// have got other data since.
+func ExpireVolumeReports(ctx context.Context, s store.Store, replaced []api.Ref) error {
+	err := changeStatusOfAll(ctx, s, state.Nodes, func(o *state.Object) (json.RawMessage, error) {
+		return setField(o.Status, api.NodeVolumes{Outdated: true}, "volumes")
+	})
+	if err != nil {
+		return err
+	}
+
+	return changeStatusOfAll(ctx, s, state.Volumes, func(o *state.Object) (json.RawMessage, error) {
+		return expireVolumeStatus(o, slices.Contains(replaced, o.Ref()))
+	})
+}
+
+// expireVolumeStatus returns the status that a volume has after a restore.
+func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, error) {
+	v, err := decodeVolume(o)
+	if err != nil {
+		return nil, err
+	}
+
+	unconfirmed := v.Status.Unconfirmed
+
+	switch {
+	case v.Effective.Driver != nil: // any node may have got it since
+		unconfirmed = api.ReasonNodesUnreported
+	case isReplaced, v.Effective.Backup.IsEnabled() && !v.Status.Data.HasExisted(): // it may have backups by now
+		unconfirmed = api.ReasonDataAmbiguous
+	case unconfirmed == "" && v.Status.Node != "": // without a node, all data with its name holds it anyway
+		unconfirmed = api.ReasonNodesUnreported
+	}
+
+	status, err := setField(o.Status, unconfirmed, "unconfirmed")
+	if err != nil {
+		return nil, err
+	}
+
+	// Newer data may be on no node any more, and only in the backups.
+	if v.Effective.Backup.IsEnabled() {
+		if status, err = setField(status, api.NewUID(), "check_request"); err != nil {
+			return nil, err
+		}
+	}
+
+	// The real attempt may have failed since, so a copy that the snapshot knows as complete may be outdated.
+	if v.Status.Move.Step != "" {
+		if status, err = clearMove(status); err != nil {
+			return nil, err
+		}
+	}
+
+	return setField(status, false, "accepts_empty")
+}
+
+// changeStatusOfAll gives all objects of a kind the status that change returns. Nobody else may write meanwhile.
+func changeStatusOfAll(
+	ctx context.Context, s store.Store, k *state.Kind, change func(*state.Object) (json.RawMessage, error),
+) error {
+	const writesPerTxn = 16
+
+	page, err := s.List(ctx, store.Range{Prefix: k.Prefix("")})
+	if err != nil {
+		return fmt.Errorf("list %s: %w", k.Info.Plural, err)
+	}
+
+	for entries := range slices.Chunk(page.Entries, writesPerTxn) {
+		var txn store.Txn
+
+		for _, entry := range entries {
+			o, err := state.Decode(entry)
+			if err != nil {
+				return err
+			}
+
+			o.Meta.Revision = 0
+			if o.Status, err = change(o); err != nil {
+				return fmt.Errorf("decode status of %s: %w", o.Ref(), err)
+			}
+
+			txn.Then = append(txn.Then, store.Put(entry.Key, o.Encode()))
+		}
+
+		if _, err := s.Commit(ctx, txn); err != nil {
+			return fmt.Errorf("write the status of %s: %w", k.Info.Plural, err)
+		}
+	}
+
+	return nil
+}
+
+// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
+		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
+	}
+
+	// Only a user can end this hold. The next pods are unschedulable, so that an apply fails before its deadline.
+	check := status.Backup.Check
+	if check.Newer.ID != "" && check.IsAbout(v) && api.NeedsBackupCheck(v, check) && !v.Status.Data.HasExisted() {
+		replaceVolumeUsers(t, v)
+	}
+
+	return nil
+}

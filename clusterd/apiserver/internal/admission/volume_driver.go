@@ -1,0 +1,247 @@
+package admission
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// handleGuard is written with each volume that declares a handle, so that two cannot take the same one at once.
+const handleGuard = state.GuardPrefix + "handles"
+
+// admitDriver checks what a volume declares about its driver.
+func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
+	previous, err := state.View[*api.Volume](old)
+	if err != nil {
+		return err
+	}
+
+	if previous != nil && !isUnused(t, previous) {
+		if errs := checkDriverUpdate(previous, v); errs != nil {
+			return state.Invalid(v.Ref(), errs)
+		}
+	}
+
+	if v.Spec.Driver == nil {
+		return nil
+	}
+
+	was := api.Deref(api.Deref(previous).Spec.Driver)
+	if err := t.postponeBlocked(checkDriverPolicy(t, was, v)); err != nil {
+		return err
+	}
+
+	isSameData := was.Name == v.Spec.Driver.Name && was.Handle == v.Spec.Driver.Handle
+	isSameUse := api.Deref(previous).Effective.IsDisk() == v.Effective.IsDisk()
+
+	if v.Spec.Driver.Handle == "" || (isSameData && isSameUse) {
+		return nil
+	}
+
+	return checkHandleIsFree(t, v)
+}
+
+// isUnused reports whether a volume certainly has no data, and no pod has got a node with it.
+func isUnused(t *Txn, v *api.Volume) bool {
+	st := v.Status
+	mayBeLocal := st.Node != "" || st.DataID != "" || st.IsHeld()
+
+	if mayBeLocal || st.Unconfirmed != "" || st.Driver.Requested || st.Driver.Handle != "" {
+		return false
+	}
+
+	if v.Effective.Driver == nil {
+		return true // its first pod writes the volume itself
+	}
+
+	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
+
+	return findVolumeUser(t, v, anyUser) == ""
+}
+
+// checkDriverUpdate refuses changes with which a volume would have other data, or its pods other guarantees.
+func checkDriverUpdate(previous, v *api.Volume) (errs api.Errors) {
+	const advice = "create another volume and copy the data"
+
+	was := previous.Effective.Driver
+	is := v.Effective.Driver
+	st := previous.Status.Driver
+
+	if (was == nil) != (is == nil) {
+		errs.Addf("spec.driver", "cannot be added or removed after the first pod: %s", advice)
+	}
+
+	if was == nil || is == nil {
+		return errs
+	}
+
+	if was.Handle != is.Handle {
+		errs.Addf("spec.driver.handle", "cannot be changed: declare another volume")
+	}
+
+	if was.Name != is.Name {
+		errs.Addf("spec.driver.name", "cannot be changed, because driver %s may have data: %s", was.Name, advice)
+	}
+
+	if !maps.Equal(was.Parameters, is.Parameters) && st.Handle != "" {
+		errs.Addf("spec.driver.parameters", "cannot be changed after the volume was created: %s", advice)
+	}
+
+	if previous.Effective.IsDisk() != v.Effective.IsDisk() {
+		errs.Addf("spec.writers", "cannot be changed to or from cluster: %s", advice)
+	}
+
+	return errs
+}
+
+// checkDriverPolicy refuses new settings with which a volume could reach the data of others.
+func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
+	c, err := newPolicyCheck(t, v.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	is := v.Spec.Driver
+	isAllowed := slices.Contains(c.allow.DriverSettings, is.Name)
+
+	require := func(field string, isSet, isSame bool) {
+		isKept := isSame && was.Name == is.Name
+		c.require("driver."+field, isAllowed || !isSet || isKept,
+			"custom settings for the CSI driver "+is.Name, fmt.Sprintf("driver_settings = [%q]", is.Name))
+	}
+
+	require("parameters", len(is.Parameters) > 0, maps.Equal(was.Parameters, is.Parameters))
+	require("mount_flags", len(is.MountFlags) > 0, slices.Equal(was.MountFlags, is.MountFlags))
+	require("handle", is.Handle != "", was.Handle == is.Handle)
+
+	return c.err(v.Ref())
+}
+
+// checkHandleIsFree refuses a second volume for the same data, unless both are shared. Each would count only its own
+// writers.
+func checkHandleIsFree(t *Txn, v *api.Volume) error {
+	t.WriteGuard(handleGuard)
+
+	all, err := state.SearchStaged(t.Txn, api.Volumes, state.WithHandle(v.Spec.Driver.Handle))
+	if err != nil {
+		return err
+	}
+
+	for _, other := range all {
+		d := api.Deref(other.Effective.Driver)
+		isSelf := other.Meta.Namespace == v.Meta.Namespace && other.Meta.Name == v.Meta.Name
+		handle := cmp.Or(d.Handle, other.Status.Driver.Handle)
+		hasSameData := !isSelf && d.Name == v.Spec.Driver.Name && handle == v.Spec.Driver.Handle
+		hasDisk := other.Effective.IsDisk() || v.Effective.IsDisk()
+
+		if hasSameData && hasDisk {
+			return state.Conflict(api.Conflict, v.Ref(),
+				"another volume has the same driver.handle: only volumes with writers = \"cluster\" can share one")
+		}
+	}
+
+	return nil
+}
+
+// findSmallestSize returns the size below which a volume would shrink. A growth that its driver has not made can be
+// taken back.
+func findSmallestSize(v *api.Volume) api.Memory {
+	return cmp.Or(v.Status.Driver.Size, v.Effective.Size)
+}
+
+// checkDriverBinding checks that the node of a pod can mount a volume with a driver. All pods of a disk must be on
+// one node.
+func checkDriverBinding(t *Txn, o *state.Object, pod *api.Pod, v *api.Volume) error {
+	if v.Effective.Driver == nil {
+		return nil
+	}
+
+	node, err := state.View[*api.Node](t.Read(state.Nodes.Key("", pod.Spec.Node)))
+	if err != nil {
+		return err
+	}
+
+	found := api.FindNodeDriver(node.Status.Drivers, v.Effective.Driver.Name)
+	if found == nil || !found.Reaches(v.Status.Driver.Topology) {
+		return state.Conflict(api.Conflict, o.Ref(), "node %s cannot mount volume %s", pod.Spec.Node, v.Meta.Name)
+	}
+
+	if !v.Effective.IsDisk() {
+		return nil
+	}
+
+	if node.Status.Lacks.Has(api.CapabilityLease) {
+		return state.Conflict(api.Conflict, o.Ref(), "node %s lacks the capability lease", pod.Spec.Node)
+	}
+
+	isElsewhere := func(p *state.Object, _ api.VolumeUse) bool { return state.BoundNode(p) != pod.Spec.Node }
+	if user := findVolumeUser(t, v, isElsewhere); user != "" {
+		return state.Conflict(api.Conflict, o.Ref(), "volume %s is used by pod %s on another node", v.Meta.Name, user)
+	}
+
+	return nil
+}
+
+// bindDrivers stores the drivers of a pod's volumes in its spec. A pod with a disk gets the run lease, because it
+// must have ended before its replacement mounts the disk on another node. If a local volume keeps it on its node,
+// it outlives the servers like others with such a volume.
+func bindDrivers(o *state.Object, pod *api.Pod, volumes []*api.Volume) error {
+	drivers := map[string]string{}
+	hasDisk := false
+
+	for _, v := range volumes {
+		if v.Effective.Driver != nil {
+			drivers[v.Meta.Name] = v.Effective.Driver.Name
+			hasDisk = hasDisk || v.Effective.IsDisk()
+		}
+	}
+
+	onIsolation := pod.Spec.OnIsolation
+
+	switch {
+	case !hasDisk || onIsolation != "":
+	case len(drivers) < len(volumes):
+		onIsolation = api.KeepIsolated
+	default:
+		onIsolation = api.StopIsolated
+	}
+
+	return setDrivers(o, pod, drivers, onIsolation)
+}
+
+func setDrivers(o *state.Object, pod *api.Pod, drivers map[string]string, onIsolation string) (err error) {
+	if !maps.Equal(drivers, pod.Spec.VolumeDrivers) {
+		pod.Spec.VolumeDrivers = drivers
+		if o.Spec, err = setField(o.Spec, drivers, "volume_drivers"); err != nil {
+			return err
+		}
+	}
+
+	if len(drivers) > 0 && onIsolation != pod.Spec.OnIsolation {
+		pod.Spec.OnIsolation = onIsolation
+		o.Spec, err = setField(o.Spec, onIsolation, "on_isolation")
+	}
+
+	return err
+}
+
+// admitNodeDrivers removes the drivers of which a node has no pod. It would get the secrets of their volumes.
+func admitNodeDrivers(t *Txn, node string, status *api.NodeStatus) {
+	if len(status.Drivers) == 0 {
+		return
+	}
+
+	hasPod := map[string]bool{}
+	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
+		hasPod[pod.Indexed("driver")] = true
+		return true
+	})
+
+	status.Drivers = slices.DeleteFunc(status.Drivers, func(d api.NodeDriver) bool {
+		return d.Name == "" || !hasPod[d.Name]
+	})
+}

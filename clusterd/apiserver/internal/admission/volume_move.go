@@ -1,0 +1,208 @@
+package admission
+
+import (
+	"fmt"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkMoveStatus checks a write of the status o of a volume that moves. The last round and the commit need that
+// no pod has the volume. The commit also needs the source's report that the copy is complete.
+func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
+	if part != "" {
+		return nil
+	}
+
+	previous, err := state.View[*api.Volume](old)
+	if err != nil {
+		return err
+	}
+
+	next, err := decodeVolume(o)
+	if err != nil {
+		return err
+	}
+
+	from := previous.Status
+	to := next.Status
+
+	if from.Move.Step == "" && to.Move.Step == "" {
+		return nil
+	}
+
+	isCommit := to.Node != from.Node
+	if isCommit && !canCommit(from, to.Node) {
+		return state.Conflict(api.Conflict, old.Ref(), "cannot get node %s, which has no complete copy", to.Node)
+	}
+
+	isSwitch := to.Move.Step == api.MoveSwitching && from.Move.Step != api.MoveSwitching
+	if isCommit || isSwitch {
+		t.WriteGuard(volumeGuard(old.Meta.Namespace, old.Meta.Name))
+
+		if pod := findVolumeUser(t, previous, anyUser); pod != "" {
+			return state.Conflict(api.Precondition, old.Ref(), "is still used by pod %s", pod)
+		}
+	}
+
+	if to.Move.Step == "" {
+		o.Status, err = clearMove(o.Status)
+	}
+
+	return err
+}
+
+func canCommit(st api.VolumeStatus, node string) bool {
+	isComplete := st.Move.Step == api.MoveSwitching && st.CurrentCopy().Phase == api.CopySealed
+	return isComplete && st.Move.To == node && st.Unconfirmed == ""
+}
+
+// clearMove returns the status of a volume without all that belongs to a move.
+func clearMove(status []byte) (cleared []byte, err error) {
+	for _, field := range []string{"move", "copy", "consent"} {
+		if status, err = setField(status, struct{}{}, field); err != nil {
+			return nil, err
+		}
+	}
+
+	return status, nil
+}
+
+// admitVolumeCopy refuses a report about another attempt than the one in progress.
+func admitVolumeCopy(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if id := v.Status.Move.ID; id == "" || status.Copy.MoveID != id {
+		return state.Conflict(api.Precondition, v.Ref(), "has no move with the ID %.64q", status.Copy.MoveID)
+	}
+
+	status.Copy.Percent = min(status.Copy.Percent, 100)
+
+	return nil
+}
+
+// listMovedIDs adds the IDs of the files that a node keeps until their moves are verified. The file of a volume that
+// is lost on its new node stays an unknown volume, so that a user can go back to it.
+func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
+	t.Snapshot().EachWhere(state.Volumes, "source", node, func(o *state.Object) bool {
+		var v *api.Volume
+
+		v, err = state.View[*api.Volume](o)
+		if err == nil && v.Status.Move.Step == api.MoveVerifying && v.Status.Phase != api.VolumeLost {
+			ids[api.VolumeDataID(v)] = true
+		}
+
+		return err == nil
+	})
+
+	return err
+}
+
+// holdSealedVolumes makes the volumes ambiguous whose data a node has sealed, in its first report after a restore.
+// The cluster has forgotten how their moves have ended, and may not even know the targets.
+func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
+	for _, data := range stored {
+		if !data.Sealed || api.CheckName(data.Namespace) != nil || api.CheckName(data.Name) != nil {
+			continue
+		}
+
+		old := t.Read(state.Volumes.Key(data.Namespace, data.Name))
+
+		v, err := state.View[*api.Volume](old)
+		if err != nil {
+			return err
+		}
+
+		if v == nil || v.Status.Node != node || api.VolumeDataID(v) != data.ID || v.Status.Unconfirmed == "" {
+			continue
+		}
+
+		o := old.Copy()
+		if o.Status, err = setField(o.Status, api.ReasonDataAmbiguous, "unconfirmed"); err != nil {
+			return err
+		}
+
+		t.Put(o)
+	}
+
+	return nil
+}
+
+// findRefusal returns why the settings of a node keep a pod away, or "". A drained node takes the pods of the
+// volumes that have yet to move.
+func findRefusal(t *Txn, node *api.Node, pod *api.Pod) (string, error) {
+	spec := node.Effective
+	if spec.Drain == nil {
+		return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
+	}
+
+	var volumes []*api.Volume
+
+	for _, use := range pod.Spec.Uses() {
+		v, err := state.View[*api.Volume](t.Read(state.Volumes.Key(pod.Meta.Namespace, use.Name)))
+		if err != nil {
+			return "", err
+		}
+
+		volumes = append(volumes, v)
+	}
+
+	if api.StaysForMove(node, volumes) {
+		spec.Drain = nil
+		spec.Cordoned = false
+	}
+
+	return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
+}
+
+// warnMove adds what a change of a volume's node copies, and what it means for the pods. old may be nil.
+func (p *Plan) warnMove(base *state.Snapshot, old *state.Object, v *api.Volume) error {
+	previous, err := state.View[*api.Volume](old)
+	if err != nil || previous == nil {
+		return err
+	}
+
+	if !api.IsMisplaced(v) || v.Effective.Node == previous.Effective.Node {
+		return nil
+	}
+
+	source, err := state.View[*api.Node](base.Get(state.Nodes.Key("", v.Status.Node)))
+	if err != nil {
+		return err
+	}
+
+	target, err := state.View[*api.Node](base.Get(state.Nodes.Key("", v.Effective.Node)))
+	if err != nil {
+		return err
+	}
+
+	p.warn(api.PlanWarning{
+		Reason: api.WarnVolumeMove,
+		Path:   "spec.node",
+		Summary: fmt.Sprintf("Copies up to %s from node %s to %s",
+			previous.Effective.Size, v.Status.Node, v.Effective.Node),
+		Message: fmt.Sprintf("About %d%% of the volume is in use. "+
+			"Its pods run during the copy, and then restart on the new node.%s",
+			v.Status.Data.SpacePercent, describeMoveRisk(v, source, target)),
+	})
+
+	return nil
+}
+
+// describeMoveRisk returns a sentence about what would delay a move, or "". The nodes may be nil.
+func describeMoveRisk(v *api.Volume, source, target *api.Node) string {
+	free := api.Deref(target).Status.Volumes.Free
+
+	switch {
+	case source == nil || source.Status.Health.Gone():
+		return " The move waits until node " + v.Status.Node + " is back."
+	case target == nil:
+		return " The move waits until node " + v.Effective.Node + " has joined."
+	case free != "" && free.Bytes() < api.VolumeDiskBytes(v):
+		return fmt.Sprintf(" The move waits, because it needs %s, and node %s has %s free.",
+			api.Size(api.VolumeDiskBytes(v)), v.Effective.Node, free)
+	case source.Status.Lacks[api.CapabilityChangeTracking] != "":
+		return fmt.Sprintf(" Node %s does not track writes, so the pods are down while the whole volume is compared. "+
+			"If that takes long, the move waits for %s --now.", v.Status.Node, api.VolumeCommand("move", v))
+	}
+
+	return ""
+}

@@ -1,0 +1,101 @@
+package admission
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// The volume of an ordinal belongs to its app, whether or not a pod runs. Other apps can read it, and write to it if it
+// is shared. When the app is deleted, the next one that names the volume inherits it, so that apps can be renamed.
+
+// ownerGuard is the guard key of apps that write to volumes, so that two concurrent ones cannot claim the same.
+const ownerGuard = state.GuardPrefix + "volume-owners"
+
+// volumeClaim is a mount with which an app can write to a volume.
+type volumeClaim struct {
+	field       string
+	isOfOrdinal bool
+}
+
+// listVolumeClaims returns the claims of an app by volume, for a number of ordinals.
+func listVolumeClaims(app *api.App, ordinals int) map[string]volumeClaim {
+	claims := map[string]volumeClaim{}
+
+	app.Effective.EachWrittenVolume(func(field, volume string) { claims[volume] = volumeClaim{field: field} })
+	app.Effective.EachMount(func(field, _ string, m api.Mount) {
+		// The limit bounds the work for a hostile spec.
+		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(claims) < 2*api.MaxReplicas; n++ {
+			claims[api.VolumeOfOrdinal(m.Volume, n)] = volumeClaim{field: field, isOfOrdinal: true}
+		}
+	})
+
+	return claims
+}
+
+// checkVolumeOwners refuses an app that would share the volume of an ordinal with another app.
+func checkVolumeOwners(t *Txn, app *api.App) error {
+	claims := listVolumeClaims(app, app.Effective.MostReplicas())
+	if len(claims) == 0 {
+		return nil
+	}
+
+	t.WriteGuard(ownerGuard)
+
+	rivals, err := findRivals(t, app, claims)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(claims)) {
+		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(app.Meta.Namespace, name)))
+		if err != nil {
+			return err
+		}
+
+		other := cmp.Or(rivals[name], findCreator(t, v))
+		if other == "" || other == app.Meta.Name || api.Deref(v).Effective.IsShared() {
+			continue
+		}
+
+		return state.InvalidField(app.Ref(), "spec."+claims[name].field+".volume",
+			"volume %s belongs to app %s: give each app its own name for volume", name, other,
+		).BlockedBy(api.BlockedInUse, api.Apps.Ref(app.Meta.Namespace, other))
+	}
+
+	return nil
+}
+
+// findRivals returns by volume another app that claims it too, if one of the two claims is that of an ordinal.
+func findRivals(t *Txn, app *api.App, claims map[string]volumeClaim) (map[string]string, error) {
+	others, err := listAppsWithVolumes(t, app.Meta.Namespace)
+	rivals := map[string]string{}
+
+	for _, other := range others {
+		for name, theirs := range listVolumeClaims(other, other.Effective.MostReplicas()) {
+			isOfOrdinal := theirs.isOfOrdinal || claims[name].isOfOrdinal
+			if isOfOrdinal && other.Meta.Name != app.Meta.Name {
+				rivals[name] = other.Meta.Name
+			}
+		}
+	}
+
+	return rivals, err
+}
+
+// findCreator returns the app that has created a volume, or "" if that is gone. The volume may be nil.
+func findCreator(t *Txn, v *api.Volume) string {
+	if v == nil || api.AppOfVolume(&v.Meta) == "" {
+		return ""
+	}
+
+	app := t.Peek(state.Apps.Key(v.Meta.Namespace, api.AppOfVolume(&v.Meta)))
+	if app == nil || app.Meta.IsDeleting() || app.Meta.CreatedAt.After(v.Meta.CreatedAt) {
+		return ""
+	}
+
+	return app.Meta.Name
+}

@@ -1,0 +1,191 @@
+package admission
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
+func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
+	v, err := decodeVolume(old)
+	if err != nil {
+		return nil, err
+	}
+
+	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
+	from := api.FindPendingRestore(v)
+	hasNewer := api.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
+	isOutdated := from == nil || hasNewer || v.Status.Unconfirmed == api.ReasonDataAmbiguous
+
+	if isOutdated && v.Effective.Backup.IsEnabled() {
+		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
+	}
+
+	if from = cmp.Or(from, v.Effective.From); from == nil {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has no backups: set backup on the volume or its namespace")
+	}
+
+	from.At = cmp.Or(request.At, from.At)
+	if err := from.Validate(); err != nil {
+		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
+	}
+
+	if err := checkWorthRestoring(t, old, v, from.At); err != nil {
+		return nil, err
+	}
+
+	node, err := chooseRestoreNode(t, v, request.Node)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := checkRoomForRestore(t, v, node); err != nil {
+		return nil, err
+	}
+
+	if node != v.Status.Node {
+		if err := authorizeRestoreNode(t, v, from, node); err != nil {
+			return nil, err
+		}
+	}
+
+	// The node must know if the volume itself may have been replaced since the snapshot of the cluster.
+	checkRequest := ""
+	if !v.Status.Data.HasExisted() || api.NeedsBackupCheck(v, v.Status.Backup.Check) {
+		checkRequest = v.Status.CheckRequest
+	}
+
+	id := api.NewUID()
+
+	return replaceVolumeData(t, old, v, api.VolumeStatus{
+		Phase:        api.VolumePending,
+		Node:         node,
+		DataID:       id,
+		AcceptsEmpty: true,
+		CheckRequest: checkRequest,
+		RestoreFrom:  from,
+		Backup:       api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
+	})
+}
+
+func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
+	c, err := newPolicyCheck(t, v.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	if err := c.checkRestoreNode(t, from, node); err != nil {
+		return err
+	}
+
+	return c.err(v.Ref())
+}
+
+// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore
+// that is known to fail.
+func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	kept := v.Status.Backup.Kept
+	limit, err := time.Parse(time.RFC3339, at)
+
+	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
+	isID := !isLatest && err != nil
+	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
+	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
+	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
+	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
+	list := api.VolumeCommand("backups", v)
+
+	switch {
+	case isProtected(old, t.Now):
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
+				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
+	case isID && isComplete && !hasID:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
+	case err == nil && isComplete && !hasTime:
+		return state.Conflict(api.Conflict, old.Ref(), "has no backup up to %s: %s lists them", at, list)
+	case isLatest && hasNone:
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has no good backup yet: to restore an earlier one from its repository, set --at")
+	}
+
+	return nil
+}
+
+// checkRoomForRestore refuses to stop the pods of a working volume if a node has no space for its restored data.
+func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
+	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	n, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", node)))
+	if err != nil {
+		return err
+	}
+
+	free := api.Deref(n).Status.Volumes.Free
+
+	needed := v.Effective.Size.Bytes()
+	if node == v.Status.Node {
+		needed -= estimateReclaimed(v)
+	}
+
+	// A node without any space may be below its reserve, which the reclaimed space would fill first.
+	const noSpace = 1 << 20
+
+	if free == "" || free.Bytes() >= max(needed, noSpace+1) {
+		return nil
+	}
+
+	return state.Conflict(api.Conflict, v.Ref(), "needs %s on node %s beside its previous data, and the disk has no "+
+		"room for that: free space there, or choose another node with --node", v.Effective.Size, node)
+}
+
+// estimateReclaimed returns the bytes that a node gets back when the data of a volume is replaced: the shadow, and the
+// free space within the data.
+func estimateReclaimed(v *api.Volume) (bytes int64) {
+	size := v.Effective.Size.Bytes()
+	used := api.VolumeUsedBytes(v)
+	backup := v.Status.Backup
+
+	if v.Effective.Backup.IsEnabled() && backup.Run.Reason != api.ReasonBackupFailed {
+		bytes = min(max(0, backup.LastGood.UsedBytes), used)
+	}
+
+	// A tenth is for the journal and the inodes, and for what was written since the report.
+	if used > 0 && !v.Status.Data.HasProblem() {
+		bytes += max(0, size-used-size/10)
+	}
+
+	return bytes
+}
+
+// chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.
+func chooseRestoreNode(t *Txn, v *api.Volume, requested string) (string, error) {
+	declared := v.Effective.Node
+	absences := []api.Reason{api.ReasonNodeDead, api.ReasonNodeLeft, api.ReasonNodeDeleted}
+	isGone := slices.Contains(absences, v.Status.Reason)
+	isDeclaredGone := isGone && declared == v.Status.Node
+	isOtherRequested := declared != "" && cmp.Or(requested, declared) != declared
+
+	switch {
+	case isDeclaredGone || isOtherRequested:
+		return "", state.Conflict(api.Conflict, v.Ref(), "is declared on node %s: remove node from the volume first",
+			declared)
+	case requested != "" && t.Read(state.Nodes.Key("", requested)) == nil:
+		return "", t.Missing(api.Nodes.Ref("", requested))
+	case isGone:
+		return cmp.Or(requested, declared), nil
+	}
+
+	return cmp.Or(requested, declared, v.Status.Node), nil
+}

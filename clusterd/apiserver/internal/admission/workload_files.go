@@ -1,0 +1,108 @@
+package admission
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkFileBudget refuses an app or job whose pods no node would start with the configs and secrets as they are now.
+// These can grow later, so controllers and nodes check again.
+func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
+	// A rollback restores the configs after the app, and must not fail for the versions that it replaces.
+	if t.By.Role == state.RoleSystem {
+		return nil
+	}
+
+	use, err := measureFiles(t, ref.Namespace, effective)
+	if err != nil || use.Excess() <= 0 {
+		return err
+	}
+
+	if effective.MeasureFiles(nil).Excess() > 0 { // no smaller config would help
+		return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess())
+	}
+
+	// After a config has grown, users must still be able to stop or unprotect the app. A smaller excess is
+	// refused: it means new pods, which could not start either.
+	if old != nil {
+		_, previous, err := readPodTemplates(t, old)
+		if err != nil {
+			return err
+		}
+
+		before, err := measureFiles(t, ref.Namespace, previous)
+		if err != nil || use.Excess() == before.Excess() {
+			return err
+		}
+	}
+
+	return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess()).
+		BlockedBy(api.BlockedTooLarge, api.ContentRef(ref.Namespace, use.Of))
+}
+
+func measureFiles(t *Txn, namespace string, effective api.PodTemplate) (api.FileUse, error) {
+	versions, err := peekVersions(t, namespace, effective)
+
+	footprints := map[string]api.Footprint{}
+	for of, version := range versions {
+		footprints[of] = version.Footprint
+	}
+
+	return effective.MeasureFiles(footprints), err
+}
+
+// peekVersions returns the results of peekVersion by config or secret. It stops at the budget of the pod, because a
+// small spec could otherwise make the server decode a hundred large configs.
+func peekVersions(t *Txn, namespace string, effective api.PodTemplate) (map[string]api.ContentSpec, error) {
+	versions := map[string]api.ContentSpec{}
+	left := effective.FileBudget()
+
+	for _, uses := range api.GroupUses(effective.ContentUses()) {
+		version, err := peekVersion(t, namespace, uses[0])
+		if err != nil {
+			return nil, err
+		}
+
+		versions[uses[0].Of] = version
+
+		left -= version.Footprint.Stored
+		if left < 0 {
+			break
+		}
+	}
+
+	return versions, nil
+}
+
+// peekVersion returns at least the binary keys and the footprint of the version that a reference names, or else of
+// the current one. The result is zero if there is none.
+func peekVersion(t *Txn, namespace string, use api.ContentUse) (none api.ContentSpec, err error) {
+	hash := use.Version
+	if hash == "" {
+		source, err := peekContentSource(t, namespace, use)
+		if err != nil || source == nil {
+			return none, err
+		}
+
+		typed, err := (&state.Object{Kind: source.Kind, Meta: source.Meta, Spec: source.Spec}).View()
+		if err != nil {
+			return none, err
+		}
+
+		if config, isConfig := typed.(*api.Config); isConfig { // its hash would cost more than all the rest
+			return api.ContentSpec{
+				BinaryKeys: slices.Sorted(maps.Keys(config.Spec.BinaryData)),
+				Footprint:  api.MeasureData(config.Spec.Data, config.Spec.BinaryData),
+			}, nil
+		}
+
+		hash = api.VersionOf(typed)
+	}
+
+	version, err := state.View[*api.Content](t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash))))
+
+	return api.Deref(version).Spec, err
+}

@@ -1,0 +1,290 @@
+// Package access has the commands for roles, tokens, workload identity and the keys of a cluster.
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client/jointoken"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// commands creates the commands of this package, which share the environment.
+type commands struct{ *cli.Env }
+
+// Commands returns the commands of this package.
+func Commands(env *cli.Env) []*cobra.Command {
+	c := commands{env}
+
+	return cli.InGroup(cli.GroupChange,
+		c.newKeysCommand(), c.newIdentityCommand(), c.newRoleCommand(), c.newTokenCommand())
+}
+
+// defaultJoinTTL is how long a join token is valid if --ttl is not set.
+const defaultJoinTTL = 24 * time.Hour
+
+func (c commands) newTokenCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "token", Short: "Create tokens for users, nodes and servers"}
+	cmd.AddCommand(c.newTokenCreateCommand())
+
+	return cmd
+}
+
+// tokenOptions are the argument and the flags of `token create`.
+type tokenOptions struct {
+	name        string // empty for a generated one
+	roles       []string
+	machine     string
+	nodeLabels  map[string]string
+	ttl         time.Duration
+	hasTTL      bool // --ttl is set, which may be to 0
+	uses        int
+	description string
+}
+
+func (c commands) newTokenCreateCommand() *cobra.Command {
+	var opts tokenOptions
+
+	cmd := &cobra.Command{
+		Use:   "create [name]",
+		Short: "Create a token and print it",
+		Long: `Create a token and print it. The cluster stores only a hash, so the token cannot be
+shown again. To revoke a token: clusterd delete token <name>
+
+Roles:
+  node               a machine joins as a node with this token
+  server             a machine joins as a server with this token
+  admin              a user with all permissions
+  <role>             a user with the permissions of a role; see clusterd get roles
+  <namespace>/<role> the same, only in this namespace`,
+		Example: `  clusterd token create --role node --ttl 1h             # for: nodeagent run --token …
+  clusterd token create --role node --uses 1 --for w1    # for a machine that replaces node w1
+  clusterd token create --role server --uses 1 --for s2  # for: clusterd server --join … --token-file …
+  clusterd token create ci --role shop/deployer --ttl 720h
+  clusterd token create previews --role 'shop-pr-*/deployer'
+  clusterd token create alice --role admin`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				opts.name = args[0]
+			}
+
+			opts.hasTTL = cmd.Flags().Changed("ttl")
+
+			return c.createToken(cmd.Context(), opts)
+		},
+	}
+
+	f := cmd.Flags()
+	f.StringSliceVar(&opts.roles, "role", nil,
+		"role of the token: node, server, admin, <role> or <namespace>/<role>; repeat for several roles of a user")
+	f.StringVar(&opts.machine, "for", "",
+		"name of the only machine that may join with the token; required to replace the machine of a node")
+	f.StringToStringVar(&opts.nodeLabels, "node-label", nil,
+		"label of the nodes that the token creates, as key=value; their machines then cannot choose others")
+	f.DurationVar(&opts.ttl, "ttl", 0,
+		"how long the token is valid; 0 for no expiry (default for node and server: 24h)")
+	f.IntVar(&opts.uses, "uses", 0, "how many machines may join with the token; 0 for no limit")
+	f.StringVar(&opts.description, "description", "", "purpose of the token")
+	_ = cmd.RegisterFlagCompletionFunc("role", c.completeRole) // fails only for a flag that does not exist
+
+	return cmd
+}
+
+// completeRole completes the built-in roles, and the others if the cluster lists them.
+func (c commands) completeRole(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	names := []string{api.RoleNode, api.RoleServer, api.RoleAdmin}
+
+	roles, _ := cli.ListAll(cmd.Context(), &c.Cluster, api.Roles)
+	for _, role := range roles {
+		names = append(names, role.Meta.Name)
+	}
+
+	return names, cobra.ShellCompDirectiveNoFileComp
+}
+
+// createToken creates a token and prints its secret.
+func (c commands) createToken(ctx context.Context, opts tokenOptions) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	spec, err := opts.newSpec()
+	if err != nil {
+		return err
+	}
+
+	create := createUserToken
+	if spec.Joins() {
+		create = c.createJoinToken
+	}
+
+	secret, err := create(ctx, cl, opts.name, spec)
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintln(c.Out, secret)
+
+	return nil
+}
+
+// newSpec returns the spec of a token, without its hash.
+func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
+	spec = api.TokenSpec{Description: o.description, MaxUses: o.uses, Name: o.machine, NodeLabels: o.nodeLabels}
+	switch {
+	case len(o.roles) == 0:
+		return spec, fmt.Errorf(
+			"--role is required: %s, %s, %s, or a role such as shop/deployer; see clusterd get roles",
+			api.RoleNode, api.RoleServer, api.RoleAdmin,
+		)
+	case len(o.roles) == 1 && api.BuiltIn(o.roles[0]):
+		spec.Role = o.roles[0]
+	case slices.ContainsFunc(o.roles, api.BuiltIn):
+		return spec, fmt.Errorf("--role %s: %s, %s and %s cannot be combined with other roles",
+			strings.Join(o.roles, ","), api.RoleNode, api.RoleServer, api.RoleAdmin)
+	default:
+		spec.Roles = o.roles
+	}
+
+	ttl := o.ttl
+	if spec.Joins() && !o.hasTTL {
+		ttl = defaultJoinTTL
+	}
+
+	if ttl < 0 {
+		return spec, fmt.Errorf("--ttl must be positive, or 0 for no expiry, got %s", ttl)
+	}
+
+	if ttl > 0 {
+		spec.ExpiresAt = api.Now().Add(ttl)
+	}
+
+	hasJoinFlags := o.uses > 0 || o.machine != ""
+	if hasJoinFlags && !spec.Joins() {
+		return spec, errors.New("--uses and --for are only valid with --role node or --role server")
+	}
+
+	return spec, nil
+}
+
+// createUserToken returns the secret of a new token. An empty name is generated.
+func createUserToken(ctx context.Context, cl *client.Client, name string, spec api.TokenSpec) (string, error) {
+	_, role := api.SplitRole(spec.Named()[0])
+
+	token := pki.NewUserTokenFor(role)
+	token.ID = cmp.Or(name, token.ID)
+	spec.Hash = token.Hash()
+
+	_, err := client.Of(cl, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: token.ID}, Spec: spec})
+
+	return token.Reveal(), err
+}
+
+// createJoinToken is createUserToken for a machine, which verifies the server with the hash of the CA in the token.
+func (c commands) createJoinToken(
+	ctx context.Context, cl *client.Client, name string, spec api.TokenSpec,
+) (string, error) {
+	ca, err := c.Cluster.CACert()
+	if err != nil {
+		return "", err
+	}
+
+	if len(ca) == 0 {
+		return "", errors.New("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; " +
+			"set it to the ca.crt in a server's data directory")
+	}
+
+	token, err := jointoken.Generate(ca)
+	if err != nil {
+		return "", fmt.Errorf("CLUSTERD_CACERT: %w", err)
+	}
+
+	token.ID = cmp.Or(name, token.ID)
+	_, err = jointoken.Register(ctx, cl, token, spec)
+
+	return token.Reveal(), err
+}
+
+func (c commands) newRoleCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "role", Short: "Define what tokens may do"}
+	cmd.AddCommand(c.newRoleSetCommand())
+
+	return cmd
+}
+
+// roleOptions are the flags of `role set`.
+type roleOptions struct {
+	rules       []string
+	description string
+}
+
+func (c commands) newRoleSetCommand() *cobra.Command {
+	var opts roleOptions
+
+	cmd := &cobra.Command{
+		Use:   "set <name>",
+		Short: "Create a role, or replace its rules",
+		Long: `Create a role, or replace its rules.
+
+A rule has the form "<verbs> <kinds> in <namespaces>", each a list with commas or * for
+all. Omit "in <namespaces>" for kinds that are not namespaced. Everything that no rule
+allows is denied. You can only grant permissions that you hold.
+
+A namespace may be a pattern, such as pr-*.
+
+For deployments and plans, use the existing roles deployer and planner:
+clusterd token create ci --role shop/deployer`,
+		Example: `  clusterd role set on-call --rule "read,write apps in *" --rule "read,logs,exec pods in *" --rule "read nodes"
+  clusterd role set auditor --rule "read * in *"
+  clusterd token create alice --role on-call --ttl 720h`,
+		Args: cobra.ExactArgs(1),
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			return c.setRole(ctx, cl, args[0], opts)
+		}),
+	}
+
+	cmd.Flags().StringArrayVar(&opts.rules, "rule", nil,
+		`rule such as "read,write apps in shop"; repeat for several; replaces all previous rules`)
+	cmd.Flags().StringVar(&opts.description, "description", "", "purpose of the role")
+	_ = cmd.MarkFlagRequired("rule") // fails only for a flag that does not exist
+
+	return cmd
+}
+
+// setRole creates a role, or replaces its rules.
+func (c commands) setRole(ctx context.Context, cl *client.Client, name string, opts roleOptions) error {
+	role := &api.Role{
+		Meta: api.Meta{Name: name},
+		Spec: api.RoleSpec{Description: opts.description, Rules: map[string]api.Rule{}},
+	}
+
+	for i, text := range opts.rules {
+		rule, err := api.ParseRule(text)
+		if err != nil {
+			return fmt.Errorf("--rule %w", err)
+		}
+
+		role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule
+	}
+
+	if _, err := client.Of(cl, api.Roles).Put(ctx, role); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(c.Out, "role %s allows %s\n", role.Meta.Name, strings.Join(opts.rules, "; "))
+
+	return nil
+}

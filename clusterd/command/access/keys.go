@@ -1,0 +1,157 @@
+package access
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (c commands) newKeysCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "keys", Short: "Show and rotate the cluster's encryption keys and CA"}
+	cmd.AddCommand(c.newKeysShowCommand(), c.newKeysRotateCommand())
+
+	return cmd
+}
+
+func (c commands) newKeysShowCommand() *cobra.Command {
+	var format string
+
+	cmd := &cobra.Command{
+		Use:   "show",
+		Short: "List the cluster's keys by ID, and what a rotation waits for",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if format != output.Default && format != output.JSON {
+				return fmt.Errorf("--output must be table or json, got %q", format)
+			}
+
+			keys, err := c.requestKeys(cmd, http.MethodGet, "/v1/keys", nil)
+			if err != nil {
+				return err
+			}
+
+			if format == output.JSON {
+				encoder := json.NewEncoder(c.Out)
+				encoder.SetIndent("", "  ")
+
+				return encoder.Encode(keys)
+			}
+
+			c.printKeys(keys)
+
+			return nil
+		},
+	}
+
+	cmd.Flags().StringVarP(&format, "output", "o", output.Default, "output format: table or json")
+
+	return cmd
+}
+
+func (c commands) requestKeys(cmd *cobra.Command, method, path string, query url.Values) (keys api.Keys, err error) {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return keys, err
+	}
+	defer cl.Close()
+
+	err = cl.Call(cmd.Context(), method, path, query, nil, &keys)
+
+	return keys, err
+}
+
+func (c commands) printKeys(keys api.Keys) {
+	printIDs := func(use, ids, note string) {
+		fmt.Fprintf(c.Out, "%-12s %s  (%s)\n", use, strings.ReplaceAll(ids, ",", ", "), note)
+	}
+
+	printIDs(api.KeysGossip, keys.Gossip, "the last one encrypts")
+	printIDs(api.KeysAuthorities, keys.Authorities, "the first one signs")
+	printIDs(api.KeysSecrets, strings.Join(keys.Secrets, ","), "the last one encrypts")
+
+	for _, key := range keys.Identity {
+		note := "signs from " + key.SignsAt.Format(time.RFC3339)
+		if !key.EndsAt.IsZero() {
+			note += ", published until " + key.EndsAt.Format(time.RFC3339)
+		}
+
+		printIDs(api.KeysIdentity, key.ID, note)
+	}
+
+	if keys.Next == "" {
+		return
+	}
+
+	fmt.Fprintf(c.Out, "next         %s\n", keys.Next)
+
+	for _, reason := range keys.WaitingFor {
+		fmt.Fprintf(c.Out, "waits for    %s\n", reason)
+	}
+}
+
+func (c commands) newKeysRotateCommand() *cobra.Command {
+	var forget bool
+
+	cmd := &cobra.Command{
+		Use:   "rotate gossip|authorities|secrets|identity",
+		Short: "Replace encryption keys or the CA by new ones, without downtime",
+		Long: `Replace encryption keys or the CA by new ones, without downtime.
+
+gossip       the key that encrypts gossip between servers and nodes. It is used as
+             soon as all members have it. The previous key is then removed.
+authorities  the certificate authority (CA). The new CA signs all certificates from
+             now on, and all members renew theirs. The previous CA stays trusted until
+             you run the command with --forget. Before that, give users and Terraform
+             the new ca.crt of a server, and create new join tokens.
+secrets      the key that encrypts secrets. All secrets are encrypted again. Previous
+             keys are kept for older backups until you run the command with --forget.
+identity     the key that signs the identity tokens of pods. The new key is published
+             at once, and signs after 24 hours: update all copies of the public keys
+             before that. With --forget it signs at once, and earlier tokens are invalid.`,
+		Example: `  clusterd keys rotate gossip
+  clusterd keys rotate authorities
+  clusterd keys rotate secrets --forget    # after a key may have leaked`,
+		Args:      cobra.MatchAll(cobra.ExactArgs(1), cobra.OnlyValidArgs),
+		ValidArgs: []string{api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, api.KeysIdentity},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			query := url.Values{"forget": {strconv.FormatBool(forget)}}
+
+			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], query)
+			if err != nil {
+				return err
+			}
+
+			if args[0] == api.KeysSecrets {
+				fmt.Fprintf(c.Out, "re-encrypted %d secret versions\n", keys.Reencrypted)
+			}
+
+			if len(keys.Removed) > 0 {
+				fmt.Fprintf(c.Out, "removed keys: %s\n", strings.Join(keys.Removed, ", "))
+			}
+
+			c.printKeys(keys)
+
+			if args[0] == api.KeysIdentity {
+				fmt.Fprintln(c.Out, "Update the copies of the public keys before the new key signs: "+
+					"run clusterd identity publish, and apply the configurations that use jwks of clusterd_cluster.")
+			}
+
+			return nil
+		},
+	}
+
+	cmd.Flags().BoolVar(&forget, "forget", false,
+		"authorities: stop trusting previous CAs; secrets: remove previous keys, which makes older backups "+
+			"unreadable; identity: replace all keys at once")
+
+	return cmd
+}

@@ -1,0 +1,170 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func (c commands) newChangesCommand() *cobra.Command {
+	var (
+		allNamespaces bool
+		since         cli.TimeFlag
+		limit         int
+	)
+
+	cmd := &cobra.Command{
+		Use:   "changes [[<kind>/]<name>]",
+		Short: "List who changed what, newest first",
+		Long: `List who changed what, newest first: changes of declared objects, restarts, promoted and
+aborted rollouts, and runs of jobs. Deleted objects are included.
+
+The cluster keeps changes for 30 days. You see those of objects that you may read.`,
+		Example: `  clusterd changes
+  clusterd changes web --since 24h
+  clusterd changes node/w1
+  clusterd changes --all-namespaces`,
+		Args: cobra.MaximumNArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			q := url.Values{"limit": {strconv.Itoa(limit)}}
+			if !allNamespaces {
+				q.Set("namespace", c.Cluster.Namespace())
+			}
+
+			if since.IsSet() {
+				q.Set("since", since.String())
+			}
+
+			if len(args) > 0 {
+				if err := selectChanges(q, args); err != nil {
+					return err
+				}
+			}
+
+			return c.listChanges(cmd.Context(), q)
+		},
+		ValidArgsFunction: c.CompleteObjects(),
+	}
+
+	f := cmd.Flags()
+	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false,
+		"list the changes of all namespaces, and of objects without one")
+	f.Var(&since, "since", "list only changes since this time, such as 24h or 2026-01-02")
+	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
+
+	return cmd
+}
+
+func (c commands) listChanges(ctx context.Context, query url.Values) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	var found api.RecordedChanges
+	if err := cl.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found); err != nil {
+		return err
+	}
+
+	if len(found.Items) == 0 {
+		fmt.Fprintln(c.Err, "No changes.")
+		return nil
+	}
+
+	if err := newChangeTable(found.Items).Print(output.EscapeControls(c.Out)); err != nil {
+		return err
+	}
+
+	if found.Continue != "" {
+		fmt.Fprintln(c.Err, "There are older changes: list more with --limit.")
+	}
+
+	return nil
+}
+
+// selectChanges adds the object that the arguments name to the query. It may no longer exist, so a
+// name alone selects objects of all kinds.
+func selectChanges(q url.Values, args []string) error {
+	if _, err := api.Lookup(args[0]); err != nil && len(args) == 1 && !strings.Contains(args[0], "/") {
+		q.Set("name", args[0])
+		return nil
+	}
+
+	kind, name, err := cli.ParseObject(args)
+	if err != nil {
+		return err
+	}
+
+	q.Set("kind", kind.Info().Plural)
+	q.Set("name", name)
+
+	if kind.Info().Scope == api.Cluster {
+		q.Del("namespace")
+	}
+
+	return nil
+}
+
+func newChangeTable(changes []api.RecordedChange) output.Table {
+	t := output.Table{Header: []string{"TIME", "BY", "RUN", "CHANGE", "OBJECT", "FIELDS"}}
+	for _, ch := range changes {
+		origin := api.Deref(ch.Origin)
+		run := strings.Join(strings.Fields(origin.Workspace+" "+origin.Run), "/")
+		t.Rows = append(t.Rows, []string{
+			ch.At.Local().Format("Jan _2 15:04:05"),
+			strings.TrimPrefix(ch.By, "user:"),
+			cmp.Or(run, "-"),
+			string(ch.Verb),
+			ch.Ref.String(),
+			formatFieldChanges(ch),
+		})
+	}
+
+	return t
+}
+
+// maxShownValue is the maximum number of characters of a value in the table.
+const maxShownValue = 40
+
+// formatFieldChanges returns the changed fields, such as "image: nginx:1 -> nginx:2, replicas: 3".
+func formatFieldChanges(ch api.RecordedChange) string {
+	shorten := func(text string) string {
+		if r := []rune(text); len(r) > maxShownValue {
+			return string(r[:maxShownValue-1]) + "…"
+		}
+
+		return text
+	}
+
+	var all []string
+	for _, f := range ch.Fields {
+		before := shorten(f.Old)
+		after := shorten(f.New)
+
+		switch {
+		case f.Old == "":
+			all = append(all, f.Path+": "+after)
+		case f.New == "":
+			all = append(all, f.Path+": removed")
+		default:
+			all = append(all, f.Path+": "+before+" -> "+after)
+		}
+	}
+
+	if ch.More > 0 {
+		all = append(all, fmt.Sprintf("%d more", ch.More))
+	}
+
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,275 @@
+package inspect
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// getOptions are the flags of `clusterd get`.
+type getOptions struct {
+	format        string
+	labels        []string
+	allNamespaces bool
+	watch         bool
+	consistent    bool
+}
+
+// allKinds is the argument of `clusterd get` that selects workloadKinds.
+const allKinds = "all"
+
+// workloadKinds are the kinds that a team works with in its namespace.
+var workloadKinds = []api.AnyKind{
+	api.Apps, api.Jobs, api.Pods, api.Services, api.Routes, api.Volumes, api.Configs, api.Secrets,
+}
+
+func (c commands) newGetCommand() *cobra.Command {
+	return c.makeGetCommand(&cobra.Command{
+		Use:   "get <kind> [name]",
+		Short: "List the objects of a kind, or show one of them",
+		Long: `List the objects of a kind, or show one of them. "get all" lists the apps, jobs, pods,
+services, routes, volumes, configs and secrets.
+
+Kinds: ` + listKinds(),
+		Example: `  clusterd get nodes
+  clusterd get all
+  clusterd get pods -o wide
+  clusterd get app web -o json
+  clusterd get pods --all-namespaces --watch`,
+		Args:              cobra.RangeArgs(1, 2),
+		ValidArgsFunction: c.CompleteObjects(),
+	}, "")
+}
+
+// newPsCommand returns `clusterd ps`, for the habits of Docker's users. The help does not list it.
+func (c commands) newPsCommand() *cobra.Command {
+	return c.makeGetCommand(&cobra.Command{
+		Use:    "ps",
+		Short:  "List the pods; the same as get pods",
+		Hidden: true,
+		Args:   cobra.NoArgs,
+	}, api.Pods.Plural)
+}
+
+// newLsCommand returns `clusterd ls`, which the help does not list.
+func (c commands) newLsCommand() *cobra.Command {
+	return c.makeGetCommand(&cobra.Command{
+		Use:     "ls [kind] [name]",
+		Aliases: []string{"list"},
+		Short:   "List objects; the same as get, or as get all without a kind",
+		Hidden:  true,
+		Args:    cobra.MaximumNArgs(2),
+	}, allKinds)
+}
+
+// ListCommand returns the subcommand list for the command of a kind, such as `clusterd node`.
+func ListCommand(env *cli.Env, kind api.Info) *cobra.Command {
+	return commands{env}.makeGetCommand(&cobra.Command{
+		Use:   "list",
+		Short: fmt.Sprintf("List the %s; the same as clusterd get %[1]s", kind.Plural),
+		Args:  cobra.NoArgs,
+	}, kind.Plural)
+}
+
+// makeGetCommand gives cmd the flags and the action of `clusterd get`. Without arguments it lists defaultKind.
+func (c commands) makeGetCommand(cmd *cobra.Command, defaultKind string) *cobra.Command {
+	var opts getOptions
+
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			args = []string{defaultKind}
+		}
+
+		if !opts.watch && !opts.consistent {
+			c.AllowStaleReads()
+		}
+
+		if slices.Equal(args, []string{allKinds}) {
+			return c.printWorkloadKinds(cmd.Context(), opts)
+		}
+
+		query, err := opts.newQuery(args, c.Cluster.Namespace())
+		if err != nil {
+			return err
+		}
+
+		return c.printObjects(cmd.Context(), query, opts)
+	}
+
+	f := cmd.Flags()
+	f.StringVarP(&opts.format, "output", "o", output.Default, "output format: table, wide or json")
+	f.BoolVarP(&opts.allNamespaces, "all-namespaces", "A", false, "list the objects of all namespaces")
+	f.StringSliceVarP(&opts.labels, "label", "l", nil, "list only objects with this label, as key=value")
+	f.BoolVarP(&opts.watch, "watch", "w", false, "after the list, print each change")
+	f.BoolVar(&opts.consistent, "consistent", false,
+		"fail if the servers have no majority, instead of showing the last known state")
+
+	return cmd
+}
+
+// newQuery checks the arguments and flags, and returns what they select.
+func (o getOptions) newQuery(args []string, namespace string) (cli.Query, error) {
+	kind, name, err := cli.ParseObject(args)
+	if err != nil {
+		return cli.Query{}, err
+	}
+
+	if !slices.Contains([]string{output.Default, output.Wide, output.JSON}, o.format) {
+		return cli.Query{}, fmt.Errorf("--output must be table, wide or json, got %q", o.format)
+	}
+
+	if o.allNamespaces && name != "" {
+		return cli.Query{}, fmt.Errorf(
+			"--all-namespaces cannot show a single object: select the namespace of %q with -n", name)
+	}
+
+	query := cli.Query{Kind: kind, Name: name}
+	if kind.Info().Scope == api.Namespaced && !o.allNamespaces {
+		query.Namespace = namespace
+	}
+
+	if len(o.labels) > 0 {
+		query.Filter = url.Values{"label": o.labels}
+	}
+
+	return query, nil
+}
+
+func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOptions) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	if opts.watch {
+		return newWatcher(c.Env, cl, query, c.newChangePrinter(query, opts.format)).run(ctx)
+	}
+
+	objects, _, err := query.List(ctx, cl)
+	if err != nil {
+		return err
+	}
+
+	if opts.format == output.JSON {
+		return output.PrintJSON(c.Out, objects)
+	}
+
+	defer c.printUnknownVolumes(ctx, cl, query)
+
+	if len(objects) == 0 {
+		fmt.Fprintf(c.Err, "No %s.\n", query)
+		return nil
+	}
+
+	table, err := newTable(query, objects, opts.format)
+	if err != nil {
+		return err
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
+}
+
+// printWorkloadKinds prints a table for each of workloadKinds that has objects. It names the kinds that the user
+// may not read, and fails if those are all.
+func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error {
+	if opts.watch || opts.format == output.JSON {
+		return errors.New("--watch and -o json need a single kind, such as clusterd get apps")
+	}
+
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	var tables, denied []string
+
+	for _, kind := range workloadKinds {
+		plural := kind.Info().Plural
+
+		query, err := opts.newQuery([]string{plural}, c.Cluster.Namespace())
+		if err != nil {
+			return err
+		}
+
+		objects, _, err := query.List(ctx, cl)
+
+		switch {
+		case api.Is(err, api.Denied) && len(denied) < len(workloadKinds)-1:
+			denied = append(denied, plural)
+			continue
+		case err != nil:
+			return err
+		case len(objects) == 0:
+			continue
+		}
+
+		table, err := newTable(query, objects, opts.format)
+		if err != nil {
+			return err
+		}
+
+		var text strings.Builder
+		if err := table.Print(&text); err != nil {
+			return err
+		}
+
+		tables = append(tables, plural+":\n"+text.String())
+	}
+
+	if len(denied) > 0 {
+		fmt.Fprintf(c.Err, "Left out, because your token may not read them: %s.\n", strings.Join(denied, ", "))
+	}
+
+	if len(tables) == 0 {
+		fmt.Fprintln(c.Err, "No objects.")
+	}
+
+	_, err = fmt.Fprint(output.EscapeControls(c.Out), strings.Join(tables, "\n"))
+
+	return err
+}
+
+// listKinds returns the names of all kinds, in lines of the help text.
+func listKinds() string {
+	var b strings.Builder
+	column := len("Kinds: ")
+	for i, k := range api.Kinds {
+		name := k.Info().Plural
+		if i > 0 {
+			b.WriteString(",")
+
+			column += len(", ") + len(name)
+			if column > 80 {
+				column = len("       ") + len(name)
+				b.WriteString("\n      ")
+			}
+
+			b.WriteString(" ")
+		} else {
+			column += len(name)
+		}
+
+		b.WriteString(name)
+	}
+
+	return b.String()
+}
+
+func newTable(q cli.Query, objects []json.RawMessage, format string) (output.Table, error) {
+	return output.NewObjectTable(q.Kind, objects, output.TableOptions{
+		Wide:      format == output.Wide,
+		Namespace: q.Kind.Info().Scope == api.Namespaced && q.Namespace == "",
+	})
+}

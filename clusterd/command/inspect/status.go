@@ -1,0 +1,274 @@
+package inspect
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+// status is the result of clusterd status, and its JSON.
+type status struct {
+	Problems []api.Problem `json:"problems"`
+	// History has the problems of the time of --since, also those that have ended.
+	History []api.RecordedProblem `json:"history,omitzero"`
+	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
+	NotChecked []string `json:"not_checked,omitempty"`
+}
+
+func (c commands) newStatusCommand() *cobra.Command {
+	var format string
+	var since cli.TimeFlag
+
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "List the problems of the cluster, and exit with 1 if there is one",
+		Long: `List the problems of the cluster, and exit with 1 if there is one.
+
+The console and notifications show the same problems. The command checks all that
+your token may read, and names the rest. With --namespace, it lists only the problems
+of that namespace and of the machines.
+
+With --since, it also lists earlier problems with their start and end, in local time.
+They are kept for 30 days, and do not change the exit code.`,
+		Example: `  clusterd status
+  clusterd status --since 24h
+  clusterd status -n shop -o json`,
+		Args: cobra.NoArgs,
+		PreRunE: func(*cobra.Command, []string) error {
+			if format != "text" && format != "json" {
+				return fmt.Errorf("--output must be text or json, got %q", format)
+			}
+
+			return nil
+		},
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			return c.printStatus(ctx, cl, since, format == "json")
+		}),
+	}
+
+	cmd.Flags().StringVarP(&format, "output", "o", "text", "output format: text or json")
+	cmd.Flags().Var(&since, "since", "also list the problems since this time, such as 24h or 2026-01-02")
+
+	return cmd
+}
+
+// printStatus prints the problems of the cluster. It returns cli.ExitCode(1) if there is one.
+func (c commands) printStatus(ctx context.Context, cl *client.Client, since cli.TimeFlag, asJSON bool) error {
+	st, err := readStatus(ctx, cl, c.Cluster.NamespaceFlag())
+	if err != nil {
+		return err
+	}
+
+	if since.IsSet() {
+		query := url.Values{"since": {since.String()}, "namespace": {c.Cluster.NamespaceFlag()}}
+
+		var recorded api.RecordedProblems
+		if err := cl.Call(ctx, http.MethodGet, "/v1/problems", query, nil, &recorded); err != nil {
+			return err
+		}
+
+		st.History = recorded.Items
+	}
+
+	if asJSON {
+		encoder := json.NewEncoder(c.Out)
+		encoder.SetIndent("", "  ")
+		err = encoder.Encode(st)
+	} else {
+		_, err = io.WriteString(output.EscapeControls(c.Out), formatStatus(st))
+	}
+
+	if err == nil && len(st.Problems) > 0 {
+		return cli.ExitCode(1)
+	}
+
+	return err
+}
+
+// readStatus returns the problems in a namespace, or in all if it is "", and those of the machines.
+func readStatus(ctx context.Context, cl *client.Client, namespace string) (status, error) {
+	var me api.Me
+	if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
+		return status{}, err
+	}
+
+	if namespace != "" { // a misspelt one would have no problems
+		_, err := client.Of(cl, api.Namespaces).Get(ctx, "", namespace)
+		if err != nil && !slices.Contains(me.Namespaces, namespace) {
+			return status{}, err
+		}
+	}
+
+	cluster := explain.Cluster{IsPassive: me.Cluster.Passive}
+	denied := map[string][]string{} // plurals by the end of their description
+
+	for _, kind := range explain.ProblemKinds {
+		info := kind.Info()
+
+		q := cli.Query{Kind: kind}
+		if info.Scope == api.Namespaced {
+			q.Namespace = namespace
+		}
+
+		objects, err := listObjects(ctx, cl, q)
+		if api.Is(err, api.Denied) {
+			var readable []string
+			if info.Scope == api.Namespaced && namespace == "" {
+				objects, readable, err = listInNamespaces(ctx, cl, kind, me.Namespaces)
+			}
+
+			scope := ""
+			if len(readable) > 0 {
+				scope = " outside of " + strings.Join(readable, ", ")
+			}
+
+			denied[scope] = append(denied[scope], info.Plural)
+		}
+
+		if err != nil && !api.Is(err, api.Denied) {
+			return status{}, err
+		}
+
+		cluster.Objects = append(cluster.Objects, objects...)
+	}
+
+	st := status{Problems: append([]api.Problem{}, explain.ListProblems(cluster, api.Now()).Problems...)}
+	for _, scope := range slices.Sorted(maps.Keys(denied)) {
+		st.NotChecked = append(st.NotChecked, strings.Join(denied[scope], ", ")+scope)
+	}
+
+	return st, nil
+}
+
+// listInNamespaces returns the objects of a kind in those of the namespaces in which the caller may read them.
+func listInNamespaces(
+	ctx context.Context, cl *client.Client, kind api.AnyKind, namespaces []string,
+) (all []api.Any, readable []string, err error) {
+	for _, namespace := range namespaces {
+		objects, err := listObjects(ctx, cl, cli.Query{Kind: kind, Namespace: namespace})
+		if api.Is(err, api.Denied) {
+			continue
+		}
+
+		if err != nil {
+			return nil, nil, err
+		}
+
+		all = append(all, objects...)
+		readable = append(readable, namespace)
+	}
+
+	return all, readable, nil
+}
+
+func listObjects(ctx context.Context, cl *client.Client, q cli.Query) ([]api.Any, error) {
+	if q.Kind.Info().Name == api.Pods.Name {
+		q.Filter = map[string][]string{"view": {"brief"}}
+	}
+
+	items, _, err := q.List(ctx, cl)
+	if err != nil {
+		return nil, err
+	}
+
+	objects := make([]api.Any, len(items))
+	for i, item := range items {
+		objects[i] = q.Kind.New()
+		if err := json.Unmarshal(item, objects[i]); err != nil {
+			return nil, fmt.Errorf("decode %s: %w", q, err)
+		}
+	}
+
+	return objects, nil
+}
+
+func formatStatus(st status) string {
+	var b strings.Builder
+
+	if len(st.Problems) == 0 {
+		b.WriteString("No problems.\n")
+	}
+
+	for _, p := range st.Problems {
+		fmt.Fprintf(&b, "%s %s", p.Object, p.Message)
+
+		if !p.Since.IsZero() {
+			fmt.Fprintf(&b, ", since %s", output.FormatAge(p.Since))
+		}
+
+		b.WriteString("\n")
+
+		if p.Detail != "" {
+			fmt.Fprintf(&b, "  %s\n", strings.ReplaceAll(p.Detail, "\n", " "))
+		}
+
+		if command := suggestCommand(p.Object); command != "" {
+			fmt.Fprintf(&b, "  More: %s\n", command)
+		}
+	}
+
+	if len(st.NotChecked) > 0 {
+		fmt.Fprintf(&b, "Not checked, because your token may not read them: %s.\n", strings.Join(st.NotChecked, "; "))
+	}
+
+	if st.History != nil {
+		fmt.Fprintf(&b, "\n%s\n", formatPastProblems(st.History))
+	}
+
+	return b.String()
+}
+
+func formatPastProblems(history []api.RecordedProblem) string {
+	if len(history) == 0 {
+		return "No earlier problems in that time."
+	}
+
+	table := output.Table{Header: []string{"START", "END", "COUNT", "OBJECT", "PROBLEM"}}
+
+	for _, r := range history {
+		p := r.Problem
+
+		end := "ongoing"
+		if !r.EndedAt.IsZero() {
+			end = r.EndedAt.Local().Format(time.DateTime)
+		}
+
+		table.AddRow(p.Since.Local().Format(time.DateTime), end, fmt.Sprint(r.Count), p.Object.String(), p.Message)
+	}
+
+	return strings.Join(table.Lines(), "\n")
+}
+
+// suggestCommand returns the command that shows more about an object, or "" for the cluster itself.
+func suggestCommand(ref api.Ref) string {
+	if _, err := api.Lookup(ref.Kind); err != nil {
+		return ""
+	}
+
+	verb := "describe"
+	if explain.IsSupported(ref.Kind) {
+		verb = "why"
+	}
+
+	command := fmt.Sprintf("clusterd %s %s/%s", verb, strings.ToLower(ref.Kind), ref.Name)
+	if ref.Namespace != "" {
+		command += " -n " + ref.Namespace
+	}
+
+	return command
+}

@@ -1,0 +1,221 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func (c commands) newTopCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "top", Short: "Show the resource usage of pods and nodes"}
+	cmd.AddCommand(c.newTopPodsCommand(), c.newTopNodesCommand())
+
+	return cmd
+}
+
+func (c commands) newTopPodsCommand() *cobra.Command {
+	var allNamespaces bool
+
+	cmd := &cobra.Command{
+		Use:   "pods",
+		Short: "Show the CPU and memory usage of pods, the highest CPU usage first",
+		Long: `Show the CPU and memory usage of pods, the highest CPU usage first.
+
+The columns OF show the usage in percent of what the pod requests, without init
+containers that have ended.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			namespace := c.Cluster.Namespace()
+			if allNamespaces {
+				namespace = ""
+			}
+
+			return c.printPodUsage(cmd.Context(), namespace)
+		},
+	}
+
+	cmd.Flags().BoolVarP(&allNamespaces, "all-namespaces", "A", false, "show the pods of all namespaces")
+
+	return cmd
+}
+
+// printPodUsage prints what the pods of a namespace use, or all pods if it is empty.
+func (c commands) printPodUsage(ctx context.Context, namespace string) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	answer, err := c.getUsage(ctx, cl, namespace)
+	if err != nil {
+		return err
+	}
+
+	pods, _, err := client.Of(cl, api.Pods).List(ctx, namespace, nil)
+	if err != nil {
+		return err
+	}
+
+	byUID := map[string]*api.Pod{}
+	for _, pod := range pods {
+		byUID[pod.Meta.UID] = pod
+	}
+
+	slices.SortStableFunc(answer.Items, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
+
+	table := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
+
+	for _, used := range answer.Items {
+		pod := byUID[used.UID]
+		if pod == nil {
+			continue
+		}
+
+		cpu, memory := pod.Spec.RunningRequests()
+		if pod.Status.Reason == api.ReasonInitializing {
+			cpu, memory = pod.Spec.Requests()
+		}
+
+		row := []string{used.Namespace, used.Pod, used.Node}
+		row = append(row, formatUsage(used.CPU, cpu, used.Memory, memory)...)
+		table.AddRow(row...)
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
+}
+
+func (c commands) newTopNodesCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "nodes",
+		Short: "Show the CPU, memory and disk usage of each machine",
+		Long: `Show the CPU, memory and disk usage of each machine.
+
+All programs count, not only pods. The columns OF show the usage in percent of what the
+machine has. The disk is that of the node's data directory, and is taken by:
+
+  IMAGES   images of the built-in runtime
+  LAYERS   the file system for what containers write outside of volumes
+  VOLUMES  local volumes and scratch space
+  COPIES   copies of volumes for backups, restores and moves
+  LOGS     logs of pods and routes
+  OTHER    the rest, such as the operating system and the store of a server`,
+		Args: cobra.NoArgs,
+		RunE: c.RunWithClient(c.printNodeUsage),
+	}
+}
+
+func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []string) error {
+	var usages api.NodeUsages
+	if err := cl.Call(ctx, http.MethodGet, "/v1/usage/nodes", nil, nil, &usages); err != nil {
+		return err
+	}
+
+	if len(usages.Unreachable) > 0 {
+		fmt.Fprintf(output.EscapeControls(c.Err),
+			"these nodes did not answer: %s\n", strings.Join(usages.Unreachable, ", "))
+	}
+
+	return newNodeUsageTable(usages).Print(output.EscapeControls(c.Out))
+}
+
+// newNodeUsageTable returns a row for each node. What is unknown gets no zeros.
+func newNodeUsageTable(usages api.NodeUsages) output.Table {
+	table := output.Table{Header: []string{"NAME", "CPU", "OF", "MEMORY", "OF", "DISK", "OF"}}
+	for _, name := range diskPartNames {
+		table.Header = append(table.Header, strings.ToUpper(name))
+	}
+
+	addRow := func(cells ...string) {
+		table.AddRow(append(cells, slices.Repeat([]string{"-"}, len(table.Header)-len(cells))...)...)
+	}
+
+	for _, u := range usages.Items {
+		addRow(slices.Concat(
+			[]string{u.Node},
+			formatUsage(u.Used.CPU, u.Total.CPU, u.Used.Memory, u.Total.Memory),
+			[]string{formatSize(u.Used.Disk), formatPercent(u.Used.Disk, u.Total.Disk)},
+			formatDiskParts(u.Disk),
+		)...)
+	}
+
+	for _, node := range usages.Unreachable {
+		addRow(node)
+	}
+
+	return table
+}
+
+var diskPartNames = []string{"images", "layers", "volumes", "copies", "logs", "other"}
+
+// formatDiskParts returns the sizes in the order of diskPartNames, or nil for nil.
+func formatDiskParts(disk *api.DiskParts) (sizes []string) {
+	if disk == nil {
+		return nil
+	}
+
+	for _, bytes := range []int64{disk.Images, disk.Layers, disk.Volumes, disk.Copies, disk.Logs, disk.Other} {
+		sizes = append(sizes, formatSize(bytes))
+	}
+
+	return sizes
+}
+
+func formatSize(bytes int64) string {
+	if bytes < 1<<30 {
+		return fmt.Sprintf("%dMi", bytes>>20)
+	}
+
+	return fmt.Sprintf("%.1fGi", float64(bytes)/(1<<30))
+}
+
+// getUsage returns what the pods of a namespace use, or all pods if it is empty. It
+// prints a warning about nodes that did not answer.
+func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace string) (api.UsageAnswer, error) {
+	q := url.Values{}
+	if namespace != "" {
+		q.Set("namespace", namespace)
+	}
+
+	var answer api.UsageAnswer
+	if err := cl.Call(ctx, http.MethodGet, "/v1/usage", q, nil, &answer); err != nil {
+		return answer, err
+	}
+
+	if len(answer.Unreachable) > 0 {
+		fmt.Fprintf(output.EscapeControls(c.Err),
+			"pods of these nodes are missing, because the nodes did not answer: %s\n",
+			strings.Join(answer.Unreachable, ", "))
+	}
+
+	return answer, nil
+}
+
+// formatUsage returns the cells for CPU in millicores and memory in bytes, each with its
+// percentage of a total.
+func formatUsage(cpu, totalCPU, memory, totalMemory int64) []string {
+	return []string{
+		fmt.Sprintf("%dm", cpu),
+		formatPercent(cpu, totalCPU),
+		fmt.Sprintf("%dMi", memory>>20),
+		formatPercent(memory, totalMemory),
+	}
+}
+
+func formatPercent(used, total int64) string {
+	if total == 0 {
+		return "-"
+	}
+
+	return fmt.Sprintf("%d%%", used*100/total)
+}

@@ -1,0 +1,65 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// printUnknownVolumes adds to a list of volumes the data that belongs to none. It prints nothing for a user who
+// may not read nodes.
+func (c commands) printUnknownVolumes(ctx context.Context, cl *client.Client, query cli.Query) {
+	if query.Kind.Info().Name != api.Volumes.Name || query.Name != "" {
+		return
+	}
+
+	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
+	if err != nil {
+		return
+	}
+
+	if lines := formatUnknownVolumes(nodes, query.Namespace); len(lines) > 0 {
+		fmt.Fprintf(output.EscapeControls(c.Err), "\nUnknown volumes:\n%s\n", strings.Join(lines, "\n"))
+	}
+}
+
+// formatUnknownVolumes returns a table of the data on nodes that belongs to no volume, or nil. If namespace
+// is not empty, it leaves out the data of others.
+func formatUnknownVolumes(nodes []*api.Node, namespace string) []string {
+	t := output.Table{Header: []string{"NODE", "ID", "CREATED FOR", "SIZE", "STATE"}}
+
+	for _, n := range nodes {
+		for _, stored := range n.Status.Volumes.Unknown {
+			if namespace != "" && cmp.Or(stored.Namespace, namespace) != namespace {
+				continue
+			}
+
+			state := "kept"
+			if stored.Freed {
+				state = "deleting"
+			}
+
+			volume := cmp.Or(strings.Trim(stored.Namespace+"/"+stored.Name, "/"), "-")
+			t.AddRow(n.Meta.Name, stored.ID, volume, cmp.Or(string(stored.Size), "-"), state)
+		}
+
+		if more := n.Status.Volumes.More; more > 0 {
+			t.AddRow(n.Meta.Name, fmt.Sprintf("and %d more", more), "-", "-", "kept")
+		}
+	}
+
+	if len(t.Rows) == 0 {
+		return nil
+	}
+
+	return append(
+		t.Lines(),
+		"To use one: clusterd volume adopt <volume>. To delete one: clusterd volume free <node> <id>",
+	)
+}

@@ -1,0 +1,165 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+func (c commands) newWhyCommand() *cobra.Command {
+	var connection connectionFlags
+
+	explainObject := c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
+		ref := q.Ref()
+		if connection != (connectionFlags{}) {
+			text, err := connection.explain(ctx, cl, ref)
+			fmt.Fprint(output.EscapeControls(c.Out), text)
+
+			return err
+		}
+
+		x, err := getExplanation(ctx, cl, ref)
+		if err != nil {
+			return err
+		}
+
+		printExplanation(output.EscapeControls(c.Out), x)
+
+		return nil
+	})
+
+	listProblems := c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+		return c.printStatus(ctx, cl, cli.TimeFlag{}, false)
+	})
+
+	return connection.addTo(&cobra.Command{
+		Use:   "why [[kind] <name>]",
+		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
+		Long: `Explain the state of an app, job, pod, service or route, and how to fix it.
+
+Without a name, list the problems of the cluster, like clusterd status.`,
+		Example: `  clusterd why web
+  clusterd why app/web
+  clusterd why job/report
+  clusterd why route/shop
+  clusterd why pod/web-x7k2pa-1
+  clusterd why app/db --from app/web --port 5432
+  clusterd why app/web --to api.example.com`,
+		Args:              cobra.MaximumNArgs(2),
+		ValidArgsFunction: c.CompleteObjects(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case len(args) > 0:
+				c.AllowStaleReads()
+				return explainObject(cmd, args)
+			case connection != (connectionFlags{}):
+				return errors.New("--from, --to and --port need an object, such as clusterd why app/db --from app/web")
+			}
+
+			return listProblems(cmd, args)
+		},
+	})
+}
+
+func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.Explanation, err error) {
+	k, err := api.Lookup(ref.Kind)
+	if err != nil {
+		return x, err
+	}
+
+	if !explain.IsSupported(ref.Kind) {
+		kind := strings.ToLower(ref.Kind)
+
+		return x, fmt.Errorf(
+			"clusterd why supports apps, jobs, pods, services and routes, not %s; use clusterd describe %s %s",
+			k.Info().Plural, kind, ref.Name,
+		)
+	}
+
+	err = c.Call(ctx, http.MethodGet, client.Path(k.Info(), ref.Namespace, ref.Name)+"/why", nil, nil, &x)
+
+	return x, err
+}
+
+func printExplanation(w io.Writer, x api.Explanation) {
+	fmt.Fprintf(w, "%s is %s: %s\n", x.Ref, x.State, x.Summary)
+
+	events := slices.Clone(x.Events)
+
+	for _, same := range groupCauses(x.Causes) {
+		printCause(w, same[0], same[1:])
+
+		// The event of a failure ends with its cause.
+		for i, event := range events {
+			events[i].Message = strings.TrimSuffix(event.Message, ": "+same[0].Message)
+		}
+	}
+
+	if lines := formatEvents(events); len(lines) > 0 && len(x.Causes) > 0 {
+		fmt.Fprintln(w, "\nEvents")
+
+		for _, line := range lines {
+			fmt.Fprintln(w, "  "+line)
+		}
+	}
+}
+
+// groupCauses groups the causes that several pods have in common: a mistake in a spec breaks every replica.
+func groupCauses(causes []api.ObjectCause) (groups [][]api.ObjectCause) {
+	for _, cause := range causes {
+		i := slices.IndexFunc(groups, func(g []api.ObjectCause) bool { return isSameCause(g[0].Cause, cause.Cause) })
+		if i < 0 {
+			groups = append(groups, []api.ObjectCause{cause})
+		} else {
+			groups[i] = append(groups[i], cause)
+		}
+	}
+
+	return groups
+}
+
+// isSameCause reports whether the cause of one pod tells nothing more than that of another.
+func isSameCause(a, b api.Cause) bool {
+	if a.Pod == "" || b.Pod == "" || a.Reason != b.Reason || a.Container != b.Container || !slices.Equal(a.Log, b.Log) {
+		return false
+	}
+
+	// The messages of exits differ in how long the container ran.
+	hasSameExit := a.ExitCode != nil && b.ExitCode != nil && *a.ExitCode == *b.ExitCode
+
+	return hasSameExit || a.Message == b.Message
+}
+
+// printCause prints a cause and its fix, and names the pods of its repeats.
+func printCause(w io.Writer, cause api.ObjectCause, repeats []api.ObjectCause) {
+	fmt.Fprintln(w)
+
+	for _, line := range explain.CauseLines(&cause.Cause) {
+		fmt.Fprintln(w, line)
+	}
+
+	var pods []string
+	for _, repeat := range repeats {
+		pods = append(pods, repeat.Pod)
+	}
+
+	if len(pods) > 0 {
+		fmt.Fprintln(w, "Also affected: "+strings.Join(pods, ", ")+".")
+	}
+
+	if cause.Fix != "" {
+		fmt.Fprintln(w, "Fix: "+cause.Fix)
+	}
+}

@@ -1,0 +1,184 @@
+package login
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/oidc/issuerhttp"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// userTimeout is how long a person may take to log in at the provider.
+const userTimeout = 15 * time.Minute
+
+// authorize lets the user log in at the provider. The server verifies the ID token, so this program does not.
+func (c commands) authorize(
+	ctx context.Context,
+	login api.LoginOption,
+	opts options,
+) (req api.LoginRequest, err error) {
+	httpClient, err := issuerhttp.NewClient(login.CACertificate, nil)
+	if err != nil {
+		return req, err
+	}
+
+	ctx, cancel := context.WithTimeout(oidc.ClientContext(ctx, httpClient), userTimeout)
+	defer cancel()
+
+	c.SetWaiting("the identity provider to answer")
+	defer c.SetWaiting("")
+
+	config, err := discover(ctx, login)
+	if err != nil {
+		return req, fmt.Errorf("read the settings of the identity provider %s: %w", login.Issuer, err)
+	}
+
+	hasDeviceFlow := config.Endpoint.DeviceAuthURL != ""
+	needsDevice := !opts.noBrowser && !cli.HasDisplay()
+
+	var token *oauth2.Token
+
+	switch {
+	case opts.device && !hasDeviceFlow:
+		return req, fmt.Errorf("%s has no device flow: use --no-browser, and forward port %d", login.Issuer, opts.port)
+	case opts.device, needsDevice && hasDeviceFlow:
+		token, err = c.authorizeDevice(ctx, config)
+	default:
+		token, err = c.authorizeInBrowser(ctx, config, opts)
+	}
+
+	if err != nil {
+		return req, fmt.Errorf("log in at %s: %w", login.Issuer, err)
+	}
+
+	idToken, _ := token.Extra("id_token").(string)
+	if idToken == "" {
+		return req, fmt.Errorf("%s has sent no ID token: allow the scope openid for its client", login.Issuer)
+	}
+
+	return api.LoginRequest{Login: login.Name, IDToken: idToken, AccessToken: token.AccessToken}, nil
+}
+
+// discover returns the client of a login, with the endpoints of its provider.
+func discover(ctx context.Context, login api.LoginOption) (*oauth2.Config, error) {
+	provider, err := oidc.NewProvider(ctx, login.Issuer)
+	if err != nil {
+		return nil, err
+	}
+
+	config := &oauth2.Config{
+		ClientID:     login.ClientID,
+		ClientSecret: login.PublicClientSecret,
+		Scopes:       login.Scopes,
+		Endpoint:     provider.Endpoint(),
+	}
+
+	// Otherwise the library tries both styles, and takes "authorization_pending" for a refusal of the first.
+	config.Endpoint.AuthStyle = oauth2.AuthStyleInParams
+	if config.ClientSecret != "" {
+		config.Endpoint.AuthStyle = oauth2.AuthStyleInHeader
+	}
+
+	return config, nil
+}
+
+// authorizeDevice runs the device flow (RFC 8628).
+func (c commands) authorizeDevice(ctx context.Context, config *oauth2.Config) (*oauth2.Token, error) {
+	// The RFC has no PKCE, but Keycloak requires it here too if the client does. Others ignore unknown parameters.
+	verifier := oauth2.GenerateVerifier()
+	parameters := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
+
+	// The library does not authenticate the client in this request. Dex reads the secret only from the form.
+	if config.ClientSecret != "" {
+		parameters = append(parameters, oauth2.SetAuthURLParam("client_secret", config.ClientSecret))
+	}
+
+	device, err := config.DeviceAuth(ctx, parameters...)
+	if err != nil {
+		return nil, fmt.Errorf("%w; if its client has no device flow, use --no-browser", err)
+	}
+
+	fmt.Fprintf(output.EscapeControls(c.Err), "Open %s and enter %s\n", device.VerificationURI, device.UserCode)
+	fmt.Fprintln(c.Err, "If the page shows an error, log in with --no-browser instead.")
+	c.SetWaiting("you to enter the code")
+
+	return config.DeviceAccessToken(ctx, device, oauth2.VerifierOption(verifier))
+}
+
+// authorizeInBrowser runs the authorization code flow with PKCE, and a redirect to loopback (RFC 8252).
+func (c commands) authorizeInBrowser(ctx context.Context, config *oauth2.Config, opts options) (*oauth2.Token, error) {
+	// The desktop would also open files and other programs.
+	if err := api.CheckProviderURL(config.Endpoint.AuthURL); err != nil {
+		return nil, fmt.Errorf("its authorization_endpoint %w", err)
+	}
+
+	listener, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(opts.port)))
+	if err != nil {
+		return nil, fmt.Errorf("%w; use another --port, or --device", err)
+	}
+
+	state := rand.Text()
+	results := make(chan url.Values, 1)
+
+	server := &http.Server{Handler: newCallback(state, results), ReadHeaderTimeout: 10 * time.Second}
+	defer server.Close()
+
+	go func() { _ = server.Serve(listener) }() // it ends with Close
+
+	config.RedirectURL = "http://" + listener.Addr().String() + "/callback"
+	verifier := oauth2.GenerateVerifier()
+	link := config.AuthCodeURL(state, oauth2.S256ChallengeOption(verifier))
+
+	fmt.Fprintln(output.EscapeControls(c.Err), "Open", link)
+	c.SetWaiting("you to log in with the browser")
+
+	if !opts.noBrowser {
+		_ = cli.StartBrowser(link) // the user has the link
+	}
+
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case result := <-results:
+		if result.Get("code") == "" {
+			return nil, errors.New(cmp.Or(result.Get("error_description"), result.Get("error"), "it has sent no code"))
+		}
+
+		return config.Exchange(ctx, result.Get("code"), oauth2.VerifierOption(verifier))
+	}
+}
+
+// newCallback returns the handler of the redirect. It passes on the parameters of the first request with the state.
+func newCallback(state string, results chan<- url.Values) http.HandlerFunc {
+	const page = "You can close this page, and return to the terminal.\n"
+
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get("state") != state {
+			http.Error(w, "This link belongs to another login.", http.StatusBadRequest)
+			return
+		}
+
+		// The whole page is sent before the server closes.
+		w.Header().Set("Content-Length", strconv.Itoa(len(page)))
+		fmt.Fprint(w, page)
+		_ = http.NewResponseController(w).Flush() // fails if the browser has gone
+
+		select {
+		case results <- r.URL.Query():
+		default:
+		}
+	}
+}

@@ -1,0 +1,392 @@
+// Package snapshot has the commands for the disaster recovery of the control plane.
+package snapshot
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+)
+
+// commands creates the commands of this package, which share the environment.
+type commands struct{ *cli.Env }
+
+// Commands returns the commands of this package.
+func Commands(env *cli.Env) []*cobra.Command {
+	c := commands{env}
+
+	return cli.InGroup(cli.GroupOperate, c.newSnapshotCommand(), c.newActivateCommand(), c.newRecoverCommand())
+}
+
+func (c commands) newSnapshotCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "snapshot", Short: "Save, list, inspect and restore snapshots of the cluster's state"}
+	cmd.AddCommand(
+		c.newSnapshotSaveCommand(),
+		c.newSnapshotListCommand(),
+		c.newSnapshotInspectCommand(),
+		c.newSnapshotRestoreCommand(),
+	)
+
+	return cmd
+}
+
+// readPassphrase returns the first line of a file; empty if no file is given.
+func readPassphrase(file string) (string, error) {
+	if file == "" {
+		return "", nil
+	}
+
+	b, err := os.ReadFile(file)
+	if err != nil {
+		return "", fmt.Errorf("--passphrase-file: %w", err)
+	}
+
+	line, _, _ := strings.Cut(string(b), "\n")
+	line = strings.TrimSpace(line)
+	if line == "" {
+		return "", fmt.Errorf("--passphrase-file: the first line of %s is empty", file)
+	}
+
+	return line, nil
+}
+
+func (c commands) newSnapshotSaveCommand() *cobra.Command {
+	var passphraseFile string
+
+	cmd := &cobra.Command{
+		Use:   "save <file>",
+		Short: "Save a consistent snapshot of the cluster's state to a file",
+		Long: `Save a consistent snapshot of the cluster's state to a file.
+
+With a passphrase, the file contains everything that a restore needs. Without one, a
+restore also needs the keys.json of a server: back it up separately.`,
+		Example: `  clusterd snapshot save nightly.snap --passphrase-file /etc/clusterd/backup`,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			passphrase, err := readPassphrase(passphraseFile)
+			if err != nil {
+				return err
+			}
+
+			snapshot, err := c.saveSnapshot(cmd.Context(), args[0], passphrase)
+			if err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "saved %s: %s\n", args[0], formatSnapshot(snapshot))
+
+			return nil
+		},
+	}
+
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "",
+		"file with a passphrase that encrypts the cluster's keys in the snapshot")
+
+	return cmd
+}
+
+// saveSnapshot downloads a snapshot to a file.
+func (c commands) saveSnapshot(ctx context.Context, path, passphrase string) (server.Snapshot, error) {
+	body, err := json.Marshal(api.SnapshotRequest{Passphrase: passphrase})
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+	defer cl.Close()
+
+	resp, err := cl.Do(ctx, client.Request{Method: http.MethodPost, Path: "/v1/snapshot", Body: body})
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+	defer resp.Body.Close()
+
+	return writeSnapshot(path, resp.Body)
+}
+
+var errNotRegular = errors.New("must be a regular file, not a link, a device or a directory")
+
+// writeSnapshot replaces the file at path durably, but only by a valid snapshot.
+func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
+	// A missing directory may be a backup disk that is not mounted, so atomicfile must not create it.
+	if _, err := os.Stat(filepath.Dir(path)); err != nil {
+		return server.Snapshot{}, fmt.Errorf("save the snapshot: %w", err)
+	}
+
+	// The rename would replace the device or the link itself, such as /dev/null or /dev/stdout.
+	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+		return server.Snapshot{}, fmt.Errorf("save the snapshot: %s %w", path, errNotRegular)
+	}
+
+	file, err := atomicfile.Create(path)
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+	defer file.Discard()
+
+	if _, err := io.Copy(file, download); err != nil {
+		return server.Snapshot{}, fmt.Errorf("download the snapshot: %w", err)
+	}
+
+	snapshot, err := server.OpenSnapshot(file.Name(), "")
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+
+	return snapshot, file.Commit()
+}
+
+func formatSnapshot(s server.Snapshot) string {
+	keys := "without keys"
+	if s.Root != nil {
+		keys = "with keys, encrypted by a passphrase"
+	}
+
+	return formatContent(s) + ", " + keys
+}
+
+func formatContent(s server.Snapshot) string {
+	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s",
+		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339))
+}
+
+func (c commands) newSnapshotInspectCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:     "inspect <file>",
+		Short:   "Verify a snapshot and show its metadata",
+		Example: "  clusterd snapshot inspect nightly.snap",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			snapshot, err := server.OpenSnapshot(args[0], "")
+			if err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "%s is valid: %s\n", args[0], formatSnapshot(snapshot))
+
+			return nil
+		},
+	}
+}
+
+func (c commands) newSnapshotRestoreCommand() *cobra.Command {
+	var (
+		cfg            server.RestoreConfig
+		log            daemon.LogConfig
+		repository     repositoryFlags
+		passphraseFile string
+		previousDir    string
+		isDryRun       bool
+	)
+
+	cmd := &cobra.Command{
+		Use:   "restore <file | id | latest>",
+		Short: "Restore a snapshot to the empty data directory of a server",
+		Long: `Restore a snapshot to the empty data directory of a server.
+
+The snapshot is a file, or with --from one in a repository, which also has its keys.
+
+The restored server starts as a single-member cluster. Join the other servers
+afterwards. Nodes connect if the server has the address of a previous one.
+
+The restored cluster is passive, so that a recovery drill leaves the original alone. If the
+original is off for good, use --activate, or run clusterd activate later.
+
+The command first shows what the restore stops and forgets. It compares the snapshot with
+the running cluster, or else with the previous data directory. Newer pods of stateless apps
+then keep running until a rolling update replaces them. Other pods that the snapshot does
+not contain stop when the restored server starts.
+
+The data directory gets a new admin.token. The previous admin.token is revoked. Tokens
+created by users are valid as at the time of the snapshot.`,
+		Example: `  clusterd snapshot restore nightly.snap --dry-run
+  clusterd snapshot restore nightly.snap --passphrase-file /etc/clusterd/backup --advertise 10.0.0.1
+  clusterd snapshot restore latest --from s3:https://s3.example.com/backups/cluster --advertise 10.0.0.1
+  clusterd server --advertise 10.0.0.1`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if cfg.Passphrase, err = readPassphrase(passphraseFile); err != nil {
+				return err
+			}
+
+			if cfg.Log, err = log.New("clusterd", c.Err); err != nil {
+				return err
+			}
+
+			cfg.Snapshot = args[0]
+
+			if repository.from != "" {
+				dir, err := os.MkdirTemp("", "clusterd-snapshot-")
+				if err != nil {
+					return err
+				}
+				defer os.RemoveAll(dir)
+
+				// restic may change the mode of its target, so that is not the private directory itself.
+				files := filepath.Join(dir, "files")
+				if err := c.downloadSnapshot(cmd.Context(), repository, args[0], files); err != nil {
+					return err
+				}
+
+				cfg.Snapshot = filepath.Join(files, snapshots.SnapshotName)
+				cfg.KeysFile = filepath.Join(files, snapshots.KeysName)
+			}
+
+			plan, err := c.printRestorePlan(cmd.Context(), cfg, previousDir)
+			if errors.Is(err, errNoPlan) && !isDryRun {
+				// A full temporary directory must not prevent a restore, which checks the snapshot itself.
+				fmt.Fprintln(output.EscapeControls(c.Err), "Warning:", err)
+			} else if err != nil || isDryRun {
+				return err
+			}
+
+			cfg.Plan = plan
+
+			snapshot, err := server.Restore(cfg)
+			if err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "restored %s to %s: %s\n%s\n",
+				args[0], cfg.DataDir, formatContent(snapshot), formatStartHint(cfg.Config))
+
+			if !cfg.Activate {
+				fmt.Fprintln(c.Out, api.PassiveWarning)
+			}
+
+			return nil
+		},
+	}
+
+	addOfflineFlags(cmd, &cfg.Config, &log)
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
+	cmd.Flags().StringVar(&cfg.KeysFile, "keys", "",
+		"keys.json of a server of the cluster, if the snapshot has no passphrase")
+	cmd.Flags().StringVar(&previousDir, "previous-data-dir", "",
+		"data directory of a stopped server to compare with (default: the newest of <data-dir>.*)")
+	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the restore would stop and forget")
+	cmd.Flags().BoolVar(&cfg.Activate, "activate", false,
+		"take the place of the original cluster, which must be off for good; never for a recovery drill")
+	repository.add(cmd)
+	cmd.MarkFlagsMutuallyExclusive("from", "keys")
+	cmd.MarkFlagsMutuallyExclusive("from", "passphrase-file")
+
+	return cmd
+}
+
+func (c commands) newActivateCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "activate",
+		Short: "Let a restored cluster take the place of its original",
+		Long: `Let a restored cluster take the place of its original, which must be off for good.
+
+The cluster then uploads and prunes backups and snapshots, attaches CSI volumes, signs
+identity tokens, starts scheduled jobs, orders ACME certificates and takes over external
+addresses. This cannot be undone. Never activate a recovery drill.`,
+		Example: "  clusterd activate",
+		Args:    cobra.NoArgs,
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			if err := cl.Call(ctx, http.MethodPost, api.ActivatePath, nil, nil, nil); err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "the cluster at %s is active\n", cl.Address())
+
+			return nil
+		}),
+	}
+}
+
+func (c commands) newRecoverCommand() *cobra.Command {
+	var (
+		cfg server.Config
+		log daemon.LogConfig
+	)
+
+	cmd := &cobra.Command{
+		Use:   "recover",
+		Short: "Recover the cluster from one server after most servers are permanently lost",
+		Long: `Recover the cluster from one server after most servers are permanently lost.
+
+Stop the server first. It becomes the only member of its cluster and keeps its state.
+Writes that it had not received from the other servers are lost, so choose the server
+that ran last. Do not start the other servers again: delete their data directories and
+let them join.`,
+		Example: `  clusterd recover --data-dir /var/lib/clusterd/server
+  clusterd server --data-dir /var/lib/clusterd/server`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if cfg.Log, err = log.New("clusterd", c.Err); err != nil {
+				return err
+			}
+
+			if err := server.Recover(cmd.Context(), cfg); err != nil {
+				return err
+			}
+
+			fmt.Fprintf(c.Out, "%s is now the state of a single-member cluster\n%s\n",
+				cfg.DataDir, formatStartHint(cfg))
+
+			return nil
+		},
+	}
+
+	addOfflineFlags(cmd, &cfg, &log)
+
+	return cmd
+}
+
+// addOfflineFlags adds the flags of commands that change the data directory of a stopped
+// server.
+func addOfflineFlags(cmd *cobra.Command, cfg *server.Config, log *daemon.LogConfig) {
+	f := cmd.Flags()
+	f.StringVar(&cfg.DataDir, "data-dir", provision.ServerDataDir, "data directory of the server")
+	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
+	f.StringVar(&cfg.Advertise, "advertise", "",
+		"address at which others reach the server (default: the machine's first address)")
+	f.StringVar(&cfg.Peer, "peer", "",
+		"port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
+	log.Register(f)
+}
+
+// formatStartHint returns how to start a server with these settings.
+func formatStartHint(cfg server.Config) string {
+	command := "clusterd server --data-dir " + cfg.DataDir
+	for _, f := range []struct{ name, value string }{
+		{"name", cfg.Name}, {"advertise", cfg.Advertise}, {"peer", cfg.Peer},
+	} {
+		if f.value != "" {
+			command += " --" + f.name + " " + f.value
+		}
+	}
+
+	if os.Geteuid() != 0 || cfg.DataDir != provision.ServerDataDir {
+		return "To start the server: " + command
+	}
+
+	return fmt.Sprintf(
+		"To start the server: chown -R clusterd: %s && systemctl start clusterd\nWithout the clusterd package: %s",
+		cfg.DataDir, command,
+	)
+}

@@ -1,0 +1,153 @@
+package snapshot
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+)
+
+// DefaultSecretFile has the password and the credentials of the repository of snapshots.
+const DefaultSecretFile = "/etc/clusterd/snapshot.env"
+
+// repositoryFlags select a repository of snapshots.
+type repositoryFlags struct{ from, secretFile string }
+
+func (r *repositoryFlags) add(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&r.from, "from", "", "restic repository with the snapshots, as in snapshot_to of the servers")
+	cmd.Flags().StringVar(&r.secretFile, "secret-file", DefaultSecretFile,
+		"file with RESTIC_PASSWORD and the credentials of the repository")
+}
+
+// listRepository returns a repository and its snapshots.
+func (c commands) listRepository(
+	ctx context.Context, flags repositoryFlags,
+) (*restic.Repository, []snapshots.Uploaded, error) {
+	if err := restic.CheckLocation(flags.from); err != nil {
+		return nil, nil, fmt.Errorf("--from: %w", err)
+	}
+
+	repository, err := snapshots.OpenRepository(flags.from, flags.secretFile)
+	if err != nil {
+		return nil, nil, fmt.Errorf("--secret-file: %w", err)
+	}
+
+	repository.OnRetry = func(cause string) { c.SetWaiting(flags.from + ": " + cause) }
+
+	c.SetWaiting(flags.from)
+	defer c.SetWaiting("")
+
+	all, err := snapshots.List(ctx, repository)
+	if err != nil {
+		return nil, nil, fmt.Errorf("list the snapshots in %s: %w", flags.from, err)
+	}
+
+	return repository, all, nil
+}
+
+// downloadSnapshot writes the files of a snapshot in a repository to dir.
+func (c commands) downloadSnapshot(ctx context.Context, flags repositoryFlags, id, dir string) error {
+	repository, all, err := c.listRepository(ctx, flags)
+	if err != nil {
+		return err
+	}
+
+	chosen, err := snapshots.Choose(all, id)
+	if err != nil {
+		return fmt.Errorf("%s: %w", flags.from, err)
+	}
+
+	c.SetWaiting("the download of snapshot " + chosen.ShortID())
+	defer c.SetWaiting("")
+
+	if err := repository.Restore(ctx, chosen.ID, dir, nil); err != nil {
+		return fmt.Errorf("download snapshot %s: %w", chosen.ShortID(), err)
+	}
+
+	fmt.Fprintf(c.Out, "downloaded snapshot %s, saved %s\n", chosen.ShortID(), output.FormatAge(chosen.Time))
+
+	return nil
+}
+
+func (c commands) newSnapshotListCommand() *cobra.Command {
+	var (
+		repository repositoryFlags
+		dataDir    string
+	)
+
+	cmd := &cobra.Command{
+		Use:   "list",
+		Short: "List the scheduled snapshots on this server, or in a repository",
+		Long: `List the scheduled snapshots on this server, or in a repository, the oldest first.
+
+The command needs no running cluster.`,
+		Example: `  clusterd snapshot list
+  clusterd snapshot list --from s3:https://s3.example.com/backups/cluster`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if repository.from == "" {
+				return c.printSavedSnapshots(filepath.Join(dataDir, server.SnapshotsDir))
+			}
+
+			_, all, err := c.listRepository(cmd.Context(), repository)
+			if err != nil {
+				return err
+			}
+
+			table := output.Table{Header: []string{"ID", "TIME", "AGE", "CLUSTER", "SERVER"}}
+			for _, s := range all {
+				table.AddRow(s.ShortID(), s.Time.UTC().Format(time.RFC3339), api.Age(s.Time), s.Cluster, s.Server)
+			}
+
+			return table.Print(output.EscapeControls(c.Out))
+		},
+	}
+
+	repository.add(cmd)
+	cmd.Flags().StringVar(&dataDir, "data-dir", provision.ServerDataDir, "data directory of the server")
+	cmd.MarkFlagsMutuallyExclusive("from", "data-dir")
+
+	return cmd
+}
+
+// printSavedSnapshots verifies and lists the snapshots in a directory.
+func (c commands) printSavedSnapshots(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return fmt.Errorf("list the snapshots of this server: %w", err)
+	}
+
+	table := output.Table{Header: []string{"FILE", "AGE", "SIZE", "STATE"}}
+
+	c.SetWaiting("the verification of the snapshots")
+
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		if filepath.Ext(path) != ".snap" {
+			continue
+		}
+
+		state := "valid"
+
+		snapshot, err := server.OpenSnapshot(path, "")
+		if err != nil {
+			state = err.Error()
+		}
+
+		table.AddRow(path, api.Age(snapshot.CreatedAt), fmt.Sprintf("%.1f MB", float64(snapshot.Size)/1e6), state)
+	}
+
+	c.SetWaiting("")
+
+	return table.Print(c.Out)
+}

@@ -1,0 +1,422 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func (c commands) newBackupCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "backup <volume>",
+		Short: "Back up a volume now",
+		Long: `Back up a volume now, as its attribute backup declares, and show the progress. Its pods
+keep running. If you interrupt the command, the backup continues.`,
+		Example:           "  clusterd volume backup data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.backUpVolume),
+	}
+}
+
+func (c commands) getVolume(ctx context.Context, cl *client.Client, args []string) (*api.Volume, error) {
+	_, name, err := c.FindObject(ctx, args, api.Volumes)
+	if err != nil {
+		return nil, err
+	}
+
+	return client.Of(cl, api.Volumes).Get(ctx, c.Cluster.Namespace(), name)
+}
+
+// requestOfVolume changes the intent of the volume that args name, and returns the volume.
+func (c commands) requestOfVolume(
+	ctx context.Context, cl *client.Client, args []string, change func(*api.Volume) error,
+) (*api.Volume, error) {
+	v, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := checkCanBackUp(v); err != nil {
+		return nil, err
+	}
+
+	if err := change(v); err != nil {
+		return nil, err
+	}
+
+	return client.Of(cl, api.Volumes).PutPart(ctx, v, "intent")
+}
+
+func checkCanBackUp(v *api.Volume) error {
+	switch {
+	case !v.Effective.Backup.IsEnabled():
+		return fmt.Errorf("%s has no backups: set backup on the volume or its namespace", v.Ref())
+	case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
+		return fmt.Errorf("%s is unavailable: %s", v.Ref(), v.Status.Message)
+	case !v.Status.Data.HasExisted():
+		return fmt.Errorf("%s has no data yet", v.Ref())
+	}
+
+	return nil
+}
+
+// followVolume calls check with each state of a volume, until that has a result. Meanwhile it prints the progress
+// that check returns.
+func (c commands) followVolume(
+	ctx context.Context, cl *client.Client, v *api.Volume, check func(*api.Volume) (progress string, err error),
+) (last *api.Volume, result error) {
+	printed := ""
+
+	defer c.SetWaiting("")
+
+	err := client.Follow(ctx, client.Of(cl, api.Volumes), v, c.NewBackoff(), func(current *api.Volume) bool {
+		if current == nil || current.Meta.IsDeleting() || api.VolumeDataID(current) != api.VolumeDataID(v) {
+			result = fmt.Errorf("%s was deleted, or has got other data", v.Ref())
+			return true
+		}
+
+		var progress string
+
+		last = current
+		progress, result = check(current)
+
+		if progress != "" && progress != printed {
+			printed = progress
+			fmt.Fprintln(output.EscapeControls(c.Err), progress)
+			c.SetWaiting("") // the delay counts from the last progress
+
+			if node := current.Status.Node; node != "" {
+				c.SetWaiting("node " + node)
+			}
+		}
+
+		return progress == ""
+	})
+
+	return last, cmp.Or(err, result)
+}
+
+func (c commands) backUpVolume(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.requestOfVolume(ctx, cl, args, func(v *api.Volume) error {
+		v.Status.Intent.Backup = api.NewUID()
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	v, err = c.followVolume(ctx, cl, v, checkBackup)
+	if err != nil {
+		return err
+	}
+
+	run := v.Status.Backup.Run
+	fmt.Fprintf(output.EscapeControls(c.Out), "%s has the backup %s: %d MiB were new, and writes waited for %s\n",
+		v.Ref(), run.Snapshot, run.AddedBytes>>20, time.Duration(run.FrozenMillis)*time.Millisecond)
+
+	if run.Reason != "" {
+		fmt.Fprintln(output.EscapeControls(c.Err), "Old backups were not removed: "+run.Message)
+	}
+
+	return nil
+}
+
+// checkBackup returns the progress of the requested backup, or "" and its result.
+func checkBackup(v *api.Volume) (progress string, err error) {
+	if err := checkCanBackUp(v); err != nil {
+		return "", err
+	}
+
+	switch run := v.Status.Backup.Run; {
+	case run.Request != v.Status.Intent.Backup && run.IsRunning():
+		return "an earlier backup comes first: " + run.Progress(), nil
+	case run.Request != v.Status.Intent.Backup:
+		return string(api.StepQueued), nil
+	case run.IsRunning():
+		return run.Progress(), nil
+	case run.Reason == api.ReasonBackupFailed:
+		return "", fmt.Errorf("%s was not backed up: %s", v.Ref(), run.Message)
+	}
+
+	return "", nil
+}
+
+func (c commands) newBackupsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "backups <volume>",
+		Short: "List the backups of a volume",
+		Long: `List the newest 64 backups of a volume, as of its last good one. That also works while
+its node is dead. restic snapshots lists all.`,
+		Example:           "  clusterd volume backups data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.listBackups),
+	}
+}
+
+func (c commands) listBackups(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return err
+	}
+
+	st := v.Status.Backup
+	if !v.Effective.Backup.IsEnabled() && len(st.Kept) == 0 {
+		return checkCanBackUp(v)
+	}
+
+	table := output.Table{Header: []string{"ID", "TIME", "AGE", "USED", "NOTE"}}
+	for _, b := range st.Kept {
+		used := fmt.Sprintf("%dMi", b.UsedBytes>>20)
+		table.AddRow(b.ID, b.Time.Format(time.RFC3339), api.Age(b.Time), used, describeBackup(b))
+	}
+
+	if len(st.Kept) == 0 {
+		fmt.Fprintf(c.Err, "%s has no backup yet.\n", v.Ref())
+	} else if err := table.Print(output.EscapeControls(c.Out)); err != nil {
+		return err
+	}
+
+	running := ""
+	if st.Run.IsRunning() {
+		running = st.Run.Progress()
+	}
+
+	retention := ""
+	if st.AppendOnly {
+		retention = "none, because the store denies deletions"
+	}
+
+	for _, line := range output.FormatFields(
+		"Repository", st.Repository,
+		"Retention", retention,
+		"In progress", running,
+		"Restore test passed", output.FormatAge(v.Status.RestoreTest.PassedAt),
+		"Problem", api.Deref(api.FindBackupProblem(v)).Message,
+	) {
+		fmt.Fprintln(output.EscapeControls(c.Err), line)
+	}
+
+	return nil
+}
+
+func describeBackup(b api.BackupInfo) string {
+	switch {
+	case b.Suspect:
+		return "suspect"
+	case b.Unrelated:
+		return "of another volume"
+	}
+
+	return "-"
+}
+
+func (c commands) newTestRestoreCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "test-restore <volume>",
+		Short: "Test the restore of a volume's last good backup now",
+		Long: `Restore the last good backup into a temporary volume, and run backup.check on it, as
+backup.restore_test does on a schedule. If you interrupt the command, the test continues.`,
+		Example:           "  clusterd volume test-restore data-0",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE:              c.RunWithClient(c.testRestore),
+	}
+}
+
+// requestRestoreTest refuses a test without a backup, whose failure would stay until the next test.
+func requestRestoreTest(v *api.Volume) error {
+	if v.Status.Backup.LastGood.ID == "" {
+		return fmt.Errorf("%s has no good backup yet: make one with %s", v.Ref(), api.VolumeCommand("backup", v))
+	}
+
+	v.Status.Intent.RestoreTest = api.NewUID()
+
+	return nil
+}
+
+func (c commands) testRestore(ctx context.Context, cl *client.Client, args []string) error {
+	v, err := c.requestOfVolume(ctx, cl, args, requestRestoreTest)
+	if err != nil {
+		return err
+	}
+
+	v, err = c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
+		switch test := v.Status.RestoreTest; {
+		case test.Request != v.Status.Intent.RestoreTest:
+			return string(api.StepQueued), nil
+		case test.Running != "":
+			return "testing backup " + test.Snapshot + " in volume " + test.Running, nil
+		case test.Failed:
+			return "", fmt.Errorf("%s has failed its restore test: %s", v.Ref(), test.Message)
+		}
+
+		return "", nil
+	})
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(output.EscapeControls(c.Out), "backup %s of %s has passed its restore test\n",
+		v.Status.RestoreTest.Snapshot, v.Ref())
+
+	return nil
+}
+
+func (c commands) newRestoreCommand() *cobra.Command {
+	var request api.RestoreRequest
+	var to string
+	var allLost bool
+
+	cmd := &cobra.Command{
+		Use:   "restore <volume> | --lost",
+		Short: "Restore a backup of a volume, in its place or into a new one",
+		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
+replaced, and wait for the restore. Data that it has is kept as an unknown volume, and
+a protected volume that works needs clusterd unprotect first. Without --at, it gets the
+newest backup, or the one of a restore that has not succeeded yet.
+
+With --to, the volume stays as it is, and a new one gets the backup.
+
+With --lost, each lost volume in any namespace gets its newest backup, unless a node may
+still have its data. Use that after the restore of a snapshot on new machines.`,
+		Example: `  clusterd volume restore data-0
+  clusterd volume restore data-0 --at 2027-01-31T12:00:00Z --to yesterday
+  clusterd volume restore --lost`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if allLost {
+				return cobra.ExactArgs(0)(cmd, args)
+			}
+
+			return cobra.ExactArgs(1)(cmd, args)
+		},
+		ValidArgsFunction: c.CompleteObjects(api.Volumes),
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			if allLost {
+				return c.restoreLostVolumes(ctx, cl)
+			}
+
+			v, err := c.startRestore(ctx, cl, args, request, to)
+			if err != nil {
+				return err
+			}
+
+			return c.followRestore(ctx, cl, v)
+		}),
+	}
+
+	cmd.Flags().
+		StringVar(&request.At, "at", "", "ID of the backup, latest, or a time up to which the last one is taken")
+	cmd.Flags().StringVar(&request.Node, "node", "", "node that gets the data (default: that of the volume)")
+	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
+	cmd.Flags().BoolVar(&allLost, "lost", false, "restore all lost volumes of the cluster")
+
+	for _, other := range []string{"at", "node", "to"} {
+		cmd.MarkFlagsMutuallyExclusive("lost", other)
+	}
+
+	return cmd
+}
+
+// startRestore returns the volume that is restored.
+func (c commands) startRestore(
+	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
+) (*api.Volume, error) {
+	if to == "" {
+		v, err := c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+		if err == nil {
+			c.warnOtherMembers(ctx, cl, v)
+		}
+
+		return v, err
+	}
+
+	source, err := c.getVolume(ctx, cl, args)
+	if err != nil {
+		return nil, err
+	}
+
+	if source.Status.Phase == api.VolumeBound {
+		request.Node = cmp.Or(request.Node, source.Status.Node)
+	}
+
+	v, err := client.Of(cl, api.Volumes).Create(ctx, &api.Volume{
+		Meta: api.Meta{Namespace: source.Meta.Namespace, Name: to},
+		Spec: api.VolumeSpec{
+			Size: source.Spec.Size,
+			Node: request.Node,
+			From: &api.VolumeFrom{BackupOf: source.Meta.Name, At: request.At},
+		},
+	})
+	if err == nil && !v.Effective.Backup.IsEnabled() {
+		fmt.Fprintf(c.Err, "%s is not backed up: to keep using it, declare it with backup.\n", v.Ref())
+	}
+
+	return v, err
+}
+
+// warnOtherMembers says that replication may undo the restore of one ordinal's volume.
+func (c commands) warnOtherMembers(ctx context.Context, cl *client.Client, v *api.Volume) {
+	apps, _, _ := client.Of(cl, api.Apps).List(ctx, v.Meta.Namespace, nil) // a restore needs no right to read them
+	pods, _, _ := client.Of(cl, api.Pods).List(ctx, v.Meta.Namespace, nil)
+
+	if others := listOtherMembers(v.Meta.Name, apps, pods); len(others) > 0 {
+		fmt.Fprintf(c.Err, "Warning: other ordinals keep running on their data: %s. If they replicate, they overwrite "+
+			"the restored data. To go back in time, scale the app to 0 and restore all its volumes, "+
+			"or start a second app on volumes with from.\n", strings.Join(others, ", "))
+	}
+}
+
+// listOtherMembers returns the running pods of the other ordinals, if a volume is that of an ordinal.
+func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []string) {
+	isOwner := map[string]bool{}
+	for _, app := range apps {
+		isOwner[app.Meta.Name] = slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), volume)
+	}
+
+	for _, pod := range pods {
+		isMember := pod.Spec.Ordinal != nil && isOwner[api.Deref(pod.Meta.Owner).Name]
+		if isMember && pod.Status.Phase == api.PhaseRunning && pod.Spec.VolumeIDs[volume] == "" {
+			names = append(names, pod.Meta.Name)
+		}
+	}
+
+	return names
+}
+
+func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume) error {
+	v, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
+		switch restore := api.DescribeRestore(v); {
+		case restore == nil:
+			return "", nil
+		case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
+			return "", errors.New("the restore waits: " + v.Status.Message)
+		case restore.Reason == api.ReasonRestoreFailed:
+			return "", fmt.Errorf("%s %s\nIts node tries again. For another backup: %s --at ID, or --at latest",
+				v.Ref(), restore.Message, api.VolumeCommand("restore", v))
+		default:
+			return v.Ref().String() + " " + restore.Message, nil
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	backup := v.Status.Data.Restored
+	fmt.Fprintf(c.Out, "%s is restored from backup %s of %s (%s ago)\n",
+		v.Ref(), backup.ID, backup.Time.Format(time.RFC3339), api.Age(backup.Time))
+
+	return nil
+}

@@ -1,0 +1,296 @@
+package workload
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
+)
+
+func (c commands) newRolloutCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "rollout", Short: "Follow, promote, abort and undo rollouts of apps"}
+	cmd.AddCommand(
+		c.newRolloutStatusCommand(),
+		c.newRolloutHistoryCommand(),
+		c.newRolloutPromoteCommand(),
+		c.newRolloutAbortCommand(),
+		c.newRolloutUndoCommand(),
+	)
+
+	return cmd
+}
+
+// newRollbackCommand returns `rollout undo` under the name that Kamal and Helm use. The help does not list it.
+func (c commands) newRollbackCommand() *cobra.Command {
+	cmd := c.newRolloutUndoCommand()
+	cmd.Use = strings.Replace(cmd.Use, cmd.Name(), "rollback", 1)
+	cmd.Hidden = true
+
+	return cmd
+}
+
+func (c commands) newRolloutStatusCommand() *cobra.Command {
+	cmd := c.newAppCommand("status", "Follow the rollout of an app until it has ended", (*appCommand).followStatus)
+	cmd.Long = `Follow the rollout of an app until it has ended, and print its waves. The exit code is 1
+if it failed, or if another change superseded it. After a rollback, it stays 1 until the
+next change.
+
+The command also ends when a canary is healthy and waits for clusterd rollout promote
+or clusterd rollout abort. With update.auto_promote, it continues until the end.`
+	cmd.Example = "  clusterd rollout status web"
+
+	return cmd
+}
+
+func (a *appCommand) followStatus(ctx context.Context) error {
+	return a.followRollout(ctx, a.app, follow.AfterHolds(follow.OfLastChange(a.app)))
+}
+
+func (c commands) newRolloutHistoryCommand() *cobra.Command {
+	const short = "List the rollouts of an app, and the changes of each"
+
+	cmd := c.newAppCommand("history", short, (*appCommand).printHistory)
+	cmd.Example = "  clusterd rollout history web"
+
+	return cmd
+}
+
+func (a *appCommand) printHistory(context.Context) error {
+	out := output.EscapeControls(a.Out)
+	rollouts := listRollouts(a.app)
+
+	for i, rollout := range rollouts {
+		if rollout.Generation == 0 {
+			continue
+		}
+
+		line := fmt.Sprintf("#%d generation %d revision %s %s",
+			rollout.Number, rollout.Generation, rollout.Revision, formatPhase(rollout.Phase))
+		if rollout.Reason != "" {
+			line += " (" + rollout.Reason + ")"
+		}
+
+		fmt.Fprintf(out, "%s, started %s\n", line, output.FormatAge(rollout.StartedAt))
+
+		if rollout.Cause != nil {
+			fmt.Fprintf(out, "    %s: %s\n", rollout.Cause.Reason, rollout.Cause.Message)
+		}
+
+		if i+1 < len(rollouts) && rollouts[i+1].Generation > 0 {
+			previous := rollouts[i+1]
+			printChanges(out, diffRollouts(previous, rollout))
+			printChanges(out, diff.Maps(previous.Contents, rollout.Contents, "contents"))
+		}
+	}
+
+	return nil
+}
+
+// listRollouts returns the current rollout of an app and the earlier ones, newest first.
+func listRollouts(app *api.App) []api.Rollout {
+	return append([]api.Rollout{app.Status.Rollout}, app.Status.History...)
+}
+
+// diffRollouts returns the differences of the specs and of the image digests.
+func diffRollouts(before, after api.Rollout) []api.Change {
+	return append(diff.Specs(before.Spec, after.Spec, ""), diff.Maps(before.Images, after.Images, "digest")...)
+}
+
+// printChanges prints an indented line for each change.
+func printChanges(w io.Writer, changes []api.Change) {
+	for _, line := range output.FormatChanges(changes) {
+		fmt.Fprintf(output.EscapeControls(w), "  %s\n", line)
+	}
+}
+
+func (c commands) newRolloutPromoteCommand() *cobra.Command {
+	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", (*appCommand).promote)
+	cmd.Example = "  clusterd rollout promote web"
+
+	return cmd
+}
+
+func (a *appCommand) promote(ctx context.Context) error {
+	canary := a.app.Status.Rollout
+	if canary.HeldSince.IsZero() {
+		return fmt.Errorf("%s: no canary waits for a promotion: the rollout of generation %d is %s",
+			a.app.Ref(), canary.Generation, formatPhase(canary.Phase))
+	}
+
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number })
+	if err != nil {
+		return err
+	}
+
+	return a.followRollout(ctx, written, follow.OfPromotion(written.Status.Intent))
+}
+
+func (c commands) newRolloutAbortCommand() *cobra.Command {
+	const short = "Abort the current rollout and restore the last healthy generation"
+
+	cmd := c.newAppCommand("abort", short, (*appCommand).abort)
+	cmd.Example = "  clusterd rollout abort web"
+
+	return cmd
+}
+
+func (a *appCommand) abort(ctx context.Context) error {
+	rollout := a.app.Status.Rollout
+	if rollout.Phase != api.RolloutInProgress {
+		return fmt.Errorf("%s: no rollout to abort: the rollout of generation %d is %s",
+			a.app.Ref(), rollout.Generation, formatPhase(rollout.Phase))
+	}
+
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Abort = rollout.Number })
+	if err != nil {
+		return err
+	}
+
+	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
+	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
+
+	if !isCurrent && api.Deref(now.Cause).Reason != api.ReasonAborted {
+		return fmt.Errorf(
+			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
+			a.app.Ref(), rollout.Generation, a.app.Meta.Name)
+	}
+
+	fmt.Fprintf(a.Out, "%s: aborted the rollout of generation %d\n", a.app.Ref(), rollout.Generation)
+
+	return nil
+}
+
+func (c commands) newRolloutUndoCommand() *cobra.Command {
+	var generation int64
+
+	undo := func(a *appCommand, ctx context.Context) error { return a.undo(ctx, generation) }
+
+	cmd := c.newAppCommand("undo", "Restore an earlier healthy generation of an app", undo)
+	cmd.Long = `Restore an earlier healthy generation of an app, as a new generation.
+
+By default this is the last healthy generation that differs from the current one in
+more than the number of pods. The current number of pods is kept. With --to, the
+generation is restored exactly, including its number of pods.`
+	cmd.Example = `  clusterd rollout undo web
+  clusterd rollout undo web --to 4`
+	cmd.Flags().Int64Var(&generation, "to", 0, "generation to restore; see clusterd rollout history")
+
+	return cmd
+}
+
+// findGeneration returns the healthy rollout of a generation in the app's history.
+func (a *appCommand) findGeneration(generation int64) (api.Rollout, error) {
+	for _, earlier := range a.app.Status.History {
+		if earlier.Generation == generation && earlier.Phase == api.RolloutComplete {
+			return earlier, nil
+		}
+	}
+
+	return api.Rollout{}, fmt.Errorf(
+		"%s: generation %d is not a healthy generation in its history; to list them: clusterd rollout history app/%s",
+		a.app.Ref(), generation, a.app.Meta.Name)
+}
+
+// findLastDifferent returns the last healthy rollout that differs from the current one, with the
+// current number of pods.
+func (a *appCommand) findLastDifferent() (api.Rollout, error) {
+	current := a.app.Status.Rollout
+
+	for _, earlier := range a.app.Status.History {
+		earlier.Spec = keepReplicas(earlier.Spec, current.Spec)
+		if earlier.Phase == api.RolloutComplete && len(diffRollouts(current, earlier)) > 0 {
+			return earlier, nil
+		}
+	}
+
+	return api.Rollout{}, fmt.Errorf("%s: its history has no other healthy generation to restore", a.app.Ref())
+}
+
+// undo restores a generation, or for 0 the last healthy one that differs.
+func (a *appCommand) undo(ctx context.Context, generation int64) (err error) {
+	var earlier api.Rollout
+	if generation > 0 {
+		earlier, err = a.findGeneration(generation)
+	} else {
+		earlier, err = a.findLastDifferent()
+	}
+
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(a.Err, "%s: restoring generation %d\n", a.app.Ref(), earlier.Generation)
+	printChanges(a.Err, diffRollouts(a.app.Status.Rollout, earlier))
+
+	if err := a.restore(ctx, earlier); err != nil {
+		return err
+	}
+
+	// The change is made, so a lost event is not an error.
+	_ = a.client.RecordEvent(ctx, a.app.Ref(), api.Event{
+		Reason:  "undone",
+		By:      "clusterd rollout undo",
+		Message: fmt.Sprintf("a user restored generation %d", earlier.Generation),
+	})
+
+	return nil
+}
+
+// restore writes the spec of an earlier rollout, with the image digests that it ran, and
+// follows the new rollout.
+func (a *appCommand) restore(ctx context.Context, earlier api.Rollout) error {
+	apps := client.Of(a.client, api.Apps)
+
+	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	generation := declared.Meta.Generation
+	declared.Spec = earlier.Spec
+
+	written, err := apps.RestoreRollout(ctx, declared, generation, earlier.Number)
+	if err != nil {
+		return err
+	}
+
+	return a.followSpecChange(ctx, generation, written)
+}
+
+// keepReplicas returns an earlier spec with the number of pods or the autoscaling of the
+// current one: these are rarely the reason for an undo. It returns the spec unchanged if
+// either app runs a pod on each node.
+func keepReplicas(earlier, current json.RawMessage) json.RawMessage {
+	var spec, currentSpec map[string]json.RawMessage
+	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil {
+		return earlier
+	}
+
+	if spec["per_node"] != nil || currentSpec["per_node"] != nil {
+		return earlier
+	}
+
+	for _, field := range []string{"replicas", "scale"} {
+		delete(spec, field)
+
+		if currentSpec[field] != nil {
+			spec[field] = currentSpec[field]
+		}
+	}
+
+	out, err := json.Marshal(spec)
+	if err != nil {
+		return earlier
+	}
+
+	return out
+}
