@@ -131,7 +131,8 @@ lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the 
 	$(GOLANGCI) run ./...
 
 .PHONY: generate
-generate: ## Generate openapi.json and the provider documentation in docs/; commit the result
+generate: ## Generate the methods of kinds, openapi.json and the provider documentation; commit the result
+	internal/api/generate-methods.sh
 	go test -vet off ./clusterd/apiserver -run OpenAPI -update
 	provider/generate-docs.sh
 

@@ -205,7 +205,7 @@ var AccessGroups = &Kind[*AccessGroup]{
 }
 
 // AccessGroup has at most MaxEndpoints pods of a workload. Its first group also has its rules.
-type AccessGroup = Derived[AccessGroupSpec, AccessGroupStatus]
+type AccessGroup Derived[AccessGroupSpec, AccessGroupStatus]
 
 // AccessGroupSpec is written by the access controller.
 type AccessGroupSpec struct {

@@ -40,7 +40,7 @@ func readyPodsColumn(a *App) string {
 }
 
 // App runs identical pods and keeps them running.
-type App = Declared[AppSpec, AppStatus]
+type App Declared[AppSpec, AppStatus]
 
 // AppSpec declares an app. The fields of its pod template, and so of its main container, are fields
 // of the app itself: image, command, env, ports, sidecars, placement and so on.

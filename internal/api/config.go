@@ -30,7 +30,7 @@ var Configs = &Kind[*Config]{
 }
 
 // Config is a set of texts for containers.
-type Config = Declared[ConfigSpec, VersionedStatus]
+type Config Declared[ConfigSpec, VersionedStatus]
 
 // ConfigSpec declares a config.
 type ConfigSpec struct {

@@ -27,7 +27,7 @@ var Contents = &Kind[*Content]{
 }
 
 // Content is one version of a config or secret.
-type Content = Derived[ContentSpec, ContentStatus]
+type Content Derived[ContentSpec, ContentStatus]
 
 // ContentSpec is written by the API server when a config or secret changes. It is immutable.
 type ContentSpec struct {

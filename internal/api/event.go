@@ -23,7 +23,7 @@ var EventRings = &Kind[*Events]{
 }
 
 // Events is the event ring of one object, named <kind>-<name>.
-type Events = Derived[EventsSpec, EventsStatus]
+type Events Derived[EventsSpec, EventsStatus]
 
 // EventsOf returns the reference of an object's event ring. The ring of a namespace is in itself, where its
 // team can read it. Those of other cluster-scoped objects are in the default namespace.

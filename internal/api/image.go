@@ -49,7 +49,7 @@ const (
 )
 
 // Image is a loaded image. NewImageName returns its name.
-type Image = Derived[ImageSpec, ImageStatus]
+type Image Derived[ImageSpec, ImageStatus]
 
 // ImageSpec is written by the API server.
 type ImageSpec struct {

@@ -39,7 +39,7 @@ var Jobs = &Kind[*Job]{
 }
 
 // Job runs pods to completion.
-type Job = Declared[JobSpec, JobStatus]
+type Job Declared[JobSpec, JobStatus]
 
 // JobSpec declares a job. The fields of its main container are fields of the job itself, as
 // for an app. A job without a schedule runs once, and again when its template or triggers

@@ -29,7 +29,7 @@ var Logins = &Kind[*Login]{
 }
 
 // Login is an identity provider with the rules for its users.
-type Login = Declared[LoginSpec, LoginStatus]
+type Login Declared[LoginSpec, LoginStatus]
 
 // LoginSpec declares a login.
 type LoginSpec struct {

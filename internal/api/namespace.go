@@ -52,7 +52,7 @@ func namespaceExpiryColumn(n *Namespace) string {
 const DefaultNamespace = "default"
 
 // Namespace separates the objects of a team from those of other teams.
-type Namespace = Declared[NamespaceSpec, NamespaceStatus]
+type Namespace Declared[NamespaceSpec, NamespaceStatus]
 
 // NamespaceSpec declares a namespace.
 type NamespaceSpec struct {

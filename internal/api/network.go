@@ -31,7 +31,7 @@ const NetworkName = "cluster"
 var NetworkRef = Networks.Ref("", NetworkName)
 
 // Network has the network settings of the cluster.
-type Network = Declared[NetworkSpec, NetworkStatus]
+type Network Declared[NetworkSpec, NetworkStatus]
 
 // NetworkSpec declares the network. The zero value has the settings of a cluster without one.
 type NetworkSpec struct {

@@ -31,7 +31,7 @@ var Nodes = &Kind[*Node]{
 }
 
 // Node is a machine that runs pods.
-type Node = Declared[NodeSpec, NodeStatus]
+type Node Declared[NodeSpec, NodeStatus]
 
 // NodeSpec is written by operators. It is created when the node joins.
 type NodeSpec struct {

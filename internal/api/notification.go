@@ -28,7 +28,7 @@ var Notifications = &Kind[*Notification]{
 }
 
 // Notification is a webhook that gets the problems of the cluster.
-type Notification = Declared[NotificationSpec, NotificationStatus]
+type Notification Declared[NotificationSpec, NotificationStatus]
 
 // NotificationSpec declares a notification.
 type NotificationSpec struct {

@@ -103,56 +103,24 @@ type Object[S Spec[S], E, T any] struct {
 	Status    T `json:"status,omitzero" readOnly:"true"`
 }
 
-// Ref returns the reference of the object.
-func (o *Object[S, E, T]) Ref() Ref { return Ref{o.Kind, o.Meta.Namespace, o.Meta.Name} }
-
-// GetMeta returns the object's metadata.
-func (o *Object[S, E, T]) GetMeta() *Meta { return &o.Meta }
-
-// GetSpec returns the object's spec, a *S.
-func (o *Object[S, E, T]) GetSpec() any { return &o.Spec }
-
-// GetEffective returns the object's spec with defaults, a *S, or a *None for a Derived object.
-func (o *Object[S, E, T]) GetEffective() any { return &o.Effective }
-
-// GetStatus returns the object's status, a *T.
-func (o *Object[S, E, T]) GetStatus() any { return &o.Status }
-
-// WithKind returns a shallow copy with the name of its kind.
-func (o *Object[S, E, T]) WithKind(name string) Any {
-	c := *o
-	c.Kind = name
-
-	return &c
-}
-
-// IsNil reports whether o is nil.
-func (o *Object[S, E, T]) IsNil() bool { return o == nil }
-
-func (o *Object[S, E, T]) setKind(name string) { o.Kind = name }
-func (o *Object[S, E, T]) checkSpec() error    { return o.Spec.Validate() }
-
-func (o *Object[S, E, T]) setEffective() {
-	if effective, ok := any(&o.Effective).(*S); ok {
-		*effective = Clone(o.Spec).WithDefaults()
-	}
-}
-
-// Any is an object of any kind: an *Object[S, E, T]. Generic code over all kinds has it as its
-// type parameter and keeps the caller's type. Such code is compiled only once, because all its
-// instances are pointers.
+// Any is a pointer to an object of any kind, such as *App. `make generate` writes its methods for each kind: as
+// methods of Object, they were compiled again in each importing package.
 type Any interface {
 	Ref() Ref
 	GetMeta() *Meta
+	// GetSpec returns a pointer to the spec.
 	GetSpec() any
+	// GetEffective returns a pointer to the spec with defaults, or a *None for a Derived object.
 	GetEffective() any
+	// GetStatus returns a pointer to the status.
 	GetStatus() any
+	// WithKind returns a shallow copy with the name of its kind.
 	WithKind(name string) Any
+	// IsNil reports whether the pointer is nil.
 	IsNil() bool
 
 	setKind(name string)
 	checkSpec() error
-	setEffective()
 }
 
 // Scope is whether objects of a kind are in a namespace.
@@ -205,7 +173,7 @@ type Info struct {
 	TwoStep bool
 	Parts   []string
 	Indexes []string
-	Object  reflect.Type // Object[S, E, T]
+	Object  reflect.Type // such as App
 	Spec    reflect.Type
 	Status  reflect.Type
 }
@@ -225,7 +193,7 @@ func HasDeletionProtection(o Any) bool {
 // AnyKind is a Kind of any object type, for tables of all kinds.
 type AnyKind interface {
 	Info() Info
-	// New returns an empty object: an *Object[S, E, T].
+	// New returns an empty object.
 	New() Any
 	// Check validates the metadata and spec of an object.
 	Check(Any) error
@@ -306,8 +274,8 @@ func (k *Kind[O]) Check(o Any) error {
 
 // Default sets the effective spec of an object of a declared kind.
 func (k *Kind[O]) Default(o Any) {
-	if !k.Derived {
-		o.setEffective()
+	if declared, ok := o.(interface{ setEffective() }); ok {
+		declared.setEffective()
 	}
 }
 

@@ -41,7 +41,7 @@ var Pods = &Kind[*Pod]{
 }
 
 // Pod is one instance of an app or job. It stays on one node.
-type Pod = Derived[PodSpec, PodStatus]
+type Pod Derived[PodSpec, PodStatus]
 
 // PodSpec is written by the controller of its owner, except Node and Lender, which the scheduler writes
 // once.

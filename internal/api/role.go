@@ -32,7 +32,7 @@ var Roles = &Kind[*Role]{
 }
 
 // Role is a named set of rules.
-type Role = Declared[RoleSpec, RoleStatus]
+type Role Declared[RoleSpec, RoleStatus]
 
 // RoleSpec declares a role.
 type RoleSpec struct {

@@ -45,7 +45,7 @@ var Routes = &Kind[*Route]{
 }
 
 // Route sends HTTPS requests for host names to services.
-type Route = Declared[RouteSpec, RouteStatus]
+type Route Declared[RouteSpec, RouteStatus]
 
 // RouteSpec declares a route.
 type RouteSpec struct {

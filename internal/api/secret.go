@@ -23,7 +23,7 @@ var Secrets = &Kind[*Secret]{
 }
 
 // Secret is a set of confidential values for containers.
-type Secret = Declared[SecretSpec, VersionedStatus]
+type Secret Declared[SecretSpec, VersionedStatus]
 
 // SecretSpec declares the values, or refers to the version that has them.
 type SecretSpec struct {

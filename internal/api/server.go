@@ -43,7 +43,7 @@ var Servers = &Kind[*Server]{
 }
 
 // Server is a server of the control plane.
-type Server = Derived[ServerSpec, ServerStatus]
+type Server Derived[ServerSpec, ServerStatus]
 
 // ServerSpec is written by the server itself.
 type ServerSpec struct {

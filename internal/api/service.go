@@ -39,7 +39,7 @@ func endpointsColumn(s *Service) string {
 }
 
 // Service is a stable address for the ready pods of an app.
-type Service = Declared[ServiceSpec, ServiceStatus]
+type Service Declared[ServiceSpec, ServiceStatus]
 
 // ServiceSpec declares a service.
 type ServiceSpec struct {
@@ -297,7 +297,7 @@ const MaxEndpoints = 100
 
 // Endpoints is one slice of the addresses behind a service. Slice n of the service web is
 // named web-n.
-type Endpoints = Derived[EndpointsSpec, EndpointsStatus]
+type Endpoints Derived[EndpointsSpec, EndpointsStatus]
 
 // EndpointsSpec is written by the service controller.
 type EndpointsSpec struct {

@@ -49,7 +49,7 @@ var Tokens = &Kind[*Token]{
 }
 
 // Token is a bearer token or a join token. The name of the object is the token's ID.
-type Token = Declared[TokenSpec, TokenStatus]
+type Token Declared[TokenSpec, TokenStatus]
 
 // Built-in roles of tokens, which have no Role object.
 const (

@@ -41,7 +41,7 @@ var Volumes = &Kind[*Volume]{
 }
 
 // Volume is storage that is kept when pods are deleted.
-type Volume = Declared[VolumeSpec, VolumeStatus]
+type Volume Declared[VolumeSpec, VolumeStatus]
 
 // VolumeSpec declares a volume.
 type VolumeSpec struct {

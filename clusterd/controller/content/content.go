@@ -311,13 +311,11 @@ func nameOwner(pod *api.Pod) string {
 }
 
 // newStatusWriter returns a function that returns the write of a status of the observed config or secret.
-func newStatusWriter[S api.Spec[S]](
-	kind *api.Kind[*api.Declared[S, api.VersionedStatus]], observed *api.Declared[S, api.VersionedStatus],
-) func(api.VersionedStatus) batch.Write {
+func newStatusWriter[O api.Any](kind *api.Kind[O], observed O) func(api.VersionedStatus) batch.Write {
 	return func(status api.VersionedStatus) batch.Write {
-		next := *observed
-		next.Status = status
+		next := observed.WithKind(kind.Name).(O)
+		*next.GetStatus().(*api.VersionedStatus) = status
 
-		return batch.PutStatus(kind, &next)
+		return batch.PutStatus(kind, next)
 	}
 }
