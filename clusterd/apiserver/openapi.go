@@ -60,6 +60,10 @@ func newDescriber() *describer {
 	}
 
 	d.registry = huma.NewMapRegistry("#/components/schemas/", func(t reflect.Type, hint string) string {
+		if t.Kind() == reflect.Pointer {
+			t = t.Elem()
+		}
+
 		if name, ok := d.names[t]; ok {
 			return name
 		}
