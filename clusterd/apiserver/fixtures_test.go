@@ -131,6 +131,13 @@ func wantResponse(t *testing.T, s *Server, caller state.Identity, method, path, 
 	}
 }
 
+// step runs a part of a test, and names it in the output of a failure. synctest does not allow t.Run.
+func step(t *testing.T, name string, run func()) {
+	t.Helper()
+	t.Log("step: " + name)
+	run()
+}
+
 func put(t *testing.T, s *Server, path, body string, want int) (o api.Secret) {
 	t.Helper()
 

@@ -40,42 +40,54 @@ func TestRouteTrust(t *testing.T) {
 		put(t, s, "/v1/nodes/edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)
 		put(t, s, "/v1/nodes/inner", `{}`, 201)
 		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
-		put(t, s, path, spec, 201)
-		wantProblem(t, s, path, spec, "secret users does not exist")
 
-		put(t, s, base+"configs/partners", `{"spec":{"data":{"other":"text"}}}`, 201)
-		wantProblem(t, s, path, spec, "config partners has no key ca.crt")
+		step(t, "the secret is missing", func() {
+			put(t, s, path, spec, 201)
+			wantProblem(t, s, path, spec, "secret users does not exist")
+		})
 
-		put(t, s, base+"secrets/users", `{"spec":{"data":{"ann":"`+hash+`","db":"root:hunter2"}}}`, 201)
-		put(
-			t,
-			s,
-			base+"secrets/partners",
-			fmt.Sprintf(`{"spec":{"data":{"ca.crt":%q}}}`, authority.Key+authority.Chain),
-			201,
-		)
-		wantProblem(t, s, path, spec, "line 1 of a value of secret users")
+		step(t, "the key of the CA is missing", func() {
+			put(t, s, base+"configs/partners", `{"spec":{"data":{"other":"text"}}}`, 201)
+			wantProblem(t, s, path, spec, "config partners has no key ca.crt")
+		})
 
-		_, got := call(s, edge, "GET", path+"/trust", "")
-		if !strings.Contains(got, hash) || !strings.Contains(got, "BEGIN CERTIFICATE") {
-			t.Errorf("the edge gets %s, want the user and the certificate", got)
-		}
+		step(t, "the secrets also have a plain password and a private key", func() {
+			put(t, s, base+"secrets/users", `{"spec":{"data":{"ann":"`+hash+`","db":"root:hunter2"}}}`, 201)
 
-		_, why := call(s, system, "GET", path+"/why", "")
-		for _, private := range []string{"hunter2", "root", "PRIVATE"} {
-			if strings.Contains(got+why, private) {
-				t.Errorf("%q is in %s or in %s", private, got, why)
+			withPrivateKey := fmt.Sprintf(`{"spec":{"data":{"ca.crt":%q}}}`, authority.Key+authority.Chain)
+			put(t, s, base+"secrets/partners", withPrivateKey, 201)
+			wantProblem(t, s, path, spec, "line 1 of a value of secret users")
+		})
+
+		step(t, "the edge gets only the hash and the certificate", func() {
+			_, got := call(s, edge, "GET", path+"/trust", "")
+			if !strings.Contains(got, hash) || !strings.Contains(got, "BEGIN CERTIFICATE") {
+				t.Errorf("the edge gets %s, want the user and the certificate", got)
 			}
-		}
 
-		for _, id := range []state.Identity{{Role: state.RoleNode, Name: "inner"}, {Role: state.RoleUser, Name: "edge"}, system} {
-			if code, got := call(s, id, "GET", path+"/trust", ""); code != 403 {
-				t.Errorf("%s gets %d %s, want 403", id, code, got)
+			_, why := call(s, system, "GET", path+"/why", "")
+			for _, private := range []string{"hunter2", "root", "PRIVATE"} {
+				if strings.Contains(got+why, private) {
+					t.Errorf("%q is in %s or in %s", private, got, why)
+				}
 			}
-		}
+		})
 
-		put(t, s, base+"secrets/users", `{"spec":{"data":{"bob":"`+hash+`"}}}`, 200)
-		wantProblem(t, s, path, spec, "")
+		step(t, "nobody else gets them", func() {
+			otherNode := state.Identity{Role: state.RoleNode, Name: "inner"}
+			namesake := state.Identity{Role: state.RoleUser, Name: "edge"}
+
+			for _, id := range []state.Identity{otherNode, namesake, system} {
+				if code, got := call(s, id, "GET", path+"/trust", ""); code != 403 {
+					t.Errorf("%s gets %d %s, want 403", id, code, got)
+				}
+			}
+		})
+
+		step(t, "a corrected secret ends the problem", func() {
+			put(t, s, base+"secrets/users", `{"spec":{"data":{"bob":"`+hash+`"}}}`, 200)
+			wantProblem(t, s, path, spec, "")
+		})
 	})
 }
 
@@ -87,20 +99,29 @@ func TestPlanOfForwardAuth(t *testing.T) {
 		const service = `{"spec":{"app":"proxy","ports":{"http":{"port":80}},"auth_for":[%q]}}`
 
 		spec := fmt.Sprintf(route, `"/oauth2":{"auth":{"none":true}}`)
-		put(t, s, path, spec, 201)
-		wantProblem(t, s, path, spec, "sso/proxy does not exist")
 
-		put(t, s, "/v1/namespaces/sso", `{}`, 201)
-		put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "shop"), 201)
-		wantProblem(t, s, path, spec, "does not permit namespace default")
+		step(t, "the login service is missing", func() {
+			put(t, s, path, spec, 201)
+			wantProblem(t, s, path, spec, "sso/proxy does not exist")
+		})
 
-		put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "default"), 200)
-		wantProblem(t, s, path, spec, "")
+		step(t, "it permits another namespace", func() {
+			put(t, s, "/v1/namespaces/sso", `{}`, 201)
+			put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "shop"), 201)
+			wantProblem(t, s, path, spec, "does not permit namespace default")
+		})
 
-		spec = fmt.Sprintf(route, `"/a":{"allow":["10.0.0.1"]},"/a/b":{}`)
-		put(t, s, path, spec, 200)
-		wantProblem(t, s, path, spec, "requires the same login")
-		wantResponse(t, s, system, "POST", path+"/plan", spec, 200, string(api.WarnUnprotected))
+		step(t, "it permits the route's namespace", func() {
+			put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "default"), 200)
+			wantProblem(t, s, path, spec, "")
+		})
+
+		step(t, "the sign-in page needs a login, and a subpath lacks the rule of its parent", func() {
+			spec = fmt.Sprintf(route, `"/a":{"allow":["10.0.0.1"]},"/a/b":{}`)
+			put(t, s, path, spec, 200)
+			wantProblem(t, s, path, spec, "requires the same login")
+			wantResponse(t, s, system, "POST", path+"/plan", spec, 200, string(api.WarnUnprotected))
+		})
 	})
 }
 
@@ -127,28 +148,45 @@ func TestDelegatedRoutesClaimNoHost(t *testing.T) {
 
 		put(t, s, "/v1/namespaces/billing", `{}`, 201)
 		put(t, s, "/v1/namespaces/other", `{}`, 201)
-		put(t, s, delegate, plain, 422)
-		put(t, s, owner, delegating, 201)
-		wantProblem(t, s, owner, delegating, "namespace billing has no route")
 
-		put(t, s, "/v1/namespaces/other/routes/shop", plain, 422)
-		put(t, s, delegate, `{"spec":{"hosts":["shop.test","more.test"],"service":"web"}}`, 422)
-		put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"service":"web","tls":{"hsts":"1h"}}}`, 422)
-		put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"paths":{"/billing":{"delegate":"other"}}}}`, 422)
-		put(t, s, delegate, outside, 201)
-		put(t, s, delegate+"2", plain, 409)
-		wantProblem(t, s, owner, delegating, "")
-		wantProblem(t, s, delegate, outside, "only /billing is delegated")
+		step(t, "without a delegation, billing cannot use the host", func() {
+			put(t, s, delegate, plain, 422)
+		})
 
-		// Without the owner, the route does not take over the host, and does not keep others from it.
-		mustSucceed(t, client.Of(c, api.Routes).Delete(t.Context(), "default", "shop", ""))
-		put(t, s, delegate, plain, 200)
-		wantProblem(t, s, delegate, plain, "no route of namespace default delegates")
-		put(t, s, owner, delegating, 201)
-		wantProblem(t, s, delegate, plain, "")
+		step(t, "the owner learns that billing has no route yet", func() {
+			put(t, s, owner, delegating, 201)
+			wantProblem(t, s, owner, delegating, "namespace billing has no route")
+		})
 
-		const explicit = `{"spec":{"hosts":["free.test"],"service":"web","delegated_by":"default"}}`
-		put(t, s, delegate, explicit, 200)
-		put(t, s, delegate, formatRoute("free.test"), 422)
+		step(t, "a third namespace cannot use the delegation", func() {
+			put(t, s, "/v1/namespaces/other/routes/shop", plain, 422)
+		})
+
+		step(t, "billing cannot add hosts, set TLS or delegate further", func() {
+			put(t, s, delegate, `{"spec":{"hosts":["shop.test","more.test"],"service":"web"}}`, 422)
+			put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"service":"web","tls":{"hsts":"1h"}}}`, 422)
+			put(t, s, delegate, `{"spec":{"hosts":["shop.test"],"paths":{"/billing":{"delegate":"other"}}}}`, 422)
+		})
+
+		step(t, "billing gets one route, whose other paths are a problem", func() {
+			put(t, s, delegate, outside, 201)
+			put(t, s, delegate+"2", plain, 409)
+			wantProblem(t, s, owner, delegating, "")
+			wantProblem(t, s, delegate, outside, "only /billing is delegated")
+		})
+
+		step(t, "without the owner, billing neither takes over the host nor blocks it", func() {
+			mustSucceed(t, client.Of(c, api.Routes).Delete(t.Context(), "default", "shop", ""))
+			put(t, s, delegate, plain, 200)
+			wantProblem(t, s, delegate, plain, "no route of namespace default delegates")
+			put(t, s, owner, delegating, 201)
+			wantProblem(t, s, delegate, plain, "")
+		})
+
+		step(t, "delegated_by may name a free host, but does not gain it", func() {
+			const explicit = `{"spec":{"hosts":["free.test"],"service":"web","delegated_by":"default"}}`
+			put(t, s, delegate, explicit, 200)
+			put(t, s, delegate, formatRoute("free.test"), 422)
+		})
 	})
 }
