@@ -107,8 +107,12 @@ demo-down: ## Remove the demo completely
 	@examples/nginx/demo.sh down
 
 .PHONY: test
-test: ## Run the short tests, and an end-to-end test from apply to rollback; works on any machine
+test: ## Run the short tests, and an end-to-end test from apply to rollback; works on any machine (PKG=clusterd/scheduler/... RUN=REGEXP)
+ifeq ($(PKG)$(value RUN),)
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
+else # bin/ may be outdated, so a test that needs a program builds it
+	CLUSTERD_TEST_BIN= go test -short -vet off -run '$(value RUN)' $(addprefix ./,$(patsubst ./%,%,$(or $(PKG),...)))
+endif
 
 .PHONY: build
 build: ## Build all programs into bin/
