@@ -25,6 +25,7 @@ type checkpoint struct {
 }
 
 // CheckpointStore keeps the checkpoints of a node's pods, by pod UID.
+// Each sync delays the start of a pod, so only what a reboot needs goes to the disk (decision 43).
 type CheckpointStore interface {
 	// Load returns the newest checkpoints.
 	Load() (map[string][]byte, error)
@@ -176,6 +177,7 @@ func (d CheckpointDirs) Save(uid string, checkpoint []byte) error {
 		return err
 	}
 
+	// Load prefers the volatile checkpoint, which is now the older one.
 	return atomicfile.Remove(checkpointPath(d.Memory, uid))
 }
 

@@ -52,6 +52,9 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 
 	pod := w.pod
 	check := *plan.CheckOf(spec.Health, s.Arg)
+
+	// A timeout may only mean that a healthy program is overloaded: see excuseBusy. An excused check counts as passed,
+	// which must not make a starting container ready, or a standby the primary.
 	mayBeBusy := w.record.Containers[s.Container].Healthy && target.PID != 0 && s.Arg != plan.CheckPrimary
 
 	w.async.Go(func() {
@@ -100,6 +103,7 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 	state.LastAt = time.Now()
 	w.observed.Checks[key] = state
 
+	// A fault of the node or its runtime is no evidence against the container (decision 61).
 	if errors.Is(result, errNotExecuted) {
 		w.log.Debug("health check not executed", "container", s.Container, "error", result)
 		return

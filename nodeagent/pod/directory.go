@@ -70,6 +70,7 @@ func listInnerMounts(all []runtime.Mount, target string) map[string]string {
 		}
 	}
 
+	// Of /a/b and /a/b/c, only the first has its mount point in /a. The second has it in /a/b.
 	maps.DeleteFunc(inner, func(name, _ string) bool { return isCovered(path.Dir(name), inner) })
 
 	return inner

@@ -56,6 +56,7 @@ func (m *Manager) checkDisk(ctx context.Context) error {
 		}
 	}
 
+	// That may have freed enough. After an error the usage is zero, so nothing is killed.
 	disk, readErr := m.cfg.Layers()
 
 	switch {

@@ -23,6 +23,8 @@ const (
 )
 
 // drainConnections waits in the background until the pod can be signalled without losing a connection.
+// The order is that of decision 39: proxies remove the pod, it answers the requests of edges, and it empties its listen
+// backlog.
 func (w *worker) drainConnections(ctx context.Context) {
 	w.observed.Drain.Running = true
 	pod := w.pod

@@ -75,6 +75,7 @@ func newEnvironment(image []string, pod, declared, contents map[string]string) *
 // the value that it would have without the declaration, if any.
 func (e *environment) lookup(name string) (value string, ok bool) {
 	if text, ok := e.declared[name]; ok {
+		// Deleting it first ends the recursion of variables that refer to themselves, or to each other.
 		delete(e.declared, name)
 		e.values[name] = e.expand(text)
 	}

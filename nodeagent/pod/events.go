@@ -84,7 +84,8 @@ func (m *Manager) followEvents(ctx context.Context, events <-chan runtime.Event,
 	}
 }
 
-// listRuns passes the status of all runs to the workers, and removes what the runtime has of unknown pods.
+// listRuns passes the status of all runs to the workers, and notes those of unknown pods for removeUnowned. A run is
+// one start of a container: see plan.RunID.
 func (m *Manager) listRuns(ctx context.Context) error {
 	all, err := m.cfg.Runtime.List(ctx)
 	if err != nil {

@@ -29,6 +29,8 @@ type filler struct {
 
 // fillVolumes copies the files of all mounts with from_image in the background.
 func (w *worker) fillVolumes(ctx context.Context) {
+	// Without a sandbox there is no place for the files. The copy must still count as done, so that the plan goes on to
+	// createContainer, which reports the refused setting.
 	if w.refusedSetting != nil {
 		w.finishFill(errNoMounts)
 		return

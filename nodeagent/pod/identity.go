@@ -48,6 +48,8 @@ func (w *worker) mountIdentity(ctx context.Context) ([]runtime.Mount, error) {
 		renewal.latest = w.cfg.Contents.LoadIdentity(w.pod.Meta.UID)
 	}
 
+	// After a failed renewal, the start uses the tokens that it has and does not wait for a server again. renewIdentity
+	// keeps trying in the background.
 	isFirstAttempt := renewal.isDue() && renewal.retry.failures == 0
 	if renewal.latest.Tokens == nil || isFirstAttempt {
 		identity, err := w.cfg.API.FetchIdentity(ctx, &w.pod)
@@ -135,6 +137,8 @@ func (w *worker) acceptIdentity(ctx context.Context, identity api.PodIdentity, e
 
 	w.identity.latest = identity
 	retry.reset()
+
+	// The other half of the lifetime is left for retries.
 	retry.at = time.Now().Add(shortest / 2)
 
 	if w.cfg.Contents == nil {

@@ -73,6 +73,7 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 
 	setProgress := func(progress string) {
 		w.enqueue(func() {
+			// A late report must not give progress to a pull that has ended.
 			if img := w.observed.Images[ref]; img.Pulling {
 				img.Progress = progress
 				w.observed.Images[ref] = img

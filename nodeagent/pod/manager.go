@@ -89,7 +89,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 
 		for _, w := range m.unstarted {
-			// This is only known now, because lists and checkpoints may have a borrower before its lender.
+			// The lender is the pod that this one replaces, and whose reservation it borrows. It is only looked up now,
+			// because lists and checkpoints may have a borrower before its lender.
 			if lender := m.pods[w.pod.Spec.Lender]; lender != nil {
 				w.lenderRemoved = lender.removed
 			}
@@ -188,6 +189,7 @@ func (m *Manager) setPod(p api.Pod, asOf int64) {
 		w.isLeaving.Store(w.isWithdrawn || p.Meta.IsDeleting())
 
 		if w.isWithdrawn {
+			// The worker cannot undo its stop. removeWorker starts a new one for the pod.
 			w.returned = &p
 		} else {
 			w.enqueue(func() { w.setPod(p, asOf) })
@@ -244,6 +246,7 @@ func (m *Manager) releaseHeldPods() {
 		return
 	}
 
+	// This machine may be a clone of a node that still runs these pods (decision 59).
 	if m.cfg.IsContested != nil && m.cfg.IsContested() {
 		m.hold.Reset(m.cfg.HoldFor)
 		return
@@ -293,6 +296,7 @@ func (m *Manager) removeWorker(w *worker) {
 	delete(m.pods, uid)
 	m.countLeaseUser(w, -1)
 
+	// The API server still has the pod. Without this entry, a late report about it would start it again.
 	if !w.deleted {
 		last := finishedPod{revision: w.status.revision}
 		if !w.isWithdrawn {

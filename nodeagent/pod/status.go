@@ -36,6 +36,7 @@ type statusReport struct {
 
 // setPod takes in the pod as the API server has it at the revision asOf.
 func (w *worker) setPod(p api.Pod, asOf int64) {
+	// The stream can lag behind the response to the worker's own write.
 	if asOf < w.status.revision {
 		return
 	}
@@ -205,12 +206,15 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored 
 
 		return
 	case api.NotFound, api.Conflict, api.Precondition:
+		// The pod was deleted, replaced or given up by the servers. No retry can succeed.
 		w.orphan(err.Error())
 		return
 	}
 
 	w.observed.APIUnreachable = true
 	w.status.retry.fail()
+
+	// The jitter keeps all pods from retrying together when a server returns.
 	w.status.retry.at = w.status.retry.at.Add(rand.N(500 * time.Millisecond))
 
 	level := hclog.Debug

@@ -32,6 +32,8 @@ func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, p
 		}
 
 		done++
+
+		// An asynchronous step wakes the worker itself when it has a result.
 		progress = progress || !s.IsAsync()
 
 		if w.observed.SandboxRecreated {
@@ -98,6 +100,8 @@ func (w *worker) runID(s plan.Step) string {
 func (w *worker) createSandbox(ctx context.Context) error {
 	sandbox, err := w.setUpSandbox(ctx)
 
+	// A refused setting, such as an unknown sysctl, is no failed step: that would be retried forever as an error of the
+	// node. createContainer reports it as a start error of the pod.
 	isRefused := errors.Is(err, runtime.ErrCannotStart)
 	if err != nil && !isRefused {
 		return err
@@ -172,6 +176,7 @@ func (w *worker) describeSandbox() runtime.Sandbox {
 }
 
 func (w *worker) removeSandbox(ctx context.Context) error {
+	// A running copy writes to the volumes that are unmounted next.
 	if w.filler.stop != nil {
 		w.filler.stop()
 	}
@@ -221,6 +226,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
+	// This may wait for a server, so it comes before the start slot, which other pods need.
 	identity, err := w.mountIdentity(ctx)
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 
 // removeUnowned removes containers, sandboxes and mounts that belong to no pod. It waits
 // until both the API server and the runtime have reported what they have.
+// Before that, a running pod whose checkpoint is lost would look unowned.
 func (m *Manager) removeUnowned(ctx context.Context) {
 	if !m.synced || m.unownedRuns == nil {
 		return

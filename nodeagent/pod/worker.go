@@ -227,6 +227,7 @@ func (w *worker) acceptPlan(next *plan.Plan) {
 	hasJustEnded := w.record.Status.EndedAt.IsZero() && !next.Record.Status.EndedAt.IsZero()
 	w.record = next.Record
 
+	// A process that survives SIGKILL may hang on the mount of a volume driver.
 	if w.record.Status.Reason == api.ReasonUnkillable {
 		w.cfg.Drivers.Abort(w.pod.Meta.UID)
 	}
@@ -242,6 +243,7 @@ func (w *worker) acceptPlan(next *plan.Plan) {
 		w.saveCheckpoint()
 	}
 
+	// While the runtime does not answer, a plan restarts nothing, so the next one must still see the reboot.
 	if !w.observed.Unknown {
 		w.observed.SandboxRecreated = false
 		w.observed.Rebooted = false
@@ -271,6 +273,8 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 	}
 
 	done, progress, err := w.applySteps(ctx, steps)
+
+	// The plan has recorded its signals as sent. Those that were not must be planned again.
 	w.record.Undo(steps[done:])
 
 	if err != nil && ctx.Err() == nil {
@@ -281,6 +285,7 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 		return false
 	}
 
+	// The status still has the previous error, which only another plan removes.
 	recovered := w.observed.StepError != ""
 	w.stepRetry.reset()
 	w.observed.ClearStepError()

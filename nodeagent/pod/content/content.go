@@ -174,6 +174,7 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 			return nil, fmt.Errorf("get %s: %w", strings.Replace(object, "/", " ", 1), err)
 		}
 
+		// Nil means "not fetched" above, so an empty config would be fetched again for each start.
 		if values == nil {
 			values = map[string]Value{}
 		}
@@ -265,6 +266,7 @@ func (s *Store) LoadIdentity(uid string) (identity api.PodIdentity) {
 func (s *Store) path(name string) string { return filepath.Join(s.dir, name+ext) }
 
 // save writes v to an encrypted file.
+// The name is authenticated with it, so the file of one pod cannot pass for that of another.
 func (s *Store) save(name string, v any) error {
 	if s.dir == "" {
 		return nil

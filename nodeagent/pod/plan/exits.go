@@ -14,6 +14,8 @@ const rebootMessage = "the node was rebooted or lost power"
 
 // recordRun records how the current run of a container ended, if it has, and prepares
 // the next run.
+// A run is one start of a container. The main container of a job comes first: the later cases would start it a second
+// time.
 func (p *planner) recordRun(name string) {
 	p.adoptNewestRun(name)
 	p.countOOMKills(name)
@@ -32,6 +34,7 @@ func (p *planner) recordRun(name string) {
 	case runsOnce && exited:
 		p.recordMainExit(run)
 	case wasInOldSandbox:
+		// The pod starts over, with its init containers. That is no failure of the container, so it gets no backoff.
 		if exited && !run.Exit.Unknown {
 			c.LastExit = newExit(run)
 		}
@@ -40,6 +43,7 @@ func (p *planner) recordRun(name string) {
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, LastExit: c.LastExit})
 	case c.Completed:
 	case hasStartError && startError.Attempt == c.Attempt:
+		// No process has run. 127 is what a shell reports for a command that it cannot find.
 		exit := &api.Exit{Code: 127, At: startError.At}
 		message := fmt.Sprintf("%s cannot start: %s", name, startError.Error)
 		p.recordFailure(name, startError.At, exit, api.ReasonCannotStart, message)
@@ -134,6 +138,7 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		CheckStatus: c.Termination.CheckStatus,
 	})
 
+	// One crash may be an accident, so it is not yet reported as fatal. A start that was refused will be refused again.
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart
 	exhausted := !p.isSidecar(name) && failures >= *policy.Attempts
 	if !persistent && !exhausted {
@@ -219,6 +224,7 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	c.LastExit = newExit(r)
 	p.setContainer(name, c)
 
+	// A program may exit with 0 when it is told to stop, although its work is not done.
 	if r.Exit.Code == 0 && c.Termination.RequestedAt.IsZero() {
 		p.addEvent(api.ReasonCompleted, "main completed%s", formatDuration(r))
 		p.endPod(nil)
@@ -315,6 +321,8 @@ func formatDuration(r runtime.Status) string {
 
 func newExit(r runtime.Status) *api.Exit {
 	e := &api.Exit{Code: r.Exit.Code, OOM: r.Exit.OOM, At: r.Exit.At.UTC()}
+
+	// By the convention of shells, 128+n means death by signal n. Linux has 64 signals.
 	if e.Code > 128 && e.Code <= 128+64 {
 		e.Signal = e.Code - 128
 	}

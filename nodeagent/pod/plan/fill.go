@@ -19,6 +19,7 @@ type FillState struct {
 
 // listDueCopies returns the copies for which the containers wait.
 func (s *state) listDueCopies() []api.ImageCopy {
+	// A restarted agent has forgotten Fill.Done. A container that has run shows that the copies were made.
 	isCompleted := func(name string) bool { return s.container(name).Completed }
 	if s.observed.Fill.Done || s.record.MainStarted || slices.ContainsFunc(s.initContainers(), isCompleted) {
 		return nil

@@ -294,6 +294,8 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	switch {
 	case !c.hasStarted(h):
 	case ready == nil:
+		// Without a check, running means healthy. After a crash that takes a moment, or a container in a crash loop
+		// would get traffic at each start.
 		settledAt := r.StartedAt.Add(settlePeriod)
 		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
 
@@ -307,6 +309,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 
 		c.Healthy = true
 
+		// A separate live check may still fail while the ready check passes.
 		if kindOf(h, checkLive) == checkHealth {
 			p.clearFatal(name, api.ReasonUnhealthy)
 		}
@@ -332,6 +335,7 @@ func (s *state) describeFailingCheck(name string) (message string, status int) {
 	ready := h.Readiness()
 	switch {
 	case !c.hasStarted(h):
+		// The threshold of a start check may allow minutes. Users learn of the failures before that.
 		if c.Start.Failures >= min(thresholdOf(h.Start), crashLoopFailures) {
 			return fmt.Sprintf(format, name, checkStart, c.Start.Error), c.Start.Status
 		}

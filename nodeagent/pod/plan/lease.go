@@ -34,6 +34,7 @@ const minLeaseToStart = 2 * time.Second
 
 // checkLease binds a starting pod to the node's lease term, and records when that lease
 // has expired. Without a lease, the pod must not start.
+// See decision 37.
 func (p *planner) checkLease() {
 	if p.pod.Spec.OnIsolation == "" || p.record.Isolated {
 		return
@@ -66,6 +67,7 @@ func (p *planner) checkLease() {
 	case isKept:
 		return
 	case !held || p.record.LeaseTerm != lease.Term:
+		// Another term means that the lease had a gap, in which the servers may have replaced the pod.
 		p.record.Isolated = true
 		p.addWarning(api.ReasonIsolated,
 			"killing the pod: the node's run lease expired because the node lost contact with the control plane")

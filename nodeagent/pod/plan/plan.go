@@ -55,6 +55,7 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 		holdStarts: observed.HoldStarts,
 	}
 
+	// The runtime does not answer. A container that seems to be missing may run, and must not start twice.
 	if observed.Unknown {
 		if observed.Rebooted && !p.record.Status.Phase.HasEnded() {
 			p.reportReboot()
@@ -72,6 +73,8 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 		return p.plan
 	}
 
+	// Both can end the pod, so they come before the choice below. An expired lease overrides a graceful stop, because
+	// the replacement does not wait for that (decision 37).
 	p.checkLease()
 	p.failOnBrokenMount()
 

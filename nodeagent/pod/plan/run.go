@@ -25,6 +25,7 @@ func (p *planner) runPod() {
 
 	p.reportFullDisk()
 
+	// This comes after the change of phase: the report of "starting" is what the API server acknowledges (decision 37).
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 
 	if p.record.SandboxLoss.IsPending {
@@ -34,6 +35,7 @@ func (p *planner) runPod() {
 	}
 
 	if p.isStopping() {
+		// The steps so far were planned for a pod that keeps running.
 		p.record.Undo(p.plan.Steps)
 		p.plan.Steps = nil
 		p.stopPod()
@@ -148,6 +150,7 @@ func (p *planner) ensureImage(name, ref string) {
 		cause := p.newCause(name, reason, message)
 		p.setFatal(cause)
 
+		// The pod of a job fails instead of waiting forever. Its job decides about another attempt.
 		if p.pod.Spec.Once && !p.record.MainStarted {
 			p.endPod(cause)
 			return

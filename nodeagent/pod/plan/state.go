@@ -162,6 +162,7 @@ func (s *state) finalPhase() api.Phase {
 	case s.record.Stop.NodeShutdown:
 		return api.PhaseLost
 	case s.record.Status.Fatal != nil || s.pod.Spec.Once:
+		// The pod of a job without an outcome was stopped before it had done its work.
 		return api.PhaseFailed
 	}
 

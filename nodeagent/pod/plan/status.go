@@ -28,6 +28,7 @@ func (p *planner) updateStatus() {
 		return
 	}
 
+	// These are left from the time before the pod had a node.
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false
 	st.Lacks = ""
@@ -86,6 +87,8 @@ func (p *planner) updateContainerStatuses() {
 
 	for _, name := range p.containers() {
 		c := p.containerStatus(name)
+
+		// A run that the runtime has lost is created again with the same attempt, which must not lower the count.
 		c.Restarts = max(c.Restarts, old[name].Restarts)
 		c.OOMKills = p.record.OOMKills[name].Reported
 		c.OOMKilledAt = p.record.OOMKills[name].ReportedAt
@@ -201,6 +204,8 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 	spec := s.spec(name)
 	r, created := s.currentRun(name)
 	image := s.observed.Images[spec.Image]
+
+	// Attempt already counts the next run, which becomes a restart only when it has started.
 	st := api.ContainerStatus{State: api.ContainerWaiting, Restarts: max(0, c.Attempt-1), Last: c.LastExit}
 
 	switch {

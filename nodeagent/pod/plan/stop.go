@@ -29,6 +29,8 @@ func (p *planner) stopPod() {
 	s := &p.record.Stop
 	if s.RequestedAt.IsZero() {
 		s.RequestedAt = p.now
+
+		// Such a pod ends as lost. One that had to stop anyway ends as usual.
 		s.NodeShutdown = p.observed.NodeShutdown && !p.observed.Orphaned && !p.pod.Meta.IsDeleting()
 		p.addEvent(api.ReasonStopping, "stopping the pod")
 	}
@@ -111,6 +113,7 @@ func (s *state) needsDrain() bool {
 }
 
 // drainConnections starts the drain once the API server knows that the pod stops. A restarted agent starts it again.
+// Decision 39 has the steps of a drain.
 func (p *planner) drainConnections() {
 	p.requeueAt(p.record.Stop.DrainDeadline(p.pod))
 

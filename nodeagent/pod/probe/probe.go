@@ -169,6 +169,7 @@ func checkHTTP(ctx context.Context, t Target) error {
 		case !isRedirect:
 			return nil
 		case next.Scheme == "https" && next.RequestURI() == resp.Request.URL.RequestURI():
+			// The program insists on HTTPS, and has not run its check. Following would repeat the same request.
 			return &StatusError{Code: resp.StatusCode, Note: ", a redirect to the same path on HTTPS"}
 		case !isLocal(next, resp.Request) && isPermanent(resp.StatusCode):
 			return &StatusError{Code: resp.StatusCode, Note: ", a permanent redirect to another host"}
