@@ -134,6 +134,7 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 
 		switch {
 		case errors.Is(err, ErrInconclusive):
+			// A change waits for its confirmation, so the short interval stays.
 			if differs > 0 {
 				delay = checkRetry
 			}

@@ -33,6 +33,7 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer conn.Close()
 
+	// The connection is hijacked, so the session ends when the caller hangs up, not with the request.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
 

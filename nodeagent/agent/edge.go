@@ -75,11 +75,15 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
 	namespace := `"namespace":` + strconv.Quote(r.PathValue("namespace"))
 	route := `"route":` + strconv.Quote(r.PathValue("name"))
+
+	// Earlier lines belong to a deleted route with the same name.
 	isSelected := func(l logfile.Line) bool {
 		return !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
 	}
 
 	query := options.Query
+
+	// All routes share the file, so its last lines need not be those of this route.
 	if query.Tail > 0 {
 		query.Since = findTail(r.Context(), path, query, isSelected)
 		query.Tail = 0

@@ -26,6 +26,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	command := q["command"]
 	memoryAdvice := "commands share the memory of their container: raise memory, or use clusterd job run"
 
+	// The container of a one-off command is held: its program starts only when this caller attaches (decision 118).
 	isOneOff := len(command) == 0 && run.Held
 	if isOneOff {
 		command = runtime.ResumeCommand
@@ -70,6 +71,8 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	frames := tunnel.NewFrames(conn)
+
+	// The connection is hijacked, so the session ends when the caller hangs up, not with the request.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
 

@@ -9,6 +9,7 @@ import (
 )
 
 // serveRenewal makes the node replace its key, because another machine has the same one.
+// That locks out the clone: only the newest key is accepted (decision 59).
 func (a *Agent) serveRenewal(w http.ResponseWriter, _ *http.Request) error {
 	a.log.Warn("another machine has the key of this node; replacing the key")
 	a.cfg.Identity.RenewNow()

@@ -23,6 +23,8 @@ type Lease struct {
 }
 
 // leaseKeeper renews the node's run lease while a pod needs it.
+// The lease is the leader's promise not to replace the node's stateful pods for some seconds. They are killed when it
+// expires (decision 37).
 type leaseKeeper struct {
 	cfg   Lease
 	renew func(context.Context) (time.Duration, error)
@@ -166,6 +168,7 @@ func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 
 	next := k.current
 	if next.Until <= k.cfg.Clock() {
+		// The clock gives each term of a boot another number, without a counter to store.
 		next.Term = int64(requestedAt) + 1 // 0 means no lease
 		k.log.Info("run lease gained")
 		defer k.wake()

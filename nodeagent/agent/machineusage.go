@@ -150,6 +150,7 @@ func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// Right after a step, the period since then is too short for a useful average.
 	before := m.last
 	if now.at.Sub(before.at) < minCPUPeriod && !m.previous.at.IsZero() {
 		before = m.previous

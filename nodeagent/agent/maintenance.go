@@ -27,6 +27,7 @@ func (a *Agent) serveMaintenanceRequest(w http.ResponseWriter, r *http.Request) 
 		return api.Errorf(api.BadRequest, "decode the request: %s", err)
 	}
 
+	// A request that is repeated after its response was lost must not reboot the machine a second time.
 	checkBoot := func() error {
 		if request.Action == api.MaintenanceReboot && request.BootID != a.cfg.Status.BootID {
 			return api.Errorf(api.Precondition, "node %s has rebooted since boot %s", a.cfg.Name, request.BootID)

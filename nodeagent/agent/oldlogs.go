@@ -135,6 +135,7 @@ func (a *Agent) cleanLogs(now time.Time) {
 		return cmp.Or(y.usedAt.Compare(x.usedAt), cmp.Compare(x.path, y.path))
 	})
 
+	// The rank of a recent log is its size plus that of all newer logs of its workload.
 	byWorkload := map[[3]string]int64{}
 
 	for i, d := range dirs {
@@ -166,6 +167,8 @@ func (a *Agent) cleanLogs(now time.Time) {
 func (a *Agent) listOldLogs() (out []podLogDir) {
 	entries, _ := os.ReadDir(a.cfg.Logs) // a node without logs has no directory
 	inUse := map[string]bool{}
+
+	// The access log has a directory like that of a pod, and would count as the log of one that has left.
 	if a.cfg.Edge != nil {
 		inUse[filepath.Dir(filepath.Dir(a.cfg.Edge.AccessLogPath()))] = true
 	}

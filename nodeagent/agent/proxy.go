@@ -33,6 +33,8 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 	req := &http.Request{Method: http.MethodGet, URL: target, Host: address, Header: r.Header.Clone(), Close: true}
 	req.Header.Del("Connection")
 
+	// http.ReadResponse has no limit for headers, so a pod could fill the agent's memory. The body is streamed, and
+	// needs none.
 	limited := &io.LimitedReader{R: to, N: maxPodHeader}
 
 	resp, err := exchange(to, bufio.NewReader(limited), req)

@@ -22,6 +22,7 @@ import (
 const recordTimeout = series.Step / 3
 
 // seriesRecorder keeps the history of the node's requests, and of the usage of its apps and its machine.
+// It measures once in each series.Step (decision 119).
 type seriesRecorder struct {
 	runtime runtime.Runtime
 	pods    func() map[string]pod.View
@@ -162,6 +163,7 @@ func (r *seriesRecorder) measurePod(
 		period := now.at.Sub(before.at)
 
 		if !isKnown {
+			// All CPU time since its start counts. A young container has used that within this step.
 			period = max(series.Step, now.at.Sub(usage.StartedAt))
 		}
 

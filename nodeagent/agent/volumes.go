@@ -176,6 +176,7 @@ func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, 
 	maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return !time.Now().Before(at) })
 
 	for _, v := range volumes {
+		// A new size or a deletion changes the key, so it does not wait for the delay after an earlier failure.
 		key := fmt.Sprint(api.VolumeDataID(v), v.Meta.Generation, v.Meta.IsDeleting())
 		if _, isDelayed := retryAt[key]; isDelayed || v.Status.Data.Removed {
 			continue
