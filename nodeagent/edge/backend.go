@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
+// backendKey identifies a backend. Rules with the same key share its connections.
 type backendKey struct {
 	service objectName
 	port    string // as in the rule, so it may be empty
@@ -88,6 +89,9 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 	}
 
 	settings := s.findSettings()
+
+	// When a service gets another app, its slices change one by one. The pods of the previous app must not be reached
+	// with the access rules of the new one.
 	isOfPreviousApp := func(e *api.Endpoints) bool { return e.Spec.Target.App != settings.Target.App }
 	targets := listReadyTargets(slices.DeleteFunc(slices.Clone(s.endpoints), isOfPreviousApp), port, isOnLoopback)
 	wakePort := uint16(settings.WakePorts[port])

@@ -96,6 +96,7 @@ func (p *Proxy) bufferBody(ctx context.Context, req *request, m match, out *http
 	req.buffer = p.bodies.NewBuffer(req.body, req.in.ContentLength, selectOwner(req, m.route, namespaceShare))
 
 	if m.rule.timeout > 0 {
+		// A context does not interrupt a read, so a stalled upload would outlast the timeout.
 		stop := context.AfterFunc(ctx, func() { req.body.Close() })
 		defer stop()
 	}
@@ -343,6 +344,7 @@ func (b *requestBody) Close() error {
 			return
 		}
 
+		// A deadline in the past ends a blocked read.
 		_ = b.control.SetReadDeadline(time.Unix(1, 0))
 		b.reads.Wait()
 

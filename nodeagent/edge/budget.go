@@ -34,6 +34,8 @@ const (
 )
 
 // budget has the slots for one kind of open requests.
+// A request counts for its client, its namespace and its backend. Each gets only a share, so that one flood or one
+// hanging app leaves slots for the others (decision 115).
 type budget struct {
 	clients    *limit.Shares[netip.Addr]
 	namespaces *limit.Shares[string]

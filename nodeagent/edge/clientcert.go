@@ -35,6 +35,8 @@ func compileClientPolicy(spec api.RouteClients, trusted trust, previous *clientP
 		isOptional:  api.Deref(spec.Optional),
 		tickets:     &tls.Config{},
 	}
+
+	// A new policy has new ticket keys, so each change of the route would cost all clients a full handshake.
 	if previous != nil && previous.pool == policy.pool && previous.isOptional == policy.isOptional {
 		return previous
 	}

@@ -36,6 +36,8 @@ func (r *rule) shouldCompress(in *http.Request, resp *http.Response) bool {
 	}
 
 	isSmall := 0 <= resp.ContentLength && resp.ContentLength < gzhttp.DefaultMinSize
+
+	// The offsets of a range refer to the pod's bytes, and no-transform forbids proxies to recode (RFC 9111, 5.2.2.6).
 	isRange := in.Header["Range"] != nil || resp.StatusCode == http.StatusPartialContent
 	isFixed := resp.Header["Content-Encoding"] != nil ||
 		httpguts.HeaderValuesContainsToken(resp.Header["Cache-Control"], "no-transform")

@@ -149,6 +149,7 @@ func (c *clientConn) runHandshake() error {
 	_ = c.SetDeadline(time.Now().Add(c.proxy.headerTimeout))
 
 	if err := c.encrypted.Handshake(); err != nil {
+		// Conn is set if the first bytes were not TLS at all, most likely plain HTTP.
 		if other, ok := errors.AsType[tls.RecordHeaderError](err); ok && other.Conn != nil {
 			_, _ = io.WriteString(other.Conn, "HTTP/1.0 400 Bad Request\r\n\r\nThis port needs HTTPS.\n")
 		}

@@ -18,6 +18,7 @@ func isPreflight(r *http.Request) bool {
 		r.Header.Get("Access-Control-Request-Method") != ""
 }
 
+// isAllowedOrigin reports whether an origin matches a pattern of the rule, such as https://*.example.com.
 func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
 	return origin != "" && slices.ContainsFunc(cors.Origins, func(pattern string) bool {
 		scheme, domain, isWildcard := strings.Cut(pattern, "*")
@@ -30,6 +31,8 @@ func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
 // setCORSHeaders replaces the CORS headers of the response.
 func setCORSHeaders(header http.Header, req *request, cors *api.RouteCORS) {
 	maps.DeleteFunc(header, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
+
+	// Also for a refused origin, or a cache would give that response to an allowed one.
 	header.Add("Vary", "Origin")
 
 	if !isAllowedOrigin(cors, req.origin) {

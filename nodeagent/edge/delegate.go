@@ -34,6 +34,7 @@ func delegate(w *response, req *request, m match) (match, *failure) {
 
 	switch {
 	case next == nil || m.delegator != nil:
+		// A request is delegated only once, so that two namespaces cannot pass it back and forth forever.
 		return m, errNoDelegate
 	case strings.HasPrefix(req.url.Path, challengePath):
 		return m, errNoRule // whoever answers these gets a certificate for the whole host

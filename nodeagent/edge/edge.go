@@ -144,6 +144,7 @@ func New(config Config) *Proxy {
 	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
 
+	// The limits below grow with the number of sockets. budget.go divides the tenths.
 	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
 	p := &Proxy{
 		config:         config,

@@ -64,6 +64,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return s.sent, classify(ctx, err, req.body, b)
 	}
 
+	// A login or an upload can take long enough for the rule to get another service.
 	if hasWaited := req.buffer != nil || m.hasAuth(); hasWaited {
 		if err := s.followRoute(); err != nil {
 			return s.sent, classify(ctx, err, req.body, b)
@@ -82,6 +83,8 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return s.sent, failed
 	}
 
+	// The timeout of the rule must not end a websocket. Any other 1xx here is a switch that the client has not offered,
+	// and net/http panics at a status above 999.
 	if isUpgraded(req, resp) {
 		stopTimeout()
 	} else if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
@@ -136,6 +139,8 @@ func (r *rule) setStickyCookie(w http.ResponseWriter, req *request, podID string
 		Secure:   req.scheme == "https",
 		SameSite: http.SameSiteLaxMode,
 	}
+
+	// Browsers send no Lax cookie when a page of another site fetches, and accept None only with Secure.
 	if cookie.Secure && api.Deref(api.Deref(r.CORS).Credentials) {
 		cookie.SameSite = http.SameSiteNoneMode
 	}
@@ -185,6 +190,8 @@ func (r *rule) isHTTP2(req *request) bool {
 }
 
 // classify returns the failure for an error of forwarding to b, or nil for none. body may be nil.
+// A timeout, a broken upload and a client that leaves all break the connection to the pod, too. They are tested first,
+// so that the pod is not blamed.
 func classify(ctx context.Context, err error, body *requestBody, b *backend) *failure {
 	if err == nil {
 		return nil

@@ -166,6 +166,7 @@ func buildAuthRequest(ctx context.Context, req *request, path string, credential
 	out.Host = req.formatHost()
 	out.Header = req.in.Header.Clone()
 
+	// This request has no body, and its answer must be a plain verdict: no 304, range, upgrade or compressed page.
 	removeHeadersFunc(out.Header, func(name string) bool {
 		switch name {
 		case "Connection", "Upgrade", "Te", "Range", "Accept-Encoding", "X-Original-Method", "X-Original-Uri":
@@ -196,6 +197,8 @@ func buildSignInURL(req *request, target string) string {
 	}
 
 	back := req.url.RequestURI()
+
+	// Browsers read a path such as //evil.example as another host, which would be an open redirect.
 	if signIn.IsAbs() || strings.HasPrefix(back, "//") {
 		back = req.formatURL()
 	}

@@ -78,6 +78,7 @@ func (p *Proxy) serve(w *response, req *request) (sent delivery, failed *failure
 
 	// A delegated request takes a second round, with the route of the other namespace.
 	for failed == nil && !w.hasBegun() {
+		// A newer server has added a protection. Serving the route without it would make it public.
 		if m.route.isUnknown {
 			return sent, errUnknownProtection
 		}
@@ -121,6 +122,8 @@ func admitToHost(w *response, req *request, r *route) *failure {
 		return failed
 	}
 
+	// This precedes the redirect and all logins: the CA asks on plain HTTP, before the host has a certificate (RFC
+	// 8555, 8.3).
 	if token, ok := strings.CutPrefix(req.url.Path, challengePath); ok {
 		if response, ok := r.source.Status.Challenges[token]; ok {
 			w.respond(http.StatusOK, response)
@@ -146,6 +149,7 @@ type bucket struct {
 }
 
 // admitToRule applies the address lists, rate limit, auth and body limit of a rule. It answers CORS preflights.
+// The rate limit precedes auth, so that it also bounds guesses of passwords.
 func (p *Proxy) admitToRule(w *response, req *request, m match, credentials []string) *failure {
 	r := m.rule
 

@@ -24,6 +24,7 @@ func splitList(values []string) []string {
 func removeHopHeaders(h http.Header) {
 	for _, list := range h["Connection"] {
 		for name := range strings.SplitSeq(list, ",") {
+			// A shortcut for the usual value, whose header the loop below removes.
 			if name != "keep-alive" {
 				h.Del(strings.TrimSpace(name))
 			}

@@ -156,6 +156,7 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 
 	share := quicClientShare
 	if t.trustedProxies.contains(peer) {
+		// All clients of a load balancer have its address.
 		share = 100
 	}
 

@@ -77,5 +77,6 @@ func paceGC(previous int) {
 		debug.SetGCPercent(percent)
 	}
 
+	// Go has no hook for the end of a collection. This object is garbage at once, so its cleanup serves as one.
 	runtime.AddCleanup(new([64]byte), paceGC, percent)
 }

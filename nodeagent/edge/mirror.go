@@ -50,6 +50,7 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 		return
 	}
 
+	// The copy may outlive the client's request, so it has its own context and keeps the buffer open.
 	clone := out.Clone(context.Background())
 	_ = openBody(clone) // the buffer is complete
 

@@ -134,6 +134,7 @@ type logEntry struct {
 
 // observe records a request that has ended.
 func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failure) {
+	// Clients choose these texts, and could fill the log with a few requests.
 	clip := func(s string) string { return s[:min(len(s), 1024)] }
 
 	entry := &logEntry{

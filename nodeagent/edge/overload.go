@@ -50,6 +50,7 @@ func (p *Proxy) reportShed(reason limit.Reason, clients []netip.Addr) {
 
 // freeMemory closes connections until the proxy is within MaxMemory, and returns their clients. Nothing is read
 // from the network meanwhile. A reader that finds the memory critical has paused the gate already.
+// The gate is the limit.Gate through which all connections read.
 func (p *Proxy) freeMemory() (closed []netip.Addr) {
 	if !p.gate.IsPaused() && !p.memory.isExceeded() {
 		return nil

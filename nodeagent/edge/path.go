@@ -156,6 +156,7 @@ func setEscapedPath(u *url.URL, escaped string) {
 }
 
 // leniencies are what some servers do to an encoded path, and others do not. Servers also differ in the order.
+// So a step is listed again after those that can change its result.
 var leniencies = []func(string) string{
 	removeParameters,
 	removeEncodedParameters,

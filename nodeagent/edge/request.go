@@ -137,6 +137,7 @@ func isInvalidInHost(c rune) bool {
 // hasValidRequestLine reports whether method and URL have one meaning in HTTP/1.1. HTTP/2 and
 // HTTP/3 can carry bytes that would split the request line.
 func hasValidRequestLine(r *http.Request) bool {
+	// Rules compare methods exactly, so "delete" would bypass one for DELETE at a pod that ignores the case.
 	isToken := httpguts.ValidHeaderFieldName(r.Method) && r.Method == strings.ToUpper(r.Method)
 	isValidPath := strings.HasPrefix(r.URL.Path, "/") && !strings.Contains(r.URL.Path, "\x00")
 	isValidQuery := !strings.ContainsAny(r.URL.RawQuery, " #")
@@ -159,6 +160,7 @@ func copyTarget(u *url.URL) url.URL {
 
 // isReservedHeader reports whether programs trust a request header because they expect that
 // their proxy has set it.
+// Proxy becomes HTTP_PROXY in CGI ("httpoxy", CVE-2016-5385).
 func isReservedHeader(name string) bool {
 	name = foldHeaderName(name)
 	switch name {
@@ -177,6 +179,8 @@ func (req *request) sanitizeHeaders() {
 	upgrade := findUpgrade(req.in)
 	req.isUpgrade = upgrade != nil
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
+
+	// This comes before the edge sets its own headers, or a client could remove those by naming them in Connection.
 	removeHopHeaders(header)
 
 	for name := range header {
@@ -189,6 +193,7 @@ func (req *request) sanitizeHeaders() {
 		setUpgradeHeaders(header, upgrade)
 	}
 
+	// TE is a hop-by-hop header, but gRPC servers require this value.
 	if acceptsTrailers {
 		header["Te"] = []string{"trailers"}
 	}

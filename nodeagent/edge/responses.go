@@ -17,6 +17,7 @@ import (
 )
 
 // ReadResponses returns how the recent requests of routes and apps have ended, and which pods do not answer.
+// The leader judges rollouts and routes by that (decision 111).
 func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	answer := p.responses.Read(query)
 

@@ -34,6 +34,8 @@ func (r *rule) expandGroups(template, escaped string) string {
 	groups := r.matcher.Pattern.FindStringSubmatchIndex(decodeSegments(escaped))
 
 	return api.GroupRE.ReplaceAllStringFunc(escapePath(template), func(reference string) string {
+		// A reference is $ and one digit. groups has a start and an end for each group, which are -1 if it matched
+		// nothing.
 		i := 2 * int(reference[1]-'0')
 		if i >= len(groups) || groups[i] < 0 {
 			return ""
@@ -44,6 +46,7 @@ func (r *rule) expandGroups(template, escaped string) string {
 }
 
 // findEscapedOffset converts an offset in the result of decodeSegments to one in its argument.
+// An escape takes three bytes and decodes to one, except for %2F, which decodeSegments keeps.
 func findEscapedOffset(escaped string, decoded int) (offset int) {
 	for range decoded {
 		if escaped[offset] == '%' && !strings.EqualFold(escaped[offset:offset+3], "%2F") {

@@ -145,6 +145,8 @@ func (r *rule) matchesConditions(req *request) bool {
 	}
 
 	method := req.in.Method
+
+	// A preflight is always OPTIONS, but needs the rule of the request that it announces.
 	if r.CORS != nil && isPreflight(req.in) {
 		method = req.in.Header.Get("Access-Control-Request-Method")
 	}
@@ -156,6 +158,7 @@ func (r *rule) matchesConditions(req *request) bool {
 	for name, want := range r.When.Headers {
 		values := req.in.Header.Values(name)
 		if strings.EqualFold(name, "Host") {
+			// net/http removes Host from the headers.
 			values = []string{req.host}
 		}
 
@@ -178,6 +181,8 @@ func (r *rule) pickService() (picked backendKey) {
 	total := 0
 	for _, s := range r.services {
 		total += s.weight
+
+		// Reservoir sampling: each service replaces the choice with its share of the weights so far.
 		if rand.N(total) < s.weight {
 			picked = s.backend
 		}

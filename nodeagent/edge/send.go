@@ -131,6 +131,8 @@ func (s *sender) wasAdmittedFor(b *backend, app backendApp) bool {
 		return slices.Contains(route.apps, app.target.App)
 	}
 
+	// route.apps is kept current only in namespaces with identity headers. Elsewhere, the backend must have had this
+	// app already in the table of the request.
 	isOfRule := slices.ContainsFunc(s.match.rule.services, func(own share) bool { return own.backend == b.backendKey })
 
 	return isOfRule && app.since <= s.req.table.version
@@ -153,6 +155,8 @@ func (s *sender) tryPod(ctx context.Context, out *http.Request, w upstream.Infor
 	return nil, errors.Join(errTimeout, err)
 }
 
+// shouldRetry reports whether a failed attempt is repeated. A request with side effects is repeated only if no pod has
+// received it, because it could otherwise take effect twice (RFC 9110, 9.2.2).
 func (r *rule) shouldRetry(out *http.Request, resp *http.Response, err error, retries int) bool {
 	hasRetryStatus := err == nil && r.Retry != nil && slices.Contains(r.Retry.Statuses, resp.StatusCode)
 	hasFailed := err != nil || hasRetryStatus

@@ -41,6 +41,7 @@ type Listeners struct {
 // Serve answers requests until ctx ends or a listener fails. Then it closes the listeners and
 // waits for open requests, while another process can accept from the same sockets. Call it once.
 func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
+	// Open requests outlive ctx, and still need load shedding and the access log while they finish.
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
 
 	var background sync.WaitGroup
@@ -154,6 +155,7 @@ func (t *table) expectsProxyHeader(peer netip.Addr) bool {
 }
 
 // selectClientShare returns the percentage of connections and requests that an address can take.
+// A trusted proxy has no limit, because all its clients come from its address.
 func (t *table) selectClientShare(a netip.Addr) int {
 	if t.trustedProxies.contains(a) {
 		return 100

@@ -66,6 +66,7 @@ func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout ti
 	defer cancel()
 
 	for ; b.shouldHold(err); err = try() {
+		// A client that the access rules refuse must not wake the app, or keep it awake.
 		if !p.mayReach(b) {
 			return errAccessDenied
 		}

@@ -35,6 +35,8 @@ func (w *response) Inform(status int, interim http.Header) {
 	// With this key, the HTTP/2 server copies the headers. It may still read them after the client's reset.
 	interim["Content-Length"] = nil
 
+	// net/http has one header map for interim and final responses, so the final headers are set aside. The empty write
+	// sets the deadline.
 	header := w.out.Header()
 	final := maps.Clone(header)
 	clear(header)

@@ -104,6 +104,8 @@ func compileRoutes(state Routing, services serviceIndex, previous *routeTable, l
 	}
 	for _, source := range state.Routes {
 		name := objectName{source.Meta.Namespace, source.Meta.Name}
+
+		// A copy, because open requests still read the previous route.
 		r := new(api.Deref(previous.routes[name]))
 		trusted := r.trust.update(state.Trust[name.String()])
 
@@ -225,6 +227,7 @@ func (r *route) setKeyPair(pair api.KeyPair) error {
 		return nil
 	}
 
+	// An invalid pair is remembered, too, so that it is not parsed and logged with each update.
 	r.keyPair = pair
 	if pair == (api.KeyPair{}) {
 		r.certificate = nil
@@ -243,6 +246,7 @@ func (r *route) setKeyPair(pair api.KeyPair) error {
 type networks []netip.Prefix
 
 // parseNetworks parses an address list. An invalid entry contains no address.
+// It stays in the list, because an empty allow list would admit everybody.
 func parseNetworks(list []string) networks {
 	all := make(networks, len(list))
 	for i, s := range list {

@@ -16,6 +16,8 @@ import (
 // offers are removed, and the request is served without them.
 func findUpgrade(r *http.Request) []string {
 	offer := r.Header["Upgrade"]
+
+	// Only HTTP/1.1 has Upgrade (RFC 9110, 7.8). The rest of a body would mix with the bytes of the new protocol.
 	if offer == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || r.ContentLength != 0 {
 		return nil
 	}

@@ -34,6 +34,7 @@ type inputs struct {
 
 // routesToServe returns all routes, or none if this node is not an edge.
 func (in *inputs) routesToServe() map[string]*api.Route {
+	// Until a server answers, the node stays what it was, so that it serves routes after a reboot without servers.
 	isEdge := in.wasEdge
 	if in.hasLabels && in.hasNetwork {
 		isEdge = in.Network.IsEdge(in.labels)

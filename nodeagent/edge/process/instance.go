@@ -194,6 +194,7 @@ func (p *instance) call(ctx context.Context, request string, in *objects) ([]byt
 }
 
 // update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
+// The version is set before the call: a process that misses an update is killed by group.update.
 func (p *instance) update(ctx context.Context, wanted *selection, isFromDisk bool) error {
 	request := requestHealth
 	var body *objects

@@ -127,6 +127,8 @@ func Main(argument string) error {
 	case <-ctx.Done():
 		return nil
 	case <-time.After(2 * answerTimeout):
+		// The agent may have died before it wrote the PID file. No later one would find this process, which holds the
+		// ports.
 		return errors.New("the agent has not sent any routes")
 	}
 
@@ -160,6 +162,8 @@ func (s Settings) limitResources() error {
 }
 
 // dropPrivileges makes an empty directory the root of the process, and changes its user.
+// The order matters: Go reads the files of the node on first use, which must precede chroot, and the calls before
+// Setuid need root (decision 52).
 func dropPrivileges(root string) error {
 	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
 	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
@@ -272,6 +276,7 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	case c.objects == nil:
 		defer close(c.ready)
 	case r.Pattern == requestFallback:
+		// The objects from the agent's disk may be older than those of a running edge.
 		return
 	}
 

@@ -179,6 +179,7 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 
 	m.updateCluster(ctx, in)
 
+	// Only the answer of a server may remove saved keys: without one, they could not be fetched again.
 	if !in.hasLabels || !in.hasNetwork || !in.hasRoutes {
 		return false, nil
 	}
@@ -219,6 +220,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 		outcome.instance, outcome.err = m.group.serve(ctx, m.wanted, isFromDisk)
 		outcome.failure = m.group.describeFailure(outcome.err)
 	case !isFromDisk:
+		// The objects from disk may lack routes that a running edge serves, so they never stop it.
 		m.group.stop()
 	}
 

@@ -24,6 +24,7 @@ func (s Settings) prepareRoot() (bufferDisk int64, _ error) {
 		return 0, err
 	}
 
+	// The edge may create files, but neither list the directory nor change its mode.
 	if err := os.Chmod(s.Root, 0o730); err != nil {
 		return 0, err
 	}

@@ -71,6 +71,7 @@ func (s *selection) update(all objects, changed changes) {
 		return s.used[e.Meta.Namespace+"/"+e.Spec.Service]
 	})
 
+	// A patch always has the network settings, so an empty one has just the previous settings.
 	if !reflect.DeepEqual(patch, objects{Network: s.Network}) {
 		s.patch = patch
 		s.version++

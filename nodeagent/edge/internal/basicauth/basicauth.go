@@ -32,6 +32,8 @@ func NewUsers(hashes map[string]string) *Users {
 	u := &Users{accounts: make(map[string]*account, len(hashes))}
 	for name, hash := range hashes {
 		u.accounts[name] = &account{hash: hash}
+
+		// A hash starts with its version and cost, so this takes the slowest one of a version.
 		u.decoy.hash = max(u.decoy.hash, hash)
 	}
 
@@ -77,6 +79,7 @@ func (c *Checker) Check(
 			return
 		}
 
+		// isKnown comes last, so that an unknown user costs a hash, too. The decoy has a real user's password.
 		isCorrect = c.compare([]byte(a.hash), []byte(password)) == nil && isKnown
 		if isCorrect {
 			a.accepted.Store(&digest)

@@ -151,6 +151,7 @@ func (s *second) addFailure(client uint32, failure Failure, hasWorked bool) {
 	s.failedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
 
 	if failure.IsGeneral || hasWorked {
+		// This counts as a failure of every path, which is enough to call the route failing.
 		s.failedPaths = 1<<hashBits - 1
 	}
 
@@ -194,6 +195,8 @@ func hashClient(client netip.Addr) uint32 {
 	return uint32(folded * 0x9e3779b97f4a7c15 >> 32) // Fibonacci hashing
 }
 
+// toBit returns the bit of a hash in a set. Such sets estimate how many different clients or paths there are, in
+// constant memory, and can be merged across edges.
 func toBit(hash uint32) int32 { return 1 << (hash % hashBits) }
 
 // clip copies the text, because a part of it would keep the whole request line in memory.

@@ -240,6 +240,7 @@ func (r *reader) readNext(p []byte) (int, error) {
 		case b.err != nil:
 			return 0, b.err
 		case r != b.newest:
+			// The reader of an earlier attempt must not take bytes from the source that the retry needs.
 			return 0, errReplaced
 		case b.isReading:
 			b.readEnded.Wait()
@@ -247,6 +248,7 @@ func (r *reader) readNext(p []byte) (int, error) {
 			return b.readThrough(p)
 		default:
 			if err := b.extend(); err != nil {
+				// Without room the body is still sent, but cannot be sent again.
 				b.recordUntil = 0
 			}
 		}

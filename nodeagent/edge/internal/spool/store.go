@@ -108,6 +108,7 @@ func (f *file) append(data []byte) error {
 		return err
 	}
 
+	// Buffers must leave the reserve of the daemons free (decision 62).
 	if usage.IsLow() {
 		return errors.New("the disk of the node is nearly full")
 	}

@@ -61,6 +61,7 @@ func (p *Pod) recordUnanswered() error {
 
 	p.busy.Store(period)
 
+	// A full listen queue and a dead node both drop the SYN. Only a probe of the node tells them apart.
 	node := p.findNode()
 	node.startProbe()
 

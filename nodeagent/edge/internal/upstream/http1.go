@@ -109,6 +109,7 @@ func (c *http1Conn) writeRequest(req *http.Request) bool {
 	}
 
 	if err != nil {
+		// The pod must not wait for the rest. It may have answered already, so the other direction stays open.
 		_ = c.CloseWrite()
 		return false
 	}
@@ -166,6 +167,7 @@ func (b *responseBody) Write(p []byte) (int, error) { return b.conn.Write(p) }
 func (b *responseBody) Close() error {
 	isOpen := b.detach()
 
+	// Bytes that are left of this response, or follow it, would become the response to another client's request.
 	isReusable := isOpen && b.isKeepAlive && b.isComplete.Load() && b.conn.in.Buffered() == 0
 	if isReusable && b.awaitUpload() {
 		b.conn.pod.putIdle(b.conn)

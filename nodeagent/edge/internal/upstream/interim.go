@@ -40,5 +40,6 @@ func withInformer(ctx context.Context, informer Informer) (_ context.Context, st
 		},
 	}
 
+	// stop takes the lock for good: it waits for a running call, and makes each later TryLock fail.
 	return httptrace.WithClientTrace(ctx, trace), busy.Lock
 }

@@ -156,6 +156,7 @@ func (n *node) probe() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
+	// Only complete silence is evidence. A local error, such as a lack of file descriptors, is none (decision 61).
 	if !errors.Is(err, context.DeadlineExceeded) || n.heardAt.After(began) {
 		return
 	}

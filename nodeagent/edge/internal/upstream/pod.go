@@ -88,6 +88,7 @@ func (p *Pod) send(
 
 	p.silence.recordResult(err)
 
+	// A client that has left, or an edge without file descriptors, is no evidence against the pod (decision 61).
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
 		p.eject()
 	}

@@ -82,6 +82,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		id := hex.EncodeToString(sum[:12])
 		pod := p.byID[id]
 		if pod == nil || pod.Target != target {
+			// With one doubt, its connections are reused only after it has left one open: see reuse.go.
 			pod = &Pod{Target: target, ID: id, pool: p, timeouts: p.Timeouts, doubts: 1}
 		}
 
@@ -138,6 +139,7 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 		return nil
 	}
 
+	// A sticky client waits for its pod while that is only busy, because another one lacks its session.
 	pod := p.byID[stickyID]
 	if pod == nil || computePenalty(pod, failed) > penaltyBusy {
 		pod = p.pickAtRandom(failed)

@@ -41,6 +41,7 @@ func (s *silence) recordResult(err error) {
 // CheckSilence returns for how long the pod has not answered. If it refuses connections, it also tries one in the
 // background. So a pod that was only slow to start needs no visitor to show that, and gets requests again at once.
 func (p *Pod) CheckSilence() (s api.Silence) {
+	// Rounded up, because 0 means that the pod is not silent.
 	secondsSince := func(t *time.Time) int { return int(time.Since(*t)/time.Second) + 1 }
 
 	if at := p.silence.refusedAt.Load(); at != nil {
