@@ -4,6 +4,7 @@ import "fmt"
 
 // Capability is something that only some runtimes can do. Its value is the name that nodes report, see
 // api.NodeCapability.
+// A node gets no pod that needs one that it lacks (decision 80).
 type Capability string
 
 const (

@@ -102,6 +102,7 @@ type Container struct {
 	// Lease is the file of the node's run lease (package lease). The container starts
 	// only while the lease is valid, and is killed when it expires, even if the agent is
 	// down. Empty: the container needs no lease.
+	// See decision 37.
 	Lease string
 
 	LogPath string // log file, which the shim writes and rotates

@@ -212,12 +212,14 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 		return starterror.Explain(err)
 	}
 
+	// runc has created the pod's cgroup with the task. Its limits must be there before the program runs.
 	pod, err := r.limitPod(ctx, c)
 	if err != nil {
 		return errors.Join(err, deleteTask(context.WithoutCancel(ctx), t))
 	}
 
 	if err := t.Start(ctx); err != nil {
+		// The error need not say that memory ran out, and a start that cannot succeed would be retried forever.
 		group := stats.At(cgroup.Root, r.config.podGroup(pod, c.ID()))
 		if group.CountOOMKills() > 0 {
 			err = fmt.Errorf("%s: %w", starterror.InitOOMKilled, err)

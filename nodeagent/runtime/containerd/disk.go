@@ -122,6 +122,7 @@ const reserveInterval = 50 * time.Millisecond
 var errDiskLow = fmt.Errorf("%w: the image does not fit the node's disk: %w", runtime.ErrUnavailable, syscall.ENOSPC)
 
 // keepReserve calls store, and cancels it when the disk is low. The size of an unpacked image is not known before.
+// The reserve is the part of the disk that stays free for the daemons (decision 62).
 func keepReserve[T any](
 	ctx context.Context, r *Runtime, onFailure leftovers, store func(context.Context) (T, error),
 ) (out T, err error) {
@@ -135,6 +136,7 @@ func keepReserve[T any](
 		return out, err
 	}
 
+	// A lease of containerd keeps the parts from its garbage collection until the image has a name.
 	lease, err := r.client.LeasesService().Create(ctx, leases.WithRandomID(), leases.WithExpiration(24*time.Hour))
 	if err != nil {
 		spare.Close()
@@ -155,6 +157,8 @@ func keepReserve[T any](
 	out, err = store(ctx)
 
 	disk, diskErr := diskspace.Read(dir)
+
+	// A write may have failed on the full disk before the next measurement.
 	isLowNow := diskErr == nil && disk.IsLow()
 	isLow := isLowNow || errors.Is(context.Cause(ctx), errDiskLow)
 

@@ -172,6 +172,7 @@ func (d *download) get(ctx context.Context, blob ocispec.Descriptor) error {
 		return err
 	}
 
+	// The blob joins the lease before it is looked up, or the garbage collection could remove it right after that.
 	lease, _ := leases.FromContext(ctx)
 
 	resource := leases.Resource{ID: blob.Digest.String(), Type: "content"}

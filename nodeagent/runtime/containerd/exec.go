@@ -241,6 +241,8 @@ func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus)
 
 			return int(code), waitForOutput(ctx, c.process, c.output)
 		case <-ticker.C:
+			// clusterd-init stays while background processes run, so no exit arrives. Its process name shows that the
+			// command has ended.
 			code, hasExited := command.ReadExit(int(c.process.Pid()))
 			if c.output == nil || !hasExited {
 				continue
@@ -269,6 +271,7 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 		options = append(options, client.WithProcessKill)
 	}
 
+	// A kill of clusterd-init would leave the processes of the command behind, so it is asked to end them first.
 	switch {
 	case c.usesInit && err != nil && c.streams.KeepBackground:
 		stopInit(ctx, c.process, command.HangUpTimeout)

@@ -85,6 +85,7 @@ func canRun(pid int, p *specs.Process) bool {
 
 // isProgram reports whether an executable file exists, as seen by a process of the
 // container.
+// With RESOLVE_IN_ROOT, an absolute link of the image leads into the container, not to a file of the node.
 func isProgram(root int, path string) bool {
 	fd, err := unix.Openat2(root, path, &unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_CLOEXEC,

@@ -21,6 +21,9 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 	return func(ctx context.Context, c oci.Client, container *containers.Container, s *specs.Spec) error {
 		for _, m := range mounts {
 			isDeclared := m.Owner != "" || m.Mode != 0
+
+			// In a user namespace, even an unchanged owner must have an ID that the pod has, and files in memory must
+			// be moved into the pod's range (decision 67).
 			needsCheck := sandbox.User != "" && !m.KeepsIDs
 
 			if !m.Owned && !isDeclared && !needsCheck {
@@ -91,6 +94,7 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 
 	uid, gid := seen.Uid, seen.Gid
 
+	// A program such as a database sets the owner and mode of its directory. A restart must not undo that.
 	belongsToUser := m.Owned && !isCustomized(seen, m.Mode)
 	getsOwner := m.Owner != "" || belongsToUser
 

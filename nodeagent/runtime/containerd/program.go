@@ -26,6 +26,7 @@ func listProgramPaths(p *specs.Process) (paths []string) {
 		return []string{makeAbsolute(p.Cwd, name)}
 	}
 
+	// The last PATH counts if there are several.
 	for _, variable := range slices.Backward(p.Env) {
 		if dirs, ok := strings.CutPrefix(variable, "PATH="); ok {
 			for dir := range strings.SplitSeq(dirs, ":") {

@@ -166,6 +166,7 @@ func (s *imageStore) importBlobs(ctx context.Context, from io.Reader, root strin
 		return sentImage{}, err
 	}
 
+	// Import may stop before the end of the pipe. filterArchive must finish, and its error arrives there.
 	if _, err := io.Copy(io.Discard, filtered); err != nil {
 		return sentImage{}, err
 	}
@@ -197,6 +198,7 @@ func (s sentBlobs) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (conte
 var layoutFileRE = regexp.MustCompile(`^(oci-layout|index\.json|blobs/[a-z0-9]{1,16}/[a-f0-9]{1,128})$`)
 
 // filterArchive copies the OCI layout in an archive, but with only one image in its index, and without its name.
+// containerd would create an image for each name in the index, so an archive could replace those of other teams.
 func filterArchive(to io.Writer, from io.Reader, root string) (sent sentImage, err error) {
 	const maxBlobs = 10_000
 

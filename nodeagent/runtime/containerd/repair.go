@@ -178,6 +178,8 @@ func removeIfTruncated(ctx context.Context, store content.Store, manager leases.
 	return manager.Delete(ctx, lease, leases.SynchronousDelete)
 }
 
+// isTruncated reports whether the last byte of a blob is missing, as after a power cut. Other errors are no evidence of
+// damage.
 func isTruncated(ctx context.Context, store content.Store, id digest.Digest) bool {
 	blob, err := store.ReaderAt(ctx, ocispec.Descriptor{Digest: id})
 	if err != nil {

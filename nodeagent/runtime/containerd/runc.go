@@ -95,6 +95,7 @@ func isRuncOutdated(version string) bool {
 
 	order := slices.Compare([]int{major, minor, patch}, firstFixed)
 	if order == 0 {
+		// A release candidate precedes the version with the fix.
 		return strings.HasPrefix(suffix, "-rc")
 	}
 

@@ -45,5 +45,6 @@ func (r *runningProcesses) find(id string) (runtime.Status, bool) {
 
 	identity, err := detached.Identify(known.status.PID)
 
+	// The PID alone could belong to another process by now.
 	return known.status, err == nil && identity == known.identity
 }

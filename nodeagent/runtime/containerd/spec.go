@@ -53,6 +53,8 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 
 	if c.Sandbox.Hostname != "" {
 		opts = append(opts, withDefaultVariable("HOSTNAME", c.Sandbox.Hostname))
+
+		// A namespace of the sandbox has its host name already.
 		if c.Sandbox.UTS == "" {
 			opts = append(opts, oci.WithHostname(c.Sandbox.Hostname))
 		}
@@ -199,6 +201,7 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 		}
 
 		if c.CPULimit > 0 {
+			// The kernel refuses a quota below 1 ms.
 			resources.CPU.Quota = new(max(1000, c.CPULimit*cpuPeriod/1000))
 			resources.CPU.Period = new(uint64(cpuPeriod))
 		}

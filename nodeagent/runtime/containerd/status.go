@@ -60,6 +60,7 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 		return nil, err
 	}
 
+	// The periodic list must not wake every shim, which costs memory: see runningProcesses.
 	if list, isComplete := r.listWithoutShims(all); isComplete {
 		return list, nil
 	}
@@ -221,6 +222,7 @@ func (r *Runtime) newStatus(c containers.Container, process *tasktypes.Process) 
 		status.State = runtime.Exited
 		status.Exit = newExit(record)
 	case process == nil || process.Status == tasktypes.Status_UNKNOWN:
+		// It was started, and neither its shim nor an exit is left, as after a power failure.
 		status.State = runtime.Exited
 		status.Exit = runtime.Exit{Unknown: true}
 	case process.Status == tasktypes.Status_STOPPED:

@@ -47,6 +47,7 @@ func (r *Runtime) usesSystemd(ctx context.Context) (bool, error) {
 		return false, fmt.Errorf("ask the CRI runtime for its cgroup driver: %w", err)
 	}
 
+	// Older versions of containerd lack RuntimeConfig, but show their settings in the verbose status.
 	status, err := r.client.Status(ctx, &criapi.StatusRequest{Verbose: true})
 	if err != nil {
 		return false, fmt.Errorf("ask the CRI runtime for its cgroup driver: %w", err)

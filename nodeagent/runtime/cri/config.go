@@ -100,6 +100,8 @@ func newSecurityContext(
 	allowed := valueOf(process.Capabilities).Bounding
 
 	if needsSwitch(process) {
+		// The launcher (clusterd-init) starts as root, and needs these to become the user. It drops them before it runs
+		// the program.
 		user = specs.User{}
 		allowed = slices.Concat(allowed, []string{"CAP_SETUID", "CAP_SETGID", "CAP_SETPCAP"})
 	}

@@ -157,6 +157,7 @@ func (c Config) writeFiles(created *record, profile *specs.LinuxSeccomp) error {
 		return err
 	}
 
+	// Every user of the container must reach a socket by its name, but need not list the others.
 	if err := os.Chmod(sockets, 0o711); err != nil || profile == nil {
 		return err
 	}
@@ -217,6 +218,8 @@ func (r *Runtime) remove(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
+	// The keeper (see package keeper) still writes the log and the state. It would create the state again after its
+	// removal.
 	if err := waitUntil(ctx, func() bool { return !r.config.isKept(id) }); err != nil {
 		return fmt.Errorf("wait for the end of its keeper: %w", err)
 	}

@@ -88,6 +88,8 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 	waiting, stopWaiting := context.WithTimeout(ctx, callTimeout)
 	defer stopWaiting()
 
+	// If this call ended with ctx, the runtime would kill only clusterd-init, and leave the processes of the command
+	// behind. stop cancels it once those have had their time.
 	call, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	e.cancel = cancel
 

@@ -62,6 +62,7 @@ func (c Config) listen(id, name string) (*socket, error) {
 		return nil, err
 	}
 
+	// The short path is valid only while dir is open, so close removes the socket by its real one.
 	s.listener.SetUnlinkOnClose(false)
 
 	if err := os.Chmod(s.path, 0o666); err != nil {
@@ -77,7 +78,8 @@ func (s *socket) close() {
 	_ = os.Remove(s.path)
 }
 
-// launcher is a process that waits for its order. Callers must call close.
+// launcher is clusterd-init in a container, which waits for a launch.Order before it becomes the program. Callers must
+// call close.
 type launcher struct {
 	conn    *net.UnixConn
 	process *detached.Process
@@ -164,6 +166,7 @@ func checkFirst(pid int) error {
 		return err
 	}
 
+	// NSpids has the ID of the process in each nested PID namespace, the innermost last.
 	if ids := status.NSpids; len(ids) < 2 || ids[len(ids)-1] != 1 {
 		return errNoProcess
 	}

@@ -88,6 +88,7 @@ func restrictMounts(process *detached.Process, c *record) error {
 	}
 
 	return thread.Run(func() error {
+		// setns(2) refuses a mount namespace to a thread that shares its root directory with others.
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {
 			return fmt.Errorf("give the thread its own root directory: %w", err)
 		}

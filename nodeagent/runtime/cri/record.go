@@ -48,6 +48,7 @@ type record struct {
 
 // openProcess returns the first process of the container, or detached.ErrExited.
 func (c *record) openProcess() (*detached.Process, error) {
+	// The record survives a reboot, after which another process may have the same identity.
 	if c.Process.PID == 0 || c.Boot != lease.BootID() {
 		return nil, detached.ErrExited
 	}
@@ -244,6 +245,7 @@ func (c Config) lockKeeper(id string) (*os.File, error) {
 }
 
 // isKept reports whether a container has a living keeper. If that is unknown, it has one.
+// A keeper is the process that writes the container's log and enforces its run lease (decision 80).
 func (c Config) isKept(id string) bool {
 	file, err := os.Open(filepath.Join(c.keepersDir(), id))
 	if err != nil {

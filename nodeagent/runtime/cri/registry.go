@@ -97,6 +97,7 @@ func (r *registry) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 
 	switch {
 	case request.URL.Path == "/v2/":
+		// Clients check the version of the API here, and need only the status 200.
 	case strings.HasSuffix(dir, "/manifests/"):
 		image.isResolved.Store(true)
 		w.Header().Set("Content-Type", ocispec.MediaTypeImageManifest)

@@ -99,6 +99,7 @@ func (r *Runtime) runSandbox(
 		return "", err
 	}
 
+	// Runtimes insist on an address, also for the test pod of Verify, which has none.
 	network := cni.Pod{Net: c.Sandbox.Net, IP: netip.AddrFrom4([4]byte{192, 0, 2, 1})} // reserved for examples
 	if ip, err := netip.ParseAddr(c.Sandbox.IP); err == nil {
 		network.IP = ip

@@ -71,6 +71,7 @@ func (r *Runtime) start(ctx context.Context, id string) error {
 // waitForKeeper returns the state of a container once no keeper is starting it.
 func (c Config) waitForKeeper(ctx context.Context, id string) (state *keeper.State, err error) {
 	waitErr := waitUntil(ctx, func() bool {
+		// In this order: a keeper that has ended has written its last state before.
 		isKept := c.isKept(id)
 		state, err = c.loadState(id)
 
@@ -116,6 +117,7 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 	defer cancel()
 
 	if errors.Is(err, errForeignNetwork) {
+		// The sandbox has the wrong network for good. Once it is stopped, the next Create replaces it.
 		r.verified.Store(nil)
 
 		request := &criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()}
@@ -127,6 +129,8 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 }
 
 // launch starts the launcher, and hands it to a keeper. After an error, the program has not run.
+// The launcher is the container's first process, which waits until it is confined. The keeper is the process on the
+// node that writes its log and enforces its run lease (decision 80).
 func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keeper.State, error) {
 	socket, err := r.config.listen(c.ID, firstSocket)
 	if err != nil {

@@ -141,6 +141,7 @@ func (c Config) observeKeeper(id string) (state *keeper.State, isKept bool, err 
 // resolveExit returns the exit of a container whose keeper has finished or died, or nil if the runtime has not
 // noticed it yet. It saves an answer of the runtime, which may forget the container.
 func (r *Runtime) resolveExit(ctx context.Context, id string, state *keeper.State) (*runtime.Exit, error) {
+	// With the exit code known, the runtime could only add whether a failure was an out-of-memory kill.
 	if state.Code != nil && (*state.Code == 0 || state.HasAllKills) {
 		return new(newExit(state, nil)), nil
 	}
@@ -171,6 +172,7 @@ func (r *Runtime) resolveExit(ctx context.Context, id string, state *keeper.Stat
 
 	*exit = newExit(state, reported)
 
+	// A new container with this ID must not get the exit of the previous one.
 	if c.Process.PID == state.PID {
 		if err := message.Write(path, exit); err != nil {
 			r.config.Log.Warn("exit status of a container not saved", "container", id, "error", err)

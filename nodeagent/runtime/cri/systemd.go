@@ -95,6 +95,7 @@ func (d systemdDriver) listLimits(c *record, group string, processes int64) map[
 	set(d.unit(""), "CPUWeight", cgroup.Weight(podgroup.MilliCPU))
 	set(d.unit(""), "TasksMax", processes)
 
+	// A limit below the current use would make the kernel kill pods. A later start sets it.
 	if d.podsMemory > 0 && !cgroup.UsesMore(cgroup.Root, d.path(""), d.podsMemory) {
 		set(d.unit(""), "MemoryMax", d.podsMemory)
 		set(d.unit(""), "MemorySwapMax", 0)

@@ -71,6 +71,7 @@ func (r *Runtime) findLayersDisk(ctx context.Context) error {
 		return fmt.Errorf("ask for its disk: %w", err)
 	}
 
+	// A runtime with one disk for both reports only that of the images, which is then the first and the last.
 	disks := slices.Concat(reply.GetContainerFilesystems(), reply.GetImageFilesystems())
 	if len(disks) == 0 {
 		return errors.New("it does not report its disk, which containers could then fill: use containerd or CRI-O")
@@ -120,6 +121,7 @@ func (r *Runtime) measureLayer(ctx context.Context, c *record) (runtime.DiskUsag
 // listPIDs returns nil if the container has ended.
 func (c *record) listPIDs() []uint32 {
 	group, err := stats.OfProcess(c.Process.PID)
+	// The process is checked after the lookup, because its PID may belong to another one by now.
 	if err != nil || !c.isAlive() {
 		return nil
 	}
@@ -134,6 +136,7 @@ func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
 		defer r.pods.Lock(c.Pod)()
 	}
 
+	// Status also saves the exit, which the runtime forgets with the container.
 	status, err := r.Status(ctx, id)
 	if errors.Is(err, runtime.ErrNotFound) {
 		return nil

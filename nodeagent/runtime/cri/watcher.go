@@ -47,6 +47,7 @@ func startWatcher(c Config) (*watcher, error) {
 		delayed:     map[string]bool{},
 	}
 
+	// A keeper replaces its state by a rename. Its lock file is closed when it ends, even by SIGKILL.
 	_, statesErr := unix.InotifyAddWatch(fd, c.statesDir(), unix.IN_MOVED_TO)
 	_, keepersErr := unix.InotifyAddWatch(fd, c.keepersDir(), unix.IN_CLOSE_WRITE)
 
@@ -97,6 +98,7 @@ func (w *watcher) run(ctx context.Context) {
 func (w *watcher) handle(ctx context.Context, mask uint32, id string) {
 	switch {
 	case mask&unix.IN_Q_OVERFLOW != 0:
+		// Events were lost. Subscribers list all containers when their channel is closed.
 		w.killAllUnkept()
 		w.unsubscribeAll()
 	case mask&unix.IN_CLOSE_WRITE != 0:

@@ -109,6 +109,7 @@ func Enforce(path string, ended <-chan struct{}, kill func()) {
 			continue
 		}
 
+		// A file that cannot be read extends nothing: the pod may be replaced on another node by now (decision 37).
 		if current, err := Read(path); err == nil {
 			until = current.Until
 		}

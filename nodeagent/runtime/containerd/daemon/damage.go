@@ -32,6 +32,7 @@ func (c Config) FindDamage() error {
 		"move %s away, and reboot; volumes are kept, and images are fetched again", err, c.DataDir)
 }
 
+// checkDatabases reports only certain damage. A database may also be locked by a running daemon, or not exist yet.
 func (c Config) checkDatabases() error {
 	err := boltfile.Check(filepath.Join(c.root(), "io.containerd.metadata.v1.bolt", "meta.db"))
 	if _, isDamaged := errors.AsType[*boltfile.DamagedError](err); isDamaged {

@@ -29,6 +29,7 @@ func Open(layers []string) (*View, error) {
 		v.layers = append(v.layers, place{root: dir})
 	}
 
+	// runc mounts these as root, and a link could lead the mounts elsewhere (decision 67).
 	for _, name := range []string{"dev", "proc", "sys"} {
 		f, err := v.lookUp(v.root(), name)
 		if err != nil {
@@ -88,6 +89,7 @@ func (v *View) Mount(m runtime.Mount) error {
 		}
 	}
 
+	// As in the kernel, a mount hides the earlier ones below it.
 	maps.DeleteFunc(v.mounts, func(earlier string, _ []place) bool { return isBelow(earlier, f.path) })
 	v.mounts[f.path] = []place{{root: m.Source}}
 	v.isPrivate[f.path] = m.Private

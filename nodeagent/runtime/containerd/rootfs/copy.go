@@ -163,6 +163,7 @@ func (c *copier) copyContent(ctx context.Context, f file, target string) (err er
 }
 
 // setAttributes gives a copy the owner, the mode and the time of its original. It follows no link.
+// The owner comes first, because chown clears the setuid and setgid bits.
 func setAttributes(target string, f file) error {
 	if err := os.Lchown(target, int(f.stat.Uid), int(f.stat.Gid)); err != nil {
 		return err

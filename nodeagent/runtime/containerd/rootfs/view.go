@@ -133,6 +133,7 @@ func merge(name string, candidates []place) (file, error) {
 			return file{}, err
 		}
 
+		// A device 0:0 marks a file as deleted. Only directories merge, so anything else below one ends the search.
 		isWhiteout := f.is(unix.S_IFCHR) && f.stat.Rdev == 0
 		isHidden := len(merged.places) > 0 && !f.is(unix.S_IFDIR)
 

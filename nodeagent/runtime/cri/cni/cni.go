@@ -52,6 +52,7 @@ type object = map[string]any
 
 // Run answers the call, and returns the exit code of the plugin.
 func (c Call) Run(stdout io.Writer) (code int) {
+	// The CNI specification reserves the codes below 100.
 	const firstOwnError = 100
 
 	result, err := c.answer()
@@ -94,6 +95,8 @@ func (c Call) add() (object, error) {
 	}
 
 	target := c.Getenv("CNI_NETNS")
+
+	// The namespace of a process is no mount that could be replaced.
 	if strings.HasPrefix(target, "/proc/") {
 		return nil, fmt.Errorf("the runtime has not pinned the network namespace %s: "+
 			"for Docker, use --runtime docker instead of cri-dockerd", target)

@@ -198,6 +198,7 @@ func (f *Failure) sanitize(order Order) *Failure {
 		return r
 	}, f.Message[:min(len(f.Message), maxFailureSize)])
 
+	// The node uses the number as an index, so a forged one would crash the agent.
 	if f.Ulimit != nil && !slices.ContainsFunc(order.Ulimits, func(l Ulimit) bool { return l.Resource == *f.Ulimit }) {
 		f.Ulimit = nil
 	}
@@ -230,6 +231,7 @@ func SendOrder(conn syscall.Conn, order Order, hasStdin bool) (*Streams, error) 
 			return nil, err
 		}
 
+		// From here on, pipe[0] is the node's end, which for stdin is the one that writes.
 		if end == &streams.Stdin {
 			slices.Reverse(pipe[:])
 		}

@@ -3,7 +3,6 @@
 // Package command has what runtimes need to run a command in a container.
 //
 // Commands run below clusterd-init, which reaps their orphans. The program is mounted into every container.
-// It is in /dev, so that the files of the image do not change.
 package command
 
 import (

@@ -107,6 +107,7 @@ func computePodsProcesses(dir string) (int64, error) {
 // CanLimitSwap reports whether the machine has swap and the kernel can limit it.
 // Otherwise runc returns an error for the limit.
 func CanLimitSwap() bool {
+	// The file has a header, and a line for each swap device.
 	b, err := os.ReadFile("/proc/swaps")
 	if err != nil || strings.Count(string(b), "\n") < 2 {
 		return false

@@ -14,6 +14,7 @@ import (
 
 // Parse parses names and numbers such as SIGTERM, TERM, 15 and SIGRTMIN+3.
 func Parse(name string) (syscall.Signal, error) {
+	// SIGRTMIN is that of glibc, which keeps the kernel's 32 and 33 for itself.
 	const firstRealTime, last = 34, 64
 
 	if n, err := strconv.Atoi(name); err == nil && n > 0 && n <= last {

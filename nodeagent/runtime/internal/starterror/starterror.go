@@ -88,6 +88,7 @@ func Explain(err error) error {
 		}
 	}
 
+	// That is the kernel's error for an owner that an idmapped mount cannot translate (decision 67).
 	if strings.Contains(err.Error(), syscall.EOVERFLOW.Error()) {
 		return NewIDError("a file of the image or of a volume has an owner with a high ID")
 	}

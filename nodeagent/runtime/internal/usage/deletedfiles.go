@@ -54,5 +54,6 @@ func statDeletedFile(link string, fsType int64) (file unix.Stat_t, isDeleted boo
 
 	err := unix.Stat(link, &file)
 
+	// The suffix alone proves nothing: a file can have such a name, or another hard link.
 	return file, err == nil && file.Nlink == 0
 }
