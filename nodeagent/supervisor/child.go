@@ -95,6 +95,7 @@ func (c *child) runOnce(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
+	// With its own process group, the child does not get the Ctrl-C of a terminal, and is stopped in order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return err

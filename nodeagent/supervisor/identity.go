@@ -33,6 +33,8 @@ func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJ
 	}
 
 	token, err := s.cfg.Join.readToken()
+	// The token of the last join usually stays in the settings, also in those of a clone. Only a new one shows that a
+	// person wants this machine to join.
 	if err != nil || token.ID == member.Token {
 		return nil, false
 	}
@@ -94,6 +96,7 @@ const admissionInterval = 100 * time.Millisecond
 
 // waitForAdmission waits until the agent has a certificate for this boot. Before that, the machine may
 // be a copy, which must not announce the node's name in gossip.
+// See decision 59.
 func (s *Supervisor) waitForAdmission(ctx context.Context) error {
 	for {
 		machine, err := membership.IdentifyMachine(s.cfg.RunDir, s.cfg.Address)

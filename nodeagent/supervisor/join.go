@@ -193,6 +193,7 @@ func (s *Supervisor) requestJoin(ctx context.Context, token pki.JoinToken) (resu
 		Program: daemon.UserAgent("nodeagent"),
 	}
 
+	// The key derives from a saved seed, so a join whose response was lost can be repeated (decision 59).
 	request.Seed, err = pki.EnsureSeed(membership.IdentityDir(s.cfg.DataDir), "join as "+s.cfg.Name+" with "+token.ID)
 	if err != nil {
 		return nil, err

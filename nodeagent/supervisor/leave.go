@@ -87,6 +87,8 @@ func (s *Supervisor) confirmLeft(ctx context.Context) error {
 
 	for {
 		n, err := client.Of(c, api.Nodes).Get(ctx, "", member.Name)
+
+		// The servers reject the certificate of a deleted node.
 		isDeleted := api.Is(err, api.NotFound) || api.Is(err, api.Unauthenticated)
 		hasLeft := err == nil && n.Status.Health.Verdict == api.VerdictLeft
 

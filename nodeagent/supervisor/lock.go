@@ -79,6 +79,7 @@ func (l lockFile) findHolder() (pid int, err error) {
 		return 0, err
 	}
 
+	// Callers signal the process. With 1 or less, that would hit init or whole groups of processes.
 	if _, err := fmt.Fscan(file, &pid); err != nil || pid <= 1 {
 		return 0, fmt.Errorf("%s has no process ID", l)
 	}

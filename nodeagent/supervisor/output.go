@@ -33,6 +33,7 @@ func openOutputPipe(path string, log io.Writer) (*outputPipe, error) {
 		return nil, fmt.Errorf("create %s: %w", path, err)
 	}
 
+	// Opening one end of a named pipe waits for the other, except for a reader with O_NONBLOCK. So that comes first.
 	reader, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err

@@ -52,6 +52,7 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 	err := requestStop(ctx, s.cfg.RunDir, out)
 	stop()
 
+	// If takeOver has ended the wait, its error is the cause.
 	if takeOverErr := <-done; errors.Is(err, context.Canceled) {
 		err = cmp.Or(takeOverErr, err)
 	}
@@ -115,6 +116,7 @@ func requestStop(ctx context.Context, runDir string, out io.Writer) error {
 			stoppedAt = time.Now()
 		}
 
+		// The servers may be shutting down too, and must not hold up this machine.
 		isReportOver := progress.Unreported == 0 || time.Since(stoppedAt) > stopReportTimeout
 		if !stoppedAt.IsZero() && isReportOver {
 			return nil

@@ -269,6 +269,7 @@ func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children
 		return err
 	}
 
+	// The node starts again at once with the new address, so it must not leave, even with LeaveOnExit.
 	if _, hasChanged := errors.AsType[addressChange](err); hasChanged {
 		return err
 	}
