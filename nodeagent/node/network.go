@@ -205,6 +205,7 @@ func (n *Node) openResolver() error {
 		n.log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
 	}
 
+	// That is this resolver's own address, so queries would loop.
 	upstreams = slices.DeleteFunc(upstreams, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
 
 	sockets := dns.Inherited(firstInheritedFile)

@@ -80,6 +80,8 @@ func hasNewRoles(before, now map[string]pod.View) bool {
 }
 
 // findBorrowers returns the UIDs of the pods that borrow the reservation of another one.
+// A replacement may run on the reservation of the pod that it replaces. Until that has ended, the kernel must kill the
+// replacement first (decision 62).
 func findBorrowers(pods map[string]pod.View) map[string]bool {
 	borrowers := map[string]bool{}
 

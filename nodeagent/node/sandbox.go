@@ -63,6 +63,8 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 	}
 
 	ip := n.address
+
+	// A pod with host_network has no address of its own.
 	if sandbox.IP.IsValid() {
 		ip = sandbox.IP.String()
 		if err := n.firewall.AddPod(member, sandbox.IP); err != nil {

@@ -67,6 +67,7 @@ func (n *Node) fillStatus(status *api.NodeStatus) {
 	n.edge.FillStatus(status)
 
 	if problem := n.storage.TrackingProblem(); problem != "" {
+		// A new map, because status shares its own with the agent's configuration.
 		lacks := api.MissingCapabilities{api.CapabilityChangeTracking: problem}
 		maps.Copy(lacks, status.Lacks)
 		status.Lacks = lacks

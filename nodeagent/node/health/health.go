@@ -200,6 +200,7 @@ func (p Parts) checkFirewalls(ctx context.Context) error {
 	return nil
 }
 
+// checkSpace and checkInodes ignore a disk that cannot be read, which checkWritable reports.
 func (p Parts) checkSpace(context.Context) error {
 	st, err := p.Disk(p.DataDir)
 	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
@@ -253,6 +254,7 @@ func (p Parts) checkDNS(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
+	// Read before the lookup: services that arrive during it must not make its failure look like a broken resolver.
 	knewServices := p.KnowsServices()
 
 	err := p.Lookup(ctx, "health.cluster.local.")

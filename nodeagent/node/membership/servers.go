@@ -107,6 +107,7 @@ func (s *Servers) Close() { s.Client.Close() }
 func (s *Servers) SetServers(all []*api.Server) {
 	var keys []api.KeyIDs
 	for _, srv := range all {
+		// A dead server keeps its old keys in its status, and would cause a renewal at each change of the list.
 		if srv.Status.Keys != (api.KeyIDs{}) && srv.Status.Role != api.ServerDead {
 			keys = append(keys, srv.Status.Keys)
 		}
