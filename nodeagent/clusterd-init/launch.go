@@ -125,6 +125,8 @@ func switchUser(uid, gid uint32, to launch.Switch) error {
 		sets[i] = unix.CapUserData{Effective: half, Permitted: half, Inheritable: half}
 	}
 
+	// The order matters: groups can only be set before Setuid, which clears the capabilities without KEEPCAPS. An
+	// ambient capability must be permitted and inheritable first, see capabilities(7).
 	err := errors.Join(
 		unix.Prctl(unix.PR_SET_KEEPCAPS, 1, 0, 0, 0),
 		syscall.Setgroups(to.Groups),

@@ -32,6 +32,7 @@ func moveLayer(rootfs []*types.Mount, dir string) error {
 	}
 
 	for _, m := range rootfs {
+		// The upper directory gives / of the container its owner and mode.
 		if err := copyOwnerAndMode(findWritableDir(m), upper); err != nil {
 			return err
 		}

@@ -27,6 +27,7 @@ func checkLease(id, path string) error {
 }
 
 // enforceLease kills the container when the lease has expired, until ended is closed.
+// See decision 37.
 func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
 	lease.Enforce(path, ended, func() { _ = s.killAll(id) }) // the next call retries
 }

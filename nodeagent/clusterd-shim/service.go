@@ -59,6 +59,7 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 		return nil, err
 	}
 
+	// This must precede moveLayer: it finds the snapshots by the writable directory that moveLayer replaces.
 	if err := mapImage(r.Rootfs, r.Bundle, spec.Annotations[journal.UsersAnnotation]); err != nil {
 		return nil, fmt.Errorf("mount the image of container %s for its user namespace: %w", r.ID, err)
 	}
@@ -73,6 +74,7 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 
 	addMountOptions(r.Rootfs, spec.Annotations[journal.RootAnnotation])
 
+	// Before Create, so that the first events of the container find it.
 	s.containers.add(c)
 
 	response, err := s.TTRPCTaskService.Create(ctx, r)

@@ -117,6 +117,7 @@ func replaceSocket(address string) (*os.File, error) {
 	}
 	defer listener.Close()
 
+	// The socket outlives this process: the new shim inherits a copy.
 	listener.SetUnlinkOnClose(false)
 
 	return listener.File()

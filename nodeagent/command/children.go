@@ -57,6 +57,7 @@ func newContainerdCommand() *cobra.Command {
 		Hidden:             true,
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// Not the command's context: containerd handles signals itself.
 			return containerdd.Main(context.Background(), args)
 		},
 	}

@@ -131,6 +131,7 @@ func completeConfig(cfg *node.Config) error {
 		return err
 	}
 
+	// Only the agent uses these values. With an invalid one, the supervisor would restart it forever.
 	if _, err := cfg.ParseLayersSize(0); err != nil {
 		return err
 	}

@@ -186,6 +186,7 @@ func (j *journal) write(hour int64, frames []byte) error {
 		return err
 	}
 
+	// Only a new file needs a sync of its directory to survive a power cut.
 	if target.size > 0 {
 		return nil
 	}
@@ -287,6 +288,7 @@ func splitFrames(data []byte, atEOF bool) (advance int, payload []byte, err erro
 	for start := 0; ; start++ {
 		skipped := bytes.Index(data[start:], []byte(magic))
 		if skipped < 0 {
+			// The last bytes stay, because they may be the beginning of a magic.
 			return max(start, len(data)-len(magic)), nil, nil
 		}
 

@@ -56,6 +56,7 @@ func maxParallelJoins() int { return 4 * runtime.NumCPU() }
 func (c *Group) Run(ctx context.Context, log, nodeLog hclog.Logger) error {
 	startedAt := time.Now()
 
+	// One node joins ahead of the others, because gossip needs the keys from its answer.
 	first, err := c.join(ctx, 1, nodeLog)
 	if err != nil {
 		return err
@@ -94,6 +95,7 @@ func (c *Group) Run(ctx context.Context, log, nodeLog hclog.Logger) error {
 	}
 
 	if err := joins.Wait(); err != nil {
+		// An error in the group ends the nodes that run already.
 		all.Go(func() error { return err })
 	} else {
 		log.Info("all nodes joined", "nodes", c.Nodes, "took", time.Since(startedAt).Round(time.Millisecond))

@@ -77,6 +77,7 @@ func (n *Network) findFreeAddress() (netip.Addr, bool) {
 		ip = n.last.Next()
 	}
 
+	// Among more candidates than used addresses, one is free unless the subnet is full.
 	for range len(used) + 2 {
 		if !n.subnet.Contains(ip) {
 			ip = first

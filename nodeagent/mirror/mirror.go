@@ -97,6 +97,7 @@ func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
 
 // Run follows the objects until ctx ends.
 func (m *Mirror[O]) Run(ctx context.Context) error {
+	// The subscribers have the saved copy. Keeping it here would hold its memory for good.
 	m.saved = Snapshot[O]{}
 
 	interval := saveInterval

@@ -93,6 +93,7 @@ func (j *Journal[V]) Write(entries map[string]V) error {
 	}
 
 	if err := appendDurably(j.Path, line); err != nil {
+		// The file may be gone, or end in a part of this line.
 		return j.Replace(entries)
 	}
 

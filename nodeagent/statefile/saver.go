@@ -105,6 +105,7 @@ func (s *Saver[T]) write() {
 			s.log.Warn("state not saved; retrying", "error", err)
 		}
 
+		// A newer state that has arrived meanwhile must not be replaced by this one.
 		s.unsaved.CompareAndSwap(nil, getState)
 		s.wake.Notify()
 	}

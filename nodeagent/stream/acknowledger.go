@@ -17,6 +17,7 @@ import (
 
 // Acknowledger tells the servers that ask which endpoints the node has applied, see api.AppliedProtocol. Its zero
 // value is ready for use.
+// A stopping pod gets its signal only after all nodes have acknowledged its removal (decision 39).
 type Acknowledger struct {
 	mu      sync.Mutex
 	report  api.AppliedReport // its revision is 0 while it is not known
@@ -75,6 +76,7 @@ func (a *Acknowledger) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // Serve answers the questions of one server until conn fails, and then closes it.
 func (a *Acknowledger) Serve(conn io.ReadWriteCloser) {
+	// A new server gets the first known revision without asking for it.
 	l := &listener{asked: 1, isDue: wait.NewSignal()}
 	l.isDue.Notify()
 

@@ -88,6 +88,7 @@ func (s *Stream) follow(ctx context.Context) error {
 		s.revision = 0
 	}
 
+	// The first read lists, which sets the revision. The second one watches from there.
 	if err := s.read(ctx); err != nil {
 		return err
 	}
@@ -143,6 +144,7 @@ func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 	batch := &Batch{events: map[string][]Event{}}
 
 	for lines.Scan() {
+		// Each line starts with its topic, so those without a subscriber need no decoding.
 		if rest, hasTopic := bytes.CutPrefix(lines.Bytes(), []byte(nodestream.TopicPrefix)); hasTopic {
 			name, _, _ := bytes.Cut(rest, []byte(`"`))
 
