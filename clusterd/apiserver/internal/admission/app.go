@@ -38,11 +38,13 @@ func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 		return err
 	}
 
+	// A rollback takes the defaults of its rollout. With the current ones, it could start other pods than it had.
 	if restored := previous.Status.RolloutOfNumber(in.RestoreRollout); in.RestoreRollout != 0 && restored != nil {
 		app.Effective = app.Spec.Resolve(&restored.Defaults, nil)
 		return nil
 	}
 
+	// Try the new spec with the previous defaults and digests. If the pods would stay, so do the defaults.
 	declared := previous.Spec.PodTemplate
 	effective := previous.Effective.PodTemplate
 	kept := app.Spec.Resolve(new(api.DefaultsOf(declared, effective)), nil)

@@ -99,6 +99,8 @@ func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
 	}
 
 	for _, left := range subtractMounts(before, after) {
+		// The new storage is at the same mount point, or else at one that was added. A mount that is only removed gets
+		// no warning.
 		field := left.field
 		if !isMounted[field] && len(added) > 0 {
 			field = added[0].field

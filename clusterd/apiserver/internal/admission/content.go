@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Each write of a config or secret also stores an immutable version, an object of the kind Content. Pods and rollouts
+// name it by its hash, so a rollback restores the previous values (decision 6).
+
 var configRules = Rules{
 	prepare: func(t *Txn, _ *state.Object, in *Write) (*Write, error) {
 		return in, putContent(t, in, in.Typed.(*api.Config).Spec.Content("config/"+in.Meta.Name), nil)

@@ -90,6 +90,8 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 	}
 
 	needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
+
+	// A final deletion skips checkDeletion. Without the mark, it would bypass deletion_protection.
 	if d.Final && needsMark && !old.Meta.IsDeleting() {
 		return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
 	}

@@ -52,6 +52,8 @@ func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 
 	job := next.(*api.Job)
 	isChanged := old == nil || job.Effective.Revision() != old.Status.Revision
+
+	// A job without a schedule runs once for each revision.
 	p.Runs = isChanged && job.Spec.Schedule == "" && !api.Deref(job.Spec.Suspend)
 
 	if err := p.warnAnyHost(run.base, job.Effective.PodTemplate, 1); err != nil {

@@ -100,6 +100,7 @@ func bindToLogin(t *Txn, old *state.Object, token *api.Token) error {
 			"must be at most %s, when the login of %s expires: only admins create tokens that last longer",
 			FormatTime(parent.Spec.ExpiresAt), t.By.Name)
 	case !outlives && !token.Spec.Joins():
+		// A token that outlives the login is an admin's, and stays independent of it.
 		token.Effective.Parent = parent.Meta.Name
 	}
 

@@ -13,6 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A preview is a short-lived namespace that inherits its settings from another one, its template. See
+// namespace_preview.go.
+
 var namespaceRules = Rules{
 	authorize: authorizeNamespaceWrite,
 	admit: admitTyped(func(t *Txn, old *state.Object, ns *api.Namespace) error {
@@ -126,6 +129,7 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
 		}
 
 		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
+			// An earlier write of the same batch may have deleted or unprotected the object.
 			if staged, ok := t.Staged[o.Key]; ok {
 				o = staged
 			}
@@ -139,6 +143,7 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
 				obstacles = append(obstacles, name+" "+obstacle)
 			}
 
+			// The volumes of a stateful app's ordinals come from its controller, so no user has declared them.
 			isOfOrdinal := k == state.Volumes && api.AppOfVolume(o.Meta) != ""
 			if !isOfOrdinal {
 				declared = append(declared, name)
@@ -272,6 +277,7 @@ func authorizeNamespaceWrite(t *Txn, old *state.Object, in *Write) error {
 			return err
 		}
 
+		// The stored namespace must be the caller's preview too: a matching name does not show that.
 		if err := auth.AuthorizePreview(t.By, current); err != nil {
 			return err
 		}

@@ -103,6 +103,7 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 			api.MaxPeers, template.Meta.Name, n)
 	}
 
+	// A preview that is created meanwhile is not in the list below. The guard key makes this write run again.
 	t.Read(quotaGuard(template.Meta.Name))
 
 	previews, err := listPreviews(t, template.Meta.Name)

@@ -129,6 +129,7 @@ func (r addressRules) admitMainAddresses(status *api.NodeStatus) {
 	admit("address", &status.Address)
 	admit("public_address", &status.PublicAddress)
 
+	// Other machines send to the next two addresses, so a node must not point them at a third party.
 	gossip, err := netip.ParseAddrPort(status.Gossip)
 	if host := gossip.Addr().String(); err != nil || !slices.Contains(listMainAddresses(status), host) {
 		status.Gossip = ""
@@ -230,6 +231,7 @@ func admitPublicKey(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	}
 
 	key, err := base64.StdEncoding.DecodeString(text)
+	// Keys are compared as text below, so another encoding of the same key must not pass.
 	if err != nil || len(key) != keySize || base64.StdEncoding.EncodeToString(key) != text {
 		status.Network.PublicKey = ""
 		return nil

@@ -80,6 +80,8 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	}
 
 	in.Spec = orEmptyObject(in.Spec)
+
+	// Count before decoding, which takes hundreds of bytes for each {} of a hostile spec (decision 116).
 	if errs := k.Bounds().Check("spec", strictjson.CountEntries(in.Spec, k.Info.Spec)); errs != nil {
 		return nil, state.Invalid(in.Ref(), errs)
 	}

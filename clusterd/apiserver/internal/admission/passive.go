@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A restored cluster is passive until a user activates it: it changes nothing outside of itself, because the original
+// may still run (decision 24). The status of the default namespace stores that.
+
 // SetPassiveSince makes a restored store passive, or active for the zero time: its snapshot may be of a passive
 // cluster. It runs before nodes and controllers can read, and can be repeated.
 func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error {

@@ -195,6 +195,7 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
+	// The owner has been charged for this pod. So an app still heals in a namespace that is above its quota.
 	if !isBeyond && isCoveredBy(owner, o) {
 		t.createdPods[key] = t.createdPods[key].Plus(o.Charge)
 		return nil
@@ -216,6 +217,7 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 // countNewPod counts a new pod of an app. It returns whether the app then has more pods than its charge includes and
 // are free, which a surge in percent allows.
 func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
+	// Jobs and per_node apps declare no fixed number of pods, so each of their pods is checked.
 	if owner.Elastic {
 		return true, nil
 	}
@@ -231,6 +233,7 @@ func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
 
 	t.appPods[owner.Key]++
 
+	// One surge pod is free, so that a full namespace can still roll out (decision 17).
 	free := int64(1)
 	if !app.Status.Rollout.HeldSince.IsZero() {
 		free++ // a canary may be held for days, and must not block a drain

@@ -51,6 +51,7 @@ func BindPod(t *Txn, b api.Binding) error {
 	pod.Meta = *o.Meta
 	pod.Spec.Node = b.Node
 
+	// The lender is the pod that this one replaces, and whose reservation it shares. See pod_loan.go.
 	if b.Lender != "" {
 		pod.Spec.Lender = b.Lender
 

@@ -8,6 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A new pod that fits no node may borrow the reserved CPU and memory of a pod that it replaces, its lender. Otherwise
+// the only pod of an app on a full machine would have to stop first, and a broken release would be an outage.
+
 // loans has the pods of a node that have not ended, and which of them lend their reservations. See decision 17.
 type loans struct {
 	pods      map[string]*state.Object // by UID

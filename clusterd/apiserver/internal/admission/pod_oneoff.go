@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A one-off pod runs a console or a script with the environment of an app or job, but is none of its pods. So services
+// and rollouts do not find it (decision 118).
+
 // maxOneOffPods limits the one-off pods of a namespace that have not ended. No spec declares their number.
 const maxOneOffPods = 50
 
@@ -78,6 +81,7 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 		Once:        true,
 	}
 
+	// On another node, the command would not find the data in the app's host directories.
 	if nodes := status.Rollout.HostNodes; len(nodes) > 0 {
 		spec.HostNode = nodes[0]
 	}
@@ -116,6 +120,7 @@ func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.Pod
 		t.Args = nil
 	}
 
+	// The pods of a run get their index in this variable, so the job's template may rely on it.
 	if of.Kind == api.Jobs.Name {
 		env := map[string]string{api.IndexEnv: "0"}
 		maps.Copy(env, t.Env)
@@ -143,6 +148,7 @@ func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.Pod
 	t.Stop.PreStop = nil
 	t.Hostname = "" // a broker's tools would otherwise take this pod for the broker
 
+	// A rule that keeps the workload's pods apart would keep this one off all their nodes.
 	delete(t.Placement.AntiAffinity, of.Name)
 
 	return t
@@ -197,6 +203,9 @@ func resolveContents(
 
 		return typed
 	})
+
+	// The app may hold back the new version of a secret until its database has it (decision 6). The command needs the
+	// same password as the app.
 	source.Used = status.ListRolloutContents()
 	source.Kept = map[string]string{}
 

@@ -136,6 +136,7 @@ func (c *policyCheck) require(field string, allowed bool, privilege, setting str
 func (c *policyCheck) checkContainer(path string, container api.Container) {
 	c.checkRegistry(path+"image", container.Image)
 
+	// These ulimits let a process raise its priority and take the node's CPU, as SYS_NICE does.
 	for _, name := range api.PriorityUlimits {
 		if container.Ulimits[name] != "" {
 			c.require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"),
@@ -155,6 +156,7 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 		c.require(path+"privileged", privileged, "privileged containers", "privileged = true")
 	}
 
+	// Another user is not enough: a setuid program or the capability SETUID would lead back to root.
 	if c.allow.ForPods().ForbidsRoot {
 		const escalation, setting = "privilege escalation to root", "root = true"
 

@@ -6,6 +6,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A proposal is a change that is applied only to a copy of the state, to find out what it would break (decision 112).
+
 // BeginProposal returns a transaction for changes that are only judged. It must not be committed. Its writes pass
 // the checks that another object can resolve, and ask no registry.
 func (a *Admission) BeginProposal(snap *state.Snapshot, by state.Caller) *Txn {

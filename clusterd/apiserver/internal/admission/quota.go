@@ -153,6 +153,7 @@ func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Cha
 		resource := limit.Resource
 		left := limit.Amount - others[resource]
 
+		// An object may keep what it has, even if the quota was lowered since (decision 17).
 		if r.after[resource] <= max(r.before[resource], left) {
 			continue
 		}

@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Terraform can create a resource before it destroys the one that it replaces, and tells neither call about the other.
+// So the plan leaves a note, which lets the create take the existing object over (decision 4).
+
 // The notes of planned replacements have one key beside their object, so that a plan does not change
 // the object's revision. The key is removed with the object, and when the object gets another claim.
 

@@ -53,6 +53,8 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		return nil, err
 	}
 
+	// Versions are immutable, so the hash covers all that one stores, and not only its values. The name keeps it from
+	// showing that two secrets are equal.
 	generators := api.Clone(secret.Spec).WithDefaults().Generate
 
 	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))

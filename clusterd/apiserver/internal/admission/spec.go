@@ -43,6 +43,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 		o, err = createObject(t, in)
 		return o, true, err
 	case isRetry(t, old):
+		// This precedes the preconditions, which the request's own first attempt has made false.
 		return old, false, nil
 	case pre.CreateOnly && !old.Meta.IsDeleting():
 		return nil, false, state.Conflict(api.Conflict, ref, "already exists: %s", DescribeLastWrite(old))

@@ -172,6 +172,7 @@ func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string)
 	case t.By.Role != state.RoleNode:
 		return status, nil
 	case rules.admitReport == nil:
+		// Nodes are not trusted, so a new kind must not store their reports unchecked (decision 25).
 		return nil, fmt.Errorf("kind %s has no rule for the reports of nodes", old.Kind.Info.Name)
 	}
 

@@ -137,6 +137,8 @@ func (a *Admission) DryRun(ctx context.Context, by state.Caller, plan func(*Txn)
 
 // withDigests calls run with plan. As long as plan lacks image digests, it queries the
 // registries and calls run again.
+//
+// The queries happen between the attempts, because all writes of the server wait while a plan runs.
 func (a *Admission) withDigests(
 	ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error),
 ) (int64, error) {

@@ -55,6 +55,7 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 
 	c := policyCheck{namespace: o.Meta.Namespace, allow: api.Deref(ns.Allow), hasQuota: ns.Quota != nil}
 
+	// Only declared values are refused. Defaults above a bound are lowered in each pod, see bounds.go.
 	return digests, t.postponeBlocked(c.checkBounds(o, &declared))
 }
 

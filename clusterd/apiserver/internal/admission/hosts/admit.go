@@ -82,6 +82,8 @@ func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) err
 		return err
 	}
 
+	// The previous hosts count only with the same delegation. A route that ends its delegation has never held them
+	// against their owner.
 	var held []string
 	if previous != nil && areRivals(previous, route) {
 		held = previous.Spec.Hosts

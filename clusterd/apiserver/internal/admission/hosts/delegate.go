@@ -7,6 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The route that has a host can delegate some of its paths to another namespace. A route there names the same host and
+// serves only those paths. Its delegated_by is the namespace of the first route.
+
 // SetDelegator sets the default of delegated_by in the effective spec of a route. old is its previous version, or
 // nil. A route stays delegated when the route with its hosts is gone: if it took them over, it would serve without
 // the protections of that route.

@@ -50,6 +50,7 @@ func newGrants(get func(key string) *state.Object, own string, others []*api.Nam
 
 // Check returns an error if the routes of a namespace may not claim a host, which may be a wildcard.
 func (g Grants) Check(namespace, host string) error {
+	// Without allow.hosts, the default namespace may use all hosts that no other namespace was granted.
 	isImplicit := namespace == api.DefaultNamespace && len(g[namespace]) == 0
 	own := rankMatch(g[namespace], host)
 	if own == 0 && !isImplicit {

@@ -43,6 +43,7 @@ func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) e
 	spec := &svc.Effective
 	hasIPv6 := api.Deref(svc.Effective.IPv6)
 
+	// Most services depend on no setting of the network, and need not contend for its guard key.
 	if !spec.IsExternal() && !hasIPv6 && findUnallowedPort(*spec, nil) == "" {
 		return nil
 	}
@@ -120,6 +121,7 @@ func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
 	previous := api.Deref(used.network.Edge)
 	a := allocator{owner: api.NetworkRef, path: "spec.edge.", pool: pool, used: used}
 
+	// With an empty pool, allocate reports the error. The edge would otherwise silently get no address.
 	if edge.ExternalIP != "" || len(pool) == 0 || slices.ContainsFunc(pool, ipv4.has) {
 		if err := a.allocate(ipv4, &edge.ExternalIP, previous.ExternalIP); err != nil {
 			return err
@@ -243,6 +245,7 @@ func (a allocator) allocate(f family, address *string, previous string) error {
 	}
 
 	if kept, err := netip.ParseAddr(previous); err == nil {
+		// Clients and DNS records outside the cluster have this address, so it never changes silently.
 		if !a.pool.Contains(kept) {
 			return refuse(a.owner, a.path+"external",
 				"%s is in use, but no longer in the pool: keep it in addresses, or choose its successor with %s",
