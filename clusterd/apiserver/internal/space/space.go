@@ -64,6 +64,7 @@ func (m *Monitor) RetryAsFull(ctx context.Context, retry func()) {
 		return
 	}
 
+	// Check quotes the last measurement, so there must be one before the store counts as full.
 	if !m.full.Load() {
 		usage, err := manager.Space(ctx)
 		if err != nil {
@@ -203,6 +204,7 @@ func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, er
 	by := state.SystemCaller("store")
 
 	_, err = m.Committer.Commit(ctx, by, func(t *state.Txn) error {
+		// The function runs again after a conflict, in which another server may have won.
 		acquired = false
 
 		if o := t.Read(defragmentKey); o != nil {

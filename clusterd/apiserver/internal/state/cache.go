@@ -139,6 +139,7 @@ func (c *Cache) readPages(ctx context.Context, pages chan<- store.Page) (int64, 
 			return page.Revision, nil
 		}
 
+		// All pages must show one revision, from which the watch then continues.
 		next.Revision = page.Revision
 		next.After = page.Entries[len(page.Entries)-1].Key
 	}
@@ -289,6 +290,7 @@ func (c *Cache) Revision() int64 {
 // WaitForRevision returns a snapshot of revision or newer. It fails only when ctx ends.
 func (c *Cache) WaitForRevision(ctx context.Context, revision int64) (*Snapshot, error) {
 	for {
+		// Get the channel first, or a snapshot that arrives after the check would not end the wait.
 		changed := c.Changed()
 		if s := c.Current(); s != nil && s.Revision >= revision {
 			return s, nil

@@ -100,6 +100,7 @@ func (c *Committer) propose(ctx context.Context, p *proposal) (int64, error) {
 
 	select {
 	case r := <-p.result:
+		// The plan has panicked in the committer. Raised here, that fails one request and not the server.
 		if r.panicked != nil {
 			panic(r.panicked)
 		}
@@ -271,6 +272,7 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 		return false
 	}
 
+	// A conflict fails the whole group, so writes of keys that had one lately stay apart from the others.
 	isContested := c.contested.includesAny(t.reads)
 	needsOtherGroup := len(g.members) > 0 && (isContested != g.isContested || g.hidesChange(t) || g.exceeds(t))
 	if needsOtherGroup || g.writesReserved(t) {
@@ -314,6 +316,7 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 		}
 	}()
 
+	// This precedes the commit, because the watch may deliver the writes before Commit returns.
 	c.cache.ownWrites.add(g.staged)
 	txn := g.transaction()
 	markReleased := c.reservations.release(&txn, g.isContested)

@@ -12,6 +12,7 @@ func BoundNode(o *Object) string {
 		return o.Indexed("node")
 	}
 
+	// A pod that is being written has no index entries yet.
 	var spec struct{ Node string }
 	if o == nil || json.Unmarshal(o.Spec, &spec) != nil {
 		return ""

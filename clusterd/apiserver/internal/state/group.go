@@ -45,6 +45,7 @@ func (g *group) snapshot() *Snapshot {
 		return g.base
 	}
 
+	// Readers share base, so the writes of the members go into a copy.
 	if g.state == nil {
 		g.state = g.base.freeze()
 		g.pending = slices.Collect(maps.Keys(g.staged))

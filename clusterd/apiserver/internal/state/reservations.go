@@ -82,6 +82,7 @@ func (r *reservations) getOwn() reservation {
 }
 
 // observe returns the reservation of another server. Its time starts when this server first sees it.
+// So the clocks of servers need not agree.
 func (r *reservations) observe(o *Object, now time.Time) reservation {
 	if known := r.others[o.Key]; known.revision == o.Meta.Revision {
 		return known
@@ -153,6 +154,8 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 // txn is committed.
 func (r *reservations) release(txn *store.Txn, isContested bool) (committed func()) {
 	own := r.getOwn()
+
+	// A transaction with MaxOps has no room for the deletion. A later one does it.
 	isNeeded := !isContested && time.Now().Before(own.expires)
 	if own.keys == nil || isNeeded || len(txn.Then) >= store.MaxOps {
 		return func() {}

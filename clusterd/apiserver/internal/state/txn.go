@@ -30,6 +30,8 @@ func (g *group) begin(by Caller) *Txn {
 		group:  g,
 		reads:  map[string]int64{},
 	}
+
+	// Each new leader writes this key, so the store itself refuses the writes of a former one.
 	if by.Fence != 0 {
 		t.reads[FenceKey] = by.Fence
 	}

@@ -264,6 +264,7 @@ func (w *Watcher) add(s *Selector, c change) {
 
 	w.pending = append(w.pending, ev)
 	if len(w.pending) > w.broadcaster.maxPending*len(w.selectors) {
+		// A slow client must neither block the others nor hold unlimited memory. It lists again instead.
 		w.expire()
 		return
 	}
@@ -355,6 +356,7 @@ func (b *broadcaster) scheduleBookmarks() {
 
 // needsBookmark reports whether w gets a bookmark at this interval. The caller holds the lock.
 func (b *broadcaster) needsBookmark(w *Watcher) bool {
+	// The history counts changes, and one revision can have several. The quarter leaves a margin.
 	mayLeaveHistory := b.revision-w.bookmarkRevision > int64(b.minHistory/4)
 	return w.intervals >= BookmarkIntervals || mayLeaveHistory
 }
@@ -380,6 +382,7 @@ func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func
 		}
 	}
 
+	// Dropping copies the history, so it is done in large steps.
 	if len(b.history) > 2*b.minHistory {
 		b.dropOldest(len(b.history) - b.minHistory)
 	}

@@ -40,6 +40,7 @@ func (c Config) checkData() error {
 	case errors.Is(err, boltfile.ErrInUse):
 		return nil // the member runs, so the start fails at its port
 	case err == nil, boltfile.IsEnvironmentError(err):
+		// A lack of permission or memory is no damage, and must not make an operator discard the files.
 		return err
 	}
 
@@ -90,6 +91,7 @@ func (c Config) findDamage() error {
 		}
 	}
 
+	// See lostWritesHook. A recovery to a single member accepts that writes are lost.
 	if _, err := os.Stat(lostWritesPath(c.Dir)); err == nil && !c.singleMember {
 		return fmt.Errorf("%s lacks writes that it has acknowledged, as after a rollback of its disk", c.Dir)
 	}

@@ -91,6 +91,7 @@ func (s *External) runTerm() error {
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 
+	// Without its lease, this server is neither a candidate nor the leader any more.
 	stopCancel := context.AfterFunc(session.Ctx(), cancel)
 	defer stopCancel()
 

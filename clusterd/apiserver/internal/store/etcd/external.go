@@ -240,6 +240,7 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 // restored from a backup, the store stops: this server has read data that no longer exists,
 // and must start again.
 func (s *External) Revision(ctx context.Context) (int64, error) {
+	// Load it before the read. A commit during the read would otherwise look like a lost write.
 	before := s.newestRevision.Load()
 
 	rev, err := s.tree.Revision(ctx)

@@ -49,6 +49,7 @@ func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd
 
 			var member *embed.Etcd
 			member, err = embed.StartEtcd(cfg)
+			// This error means that the members have changed since the list was fetched. It has only a text.
 			if err == nil || !strings.Contains(err.Error(), "error validating peerURLs") {
 				return member, err
 			}

@@ -134,6 +134,7 @@ func (s *Embedded) TransferLeadership(ctx context.Context) error {
 	}
 
 	for _, m := range members {
+		// Only a voter that has started can lead, and a member gets its name at its first start.
 		if m.Self || m.Learner || m.Name == "" {
 			continue
 		}

@@ -96,6 +96,7 @@ func (t *tree) List(ctx context.Context, r store.Range) (store.Page, error) {
 	end := clientv3.GetPrefixRangeEnd(prefix)
 	from := max(prefix, t.objects+r.After+"\x00")
 	if from >= end && end != "\x00" {
+		// After is beyond the prefix, so the page is empty. For etcd, the end "\x00" means no end.
 		rev, err := t.Revision(ctx)
 		return store.Page{Revision: rev}, err
 	}
@@ -201,6 +202,7 @@ func (t *tree) reads(compared []store.Compare) []clientv3.Op {
 // that key show the progress.
 func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[store.Batch, error] {
 	return func(yield func(store.Batch, error) bool) {
+		// Without WithRequireLeader, a watch on a member that is cut off would stay silent instead of failing.
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 		defer cancel()
 
