@@ -126,6 +126,7 @@ func (l *Leadership) waitForEndOfTerm(ctx context.Context, fence int64) (isFence
 		cacheChanged := l.Cache.Changed()
 		snap := l.Cache.Current()
 
+		// A cache that has not reached this term yet still shows the previous leader's key.
 		isFenced = snap != nil && snap.Revision >= fence && snap.RevisionOf(state.FenceKey) != fence
 		if isFenced || !isLeader {
 			return isFenced, nil
@@ -165,6 +166,7 @@ func (l *Leadership) startTerm(ctx context.Context) (fence int64, previous []byt
 		previous = o.Value
 	}
 
+	// If another term began since the read, previous would have the wrong length of the leases to wait for.
 	txn := l.NewFenceTxn()
 	txn.If = []store.Compare{{Key: state.FenceKey, Revision: snap.RevisionOf(state.FenceKey)}}
 

@@ -73,6 +73,7 @@ func (l *LeaseTable) Grant(node string, fence int64, now time.Time) error {
 
 // Remaining returns how long the node may still have a lease.
 func (l *LeaseTable) Remaining(node string, now time.Time) time.Duration {
+	// Another server leads, and may be granting a lease right now.
 	if l.fence == 0 {
 		return l.Length + l.Margin
 	}
@@ -201,6 +202,7 @@ func (l *Leadership) serveLease(w http.ResponseWriter, r *httpapi.Request) error
 		return err
 	}
 
+	// A deposed leader may not have noticed yet. Its successor would not wait for this lease (decision 37).
 	if snap.RevisionOf(state.FenceKey) != fence {
 		return notLeaderError()
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// The holder of a node is the machine that got its current key. Decision 59 has the table of cases.
+
 // A machine that has the key of a node but is not its holder has rebooted, has a new address, or is a
 // copy. Only the holder can show which it is. If it still runs, it replaces its key when asked, and the
 // copy is refused at its next attempt. So a machine is never refused on suspicion.

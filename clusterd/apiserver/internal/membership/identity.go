@@ -49,6 +49,7 @@ type keyRequest struct {
 
 // stageIdentity stages the identity that a node has after a request, and returns its holder.
 func stageIdentity(t *admission.Txn, node string, old identity, req keyRequest) pki.Holder {
+	// A repeated request keeps its serial. A new one would invalidate the certificate of the first response.
 	isGranted := req.key == old.Key && req.machine == old.Holder.Machine
 	if isGranted {
 		return old.Holder
@@ -96,6 +97,7 @@ func CheckCredential(snap *state.Snapshot, c pki.Credential) (hasKey bool, err e
 	case c.Key == id.Key && c.Holder == id.Holder:
 		return true, nil
 	case isSameMachine:
+		// The machine itself has renewed the key, so the error is one that it retries.
 		return true, api.Errorf(api.Unready,
 			"the key of node %s was replaced during this connection: reconnect with the renewed certificate", c.ID.Name)
 	}

@@ -240,6 +240,7 @@ func (m *Manager) joinNode(
 		return joined, holder, err
 	}
 
+	// A machine whose response was lost asks again. Its first attempt may have used up the token.
 	isSameRequest := key.key == id.Key && key.machine == id.Holder.Machine
 	isRetry := isSameRequest || id.isRetry("", key.retry)
 
@@ -261,6 +262,8 @@ func (m *Manager) joinNode(
 		node, err = createNode(t, req, token)
 	case isSameRequest:
 	case id.Key != "" && token.Name != req.Name && !isRetry:
+		// Only a token for this name replaces a machine. Otherwise any join token could take over a node, with the
+		// secrets of its pods.
 		err = state.Conflict(
 			api.Denied,
 			node.Ref(),
@@ -341,6 +344,7 @@ func (m *Manager) takeOverNode(t *admission.Txn, node *state.Object) error {
 		return err
 	}
 
+	// The time and ID of this write reserve the name for JoinGrace, see checkNameIsFree.
 	node = node.Copy()
 	admission.RecordWriter(t, node)
 	t.Put(node)

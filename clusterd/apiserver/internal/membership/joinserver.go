@@ -90,6 +90,7 @@ func (m *Manager) makeRoomForServer(t *admission.Txn, req pki.JoinRequest) error
 
 		switch {
 		case m.isDead(server):
+			// etcd adds no learner while a voter is down, so a dead server would block its own replacement.
 			t.Read(server.Key)
 			t.Remove(server.Key)
 			recordRemoval(t, name)
@@ -254,6 +255,7 @@ const explainTimeout = time.Second
 
 // explainJoinDelay returns why the store accepts no new member now.
 func (m *Manager) explainJoinDelay(ctx context.Context, membership store.Membership) string {
+	// The caller's context has just ended.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), explainTimeout)
 	defer cancel()
 

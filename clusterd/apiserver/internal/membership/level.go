@@ -176,6 +176,7 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 
 // checkJoinLevel returns an error if a new server does not support the level of the cluster.
 func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
+	// If the leader raises the level meanwhile, the join must be checked again.
 	t.Read(state.LevelKey)
 
 	cluster, err := t.Snapshot().ClusterLevel()

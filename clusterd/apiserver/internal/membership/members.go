@@ -78,6 +78,7 @@ func planMembers(members []store.Member, servers map[string]string) (plan member
 		case !hasServer(member, servers):
 			plan.remove = append(plan.remove, member)
 		case member.Learner && member.Name != "":
+			// A learner without a name has never started, so it cannot have caught up.
 			plan.promote = append(plan.promote, member)
 		}
 	}

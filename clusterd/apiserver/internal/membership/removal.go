@@ -130,6 +130,7 @@ func (m *Manager) ExplainStop() error {
 		}
 	}
 
+	// A removed member can stop before the marker has reached its cache.
 	return &RemovedError{}
 }
 

@@ -15,6 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// A node is the machine that has its newest key, called its holder. Each renewal replaces the key, so of two machines
+// with copies of one disk only one remains (decision 59).
+
 // serveRenew handles POST /v1/renew, which gives a node a new key and certificate. A node calls it before
 // its certificate expires, and after each boot. Servers sign their own, because they have the key of the CA.
 //
@@ -197,6 +200,7 @@ func (m *Manager) authenticateRenewal(id identity, req keyRequest, chain []*x509
 		return pki.Machine{}, api.Errorf(api.Unauthenticated,
 			"the cluster does not know the authority of this certificate: %s", describeRejoin(current.ID.Name))
 	case current.Key == id.Key || id.isRetry(current.Key, req.retry):
+		// After a lost response, the caller still has the previous key. Its retry secret tells it from a copy.
 		return id.Holder.Machine, nil
 	case current.Key == id.Previous || isSigned():
 		return pki.Machine{}, m.refuseMachine(current.ID.Name, id.Holder.Machine, req.machine)

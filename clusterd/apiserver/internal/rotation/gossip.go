@@ -37,6 +37,7 @@ func (m *Manager) Run(ctx context.Context) {
 			continue
 		}
 
+		// StepDelay starts again until all members are ready for the same step. So a blocked step never runs.
 		if next.keys == nil || len(next.blockers) > 0 || next.id() != planned {
 			readySince = time.Now()
 			planned = next.id()

@@ -12,6 +12,7 @@ import (
 
 // rotateIdentity adds a key for identity tokens. With forget, it replaces all others at once.
 func (m *Manager) rotateIdentity(r *httpapi.Request, forget bool) error {
+	// Generating can take a second, so it is outside of the transaction, for which all writes wait.
 	key, err := keys.NewIdentityKey()
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ const secretsPerTxn = 50
 // rotateSecrets creates a new encryption key for secrets, and re-encrypts all of them with it.
 // With forget it also removes the keys that no secret needs any more.
 func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, err error) {
+	// The new key comes first. All later writes use it, so the list below has every value with an older one.
 	_, err = m.UpdateKeys(r.Context(), r.By, func(_ *state.Snapshot, next *keys.Set) (*keys.Set, error) {
 		next.Secrets = next.Secrets.Add()
 		return next, nil
