@@ -17,6 +17,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
+// The service proxy of each node acknowledges the revision up to which it has programmed the endpoints. Stopping pods
+// and applies wait for that, so that a rollout loses no request (decision 39).
+
 // Each server keeps one stream in the tunnel of each node, see api.AppliedProtocol. It asks only while a request
 // waits for the node, so a server without such requests pays nothing for a change.
 

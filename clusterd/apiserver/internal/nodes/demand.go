@@ -60,6 +60,7 @@ func (m *Manager) sumDemand(ctx context.Context, snap *state.Snapshot, edges []*
 	byService := map[api.Ref]api.Demand{}
 	add := func(_ *api.Node, report api.DemandAnswer) { addDemand(byService, report.Items, snap) }
 
+	// A silent edge may have requests. If it counted as idle, its apps would be put to sleep.
 	for _, node := range askAll(edges, ask, add) {
 		if mayServe(node.Status.Health) {
 			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)

@@ -165,6 +165,7 @@ func findRemoval(snap *state.Snapshot, pod *state.Object) (int64, error) {
 		return 0, err
 	}
 
+	// A fallback endpoint is draining, but still gets connections while no pod is ready.
 	getsConnections := func(e api.Endpoint) bool { return e.UID == pod.Meta.UID && (!e.Draining || e.Fallback) }
 	revision := int64(noEndpoints)
 

@@ -25,6 +25,7 @@ const (
 
 // serveEdges answers GET …/routes/{name}/edges. It responds as soon as no edge is pending, or after the timeout.
 func (m *Manager) serveEdges(w http.ResponseWriter, r *httpapi.Request) error {
+	// Nodes may read routes, so the permission alone would let one of them load all others with requests.
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}

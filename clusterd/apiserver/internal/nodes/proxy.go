@@ -68,6 +68,7 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	}
 	defer resp.Body.Close()
 
+	// A 1xx status is no final response, and this route must not switch protocols.
 	if resp.StatusCode < http.StatusOK {
 		return state.Conflict(api.Unready, pod.Ref(), "node %s sent the unexpected status %d", node, resp.StatusCode)
 	}

@@ -180,6 +180,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 
 		for _, count := range item.Seconds {
 			if count.Age < api.ResponseSeconds {
+				// Edges are not trusted. A part must not exceed its whole, or a rate could be above 100 %.
 				count.Failed = min(count.Failed, count.Requests)
 				count.Refused = min(count.Refused, count.Failed)
 				count.StickyFailed = min(count.StickyFailed, count.Sticky)

@@ -24,6 +24,7 @@ const recordingDelay = 2 * time.Second
 
 // serveSeries answers GET …/series of an app, a route or a node.
 func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
+	// Nodes may read routes and nodes, so the permission alone would not refuse them.
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}
@@ -172,6 +173,8 @@ func (m *Manager) sumSeries(
 	}
 
 	sum = &series.Sum{Window: window}
+
+	// Agents get ages instead of times, because their clocks may differ from that of the server.
 	query.Set("age", time.Since(window.End).String())
 	query.Set("step", window.Step.String())
 	query.Set("points", strconv.Itoa(window.Points))

@@ -15,6 +15,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
+// An apply waits until its app or service is served, so that the next resource can connect to it from any node.
+
 const (
 	servedTimeout = 10 * time.Second // for the controller to write endpoints, and again for nodes to acknowledge them
 	maxNamedNodes = 5                // in an api.ServedAnswer
@@ -23,6 +25,7 @@ const (
 // serveServed answers GET …/served of a service or an app. It responds as soon as the controller has written the
 // endpoints and the nodes have acknowledged them, or after a timeout.
 func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
+	// Nodes may read services, so the permission alone would not refuse them.
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot wait for the services of other nodes")
 	}

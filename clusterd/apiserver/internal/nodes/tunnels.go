@@ -285,6 +285,8 @@ func (m *Manager) newForwarder(path string) func(http.ResponseWriter, *httpapi.R
 
 func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path string) error {
 	ref := r.Kind.Ref("", r.PathValue("name"))
+
+	// Part refuses nodes, which may read each other's objects, but nothing below them.
 	action := auth.Action{Verb: api.VerbRead, Kind: r.Kind, Name: ref.Name, Part: path}
 	if err := auth.Authorize(r.By, action); err != nil {
 		return err

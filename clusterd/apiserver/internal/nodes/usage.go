@@ -176,6 +176,7 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 
 // serveNodeUsage answers GET /v1/usage/nodes with the usage of all machines, or of one.
 func (m *Manager) serveNodeUsage(w http.ResponseWriter, r *httpapi.Request) error {
+	// Nodes may read nodes, so the permission below would not refuse them.
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}

@@ -31,6 +31,7 @@ func prepareBind(by state.Caller, binding *api.Binding) (stagedWrite, error) {
 
 // preparePods prepares the creation of many pods. It validates their template only once.
 func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
+	// The caller chooses the UIDs, and the single pods are neither authorized nor validated.
 	if by.Role != state.RoleSystem {
 		return nil, api.Errorf(api.Denied,
 			"only the cluster's controllers may use create_pods: use create for each pod")

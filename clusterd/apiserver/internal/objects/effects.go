@@ -75,6 +75,7 @@ func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects ap
 		return effects, 0, err
 	}
 
+	// Given is another change of the same plan. It is part of both states, so its own effects are not reported.
 	given := h.Admission.BeginProposal(snap, r.By)
 	if err := stageProposed(given, "given", p.Given); err != nil {
 		return effects, 0, err

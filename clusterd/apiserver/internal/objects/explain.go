@@ -145,6 +145,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 			return observed, err
 		}
 
+		// Pods are only needed to explain why a service has no endpoints.
 		if service.Status.Endpoints > 0 {
 			continue
 		}
@@ -183,6 +184,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		return observed, err
 	}
 
+	// An edge may take seconds to answer, which must not hold slots of flow control.
 	r.ReleaseSlots()
 	observed.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
 

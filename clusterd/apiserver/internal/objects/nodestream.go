@@ -112,6 +112,7 @@ func writeNodeList(w http.ResponseWriter, r *httpapi.Request, snap *state.Snapsh
 
 	events = append(events, state.Event{Kind: api.EventBookmark, Revision: snap.Revision})
 
+	// A node that reads slowly must not keep its slots of flow control.
 	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
 	defer slowClient.Stop()
 

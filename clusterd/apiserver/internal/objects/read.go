@@ -32,6 +32,7 @@ func (h *Handler) serveGet(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The rights of a node depend on the object. Authorization still precedes NotFound, which would reveal names.
 	o := snap.Get(key)
 	if err := auth.Authorize(r.By, r.Action(api.VerbRead, o)); err != nil {
 		return err
@@ -138,10 +139,12 @@ func (h *Handler) serveList(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// Flow control estimates the cost of the next list from this. A page would understate it.
 	if limit == 0 {
 		h.RecordListSize(r.Kind, len(p.objects))
 	}
 
+	// A client that reads slowly must not keep its slots of flow control.
 	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
 	defer slowClient.Stop()
 

@@ -10,6 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A Terraform plan that replaces a resource leaves a note beside its object. With it, the create of the new resource
+// can take the object over before the previous one is destroyed (decision 4).
+
 // serveNoteReplacement handles POST of an object's replacements. A note lets an apply take the object
 // over, so the permission to plan is not enough.
 func (h *Handler) serveNoteReplacement(w http.ResponseWriter, r *httpapi.Request) error {

@@ -14,6 +14,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
+// Actions that give up data, such as accept-empty and restore, need the permission to delete.
+
 func (h *Handler) volumeRoutes() []httpapi.Route {
 	return []httpapi.Route{
 		{
@@ -216,6 +218,7 @@ func findRepository(
 		found.volume = api.Deref(source).Meta.UID
 	}
 
+	// The namespace may have lost these privileges since the volume was admitted.
 	if !admission.AllowsRepository(api.Deref(namespace.Allow), found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
 			"namespace %q does not allow backups in the host directory %s: add it to allow.host_paths",

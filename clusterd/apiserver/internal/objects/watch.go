@@ -92,6 +92,8 @@ func setStreamHeaders(w http.ResponseWriter, revision int64) {
 	header := w.Header()
 	header.Set("Content-Type", "application/x-ndjson")
 	header.Set("Cache-Control", "no-store")
+
+	// nginx in front of the server would otherwise hold events back.
 	header.Set("X-Accel-Buffering", "no")
 	header.Set(api.HeaderRevision, strconv.FormatInt(revision, 10))
 }
