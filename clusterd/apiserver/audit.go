@@ -93,6 +93,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		entry.Namespace = clip(action.Ref.Namespace, maxAuditValue)
 		entry.Name = clip(action.Ref.Name, maxAuditValue)
 
+		// A dry run must not look like a write in the log.
 		if isDryRun(r) && !denied {
 			entry.Verb = api.VerbPlan
 		}

@@ -78,6 +78,8 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 		}
 
 		e.IsExcess = !b.reads.Take(e.Who, readBudget, measureEntry(e))
+
+		// Only reads within the budget are remembered, so the budget also bounds this map.
 		if !e.IsExcess {
 			b.readAt[read] = e.At
 		}
@@ -96,6 +98,8 @@ func (b *auditBudgets) takeAnonymous(host string, size int) bool {
 	return b.hosts.Take(host, hostBudget, size) && b.anonymous.Take("", anonymousBudget, size)
 }
 
+// countExcess counts an entry for the next summary. Hosts beyond maxAuditSources share the zero source, so that a flood
+// from many addresses cannot grow the map.
 func (b *auditBudgets) countExcess(who, host string) {
 	source := auditSource{who: who}
 

@@ -90,6 +90,7 @@ func (s *Server) acquireSlots(r *request) error {
 // slotsFor returns how many slots r needs. The size of a list is only known afterwards,
 // so it is estimated by that of earlier ones.
 func (s *Server) slotsFor(r *request) int {
+	// A watch with from sends only changes, and no list.
 	if r.Operation != httpapi.OperationList || r.URL.Query().Get("from") != "" {
 		return 1
 	}

@@ -165,6 +165,7 @@ func (a *authenticator) checkMember(ctx context.Context, getRights state.GetRigh
 		return nil
 	}
 
+	// The cache is enough to accept a member, which spares most requests of nodes a read of the store.
 	if snap := a.cache.Current(); snap != nil {
 		if _, err := getRights(snap); err == nil {
 			return nil

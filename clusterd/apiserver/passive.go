@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A restored cluster is passive until a user activates it: it changes nothing outside of itself, such as backups or CSI
+// disks, because it may be a recovery drill beside the original (decision 24).
+
 func (s *Server) setPassiveSince(ctx context.Context) error {
 	if s.cfg.PassiveSince == nil {
 		return nil
@@ -49,6 +52,7 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 
 	wasPassive := s.IsPassive()
 
+	// This comes before the activation, after which a first backup would hide newer ones of the original.
 	isRestored := func(v *api.Volume) bool { return v.Status.RestoreFrom != nil }
 	if err := s.changeVolumes(r, isRestored, admission.RecheckBackups); err != nil {
 		return err

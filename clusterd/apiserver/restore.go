@@ -15,6 +15,9 @@ const podsPerTxn = 10
 
 // keepPods replaces the pods that a restored store has for the apps of Config.KeptPods. It runs before
 // nodes and controllers can read, and can be repeated.
+//
+// Kept pods still run, and may be newer than the snapshot. Agents would stop those that the store lacks, all at once.
+// With them in the store, a rolling update replaces them instead.
 func (s *Server) keepPods(ctx context.Context) error {
 	if len(s.cfg.KeptPods) == 0 {
 		return nil

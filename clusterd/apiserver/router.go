@@ -79,6 +79,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 	}
 
 	if err != nil {
+		// The audit log shows which credential was tried, but not as an authenticated caller.
 		r.Credential = by.Identity.String()
 
 		if by.Role == state.RoleNode { // it may have replaced the key of this connection
@@ -233,6 +234,7 @@ func findPlural(path string) (plural string, ok bool) {
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		if p := recover(); p != nil {
+			// Handlers abort on purpose, so that a partial response does not look complete.
 			if err, ok := p.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 				panic(p)
 			}

@@ -6,8 +6,8 @@
 //   - store: keys, revisions and transactions, in an embedded etcd, an external etcd or memory
 //   - state: kinds, snapshots, the cache with its watches, and transactions on objects
 //   - objects: handlers for reads, writes, watches, batches, plans and explanations
-//   - kinds: the rules of each kind for admission, quota, status, deletion and plans
-//   - kinds/hosts, kinds/ipam: hosts of routes; addresses, node ports and subnets
+//   - admission: the rules of each kind for admission, quota, status, deletion and plans
+//   - admission/hosts, admission/ipam: hosts of routes; addresses, node ports and subnets
 //   - auth: authorization, and the end of streams whose caller has lost access
 //   - flowcontrol: fair queuing of requests
 //   - idempotency: results of requests, for retries with the same idempotency key
@@ -37,7 +37,7 @@
 //     certificate.
 //
 // A write goes through these steps: the router finds the route and authenticates the caller.
-// Package kinds parses and validates the object, and plans the transaction. Package state
+// Package admission parses and validates the object, and plans the transaction. Package state
 // commits it if nothing that the plan has read has changed, and otherwise plans again. The watch of
 // the store then updates state.Cache, which serves reads and watches.
 package apiserver
@@ -454,6 +454,8 @@ func (s *Server) initRouter() {
 
 // prepareCluster checks that this server may use the store, and creates the cluster if there is none.
 func (s *Server) prepareCluster(ctx context.Context) error {
+	// The level is the version of the store's format. It comes first, so that a server that is too old stops before it
+	// misreads or writes anything (decision 22).
 	steps := []func(context.Context) error{s.members.CheckLevel}
 	if s.cfg.ResetServers {
 		steps = append(steps, s.rotation.Init, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
@@ -518,6 +520,7 @@ func (s *Server) bootstrap(ctx context.Context) error {
 
 	_, err := s.store.Commit(ctx, t.Transaction())
 	if _, exists := errors.AsType[*store.ConflictError](err); exists {
+		// The transaction was planned on an empty snapshot, so it conflicts if the cluster exists.
 		return nil
 	}
 

@@ -79,6 +79,8 @@ func (s *Server) findMissingServers(ctx context.Context, snap *state.Snapshot) [
 	var wg sync.WaitGroup
 
 	for i, server := range servers {
+		// The result is cached. With the request's context, a client that disconnects would make all servers look
+		// missing to the next ones.
 		if server.Meta.Name != s.cfg.Name {
 			wg.Go(func() { isMissing[i] = !s.cfg.IsReachable(context.WithoutCancel(ctx), server.Spec.Address) })
 		}

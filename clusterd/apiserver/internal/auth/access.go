@@ -60,6 +60,7 @@ func checkReservedWrite(by state.Caller, a Action) error {
 	case a.Verb == api.VerbWrite && a.Kind == state.Contents:
 		return api.Errorf(api.Denied, "versions cannot be written directly: write their config or secret instead")
 	case a.Verb == api.VerbStatus && a.Kind == state.Tokens && by.Role != state.RoleSystem:
+		// The status counts the uses of a join token, so a write could undo max_uses.
 		return api.Errorf(api.Denied, "only servers can write the status of tokens")
 	case by.Role != state.RoleUser:
 		return nil
@@ -170,6 +171,7 @@ func isAllowedForServer(a Action) bool {
 func isAllowedForNode(node string, a Action) bool {
 	switch a.Verb {
 	case api.VerbRead:
+		// A node may read other nodes, but not what is below them, such as their metrics and images.
 		return a.Part == "" && canNodeRead(node, a)
 	case api.VerbStatus:
 		return canNodeWriteStatus(node, a)

@@ -75,6 +75,7 @@ func (c *Connections) check(conn *connection) error {
 		return err
 	}
 
+	// Only the roles of users change. For machines, it is enough that their credentials are still valid.
 	if conn.by.Role != state.RoleUser || conn.action.Kind == nil {
 		return nil
 	}

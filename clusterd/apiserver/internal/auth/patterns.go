@@ -7,6 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Roles can name namespaces by patterns. Pipelines use that for previews: short-lived namespaces that inherit quota and
+// allow from a template. They get the verb preview, because write would let them allow themselves anything.
+
 // LimitToReadable returns the namespaces and patterns to which a read across all namespaces is limited, or nil.
 // Only callers with a pattern get such a part. Others know their namespaces, and can ask for each of them.
 func LimitToReadable(by state.Caller, k *state.Kind) []string {
@@ -81,6 +84,8 @@ func IsLimitedToPreviews(by state.Caller, name string) bool {
 		return false
 	}
 
+	// The right to plan all namespaces lifts the limit only for callers who cannot write. It would otherwise turn the
+	// verb preview into the right to write any settings.
 	canWrite := by.Rights.Allows(rightToNamespace(api.VerbPreview, name))
 
 	return canWrite || !by.Rights.Allows(rightToNamespace(api.VerbPlan, ""))

@@ -25,6 +25,7 @@ func (v *Vault) CanClaim(ctx context.Context, namespace, host string) (bool, err
 }
 
 // WriteDNSRecord stores a record that is about to be published.
+// After a crash, the next leader can then remove it from DNS.
 func (v *Vault) WriteDNSRecord(ctx context.Context, record routecert.DNSRecord) error {
 	_, err := v.commit(ctx, func(t *state.Txn) error { return v.seal(t, dnsRecordPrefix+record.ID(), record) })
 	return err

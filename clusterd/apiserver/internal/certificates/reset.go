@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// With a stateless reset, an edge ends a QUIC connection that it does not know, so that the client need not wait for a
+// timeout (RFC 9000, section 10.3). That takes the key with which the connection began. So the key of a node survives
+// restarts, and all nodes share the one for external addresses, which move between them.
+
 // resetSecretKey has the secret from which the keys for QUIC's stateless resets are derived.
 const resetSecretKey = keyring.SealedPrefix + ".quic-reset"
 

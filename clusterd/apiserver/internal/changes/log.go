@@ -247,6 +247,7 @@ func (l *Log) find(
 			return found, 0, err
 		}
 
+		// Older records have larger keys. "~" sorts after the suffix of all keys of that millisecond.
 		if !f.since.IsZero() && e.Key > keyAt(f.since)+"~" {
 			break
 		}

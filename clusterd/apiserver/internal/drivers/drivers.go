@@ -190,6 +190,7 @@ func (b *Broker) CallDriver(
 		call.Volume.Size = v.Effective.Size.Bytes()
 	}
 
+	// A release only unmounts the volume on its node, which needs no secret.
 	if action != api.DriverRelease {
 		recipient := cmp.Or(controller, findNodeDriver(snap, v, node))
 		if call.Volume.Secrets, err = b.readSecret(snap, v, recipient); err != nil {

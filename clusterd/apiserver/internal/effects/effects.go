@@ -59,6 +59,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 		return api.Effects{}, after.getError()
 	}
 
+	// The state after the change came first, so that only its broken workloads need a second check.
 	checked.suspects = map[api.Ref]bool{}
 	for _, x := range faults {
 		checked.suspects[x.object] = true

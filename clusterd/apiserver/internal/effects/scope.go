@@ -35,6 +35,8 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 			s.hasPlacement = true
 		case state.Namespaces:
 			name := o.Meta.Name
+
+			// Not all nodes support user namespaces, so requiring them can take nodes from the pods.
 			losesNodes := after.readPolicy(name).RequiresUserNamespace && !before.readPolicy(name).RequiresUserNamespace
 
 			s.hasPlacement = s.hasPlacement || losesNodes

@@ -212,6 +212,7 @@ func (b *buffer) add(subject api.Ref, e api.Event, by state.Identity) bool {
 	isShareFull := by.Role != state.RoleSystem && b.added[by] >= maxPendingOfOne
 	isFull := isShareFull || len(b.pending) >= maxPending
 
+	// A pending object takes further events even then, because appendEvent bounds them.
 	if isFull && !isPending {
 		return false
 	}
@@ -397,6 +398,7 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 }
 
 // stageEvents adds events to the ring of subject, and creates the ring if it has none.
+// A ring is the stored object with the latest api.MaxEvents events of another one.
 func stageEvents(t *admission.Txn, subject api.Ref, events []api.Event) error {
 	ring := api.EventsOf(subject)
 	old := t.Read(state.EventsKey(subject))
@@ -429,6 +431,7 @@ func stageEvents(t *admission.Txn, subject api.Ref, events []api.Event) error {
 
 // createRing stages the first events of an object. Unlike admission.PutSpec, it does not check the
 // namespace.
+// One that is being deleted accepts no new objects, but those in it still have events.
 func createRing(t *admission.Txn, in *admission.Write) error {
 	in.Typed = in.Kind.New()
 

@@ -169,6 +169,8 @@ func (q *Queue) enqueue(name string, slots int) *request {
 	}
 
 	q.arrivals++
+
+	// A request for more than a client's share could never start.
 	r := &request{
 		slots:   max(1, min(slots, q.cfg.SlotsPerClient)),
 		arrival: q.arrivals,
@@ -187,6 +189,7 @@ func (q *Queue) startRequests() {
 	for q.queued > 0 {
 		c := q.next()
 		if c == nil || q.inUse+c.waiting[0].slots > q.cfg.Slots {
+			// Smaller requests do not overtake the next one, or a large list could starve.
 			return
 		}
 
@@ -227,6 +230,7 @@ func (q *Queue) next() *client {
 
 // update changes a client and moves it to the set that it then belongs to.
 func (q *Queue) update(c *client, change func()) {
+	// The client leaves its set first, because change alters the fields by which the set finds it.
 	if c.set != nil {
 		c.set.Delete(c)
 		c.set = nil

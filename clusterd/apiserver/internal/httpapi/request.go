@@ -208,6 +208,7 @@ func Respond(w http.ResponseWriter, code int, revision int64, body []byte) {
 		out = NewBoundedWriter(w)
 	}
 
+	// The cache may share body with other requests. Clip makes append copy it.
 	_, _ = out.Write(append(slices.Clip(body), '\n')) // fails if the client has disconnected
 }
 

@@ -69,6 +69,7 @@ type Request struct {
 func (c *Recorder) Begin(r *httpapi.Request) *Request {
 	q := &Request{recorder: c}
 	if r.By.Role == state.RoleUser && r.By.RequestID != "" && !r.Flag("dry_run") {
+		// With the caller and the URL in the key, a reused request ID never gets the response to another request.
 		q.key = Prefix + pki.HashSecret(fmt.Sprintf("%s\n%s\n%s %s", r.By, r.By.RequestID, r.Method, r.URL))
 	}
 
@@ -127,6 +128,8 @@ func (q *Request) Result(ctx context.Context) (Response, error) {
 	}
 
 	written := store.Range{Prefix: record.Key, Limit: 1, Revision: response.Revision}
+
+	// The response to a deletion has the last version of the object.
 	if record.Delete {
 		written.Revision--
 	}

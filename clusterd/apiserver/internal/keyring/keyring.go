@@ -50,6 +50,7 @@ func (k *Keyring) Open(o *state.Object) (*keys.Set, error) {
 		return nil, errors.New("the encryption keys of the cluster are missing in the store: restore a snapshot")
 	}
 
+	// Keys with revision 0, such as staged ones, bypass the cache: that revision does not identify them.
 	if last := k.last.Load(); last != nil && o.Meta.Revision != 0 && last.revision == o.Meta.Revision {
 		return last.set, nil
 	}
@@ -85,6 +86,7 @@ func (k *Keyring) Contents(
 
 	sealed := get(SealedKey(namespace, name))
 	if sealed == nil {
+		// The values of a config are not encrypted, and are in the version itself.
 		return &content, content.Data, nil
 	}
 

@@ -29,6 +29,7 @@ type grant struct {
 
 // stage writes the token, and returns its spec.
 func (g *grant) stage(t *admission.Txn) (spec api.TokenSpec, err error) {
+	// The ID token was verified before the transaction, against settings that may have changed since.
 	name := g.login.Meta.Name
 	if o := t.Read(state.Logins.Key("", name)); o == nil || o.Meta.Revision != g.login.Meta.Revision {
 		return spec, state.Conflict(api.Unready, g.login.Ref(), "has just changed: try again")
@@ -44,6 +45,7 @@ func (g *grant) stage(t *admission.Txn) (spec api.TokenSpec, err error) {
 		return spec, err
 	}
 
+	// Renewals end max_ttl after the last ID token, so a person whom the provider has removed loses access.
 	limits := g.login.Effective
 	spec.Login.TTL = limits.TTL
 	spec.ExpiresAt = t.Now.Add(min(limits.TTL.D(), spec.Login.VerifiedAt.Add(limits.MaxTTL.D()).Sub(t.Now)))

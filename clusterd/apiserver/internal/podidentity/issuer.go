@@ -110,6 +110,7 @@ func (i *Issuer) serveTokens(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// A restored copy has the original's keys, so clouds would take its pods for the real ones (decision 24).
 	if snap.IsPassive() {
 		return api.Errorf(api.Conflict, "%s", api.DescribePassive("signs no identity tokens"))
 	}

@@ -19,6 +19,7 @@ var errForeign = errors.New("the token is not signed with an identity key of thi
 // Verify returns the claims of a valid token whose pod has not ended. The caller must check the audience. The text
 // of an error is for whoever has sent the token.
 func (i *Issuer) Verify(snap *state.Snapshot, token string) (api.LoginClaims, error) {
+	// The sender is not authenticated, and deeply nested JSON is costly to decode (decision 115).
 	if !wire.IsPlausibleJWT(token) {
 		return nil, errForeign
 	}

@@ -33,6 +33,7 @@ func (r record) isOpen() bool { return r.EndedAt.IsZero() }
 func observe(records []record, report explain.Report, createdAt func(api.Ref) time.Time, now time.Time) []record {
 	records = sortByRelevance(records)
 
+	// A topic identifies a problem across reports. Going backward leaves the most recent record of each.
 	latest := map[explain.Topic]int{}
 
 	for i, r := range slices.Backward(records) {
@@ -67,6 +68,7 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 	}
 
 	for i, r := range records {
+		// An undecided object is not healthy yet, as while its pods start, so its problem has not ended.
 		if r.isOpen() && !isPresent[i] && !report.Undecided[r.Problem.Object] {
 			records[i].EndedAt = later(now, r.Problem.Since)
 		}
@@ -138,6 +140,7 @@ func trim(records []record, now time.Time) []record {
 		}
 	}
 
+	// Cutting the last rounds takes records only from the namespaces that have the most.
 	kept := slices.Concat(rounds[:]...)
 
 	return kept[:min(len(kept), maxRecords)]

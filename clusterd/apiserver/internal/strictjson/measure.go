@@ -13,6 +13,7 @@ import (
 // CountEntries counts the entries of the maps and lists that raw would have as a value of a type, up to a syntax
 // error. It does not decode them: each {} could take hundreds of bytes.
 func CountEntries(raw []byte, t reflect.Type) api.Extent {
+	// The decoder is lenient, or a repeated name would end the count and hide the entries after it.
 	dec := jsontext.NewDecoder(
 		bytes.NewBuffer(raw),
 		jsontext.AllowDuplicateNames(true),

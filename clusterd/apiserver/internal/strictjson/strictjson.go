@@ -41,6 +41,7 @@ func CheckKnown(raw []byte, into reflect.Type, path string) api.Errors {
 }
 
 func check(w walker, raw []byte, into reflect.Type, path string) api.Errors {
+	// Decoding is recursive, so a small body could take much memory (decision 115).
 	if wire.IsTooDeep(raw) {
 		return api.Errors{{Path: path, Message: fmt.Sprintf("invalid JSON: nested more than %d times", wire.MaxDepth)}}
 	}
@@ -60,10 +61,12 @@ func isValid(raw []byte, into reflect.Type) bool {
 
 // HasMoreTokens reports whether raw has more than n names, values and brackets before its end or a syntax error.
 func HasMoreTokens(raw []byte, n int) bool {
+	// A token has at least one byte.
 	if len(raw) <= n {
 		return false
 	}
 
+	// The decoder is lenient, or a repeated name would end the count and hide the tokens after it.
 	dec := jsontext.NewDecoder(
 		bytes.NewBuffer(raw),
 		jsontext.AllowDuplicateNames(true),

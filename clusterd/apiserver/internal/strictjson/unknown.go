@@ -12,6 +12,9 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
+// A newer agent may report fields that this server does not know, and must keep (decision 22). But a hostile one must
+// not use them to get an unchecked value past admission, such as "IP" beside the checked "ip".
+
 // DecodeKnown decodes the fields of raw that have exactly the names of a type's fields, and reports whether raw
 // may have others. Unlike wire.Unmarshal, it does not take "IP" or "i_p" for "ip".
 func DecodeKnown(raw []byte, into any) (hasUnknown bool, err error) {
