@@ -115,6 +115,7 @@ func (s *Set) AddIdentityKey(key jose.JSONWebKey, now time.Time) (*Set, error) {
 	}
 
 	newest := s.Identity[len(s.Identity)-1]
+	// A single key is no rotation, even if the clock of the server that created it is ahead.
 	if len(s.Identity) > 1 && now.Before(newest.SignsAt) {
 		return nil, fmt.Errorf("a rotation of the identity key is already in progress: key %s signs from %s",
 			newest.JWK.KeyID, newest.SignsAt.Format(time.RFC3339))

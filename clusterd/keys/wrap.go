@@ -29,6 +29,7 @@ func Wrap(passphrase string, root []byte) Wrapped {
 
 // Unwrap decrypts the root key.
 func (w Wrapped) Unwrap(passphrase string) ([]byte, error) {
+	// The number comes from the snapshot. A damaged or hostile one must not keep a restore busy for hours.
 	if w.Iterations < 1 || w.Iterations > 100*iterations {
 		return nil, errors.New("invalid format of the encrypted root key")
 	}

@@ -62,6 +62,7 @@ func (v *Verifier) acquireProvider(spec api.LoginSpec) (p *provider, release fun
 		v.providers = map[providerKey]*provider{}
 	}
 
+	// The library fetches keys only for a token that it cannot verify, so it would keep accepting a withdrawn key.
 	maps.DeleteFunc(
 		v.providers,
 		func(_ providerKey, p *provider) bool { return time.Since(p.createdAt) > keysLifetime },

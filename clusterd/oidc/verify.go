@@ -111,6 +111,7 @@ func (v *Verifier) verify(
 func decodePayload(idToken string) (api.LoginClaims, error) {
 	errMalformed := errors.New("the ID token is not a signed JWT")
 
+	// The sender is not authenticated, and deeply nested JSON is costly to decode (decision 115).
 	if !wire.IsPlausibleJWT(idToken) {
 		return nil, errMalformed
 	}
@@ -177,6 +178,7 @@ func addUserInfo(ctx context.Context, from *oidc.Provider, accessToken string, c
 		return &unavailableError{err}
 	}
 
+	// Another person's access token would add that person's groups (OpenID Connect Core 1.0, section 5.3.2).
 	if info.Subject != claims.First("sub") {
 		return errors.New("the claim sub differs between the ID token and the access token")
 	}

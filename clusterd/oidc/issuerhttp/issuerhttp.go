@@ -45,6 +45,7 @@ func NewClient(caCertificate string, policy *egress.Policy) (*http.Client, error
 	return &http.Client{Transport: transport{next}, Timeout: timeout}, nil
 }
 
+// transport checks each request, so the rules also hold for redirects and for the URLs that a provider names.
 type transport struct{ next http.RoundTripper }
 
 func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
