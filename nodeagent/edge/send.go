@@ -69,7 +69,7 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 			return nil, err
 		}
 
-		if s.canForgeIdentity(s.sent.backend) {
+		if s.canForgeIdentity() {
 			s.sent.pod.Skip()
 			s.sent.pod = nil
 
@@ -105,11 +105,11 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 	}
 }
 
-// canForgeIdentity reports whether the app of a backend trusts a header that was not removed from the request. That
-// can happen if the rule has got another service since then, or the service another app.
-func (s *sender) canForgeIdentity(b *backend) bool {
-	app := api.Deref(b.app.Load())
-	if app.target.App == "" || s.wasAdmittedFor(b, app) {
+// canForgeIdentity reports whether the app of the picked pod trusts a header that was not removed from the request.
+// That can happen if the rule has got another service since then, or the service another app.
+func (s *sender) canForgeIdentity() bool {
+	app := api.Deref(s.picker.app)
+	if app.target.App == "" || s.wasAdmittedFor(s.sent.backend, app) {
 		return false
 	}
 
@@ -220,6 +220,8 @@ type podPicker struct {
 	proxy  *Proxy
 	client netip.Addr
 	meter  *demand.Meter // that counts the request; nil until beginDemand
+	// app is that of the pod that was picked last, or nil for a url. Its backend may have another app by now.
+	app *backendApp
 }
 
 func (p *Proxy) newPicker(client netip.Addr) podPicker { return podPicker{proxy: p, client: client} }
@@ -227,10 +229,12 @@ func (p *Proxy) newPicker(client netip.Addr) podPicker { return podPicker{proxy:
 // pickPod returns a pod whose access rules allow the client.
 func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
 	if b.outside != "" {
+		p.app = nil
 		return b.pods.Pick("", nil), nil
 	}
 
 	pod, app := b.pick(stickyID, failed)
+	p.app = app
 
 	switch {
 	case app == nil:

@@ -5,6 +5,7 @@ package edge
 import (
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -136,4 +137,38 @@ func TestForgedIdentityDoesNotReachThePreviousAppOfAService(t *testing.T) {
 	}
 
 	f.expect("GET / | X-User: root -> 503 | Clusterd-Error: route_changed")
+}
+
+// A service can get another app between the choice of a pod and the check of the request's headers.
+func TestForgedIdentityIsCheckedForTheAppOfThePickedPod(t *testing.T) {
+	f := start(t)
+	f.startService("web", echo)
+	f.startService("admin", echo)
+	f.setRoute("shop", `"service": "web"`)
+	f.setRoute("wiki", `"service": "admin", "defaults": {"auth": {"service": "sso", "headers": ["X-User"]}}`)
+
+	current := f.proxy.table.Load()
+	b := current.backendsOf[objectName{"team", "web"}][0]
+	s := sender{
+		req:    &request{table: current},
+		match:  match{route: current.routes[objectName{"team", "shop"}]},
+		picker: f.proxy.newPicker(netip.MustParseAddr("127.0.0.1")),
+		sent:   delivery{backend: b},
+	}
+
+	previous := *b.app.Load()
+	previous.target.App = "admin"
+	next := b.app.Swap(&previous)
+
+	pod, err := s.picker.pickPod(b, "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pod.Skip()
+
+	b.app.Store(next)
+
+	if !s.canForgeIdentity() {
+		t.Error("a pod of the previous app would get the client's own X-User")
+	}
 }
