@@ -152,7 +152,7 @@ type simMachine struct {
 	since     time.Time
 	leaseTerm int64
 	until     time.Time
-	models    map[string]*plan.Model // by UID
+	models    map[string]*podModel // by UID
 	pods      map[string]*api.Pod
 	shown     map[string]*api.Pod // previous pods from the API, which the machine may get again
 }
@@ -189,7 +189,7 @@ func simulate(cfg simConfig) *sim {
 			linked: true,
 			agent:  true,
 			since:  plantest.Now,
-			models: map[string]*plan.Model{},
+			models: map[string]*podModel{},
 			pods:   map[string]*api.Pod{},
 		})
 		s.nodes = append(s.nodes, &api.Node{
@@ -453,7 +453,7 @@ func (s *sim) readPods(m *simMachine) {
 
 	for uid, p := range m.shown {
 		if m.models[uid] == nil && !p.Status.Phase.HasEnded() {
-			m.models[uid] = plan.NewModel(*p)
+			m.models[uid] = newPodModel(*p)
 			m.pods[uid] = p
 		}
 

@@ -58,7 +58,7 @@ type callLimit struct {
 	calls        int
 }
 
-// callLimiter has a semaphore for each limit that is in use.
+// callLimiter has a semaphore for each limit that is in use. Unlike slots.Pool, it never exceeds a limit.
 type callLimiter struct {
 	mu      sync.Mutex
 	byLimit map[callLimit]*semaphore

@@ -242,6 +242,9 @@ func newRoom(index objectIndex) room {
 }
 
 // take reserves the requests of pods n times. A negative n frees them.
+//
+// A replacement that borrows the reservation of its predecessor (decision 17) counts in full. So the plan may stop a
+// pod that would have fitted, but a loan never makes it overcommit a node.
 func (r room) take(pods []*api.Pod, n int64) {
 	for _, pod := range pods {
 		cpu, memory := pod.Spec.Requests()

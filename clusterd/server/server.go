@@ -394,9 +394,6 @@ func (s *Server) close() error {
 // Addr returns host:port at which others reach the API.
 func (s *Server) Addr() string { return s.addr }
 
-// GossipAddr returns host:port at which others reach the server's gossip.
-func (s *Server) GossipAddr() string { return s.gossip.Addr() }
-
 // Ready returns a channel that is closed when the server has registered itself and has
 // written the credentials for its users.
 func (s *Server) Ready() <-chan struct{} { return s.ready }

@@ -15,17 +15,17 @@ import (
 )
 
 // gossipWithGroup is gossip with a member that stands for three hollow nodes.
-type gossipWithGroup struct{ *gossip.Simulated }
+type gossipWithGroup struct{ *fakeGossip }
 
 func (c gossipWithGroup) Members() []gossip.Member {
 	name, meta := gossip.NewGroup("h", 3)
-	return append(c.Simulated.Members(), gossip.Member{Name: name, Meta: meta, State: gossip.Alive})
+	return append(c.fakeGossip.Members(), gossip.Member{Name: name, Meta: meta, State: gossip.Alive})
 }
 
 // TestGossipOfHollowNodes checks that a node has the state of its gossip member, or else of the
 // member that stands for it.
 func TestGossipOfHollowNodes(t *testing.T) {
-	g := gossip.NewSimulated()
+	g := newFakeGossip()
 	g.Set("node:h-2", gossip.Dead)
 	g.Set("node:w1", gossip.Alive)
 	g.Set("server:s1", gossip.Alive)
@@ -56,7 +56,7 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 	}
 	defer l.Close()
 
-	s := newSignals(gossipWithGroup{gossip.NewSimulated()}, tunnel.NewHub(nil))
+	s := newSignals(gossipWithGroup{newFakeGossip()}, tunnel.NewHub(nil))
 	ctx, cancel := context.WithCancel(t.Context())
 
 	var running sync.WaitGroup
@@ -92,7 +92,7 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 // nor because a previous server with the same name is dead.
 func TestNewServerIsNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := gossip.NewSimulated()
+		g := newFakeGossip()
 		w := newSignals(g, tunnel.NewHub(nil))
 		g.Set("server:s2", gossip.Dead)
 		time.Sleep(time.Hour)

@@ -93,14 +93,14 @@ type RetryPolicy interface {
 	Reset()
 }
 
-// RetryFunc is a RetryPolicy that needs no Reset.
-type RetryFunc func(ctx context.Context, err error) error
+// retryFunc is a RetryPolicy that needs no Reset.
+type retryFunc func(ctx context.Context, err error) error
 
 // Wait calls f.
-func (f RetryFunc) Wait(ctx context.Context, err error) error { return f(ctx, err) }
+func (f retryFunc) Wait(ctx context.Context, err error) error { return f(ctx, err) }
 
 // Reset does nothing.
-func (RetryFunc) Reset() {}
+func (retryFunc) Reset() {}
 
 // Watcher is the loop that lists objects and then watches them. It resumes a broken watch at the last
 // revision, and lists again if the server no longer has that revision. Most callers use Kind.ListAndWatch.

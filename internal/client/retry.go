@@ -35,7 +35,7 @@ func Retry(ctx context.Context, do func(context.Context) error, failed func(err 
 }
 
 // newEndlessRetry returns the policy of Retry: it retries every error until ctx ends.
-func newEndlessRetry(failed func(err error, first bool)) RetryFunc {
+func newEndlessRetry(failed func(err error, first bool)) retryFunc {
 	delays := wait.Backoff{Min: minRetryDelay, Max: maxRetryDelay, Jitter: retryJitter}
 
 	var attemptStart time.Time // zero during the first attempt

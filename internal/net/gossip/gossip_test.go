@@ -192,14 +192,6 @@ func TestOpenRejects(t *testing.T) {
 	}
 }
 
-func TestSimulated(t *testing.T) {
-	f := NewSimulated()
-	f.Set("w1", Alive)
-	f.Set("w2", Alive)
-	f.Set("w1", Dead)
-	await(t, f, "w1=dead w2=alive")
-}
-
 // memberlist would buffer the stream, and then send an error.
 func TestStreamWithoutTheKeyEndsAfterTheChallenge(t *testing.T) {
 	t.Parallel()

@@ -1,7 +1,6 @@
 // Package plan decides what a node does next about a pod. Compute is a pure function:
 // it compares what the pod declares with what the node observes, and returns steps, the
-// pod's new status and events. Package pod carries the steps out. Model runs the same
-// state machine on simulated containers.
+// pod's new status and events. Package pod carries the steps out.
 //
 // An exec check costs about 60 ms of CPU, so it slows down while it passes, except in stateful apps, whose failovers
 // count ready members. A resident helper would avoid runc, but take memory in each pod, and the workload could stop it.

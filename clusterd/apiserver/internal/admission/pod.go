@@ -268,16 +268,21 @@ func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 	live[api.QuotaObjectBytes] += int64(len(o.Status)) // it has earlier specs
 
 	t.Snapshot().EachWhereIn(state.Pods, o.Meta.Namespace, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {
-		switch {
-		case t.IsRemoved(p.Key):
-		case p.Load.Pods > 0:
-			live = live.Plus(p.Charge)
-		default: // it has ended
-			live[api.QuotaObjectBytes] += p.Charge[api.QuotaObjectBytes]
+		if !t.IsRemoved(p.Key) {
+			live = live.Plus(getPodCharge(p))
 		}
 
 		return true
 	})
 
 	return live
+}
+
+// getPodCharge returns the quota that a stored pod uses. One that has ended only takes space in the store.
+func getPodCharge(pod *state.Object) api.Charge {
+	if pod.Load.Pods == 0 {
+		return api.Charge{api.QuotaObjectBytes: pod.Charge[api.QuotaObjectBytes]}
+	}
+
+	return pod.Charge
 }

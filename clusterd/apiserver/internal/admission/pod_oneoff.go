@@ -223,12 +223,8 @@ func chargeOneOff(t *Txn, o *state.Object, pod *api.Pod) error {
 // sumOneOffCharges returns the quota that the one-off pods of a namespace use. No app or job is charged for them.
 func sumOneOffCharges(t *Txn, namespace string) (sum api.Charge) {
 	t.Snapshot().Each(state.Pods.Prefix(namespace), "", func(p *state.Object) bool {
-		switch {
-		case p.Indexed(api.OneOffIndex) == "":
-		case p.Load.Pods > 0:
-			sum = sum.Plus(p.Charge)
-		default: // it has ended
-			sum[api.QuotaObjectBytes] += p.Charge[api.QuotaObjectBytes]
+		if p.Indexed(api.OneOffIndex) != "" {
+			sum = sum.Plus(getPodCharge(p))
 		}
 
 		return true
