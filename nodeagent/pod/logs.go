@@ -63,7 +63,7 @@ func (c *Config) readLogTail(p *api.Pod, path string) (out []string) {
 	out = c.redactSecrets(p, out) // before lines are cut, which could leave a part of a value
 	for i, text := range out {
 		if len(text) > width {
-			out[i] = text[:width] + "…"
+			out[i] = strings.ToValidUTF8(text[:width], "") + "…"
 		}
 	}
 

@@ -235,12 +235,13 @@ func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Terminat
 // superviseContainer looks after a running container: disk usage, health checks, and
 // how long it has been healthy.
 func (p *planner) superviseContainer(name string, r runtime.Status) {
+	p.killForDiskUsage(name, r)
+
 	if p.isInit(name) {
 		return // init containers have no health checks
 	}
 
 	p.resetFailures(name, r)
-	p.killForDiskUsage(name, r)
 	p.evaluateChecks(name, r)
 	p.clearRecoveredCrash(name, r)
 	p.scheduleChecks(name, r)

@@ -72,10 +72,6 @@ func (d systemdDriver) limit(ctx context.Context, c *record, group string) error
 
 	return callSystemd(ctx, func(conn *systemd.Conn) error {
 		for unit, properties := range d.listLimits(c, group, processes) {
-			if len(properties) == 0 {
-				continue
-			}
-
 			if err := conn.SetUnitPropertiesContext(ctx, unit, true, properties...); err != nil {
 				return fmt.Errorf("set the limits of %s: %w", unit, err)
 			}
