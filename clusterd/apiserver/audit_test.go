@@ -118,7 +118,7 @@ func TestAudit(t *testing.T) {
 			},
 			{ann, "POST", "/v1/batch", `{"writes":[{"put":"` + secret + `"}]}`, "user:ann write // failed 400\n"},
 			// This route has no dry run.
-			{ann, "POST", "/v1/snapshot?dry_run=true", `{}`, "user:ann snapshot // failed 409\n"},
+			{ann, "POST", "/v1/snapshot?dry_run=true", `{}`, "user:ann snapshot // failed 400\n"},
 			{
 				ann,
 				"POST",

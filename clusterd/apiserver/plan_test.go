@@ -341,3 +341,20 @@ func TestWritersLearnNothingThatTheyMayNotRead(t *testing.T) {
 		}
 	})
 }
+
+func TestDryRunsAreNeverCarriedOut(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for _, rt := range s.routes() {
+			if rt.Public {
+				continue
+			}
+
+			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.Path())
+			wantResponse(t, s, system, rt.Method(), path+"?dry_run=All", "{}", 400, "must be true or false")
+
+			if !rt.CanDryRun() {
+				wantResponse(t, s, system, rt.Method(), path+"?dry_run=true", "{}", 400, "does not support dry_run")
+			}
+		}
+	})
+}

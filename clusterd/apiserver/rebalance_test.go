@@ -62,7 +62,7 @@ func TestRebalanceRequestsMoves(t *testing.T) {
 			return p
 		}
 		hasMove := func(name string) bool { return must(pods.Get(t.Context(), "default", name))(t).Status.Move != nil }
-		if p := rebalance(url.Values{"dry_run": {"true"}}); len(p.Moves) != 2 || hasMove("web-1") {
+		if p := rebalance(url.Values{"dry_run": {"1"}}); len(p.Moves) != 2 || hasMove("web-1") {
 			t.Errorf("dry run: got %+v, want two moves, and no request", p)
 		}
 

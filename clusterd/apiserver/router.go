@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -97,7 +98,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 	r.By.Address = r.RemoteAddress()
 	s.setRevision(w)
 
-	if err := parseCallerHeaders(r); err != nil {
+	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun()); err != nil {
 		return err
 	}
 

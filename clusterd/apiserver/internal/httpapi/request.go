@@ -101,6 +101,26 @@ func (r *Request) Flag(name string) bool {
 	return v
 }
 
+// CheckDryRun refuses a request that asks for a dry run, but would be carried out: its route has none, or the value
+// is no boolean, such as Kubernetes' "All".
+func (r *Request) CheckDryRun() error {
+	query := r.URL.Query()
+	if !query.Has("dry_run") {
+		return nil
+	}
+
+	isDryRun, err := strconv.ParseBool(query.Get("dry_run"))
+
+	switch {
+	case err != nil:
+		return api.Errorf(api.BadRequest, "dry_run must be true or false, got %.20q", query.Get("dry_run"))
+	case isDryRun && !r.CanDryRun:
+		return api.Errorf(api.BadRequest, "this request does not support dry_run, so nothing was done")
+	}
+
+	return nil
+}
+
 // CheckParameters returns an error if a query has a parameter that is not in known.
 func CheckParameters(q url.Values, known ...string) error {
 	for name := range q {

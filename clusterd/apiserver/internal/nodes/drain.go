@@ -113,7 +113,7 @@ func (m *Manager) waitUntilDrained(
 		return answer, cmp.Or(err, r.Context().Err())
 	}
 
-	waitsForRequests := r.URL.Query().Get("answered") == "true"
+	waitsForRequests := r.Flag("answered")
 	wasPending := slices.Compact(slices.Sorted(slices.Values(r.URL.Query()["pending"])))
 	hasApplied := func(report api.AppliedReport) bool { return report.Revision >= removedAt }
 	isAnswered := func(report api.AppliedReport) bool { return report.Revision > 0 && !isPending(report, pod.Meta.UID) }

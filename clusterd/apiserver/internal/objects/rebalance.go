@@ -53,7 +53,7 @@ func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 		return err
 	}
 
-	if query.Get("dry_run") == "true" || len(plan.Moves) == 0 {
+	if r.Flag("dry_run") || len(plan.Moves) == 0 {
 		httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(plan))
 		return nil
 	}

@@ -306,7 +306,7 @@ func (n Networks) isNodeSubnet(cidr string) bool {
 		return false
 	}
 
-	return n.Pods.Bits() <= subnetBits && n.Pods.Overlaps(subnet)
+	return n.Pods.Overlaps(subnet)
 }
 
 // findFreeSubnet returns a free subnet, or false if there is none. Subnets are allocated in
