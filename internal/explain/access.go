@@ -77,6 +77,7 @@ func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectC
 	virtual := api.PeerPort{Number: uint16(port), IsUDP: target.IsUDP}
 	podPorts := slices.Collect(maps.Values(b.App.Effective.AllPorts()))
 
+	// If the pods have a port with the same number, the rule may really mean that one.
 	isPodPort := virtual == target || slices.ContainsFunc(podPorts, func(p api.Port) bool { return p.Number() == port })
 	isNamed := slices.ContainsFunc(from.Peers, func(p api.Peer) bool { return p.Port == virtual })
 	if isPodPort || !isNamed {

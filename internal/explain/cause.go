@@ -30,6 +30,8 @@ func CauseLines(c *api.Cause) []string {
 // cause does not name. Other fixes depend on the pod, and clusterd why has them.
 func FailureLines(c *api.Cause) []string {
 	lines := CauseLines(c)
+
+	// These three have such a setting: memory, the headers or path of health, and update.check_requests.
 	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && c.Reason != api.ReasonRequestsFailed {
 		return lines
 	}

@@ -44,8 +44,10 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 	}
 	switch {
 	case x.State == api.StateHealthy && (hasCause(api.ReasonDraining) || hasCause(api.ReasonVolumeMoving)):
+		// The pods are ready, but they are about to be replaced.
 		x.State = api.StateProgressing
 	case x.State == api.StateProgressing && hasCause(api.ReasonVolume):
+		// No pod starts until somebody provides the volume.
 		x.State = api.StateWaiting
 	}
 }
@@ -108,6 +110,7 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 			cause.Message = mountProblem(v, u.Name)
 			x.add(ref, cause, time.Time{})
 		case v.Status.HasDriverProblem(), v.Status.Reason == api.ReasonDriverPending && !p.Status.Ready:
+			// A call of the driver that is only pending is no cause for a pod that serves.
 			cause.Message = "volume " + u.Name + ": " + v.Status.Message
 			x.add(ref, cause, time.Time{})
 		case v.Status.HasWarning() || v.Status.Reason == api.ReasonRestoring:
@@ -174,6 +177,7 @@ func (x *explanation) addUnusableVolumes(p *api.Pod) {
 // addWakeProblems adds the volumes that keep a sleeping app from waking. It has no pod that would show them. The app
 // may be nil.
 func (x *explanation) addWakeProblems(a *api.App) {
+	// An app that desires pods is waking already, and its pods show the problems.
 	if a == nil || !a.Status.IsSleeping() || a.Status.Desired > 0 {
 		return
 	}
@@ -211,6 +215,7 @@ func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 	case !n.Status.Health.Schedulable():
 		closed = "not ready"
 	case api.StaysForMove(n, []*api.Volume{v}):
+		// A drained node keeps running the pods of a volume until that has moved (decision 94).
 		closed = ""
 	}
 

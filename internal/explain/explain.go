@@ -73,6 +73,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Apps.Ref(a.Meta.Namespace, a.Meta.Name), pods, deps)
 
 	st := a.Status
+
+	// An app that scales itself, or runs on each node, declares no number.
 	wanted := api.Deref(a.Effective.Replicas)
 	if wanted == 0 {
 		wanted = st.Replicas
@@ -96,6 +98,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 
 		return x.Explanation
 	case st.ObservedGeneration < a.Meta.Generation:
+		// This comes before the phases, because the status still describes the previous rollout.
 		x.State = api.StateProgressing
 		x.Summary = fmt.Sprintf("the rollout of generation %d has not started yet", a.Meta.Generation)
 	case ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused:
@@ -133,6 +136,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addPods(pods)
 	x.addWakeProblems(a)
 
+	// A failed pod is gone, and its replacement does not exist yet.
 	if st.Failures > 0 && st.Ready < wanted && st.Replicas < wanted {
 		x.addReplacedPod()
 	}
@@ -184,6 +188,7 @@ func (x *explanation) addMajority(a *api.App) {
 	members := map[string]int{} // by node
 
 	for _, p := range x.pods {
+		// A member without a node will return to its data. Ordinals from desired on are being scaled down.
 		node := cmp.Or(p.Spec.Node, p.Status.DataNode)
 		if p.Spec.Ordinal != nil && *p.Spec.Ordinal < desired && node != "" && !p.Status.Phase.HasEnded() {
 			members[node]++
@@ -363,6 +368,7 @@ func (x *explanation) addMissing(missing *api.Cause) {
 		return
 	}
 
+	// Pods can start while an earlier version stands in for the missing one.
 	isBlocking := missing.Reason != api.ReasonPreviousVersion
 	hasNoProblem := x.State == api.StateHealthy || x.State == api.StateEnded || x.State == api.StateProgressing
 	if isBlocking && hasNoProblem {

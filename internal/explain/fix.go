@@ -22,6 +22,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		}
 	}
 
+	// Memory, space and the status code come before the reason, which names only their symptom, such as a crash loop.
 	if c.OOM || c.Reason == api.ReasonOutOfMemory {
 		if c.OOM && c.ExitCode == nil { // the kernel killed one process, and the container kept running
 			lastLogs = logs
@@ -64,6 +65,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonFilesTooLarge:
 		return "Use fewer or smaller configs and secrets. Put large files into the image or a volume."
 	case api.ReasonUnschedulable:
+		// The general advice comes last: more capacity does not help a pod that is tied to a volume or a node.
 		if c.VolumeProblem == api.ReasonVolumeInUse {
 			return `Stop the other writer, set read_only = true for one of the mounts, use two volumes, ` +
 				`or set writers = "node" for the volume.`
@@ -202,6 +204,8 @@ func isPinnedBy(c api.Cause, pod *api.Pod) bool {
 	isGone := c.Reason == api.ReasonNodeDead || c.Reason == api.ReasonNodeLeft
 	isWaiting := pod.Status.Reason == api.ReasonUnreachable && !pod.Status.Phase.HasEnded()
 
+	// A pod that stops when its node is isolated is replaced after its lease (decision 37). A cause with a pod is not
+	// about the node.
 	return isGone && isWaiting && c.Pod == "" && c.Node == pod.Spec.Node && pod.Spec.OnIsolation != api.StopIsolated
 }
 

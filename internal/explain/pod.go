@@ -84,6 +84,7 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 
 	c.NodeOOM = c.OOM && hasNoMemoryLimit(p, c.Container)
 
+	// A program may pass its health check while the kernel kills its workers.
 	if p.Status.Ready && !c.OOM {
 		BlameOOMKills(c, p)
 	}
@@ -108,6 +109,8 @@ func BlameOOMKills(c *api.Cause, p *api.Pod) {
 // DeadlineCause returns the cause of a rollout that has waited too long for a pod. stall says how far it has come.
 func DeadlineCause(p *api.Pod, stall string) *api.Cause {
 	c := PodCause(p, api.ReasonDeadline, fmt.Sprintf("%s; %s: %s", stall, p.Meta.Name, PodMessage(p)))
+
+	// The kill for memory comes first, because a longer deadline would not help.
 	if c.OOM && !p.Status.Ready {
 		c.Message = PodMessage(p) + "; " + stall
 	}
@@ -190,6 +193,8 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 
 	c := PodCause(p, reason, cmp.Or(message, "waiting: "+reason.Words()))
 	c.Container = name
+
+	// A pod fails only if its program has run. Otherwise it waits for something, such as an image or a secret.
 	if c.ExitCode != nil || reason == api.ReasonUnhealthy || reason == api.ReasonOutOfMemory {
 		return c, api.StateFailing
 	}

@@ -103,6 +103,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			}
 		case *api.Volume:
 			if node := nodes[o.Status.Node]; node != nil && node.Status.Health.Gone() {
+				// The status of the volume is stale, and the problem of its node covers it.
 				report.Undecided[api.Volumes.Ref(meta.Namespace, meta.Name)] = true
 				continue
 			}
@@ -343,6 +344,7 @@ func findJobProblem(j *api.Job) *api.Problem {
 		return nil
 	}
 
+	// Runs has the newest first, so the newest one wins. Those that were skipped or cancelled prove nothing.
 	var last, success api.Run
 	for _, run := range slices.Backward(st.Runs) {
 		switch run.Phase {
@@ -395,6 +397,8 @@ func findJobProblem(j *api.Job) *api.Problem {
 func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
 	issuance := api.Deref(r.Status.Issuance)
 	served := r.Status.Certificate
+
+	// An order that has not failed yet is normal, and a passive cluster has one problem for all that it holds back.
 	isFirstOrder := issuance.Reason == api.ReasonIssuing && issuance.Failures == 0
 	isFailing := issuance.Reason != "" && issuance.Reason != api.ReasonClusterPassive && !isFirstOrder
 
@@ -412,6 +416,7 @@ func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
 
 		return p
 	case served != nil && served.Issuer == api.IssuerSecret && served.NotAfter.Sub(now) < expiryWarning:
+		// The cluster renews all other certificates itself.
 		return &api.Problem{
 			Reason:  api.ReasonCertificateExpiring,
 			Since:   served.NotAfter.Add(-expiryWarning),
@@ -455,6 +460,8 @@ func findRequestsProblem(failure api.RouteFailure) *api.Problem {
 func listVolumeProblems(v *api.Volume) (problems []*api.Problem) {
 	st := v.Status
 	faults := []api.Reason{api.ReasonVolumeDamaged, api.ReasonRestoreFailed, api.ReasonMoveMismatch}
+
+	// A hold keeps pods from mounting a volume whose data is in doubt (decision 58).
 	needsUser := st.IsHeld() && !st.Reason.IsTemporaryHold()
 
 	if st.Phase == api.VolumeLost || needsUser || slices.Contains(faults, st.Reason) {
@@ -509,6 +516,8 @@ func findImageProblem(i *api.Image) *api.Problem {
 func findBackupProblem(v *api.Volume, isPassive bool, now time.Time) *api.Problem {
 	dueAt := api.BackupDueAt(v)
 	run := v.Status.Backup.Run
+
+	// A late backup that has just begun needs nobody. The limit keeps one that hangs from hiding the problem.
 	isCatchingUp := run.IsRunning() && now.Sub(run.StartedAt) < backupGrace
 
 	switch {

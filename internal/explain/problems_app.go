@@ -10,6 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Problems notify people. So an app has one only if it needs a person, and not while its pods start or roll out. If it
+// waits for a node, the problem of that node covers it: one dead node must not send an alert for each app.
+
 const (
 	startGrace     = 5 * time.Minute  // how long a new pod may start outside of a rollout
 	secretGrace    = 10 * time.Minute // how long a database may take to get a new password
@@ -63,12 +66,15 @@ func findFailure(p *api.Pod) api.Reason {
 func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) string {
 	node := cmp.Or(p.Spec.Node, p.Status.DataNode)
 	if node == "" && p.Status.AwaitsNode {
+		// The scheduler does not say which node the pod would fit, so the first one by name stands in.
 		return firstDown
 	}
 
-	// The reports of a node that still answers are current, so they count.
-	isUnaffected := p.Status.Ready || findFailure(p) != ""
-	if ofNode, isDown := down[node]; !isDown || (ofNode.Reason == api.ReasonNodeNotReady && isUnaffected) {
+	// A node that is only not ready still reports, so its pod counts as ready or failing if it says so.
+	ofNode, isDown := down[node]
+	isUnaffected := ofNode.Reason == api.ReasonNodeNotReady && (p.Status.Ready || findFailure(p) != "")
+
+	if !isDown || isUnaffected {
 		return ""
 	}
 
@@ -90,6 +96,8 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 	for _, p := range pods {
 		node := findAwaitedNode(p, down, firstDown)
 		failure := findFailure(p)
+
+		// A pod that has restarted is not merely slow to start.
 		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0 &&
 			!p.Meta.CreatedAt.Before(settledAt)
 
@@ -103,13 +111,14 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 		case p.Status.Ready:
 			tally.working++
 		case isNew && p.Status.Reason != api.ReasonUnschedulable:
+			// An unschedulable pod gets no grace period, because it has not begun to start.
 			tally.starting++
 		default:
 			others = append(others, p.Status.Reason)
 		}
 	}
 
-	// The cause must not depend on the order of the pods.
+	// The cause must not depend on the order of the pods. Max prefers any reason to an empty one.
 	if len(failures) > 0 {
 		tally.cause = slices.Min(failures)
 	} else if len(others) > 0 {
@@ -130,32 +139,42 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	}
 
 	tally := tallyPods(pods, down, ro.EndedAt, now)
+
+	// A rollout may lack pods until its own deadline. That does not apply while its canary waits for a user.
 	isRolling := ro.Phase == api.RolloutInProgress && ro.HeldSince.IsZero()
 	isChanging := isRolling || st.ObservedGeneration < a.Meta.Generation
 	isShort := st.Ready < desired
 
-	// Between a failed pod and its replacement, only the app knows of the failure.
+	// Between a failed pod and its replacement, only the app knows of the failure. It does not count if a later rollout
+	// may have corrected it, or if pods wait for a node, whose problem covers the app.
 	isReplacing := isShort && st.Failures > 0 && st.FailedAt.After(ro.StartedAt) && tally.waiting == 0
 	blocker := findBlocker(a)
 
 	isFailing := tally.failing > 0 || isReplacing || blocker != ""
+
+	// Too few ready pods are no problem while each of the others is starting, or waits for a node.
 	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
+	lacksPods := isShort && !isExplained
 
 	switch {
 	case st.HasLostPrimary():
+		// This comes first, because it is an outage even if all pods are ready.
 		return appHealth{problem: &api.Problem{
 			Reason:  api.ReasonNoPrimary,
 			Message: "has no primary: no member passes health.primary",
 			Detail:  st.Message,
 		}}
-	case isFailing || (isShort && !isExplained):
+	case isFailing || lacksPods:
 		cause := cmp.Or(blocker, tally.cause)
+
+		// The reason of a replacement that still starts would hide the failure. One that fits no node says more.
 		if isReplacing && tally.failing == 0 && cause != api.ReasonUnschedulable {
 			cause = cmp.Or(blocker, api.ReasonPodFailed)
 		}
 
 		return appHealth{problem: describeAppProblem(a, tally, cause)}
 	case isShort || tally.waiting > 0:
+		// Calling the app healthy would end its earlier problem before the pods are back.
 		return appHealth{isUndecided: true, waitsFor: slices.Collect(maps.Keys(tally.nodes))}
 	}
 
@@ -183,6 +202,8 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 	desired := api.Desired(a)
 
 	working := st.Ready // also if the caller may not read pods
+
+	// The status also counts a pod that is ready between two crashes.
 	if tally.failing > 0 {
 		working = min(working, tally.working)
 	}
@@ -197,6 +218,7 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 		p.Reason = api.ReasonAppDegraded
 		p.Message = fmt.Sprintf("is degraded: %d of %d pods work", working, desired)
 	default:
+		// Enough pods work, so only additional ones fail, such as those of a rollout.
 		p.Reason = api.ReasonRolloutFailed
 		p.Message = "cannot start its new pods"
 	}
@@ -213,6 +235,8 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 	st := a.Status
 	ro := st.Rollout
+
+	// The phase stays failed even if all new pods become ready later. Nobody needs to act then.
 	hasRecovered := st.Updated >= api.Desired(a) && st.Updated == st.Replicas
 
 	switch {
@@ -228,6 +252,8 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 		failed := st.History[0]
 
 		cause := api.Deref(failed.Cause)
+
+		// A user has asked for this rollback.
 		if cause.Reason == api.ReasonAborted {
 			return nil
 		}
@@ -253,6 +279,7 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 // isRollbackRelevant reports whether a rollback is recent, or has left the app behind a config or secret that stays
 // declared. Its pods may then be ready with a password that no longer works.
 func isRollbackRelevant(failed, rollback *api.Rollout, now time.Time) bool {
+	// ContentsHash covers the declared versions, and Contents has those that the pods use.
 	isBehind := rollback.ContentsHash == failed.ContentsHash && !maps.Equal(rollback.Contents, failed.Contents)
 	return isBehind || now.Sub(failed.EndedAt) < rollbackNotice
 }

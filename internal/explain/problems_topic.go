@@ -2,7 +2,8 @@ package explain
 
 import "github.com/clusterd/terraform-provider-clusterd/internal/api"
 
-// Topic identifies a problem while its reason changes.
+// Topic identifies a problem while its reason changes. An app that goes from degraded to unavailable has one incident,
+// not two.
 type Topic struct {
 	object api.Ref
 	reason api.Reason

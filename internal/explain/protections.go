@@ -84,6 +84,7 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 		return newRouteProblem(at+".port", newCause(ref, api.ReasonPortMissing, message, ""))
 	}
 
+	// A request wakes a sleeping app.
 	if service.Status.Endpoints > 0 || service.Status.Reason == api.ReasonSleeping {
 		return RouteProblem{}
 	}
@@ -111,6 +112,7 @@ func findSignInLoop(spec api.RouteSpec, auth api.RouteAuth) string {
 			continue
 		}
 
+		// Only the first match decides. If it has a condition, the loop is not certain.
 		if rule.When == nil && api.Deref(rule.Auth).SignIn == auth.SignIn {
 			return key
 		}

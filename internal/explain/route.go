@@ -234,6 +234,7 @@ func (x *explanation) addEdges(edges api.RouteEdges) {
 
 	switch {
 	case len(edges.Serving)+len(edges.Pending) > 0:
+		// One broken edge must not fail the apply of every route, so it is only a warning while others work.
 		add(api.StateProgressing, edges.Pending)
 		add(api.StateHealthy, edges.Failing)
 	case len(edges.Failing) > 0:
@@ -320,6 +321,8 @@ func FindBackendProblems(r *api.Route, service *api.Service, b Backend) (problem
 func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	rule := spec.Paths[key]
 	to := rule.Redirect
+
+	// Only a certain loop is reported. The next request may miss a condition or a pattern, or reach another server.
 	if to == nil || rule.When != nil || rule.Pattern != "" || to.Port != nil {
 		return false
 	}

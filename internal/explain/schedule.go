@@ -47,6 +47,7 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 		case oldest.Name == "" && r.Phase == api.RunRunning:
 			oldest = r
 		case oldest.Name == "" || r.ScheduledFor.IsZero():
+			// Earlier runs, and those that a user has started, say nothing about the schedule.
 		case r.Phase == api.RunRunning:
 			piledUp++
 			lastDue = r.ScheduledFor

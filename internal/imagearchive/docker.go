@@ -32,6 +32,7 @@ func convertDockerArchive(archive files) (index ocispec.Index, err error) {
 		return index, fmt.Errorf("its manifest.json is not valid: %w", err)
 	}
 
+	// Each file is hashed once. Otherwise a small manifest.json could name a large file thousands of times.
 	described := map[*io.SectionReader]ocispec.Descriptor{}
 
 	for _, image := range images {

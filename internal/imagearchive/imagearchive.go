@@ -197,6 +197,9 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		blobs:          map[digest.Digest]*io.SectionReader{},
 		byArchitecture: map[string][]string{},
 	}
+
+	// An index often lists platforms that the archive lacks, and attestations. They are an error only if no platform is
+	// usable, and the most specific cause is reported then.
 	leftOut := errAbsent // why a platform is not used
 
 	var unused []ocispec.Descriptor
@@ -309,6 +312,8 @@ func (i *Image) addPlatform(archive files, manifest document, isPresent map[stri
 
 		if !slices.Contains(i.Spec.Layers, id) {
 			i.Spec.Layers = append(i.Spec.Layers, id)
+
+			// The manifest may declare any size, and the sum must not overflow.
 			i.Spec.Size += min(max(layer.Size, 0), 1<<40)
 		}
 	}
@@ -358,6 +363,7 @@ func (i *Image) Write(w io.Writer, omit []string) error {
 
 	index := ocispec.Index{Versioned: specs.Versioned{SchemaVersion: 2}}
 
+	// The name with the digest is only for an image without tags.
 	for _, name := range names[min(1, len(i.Spec.Tags)):] {
 		root := i.Root
 		root.Annotations = map[string]string{fullNameAnnotation: name}

@@ -264,6 +264,7 @@ func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
 			return 0, err
 		}
 
+		// A hard link to a symbolic link is one, too.
 		isLink = p.isLink[maphash.String(p.seed, target)]
 	}
 

@@ -19,7 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
-// lease is a pod's claim on an address. It has no address if the pod uses the node's
+// lease is a pod's reservation of an address. It has no address if the pod uses the node's
 // network.
 type lease struct {
 	IP       netip.Addr `json:"ip,omitzero"`

@@ -139,7 +139,8 @@ func (n *Network) watchLinks(ctx context.Context) error {
 	next := time.NewTimer(0)
 	defer next.Stop()
 
-	// Checking the tunnels takes longer with every node, so changes of pods do not cause it.
+	// Checking the tunnels takes longer with every node, so changes of pods do not cause it. onlyPods is true while all
+	// events since the last success were about pods.
 	onlyPods := false
 	for {
 		isSubscribed := true

@@ -248,6 +248,7 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 	}
 
 	if f.isEncrypted {
+		// Only path probes may bypass WireGuard: they use VXLAN to find out which address of a peer works.
 		toProbeAddress := nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr()))
 		l.AddRule(chain, isIPv4, toProbeAddress, nft.PortIs(unix.IPPROTO_UDP, pathProbePort), accept)
 		l.AddRule(chain, fromTunnel, drop)
@@ -259,6 +260,7 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 // those that it forwards for a service. Replies to another address would bypass the tunnel.
 // Unlike masquerading, this keeps the connections when the path changes.
 func (f *firewall) declareSNAT(l *nft.Layout) {
+	// The first translation of a connection wins, so this chain runs before the masquerading of the proxy.
 	chain := l.AddNATChain("postrouting", nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
 
 	isLocal := nft.FibIs(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)

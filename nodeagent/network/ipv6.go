@@ -62,6 +62,7 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
 
+	// The address ends in the IPv4 address, whatever the prefix was. Those that the pod has added stay.
 	isOwn := func(a netip.Addr) bool { return a.Is6() && bytes.HasSuffix(a.AsSlice(), ip.AsSlice()) }
 	if err := setAddresses(pod, eth, want, isOwn); err != nil {
 		return err

@@ -103,11 +103,12 @@ func (m *mesh) close() {
 // assert configures the firewall and the tunnels, and computes the routes that the node needs.
 // These are valid even after an error. Call it in the node's network namespace.
 func (m *mesh) assert(peers []peer, s settings) error {
-	claimErr := m.cfg.claimForwarding("ipv4")
+	// This must see the setting of the machine before the node turns forwarding on.
+	ownerErr := m.cfg.recordForwardingOwner("ipv4")
 
 	var ipv6Err error
 	if s.ipv6.IsValid() {
-		claimErr = errors.Join(claimErr, m.cfg.claimForwarding("ipv6"))
+		ownerErr = errors.Join(ownerErr, m.cfg.recordForwardingOwner("ipv6"))
 
 		if err := enableIPv6Forwarding(); err != nil {
 			s.ipv6 = netip.Prefix{}
@@ -137,7 +138,7 @@ func (m *mesh) assert(peers []peer, s settings) error {
 		m.routes = append(m.routes, route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
 	}
 
-	return errors.Join(claimErr, ipv6Err, err)
+	return errors.Join(ownerErr, ipv6Err, err)
 }
 
 // findLink returns the index of a link that is up, or 0.
@@ -234,6 +235,8 @@ func (m *mesh) assertTunnels() error {
 
 	// The VXLAN link always exists, because it receives probes.
 	var errs []error
+
+	// A node that routes nothing through it stays ready without it.
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
 	if err := m.assertVXLAN(source, mtu-vxlanOverhead); err != nil && needsVXLAN {
 		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))

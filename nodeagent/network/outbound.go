@@ -78,6 +78,8 @@ func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain
 
 	chain := l.AddChain("limit_connections")
 	l.AddRule(chain, loadInputLink, l.InSet(setPaused), nft.Goto(refused))
+
+	// After its pause, a pod is checked at once. With a sample, most of its connections would pass.
 	l.AddRule(chain, loadInputLink, l.InSet(setOverLimit), nft.Goto(counted))
 	l.AddRule(chain, isSample, nft.Goto(counted))
 
@@ -99,6 +101,8 @@ func (f *firewall) declareMetadataCheck(l *nft.Layout, refuse *nftables.Chain) *
 	l.AddRule(toMetadata, nft.Goto(refused))
 
 	chain := l.AddChain("check_metadata")
+
+	// The gateway of the pods is link-local, like most metadata services.
 	for _, internal := range f.listInternalNetworks() {
 		l.AddRule(chain, matchDestination(internal), pass)
 	}

@@ -181,6 +181,7 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 
 		switch {
 		case p.path == api.PathWireGuard && links.wireguard == 0:
+			// Without a route, the packets would follow the default route as plain text.
 			routes = append(routes, blackholeRoute(dst))
 		case p.path == api.PathWireGuard:
 			routes = append(routes, route{dst: dst, link: links.wireguard, mtu: mtu})

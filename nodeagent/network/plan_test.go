@@ -138,7 +138,7 @@ func TestJoinsDoNotChangeStatus(t *testing.T) {
 }
 
 // A new node does not know the settings yet. One peer encrypts, one has not reported its key, and
-// one claims the key of the first.
+// one reports the key of the first.
 func TestEncryptionHasNoFallback(t *testing.T) {
 	all := newObjects(3)
 	all[0].Status.Network.Encrypted = true

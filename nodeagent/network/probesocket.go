@@ -126,6 +126,7 @@ func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, 
 	stop := context.AfterFunc(ctx, func() { _ = s.in.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 
+	// Longer messages are cut, which loses only the padding of MTU probes.
 	buf := make([]byte, 64)
 	for {
 		n, from, err := s.in.ReadFromUDPAddrPort(buf)

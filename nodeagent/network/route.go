@@ -91,6 +91,9 @@ func (n *Network) listOwnRoutes() ([]route, error) {
 			link: entry.LinkIndex,
 			mtu:  entry.MTU,
 		}
+
+		// The kernel reports a link also for these two kinds, which were added without one. They would never equal the
+		// wanted routes.
 		if r.via.Is4() && entry.Flags&unix.RTNH_F_ONLINK == 0 {
 			r.link = 0
 		}

@@ -130,6 +130,7 @@ func (p selfProbe) run(ctx context.Context) (isBlocked bool, err error) {
 			return false, nil
 		}
 
+		// The agent lacks a resource of its own, which says nothing about firewalls.
 		if stall.IsExhausted(err) {
 			return false, fmt.Errorf("probe of %s: %w", p.traffic, err)
 		}

@@ -79,6 +79,7 @@ func (f *firewall) declareTransitChecks(l *nft.Layout, dropStranger []expr.Any) 
 
 	l.AddRule(chain, matchLinkKind(metaOutputKind, "bridge"), accept)
 
+	// Forwarding for pods must not make the machine an open router. One that was a router before stays one.
 	if f.ownsIPv4Forwarding {
 		l.AddRule(chain, isIPv4, dropStranger)
 	}
@@ -114,14 +115,14 @@ func matchLinkKind(key expr.MetaKey, kind string) []expr.Any {
 	return nft.MetaIs(key, encodeName(kind)...)
 }
 
-// claimForwarding makes the node the owner of the forwarding of a family, "ipv4" or "ipv6", if that
+// recordForwardingOwner makes the node the owner of the forwarding of a family, "ipv4" or "ipv6", if that
 // is off. Otherwise the machine was a router before. A file keeps the answer until the next boot.
-func (c Config) claimForwarding(family string) error {
+func (c Config) recordForwardingOwner(family string) error {
 	if readSysctl(family, "all", "forwarding") != "0" {
 		return nil
 	}
 
-	if err := os.WriteFile(c.forwardingClaim(family), nil, 0o600); err != nil {
+	if err := os.WriteFile(c.forwardingMark(family), nil, 0o600); err != nil {
 		return fmt.Errorf("record that %s forwarding was off: %w", family, err)
 	}
 
@@ -130,10 +131,10 @@ func (c Config) claimForwarding(family string) error {
 
 // ownsForwarding reports whether the machine forwards packets of a family only because it is a node.
 func (c Config) ownsForwarding(family string) bool {
-	_, err := os.Stat(c.forwardingClaim(family))
+	_, err := os.Stat(c.forwardingMark(family))
 	return err == nil
 }
 
-func (c Config) forwardingClaim(family string) string {
+func (c Config) forwardingMark(family string) string {
 	return filepath.Join(c.RunDir, "owns-"+family+"-forwarding")
 }

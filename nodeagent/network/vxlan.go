@@ -79,6 +79,7 @@ func (m *mesh) ensureVXLAN(source netip.Addr) (netlink.Link, error) {
 		return nil, err
 	}
 
+	// -1 keeps the kernel's default length of the queue.
 	attrs := netlink.LinkAttrs{Name: vxlanLink, HardwareAddr: mac, TxQLen: -1}
 
 	err = m.nl.LinkAdd(&netlink.Vxlan{

@@ -25,6 +25,8 @@ func (s *Store) CountAllocated(ctx context.Context, isCopy map[string]bool) (vol
 		}
 
 		volumes += own
+
+		// All else in the directory is a copy, such as that for a backup or a move.
 		copies += max(0, count(filepath.Join(s.volumes(), uid))-own)
 	}
 

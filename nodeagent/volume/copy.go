@@ -15,6 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
 )
 
+// Backups and moves copy the image file of a volume in rounds, while it is in use (see package blockcopy). A tracker
+// marks the chunks that are written meanwhile. The copy for backups is the shadow, which stays between them.
+
 // maxFaults is the number of failed checks in a row after which the node no longer trusts change tracking.
 const maxFaults = 3
 
@@ -149,6 +152,7 @@ func (c *Copy) mount() (err error) {
 	}
 	defer device.Close()
 
+	// The copy would read one file, while the pods write to another.
 	if !isBackedBy(device, c.source.Image) {
 		return fmt.Errorf("%s was replaced while it was mounted: restart the pods of the volume", s.image(c.uid))
 	}
@@ -184,7 +188,7 @@ func (c *Copy) setReadOnly(isReadOnly bool) error {
 	state := s.copyState(c.uid)
 
 	switch {
-	case isReadOnly && s.isClaimed(c.uid):
+	case isReadOnly && s.isUsedByPod(c.uid):
 		return errors.New("a pod still mounts the volume")
 	case isReadOnly && state.open > 1:
 		return errors.New("another copy still reads the volume")
@@ -274,6 +278,7 @@ func (s *Store) undoCopies() error {
 // unmountKeepingMarks unmounts a volume, but keeps the loop device of one with a shadow. Otherwise each restart of
 // its pod would make the next backup compare everything.
 func (s *Store) unmountKeepingMarks(uid string) error {
+	// Only a volume with a shadow has a pinned tracker.
 	_, pinsErr := os.Stat(s.pins(uid))
 	if pinsErr != nil {
 		return unmountImage(s.point(uid), 0)

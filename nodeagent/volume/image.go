@@ -64,6 +64,7 @@ func chooseLayout(size int64) []string {
 // format writes a file system to a file. Any user may write to its contentDir. There is no sticky bit: with
 // fs.protected_regular, Debian's default, not even root could then append to a file of another user.
 func format(file string, flags []string) error {
+	// A discard would free the blocks that reserve has just allocated. -m 0 keeps no blocks back for root.
 	const options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1"
 
 	args := slices.Concat([]string{"-q", "-F", "-m", "0", "-E", options}, flags, []string{file})
@@ -398,6 +399,7 @@ func grow(image, point string, size int64) error {
 		return growOnline(point, size)
 	}
 
+	// resize2fs refuses a file system that was not checked since its last mount.
 	if err := checkFS(device, "-f", "-p"); err != nil {
 		return err
 	}

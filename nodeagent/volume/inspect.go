@@ -42,7 +42,7 @@ func (s *Store) Inspect(uid string) (State, error) {
 
 	image := s.image(uid)
 	point := s.point(uid)
-	isOnlyCopied := s.copyState(uid).open > 0 && !s.isClaimed(uid)
+	isOnlyCopied := s.copyState(uid).open > 0 && !s.isUsedByPod(uid)
 	st := State{Label: s.readLabel(uid), Path: image, IsMounted: mounts.IsPoint(point) && !isOnlyCopied}
 
 	file, err := os.Stat(image)

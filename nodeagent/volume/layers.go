@@ -92,6 +92,7 @@ func (l *Layers) create() error {
 		return err
 	}
 
+	// It gets an inode for each 8 KiB, twice as many as usual, and no room to grow.
 	err = run("mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096", "-i", "8192",
 		"-O", "^has_journal,^resize_inode", "-E", "nodiscard,lazy_itable_init=1", l.Image)
 	if err != nil {

@@ -93,6 +93,7 @@ func (o outgoing) Seal(ctx context.Context) error {
 		return err
 	}
 
+	// After the rename no pod can mount the source, also after a reboot (decision 94).
 	defer s.locks.Lock(o.uid)()
 
 	return renameDurably(s.image(o.uid), s.sealedImage(o.uid))
@@ -102,7 +103,7 @@ func (o outgoing) Seal(ctx context.Context) error {
 func (o outgoing) isInUse() bool {
 	defer o.store.locks.Lock(o.uid)()
 
-	return o.store.isClaimed(o.uid) || o.store.copyState(o.uid).open > 1
+	return o.store.isUsedByPod(o.uid) || o.store.copyState(o.uid).open > 1
 }
 
 // remoteTarget compares by hashes, so that only chunks that differ cross the network.
@@ -277,6 +278,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 	}
 
 	path := s.movingImage(uid)
+	// A complete file of an earlier attempt is outdated, and Arrive must not find it.
 	if err := renameDurably(s.receivedImage(uid), path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

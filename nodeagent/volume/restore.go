@@ -64,6 +64,7 @@ func (s *Store) beginRestore(uid string, label Label) error {
 		return err
 	}
 
+	// The restore counts as a copy, during which Remove refuses.
 	s.copyState(uid).open++
 
 	return nil

@@ -107,6 +107,8 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
+	// The marks of written chunks are enough only if the last refresh has ended well, and nothing has changed the
+	// shadow since. The stamp shows both. Otherwise everything is compared.
 	omitted, err := os.ReadFile(s.omittedFile(uid))
 
 	isPrimed := tracker != nil && tracker.Begin() == stamp && err == nil
@@ -203,6 +205,7 @@ func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) erro
 		return err
 	}
 
+	// A chunk may differ because a pod has just written it. Its mark then clears the suspicion in the next round.
 	if _, err := c.Round(ctx); err != nil || !c.HasSuspects() {
 		return err
 	}
@@ -229,6 +232,7 @@ func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
 		return nil, err
 	}
 
+	// A needless Truncate would change the stamp, and force a full comparison.
 	got, err := file.Stat()
 	if err == nil && got.Size() != want.Size() {
 		err = file.Truncate(want.Size())

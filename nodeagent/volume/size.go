@@ -61,6 +61,7 @@ func parseSuperblock(b []byte) (superblock, error) {
 		return superblock{}, errors.New("no ext4 file system found")
 	}
 
+	// Blocks of ext4 have at most 64 KiB. A damaged value could shift the size to 0, by which this divides.
 	if u32(logBlockSize) > 6 {
 		return superblock{}, errors.New("invalid block size of the ext4 file system")
 	}

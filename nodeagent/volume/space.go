@@ -93,6 +93,7 @@ func (s *Store) Trim(ctx context.Context, uid string) error {
 		return err
 	}
 
+	// The mark comes first, so that a crash leaves no sparse image without one.
 	if err := atomicfile.Write(s.trimmedMark(uid), nil); err != nil {
 		return err
 	}

@@ -155,8 +155,8 @@ func (s *Store) mountVolume(dir, uid string) (string, error) {
 
 	defer s.locks.Lock(uid)()
 
-	// The claim comes first, because the end of another pod unmounts volumes without claims.
-	if err := os.MkdirAll(filepath.Join(dir, claimPrefix+uid), 0o700); err != nil {
+	// The mark of use comes first, because the end of another pod unmounts volumes that have none.
+	if err := os.MkdirAll(filepath.Join(dir, usePrefix+uid), 0o700); err != nil {
 		return "", err
 	}
 
@@ -182,6 +182,7 @@ func (s *Store) mountChecked(uid string) error {
 	s.releaseStaleDevice(uid)
 	defer state.releaseDevice() // the mount keeps it
 
+	// The check comes first, because the next steps write to the file, which may be the wrong one (decision 58).
 	if err := s.checkImage(uid); err != nil {
 		return err
 	}
@@ -223,6 +224,7 @@ func (s *Store) Create(uid string, label Label, size int64) error {
 	return nil
 }
 
+// checkUID refuses a UID that would lead out of its directory in a path.
 func checkUID(uid string) error {
 	if uid == "" || uid != filepath.Base(uid) || strings.HasPrefix(uid, ".") {
 		return fmt.Errorf("invalid UID %q", uid)
@@ -301,6 +303,7 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
+	// The label goes last, so that a crash leaves no data without its name.
 	images := []string{s.image(uid), s.sealedImage(uid), s.movingImage(uid), s.receivedImage(uid)}
 	for _, path := range append(images, s.trimmedMark(uid), s.labelFile(uid)) {
 		if err := atomicfile.Remove(path); err != nil {
@@ -378,9 +381,9 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 	return findContent(point)
 }
 
-// claimPrefix is the name prefix of the directory that marks a volume as used by a pod. It is a
+// usePrefix is the name prefix of the directory that marks a volume as used by a pod. It is a
 // directory, like the mount points beside it, so that it is removed only if it is empty.
-const claimPrefix = "volume-"
+const usePrefix = "volume-"
 
 // mountScratch mounts scratch space on the disk. It replaces a file system that a power failure has damaged,
 // because scratch space has no data worth a manual repair.
@@ -438,7 +441,7 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 
 	var used []string
 	for _, entry := range entries {
-		if volume, ok := strings.CutPrefix(entry.Name(), claimPrefix); ok {
+		if volume, ok := strings.CutPrefix(entry.Name(), usePrefix); ok {
 			used = append(used, volume)
 		}
 
@@ -470,7 +473,7 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 func (s *Store) unmountUnused(uid string) {
 	defer s.locks.Lock(uid)()
 
-	if s.isClaimed(uid) || s.copyState(uid).open > 0 {
+	if s.isUsedByPod(uid) || s.copyState(uid).open > 0 {
 		return
 	}
 
@@ -479,10 +482,10 @@ func (s *Store) unmountUnused(uid string) {
 	}
 }
 
-// isClaimed reports whether a pod uses a volume.
-func (s *Store) isClaimed(uid string) bool {
-	claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claimPrefix+uid))
-	return len(claims) > 0
+// isUsedByPod reports whether a pod uses a volume.
+func (s *Store) isUsedByPod(uid string) bool {
+	marks, _ := filepath.Glob(filepath.Join(s.pods(), "*", usePrefix+uid))
+	return len(marks) > 0
 }
 
 // List returns the UIDs of the pods that have mounts or scratch space.

@@ -34,6 +34,8 @@ var errUnpublished = api.Errorf(api.Precondition, "the rules of the namespace ar
 
 // NewLoop returns the controller of access groups.
 func NewLoop() reconcile.Loop {
+	// Groups list pods only while the cluster has a rule (decision 54). So its first rule, and the removal of its last
+	// one, change the groups of all workloads.
 	hadRules := false
 
 	return reconcile.Loop{
@@ -50,6 +52,7 @@ func NewLoop() reconcile.Loop {
 				return append(listAllOwners(snap), g.Spec.Of)
 			}),
 			reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listOwnersOfPolicy),
+			// A source also sees the previous version of an object, so the removal of rules is not missed.
 			reconcile.On(api.Apps, func(_ *reconcile.Snapshot, o *api.App) []api.Ref {
 				return reconcile.If(o.Spec.Access != nil, o.Ref())
 			}),
@@ -61,6 +64,7 @@ func NewLoop() reconcile.Loop {
 					return nil
 				}
 
+				// The group of a deleted namespace must go after its last pod: see isEmptied.
 				refs := reconcile.If(isDeleting(snap, p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace))
 
 				return append(refs, api.WorkloadOf(p))
@@ -91,7 +95,8 @@ func listOwnersOfPolicy(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
 	return append(reconcile.If(netpolicy.DefaultsOf(ns.Effective) != nil, ns.Ref()), listBounded(snap, ns)...)
 }
 
-// listBounded returns the owners of the published rules in a namespace, if it has an upper bound.
+// listBounded returns the owners of the published rules in a namespace, if it has an upper bound. That is allow.access,
+// of which each group with rules has a copy.
 func listBounded(snap *reconcile.Snapshot, namespace *api.Namespace) (owners []api.Ref) {
 	if netpolicy.BoundOf(namespace.Effective) == nil {
 		return nil
@@ -106,11 +111,15 @@ func listBounded(snap *reconcile.Snapshot, namespace *api.Namespace) (owners []a
 
 func namespaceOf(ref api.Ref) string { return netpolicy.NamespaceOf(ref).Name }
 
+// reconcileGroups writes the groups of one owner: an app, a job, a pod without either, or a namespace.
 func reconcileGroups(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 	o := observe(r.Snapshot, r.Ref)
 	p := computePlan(o)
 
 	var preconditions []api.BatchPrecondition
+
+	// A node starts a restricted pod as soon as a group lists it. Another worker publishes the default rules of the
+	// namespace, and the pod must not run before them.
 	if p.startsPods() {
 		namespace := netpolicy.NamespaceOf(r.Ref)
 		defaults := readRules(r.Snapshot, namespace)
@@ -120,6 +129,7 @@ func reconcileGroups(ctx context.Context, r *reconcile.Request) (time.Duration, 
 			return 0, errUnpublished
 		}
 
+		// The rules may have changed since the snapshot.
 		preconditions = append(preconditions, r.Snapshot.RequireSameSpec(namespace))
 	}
 
@@ -143,7 +153,8 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) observed {
 	}
 
 	if snap.Find(ref) == nil && len(o.pods) > 0 {
-		o.access = readPublished(snap, ref).Access // the pods have outlived their workload
+		// The pods have outlived their workload, and keep its rules until they have ended.
+		o.access = readPublished(snap, ref).Access
 	}
 
 	if ref.Kind == api.Namespaces.Name && isEmptied(snap, ref.Name) {
@@ -196,6 +207,8 @@ func readPublished(snap *reconcile.Snapshot, ref api.Ref) api.AccessGroupSpec {
 // ReadTarget returns an app with the published list that applies to its clients.
 func ReadTarget(snap *reconcile.Snapshot, app api.Ref) api.EndpointsTarget {
 	rules := readPublished(snap, app)
+
+	// Only a missing list falls back to the default of the namespace. An empty one refuses all clients.
 	if netpolicy.From.Entries(rules.Access) == nil {
 		rules = readPublished(snap, netpolicy.NamespaceOf(app))
 	}

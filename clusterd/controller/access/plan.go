@@ -11,6 +11,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Access groups tell nodes the rules of a workload, and its members (decision 54). Like endpoint slices, a workload has
+// several if it is large. A member is the address of a pod, or the UID of a restricted pod that has none yet. A
+// restricted pod is one with rules: its node starts it only after a group lists it.
+
 // observed is the state of one workload or namespace.
 type observed struct {
 	of       api.Ref
@@ -77,11 +81,15 @@ func computePlan(o observed) (p plan) {
 		}
 	}
 
+	// Group 0 has the rules, so it is planned even without members. Each turn takes members out of the two sets.
 	for n := 0; n == 0 || len(addresses)+len(starting) > 0; n++ {
 		g := &api.AccessGroup{Meta: api.Meta{Namespace: namespaceOf(o.of), Name: groupName(o.of, n)}}
 		old := api.Deref(existing[g.Meta.Name]).Spec
+
+		// A member that only a group with a foreign name lists is never taken, so this loop would not end. Past the
+		// last possible group, take it anyway.
 		if n > api.MaxReplicas/api.MaxEndpoints && old.Of != o.of {
-			clear(isListed) // the rest is in groups that this controller has not named
+			clear(isListed)
 		}
 
 		g.Spec = api.AccessGroupSpec{
@@ -94,6 +102,7 @@ func computePlan(o observed) (p plan) {
 			g.Spec.Bound = o.bound
 		}
 
+		// An empty group stays in existing, and is removed below.
 		if g.Spec.Access == nil && len(g.Spec.Addresses)+len(g.Spec.Starting) == 0 {
 			continue
 		}
@@ -119,9 +128,11 @@ func listMembers(o observed) (addresses, starting map[string]bool) {
 	for _, pod := range o.pods {
 		switch {
 		case pod.Status.Phase.HasEnded() || api.Deref(pod.Spec.HostNetwork):
+			// The address does not identify the pod: another pod may have it by now, or it is that of the node.
 		case pod.Status.IP == "" && pod.Spec.Restricted:
 			starting[pod.Meta.UID] = true
 		case pod.Status.IP != "" && (o.isActive || o.access != nil):
+			// Rules of others may name any workload. isActive is still false while this plan publishes the first rule.
 			addresses[pod.Status.IP] = true
 		}
 	}

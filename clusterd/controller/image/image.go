@@ -69,6 +69,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	named := imagesByName.List(snap, r.Ref.Namespace, r.Ref.Name)
 
+	// Shared and own images of one name have separate plans. named keeps both, because an own one hides a shared one.
 	images := slices.DeleteFunc(slices.Clone(named), func(i *api.Image) bool { return planOf(i) != r.Ref })
 	if len(images) == 0 {
 		delete(c.pausedUntil, r.Ref)
@@ -112,6 +113,7 @@ func (c *controller) enqueueMisplaced(snap *reconcile.Snapshot) {
 func applyPlan(ctx context.Context, r *reconcile.Request, p plan) error {
 	var errs []error
 
+	// A load, a node's report or a new user may have changed the image since the snapshot.
 	apply := func(w batch.Write) error {
 		return batch.Apply(ctx, r, []batch.Write{w}, r.Snapshot.RequireUnchanged(w.Ref))
 	}

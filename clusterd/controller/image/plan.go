@@ -87,6 +87,7 @@ func isMisplaced(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node
 // belong to other namespaces.
 func describeUse(image *api.Image, users []imageuse.User) (status api.ImageStatus) {
 	for _, user := range users {
+		// A current use wins over one for a rollback.
 		if status.Use != api.ImageInUse {
 			status.Use = user.Use
 		}
@@ -155,6 +156,7 @@ func evictCopies(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node
 		}
 	}
 
+	// A node stays evicted while it has the taint. Otherwise it would report its copy again, or keep it.
 	for _, name := range slices.Concat(image.Status.Evicted, live) {
 		if isTainted(name) && isSafe[nodes[name].Status.Arch] && !slices.Contains(evicted, name) {
 			evicted = append(evicted, name)

@@ -6,6 +6,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The upper bound of a namespace is its allow.access. Nodes enforce the intersection of each list with it, so that a
+// tighter bound also holds for existing workloads (decision 54).
+
 // BoundOf returns the upper bound for the rules in a namespace, or nil.
 func BoundOf(namespace api.NamespaceSpec) *api.Access {
 	if bound := api.Deref(namespace.Allow).Access; bound.HasRules() {
@@ -56,6 +59,8 @@ func (l *List) Within(bound *List) *List {
 			}
 
 			isListed[p] = true
+
+			// The intersection of "outside" and a node's address must not allow that node, which "outside" does not.
 			p.ExcludesNodes = mayNameNode(p) && (!l.allowsNodesAt(p) || !bound.allowsNodesAt(p))
 			narrowed.Peers = append(narrowed.Peers, p)
 		}

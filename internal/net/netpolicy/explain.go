@@ -177,6 +177,8 @@ func formatEntry(peer Endpoint, namespace string, port api.PeerPort) string {
 	switch {
 	case peer.IsPod():
 		entry = peer.Workload.Name
+
+		// A name that is a keyword, such as "nodes", needs its namespace even in its own.
 		if p, _ := api.ParsePeer(entry, namespace); p.Namespace != peer.Workload.Namespace {
 			entry = peer.Workload.Namespace + "/" + entry
 		}

@@ -38,10 +38,12 @@ func (g Gate) Allows(client netip.Addr, list *List, port uint16) bool {
 
 	peer := Endpoint{Workload: g.Pods[client]}
 	if !peer.IsPod() {
+		// The gate knows only the pods of this node. Others count as nodes, so that they cannot pass as "outside".
 		isRemotePod := slices.ContainsFunc(g.PodNetworks, func(p netip.Prefix) bool { return p.Contains(client) })
 		peer.Address = client
 		peer.IsNode = isNode || isRemotePod
 	}
 
+	// The kernel does not check connections from a node to its pods either.
 	return isOwn || client.IsLoopback() || list.Allows(list.Owner, peer, at)
 }

@@ -92,6 +92,7 @@ func (e Endpoint) Matches(p api.Peer) bool {
 
 	switch p.Type {
 	case api.PeerWorkload:
+		// A pod without a workload must not get the permissions of the app or job whose name it has.
 		return p.Name == e.Workload.Name && p.Namespace == e.Workload.Namespace && e.Workload.Kind != api.Pods.Name
 	case api.PeerNamespace:
 		return p.Namespace == e.Workload.Namespace

@@ -14,8 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
-// checkpoint is what only this node knows, and the lists of its pods. The saved copy of the
-// groups has the lists, too, but a pod may start before that is written.
+// checkpoint lets a restarted agent enforce the access rules without a server. It has the node's pods, their lists
+// access.from and access.to, and the DNS names that they have resolved. The saved copy of the access groups has the
+// lists, too, but a pod may start before that is written.
 type checkpoint struct {
 	Pods  map[netip.Addr]Pod                        `json:"pods"`
 	Lists map[netpolicy.Direction][]*netpolicy.List `json:"lists"`
@@ -34,6 +35,8 @@ func (s *state) buildCheckpoint() *checkpoint {
 	}
 
 	c := &checkpoint{Pods: maps.Clone(s.local), Lists: map[netpolicy.Direction][]*netpolicy.List{}}
+
+	// Pods share lists. nil stands for a pod without one, and is never saved.
 	isSaved := map[*netpolicy.List]bool{nil: true}
 	for _, workload := range s.localPods() {
 		for _, d := range netpolicy.Directions {

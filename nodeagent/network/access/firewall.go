@@ -187,6 +187,8 @@ func (f *Firewall) SetNodes(all []*api.Node) {
 	}
 }
 
+// indexNodes returns the addresses of all nodes, with true for those of this node. The edge admits these whatever the
+// rules say, so one that another node shares does not count.
 func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 	isOwn := map[netip.Addr]bool{}
 	for _, n := range nodes {
@@ -197,7 +199,7 @@ func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 		}
 	}
 
-	// Any node can claim the main address of this one.
+	// Any node can report the main address of this one as its own, which must not take it from this node.
 	if i := slices.IndexFunc(nodes, func(n *api.Node) bool { return n.Meta.Name == own }); i >= 0 {
 		if a, err := netip.ParseAddr(nodes[i].Status.Address); err == nil {
 			isOwn[a] = true
@@ -214,6 +216,8 @@ func (f *Firewall) SetIPv6(prefix netip.Prefix) {
 
 	if prefix != f.state.ipv6 {
 		f.state.ipv6 = prefix
+
+		// The prefix is part of the rules, and an update changes only elements.
 		f.kernel.invalidate()
 		f.programOrRetry()
 		f.staleGate.Notify()
@@ -270,6 +274,7 @@ func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 	isActive := f.state.isActive()
 	f.mu.Unlock()
 
+	// The checkpoint is written before the pod starts, or a restarted agent could program tables without the pod.
 	if isActive && isNew {
 		f.staleGate.Notify()
 		f.saveOrRetry()

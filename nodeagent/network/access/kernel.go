@@ -16,7 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
-// kernel keeps the tables equal to a plan.
+// kernel keeps the nftables tables of the access rules, one for IPv4 and one for IPv6, equal to a plan.
 type kernel struct {
 	resolver  netip.AddrPort
 	tables    []*nft.Table // by version
@@ -67,10 +67,13 @@ func (k *kernel) apply(s *state) (err error) {
 	case !s.isActive():
 		s.changed = map[source]bool{}
 
+		// A cluster without rules has no tables. Without a planner, a previous agent or a failed deletion may still
+		// have left some.
 		if k.planner != nil || !k.isCurrent {
 			err = k.deleteTables()
 		}
 	case k.planner == nil || !k.isCurrent:
+		// The contents of the tables are unknown after a start, an error, or a change by another program.
 		err = k.replaceTables(s)
 	default:
 		err = k.updateTables(s)
@@ -84,8 +87,9 @@ func (k *kernel) apply(s *state) (err error) {
 func (k *kernel) deleteTables() error {
 	k.planner = nil
 
-	areDeleted, err := k.hasTables() // true if none is planned, and none exists
-	if areDeleted || err != nil {
+	// No table is planned now. If none exists either, the machine's firewall needs no transaction.
+	isAsPlanned, err := k.tablesMatchPlan()
+	if isAsPlanned || err != nil {
 		return err
 	}
 
@@ -103,7 +107,9 @@ func (k *kernel) replaceTables(s *state) (err error) {
 }
 
 func (k *kernel) updateTables(s *state) error {
-	remove, add := k.planner.planChanges()
+	remove, add := k.planner.takeChanges()
+
+	// This comes second, because only the changes show whether a new set is needed.
 	if k.planner.needsNewTables() {
 		return k.replaceTables(s)
 	}
@@ -118,8 +124,8 @@ func (k *kernel) updateTables(s *state) error {
 	return nil
 }
 
-// hasTables reports whether exactly the planned tables exist.
-func (k *kernel) hasTables() (bool, error) {
+// tablesMatchPlan reports whether both tables exist if there is a plan, and neither otherwise. It does not read them.
+func (k *kernel) tablesMatchPlan() (bool, error) {
 	for _, t := range k.tables {
 		if exists, err := t.Exists(); err != nil || exists != (k.planner != nil) {
 			return false, err
@@ -132,7 +138,7 @@ func (k *kernel) hasTables() (bool, error) {
 // isIntact reports whether all rules and elements are as planned.
 func (k *kernel) isIntact() (bool, error) {
 	if k.planner == nil {
-		return k.hasTables()
+		return k.tablesMatchPlan()
 	}
 
 	for v := range versions {
@@ -146,6 +152,7 @@ func (k *kernel) isIntact() (bool, error) {
 
 func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
 	for v, t := range k.tables {
+		// The IPv6 table has no counters while pods have no IPv6 addresses.
 		if k.planner == nil || !k.planner.shapes[v].pods.IsValid() {
 			continue
 		}
@@ -167,6 +174,7 @@ func (k *kernel) deleteConnections(addresses []netip.Addr) error {
 	for _, a := range addresses {
 		family := netlink.InetFamily(families[versionOf(a)].Table)
 		_, err := k.conntrack.ConntrackDeleteFilters(netlink.ConntrackTable, family, connectionsOf(a))
+		// An interrupted listing means only that the table has changed meanwhile, which must not fail the removal.
 		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 			return fmt.Errorf("remove the connections of %s: %w", a, err)
 		}
@@ -180,5 +188,7 @@ type connectionsOf netip.Addr
 
 func (a connectionsOf) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 	ip := netip.Addr(a).AsSlice()
+
+	// The source of the replies is the pod also if the client has connected to a service.
 	return f.Forward.SrcIP.Equal(ip) || f.Reverse.SrcIP.Equal(ip)
 }

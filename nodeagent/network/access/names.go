@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
+// access.to may have DNS names, but the kernel sees only addresses. So the node's resolver reports its answers, and
+// their addresses are allowed for a while.
+
 const (
 	// An address is allowed for the TTL of its record, within these limits. Many programs keep
 	// an address for longer than its TTL.
@@ -67,6 +70,7 @@ func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []net
 	ttl = min(max(ttl, minNameTTL), maxNameTTL)
 	expiry := time.Now().Add(ttl + expiryStep).Truncate(expiryStep)
 
+	// One huge answer must not evict all other names of the list.
 	for _, address := range addresses[:min(len(addresses), maxResolved/2)] {
 		name.Address = address
 

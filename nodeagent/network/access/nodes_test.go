@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func TestNodeKeepsAddressThatAnotherClaims(t *testing.T) {
+func TestNodeKeepsAddressThatAnotherReports(t *testing.T) {
 	nodes := []*api.Node{
 		{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Address: "10.0.0.1"}},
 		{Meta: api.Meta{Name: "w2"}, Status: api.NodeStatus{Address: "10.0.0.2", PublicAddress: "10.0.0.1"}},

@@ -16,6 +16,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// This file turns the lists access.from and access.to into elements of nftables sets. table.go declares the sets, and
+// explains their keys.
+
 // version is the index of a version of IP.
 type version int
 
@@ -93,14 +96,16 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 		s.changed[podAddress(a)] = true
 	}
 
-	p.planChanges()
+	p.takeChanges()
+
+	// The caller creates the tables from these shapes.
 	p.hasNewShape = false
 
 	return p
 }
 
-// planChanges returns the elements to remove and add since the last plan.
-func (p *planner) planChanges() (remove, add []element) {
+// takeChanges returns the elements to remove and add since its last call, and counts them as programmed.
+func (p *planner) takeChanges() (remove, add []element) {
 	deltas := map[element]int{}
 	for src := range p.changed {
 		want := slices.DeleteFunc(src.planElements(p), func(e element) bool {
@@ -192,12 +197,14 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 			continue
 		}
 
+		// Pods of one workload may always connect to each other.
 		permit(d, permitLocal, workload, api.PeerPort{})
 		permit(d, permitRemote, workload, api.PeerPort{})
 
 		for _, peer := range list.Peers {
 			switch peer.Type {
 			case api.PeerWorkload:
+				// An entry has no kind, so it means the app and the job with that name.
 				permit(d, permitRemote, api.Apps.Ref(peer.Namespace, peer.Name), peer.Port)
 				permit(d, permitRemote, api.Jobs.Ref(peer.Namespace, peer.Name), peer.Port)
 			case api.PeerNamespace:
@@ -209,6 +216,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 	self := netpolicy.Endpoint{Workload: workload}
 	for key, list := range p.listsNaming[workload.Namespace] {
 		for _, peer := range list.Peers {
+			// An entry for all pods has one element in permitPods instead.
 			if peer.Type != api.PeerPods && self.Matches(peer) {
 				permit(key.Direction, permitLocal, key.Owner, peer.Port)
 			}
@@ -238,6 +246,7 @@ func (key listKey) planElements(p *planner) (all []element) {
 			all = append(all, p.planNetwork(key, peer.Network, peer))
 		}
 
+		// An outside client may come through another node, which checks it and then hides its address.
 		if key.Direction == netpolicy.From && netpolicy.IsExternal(peer) {
 			permit(permitRelayed)
 		}

@@ -79,9 +79,9 @@ func (f *Firewall) areTablesMissing() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	hasTables, err := f.kernel.hasTables()
+	isAsPlanned, err := f.kernel.tablesMatchPlan()
 
-	return f.kernel.isCurrent && err == nil && !hasTables
+	return f.kernel.isCurrent && err == nil && !isAsPlanned
 }
 
 // checkTables compares the tables with the plan. If they differ, the next change replaces them.

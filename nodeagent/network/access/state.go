@@ -15,6 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
+// A list is access.from or access.to of its owner, a workload or a namespace. Access groups bring the lists and the
+// addresses of pods from the servers (decision 54).
+
 // state is what the node knows about rules and addresses. Addresses of pods are IPv4.
 type state struct {
 	pods, subnet netip.Prefix
@@ -42,6 +45,8 @@ type listKey struct {
 // setGroups takes in the groups that have changed. It reports whether a list has changed.
 func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	rules := map[api.Ref]api.AccessGroupSpec{}
+
+	// A list from the checkpoint may have been removed while no agent ran, and no group would say so.
 	for _, owner := range s.restored {
 		rules[owner] = api.AccessGroupSpec{}
 	}
@@ -177,6 +182,7 @@ func (s *state) reindexList(key listKey, old, list *netpolicy.List) {
 // findWorkload returns the workload of the pod with an address. It is unknown while the group of
 // the address's previous pod still has it, too.
 func (s *state) findWorkload(a netip.Addr) (workload api.Ref, isKnown bool) {
+	// The node knows its own pods before any group does.
 	if p, ok := s.local[a]; ok {
 		return p.Workload, true
 	}

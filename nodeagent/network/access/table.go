@@ -87,6 +87,8 @@ func (s shape) declare(l *nft.Layout) {
 	b := builder{Layout: l, shape: s}
 	b.allowed = l.AddChain("allowed")
 	b.refuse = l.AddRefuseChain()
+
+	// An allowed packet must not keep the number as its priority.
 	b.AddRule(b.allowed, []expr.Any{&expr.Immediate{Register: nft.Reg(0), Data: make([]byte, 4)}}, storeNumber)
 
 	forward := b.AddFilterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter)
@@ -121,6 +123,8 @@ func (s shape) declare(l *nft.Layout) {
 	b.AddRule(relay, drop)
 
 	isMasqueraded := slices.Concat(isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet))
+
+	// A change of a rule does not end open connections (decision 54).
 	b.AddRule(forward, isEstablished, accept)
 	b.AddRule(forward, isMasqueraded, nft.Jump(relay))
 	b.AddRule(forward, nft.Jump(to))
@@ -205,6 +209,8 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	chain := c.addChain("node")
 	c.addPermits(permitNodes)
 	c.allow(chain, permitNodes, nil, nil)
+
+	// Only single addresses match a node. With networks, a pod could pass as an outside client (decision 54).
 	c.allowNetworks(chain, c.lengths[0])
 
 	if c.direction == netpolicy.From {

@@ -189,6 +189,7 @@ func (a *Announcer) reconcile(toRepeat map[netip.Addr]bool) error {
 	a.wanted = wanted
 	a.mu.Unlock()
 
+	// An old probe must not decide about an address that is assigned to this node again later.
 	maps.DeleteFunc(a.mayHold, func(address netip.Addr, _ bool) bool { return wanted[address] == api.Ref{} })
 
 	links, err := a.machine.hold(hold)

@@ -184,8 +184,8 @@ func (s socket) send(l link, packet []byte, to unix.Sockaddr) error {
 	return nil
 }
 
-// receive passes on the address that each waiting packet claims.
-func (s socket) receive(claimed func(address netip.Addr, mac net.HardwareAddr, linkIndex int)) {
+// receive passes on the address that each waiting packet announces.
+func (s socket) receive(visit func(address netip.Addr, mac net.HardwareAddr, linkIndex int)) {
 	const maxPackets = 4096 // more than the socket's buffer holds; a flood must not block us
 
 	buf := make([]byte, 256)
@@ -198,9 +198,9 @@ func (s socket) receive(claimed func(address netip.Addr, mac net.HardwareAddr, l
 
 		address, mac := s.parse(buf[:size])
 		if l, ok := from.(*unix.SockaddrLinklayer); ok {
-			claimed(address, mac, l.Ifindex)
+			visit(address, mac, l.Ifindex)
 		} else if controlSize == len(control) { // in6_pktinfo has an address and the index of the link
-			claimed(address, mac, int(binary.NativeEndian.Uint32(control[unix.CmsgLen(net.IPv6len):])))
+			visit(address, mac, int(binary.NativeEndian.Uint32(control[unix.CmsgLen(net.IPv6len):])))
 		}
 	}
 }

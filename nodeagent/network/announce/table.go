@@ -105,6 +105,8 @@ func declareTable(l *nft.Layout) {
 		})
 
 		destination := append(nft.MetaIs(expr.MetaKeyNFPROTO, byte(f.Table)), f.Destination.Load(nft.Reg(0))...)
+
+		// Neighbour discovery and ping must reach the address.
 		l.AddRule(input, nft.MetaIs(expr.MetaKeyL4PROTO, icmp), accept)
 		l.AddRule(input, destination, nft.LoadPort(f.Words), l.InSet("edge"+version), accept)
 		l.AddRule(input, destination, l.InSet("held"+version), refuse)

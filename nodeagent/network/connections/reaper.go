@@ -170,6 +170,7 @@ func (r *Reaper) endConnections(ctx context.Context, dead []*watchedNode) error 
 		return err
 	}
 
+	// A node may have come back during the probe.
 	stillDead, _ := r.listPending()
 
 	var (
@@ -186,6 +187,7 @@ func (r *Reaper) endConnections(ctx context.Context, dead []*watchedNode) error 
 		names = append(names, node.name)
 		networks = append(networks, r.listFamilies(node.subnet)...)
 
+		// Pods with host_network have the address of the machine, which may answer although its pod network does not.
 		if slices.Contains(targets, node.address) && !isReachable[node.address] {
 			networks = append(networks, node.getMachinePrefix())
 		}
@@ -214,6 +216,7 @@ func (r *Reaper) hasOwnAddress(dead *watchedNode) bool {
 		}
 	}
 
+	// The report is not trusted: the address of a pod, or loopback, would end the connections of others.
 	isOfMachine := dead.address.Is4() && dead.address.IsGlobalUnicast() && !r.cfg.Pods.Contains(dead.address)
 
 	return isOfMachine && time.Since(dead.health.Since) < addressLifetime

@@ -14,8 +14,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
-// reportResolved passes the addresses of a reply to Config.Resolved. They belong to the name in
-// the query, also if they are at the end of a chain of CNAME records.
+// reportResolved passes the addresses of a reply to Config.Resolved. They belong to the name in the query, also if they
+// are at the end of a chain of CNAME records. Access rules with DNS names allow these addresses.
 func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
 	var addresses []netip.Addr
 	var ttl uint32
@@ -39,6 +39,8 @@ func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
 	}
 
 	host := strings.TrimSuffix(strings.ToLower(q.Question[0].Name), ".")
+
+	// Rules name pods by their workloads, not by DNS.
 	if strings.HasSuffix(host, "."+api.ClusterDomain) {
 		return nil
 	}

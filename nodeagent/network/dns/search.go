@@ -26,6 +26,8 @@ var privateDomains = []string{
 // Only the pods of a namespace itself can always omit svc.
 func (s *Server) expandShort(name string) string {
 	labels := dns.SplitDomainName(strings.TrimSuffix(name, searchSuffix))
+
+	// The shortest form has a service, its namespace, and the namespace of the client.
 	if len(labels) < 3 {
 		return ""
 	}

@@ -140,6 +140,7 @@ func (s *Server) answerPacked(packed []byte, from net.Addr) []byte {
 		reply = s.answer(query, from)
 	}
 
+	// The client would cache addresses that the access rules do not allow yet.
 	if err := s.reportResolved(from, query, reply); err != nil {
 		reply = new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
 	}

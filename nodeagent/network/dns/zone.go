@@ -172,6 +172,7 @@ func (z *zone) removeService(k key) {
 		delete(z.names, k.namespace)
 	}
 
+	// Another service may have taken over the address or an alias already.
 	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil && z.vips[ip] == k {
 		delete(z.vips, ip)
 	}
@@ -394,6 +395,7 @@ func (z *zone) lookupService(
 	case svc.Effective.IsHeadless():
 		records = append(records, listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])...)
 	case api.Deref(svc.Effective.AllPorts) && z.isPodOf(app, from):
+		// As in Docker Compose, a program can bind to the name of its own service. It could not bind to a virtual IP.
 		records = append(records, newA(q.Name, from))
 	case err == nil:
 		records = append(records, newA(q.Name, ip))

@@ -103,6 +103,8 @@ func canStopPods(conn *nftables.Conn, chain *nftables.Chain, visited map[string]
 	}
 
 	dropsByDefault := chain.Policy != nil && *chain.Policy == nftables.ChainPolicyDrop
+
+	// The node's own rules accept the packets of pods before the policy applies.
 	if dropsByDefault && !slices.ContainsFunc(rules, isOwnRule) {
 		return true
 	}
@@ -114,6 +116,7 @@ func canStopPods(conn *nftables.Conn, chain *nftables.Chain, visited map[string]
 		case *expr.Target:
 			return e.Name == "REJECT" || e.Name == "NFQUEUE"
 		case *expr.Lookup:
+			// A verdict map may have any verdict.
 			return e.IsDestRegSet && e.DestRegister == unix.NFT_REG_VERDICT
 		case *expr.Verdict:
 			if e.Chain != "" {

@@ -94,6 +94,8 @@ func (d dockerRules) plan(networks []netip.Prefix) (changes ruleChanges, err err
 		bridges := listBridges(rules)
 
 		own := slices.DeleteFunc(rules, func(r *nftables.Rule) bool { return !isOwnRule(r) })
+
+		// Rules of a previous agent show that it has seen Docker.
 		if len(own) > 0 || chains.hasDocker(chain.Table) {
 			d.hasDocker[chain.Table.Family] = true
 		}

@@ -255,6 +255,7 @@ func (p *Prober) Receive(from netip.Addr, message []byte) {
 	case typeRequest, typeRecheck:
 		p.send(t, typeReply, c)
 
+		// Both nodes should change their path together, and a silent peer that is back should not wait for the backoff.
 		if typ == typeRecheck || t.silent > 0 {
 			t.due = time.Time{}
 			p.wake.Notify()

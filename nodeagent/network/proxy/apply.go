@@ -114,6 +114,7 @@ func (t table) readSlots(rules Ruleset) error {
 				rules[f] = Balance{Sticky: m.isSticky, Slots: make([]netip.AddrPort, m.slots)}
 			}
 
+			// The elements are from the kernel, where another program may have changed them.
 			if slot < len(rules[f].Slots) {
 				rules[f].Slots[slot] = pod
 			}
@@ -152,6 +153,7 @@ func (k *netfilter) update(d delta) (err error) {
 }
 
 func (k *netfilter) intact(rules Ruleset) (bool, error) {
+	// This agent has programmed nothing yet.
 	if k.active == nil {
 		return k.isAsInherited(rules)
 	}
@@ -198,15 +200,17 @@ func contents(rules Ruleset, r ranges) *changes {
 		}
 	}
 
-	for ip := range podsOf(r.subnet) {
+	// A pod that reaches itself through a service must be masqueraded. nftables cannot compare source and destination,
+	// so a set has each address paired with itself.
+	for ip := range addressesOf(r.subnet) {
 		all.add.Put(setHairpin, nftables.SetElement{Key: append(ip.AsSlice(), ip.AsSlice()...)})
 	}
 
 	return all
 }
 
-// podsOf yields the addresses of a subnet, at most the first 8192.
-func podsOf(subnet netip.Prefix) iter.Seq[netip.Addr] {
+// addressesOf yields the addresses of a subnet, at most the first 8192.
+func addressesOf(subnet netip.Prefix) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		ip := subnet.Masked().Addr()
 		for range min(1<<(subnet.Addr().BitLen()-subnet.Bits()), 1<<13) {

@@ -30,6 +30,7 @@ func (f flow) listFrontends() []Frontend {
 		{IP: f.to.Addr(), Protocol: Any},
 	}
 
+	// An untranslated flow to another machine may have the number of a node port by chance.
 	if mayBeNodePort := f.pod != f.to || f.isLocal; mayBeNodePort {
 		return append(frontends, Frontend{unspecifiedOf(f.to.Addr()), f.protocol, f.to.Port()})
 	}
@@ -50,6 +51,7 @@ func (f flow) hasValidPod(candidates []Frontend, rules Ruleset) bool {
 			pod = netip.AddrPortFrom(pod.Addr(), 0)
 		}
 
+		// Only unanswered TCP connections get here. They are new, so a draining pod must not get them.
 		if f.protocol == TCP {
 			return slices.Contains(balance.Slots, pod)
 		}
@@ -71,7 +73,7 @@ func (s frontendSet) addAll(rules Ruleset) {
 	}
 }
 
-// staleFlows returns a function that reports whether a connection to one of the frontends must be deleted from
+// newStaleFilter returns a function that reports whether a connection to one of the frontends must be deleted from
 // the table. A UDP "connection" to a pod that no longer belongs to its frontend would
 // otherwise continue for as long as the client sends. A TCP connection whose SYN was not
 // answered is retried by the client after a second, and must then reach another pod.
@@ -79,7 +81,7 @@ func (s frontendSet) addAll(rules Ruleset) {
 // Established TCP connections are never deleted.
 //
 // rules must be complete, because another frontend can take precedence.
-func staleFlows(frontends frontendSet, rules Ruleset) func(flow) bool {
+func newStaleFilter(frontends frontendSet, rules Ruleset) func(flow) bool {
 	return func(f flow) bool {
 		if f.protocol == TCP && !f.isOpening {
 			return false
@@ -117,7 +119,7 @@ func (c *connections) close() {
 	c.links.Close()
 }
 
-// sweep deletes the connections that staleFlows reports for the frontends, and returns their number. It reads the
+// sweep deletes the connections that newStaleFilter reports for the frontends, and returns their number. It reads the
 // rules after the connections, so that they include each pod that was added meanwhile.
 func (c *connections) sweep(frontends frontendSet, readRules func() Ruleset) (deleted int, err error) {
 	isLocal, err := c.listLocalAddresses()
@@ -130,7 +132,7 @@ func (c *connections) sweep(frontends frontendSet, readRules func() Ruleset) (de
 		return 0, fmt.Errorf("list connections: %w", err)
 	}
 
-	isStale := staleFlows(frontends, readRules())
+	isStale := newStaleFilter(frontends, readRules())
 
 	for _, entry := range entries {
 		if !isStale(newFlow(entry, isLocal)) {

@@ -37,6 +37,7 @@ func parseSlotElement(m slotMap, e nftables.SetElement) (f Frontend, slot int, p
 		return parseAddressElement(e)
 	}
 
+	// Protocol, port and slot follow the address, with four bytes each.
 	size := max(len(e.Key)-12, 0) // of an address
 	ip, ok := netip.AddrFromSlice(e.Key[:size])
 	if !ok || len(e.Val) < size+4 {
@@ -96,6 +97,7 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 		}
 	}
 
+	// Each number of slots has its own map. Within one map, only the slots with another pod are written.
 	isSameMap := before == after && before.slots != ""
 	if before.slots != "" {
 		for i, pod := range from.Slots {

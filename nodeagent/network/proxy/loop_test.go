@@ -80,7 +80,7 @@ func (k *fakeKernel) sweep(frontends frontendSet, readRules func() Ruleset) (int
 		return 0, k.failing
 	}
 
-	stale := staleFlows(frontends, readRules())
+	stale := newStaleFilter(frontends, readRules())
 	k.swept = append(k.swept, stale(flow{UDP, netip.MustParseAddrPort("10.96.0.10:53"), gone, false, false}))
 
 	return 0, nil

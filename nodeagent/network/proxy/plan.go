@@ -13,9 +13,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// planServices returns the frontends of the services that have changed, and none for
-// deleted services. Those come first, because another service may have got their address.
-func (p *Proxy) planServices() []servicePlan {
+// A frontend is an address and port of a service. Its balance has a number of slots, each with a pod, and a new
+// connection picks one slot. This file keeps Proxy.rules up to date, and computes the changes for the kernel.
+
+// takePlans returns the frontends of the services that have changed, and clears their dirty marks. Deleted services
+// have none. They come first, because another service may have got their address. The caller holds p.mu.
+func (p *Proxy) takePlans() []servicePlan {
 	have := p.rules
 	if p.allDirty {
 		p.allDirty = false
@@ -25,10 +28,12 @@ func (p *Proxy) planServices() []servicePlan {
 			p.dirty[ref] = true
 		}
 
+		// A service that is missing after a Reset has had no event, and must release its frontends.
 		for ref := range p.owned {
 			p.dirty[ref] = true
 		}
 
+		// Slots keep the pods that the previous agent gave them, so that a restart moves no sticky client.
 		if p.inherited != nil {
 			have = p.inherited
 		}
@@ -54,6 +59,7 @@ func (p *Proxy) planServices() []servicePlan {
 	return plans
 }
 
+// servicePlan has the frontends that one service should have.
 type servicePlan struct {
 	ref     api.Ref
 	deleted bool
@@ -85,9 +91,10 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 		freed := p.releaseFrontends(plan, previous)
 		hasFreed = hasFreed || freed > 0
 
-		p.claimFrontends(plan, previous)
+		p.assignFrontends(plan, previous)
 	}
 
+	// A service that waits for a frontend has not changed itself, so nothing else would plan it again.
 	if hasFreed && len(p.contested) > 0 {
 		maps.Copy(p.dirty, p.contested)
 		p.wake.Notify()
@@ -112,8 +119,8 @@ func (p *Proxy) releaseFrontends(plan servicePlan, previous previousBalances) (f
 	return freed
 }
 
-// claimFrontends sets the frontends of a service, except those that another service has.
-func (p *Proxy) claimFrontends(plan servicePlan, previous previousBalances) {
+// assignFrontends sets the frontends of a service, except those that another service has.
+func (p *Proxy) assignFrontends(plan servicePlan, previous previousBalances) {
 	delete(p.contested, plan.ref)
 
 	var owned []Frontend
@@ -159,6 +166,7 @@ func (previous previousBalances) diff(rules Ruleset) (d delta) {
 		current, exists := rules[f]
 		switch {
 		case !exists && old == nil:
+			// The kernel has never had it.
 		case !exists:
 			d = append(d, deltaLine{frontend: f, from: old})
 		case old == nil || !old.equal(current):
@@ -195,8 +203,9 @@ func (d delta) String() string {
 	return out.String()
 }
 
-// listSweepTargets returns the frontends that may have stale connections: those that have lost
-// a pod, and new ones for UDP.
+// listSweepTargets returns the frontends that may have stale connections: those that have lost a pod, and new ones for
+// UDP. A UDP flow from before its frontend would stay untranslated for as long as the client sends. A sweep deletes
+// such entries of conntrack.
 func (d delta) listSweepTargets() frontendSet {
 	targets := frontendSet{}
 	for _, line := range d {

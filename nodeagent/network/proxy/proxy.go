@@ -207,6 +207,8 @@ func (p *Proxy) Endpoints(event EndpointsEvent) {
 	}
 
 	p.revision = max(p.revision, event.ResumeFrom())
+
+	// Stopping pods wait for this acknowledgement (decision 39).
 	p.mustAck = p.mustAck || event.Type == api.EventBookmark
 	p.mu.Unlock()
 	p.wake.Notify()
@@ -358,6 +360,7 @@ func (p *Proxy) program() error {
 		return err
 	}
 
+	// The sweep follows the rules. Otherwise the next packet would create the stale connection again.
 	p.requestSweep(p.unswept)
 	p.unswept = frontendSet{}
 
@@ -388,7 +391,7 @@ func (p *Proxy) takeWork() (work pendingWork, ok bool) {
 	}
 
 	work = pendingWork{
-		plans:    p.planServices(),
+		plans:    p.takePlans(),
 		settings: p.settings,
 		revision: p.revision,
 		mustAck:  p.mustAck,
@@ -412,6 +415,7 @@ func (p *Proxy) replaceTables(s settings) error {
 		return err
 	}
 
+	// The previous contents of the table are unknown, so any frontend may have stale connections.
 	p.unswept.addAll(p.rules)
 	p.unswept.addAll(p.inherited) // a service may have been deleted while no agent ran
 	p.ready = true

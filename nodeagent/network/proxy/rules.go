@@ -218,6 +218,8 @@ func (p planner) selectTargets(
 		inside = targets{ready: inside.draining} // a draining pod is better than none
 	}
 
+	// Only a pod on this node sees the address of an outside client. Without one, a masqueraded connection is better
+	// than none.
 	if api.Deref(spec.KeepClientAddress) {
 		if local, _ := listBackends(endpoints, port, p.node); len(local) > 0 {
 			isLocal := func(pod netip.AddrPort) bool { return slices.Contains(local, pod) }
@@ -255,6 +257,7 @@ func listBackends(all []*api.Endpoints, port, node string) (ready, draining []ne
 			ip, err := netip.ParseAddr(e.IP)
 			number := e.Ports[port]
 
+			// Nodes report these addresses. A forged one must not lead clients to loopback or a metadata service.
 			canBePod := ip.Is4() && ip.IsGlobalUnicast() && !cloudmetadata.Contains(ip) // the servers check that too
 			hasPort := port == otherPorts || (1 <= number && number <= 65535)
 

@@ -65,7 +65,7 @@ func TestGolden(t *testing.T) {
 					services, endpoints := parseState(t, string(f.Data))
 					p.Reset(services, endpoints, 1)
 				case "plan":
-					ar.Files[i].Data = []byte(p.applyPlans(p.planServices()).String())
+					ar.Files[i].Data = []byte(p.applyPlans(p.takePlans()).String())
 				case "rules":
 					ar.Files[i].Data = []byte(p.rules.String())
 				case "trace":
@@ -275,7 +275,7 @@ func TestRulesFollow(t *testing.T) {
 			}
 
 			for p.allDirty || len(p.dirty) > 0 { // what waited for an address to become free is dirty again
-				d := p.applyPlans(p.planServices())
+				d := p.applyPlans(p.takePlans())
 				c := newChanges()
 				for _, l := range d {
 					c.change(l.frontend, l.from, l.to)
@@ -304,7 +304,7 @@ func TestRulesFollow(t *testing.T) {
 		}
 
 		fresh.Reset(services, endpoints, 1)
-		fresh.applyPlans(fresh.planServices())
+		fresh.applyPlans(fresh.takePlans())
 
 		for f := range p.rules {
 			if _, ok := fresh.rules[f]; !ok {
@@ -451,7 +451,7 @@ func TestStaleFlows(t *testing.T) {
 	rules[Frontend{listed.Addr(), UDP, 30080}] = Balance{Slots: []netip.AddrPort{old}}
 	rules[Frontend{all.Addr(), Any, 0}] = Balance{Slots: []netip.AddrPort{netip.AddrPortFrom(live.Addr(), 0)}}
 
-	stale := staleFlows(swept, rules)
+	stale := newStaleFilter(swept, rules)
 	for _, c := range []struct {
 		what string
 		f    flow

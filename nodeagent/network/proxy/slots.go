@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// A frontend, which is an address of a service, has a fixed number of slots with one pod each. The kernel picks a slot
+// at random, or for a sticky frontend by the client's address. So a change of pods changes no nftables rule.
+
 // slotCounts are the possible numbers of slots of a frontend. Each pod has a whole number
 // of slots, so 12 slots are exact for 1, 2, 3, 4, 6 and 12 pods.
 var slotCounts = [...]int{12, 60, 240, 960}

@@ -183,6 +183,7 @@ func parseResponse(r io.Reader) (*wgtypes.Device, error) {
 			}
 		case "errno":
 			if number != 0 {
+				// wireguard-go sends negative numbers.
 				return nil, syscall.Errno(max(number, -number))
 			}
 

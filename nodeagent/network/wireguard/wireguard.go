@@ -121,6 +121,8 @@ func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error 
 	}
 
 	cfg := wgtypes.Config{PrivateKey: &d.key, Peers: planPeers(have.Peers, d.applied, peers)}
+
+	// In user space, setting the port reopens the socket even if the number is the same.
 	if have.ListenPort != api.WireGuardPort {
 		cfg.ListenPort = new(api.WireGuardPort)
 	}

@@ -68,6 +68,8 @@ func (s *Store) Collect(ctx context.Context) error {
 
 	s.mu.Lock()
 	now := time.Now()
+
+	// A loaded image is in no registry, so it could not be pulled again (decision 107).
 	all = slices.DeleteFunc(all, func(img runtime.Image) bool {
 		return api.IsNameOnNodes(img.Reference) && !s.isSpare(img.Reference, now)
 	})
@@ -123,6 +125,8 @@ func planCollect(all []runtime.Image, known records, inUse map[string]bool, free
 		}
 
 		r, isKnown := known[img.Reference]
+
+		// The runtime may be that of the machine, and have images of other programs.
 		isOurs := isKnown || api.IsNameOnNodes(img.Reference)
 
 		if inUse[img.Digest] || !isOurs || now.Sub(r.UsedAt) < minUnusedTime {

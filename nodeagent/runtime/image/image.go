@@ -121,6 +121,8 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	case loaded != nil:
 		return s.ensureLoaded(ctx, f, loaded)
 	case isLoaded && !isResolvedTag(f.Reference):
+		// Only other versions of this name were loaded. Anybody could publish an image under it, so no registry is
+		// asked. A node that has pulled this digest may still send it.
 		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
 		if errors.Is(err, runtime.ErrNotFound) {
 			err = runtime.ErrNotLoaded
@@ -199,6 +201,7 @@ func (s *Store) findLocal(ctx context.Context, f runtime.Fetch, policy string) (
 // Lookup returns an image that is on the node and may be used without asking a registry.
 // Otherwise it returns runtime.ErrNotFound.
 func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
+	// With the internal name, a pod could run the loaded image of another namespace (decision 107).
 	if api.IsNameOnNodes(f.Reference) {
 		return runtime.Image{}, fmt.Errorf("%w: its registry is reserved for loaded images", runtime.ErrUnavailable)
 	}
@@ -208,6 +211,7 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 		return s.rt.Image(ctx, api.NameOnNodes(loaded))
 	}
 
+	// The tag of a loaded name must not find an image that was pulled under the same name.
 	if isLoaded && !strings.Contains(f.Reference, "@") {
 		return runtime.Image{}, fmt.Errorf("image %s: %w among the loaded images", f.Reference, runtime.ErrNotFound)
 	}

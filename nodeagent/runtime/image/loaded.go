@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// A loaded image was uploaded with clusterd image load, and is in no registry (decision 107). Its object, an api.Image,
+// names the nodes that have a copy (status.nodes), and those that must get one (status.targets). A node follows these
+// objects: it fetches copies, reports them, and removes them.
+
 // Cluster is the API server, through which a node reaches the images of other nodes.
 type Cluster interface {
 	// ListUsableImages returns the loaded images that a namespace may use now.
@@ -35,7 +39,7 @@ type catalog struct {
 	neededAt map[string]time.Time // when the node's copy was last needed
 }
 
-// deletion is that of an object, which the node has seen.
+// deletion records that the node has seen the deletion of an image's object. One that is only missing is kept longer.
 type deletion struct {
 	of api.ImageSpec
 	at time.Time
@@ -88,6 +92,8 @@ func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
 			at: time.Now(),
 		}
 	} else {
+		// A load writes the object twice: with Loading to reserve quota, and without it when the image is usable. Only
+		// LoadedAt shows that an existing image was loaded again.
 		previous, spec := s.catalog.images[name], event.Object.Spec
 		isNew := previous == nil || previous.Spec.Loading || !previous.Spec.LoadedAt.Equal(spec.LoadedAt)
 		isAdded = isNew && !spec.Loading
@@ -146,6 +152,8 @@ func (s *Store) askForLoaded(ctx context.Context, f runtime.Fetch) (found *api.I
 // ensureLoaded returns a loaded image. It copies it from another node if this one does not have it.
 func (s *Store) ensureLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Image) (runtime.Image, error) {
 	f.Reference = api.NameOnNodes(loaded)
+
+	// No registry is asked, so pods with different pull secrets can share one transfer.
 	f.Credentials = runtime.Credentials{}
 
 	img, err := s.rt.Image(ctx, f.Reference)
@@ -196,6 +204,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 
 	s.mu.Unlock()
 
+	// The saved objects have no status, so every copy would look unneeded.
 	if !isListed {
 		return nil
 	}
@@ -215,8 +224,11 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 
 	var errs []error
 
+	// Keep each copy that a pod or the cluster needs, and let the others expire.
 	for _, img := range local {
 		s.mu.Lock()
+
+		// The object may not name this node, if the copy was fetched for a pod.
 		if object := s.catalog.images[img.Reference]; object != nil {
 			objects[img.Reference] = object
 		}
@@ -246,6 +258,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 
 	var missing []*api.Image
 
+	// Correct what the objects say about this node.
 	for name, object := range objects {
 		isNew := has[name] && object.Status.WantsCopyOn(s.cfg.Node)
 		isLost := !has[name] && slices.Contains(object.Status.Nodes, s.cfg.Node)
@@ -254,10 +267,12 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 		case isNew || isLost:
 			errs = append(errs, s.cfg.Cluster.ReportCopy(ctx, object, has[name]))
 		case !has[name] && len(object.Status.Nodes) > 0 && slices.Contains(object.Status.Targets, s.cfg.Node):
+			// An image that no node has is left out, because there is no source for it.
 			missing = append(missing, object)
 		}
 	}
 
+	// Copies come last: they may take minutes, and must not delay the reports.
 	for _, object := range missing {
 		_, err := s.ensureLoaded(ctx, runtime.Fetch{Namespace: object.Meta.Namespace}, object)
 		errs = append(errs, err)
@@ -308,6 +323,7 @@ func (s *Store) removeIfExpired(ctx context.Context, name string) error {
 	isEvicted := slices.Contains(api.Deref(s.catalog.images[name]).Status.Evicted, s.cfg.Node)
 	s.mu.Unlock()
 
+	// neededAt is only in memory, so the day begins again after a restart.
 	if !isKnown {
 		s.markNeeded(name)
 	}
@@ -320,10 +336,6 @@ func (s *Store) removeIfExpired(ctx context.Context, name string) error {
 	if err := s.rt.RemoveImage(ctx, name); err != nil {
 		return err
 	}
-
-	s.mu.Lock()
-	delete(s.catalog.neededAt, name)
-	s.mu.Unlock()
 
 	s.removeRecord(name)
 	s.cfg.Log.Info("removed a loaded image that the node no longer needs", "image", name)

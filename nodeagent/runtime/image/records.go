@@ -26,7 +26,7 @@ type record struct {
 // anonymous is the key of a pull without credentials.
 const anonymous = "anonymous"
 
-// grantKey returns the key of a grant, which equals that of no credentials.
+// grantKey returns the key of a grant, see api.PullGrant. It cannot collide with a key of credentials.
 func grantKey(grant string) string { return "grant " + grant }
 
 // allow records that the registry has accepted the credentials with the key.
@@ -35,6 +35,7 @@ func (r *record) allow(key string) {
 
 	switch {
 	case key == anonymous:
+		// The image is public, so other credentials no longer matter.
 		r.Credentials = []string{anonymous}
 	case !slices.Contains(r.Credentials, key) && !slices.Contains(r.Credentials, anonymous):
 		r.Credentials = append(r.Credentials, key)
@@ -88,6 +89,7 @@ func (s *Store) updateRecord(reference string, change func(*record)) {
 // recordAccess records that the registry has accepted the credentials for an image.
 func (s *Store) recordAccess(img runtime.Image, f runtime.Fetch) {
 	s.updateRecord(img.Reference, func(r *record) {
+		// The tag has moved. Access to its previous image proves nothing about this one.
 		if r.Digest != img.Digest {
 			*r = record{Digest: img.Digest}
 		}
@@ -109,6 +111,7 @@ func (r *record) allowGrant(f runtime.Fetch) (isNew bool) {
 
 // recordLoaded saves the object of a loaded image that the node has, or that it has none.
 func (s *Store) recordLoaded(img runtime.Image, object *api.Image) {
+	// Without the status, most changes of the object cause no write to the disk.
 	if object != nil {
 		object = &api.Image{
 			Meta: api.Meta{Namespace: object.Meta.Namespace, Name: object.Meta.Name},

@@ -23,6 +23,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/blockcopy"
 )
 
+// restic does not read the volume, but its shadow: a copy of the image file at one point in time (decision 92). Usually
+// only the chunks that are marked as written are copied. A scrub compares all of them. If it finds a change without a
+// mark, the backups since the previous scrub are suspect.
+
 // backUp makes one backup. The repository comes first, so that its problems never freeze the volume.
 func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	repo, err := a.openRepository(ctx, taskBackup)
@@ -50,6 +54,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 		staged.release()
 	}
 
+	// WatchRoom has cancelled restic, whose own error does not say why.
 	if err != nil && stageErr == nil && roomErr != nil {
 		a.freeSpace(ctx, repo)
 
@@ -74,6 +79,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	err = a.prune(ctx, v, repo, staged.earlier+1)
 
 	a.update(func(st *api.BackupStatus) {
+		// ScrubbedAt is where the suspect backups begin, so it stays until they are tagged.
 		if staged.shadow.IsScrubbed && st.SuspectUntil.IsZero() {
 			st.ScrubbedAt = info.Time
 		}

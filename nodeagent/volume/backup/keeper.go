@@ -171,6 +171,7 @@ func (w *worker) setVolume(v *api.Volume) {
 		return
 	}
 
+	// The last round of a move waits for the copy of a backup, and the pods are down meanwhile.
 	if v == nil || v.Status.Move.HoldsPods() || !haveSameTask(w.volume, v) {
 		w.cancelTask()
 	}
@@ -181,6 +182,7 @@ func (w *worker) setVolume(v *api.Volume) {
 
 // haveSameTask reports whether a task that has begun with one state of a volume may continue with another.
 func haveSameTask(was, now *api.Volume) bool {
+	// A volume without data is being restored. That reports the data before it ends, and must not cancel itself.
 	if !was.Status.Data.HasExisted() {
 		return now.Status.Data.HasExisted() || reflect.DeepEqual(was.Effective.From, now.Effective.From)
 	}
@@ -212,6 +214,8 @@ func (w *worker) run(ctx context.Context) {
 		taskCtx, cancel := context.WithCancel(ctx)
 
 		w.state.Lock()
+
+		// This comes before the read, so that no change of the volume falls between the two.
 		w.cancelTask = cancel
 		w.state.Unlock()
 

@@ -42,7 +42,8 @@ const (
 	maxRetryDelay   = time.Hour
 )
 
-// scrubInterval is a bit less than a day, so that each daily backup is a scrub.
+// scrubInterval is a bit less than a day, so that each daily backup is a scrub. A scrub compares the whole volume with
+// its copy, and not only what is marked as written.
 const scrubInterval = 23 * time.Hour
 
 // pruneInterval is how often the space of removed backups is freed.
@@ -75,6 +76,7 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 	switch {
 	case !last.IsAbout(v) || last.EndedAt.After(now):
+		// A time in the future is from a wrong clock, and must not postpone the check.
 		return now
 	case last.Error != "":
 		return last.EndedAt.Add(minRestoreDelay)
@@ -241,6 +243,7 @@ func chooseSnapshot(all []restic.Snapshot, at, uid string) (restic.Snapshot, err
 		return all[i], nil
 	}
 
+	// The name finds the repository, so that may also have the backups of earlier volumes (decision 92).
 	hasOwn := slices.ContainsFunc(all, func(s restic.Snapshot) bool { return volumeOf(s) == uid })
 	candidates := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool {
 		isTooNew := isTime && s.Time.After(limit)

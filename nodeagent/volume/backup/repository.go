@@ -53,6 +53,7 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		return nil, err
 	}
 
+	// Each run has the same host name, so that restic recognizes the locks of a killed predecessor as stale.
 	name := fmt.Sprintf("restic-%.8x", sha256.Sum256([]byte(w.cfg.Node+"/"+w.id)))
 	r := &repository{
 		Repository: restic.Repository{
@@ -235,6 +236,7 @@ func newDialer(
 // mountDirectory gives the sandbox the directory of the repository. For a backup it creates that, but not the
 // directory backup.to, which may be a disk that is not mounted.
 func (r *repository) mountDirectory(t task) (err error) {
+	// A missing repository proves that there are no backups only if backup.to, two levels above it, is there.
 	if _, err := os.Lstat(r.name); t == taskCheck && errors.Is(err, os.ErrNotExist) {
 		to, err := openDirectory(filepath.Dir(filepath.Dir(r.name)))
 		if err != nil {

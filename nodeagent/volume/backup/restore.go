@@ -90,6 +90,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return err
 	}
 
+	// The label stays new until a server has recorded the data, so a crash leaves it unused or recorded (decision 58).
 	data := api.VolumeData{ID: a.id, Size: size, New: true, Restored: describeSnapshot(snapshot)}
 	if err := a.reportData(ctx, v, data); err != nil {
 		return err
@@ -156,6 +157,8 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 func (a attempt) reportData(ctx context.Context, v *api.Volume, data api.VolumeData) (result error) {
 	client.Retry(ctx, func(ctx context.Context) error {
 		result = a.putPart(ctx, v, "data", api.VolumeStatus{Data: data})
+
+		// A refusal is final: it ends the retries, and is returned as result.
 		if api.Is(result, api.Conflict) {
 			return nil
 		}

@@ -243,6 +243,7 @@ func (c *Copier) prime(ctx context.Context) error {
 	clear(c.suspects)
 
 	if c.IsTracked() {
+		// The freeze makes the device idle. A write in flight would falsify the count that the audit relies on.
 		reset := func(context.Context) error { return c.source.Tracker.Reset() }
 		if _, err := runFrozen(ctx, c.source.Point, DefaultFreezeLimit, reset); err != nil {
 			return err
@@ -315,6 +316,8 @@ func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 	offsets = slices.Compact(offsets)
 
 	c.unsettled = nil
+
+	// A write may complete after its chunk was read, and sets no second mark. So the next round copies these again.
 	if !c.source.Tracker.Settle() {
 		c.unsettled = offsets
 	}

@@ -24,6 +24,7 @@ func (s ChunkSet) addWithin(start, end int64) {
 	last := min(end/ChunkSize, int64(len(s))*8)
 
 	for i := (start + ChunkSize - 1) / ChunkSize; i < last; i++ {
+		// Whole bytes are set at once, because this also runs while the file system is frozen.
 		if i%8 == 0 && i+8 <= last {
 			s[i/8] = math.MaxUint8
 			i += 7
@@ -104,6 +105,7 @@ func readFreeChunks(point string, size int64) ChunkSet {
 	_ = control(point, func(fd int) error {
 		for query.low.flags&flagLast == 0 {
 			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), getMapIoctl, uintptr(unsafe.Pointer(query)))
+			// An answer without progress would repeat forever.
 			if errno != 0 || query.entries == 0 || query.records[query.entries-1] == query.low {
 				break
 			}

@@ -60,6 +60,7 @@ func runFrozen(
 		return 0, fmt.Errorf("freeze the file system: %w", err)
 	}
 
+	// The script prints an empty line when the file system is frozen.
 	if _, err := io.ReadFull(frozen, make([]byte, 1)); err != nil {
 		return 0, fmt.Errorf("freeze the file system: %w: %s",
 			cmp.Or(freezer.Wait(), err), bytes.TrimSpace(messages.Bytes()))

@@ -197,6 +197,7 @@ func loadPinned(device Device, dir string) (*Tracker, error) {
 		return nil, err
 	}
 
+	// An agent that was killed between the two pins has left marks that no program sets.
 	if _, err := os.Stat(filepath.Join(dir, linkPin)); err != nil {
 		return nil, err
 	}

@@ -93,6 +93,7 @@ func translate(err error, secrets map[string]string) error {
 
 	message := status.Convert(err).Message()
 
+	// One secret may contain another, and the rest of it would stay readable.
 	longestFirst := func(a, b string) int { return len(b) - len(a) }
 	for _, value := range slices.SortedFunc(maps.Values(secrets), longestFirst) {
 		if len(value) >= minSecret {
@@ -360,6 +361,7 @@ func (c *client) Mount(ctx context.Context, v api.DriverVolume) (string, error) 
 
 		return err
 	})
+	// A volume that the cluster has not created keeps its permissions.
 	if err == nil && !v.IsImported {
 		c.host.openToAll(ctx, target)
 	}

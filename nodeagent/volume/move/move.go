@@ -152,6 +152,7 @@ func (m *Manager) lookup(ctx context.Context, namespace, name string) (*api.Volu
 func (m *Manager) Settle(ctx context.Context, id string) error {
 	hasWork := func(st volume.State) bool { return (st.IsSealed || st.IsIncoming) && st.Label.Name != "" }
 
+	// Most volumes have no such file, and need not wait for the lock.
 	if st, err := m.Storage.Inspect(id); err != nil || !hasWork(st) {
 		return err
 	}
@@ -163,6 +164,7 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 		return err
 	}
 
+	// A node may read only the volumes that concern it, so a denial also means that the file is not needed here.
 	v, err := m.lookup(ctx, st.Label.Namespace, st.Label.Name)
 	if err != nil && !api.Is(err, api.NotFound) && !api.Is(err, api.Denied) {
 		return err
@@ -177,6 +179,8 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 
 	switch {
 	case st.IsSealed && isOwn && !status.Move.HoldsPods() && status.Unconfirmed == "":
+		// The attempt has ended without a commit. After a restore of the cluster that proves nothing until the data is
+		// confirmed: the target may have newer data (decision 94).
 		return m.Storage.Unseal(id)
 	case st.IsSealed:
 		return nil

@@ -13,6 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// The source copies in rounds while the pods run. When the copy is ready, the controller stops them. The source then
+// copies the rest, and seals its file: it renames it, so that nothing can mount it. After the commit, which gives the
+// volume to the target, it compares and removes that file (decision 94).
+
 const (
 	// shortRound is the duration of a round after which the pods may stop.
 	shortRound = time.Second
@@ -304,6 +308,7 @@ func (c *copier) converge(ctx context.Context) error {
 			return err
 		}
 
+		// Rounds still shrink, so the count begins again.
 		if c.took < shortest*3/4 {
 			shortest = c.took
 			stale = -1
@@ -404,6 +409,7 @@ func (t *task) finish(ctx context.Context) {
 		}
 	}
 
+	// A file that differs may be the only good copy, so it stays until a user frees it.
 	for !t.isRemoved() {
 		if !hasDiffered && t.removeSealed(ctx) {
 			continue

@@ -46,6 +46,7 @@ func (m *Manager) closeSession(id string) {
 // ServeTransfer answers POST /v1/volumes/{namespace}/{name}/transfer/{operation}. A server has checked that the
 // request is from the source of that volume's move. Its body is not trusted.
 func (m *Manager) ServeTransfer(w http.ResponseWriter, r *http.Request) error {
+	// Without MinRead spare bytes, ReadFrom would grow the buffer to find the end.
 	buffer := bytes.NewBuffer(make([]byte, 0, min(max(r.ContentLength, 0), maxRequest)+bytes.MinRead))
 
 	_, err := buffer.ReadFrom(http.MaxBytesReader(w, r.Body, maxRequest))
@@ -158,6 +159,7 @@ func (m *Manager) continueSession(r *http.Request, label volume.Label, body []by
 		return nil, errEnded
 	}
 
+	// A request that the source has given up may still arrive, and would undo later writes.
 	if sequence < s.sequence {
 		return nil, errors.New("a later request has overtaken this one")
 	}

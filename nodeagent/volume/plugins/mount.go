@@ -127,6 +127,7 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 		return err
 	}
 
+	// The mount is recorded before the driver is called, so that a restarted agent can undo it.
 	current, st := m.read(v)
 	if current == nil {
 		current = &mount{Namespace: p.Meta.Namespace, Name: name, Volume: attached}

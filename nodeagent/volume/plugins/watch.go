@@ -51,6 +51,8 @@ func (m *Manager) keepWatching(v *volume) bool {
 // check returns an error unless the mount of a volume works. If it is broken, its pods fail.
 func (m *Manager) check(ctx context.Context, v *volume) error {
 	current, st := m.read(v)
+
+	// The driver has not mounted it yet.
 	if st.Dir == "" {
 		return nil
 	}
@@ -61,6 +63,7 @@ func (m *Manager) check(ctx context.Context, v *volume) error {
 		}
 	}
 
+	// The probe holds no lock and may take a minute, so the volume may have another mount by now.
 	latest, st := m.read(v)
 	if latest != current || st.Broken == "" {
 		return nil

@@ -12,6 +12,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
+// These are the rules for loaded images, which users upload in place of a registry (decision 107).
+
 var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
 
 const (
@@ -178,6 +180,8 @@ func ReserveImage(t *Txn, image *api.Image) error {
 		return err
 	}
 
+	// No tag may lead to an image that no node has yet. One that was loaded before stays usable, and only its charge
+	// changes.
 	spec := merged.Spec
 	spec.Tags = nil
 	spec.Loading = true

@@ -31,6 +31,8 @@ type imageRoom struct{ kept, remove []*api.Image }
 func (r imageRoom) apply(t *Txn) {
 	for _, image := range r.remove {
 		key := state.Images.Key(image.Meta.Namespace, image.Meta.Name)
+
+		// The read makes the transaction fail if the image changes meanwhile.
 		t.Read(key)
 		t.Remove(key)
 	}
@@ -90,6 +92,8 @@ func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 	}
 
 	isSame := func(i *api.Image) bool { return i.Meta.Name == image.Meta.Name }
+
+	// The reservation of this load must not pass for an image that the namespace has already.
 	before = slices.DeleteFunc(before, func(i *api.Image) bool { return isSame(i) && i.Spec.Loading })
 	after := append(slices.DeleteFunc(slices.Clone(before), isSame), image)
 

@@ -53,6 +53,8 @@ func (c *policyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
 
 	for _, field := range pod.ImagePaths() {
 		image, _ := api.FindLoadedImage(images, c.namespace, field.Reference)
+
+		// checkRegistry reports a name that is not allowed.
 		if image == nil || allowsLoad(c.allow, image.Spec) || !allowsImage(c.allow, field.Reference) {
 			continue
 		}
@@ -236,6 +238,7 @@ func (a *Admission) readPullSecret(
 		return "", "", err
 	}
 
+	// The default applies to all images of the namespace, so each of their registries would get the password.
 	if q.isDefault && values[api.PullRegistryKey] == "" {
 		return "", "", errors.New(describeMissingRegistry(q.pullAuth, q.namespace))
 	}

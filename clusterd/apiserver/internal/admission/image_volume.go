@@ -68,6 +68,8 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 
 	_, digest, _ := strings.Cut(image, "@")
 	lister, canList := t.admission.Registry.(VolumeLister)
+
+	// A registry that has not given the digest is not asked again. With pull = always, nothing has asked it yet.
 	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
 
 	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever ||

@@ -135,6 +135,7 @@ func (m *Manager) servePulledArchive(w http.ResponseWriter, r *httpapi.Request) 
 			slices.ContainsFunc(pod.Spec.ImagePaths(), hasImage)
 	}
 
+	// The internal name of a loaded image would bypass the checks of serveLoadedArchive.
 	if api.IsNameOnNodes(reference) || !slices.ContainsFunc(pods, needsImage) {
 		return errNotNeeded(r.By)
 	}
@@ -187,7 +188,8 @@ func shuffle(nodes []string) []string {
 	return nodes
 }
 
-// listPodsFor returns the pods whose images a node may get: its own, and those that follow a volume to it.
+// listPodsFor returns the pods whose images a node may get: its own, and those that follow a volume to it. The target
+// of a move pulls the images before the pods stop on the source.
 func listPodsFor(snap *state.Snapshot, node string) (pods []*api.Pod, err error) {
 	add := func(node string, isWanted func(*api.Pod) bool) {
 		snap.EachWhere(state.Pods, "node", node, func(o *state.Object) bool {

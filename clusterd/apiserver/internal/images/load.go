@@ -150,7 +150,9 @@ func (m *Manager) releaseImage(r *httpapi.Request, image *api.Image) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), sourceTimeout)
 	defer cancel()
 
-	_, err := m.Admission.Commit(ctx, r.By, func(t *admission.Txn) error { return admission.ReleaseImage(t, image.Ref()) })
+	_, err := m.Admission.Commit(ctx, r.By, func(t *admission.Txn) error {
+		return admission.ReleaseImage(t, image.Ref())
+	})
 	if err != nil { // the controller removes it as an unused image
 		m.Log.Warn("image of a failed load not removed", "image", image.Spec.Reference(), "error", err)
 	}
@@ -285,6 +287,8 @@ func measureUpload(
 	}
 
 	plausible := freeExpansion + sent*maxExpansion
+
+	// Known layers count for the size, although the upload may have left them out.
 	for _, layer := range upload.Spec.Layers {
 		plausible += known[layer] * int64(len(upload.Spec.Architectures))
 	}
@@ -418,6 +422,7 @@ func listOutdated(snap *state.Snapshot, by state.Caller, namespace string, loade
 	var outdated []string
 
 	for image, users := range byImage {
+		// A new shared image does not replace one of a namespace, which hides it.
 		isReplaced := image.Spec.Digest != loaded.Digest && (image.Spec.Shared || !loaded.Shared)
 
 		for _, user := range users {

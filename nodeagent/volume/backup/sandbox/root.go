@@ -71,6 +71,7 @@ func closeTrees(trees []tree) {
 func replaceRoot(trees []tree) error {
 	const root = "/proc" // any directory that exists
 
+	// Otherwise the following mounts would propagate to the node.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("separate the mounts: %w", err)
 	}
@@ -90,6 +91,7 @@ func replaceRoot(trees []tree) error {
 		}
 	}
 
+	// This stacks the old root on the new one, from which it is then detached: see pivot_root(2).
 	if err := unix.PivotRoot(".", "."); err != nil {
 		return fmt.Errorf("change the root: %w", err)
 	}

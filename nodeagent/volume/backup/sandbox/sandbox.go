@@ -56,6 +56,7 @@ func (s Sandbox) Start(cmd *exec.Cmd) error {
 	cmd.Env = append(cmd.Env, "HTTP_PROXY=http://"+proxyAddress, "HTTPS_PROXY=http://"+proxyAddress)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Pdeathsig: unix.SIGKILL}
 
+	// The thread sends twice, at the start and at the end of the program. Only the first value is read.
 	started := make(chan error, 2)
 
 	// Go cannot run code between fork and exec, so the process inherits all from a thread.
@@ -150,6 +151,7 @@ func limitCapabilities(keep []int) error {
 		return err
 	}
 
+	// A program of root gets the inheritable capabilities despite the bounding set: see capabilities(7).
 	sets[0].Inheritable = 0
 	sets[1].Inheritable = 0
 

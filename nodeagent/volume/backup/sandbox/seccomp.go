@@ -37,6 +37,7 @@ func filterSystemCalls() error {
 		return fmt.Errorf("the architecture %s is not supported", runtime.GOARCH)
 	}
 
+	// Other architectures, and x32, have other numbers for the same calls, which would pass the list.
 	filter := []unix.SockFilter{
 		load(offsetArchitecture),
 		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: architecture, Jt: 1},
