@@ -23,6 +23,7 @@ func (*clusterdProvider) Actions(context.Context) []func() action.Action {
 
 // kindAction implements the actions. Each writes an intent to one object and waits for the outcome. The spec stays
 // as it is, so an action causes no drift.
+// An intent is a request in the object's status, such as a restart, on which its controller acts.
 type kindAction[O api.Any] struct {
 	name     string
 	doc      string
@@ -107,6 +108,7 @@ func (a *kindAction[O]) Invoke(ctx context.Context, req action.InvokeRequest, re
 
 	timeout, _ := config.GetString("timeout")
 
+	// The default timeout depends on the object, so reading it needs a limit of its own.
 	reading, cancel := context.WithTimeout(ctx, cmp.Or(api.Duration(timeout).D(), rolloutTimeout))
 	defer cancel()
 

@@ -59,6 +59,7 @@ func promoteApp(ctx context.Context, r *appResource, app *api.App) *failure {
 	canary, f := awaitRollout(ctx, r, app, untilHealthy, "the canary", actionAdvice)
 
 	switch {
+	// A waiting canary arrives as a failure with the outcome AwaitsPromotion. No failure means a complete rollout.
 	case f == nil:
 		r.reportProgress("no canary is waiting for promotion")
 		return nil

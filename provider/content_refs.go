@@ -50,6 +50,8 @@ func newConfigRefs() *computedMap[*api.Config] {
 				return value(c.planned)
 			}
 
+			// The version covers all values, so one unknown value makes every reference unknown. The keys are still
+			// known.
 			refs := hcl.Attributes{}
 			for _, key := range c.planned.Spec.Keys() {
 				refs[key] = hcl.UnknownString()
@@ -68,6 +70,7 @@ func newSecretRefs() *computedMap[*api.Secret] {
 		doc:   refsDoc + " A reference reveals nothing about the value.",
 		value: func(s *api.Secret) tftypes.Value { return buildRefs(s, s.Effective.Keys) },
 		plan: func(_ context.Context, _ *kindResource[*api.Secret], c change[*api.Secret]) tftypes.Value {
+			// secretData.plan has run before, and leaves the hash known only if the version stays.
 			if hcl.IsSet(c.plan["hash"]) {
 				return c.prior[refsAttribute]
 			}

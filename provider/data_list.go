@@ -284,6 +284,7 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 	}
 
 	for i, e := range ring.Spec.Entries {
+		// Terraform sorts the keys of a map as text. The leading zero keeps the events in order.
 		view.Events[fmt.Sprintf("%02d", i+1)] = eventView{
 			Warning: e.Warning,
 			Reason:  string(e.Reason),

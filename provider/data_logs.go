@@ -115,6 +115,7 @@ func (c *cluster) readLogLines(ctx context.Context, pod *api.Meta, query url.Val
 	scanner.Buffer(nil, 1<<20)
 
 	for scanner.Scan() {
+		// A container can print any bytes, but Terraform's strings must be UTF-8.
 		lines = append(lines, strings.ToValidUTF8(scanner.Text(), "\u00b7"))
 	}
 

@@ -17,6 +17,7 @@ func capitalize(s string) string {
 }
 
 // toSentence adds a capital letter and a full stop to an error message.
+// A URL at the start keeps its spelling.
 func toSentence(s string) string {
 	if first, _, _ := strings.Cut(s, " "); !strings.Contains(first, "://") {
 		s = capitalize(s)

@@ -160,6 +160,8 @@ func (e *ephemeralToken) Open(ctx context.Context, req ephemeral.OpenRequest, re
 	}
 
 	resp.Diagnostics.Append(resp.Private.SetKey(ctx, openTokenKey, private)...)
+
+	// Renew at half of the lifetime, so that a slow renewal still comes before the expiry.
 	resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
 
 	m.Name = types.StringValue(token.ID)

@@ -31,6 +31,7 @@ import (
 type kindResource[O api.Any] struct {
 	kind *api.Kind[O]
 	// hclNames maps spec fields to attributes with another name.
+	// The name "-" means that the field has no attribute.
 	hclNames map[string]string
 	// writeOnly handles write-only attributes. It is nil for kinds without any.
 	writeOnly writeOnlyHandler[O]

@@ -132,6 +132,8 @@ func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, un
 		}
 
 		invalid, _ := errors.AsType[api.Errors](r.kind.Check(o))
+
+		// Leaving out one attribute can make another one invalid, so repeat until nothing more is left out.
 		before := len(known)
 
 		for _, f := range invalid {

@@ -93,6 +93,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	storeObjectRef(ctx, resp.Private, r.getRef(written.GetMeta()), &resp.Diagnostics)
 	r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
 
+	// A recovery has written no spec, so there is no rollout to wait for. See kind_recover.go.
 	if source == recovered {
 		resp.State.Raw = fillUnknown(req.Plan.Raw, resp.State.Raw)
 		return
@@ -344,6 +345,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationUpdate, r.findDefaultTimeout(ctx, written)))
 	defer cancel()
 
+	// Writing the same spec starts nothing, so a failed rollout or run needs an explicit retry.
 	if !changesSpec && r.retry != nil {
 		written, err = r.retry(ctx, r, written)
 		if err != nil {
@@ -413,6 +415,7 @@ func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O, plan, pri
 
 			return r.objects.ReplaceClaimed(ctx, o, now.GetMeta())
 		})
+		// A failed precondition means that another write came after the read. Compare with that one, too.
 		if !api.Is(err, api.Precondition) {
 			return next, err
 		}
@@ -551,6 +554,7 @@ func awaitGone[O api.Any](ctx context.Context, r *kindResource[O], marked O) err
 	gone := false
 	cancelled := false
 	err := r.watch(ctx, marked, func(now O) bool {
+		// Another UID means that the object was deleted, and its name was used again.
 		gone = now.IsNil() || now.GetMeta().UID != marked.GetMeta().UID
 		if !gone {
 			last = now

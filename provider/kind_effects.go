@@ -37,7 +37,8 @@ type proposal struct {
 	isReported atomic.Bool  // they were reported together
 }
 
-// threat is an effect of a proposal with a remedy in this state.
+// threat is an effect of a proposal with a remedy in this state. A remedy is an object whose change or deletion would
+// avoid the effect.
 type threat struct {
 	*proposal
 	effect api.Effect
@@ -77,6 +78,8 @@ func (r *kindResource[O]) checkWriteEffects(
 		r.cluster.noteKept(ctx, ref, &update, diags)
 	}
 
+	// Only the change of an existing object breaks others. A new resource has one if the cluster creates it, or with
+	// adopt.
 	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
 	if !api.CanBreakOthers(ref.Kind) || !mayExist {
 		return

@@ -288,6 +288,7 @@ func listDataOfApps(ctx context.Context, c *cluster, namespace string) (refs []a
 	return refs, err
 }
 
+// hasData reports whether a volume may have data: it is bound to a node, or its CSI driver was asked for a disk.
 func hasData(v *api.Volume) bool { return v.Status.Node != "" || v.Status.Driver.Requested }
 
 // isEmpty reports whether an object holds neither data nor other objects that would be deleted with it.

@@ -83,6 +83,8 @@ func (r *kindResource[O]) List(ctx context.Context, req list.ListRequest, stream
 	stream.Results = func(yield func(list.ListResult) bool) {
 		for i, o := range objects {
 			result := r.newListResult(ctx, req, o)
+
+			// The stream has diagnostics only as part of a result, so the first one carries the warning.
 			if i == 0 {
 				result.Diagnostics.Append(diags...)
 			}

@@ -45,6 +45,7 @@ func (r *kindResource[O]) ModifyPlan(
 		return
 	}
 
+	// These steps change the plan in place. They come first, because the computed attributes follow from their results.
 	r.setNamespace(plan, prior, config)
 
 	if prior != nil {
@@ -133,6 +134,7 @@ func (r *kindResource[O]) setNamespace(plan, prior, config hcl.Attributes) {
 	case r.cluster.namespace != "":
 		plan["namespace"] = hcl.NewString(r.cluster.namespace)
 	case prior != nil:
+		// The provider's namespace is known only during apply. An unknown value here would replace the object.
 		plan["namespace"] = prior["namespace"]
 	default:
 		plan["namespace"] = hcl.UnknownString()
@@ -155,6 +157,7 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 	plan[clusterID] = r.cluster.planID(prior)
 
 	if r.canResume() {
+		// If the refresh has set it, null makes the plan an update, whose apply retries or waits.
 		plan[unfinished] = hcl.NullString()
 		if prior != nil && !plan.GetBool("wait", true) {
 			plan[unfinished] = prior[unfinished] // apply will not wait for it
@@ -176,6 +179,7 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 			plan[name] = hcl.NewString(value)
 		case attribute.isAbsentFor(o) && areKnown(plan, attribute.absentBy):
 			plan[name] = hcl.NewString("")
+		// Unknown values decode as empty, so the attribute may only seem to be absent.
 		case attribute.isAbsentFor(o):
 			plan[name] = hcl.UnknownString()
 		case isSameObject && !attribute.isAbsentFor(previous) && attribute.isKept(previous, plan, prior):

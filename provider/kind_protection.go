@@ -96,6 +96,7 @@ func planDestroy[O api.Any](
 ) {
 	deleted := planDeletion(ctx, r, prior, addProtectedFromDeletion, diags)
 
+	// The checks have passed for a volume without data. It may get some before apply, see checkStillEmpty.
 	if v, _ := any(deleted).(*api.Volume); v != nil && !hasData(v) {
 		diags.Append(private.SetKey(ctx, emptyKey, []byte("true"))...)
 	}

@@ -78,6 +78,7 @@ func createOrTakeOver[O api.Any](
 			return written, source, fmt.Errorf("%w: %w", err, rejection)
 		}
 
+		// Try again only if the takeover has lost a race, such as with the deletion of the previous resource.
 		if err == nil || limited.Err() != nil || !hasChanged(ctx, r, now) {
 			return written, source, err
 		}

@@ -46,6 +46,7 @@ func (r *kindResource[O]) validate(config hcl.Attributes) []hcl.AttributeError {
 	for _, f := range violations {
 		at := r.toAttributePath(f.Path)
 
+		// A value of the wrong type has its error already. A violation by what was decoded from it would mislead.
 		isMisread := slices.ContainsFunc(
 			dec.Errors,
 			func(e hcl.AttributeError) bool { return hcl.Overlaps(at, e.Path) },

@@ -50,6 +50,7 @@ const planTimeout = 30 * time.Second
 
 // callForPlan sends a request that checks the plan. After a request without a response, it
 // returns the same error for all later requests.
+// Otherwise each resource would wait for its own timeout.
 func (c *cluster) callForPlan(ctx context.Context, request func(context.Context) error) error {
 	c.mu.Lock()
 	err := c.unreachable
@@ -125,6 +126,7 @@ func (oc *objectCache[O]) getListed(ctx context.Context, name string) (o O) {
 	if oc.items == nil {
 		all, _, err := oc.objects.List(ctx, oc.namespace, nil)
 		if err != nil {
+			// A cancelled request says nothing about the list, so the next read may try again.
 			oc.listFailed = ctx.Err() == nil
 			return o
 		}

@@ -243,6 +243,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		}
 	default:
 		switch {
+		// Only a failed creation taints the resource, so an update needs no advice about a replacement.
 		case failed.Generation != 1:
 		case api.Deref(a.Spec.DeletionProtection): // the next plan would replace it, which the protection prevents
 			next = remedy + ", run terraform untaint for the resource, and apply again: " +

@@ -80,6 +80,8 @@ func watchUntilReady(ctx context.Context, r *kindResource[*api.Node], name strin
 	logged := ""
 	observe := func(now *api.Node) (done bool) {
 		node = nil
+
+		// The first state of the watch is the placeholder below, which has no UID.
 		if now != nil && now.Meta.UID != "" {
 			node = now
 		}

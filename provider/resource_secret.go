@@ -115,6 +115,7 @@ func (secretData) plan(
 					"This plan assumes that they have not changed. To see changes here, set data_wo_version.")
 		}
 
+		// Without a comparison, assume that nothing has changed. Otherwise each such plan would show a new version.
 		isKept = err != nil || stored.Spec.Hash == "" || stored.Spec.Hash == previous.Spec.Hash
 	}
 

@@ -46,6 +46,7 @@ func findVolumeProblem(v *api.Volume) *failure {
 // findOrdinalVolumeProblem returns the problem of the first volume of a stateful app that has one, or nil.
 // These volumes are no resources, so the app reports for them.
 func findOrdinalVolumeProblem(ctx context.Context, c *cluster, a *api.App) *failure {
+	// With no replicas, only the volumes that are mounted by name remain. Their own resources report for them.
 	named := a.Effective.VolumeNames(0)
 
 	for _, name := range a.Effective.VolumeNames(api.DesiredAwake(a)) {

@@ -90,6 +90,7 @@ func followGrowth(ctx context.Context, r *kindResource[*api.Volume], v *api.Volu
 
 // followOrdinalGrowth waits for the volumes that grow with the mounts of a stateful app. They may be no resources.
 func followOrdinalGrowth(ctx context.Context, c *cluster, a *api.App) *failure {
+	// With no replicas, only the volumes that are mounted by name remain. They grow with their own resources.
 	named := a.Effective.VolumeNames(0)
 	all := a.Effective.VolumeNames(api.DesiredAwake(a))
 

@@ -64,6 +64,8 @@ func followMove(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 	}
 
 	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Of(r.cluster.client, api.Apps)}
+
+	// Read the apps before the move stops their pods, to know how many must become ready again.
 	before, _, _ := apps.objects.List(ctx, v.Meta.Namespace, nil) // the token may not read apps
 
 	if f := awaitMoved(ctx, r, v); f != nil {

@@ -131,6 +131,7 @@ func (t *directType) upgrade(
 }
 
 // accept accepts a valid configuration without write-only values.
+// It leaves all others to the framework, which words the errors.
 func (t *directType) accept(
 	_ context.Context, req *tfprotov6.ValidateResourceConfigRequest,
 ) *tfprotov6.ValidateResourceConfigResponse {

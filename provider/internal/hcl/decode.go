@@ -101,6 +101,7 @@ func (d *Decoder) decode(v tftypes.Value, dst reflect.Value, at path.Path) {
 		return
 	}
 
+	// A state has a value as JSON text if it did not fit the type of its attribute, see wrap.
 	mayBeWrapped := d.Lenient && getShape(v.Type()) != getFieldShape(dst.Type())
 	if mayBeWrapped && unwrap(v, dst) == nil {
 		return
@@ -178,6 +179,7 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 		switch {
 		case err != nil && v.Type().Is(tftypes.Number):
 			d.addError(at, "must be a whole number, got %q", text)
+		// Atoi also accepts "+1" and "01", which a policy that reads the plan would not recognize as "1".
 		case text != strconv.Itoa(i):
 			d.addError(at, "must be a whole number")
 		}

@@ -75,6 +75,7 @@ func widenType(t tftypes.Type, v any) tftypes.Type {
 		return widenSequence(t, v.([]any))
 	}
 
+	// A number or bool that no longer fits becomes a string, which can hold every scalar.
 	if _, fits := parseScalar(fmt.Sprint(v), t); fits {
 		return t
 	}
@@ -285,6 +286,7 @@ func unwrap(v tftypes.Value, dst reflect.Value) error {
 }
 
 // hasPaths reports whether the paths into config also lead into state, where both have a value.
+// They do not if one has a map where the other has an object, or if only state has a set.
 func hasPaths(state, config tftypes.Value) bool {
 	if !IsSet(state) || !IsSet(config) {
 		return true

@@ -6,6 +6,7 @@ import (
 )
 
 // Guesses is the number of different values that Decoder.Guess assumes for an unknown value.
+// Validation reports a violation only if it occurs with every guess, so that an unknown variable fails no valid plan.
 const Guesses = 4
 
 // largeNumber is a guess that exceeds the numbers with which a rule may compare it.

@@ -18,6 +18,7 @@ var quantityParsers = map[reflect.Type]func(string) (int64, error){
 	reflect.TypeFor[api.Port](): func(s string) (int64, error) { // 80 equals 80/tcp
 		number, protocol, err := api.Port(s).Parse()
 		if protocol == "udp" {
+			// The result is only compared. The sign keeps 53/udp different from 53/tcp.
 			number = -number
 		}
 

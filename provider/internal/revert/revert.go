@@ -64,6 +64,8 @@ func Find(history []api.RecordedChange, v Versions) []Edit {
 			case change.Verb == api.ChangeRollback:
 				t.isRolledBack = true
 			case !change.IsEdit():
+				// A write that is no edit, such as an apply, makes older edits irrelevant. The exception is one that a
+				// rollback has undone: the current value may then come from an edit before it.
 				t.isDecided = isCurrent || !t.isRolledBack || t.author != nil
 			case t.author == nil && isCurrent:
 				t.author = &edits[i]

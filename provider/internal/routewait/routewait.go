@@ -80,6 +80,7 @@ func Await(
 		case state == api.StateFailing, state == api.StateWaiting && waiter.IdleSince(since) >= parallelWait:
 			return result, nil
 		case waitsForEdges && time.Since(since) >= edgeWait:
+			// One edge that is down or behind must not fail the apply while others serve the route.
 			edges, err := c.RouteEdges(ctx, namespace, name, 0)
 			result.Answers = len(edges.Serving) > 0
 
