@@ -136,6 +136,7 @@ func cutPeerPort(entry string) (peer, port string, hasPort bool) {
 		return strings.Cut(rest, "]:")
 	}
 
+	// Several colons belong to an IPv6 address. A URL stays whole, so that its error is not about a port.
 	if strings.Count(entry, ":") == 1 && !strings.Contains(entry, "://") {
 		return strings.Cut(entry, ":")
 	}
@@ -163,6 +164,8 @@ func ParsePeer(entry, namespace string) (p Peer, err error) {
 	switch {
 	case err == nil:
 		p.Type = PeerNetwork
+	// The order decides between entries that fit several forms: "nodes" is the keyword and not an app, and a name
+	// without a dot is an app and not a host.
 	case peerKeywords[s] != 0:
 		p.Type = peerKeywords[s]
 	case CheckName(namespace) == nil && s == namespace+"/*":

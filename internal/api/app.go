@@ -104,6 +104,7 @@ func (s AppSpec) Validate() error {
 	}
 
 	pods := min(s.MostReplicas(), MaxReplicas) // validateCount reports more
+	// The size comes first, because it limits the cost of the other checks (decision 116).
 	if err := checkWorkloadSize(s, countField, pods); err != nil {
 		return err
 	}
@@ -137,6 +138,7 @@ func (s AppSpec) Validate() error {
 func (s AppSpec) checkOrdinalVolumes(pods int) error {
 	const maxVolumes = MaxReplicas
 
+	// The volumes of one pod, without those that all pods mount by name.
 	if each := len(s.VolumeNames(1)) - len(s.VolumeNames(0)); each*pods > maxVolumes {
 		return fmt.Errorf("must be at most %d, got %d: each pod has %d volumes, and an app can create %d",
 			maxVolumes/each, pods, each, maxVolumes)
@@ -191,6 +193,9 @@ func (s AppSpec) WithDefaults() AppSpec {
 
 	if s.Stateful != nil {
 		s.Stateful = new(s.Stateful.withDefaults())
+
+		// The default is not a rollback: the previous version may be unable to use data that the new one has written
+		// (decision 103).
 		update.OnFailure = cmp.Or(Deref(s.Update).OnFailure, OnFailurePause)
 	}
 
@@ -249,6 +254,7 @@ func (t PodTemplate) WithoutVolumeSizes() PodTemplate {
 	for _, mounts := range t.AllMounts() {
 		for at, m := range mounts {
 			if m.Size != "" {
+				// Not empty, because a size is what marks the volume of an ordinal.
 				m.Size = "1"
 				mounts[at] = m
 			}

@@ -182,6 +182,8 @@ func (s *AppStatus) RolloutOf(generation int64) *Rollout {
 // the current rollout once that is complete.
 func (s *AppStatus) RolloutOfVersion(of, hash string, writtenAt time.Time) *Rollout {
 	for r := range s.rollouts {
+		// A version is a hash of the contents, so it can come back. A rollout from before this write, which may have
+		// failed, says nothing about this one.
 		if r.Contents[of] == hash && r.Phase != RolloutSuperseded && !r.StartedAt.Before(writtenAt) {
 			return r
 		}

@@ -26,6 +26,7 @@ func (s Scale) validate() error {
 	errs.Add("min", checkMin(s.Min, 0))
 	errs.Add("max", checkRange(&s.Max, s.MinAwake(), MaxReplicas))
 
+	// With at most one pod, the app only sleeps and wakes, which needs no target.
 	if s.Max != 1 && !s.UsesResources() && s.Requests == nil {
 		errs.Addf("cpu", "set cpu or memory, in percent of the reserved amount, or requests, which are open per pod")
 	}

@@ -85,6 +85,7 @@ func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node)
 	isBroken := pod.Status.Fatal != nil && !pod.Status.Ready
 	isOff := healthOf(pod).Verdict == VerdictDead || healthOf(pod).Verdict == VerdictLeft
 
+	// Keeping such a pod does not help the quorum, and would only block a drain (decision 103).
 	if !isMember || isBroken || isOff || pod.Meta.IsDeleting() {
 		return ""
 	}
@@ -104,6 +105,7 @@ func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node)
 		}
 	}
 
+	// At most all other members, or the pod could never stop.
 	needed := min(MinAvailable(app), desired-1)
 	if desired-1-len(missing) >= needed {
 		return ""

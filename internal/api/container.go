@@ -238,6 +238,8 @@ func (c Container) withDefaults() Container {
 	c.Security = new(Deref(c.Security).withDefaults())
 
 	limits := Deref(c.Limits)
+
+	// This comes before the default of memory: only a declared amount becomes the limit.
 	limits.Memory = cmp.Or(limits.Memory, c.Memory, UnlimitedMemory)
 	limits.PIDs = or(limits.PIDs, DefaultPIDs)
 	c.Limits = &limits

@@ -267,6 +267,8 @@ func (h *Health) Liveness() *Check {
 	}
 
 	if own := h.check(); h.Live == nil && own.hasMethod() {
+		// One check serves both purposes. A slow container first loses its requests, and gets time to recover before it
+		// is restarted.
 		own.Threshold = new(3 * Deref(own.Threshold))
 		return &own
 	}

@@ -61,6 +61,7 @@ func (s ContentSource) findDeclared(of string, versions []*Content) []ContentCan
 	case *Config:
 		declared = o.Spec.FindContent(of, versions).Candidate()
 	case *Secret:
+		// The spec of a stored secret has no values, so its keys and sizes come from its version (decision 6).
 		declared.Hash = o.Spec.Hash
 		if stored := s.findVersion(of, o.Spec.Hash); stored != nil {
 			declared = stored[0]

@@ -180,7 +180,7 @@ func (s JobSpec) Revision() string {
 	}{s.PodTemplate, s.Triggers})
 }
 
-// Ticks returns the parsed schedule. The spec must have a valid one.
+// Ticks returns the parsed schedule. A tick is a time at which a run is due. The spec must have a valid schedule.
 func (s JobSpec) Ticks() cron.Schedule {
 	ticks, err := cron.Parse(s.Schedule, s.TimeZone)
 	if err != nil {

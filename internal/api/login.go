@@ -80,6 +80,8 @@ func (s LoginSpec) RequiredAudience() string { return cmp.Or(s.ClientID, s.Audie
 func (s LoginSpec) WithDefaults() LoginSpec {
 	if !s.IsForPeople() {
 		s.TTL = cmp.Or(s.TTL, programTTL)
+
+		// A longer ttl is its own maximum, see below.
 		if s.TTL.D() < programMaxTTL.D() {
 			s.MaxTTL = cmp.Or(s.MaxTTL, programMaxTTL)
 		}
@@ -325,6 +327,7 @@ func (s *LoginSession) SubjectKey() string {
 
 // IsGrantedBy reports whether a login, which is nil if it does not exist, would still create this token of it.
 func (s TokenSpec) IsGrantedBy(login *Login) bool {
+	// The UID keeps a login that is created again under the same name from reviving the tokens of the deleted one.
 	if login == nil || login.Meta.UID != s.Login.UID {
 		return false
 	}
@@ -334,6 +337,7 @@ func (s TokenSpec) IsGrantedBy(login *Login) bool {
 		return false
 	}
 
+	// Shortening ttl or max_ttl also ends the tokens that were issued with a longer one.
 	if s.Login.TTL.D() > spec.TTL.D() || s.ExpiresAt.Sub(s.Login.VerifiedAt) > spec.MaxTTL.D() {
 		return false
 	}

@@ -161,6 +161,7 @@ func (s AppSpec) CountChargedSurge() int {
 		pods = max(pods, update.Surge.Of(replicas))
 	}
 
+	// One pod is free, so that a rollout needs no spare quota, see Charge.WithPods.
 	return max(pods, 1) - 1
 }
 

@@ -57,6 +57,7 @@ func (s NodePortSettings) validate() error {
 	var errs Errors
 	for i, text := range s.Allow {
 		first, last, err := parsePortRange(text)
+		// A range may span reserved ports. The validation of a service still refuses each of them.
 		if err == nil && first == last {
 			err = checkNodePort(first)
 		}

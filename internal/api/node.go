@@ -233,6 +233,7 @@ type NodeOff struct {
 
 // ConfirmedOff reports whether an operator confirmed that the unreachable node is off.
 func (s *NodeStatus) ConfirmedOff() bool {
+	// The times must be equal, or the confirmation of an earlier outage would count for a node that is only cut off.
 	return !s.Off.Since.IsZero() && s.Off.Since.Equal(s.Health.Since) && s.Health.Gone()
 }
 

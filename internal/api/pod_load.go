@@ -25,6 +25,7 @@ func (l Load) Overlap(m Load) Load {
 
 // SumReserved returns the CPU in thousandths of a core and the memory in bytes that pods reserve together. What one of
 // them borrows from another counts once.
+// A replacement may borrow the reservation of the pod that it replaces, its lender (decision 17).
 func SumReserved(pods []*Pod) (cpu, memory int64) {
 	loadOf := func(pod *Pod) (l Load) {
 		l.CPU, l.Memory = pod.Spec.Requests()

@@ -356,6 +356,7 @@ func (r Rule) validate() error {
 		case word == Every:
 		case !slices.Contains(verbs, verb):
 			errs.Addf(index("verbs", i), "unknown verb %q: use one of %s", word, formatVerbs(verbs))
+		// With "*" or an unknown kind in the rule, the verb may apply to a kind that is not in this list.
 		case len(kinds) == len(r.Kinds) && !applies:
 			errs.Addf(index("verbs", i), "verb %s does not apply to %s: remove it",
 				word, strings.Join(r.Kinds, " or "))

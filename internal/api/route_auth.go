@@ -123,6 +123,8 @@ func (a *RouteAuth) validateForward() error {
 // isRequestTarget reports whether s is a path with an optional query.
 func isRequestTarget(s string) bool {
 	_, err := url.ParseRequestURI(s)
+
+	// A browser takes //host, and also /\host, for the address of another site.
 	isPath := strings.HasPrefix(s, "/") && !strings.HasPrefix(s, "//")
 
 	return err == nil && isPath && len(s) <= 1024 && !strings.ContainsAny(s, ` #\`)

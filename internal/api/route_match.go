@@ -35,6 +35,7 @@ func (p RoutePath) CompileMatcher() PathMatcher {
 
 	pattern, err := regexp.Compile(patternFlags + p.Pattern)
 	if err != nil {
+		// This matches only the empty path, which no request has.
 		return PathMatcher{isExact: true}
 	}
 

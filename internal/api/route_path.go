@@ -280,6 +280,7 @@ func (p RoutePath) validateTarget() error {
 }
 
 func (r RouteRedirect) validate() error {
+	// A redirect that sets nothing but its status would loop.
 	if r == (RouteRedirect{Status: r.Status}) {
 		return errors.New("leads to the same URL: set scheme, host, port, path or prefix")
 	}

@@ -138,6 +138,7 @@ func (s RouteSettings) validateClients() error {
 		errs.Add("rate_limit", err)
 	}
 
+	// An empty list could mean all clients or none, so one that an expression has left empty is an error.
 	if s.Allow != nil && len(s.Allow) == 0 {
 		errs.Addf("allow", `must not be empty: to serve all clients, set ["0.0.0.0/0", "::/0"]`)
 	}

@@ -30,6 +30,7 @@ func (b bypass) describe(attribute string) string {
 func (s RouteSpec) validateBypasses() error {
 	isDeclared := func(r RouteSettings) bool { return r.Auth != nil }
 	isProtected := func(r RouteSettings) bool {
+		// A rule without auth inherits that of the defaults, so only a different one can be bypassed.
 		return r.Auth.IsRequired() && !reflect.DeepEqual(r.Auth, Deref(s.Defaults).Auth)
 	}
 

@@ -26,6 +26,7 @@ var Servers = &Kind[*Server]{
 					return "-" // the store is an external etcd
 				}
 
+				// StoreUsed counts tenths.
 				return fmt.Sprintf("%d%%", s.Status.StoreUsed*10)
 			},
 		},

@@ -80,6 +80,7 @@ func (b *Backoff) Wait(ctx context.Context, err error) error {
 // not responded, because the caller's information is that old.
 func (b *Backoff) endError(ctx context.Context, err error) error {
 	isLongOutage := !b.outageStart.IsZero() && time.Since(b.outageStart) >= reportAfter
+	// CodeOf also returns Internal for the error of the context itself, which would then be there twice.
 	if !isLongOutage || api.CodeOf(err) == api.Internal {
 		return ctx.Err()
 	}

@@ -238,6 +238,7 @@ func readRevision(resp *http.Response) int64 {
 }
 
 func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, error) {
+	// All attempts share one key, so a write whose response was lost is not executed again.
 	idempotencyKey := ""
 	if r.isWrite() {
 		idempotencyKey = rand.Text()
@@ -254,6 +255,8 @@ func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, 
 	for {
 		resp, last := c.attempt(ctx, r, idempotencyKey)
 		if last.err == nil {
+			// A watch fails long after this call has returned. Without a failover, the next one would go to the same
+			// server.
 			if r.Query.Has("watch") {
 				resp.Body = watchBody{ReadCloser: resp.Body, broken: func() {
 					if ctx.Err() == nil {
@@ -395,6 +398,8 @@ func isBusy(err error) bool { return api.Is(err, api.TooMany) }
 // about a single object has a Ref, and does not count.
 func isLeaderless(err error) bool {
 	e, ok := errors.AsType[*api.Error](err)
+
+	// Only the errors of a server have a title. The client makes its own Unready errors for failed connections.
 	return ok && e.Code == api.Unready && e.Title != "" && e.Ref == nil
 }
 
@@ -419,6 +424,7 @@ func (c *Client) newRequest(ctx context.Context, r Request, at target, idempoten
 	}
 
 	if at.address != "" {
+		// Connections are pooled by this host, so each address of a name gets its own. The Host header keeps the name.
 		req.URL.Host = at.address
 	}
 
@@ -462,6 +468,7 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 		return nil, outcome{target: at, err: c.explainFailure(ctx, at.base, err), isUnsent: true}
 	}
 
+	// The trace shows whether the request ever had a connection. Without one, no server can have executed it.
 	var isWaiting, wasConnected atomic.Bool
 	defer isWaiting.Store(false)
 
@@ -530,6 +537,7 @@ func connectError(base string, err error) error {
 			base, err)
 	}
 
+	// crypto/tls does not export the type of a received alert, so only its text shows that it is about a certificate.
 	alert, ok := errors.AsType[*net.OpError](err)
 	if ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate") {
 		return api.Errorf(

@@ -88,6 +88,7 @@ func (d dialer) dialTarget(ctx context.Context, at target, protocols ...string) 
 	conf.NextProtos = protocols
 
 	if sshdial.IsAddress(at.base) {
+		// The host is that of SSH, which no certificate need have. SSH is only the transport (decision 117).
 		conf.ServerName = pki.ServerName
 		return d.dialTLS(ctx, at, conf)
 	}
@@ -98,6 +99,8 @@ func (d dialer) dialTarget(ctx context.Context, at target, protocols ...string) 
 
 	conn, err := d.dialTLS(ctx, at, conf)
 
+	// Try again with the name that all servers have, if the certificate has it. That needs a configured CA: with the
+	// system's authorities, the name would not identify this cluster.
 	refused, ok := errors.AsType[*tls.CertificateVerificationError](err)
 	if !ok || conf.RootCAs == nil || refused.UnverifiedCertificates[0].VerifyHostname(pki.ServerName) != nil {
 		return conn, err

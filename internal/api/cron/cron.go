@@ -28,6 +28,7 @@ type Schedule struct {
 	hourly bool // runs in every hour
 }
 
+// everyHour is the parser's bit set with the hours 0 to 23.
 const everyHour = 1<<24 - 1
 
 // descriptors has the five fields that each descriptor stands for.
@@ -62,11 +63,13 @@ func Parse(schedule, zone string) (Schedule, error) {
 	s := Schedule{fields: p.(*parser.SpecSchedule), zone: loc}
 	s.hourly = s.fields.Hour&everyHour == everyHour
 
+	// Fixed hours are searched in UTC, where no time is skipped or repeated. Next maps the result to the zone.
 	s.fields.Location = time.UTC
 	if s.hourly {
 		s.fields.Location = loc
 	}
 
+	// The parser accepts February 30. It searches five years ahead, which from this date include a February 29.
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
 		return Schedule{}, fmt.Errorf("schedule %q never runs: none of its months has such a day", schedule)
 	}
@@ -172,6 +175,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 			return wall
 		}
 
+		// In the hour that is repeated when clocks are set back, a later time on the clock may have run already.
 		if at := s.fromWallClock(wall); at.After(t) {
 			return at
 		}

@@ -155,6 +155,7 @@ func estimatePercentile(latency *[buckets]int64, share float64) float64 {
 
 	for i, n := range latency {
 		if n > 0 && rank <= float64(n) {
+			// Interpolate within the bucket, on the same logarithmic scale as the bounds.
 			return bounds[i] * math.Pow(bucketFactor, rank/float64(n)-1)
 		}
 

@@ -272,6 +272,7 @@ func newStoredSource(name string, c Cluster) client.TokenSource {
 		}
 
 		if file, err := Load(); err == nil {
+			// The name may stand for another cluster by now, whose token must not go to this address.
 			if now := file.Clusters[name]; now.HasAddress(c.Address) && now.Token != "" && now.Token != rejected {
 				token.Store(&now.Token)
 				return now.Token, nil

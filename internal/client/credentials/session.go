@@ -60,6 +60,7 @@ func (s *Session) Token(ctx context.Context, rejected string) (string, error) {
 		s.token.stop()
 	}
 
+	// The renewals must outlast the request that has caused the login.
 	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
 
 	t := &sessionToken{secret: resp.Token, stop: stop}
@@ -103,6 +104,7 @@ func (s *Session) keepRenewed(ctx context.Context, t *sessionToken) {
 }
 
 func (s *Session) renew(ctx context.Context, t *sessionToken) (api.LoginResponse, error) {
+	// Half of the time is left for the second attempt.
 	first, cancel := context.WithTimeout(ctx, t.timeLeft()/2)
 	defer cancel()
 
