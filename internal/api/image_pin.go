@@ -101,6 +101,7 @@ func (t PodTemplate) ImagePaths() []ImagePath {
 // Pinned returns the template with the given digests added to its image references.
 func (t PodTemplate) Pinned(images map[string]string) PodTemplate {
 	pin := func(ref string) string {
+		// A reference that the digest would make too long stays unpinned, or its pods would fail validation.
 		if digest := images[ref]; digest != "" && len(ref)+1+len(digest) <= maxImage {
 			return ref + "@" + digest
 		}

@@ -37,7 +37,6 @@ func NewFootprint(sizes map[string]int) (f Footprint) {
 	dirs := map[string]bool{}
 
 	for key, size := range sizes {
-		// Stored is the node's one copy of the whole version. Mounted is a directory with a file for each key.
 		stored += keyOverhead + len(key) + base64.StdEncoding.EncodedLen(size)
 		f.Mounted += roundToPages(size) + addDirectories(dirs, key)
 

@@ -26,7 +26,6 @@ var Servers = &Kind[*Server]{
 					return "-" // the store is an external etcd
 				}
 
-				// StoreUsed counts tenths.
 				return fmt.Sprintf("%d%%", s.Status.StoreUsed*10)
 			},
 		},

@@ -103,7 +103,7 @@ func (f RetryFunc) Wait(ctx context.Context, err error) error { return f(ctx, er
 func (RetryFunc) Reset() {}
 
 // Watcher is the loop that lists objects and then watches them. It resumes a broken watch at the last
-// revision, and lists again if the server no longer has that revision. Most callers use Kind.ListAndWatch.
+// revision, and lists again if the server no longer has that revision. Most callers use ListAndWatch.
 type Watcher[E Event] struct {
 	// List loads all objects, and returns their revision.
 	List func(ctx context.Context) (revision int64, err error)

@@ -30,6 +30,8 @@ func (c *Client) doWithSource(ctx context.Context, r Request) (*http.Response, e
 
 	resp, err := c.withToken(token).Do(ctx, r)
 
+	// The second call has a new idempotency key, so it must not follow an attempt that may have written. A stream
+	// cannot be read twice.
 	refusal, ok := errors.AsType[*api.Error](err)
 	if !ok || refusal.Code != api.Unauthenticated || refusal.Uncertain || r.Stream != nil {
 		return resp, err

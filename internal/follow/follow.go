@@ -52,6 +52,7 @@ func Until[O api.Any](
 	last = o
 
 	err = client.Follow(ctx, client.Of(f.Client, kind), o, f.NewBackoff(), func(now O) bool {
+		// Another UID means that the object was deleted, and its name was used again.
 		if now.IsNil() || now.GetMeta().UID != o.GetMeta().UID || now.GetMeta().IsDeleting() {
 			outcome = Deleted
 			return true

@@ -143,6 +143,8 @@ func AfterHolds(selected RolloutSelector) RolloutSelector {
 func OfRestart(intent api.Intent) RolloutSelector {
 	return func(app *api.App) (*api.Rollout, Outcome) {
 		rollout := app.Status.RolloutOfRestart(intent.Restart)
+
+		// An app stores only the newest request. One that was overwritten before its rollout began never gets one.
 		if rollout == nil && !app.Status.Intent.Restart.Equal(intent.Restart) {
 			return nil, Superseded
 		}

@@ -123,6 +123,7 @@ func NewAuthority(cluster string, previous *Authority) (authority Authority, err
 		return authority, err
 	}
 
+	// The previous authority signs the same name and key, see Authority.Cross.
 	template.SerialNumber = newSerial()
 	template.MaxPathLen = 0
 	template.MaxPathLenZero = true

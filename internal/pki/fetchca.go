@@ -28,6 +28,7 @@ func FetchCA(ctx context.Context, pin string, dial func() (net.Conn, error)) ([]
 		return nil, err
 	}
 
+	// The handshake has succeeded only if the chain has this certificate.
 	ca := findPinned(conn.ConnectionState().PeerCertificates, pin)
 
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw}), nil

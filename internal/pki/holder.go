@@ -100,6 +100,7 @@ func IsSignedBy(chain []*x509.Certificate, bundle []byte) bool {
 			return true
 		}
 
+		// An authority can be in the chain both self-signed and cross-signed. Only the second leads to an earlier one.
 		isSelfSigned := bytes.Equal(next.RawIssuer, next.RawSubject)
 		if !isSelfSigned && isParent(next) {
 			current = next

@@ -143,6 +143,8 @@ func (id *Identity) KeepRenewed(ctx context.Context, renew func(context.Context)
 func (id *Identity) waitUntilDue(ctx context.Context, last schedule) bool {
 	for ctx.Err() == nil {
 		leaf := id.Leaf()
+
+		// Judge by the issuer's clock. With a wrong local one, each new certificate would be due at once.
 		now := id.now().Add(-last.skew)
 		left := computeRenewalTime(leaf, last.jitter).Sub(now)
 
@@ -257,6 +259,8 @@ func (id *Identity) prepareRenewal() (key *ecdsa.PrivateKey, req RenewRequest, e
 	req.Machine = cmp.Or(id.renewal.machine, current.Holder.Machine)
 	key = id.current.Load().cert.PrivateKey.(*ecdsa.PrivateKey)
 
+	// The purpose names the current key, so all attempts to replace it share a seed, also after a restart (decision
+	// 59).
 	if seed, err := id.ensureSeed("replace " + current.Key); err == nil {
 		req.Retry = seed.deriveRetrySecret()
 

@@ -17,8 +17,8 @@ func TryServers(ctx context.Context, servers []string, try func(address string) 
 	return tryAddresses(ctx, addresses, err, try)
 }
 
-// tryAddresses is TryServers without lookups, whose error is transient. It also tries the servers that
-// others refer to.
+// tryAddresses is TryServers for resolved addresses. transient is the error of their lookup, or nil. It also tries the
+// servers that others refer to.
 func tryAddresses(ctx context.Context, addresses []string, transient error, try func(string) error) (string, error) {
 	addresses = slices.Clone(addresses)
 	foreign := errors.New("there is no address of a server")

@@ -28,6 +28,7 @@ type JoinToken struct {
 
 // NewJoinToken creates a token with a random ID and secret for the CA with this pin.
 func NewJoinToken(pin string) JoinToken {
+	// The ID is the name of an object, which must start with a letter.
 	return JoinToken{Pin: pin, ID: "t" + randomHex(idBytes), Secret: randomHex(secretBytes)}
 }
 

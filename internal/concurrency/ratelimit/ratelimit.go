@@ -39,8 +39,11 @@ func (l *Limiter[K]) TakeOrDelay(key K, r Rate, n int) (delay time.Duration) {
 		l.current = map[uint64]time.Duration{}
 	}
 
+	// Hashes keep the memory independent of the keys. With a random seed, no client can aim at another's bucket.
 	hash := maphash.Comparable(l.seed, key)
 	now := time.Since(l.start)
+
+	// A bucket lacks one token for each interval until fullAt (the generic cell rate algorithm).
 	fullAt := max(now, l.current[hash], l.previous[hash])
 
 	delay = max(0, fullAt-now+time.Duration(n-r.Burst)*r.Interval)

@@ -17,6 +17,7 @@ const maxJoined = 1 << 20
 // the end of the log, is Partial.
 func ReadLines(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
+		// Since applies to the joined lines below. Read would drop the first parts of a line that began before it.
 		records := q
 		records.Since = time.Time{}
 

@@ -60,6 +60,8 @@ func (r *reader) seek(q Query) error {
 	}
 
 	r.use(files[first])
+
+	// The reader owns this file now, so the deferred call must not close it.
 	files[first] = nil
 
 	return nil
@@ -106,6 +108,7 @@ func visitBackward(file *os.File, visit func(at int64, record Line) bool) error 
 		return err
 	}
 
+	// Blocks overlap by headSize, so that a record that starts at the end of one can be parsed.
 	block := make([]byte, blockSize+headSize)
 	isComplete := false // the text after the last newline is still being written
 
@@ -119,6 +122,8 @@ func visitBackward(file *os.File, visit func(at int64, record Line) bool) error 
 
 		for before := min(n, int(end-start)); before >= 0; {
 			before = bytes.LastIndexByte(block[:before], '\n')
+
+			// The record starts in an earlier block. Only the first one of the file has no newline before it.
 			if before < 0 && start > 0 {
 				break
 			}

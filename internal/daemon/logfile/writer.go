@@ -175,6 +175,7 @@ func isDiskLow(dir string) bool {
 // shouldRotate reports whether n more bytes belong in a new file. Log collectors cannot join
 // the parts of a line from two files, so a file may grow by a fifth until its lines have ended.
 func (w *Writer) shouldRotate(n int) bool {
+	// The disk is checked once for each lowDiskSize bytes, which spares most writes a system call.
 	startsNextStep := (w.size+int64(n))/lowDiskSize > w.size/lowDiskSize
 	if startsNextStep && w.isDiskLow() {
 		return true

@@ -11,6 +11,7 @@ import (
 	"syscall"
 )
 
+// untrustedFlags keep a compromised daemon from making root follow a symbolic link, or wait for a named pipe.
 const untrustedFlags = syscall.O_NOFOLLOW | syscall.O_NONBLOCK
 
 // Lock shows that the helper runs, until unlock is called or its process ends. It waits for another holder.

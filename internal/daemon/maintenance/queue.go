@@ -90,7 +90,8 @@ func (q *Queue) ReadStatus() (api.MaintenanceStatus, error) {
 	return status, nil
 }
 
-// readProgress looks for the request in the order of its way, so that it cannot miss one that moves on.
+// readProgress looks for the request in memory, in the request file and in the result file. A request moves through
+// them in that order, so it cannot be missed while it moves.
 func (q *Queue) readProgress() api.MaintenanceStatus {
 	if request := q.admitting.Load(); request != nil {
 		return q.describePending(*request)

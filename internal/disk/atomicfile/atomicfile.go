@@ -86,6 +86,7 @@ func isMissing(path string) bool {
 
 // Commit closes the file, and makes it the content of its path atomically and durably.
 func (f *File) Commit() error {
+	// The content must be on the disk before the rename, or a power loss could leave an empty file.
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("replace %s: %w", f.target, err)
 	}

@@ -109,6 +109,7 @@ func view(path string, read func(*bbolt.Tx) error) (err error) {
 			return err
 		}
 
+		// bbolt maps the file into memory, where reading the missing pages of a truncated one is a fault.
 		if info.Size() < tx.Size() {
 			return fmt.Errorf("it has %d of %d bytes", info.Size(), tx.Size())
 		}
@@ -118,6 +119,7 @@ func view(path string, read func(*bbolt.Tx) error) (err error) {
 			return err
 		}
 
+		// Read all problems, or the goroutine of the check would outlive the transaction.
 		for problem := range tx.Check() {
 			if err == nil {
 				err = problem

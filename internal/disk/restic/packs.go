@@ -36,6 +36,7 @@ func (r *Repository) countLostPacks(ctx context.Context) (lost int, err error) {
 			}
 		},
 	})
+	// restic fails if packs are lost, and when it is stopped above. Neither is a failure of the count.
 	if lost > 0 || errors.Is(context.Cause(checkCtx), errPacksChecked) {
 		return lost, nil
 	}

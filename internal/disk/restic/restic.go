@@ -265,6 +265,7 @@ func (r *Repository) Restore(ctx context.Context, id, dir string, onProgress fun
 		return newIDError(id)
 	}
 
+	// restic 0.14 would fail on the unknown flag --sparse.
 	help, err := r.read(ctx, "restore", "--help")
 	if err != nil {
 		return err
@@ -314,6 +315,7 @@ func (r *Repository) read(ctx context.Context, args ...string) ([]byte, error) {
 	return out.data, nil
 }
 
+// isID reports whether id is the ID of a snapshot. restic could take other text for a flag, or for "latest".
 func isID(id string) bool {
 	return len(id) >= shortIDLength && strings.Trim(id, "0123456789abcdef") == ""
 }

@@ -218,6 +218,7 @@ func (r *Repository) sanitize(message string) string {
 		}
 	}
 
+	// Cut after the replacement, or a part of a secret could remain.
 	if len(message) > maxMessageLength {
 		message = strings.ToValidUTF8(message[:maxMessageLength], "") + "…"
 	}

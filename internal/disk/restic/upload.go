@@ -43,6 +43,7 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 		return Summary{}, err
 	}
 
+	// restic skips files that have not changed since the previous snapshot, whose data may be in the lost packs.
 	opts.ReadsAll = opts.ReadsAll || lost > 0
 
 	summary, err := r.backUp(ctx, opts)

@@ -9,6 +9,7 @@ import (
 )
 
 // Shares returns cpu.shares of version 1 for thousandths of a core.
+// The bounds are those of the kernel.
 func Shares(milliCPU int64) int64 { return min(max(2, milliCPU*1024/1000), 1<<18) }
 
 // Weight returns cpu.weight of version 2 for thousandths of a core. It is proportional from 10m to 100 cores.

@@ -66,6 +66,7 @@ func isolate(dir string) error {
 		return propagate(dir, unix.MS_SHARED)
 	}
 
+	// The new mounts would hide those below dir.
 	if slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return !isAtDir(m) }) {
 		return ErrInUse
 	}

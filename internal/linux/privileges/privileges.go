@@ -20,6 +20,7 @@ import (
 //
 // `make demo` decides before it compiles, so find_obstacle in .ci/local.sh tries the same operations.
 func Check() error {
+	// The thread ends afterwards, and the new namespaces with it.
 	if err := thread.Run(tryNamespaces); err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ func Run(f func() error) error {
 
 		runtime.LockOSThread() // the thread ends with the goroutine, unless it is unlocked
 
+		// While this goroutine holds the main thread, the nested call must get another one.
 		if unix.Gettid() == unix.Getpid() {
 			defer runtime.UnlockOSThread()
 

@@ -23,6 +23,7 @@ func Probe(runDir string, dataDirs ...string) error {
 
 // ProbeMounts is the part of Probe that creates a user namespace, and mounts dataDirs for it below runDir.
 func ProbeMounts(runDir string, dataDirs ...string) error {
+	// The two errors stay apart, because they have different fixes.
 	var mountErr error
 
 	err := Create(firstRange, func(namespaces string) error {
@@ -84,6 +85,7 @@ func probeOverlay(dir, point, namespace string) error {
 
 	defer unix.Unmount(point, unix.MNT_DETACH) //nolint:errcheck // it also removes the mounts below
 
+	// An overlay without an upper directory needs at least two layers.
 	mapped := filepath.Join(point, "mapped")
 	empty := filepath.Join(point, "empty")
 

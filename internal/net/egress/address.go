@@ -52,6 +52,7 @@ var thisNetwork = netip.MustParsePrefix("0.0.0.0/8")
 
 // Check returns a *RefusedError for an address to which teams may not send requests.
 func (c Cluster) Check(address netip.Addr) error {
+	// No prefix contains an IPv4-mapped address or one with a zone, so these forms would evade the checks.
 	address = address.Unmap().WithZone("")
 
 	own, err := net.InterfaceAddrs()
@@ -73,6 +74,7 @@ func (c Cluster) Check(address netip.Addr) error {
 		return refuse("%s is an address of the cluster", address)
 	}
 
+	// A translator such as NAT64 would deliver the request to the embedded address.
 	if embedded, ok := findEmbeddedIPv4(address); ok {
 		return c.Check(embedded)
 	}

@@ -72,6 +72,7 @@ func NewDialer(check func(netip.Addr) error) *net.Dialer {
 func NewTransport(base *http.Transport, policy Policy) http.RoundTripper {
 	dialer := NewDialer(func(address netip.Addr) error { return policy.Cluster().Check(address) })
 
+	// With a proxy, the dialer would check its address instead of the target's. See checkProxied.
 	checked := base.Clone()
 	checked.Proxy = nil
 	checked.DialContext = dialer.DialContext
@@ -103,6 +104,7 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return next.RoundTrip(req)
 	}
 
+	// An http.RoundTripper must close the body, also after an error.
 	if req.Body != nil {
 		req.Body.Close()
 	}

@@ -89,6 +89,7 @@ func FormatFirewalld(openings []Opening) []string {
 			sources += FormatNetwork(" --add-source=", o.From)
 		}
 
+		// An opening with a destination is for packets of pods, such as DNS, which the zone trusted covers.
 		if o.Direction != Input || o.To.IsValid() {
 			continue
 		}

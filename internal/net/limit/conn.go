@@ -8,6 +8,7 @@ import (
 )
 
 // Conn is a connection of a Listener. It supports one reader at a time.
+// Until its client has authenticated, it needs slots: the units in which the listener rations memory (decision 115).
 type Conn struct {
 	net.Conn
 	listener  *Listener
@@ -75,6 +76,7 @@ func (c *Conn) Trust(user string) {
 		l.users[user]++
 	}
 
+	// This bounds the memory. A forgotten address only loses its knownCredit until it authenticates again.
 	if len(l.known) >= maxKnown {
 		clear(l.known)
 	}

@@ -237,6 +237,7 @@ func (c *Client) hasDirectory(hostPort string) bool {
 		name := entry.Name()
 		isDefaultPort := name == host && name != defaultFor && port == "443"
 
+		// containerd also accepts host_port_ as the name of a directory.
 		return isDefaultPort || name == hostPort || name == host+"_"+port+"_"
 	})
 }

@@ -81,6 +81,8 @@ func readFirst(
 ) (doc imageDocument, err error) {
 	for _, part := range parts {
 		isLinux := part.Platform == nil || part.Platform.OS == "linux"
+
+		// The digest comes from the image, and becomes a part of a URL or a path.
 		if !isLinux || part.Digest.Validate() != nil {
 			continue
 		}

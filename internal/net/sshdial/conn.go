@@ -96,6 +96,7 @@ func (d *Dialer) Dial(a Address) (net.Conn, error) {
 			c.err = explain(a, err, stderr)
 		}
 
+		// A connection that has carried data had logged in, so its end must not delay the next one.
 		if c.err != nil && received == 0 {
 			d.recordFailure(a, c.err)
 		}
@@ -190,6 +191,7 @@ func prepareSocket(a Address) string {
 	dir := filepath.Join(cache, "clusterd-ssh")
 	path := filepath.Join(dir, a.ID())
 
+	// OpenSSH for Windows cannot share connections, and ssh would expand % and $ in the path.
 	if err != nil || runtime.GOOS == "windows" || len(path) > maxSocketPath || strings.ContainsAny(path, "%$") {
 		return ""
 	}

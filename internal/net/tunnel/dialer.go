@@ -38,6 +38,8 @@ const (
 // stableAfter is how long an attempt must have lasted to reset the backoff.
 const stableAfter = 5 * time.Second
 
+// muxConfig returns the settings of yamux. sendHeartbeats replaces its keepalive, which would take a stall of this
+// process for a failure of the peer (decision 61).
 func muxConfig(log hclog.Logger) *yamux.Config {
 	c := yamux.DefaultConfig()
 	c.EnableKeepAlive = false

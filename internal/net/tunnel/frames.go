@@ -103,6 +103,7 @@ func (f *Frames) Write(t FrameType, data []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	// Empty data still makes one frame, as FrameCloseStdin needs.
 	for first := true; first || len(data) > 0; first = false {
 		size := min(len(data), MaxFrame)
 

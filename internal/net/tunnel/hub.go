@@ -69,6 +69,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 	}
 	defer mux.Close()
 
+	// TLS checks a certificate only in the handshake, so the connection would otherwise outlive it.
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		end := time.AfterFunc(time.Until(r.TLS.PeerCertificates[0].NotAfter), func() { mux.Close() })
 		defer end.Stop()

@@ -83,6 +83,8 @@ func Dial(ctx context.Context, addr string, conf *tls.Config, r *http.Request, p
 // Upgrade sends r over conn and switches to protocol. On an error it closes conn. The error
 // is a *StatusError if the peer rejected the request.
 func Upgrade(ctx context.Context, conn net.Conn, r *http.Request, protocol string) (net.Conn, error) {
+	// A deadline in the past ends blocked reads and writes. Once it is set, the connection is useless, even if the
+	// upgrade has succeeded.
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	up, err := upgrade(conn, r, protocol)
 	if !stop() && err == nil {
@@ -160,6 +162,7 @@ func Accept(w http.ResponseWriter, r *http.Request, protocol string) (net.Conn, 
 }
 
 // unreadBuffered returns a connection that first reads what is buffered in br.
+// The peer's first bytes of the new protocol may have arrived together with the HTTP header.
 func unreadBuffered(conn net.Conn, br *bufio.Reader) net.Conn {
 	if br.Buffered() == 0 {
 		return conn

@@ -35,6 +35,7 @@ func ParseOptions(params url.Values) (o Options, err error) {
 			return o, badParameter("tail", text, "a number of lines, such as 100")
 		}
 
+		// tail=0 asks for no existing lines, but in a logfile.Query 0 means all.
 		if o.Tail == 0 {
 			o.Tail = -1
 		}

@@ -22,6 +22,8 @@ func (j *job) executeIn(ctx context.Context, dir, program string, args ...string
 
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = dir
+
+	// Nobody can answer a prompt, and needrestart must not restart other services after apt.
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive", "NEEDRESTART_SUSPEND=1")
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr

@@ -76,6 +76,7 @@ func run(ctx context.Context, cfg config, log io.Writer) error {
 
 	unlock, err := j.shared.Lock()
 	if err != nil {
+		// systemd would start the helper again and again while the request exists.
 		return errors.Join(err, j.removeRequest())
 	}
 	defer unlock()

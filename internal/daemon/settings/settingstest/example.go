@@ -17,8 +17,8 @@ import (
 
 var commentedOut = regexp.MustCompile(`(?m)^#([a-z_]+ *=)`)
 
-// Example checks that a file has a line for each flag of cmd but those named,
-// and that it can be read, as it stands and with every line put to use.
+// Example checks that a file has a line for each flag of cmd except the named ones. The file must be valid as it is,
+// and with all settings uncommented.
 func Example(t *testing.T, cmd *cobra.Command, path string, but ...string) {
 	t.Helper()
 
