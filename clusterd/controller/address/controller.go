@@ -32,6 +32,8 @@ func NewLoop() reconcile.Loop {
 		Watch: []reconcile.Source{
 			reconcile.On(api.Networks, func(*reconcile.Snapshot, *api.Network) []api.Ref { return planIf(true) }),
 			reconcile.On(api.Namespaces, func(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
+				// A namespace's status says that the cluster is passive after a restore (decision 24). Sources also get
+				// the previous state, so this sees the activation.
 				return planIf(!ns.Status.PassiveSince.IsZero())
 			}),
 			workload.OnNodes(func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {

@@ -136,6 +136,7 @@ func NewLoop() reconcile.Loop {
 }
 
 // selectOfApp returns what decides the versions that an app needs.
+// Other writes of the status, such as each step of a rollout, cause no plan (decision 125).
 func selectOfApp(a *api.App) any {
 	st := &a.Status
 	return []any{a.Effective.UsedContents(), st.Rollout.Number, st.Rollout.Contents, len(st.History)}
@@ -159,6 +160,7 @@ func reconcileVersions(ctx context.Context, r *reconcile.Request) (time.Duration
 	var writes []batch.Write
 	var unchanged []api.BatchPrecondition
 	for _, version := range p.remove {
+		// A user may have written the same content again since the snapshot.
 		unchanged = append(unchanged, r.Snapshot.RequireUnchanged(version.Ref()))
 		writes = append(writes, batch.Delete(version.Ref(), version.Meta.UID))
 	}

@@ -64,6 +64,8 @@ func reconcileJob(ctx context.Context, r *reconcile.Request, now time.Time) (req
 	pods := reconcile.By(r.Snapshot, api.Pods, "job", r.Ref.Namespace, r.Ref.Name)
 
 	state := workload.NewState(r, pods, now)
+	// One refused pod, such as by a quota, fails the whole transaction. Plan again with that refusal, so that the
+	// status reports it and the other writes go through.
 	for replans := 0; ; replans++ {
 		p := computePlan(job, state)
 		err := apply(ctx, r, job, p)

@@ -38,6 +38,7 @@ func computePlan(job *api.Job, s workload.State) plan {
 	contents := s.ResolveContents(job.Effective.PodTemplate)
 	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
 
+	// Runs end before others start. Otherwise a tick would be skipped for a run that has just finished.
 	for i := range p.status.Runs {
 		p.updateRun(&p.status.Runs[i])
 	}
@@ -151,6 +152,7 @@ func (p *planner) trimHistory() {
 		isSkipped := r.Phase == api.RunSkipped
 		kept[isSkipped]++
 
+		// A run stays while its pods stop, because findBlocker makes the next run wait for them.
 		return kept[isSkipped] > api.Deref(p.spec.Keep) && r.Active == 0
 	})
 }

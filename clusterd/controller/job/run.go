@@ -44,6 +44,7 @@ const (
 )
 
 // endedOnItsOwn reports whether a pod ended before it was asked to stop.
+// Otherwise its exit code says nothing about its work: many programs exit with 0 on SIGTERM.
 func endedOnItsOwn(pod *api.Pod) bool {
 	if !pod.Meta.IsDeleting() {
 		return true
@@ -135,6 +136,8 @@ func wasItsOnlyAttempt(pod *api.Pod, retries int) bool {
 func (p *planner) recordFailure(run *api.Run, pod *api.Pod, retries int) {
 	run.FailedPods = append(run.FailedPods, pod.Meta.Name)
 	run.Cause = explain.PodFailure(pod)
+
+	// The inner limit keeps the shift from overflowing.
 	run.RetryAt = p.now.Add(min(minRetryDelay<<min(len(run.FailedPods)-1, 10), maxRetryDelay))
 
 	next := "no retries are left"

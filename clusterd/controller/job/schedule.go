@@ -71,6 +71,7 @@ func (p *planner) startRequestedRun(suffix string) {
 	}
 
 	isStarted := p.decideRun(p.nameRun(suffix), time.Time{})
+	// This run has the current spec. startRunOfChange must not cancel it to start an equal one.
 	if isStarted && p.spec.Schedule == "" {
 		p.status.Revision = p.spec.Revision()
 	}
@@ -217,7 +218,8 @@ var passiveMessage = api.DescribePassive("starts no scheduled jobs")
 
 func (p *planner) isPassive() bool { return !p.state.PassiveSince.IsZero() }
 
-// awaitsActivation reports whether a run of a passive cluster is from its snapshot. The original may have finished it.
+// awaitsActivation reports whether a run is from the snapshot of a restored cluster that is not activated yet. The
+// original cluster may have finished it (decision 24).
 func (p *planner) awaitsActivation(run *api.Run) bool {
 	return run.StartedAt.Before(p.state.PassiveSince)
 }

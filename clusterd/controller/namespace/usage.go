@@ -81,6 +81,7 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 	sum = sum.Plus(api.ChargeImages(reconcile.List(snap, api.Images, namespace)))
 
 	if hasQuota {
+		// Rounded up to whole KiB.
 		sum[api.QuotaObjectBytes] = (sum[api.QuotaObjectBytes] + 1023) / 1024 * 1024
 	} else {
 		sum[api.QuotaObjects] = 0

@@ -164,6 +164,7 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 			s.Connected = true
 			s.Since = since
 		case !isKnown:
+			// This leader knows nothing about the time before its start, so the silence counts from then.
 			s.Since = c.startedAt
 		case s.Connected:
 			s.Connected = false
@@ -260,6 +261,7 @@ func writePods(ctx context.Context, r *reconcile.Request, p Plan, now time.Time)
 			writes = append(writes, batch.PutStatus(api.Pods, pod))
 		}
 
+		// The snapshot may be old. A node that has returned since must keep its pods.
 		if failed := batch.Apply(ctx, r, writes, batch.RequireNodesStayAway(r.Snapshot, node)...); failed != nil {
 			err = fmt.Errorf("write the status of the pods of node %s: %w", node, failed)
 			continue

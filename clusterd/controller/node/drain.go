@@ -98,6 +98,7 @@ func computeDrainPlan(
 	}
 
 	var copies []string
+	// A loaded image is in no registry, so it is lost with the last node that has it (decision 107).
 	if left > 0 {
 		copies = describeLastCopies(n, images, nodes)
 	}
@@ -131,6 +132,7 @@ func computeDrainPlan(
 		}
 
 		risk := describeQuorumRisk(n, pod, appOf, nodes)
+		// The deadline does not override a quorum. Only a forced drain does (decision 103).
 		if left <= 0 && risk != "" {
 			st.Phase = api.DrainBlocked
 			st.BlockedBy = risk
@@ -277,6 +279,7 @@ func canReplace(app *api.App, evicted, other *api.Pod) bool {
 		return true
 	}
 
+	// A canary or a pod of a failed rollout replaces no pod of the healthy revision, so the message must not name it.
 	ro := &app.Status.Rollout
 	awaitsPromotion := api.Deref(app.Effective.Update).Canary != nil && !ro.Promoted
 	staysOnHealthy := awaitsPromotion && evicted.Spec.Revision != ro.Revision

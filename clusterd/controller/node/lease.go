@@ -11,7 +11,7 @@ import (
 )
 
 // A stateful pod of a node that is gone is replaced only when it has certainly stopped: the run lease of
-// its node has ended, or an operator has confirmed that the machine is off.
+// its node has ended, or an operator has confirmed that the machine is off. See decision 37.
 
 // Leases are the run leases that this server grants to nodes while it leads.
 type Leases interface {

@@ -10,7 +10,7 @@ import (
 
 // When many nodes become silent at once, a switch or the network of this server has probably failed,
 // and not all those machines. The remaining nodes could not run their pods, either. No node is then
-// declared dead.
+// declared dead. See decision 35.
 
 const (
 	// massWindow is the time within which silent nodes count as one event.
@@ -58,6 +58,8 @@ func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now
 // nodes whose agents have just disconnected. Gossip needs longer to notice them, and the first nodes
 // would otherwise be declared dead before the failure of the others is known.
 func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
+	// A mass failure is more than half of the nodes, but never a single one. Recent deaths count, because the nodes
+	// behind one switch are not all noticed in the same plan.
 	missing := len(silent) + c.died
 	total := missing + c.running
 	isMassFailure := missing >= 2 && 2*missing > total
@@ -89,6 +91,7 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 		case previous.Reason == api.ReasonMassRecovery && now.Sub(previous.Since) < health.StartupGrace:
 			p.requeue(health.StartupGrace - now.Sub(previous.Since))
 			continue
+		// Too many were declared dead within deathWindow. The node keeps its verdict until a later plan.
 		case limit <= 0:
 			p.requeue(deathWindow / 5)
 			continue

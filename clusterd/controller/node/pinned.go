@@ -12,6 +12,7 @@ import (
 
 // describePin returns why a pod stays on a node that is gone, or "" if it does not.
 func (s State) describePin(pod *api.Pod, n *api.Node) string {
+	// Waiting is pointless if the pod stops anyway, or if an operator has given up the node (decision 61).
 	isEnding := pod.Status.Phase.HasEnded() || pod.Meta.IsDeleting() || DependsOnLease(pod)
 	isAbandoned := n.Status.Health.Verdict == api.VerdictLeft || n.Status.ConfirmedOff() || n.Effective.Drain != nil
 

@@ -117,6 +117,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return 0, nil
 	}
 
+	// A restored copy must not alert the team, or call the heartbeat of the original cluster (decision 24).
 	if r.Snapshot.IsPassive() {
 		return checkInterval, nil
 	}
@@ -143,6 +144,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return 0, err
 	}
 
+	// A slow receiver may have used up the interval, and a delay of 0 would mean no further check.
 	return max(time.Until(s.checkAt), time.Millisecond), nil
 }
 
@@ -158,6 +160,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		return nil // the secret is newer than the snapshot
 	}
 
+	// A corrected URL does not wait for the backoff of the wrong one.
 	if version != s.tried {
 		s.tried = version
 		s.retryAt = time.Time{}

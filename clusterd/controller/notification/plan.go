@@ -92,6 +92,7 @@ func computePlan(s state, now time.Time) (p plan) {
 		switch {
 		case isPresent:
 			alert = observeProblem(alert, found, now)
+		// The report cannot tell yet whether the object has recovered, so "Resolved" could be false.
 		case alert.Sent && s.report.Undecided[object]:
 			alert.ClearedAt = time.Time{}
 			alert.ChangedAt = time.Time{}
@@ -143,10 +144,12 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 	untracked := 0
 
 	for _, p := range s.report.Problems {
-		if p.Object == s.self { // it could only arrive after it has ended
+		// A broken webhook would learn of its own failure only after it works again.
+		if p.Object == s.self {
 			continue
 		}
 
+		// The detail may quote the output of a workload, which must not leave the cluster.
 		p.Detail = ""
 		current[explain.TopicOf(p)] = p
 		namespace := p.Object.Namespace
@@ -200,6 +203,7 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 		}
 
 		alert.Due = alert.Due || now.Sub(alert.SeenAt) >= alertAfter
+	// A problem that was sent is sent again only if it has become an outage, and stayed one for alertAfter.
 	case isBrieflyBetter || explain.IsOutage(p) == explain.IsOutage(alert.Problem):
 		alert.ChangedAt = time.Time{}
 	case alert.ChangedAt.IsZero():

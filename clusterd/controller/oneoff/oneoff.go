@@ -1,5 +1,6 @@
 // Package oneoff stops and removes the pods of one-off commands. The API server creates them, and nothing replaces
-// them: a command runs at most once.
+// them: a command runs at most once. The client renews a lease on its pod, so that the pod of a lost client does not
+// run forever. See decision 118.
 package oneoff
 
 import (

@@ -165,6 +165,7 @@ func (c *accounts) bindExternalAccount(ctx context.Context, a *acmeClient, accou
 		return err
 	}
 
+	// Values from files end with a newline, and ACME uses base64url without padding (RFC 8555, section 6.1).
 	binding := acme.EAB{
 		KeyID:  strings.TrimSpace(values["key_id"]),
 		MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),

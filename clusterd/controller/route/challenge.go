@@ -57,6 +57,7 @@ func (u *update) solveChallenges(ctx context.Context, a *acmeClient, records *dn
 	}
 
 	for _, c := range challenges {
+		// An earlier attempt, or the previous leader, may have asked for this validation already.
 		if c.Status != acme.StatusPending {
 			continue
 		}
@@ -125,6 +126,7 @@ func (u *update) publishInDNS(ctx context.Context, records *dns01.Attempt, chall
 		return err
 	}
 
+	// The status shows the progress only during the wait.
 	issuance := u.Route.Status.Issuance
 	defer func() { u.Route.Status.Issuance = issuance }()
 

@@ -89,6 +89,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 		}),
 	}
 
+	// The cleanup watches no objects. This starts its first run, and each run schedules the next.
 	start := wait.NewSignal()
 	start.Notify()
 

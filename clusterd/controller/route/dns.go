@@ -26,6 +26,7 @@ func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 		Name:  "dns-cleanup",
 		Watch: []reconcile.Source{reconcile.Signal(start, api.NetworkRef)},
 		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			// The records in a restored copy belong to orders of the original cluster (decision 24).
 			if r.Snapshot.IsPassive() {
 				return cleanupInterval, nil
 			}

@@ -52,6 +52,7 @@ func newFailureLoop() reconcile.Loop {
 				interval = repairInterval
 			}
 
+			// Each write of any route wakes the loop, and must not cause another question to all edges.
 			if left := interval - time.Since(askedAt); left > 0 {
 				return left, nil
 			}

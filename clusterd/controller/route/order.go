@@ -75,6 +75,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 		issuance.Failures++
 		issuance.RetryAt = computeRetryTime(u.Route.Status.Certificate, issuance.Failures, api.Now())
 
+		// A change of the route resets its backoff. The authority's limit must outlast that, so the record has it.
 		u.Record.LimitedUntil = a.limitedUntil
 		if a.limitedUntil.After(issuance.RetryAt) {
 			issuance.RetryAt = a.limitedUntil
@@ -206,6 +207,7 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient, hosts []string) (
 		return created, err
 	}
 
+	// Stored before the authority can issue anything, so that the next leader continues this order (decision 53).
 	u.Record.Order = routecert.Order{URL: created.Location, Key: key, Hosts: hosts}
 
 	return created, u.save(ctx)
@@ -282,6 +284,8 @@ func (u *update) checkRenewal(ctx context.Context) {
 	window := info.SuggestedWindow
 
 	isOutside := certificate.RenewAt.Before(window.Start) || certificate.RenewAt.After(window.End)
+	// A time inside the window stays, because each check selects another random one. A window that reaches past the
+	// expiry could let the certificate expire.
 	if isOutside && window.End.Before(certificate.NotAfter) {
 		certificate.RenewAt = info.SelectedTime
 		u.Record.Certificate = &certificate

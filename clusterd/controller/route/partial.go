@@ -89,6 +89,7 @@ func (u *update) orderValidHosts(ctx context.Context, a *acmeClient) error {
 		served := u.Route.Status.Certificate
 
 		isUrgent := served != nil && !api.Now().Before(computePartialTime(served))
+		// Each round must have fewer hosts, or this loop would not end.
 		if !isUrgent || len(valid) == 0 || len(valid) == len(hosts) {
 			return &first
 		}

@@ -100,6 +100,7 @@ func computePlan(s state, now time.Time) plan {
 	issuer := s.selectIssuer()
 
 	stored := s.Record.Certificate
+	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53).
 	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
 		p.certificate = stored
 	}
@@ -176,6 +177,7 @@ func planACME(p plan, s state, now time.Time) plan {
 	status := s.Route.Status
 
 	renewAt := s.getRenewalTime(s.Record.Certificate)
+	// A certificate that lacks hosts is always due, and only the backoff delays the next order. See partial.go.
 	if len(api.Deref(s.Record.Certificate).Missing) > 0 {
 		renewAt = time.Time{}
 	}

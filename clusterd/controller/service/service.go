@@ -95,6 +95,8 @@ func planService(
 // newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
 func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) api.EndpointsSpec {
 	spec := api.EndpointsSpec{Service: svc.Meta.Name, Target: target}
+	// Proxies acknowledge only revisions of endpoints (decision 39). So a changed service causes a write of its first
+	// slice, for which an apply can wait.
 	if svc.Status.ObservedGeneration != svc.Meta.Generation {
 		spec.ServiceRevision = svc.Meta.Revision
 	}
@@ -108,6 +110,7 @@ func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) ap
 		return spec
 	}
 
+	// A sleeping app has no endpoints from which edges could learn its ports.
 	wakePorts := map[string]int{}
 	for name := range svc.Effective.Ports {
 		if port, err := svc.Effective.TargetPort(name, app.Effective.AllPorts()); err == nil {

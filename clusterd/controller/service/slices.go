@@ -110,6 +110,7 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	addresses, found := keepEndpoints(t, byName, wanted)
 	addresses = addEndpoints(addresses, wanted)
 
+	// The first slice may be needed without any endpoint: see the cases below.
 	if len(addresses) == 0 {
 		addresses = append(addresses, nil)
 	}

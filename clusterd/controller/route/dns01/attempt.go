@@ -160,6 +160,7 @@ func (a *Attempt) IsPrepared(host string) bool { return a.records[host].Name != 
 // Publish adds the record of a prepared host. A host and its wildcard have two values at the same name.
 func (a *Attempt) Publish(ctx context.Context, host, value string) error {
 	record := a.records[host]
+	// A provider that hangs would otherwise cost updateTimeout for each host of the order.
 	if err := a.timeouts[record.Zone.Zone]; err != nil {
 		return err
 	}
@@ -168,6 +169,8 @@ func (a *Attempt) Publish(ctx context.Context, host, value string) error {
 	record.CreatedAt = api.Now()
 
 	a.records[host] = record
+
+	// Close must remove the record even after an error: the provider may have added it nevertheless.
 	a.published = append(a.published, host)
 	a.solver.addUsers(record, 1)
 
