@@ -18,6 +18,9 @@ type awaitingKey struct{}
 // all. Further ones wait, so the snapshot may be old when the call begins. A request makes one call at a time.
 func (r *Request) Await(ctx context.Context, peer string, call func(context.Context) error) error {
 	l := r.loop
+
+	// This goroutine stops being a worker, and a new one takes its place. The worker that later resumes the request
+	// ends (see runWorker), so their number stays the same.
 	l.queue.pause(r.Ref)
 	l.startWorker()
 

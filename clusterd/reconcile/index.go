@@ -41,6 +41,7 @@ func indexAllKinds() indexTable {
 }
 
 func (t indexTable) add(kind, name string, values func(api.Any) []string) (id int) {
+	// The ID is the number of indexes so far, of all kinds, because a snapshot keeps them in one tree.
 	for _, ofKind := range t {
 		id += len(ofKind)
 	}

@@ -206,6 +206,8 @@ func ListValues[O api.Any](s *Snapshot, k *api.Kind[O], index string) (values []
 		}
 
 		values = append(values, first.value)
+
+		// The smallest string after this value, which skips all its other objects.
 		from.value = first.value + "\x00"
 	}
 }

@@ -35,6 +35,7 @@ func OnChange[O api.Any](k *api.Kind[O], part func(O) any, refs func(*Snapshot, 
 // OnActivation returns a Source that enqueues all objects of a kind when a passive cluster was activated.
 func OnActivation[O api.Any](k *api.Kind[O]) Source {
 	return On(api.Namespaces, func(s *Snapshot, ns *api.Namespace) []api.Ref {
+		// Only an activation passes: ns is then the state before it, and s the snapshot after it (decision 24).
 		if ns.Status.PassiveSince.IsZero() || s.IsPassive() {
 			return nil
 		}
@@ -133,6 +134,7 @@ func (s Source) enqueueChanged(snap *Snapshot, changes Changes, q *queue) {
 			continue
 		}
 
+		// The old state matters too: an object that was referred to before the change needs a plan as well.
 		for _, o := range []api.Any{c.was, c.is} {
 			if o != nil {
 				q.addAll(s.refs(snap, o))

@@ -163,6 +163,7 @@ func chooseSpec(app *api.App) (api.AppSpec, *api.Rollout) {
 	isHeld := current.Phase == api.RolloutInProgress && !current.HeldSince.IsZero() && !current.Promoted
 	isStopped := isHeld || current.Phase == api.RolloutFailed || current.Phase == api.RolloutPaused
 
+	// With a newer generation, the spec has changed since, and the controller will act on that one.
 	if isStopped && current.Generation == app.Meta.Generation {
 		healthy := cmp.Or(app.Status.LastHealthy(), current)
 		if spec, ok := healthy.ReadSpec(); ok && healthy.Revision != current.Revision {

@@ -32,6 +32,8 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 		return unfit, func(created bool) { s.confirmAssigned(assigned, created) }
 	}
 
+	// Other pods are pending, and may be older or have a higher priority. Undo the trial, so that the new pods queue up
+	// with them.
 	for _, uid := range append(pending, assigned...) {
 		s.state.RemovePod(uid)
 	}

@@ -90,6 +90,7 @@ func (f *Forecast) Place(
 
 	w.Shared = shared
 
+	// Before the cache is filled, the cluster would seem to have no nodes.
 	if _, err := f.cache.WaitForRevision(ctx, 0); err != nil {
 		return nil, err
 	}

@@ -26,6 +26,7 @@ func newQueue() *queue {
 }
 
 // put adds or updates a pod. Its place in the order never changes.
+// A pod with a nominated node, on which it has preempted others, stays in the order while it waits: see inOrder.
 func (q *queue) put(c placement.Candidate) {
 	uid := c.Pod.Meta.UID
 	q.all[uid] = c

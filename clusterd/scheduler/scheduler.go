@@ -162,6 +162,7 @@ func (s *Scheduler) onApp(previous, current *api.App) {
 }
 
 // hasOtherRooms reports whether a new status of an app changes how many rooms it needs, or where.
+// A room is the capacity that stays reserved for a replica on the node of its data (decision 103).
 func hasOtherRooms(previous, current *api.App) bool {
 	return api.Desired(previous) != api.Desired(current) ||
 		!slices.Equal(previous.Status.Rollout.HostNodes, current.Status.Rollout.HostNodes)
@@ -289,6 +290,7 @@ func (s *Scheduler) schedule(ctx context.Context) (requeueAfter time.Duration, e
 		s.mu.Unlock()
 	}
 
+	// The plan was cut off at its limit, and no change may come to start the next one.
 	if len(binds) == planSize {
 		s.wake.Notify()
 	}

@@ -49,6 +49,7 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 
 	path := filepath.Join(s.cfg.DataDir, AdminTokenFile)
 
+	// A start that was interrupted may have created the token already.
 	valid, err := findValidToken(path, all)
 	if err != nil {
 		return err
@@ -67,6 +68,7 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 		return err
 	}
 
+	// Last, so that the next start finishes the revocation after a crash.
 	return atomicfile.Remove(due)
 }
 

@@ -58,11 +58,14 @@ func excessPath(path string) string {
 // Record implements apiserver.Auditor.
 func (a *auditLog) Record(entry apiserver.AuditEntry) {
 	file := &a.file
+	// A caller beyond its budget gets a separate file, so that its flood cannot rotate the other entries away.
 	if entry.IsExcess {
 		file = &a.excess
 	}
 
 	err := a.write(file, entry)
+
+	// Only changes are logged. A full disk would otherwise cause a line for each request.
 	wasBroken := a.broken.Swap(err != nil)
 
 	switch {

@@ -96,6 +96,7 @@ func openCredentials(cfg Config, hosts []string, joined *keys.Set) (*credentials
 func createKeys(cfg Config, joined *keys.Set) (*keys.Set, error) {
 	dir := cfg.DataDir
 	path := filepath.Join(dir, keysFile)
+	// New keys could not decrypt the secrets in the store, and no node would trust a new CA.
 	if hasStore(dir) {
 		return nil, fmt.Errorf(
 			"%w: %s has a store but no keys: restore %s from a backup, or copy it from another server",
@@ -106,6 +107,7 @@ func createKeys(cfg Config, joined *keys.Set) (*keys.Set, error) {
 		return joined, joined.Save(path)
 	}
 
+	// Before the keys: once they exist, no start comes here again, and a crash would leave no admin token.
 	if err := atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
 		return nil, err
 	}

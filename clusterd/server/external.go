@@ -174,6 +174,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 			"--join: the etcd at %s has no cluster below %s: use the etcd and the prefix of the other servers",
 			strings.Join(etcd.Endpoints, ", "), etcd.Prefix,
 		)
+	// With keys, the cluster may be from a first start of this server that ended before saveEtcdPrefix.
 	case len(s.cfg.Join) == 0 && exists && !fileExists(filepath.Join(dir, keysFile)):
 		return false, fmt.Errorf(
 			"the etcd already has a cluster below %s: to join it, use --join and a token; "+

@@ -101,6 +101,7 @@ func (s *Server) join(ctx context.Context, host string) (joinResult, error) {
 	members = response.Server.Members
 	s.log.Info("joined the cluster", "server", address, "members", len(members))
 
+	// Saved before the caller saves the keys. With keys alone, the next start could create a cluster of its own.
 	if members != nil {
 		if err := s.saveStoreMembers(members); err != nil {
 			return joinResult{}, err
@@ -207,6 +208,7 @@ func (s *Server) listStoreSeeds(ctx context.Context) (hosts []string) {
 // remove. The default name is the host name, and some clouds change that with the address.
 func (s *Server) checkName() error {
 	dir := s.cfg.DataDir
+	// After a restore or a recovery, the server is the only member, and may have a new name.
 	if !fileExists(filepath.Join(dir, storeDir)) || fileExists(filepath.Join(dir, singleMemberFile)) {
 		return nil
 	}

@@ -144,6 +144,7 @@ func (t podTimer) observe(was, is *api.Pod) {
 	}
 
 	if !placed {
+		// The last write of a pod's spec is the one that has set its node.
 		t.metrics.scheduling.Observe(is.Meta.WrittenAt.Sub(is.Meta.CreatedAt).Seconds())
 		t.placed[uid] = true
 	}

@@ -188,6 +188,7 @@ func classifyDialError(err error) health.MachineState {
 		return health.MachineOpen
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ECONNRESET):
 		return health.MachineRefused
+	// This server lacks a resource, such as file descriptors. That is no evidence against the node (decision 61).
 	case stall.IsExhausted(err):
 		return health.MachineUnknown
 	}

@@ -117,6 +117,7 @@ func (s *Server) computeStatus(self, listed *api.Server) api.ServerStatus {
 	}
 
 	status := listed.Status
+	// A dead server that returns writes its own status again.
 	if self.Status.Role != api.ServerLeader || status.Role == api.ServerDead {
 		return status
 	}

@@ -78,6 +78,8 @@ func (p *RestorePlan) planPods(saved, current objectIndex) {
 	currentPods := current.listActivePods()
 
 	room := newRoom(saved)
+	// The restored cluster has the pods of the snapshot. A newer pod is kept only if it fits beside those of the other
+	// apps, and if the snapshot knows its node.
 	for _, pods := range savedPods {
 		room.take(pods, 1)
 	}

@@ -227,6 +227,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		IdentityIssuer: s.cfg.Issuer,
 	}
 	if s.audit != nil {
+		// A nil pointer would make the interface non-nil.
 		conf.Audit = s.audit
 	}
 
@@ -249,6 +250,7 @@ func (s *Server) openAPI(ctx context.Context, conf apiserver.Config, members map
 		return s.explainFailedJoin(err, members)
 	}
 
+	// The helper of an upgrade rolls it back unless the daemon records its start (decision 99).
 	if err := conf.Maintenance.RecordStart(); err != nil {
 		s.log.Warn("start not recorded", "error", err)
 	}

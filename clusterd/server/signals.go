@@ -36,6 +36,7 @@ func newSignals(g gossip.Source, hub *tunnel.Hub) *signals {
 
 // Gossip returns the gossip state of each node. A process with many hollow nodes is one gossip
 // member, whose state counts for all of them.
+// Hollow nodes are simulated ones, which run no containers.
 func (s *signals) Gossip() map[string]health.Gossip {
 	out := map[string]health.Gossip{}
 	members := s.gossip.Members()
@@ -108,6 +109,7 @@ func (s *signals) isDead(server string, joined time.Time) bool {
 		}
 	}
 
+	// Gossip has no news of the server. That means nothing while either of the two is new.
 	return time.Since(s.startedAt) > newServerGrace && time.Since(joined) > newServerGrace
 }
 

@@ -20,7 +20,8 @@ func (s *Server) runWithoutMajority(ctx context.Context, conf apiserver.Config, 
 	var renewal sync.WaitGroup
 	defer renewal.Wait()
 
-	renewal.Go(func() { _ = s.renewCertificate(ctx) }) // only the key of a node can be superseded
+	// It fails only if a newer key has superseded ours, which happens only to nodes (decision 59).
+	renewal.Go(func() { _ = s.renewCertificate(ctx) })
 
 	if err := s.serveLastKnown(ctx, conf, local); err != nil {
 		s.log.Warn("last known state not served", "error", err)

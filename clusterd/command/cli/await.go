@@ -35,6 +35,7 @@ func (e *Env) Await(ctx context.Context, check Condition) error {
 		switch {
 		case err == nil && waitingFor == "":
 			return nil
+		// The check was cut off. Keep the last reason for the error below.
 		case ctx.Err() != nil:
 		case err == nil:
 			last = waitingFor

@@ -117,7 +117,8 @@ func nameCASetting(err error) error {
 	e, ok := errors.AsType[*credentials.Error](err)
 
 	isAboutCA := ok && (e.Setting == credentials.SettingCAFile || e.Setting == credentials.SettingCACertificate)
-	if !isAboutCA || api.Is(err, api.Denied) { // client.DevClusterGone
+	// Denied is client.DevClusterGone, which has its own advice.
+	if !isAboutCA || api.Is(err, api.Denied) {
 		return err
 	}
 

@@ -35,6 +35,7 @@ func newFile(dir, series string, at time.Time) file {
 }
 
 // listSeries returns the snapshots of a series that are not newer than now, the newest first.
+// A file from a time when the clock was wrong would otherwise stay the newest.
 func listSeries(dir, series string, now time.Time) (files []file, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -171,6 +171,7 @@ func (s *Saver) saveIfDue(ctx context.Context) error {
 	now := time.Now().UTC().Truncate(time.Second)
 
 	role := s.cfg.Source.Role()
+	// A learner is still copying the store.
 	if !s.isDue(s.Status().SavedAt, now) || role == api.ServerLearner {
 		return nil
 	}
@@ -185,6 +186,7 @@ func (s *Saver) saveIfDue(ctx context.Context) error {
 		return err
 	}
 
+	// After a restart, only the disk knows the last snapshot. A crash loop must not push out the older ones.
 	if len(files) > 0 {
 		s.setSaved(files[0])
 
@@ -301,6 +303,7 @@ func prepareDir(dir string) error {
 		return err
 	}
 
+	// The temporary files of atomicfile are named .<name>-<suffix>.
 	for _, entry := range entries {
 		if name, _, ok := strings.Cut(entry.Name(), extension+"-"); ok && strings.HasPrefix(name, ".") {
 			err = errors.Join(err, atomicfile.RemoveLeftovers(filepath.Join(dir, name[1:]+extension)))

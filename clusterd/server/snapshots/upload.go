@@ -46,6 +46,7 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 		return err
 	}
 
+	// Retention applies to each host of restic, so a new or restored cluster removes no snapshot of an earlier one.
 	host := s.cfg.Server + "-" + newest.series
 	if err := s.upload(ctx, repository, host, newest); err != nil {
 		return fmt.Errorf("upload a snapshot to %s: %w", s.cfg.To, err)

@@ -47,6 +47,7 @@ func (q *query) listIncapable() (nodes []int) {
 
 // findBlockingCapability returns a capability if only its lack keeps a class from having any candidate, or "".
 func (s *State) findBlockingCapability(c *class) api.NodeCapability {
+	// A capable node that is merely not ready makes this a wait, and not a lack.
 	if len(c.candidates) > 0 || c.awaitsNode {
 		return ""
 	}

@@ -59,6 +59,7 @@ func allowsAll(constraints []constraint, i int) bool {
 }
 
 // updateConstraints returns the constraints of a class for the current pods.
+// It reuses the memory of the previous result. A constraint without low and high allows no such pod in the domain.
 func (s *State) updateConstraints(c *class) []constraint {
 	r := c.request
 	list := c.constraints[:0]
@@ -78,6 +79,7 @@ func (s *State) updateConstraints(c *class) []constraint {
 	}
 
 	if r.maxSkew > 0 {
+		// The bound applies before the new pod is added, hence the -1.
 		high := r.maxSkew - 1 + c.countEmptiest(s.countPerDomain(r.revision, r.spread))
 		add(constraint{rule: ruleMaxSkew, domain: r.spread, app: r.app, high: high}, r.revision)
 	}
@@ -95,6 +97,7 @@ func (s *State) updateConstraints(c *class) []constraint {
 		add(term.repel(), term.app)
 	}
 
+	// Anti-affinity holds in both directions. Otherwise it would depend on which app is placed first.
 	if terms := s.repelled[r.app]; len(terms) > 0 {
 		for _, key := range slices.Sorted(maps.Keys(terms)) {
 			if term := terms[key]; term.app != r.app { // those of the app itself are in r.antiAffinity
@@ -117,6 +120,7 @@ func (t affinityTerm) repel() constraint {
 
 // countEmptiest returns the number of pods in the domain that has the fewest, of those in which the class has a
 // candidate.
+// A domain that can take no pod stays empty, and would block all others through max_skew.
 func (c *class) countEmptiest(perDomain []int32) int32 {
 	if perDomain == nil {
 		return 0

@@ -43,6 +43,7 @@ func (q *query) getPromisedDisk() map[string]int64 {
 }
 
 // sumPromisedDisk returns by node the bytes of the volumes that it has yet to allocate.
+// The free space that a node reports still includes them, so it would be given away twice.
 func (s *State) sumPromisedDisk() map[string]int64 {
 	promised := map[string]int64{}
 

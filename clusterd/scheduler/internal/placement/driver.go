@@ -30,6 +30,7 @@ func (q *query) findDriverNeed(i int) string {
 			return "a running pod of driver " + name
 		case !found.Reaches(v.object.Status.Driver.Topology):
 			return "the topology of volume " + v.object.Meta.Name
+		// Without a run lease, a node that is cut off would keep writing to a disk that another one gets (decision 37).
 		case v.object.Effective.IsDisk() && q.nodes[i].lacks.Has(api.CapabilityLease):
 			return "the capability lease (required by volume " + v.object.Meta.Name + ")"
 		}

@@ -117,6 +117,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		}
 	}
 
+	// The end state may fit although the way there does not: during a rollout, old pods still take their room.
 	for _, pod := range replaced {
 		s.SetPod(pod)
 	}

@@ -85,6 +85,7 @@ func (s *State) listLenders(c *class) []placement {
 		})
 	}
 
+	// A pod takes part in one loan at a time. Two borrowers would not both have room after their lender has ended.
 	return slices.DeleteFunc(slices.Clone(c.replaced), func(p placement) bool {
 		_, isCandidate := slices.BinarySearch(c.candidates, int32(p.node))
 		return !isCandidate || len(s.listPartners(p.pod.Meta.UID, p)) > 0

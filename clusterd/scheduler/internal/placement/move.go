@@ -52,6 +52,7 @@ func (q *query) isOpen(i int) bool {
 func (s *State) FindMoveTarget(
 	volumes []*api.Volume, pods []*api.Pod, isAllowed func(node string) bool,
 ) (target, problem string) {
+	// The move must not take the capacity that is reserved for other replicas with local data. See room.go.
 	rooms := s.reserveRooms()
 	defer rooms.releaseAll()
 

@@ -226,6 +226,8 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 			}
 		}
 
+		// A pod with local data has capacity reserved on its node (room.go). So it may fit although the last pod of its
+		// class did not.
 		hasRoom := rooms.releaseFor(pod.Pod)
 		c.isFull = c.isFull && !hasRoom
 
@@ -233,6 +235,7 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		decisions = append(decisions, d)
 
 		if d.Node == "" {
+			// Later pods of this plan must not take the room. After a preemption, it is reserved already.
 			if hasRoom && d.Nominated == "" {
 				rooms.hold(ordinalOf(pod.Pod))
 			}
@@ -242,6 +245,7 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 
 		limit--
 
+		// This pod may satisfy the affinity or max_skew of a class that did not fit before.
 		for _, key := range []string{pod.app, pod.revision} {
 			for _, c := range waiting[key] {
 				c.isFull = false

@@ -91,6 +91,7 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 		preempted = append(preempted, victim.pod)
 	}
 
+	// A placeholder takes the room, so that later pods of this plan do not count on the same victims.
 	uid := "for " + pod.Pod.Meta.UID
 	p.place(uid, &request{resources: c.request.resources, app: uid, revision: revisionKey(uid, "")}, best.node, nil)
 	p.reserved = append(p.reserved, uid)
@@ -103,6 +104,7 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 func (p *preemption) chooseOption(c *class, nominated string) (best option, isFound bool) {
 	for _, candidate := range c.candidates {
 		i := int(candidate)
+		// Preemption only frees resources. It stops no pod to satisfy a placement rule.
 		if !p.wouldFitAlone(c, i) || !allowsAll(c.constraints, i) {
 			continue
 		}
@@ -208,6 +210,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 		other := p.placed[uid]
 		switch {
 		case other.priority >= r.priority || p.isProtected(other):
+		// Its room becomes free anyway. Otherwise each plan would preempt further pods while it stops.
 		case other.isLeaving() || p.isPreempted[uid]:
 			stop(other)
 		default:
@@ -260,6 +263,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 		}
 	}
 
+	// Count again, without the pods that were kept.
 	clear(taken)
 
 	for _, x := range o.pods {

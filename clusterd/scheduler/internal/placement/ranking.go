@@ -18,6 +18,7 @@ var unfit = float32(math.Inf(-1))
 
 // logChange records that the load of node i has changed, for all rankings.
 func (s *State) logChange(i int) {
+	// The log must not grow forever. A ranking that finds a new epoch scores all its nodes again.
 	if len(s.changed) > 4*len(s.nodes) {
 		s.changed = s.changed[:0]
 		s.changedEpoch++
@@ -31,6 +32,7 @@ func (s *State) updateRanking(c *class) {
 	r := &c.ranking
 	scorer := s.newScorer(c)
 
+	// A single update also repeats matches of a tournament, so one pass over all nodes is cheaper than many updates.
 	hasManyChanges := r.epoch != s.changedEpoch || 5*(len(s.changed)-r.seen) > len(c.candidates)
 	if r.scores == nil || hasManyChanges {
 		if r.scores == nil {
@@ -149,6 +151,7 @@ func (t tournament) repeatMatches(leaf int32, scores []float32) {
 		previous := t[m]
 		t.decideMatch(m, scores)
 
+		// Another candidate has won before and wins again, so no later match changes.
 		if previous != t[leaf] && t[m] == previous {
 			return
 		}

@@ -249,6 +249,7 @@ func (r *rebalance) isCrowded(p placement) bool {
 func (r *rebalance) compareSpread(p placement, to int) int {
 	g := r.groupNodes(p.request)
 
+	// Group 0 has the nodes without the label. With a declared spread they are the last choice, whatever the counts.
 	switch from, there := g.of(p.node), g.of(to); {
 	case from == there:
 	case from == 0 && p.spread != "":

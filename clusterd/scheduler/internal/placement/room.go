@@ -37,6 +37,7 @@ var hostFilter = filter{
 			return q.hostNode == q.nodes[i].name
 		}
 
+		// Two members on one node would write to the same directory. Each room has the whole list, so ask ordinal 0.
 		return !q.isMember || !slices.Contains(api.Deref(q.rooms[ordinal{app: q.app}]).memberHosts, q.nodes[i].name)
 	},
 	describe: func(q *query, refused []int) []cause {
@@ -181,7 +182,8 @@ func (s *State) reserveRooms() reservations {
 	slices.SortFunc(used, compare)
 	slices.SortFunc(unused, compare)
 
-	// Rooms that do not fit get what is left. Two ordinals that each held a part would block each other.
+	// Ordinals that have had a pod come first, so that a new one cannot displace them (decision 103). Rooms that do not
+	// fit get what is left. Two ordinals that each held a part would block each other.
 	var tooLarge []ordinal
 
 	for _, o := range append(used, unused...) {
@@ -207,6 +209,7 @@ func (s *State) reserveRooms() reservations {
 func (r reservations) hold(o ordinal) {
 	i := r.index[r.findRoomNode(r.rooms[o])]
 
+	// The placeholder must not count as the writer of its volumes, or depend on where other pods run now.
 	needs := *r.rooms[o].request
 	needs.mounts = nil
 	needs.affinity = nil

@@ -186,6 +186,7 @@ func (s *scorer) score(k int) float32 {
 
 	score := l.score(request)
 	if s.ofPeers != nil {
+		// ofApp counts these pods again, which adds the rest of penaltyPodOnNode.
 		score -= float32(s.ofPeers[i]) * (penaltyPodOnNode - penaltyOtherOnNode)
 	}
 

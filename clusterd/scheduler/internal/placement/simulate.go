@@ -48,6 +48,9 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 	for _, r := range s.replicas {
 		ref := r.workload.Ref
 		outcome, isBroken := outcomes[ref]
+
+		// An additional pod of a rollout needs no replacement. Jobs, and sleeping and per_node apps, have no wanted
+		// replicas, but must be able to start a pod.
 		isSurplus := !r.isWanted && r.workload.Wanted > 0
 
 		switch {

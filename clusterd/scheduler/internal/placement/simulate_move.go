@@ -65,6 +65,7 @@ func (s *simulation) moveGroup(group []*volume, followers []*replica) {
 		declared = cmp.Or(declared, v.object.Effective.Node)
 	}
 
+	// A member of a stateful app avoids the nodes of the others, or one machine could take the quorum with it.
 	var pods []*api.Pod
 
 	hasMember := map[string]bool{}

@@ -158,6 +158,8 @@ func (s *State) indexOf(name string) int {
 	i = s.findVacancy()
 	if i >= 0 {
 		delete(s.index, s.nodes[i].name)
+
+		// The load of this index still includes the old capacity, which SetNode subtracts.
 		unknown.capacity = s.nodes[i].capacity
 		s.nodes[i] = unknown
 	} else {
@@ -253,6 +255,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	}
 
 	freeDisk := o.Status.Volumes.Free.Bytes()
+	// A drain can open a cordoned node for the pods whose volumes have yet to move: see isOpen.
 	if freeDisk != n.freeDisk || (draining != nil && n.draining == nil) {
 		changes |= NodeChanged
 	}

@@ -67,12 +67,14 @@ func findUnplaceable(c scenario.Cluster) map[api.Ref]string {
 
 		s.SetNode(n)
 
+		// Health, cordons and free disk space pass, so they must not make a workload unplaceable (decision 112). A
+		// freeDisk of 0 means unknown, and fits all volumes.
 		open := &s.nodes[s.index[n.Meta.Name]]
 		open.closed = ""
 		open.freeDisk = 0
 	}
 
-	// Of a volume, only its node lasts. Holds and drivers have problems of their own.
+	// Keep only the node of each volume. A hold on its data, or a missing driver, is reported as a problem of its own.
 	for _, v := range c.Volumes {
 		lasting := &api.Volume{Meta: v.Meta}
 		lasting.Effective.Node = v.Effective.Node

@@ -53,6 +53,7 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 		v = &volume{users: map[string]bool{}}
 		s.volumes[key] = v
 
+		// Pods may be known before their volume. Counting those of other volumes again changes nothing.
 		for _, p := range s.placed {
 			s.countMounts(p, +1)
 		}
@@ -147,6 +148,7 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 			return api.ReasonVolume, fmt.Sprintf("volume %s is being deleted", name)
 		case v.hold.Reason != "":
 			return v.hold.Reason, fmt.Sprintf("volume %s is unavailable: %s", name, v.hold.Message)
+		// Another workload must not take a member's volume between its stop and its next start (decision 103).
 		case !m.ReadOnly && owner != r.app && !v.object.Effective.IsShared():
 			return api.ReasonVolumeInUse, fmt.Sprintf("volume %s belongs to a member of %s", name, describeOwner(owner))
 		case !m.ReadOnly && v.findBlockingWriter() != "":
