@@ -210,6 +210,7 @@ func (c *devCommands) up() *cobra.Command {
 			}
 
 			nameFlag := ""
+			// The hint must work both in this shell, which may have selected another cluster, and in a new one.
 			if c.name != defaultDevName || c.name != selectDevName() {
 				nameFlag = " --name " + c.name
 			}

@@ -208,7 +208,8 @@ func (s *Server) listStoreSeeds(ctx context.Context) (hosts []string) {
 // remove. The default name is the host name, and some clouds change that with the address.
 func (s *Server) checkName() error {
 	dir := s.cfg.DataDir
-	// After a restore or a recovery, the server is the only member, and may have a new name.
+
+	// After a restore or a recovery, the server is the only member, so no leader can remove it.
 	if !fileExists(filepath.Join(dir, storeDir)) || fileExists(filepath.Join(dir, singleMemberFile)) {
 		return nil
 	}

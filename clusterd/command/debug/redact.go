@@ -75,6 +75,7 @@ func (r *redactor) redactFields(kind string, object json.RawMessage) (json.RawMe
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
+	// In a volume, data is a part of the status, and has no values of users.
 	isPrivate := func(field string) bool {
 		isStateOfVolume := kind == api.Volumes.Name && field == "data"
 		return slices.Contains(privateFields, field) && !isStateOfVolume
@@ -90,6 +91,7 @@ func (r *redactor) redactFields(kind string, object json.RawMessage) (json.RawMe
 			return redacted
 		case field == outputField:
 			return redacted
+		// Left to redactMessages, which runs when the private values of all objects are known.
 		case slices.Contains(textFields, field):
 			return value
 		case hasQuery && slices.Contains(urlFields, field):
@@ -134,6 +136,7 @@ func (r *redactor) remember(value string) {
 
 // seal prepares the search in text. Callers must not call redactFields afterwards.
 func (r *redactor) seal() {
+	// An env value that is also a name, such as that of a service, would otherwise be blanked in all logs.
 	maps.DeleteFunc(r.private, func(value string, _ bool) bool { return r.public[value] })
 
 	r.sorted = slices.Sorted(maps.Keys(r.private))

@@ -74,6 +74,7 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 		}
 	}
 
+	// The UID protects an object that has got this name since the check.
 	params := url.Values{"uid": {object.GetMeta().UID}}
 	if opts.force {
 		params.Set("force", "true")

@@ -106,6 +106,7 @@ func createArchive(write func(io.Writer) error) (archiveFile, error) {
 }
 
 // openArchive opens a file. It makes a copy of one that is compressed, or a pipe.
+// Reading the images needs random access.
 func openArchive(_ context.Context, name string) (archiveFile, error) {
 	f, err := os.Open(name)
 	if errors.Is(err, os.ErrNotExist) {
@@ -290,6 +291,7 @@ func (c commands) uploadImage(
 		Header: http.Header{"Content-Type": {"application/x-tar"}},
 	})
 
+	// A server that refuses the upload does not read all of it, and the writer would block.
 	body.Close()
 	<-written
 
@@ -310,6 +312,7 @@ func (c commands) uploadImage(
 		}
 
 		switch {
+		// The line without a node is the last one, and has the overall result.
 		case line.Node == "" && line.Status == api.ImageDone:
 			return line, nil
 		case line.Node == "":

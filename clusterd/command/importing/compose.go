@@ -44,6 +44,7 @@ printed. The command needs no cluster, and ignores the variables of your shell.`
 				return err
 			}
 
+			// A link in somebody else's project must not make the import read files outside of it.
 			dir, err := os.OpenRoot(project.DirName)
 			if err != nil {
 				return err

@@ -52,6 +52,7 @@ func formatHistory(history []api.Rollout) []string {
 }
 
 func formatRollout(r api.Rollout) []string {
+	// The controller has not begun the first rollout yet.
 	if r.Generation == 0 {
 		return nil
 	}

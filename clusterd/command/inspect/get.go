@@ -206,6 +206,7 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 		objects, _, err := query.List(ctx, cl)
 
 		switch {
+		// If all kinds are denied, the last one becomes the error.
 		case api.Is(err, api.Denied) && len(denied) < len(workloadKinds)-1:
 			denied = append(denied, plural)
 			continue

@@ -138,6 +138,7 @@ func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, pl
 		ref.Namespace = c.Cluster.Namespace()
 	}
 
+	// The output of get also has the metadata that the server sets, which is no part of the change.
 	object.Meta = api.Meta{Name: ref.Name, Namespace: ref.Namespace, Labels: object.Meta.Labels}
 
 	cl, err := c.Cluster.NewClient()
@@ -153,6 +154,7 @@ func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, pl
 		return ref, plan, err
 	}
 
+	// A valid change can still break other objects, which takes a request of its own (decision 112).
 	change, err := api.ProposePut(ref, object.Meta.Labels, object.Spec)
 	if err != nil {
 		return ref, plan, err

@@ -109,6 +109,7 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 
 	if namespace != "" { // a misspelt one would have no problems
 		_, err := client.Of(cl, api.Namespaces).Get(ctx, "", namespace)
+		// A token may work in a namespace without the right to read the namespace itself.
 		if err != nil && !slices.Contains(me.Namespaces, namespace) {
 			return status{}, err
 		}
@@ -147,6 +148,7 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 		cluster.Objects = append(cluster.Objects, objects...)
 	}
 
+	// Not nil, so that the JSON has [] instead of null.
 	st := status{Problems: append([]api.Problem{}, explain.ListProblems(cluster, api.Now()).Problems...)}
 	for _, scope := range slices.Sorted(maps.Keys(denied)) {
 		st.NotChecked = append(st.NotChecked, strings.Join(denied[scope], ", ")+scope)

@@ -78,6 +78,7 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 
 	for _, used := range answer.Items {
 		pod := byUID[used.UID]
+		// The pod was removed between the two requests.
 		if pod == nil {
 			continue
 		}

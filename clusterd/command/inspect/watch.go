@@ -221,6 +221,7 @@ func (c commands) newChangePrinter(query cli.Query, format string) func(...chang
 			return err
 		}
 
+		// Only the first rows get the header.
 		if widths != nil {
 			table.Header = nil
 		}

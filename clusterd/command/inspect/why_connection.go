@@ -206,6 +206,7 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 			return readParty(ctx, c, workload)
 		}
 
+		// A pod with host_network has the address of its node, so access rules cannot tell the two apart.
 		party.IsNode = api.Deref(pod.Spec.HostNetwork)
 		if party.IsNode {
 			return party, nil

@@ -44,6 +44,7 @@ func (in *installer) apply(ctx context.Context, p plan) error {
 		return err
 	}
 
+	// All packages are installed before any daemon starts. chooseDaemons relies on that to resume.
 	for _, daemon := range roles["both"] {
 		for _, m := range p.members {
 			if err := in.ensureDaemon(ctx, &p, &m, daemon); err != nil {
@@ -184,6 +185,7 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 }
 
 func (in *installer) start(ctx context.Context, p *plan, m *member, daemon maintenance.Daemon) error {
+	// The first server creates the cluster, so it needs no token, and only now can approvals be stored.
 	if daemon == maintenance.Server && p.isFirst(m) {
 		if err := in.provision(ctx, m.target, p.newStartScript(m, daemon, pki.JoinToken{})); err != nil {
 			return err

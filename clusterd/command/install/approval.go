@@ -15,7 +15,7 @@ import (
 )
 
 // A compromised machine chooses all its facts: it can pose as blank, as another member, or as half installed. So only
-// the user approves a join: with --role, or by creating the cluster.
+// the user approves a join: with --role, or by creating the cluster. See decision 99.
 //
 // The cluster keeps each approval until its daemon has joined, so that the same command resumes an installation.
 // An approval is a join token whose secret nobody has, with a label for the destination of ssh.
@@ -90,6 +90,7 @@ func (p *plan) checkName(m *member, daemon maintenance.Daemon) (f findings) {
 			f.addf("the cluster has a %s %s: choose another name with --name %s=NAME, "+
 				"or if this machine replaces it, first run clusterd delete %[1]s %[2]s",
 				nameRole(listed), m.name, m.target)
+		// The name must come from the user, through --name or the host of ssh, and not only from the machine.
 		case exists && listed == daemon && p.names[m.target] != m.name && shortenHost(m.host) != m.name:
 			f.addf("it reports the name of the declared node %s, whose labels decide which secrets it gets: "+
 				"confirm that with --name %s=%[1]s", m.name, m.target)

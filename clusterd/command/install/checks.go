@@ -182,6 +182,8 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 	d := m.getDaemon(daemon)
 	role := nameRole(daemon)
 	isListed, _ := p.cluster.findMember(daemon, m.name)
+
+	// The header in its settings shows that an earlier run of this command has started the daemon.
 	isJoining := d.isRunning && d.hasHeader
 	hasOwnSettings := len(d.settings) > 0 && (!d.hasHeader || d.settings["data_dir"] != "")
 
@@ -196,6 +198,7 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)
 	}
 
+	// The daemon's ports are then taken by the daemon itself.
 	if d.hasData || isJoining {
 		return f
 	}

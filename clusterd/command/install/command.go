@@ -104,6 +104,7 @@ var roles = map[string][]maintenance.Daemon{
 // parse returns what the user asks for, without the packages.
 func (o options) parse(targets []string) (r request, err error) {
 	for _, target := range targets {
+		// A leading dash would look like an option to ssh.
 		if target == "" || strings.HasPrefix(target, "-") {
 			return r, fmt.Errorf("a machine must be a destination of ssh, such as root@203.0.113.1, got %q", target)
 		}

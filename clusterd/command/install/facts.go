@@ -153,6 +153,9 @@ func (in *installer) inspect(ctx context.Context, target string) (machine, error
 
 	m.target = target
 	m.host = host
+
+	// The machine has read its clock at some time during the call. Only what lies outside of that span counts, so that
+	// a slow login does not look like a wrong clock.
 	m.skew = max(0, time.Until(m.clock)) + min(0, m.clock.Sub(before))
 
 	return m, nil

@@ -192,6 +192,7 @@ func (p *plan) checkFirewalls() {
 		}
 	}
 
+	// Go on only if a server that already runs was not reached.
 	if !slices.ContainsFunc(p.blocked, func(e endpoint) bool { return !e.isNew }) {
 		return
 	}

@@ -58,6 +58,7 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 		in.login.name = name
 		c.label = cmp.Or(name, stored.Address)
 		err = in.connectToSelected()
+	// A new cluster would need the name that another login has already.
 	case errors.Is(err, credentials.ErrNoAddress) && isKnown:
 		err = errors.New("no cluster is selected: set --cluster to one of clusterd cluster list, or to a new name")
 	case errors.Is(err, credentials.ErrNoAddress) || isNewName:
@@ -300,6 +301,7 @@ func (in *installer) addToLogin(m *member) error {
 	}
 
 	stored := file.Clusters[in.login.name]
+	// With another CA, the stored login is not to the cluster of this server.
 	if url == "" || stored.CACertificate != string(in.login.ca) || stored.HasAddress(url) {
 		return nil
 	}

@@ -76,7 +76,7 @@ func (m *member) needsPackages() bool {
 	return m.packages.Repository != nil || len(m.packages.Packages) > 0
 }
 
-// computePlan is pure.
+// computePlan returns what to install on each machine, and what is in the way. It is pure.
 func computePlan(req request, existing cluster, machines []machine) plan {
 	p := plan{request: req, cluster: existing, version: cmp.Or(existing.version, req.source.version)}
 
@@ -265,6 +265,7 @@ func planPackages(m member, s source, version string) (uploads []string, script 
 	}
 
 	for _, daemon := range m.daemons {
+		// New daemons get the version of the cluster. The newest build is copied too, for clusterd upgrade.
 		for _, v := range slices.Compact([]string{version, s.version}) {
 			if file := namePackage(daemon, v, m.arch); s.hashes[file] != "" && s.hashes[file] != m.indexed[file] {
 				uploads = append(uploads, file)

@@ -109,6 +109,7 @@ func (p *plan) listEndpoints() (all []endpoint) {
 // mustReach reports whether the installation makes a member connect to an endpoint.
 func (m *member) mustReach(e endpoint) bool {
 	daemons := m.starts
+	// Daemons that already run must reach a new one, too. Connections between old ones are not checked.
 	if e.isNew {
 		daemons = m.daemons
 	}
@@ -149,6 +150,7 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 		}
 
 		switch url, err := in.findAPI(ctx, m.machine, m.address.String()); {
+		// The installation needs the API of the first server. The others are only for failover.
 		case err != nil && p.isFirst(&m):
 			p.problems = append(p.problems, err.Error())
 		case err != nil:

@@ -166,6 +166,7 @@ func newCallback(state string, results chan<- url.Values) http.HandlerFunc {
 	const page = "You can close this page, and return to the terminal.\n"
 
 	return func(w http.ResponseWriter, r *http.Request) {
+		// Any web page can send the browser to this port (RFC 6749, section 10.12).
 		if r.URL.Query().Get("state") != state {
 			http.Error(w, "This link belongs to another login.", http.StatusBadRequest)
 			return

@@ -59,6 +59,7 @@ func (c commands) logOut(ctx context.Context, name string, stored credentials.Cl
 	}
 
 	err := credentials.Update(func(f *credentials.File) error {
+		// Another login may have stored a new token meanwhile.
 		if now := f.Clusters[name]; now.Token == stored.Token {
 			f.Clusters[name] = credentials.Cluster{
 				Address:       now.Address,
@@ -80,6 +81,7 @@ func (c commands) logOut(ctx context.Context, name string, stored credentials.Cl
 
 // revoke ends the token of a named cluster if it is from a login.
 func (c commands) revoke(ctx context.Context, name string, stored credentials.Cluster) error {
+	// A token from --token-stdin may be in use elsewhere.
 	if stored.Login == "" || stored.Token == "" {
 		return nil
 	}

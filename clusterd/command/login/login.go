@@ -328,6 +328,7 @@ func (c commands) buildRequest(
 		return c.authorize(ctx, offered[i], opts)
 	}
 
+	// The server offers only the logins for people. One for CI must be named, and uses the job's ID token.
 	if idToken := credentials.FindIDToken(); name != "" && idToken != nil {
 		req.Login = name
 		req.IDToken, err = idToken(ctx)

@@ -154,6 +154,7 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		case current == nil || current.Meta.UID != n.Meta.UID:
 			result = fmt.Errorf("%s was deleted during the drain", n.Ref())
 			return true
+		// Only a later generation shows a cancellation. An earlier one has no drain either.
 		case current.Spec.Drain == nil && current.Meta.Generation > n.Meta.Generation:
 			result = fmt.Errorf("%s: the drain was cancelled by %s", n.Ref(), current.Meta.WrittenBy)
 			return true

@@ -23,6 +23,7 @@ func (l *logPrinter) printRoute(ctx context.Context, name string) error {
 		sources = append(sources, logSource{route: name, node: node})
 	}
 
+	// An edge without the current version of the route may have logged requests for an earlier one.
 	for _, edge := range slices.Concat(edges.Pending, edges.Failing) {
 		sources = append(sources, logSource{route: name, node: edge.Node})
 	}

@@ -42,6 +42,7 @@ func (c commands) findReadyPod(ctx context.Context, app string) (string, error) 
 	}
 	defer cl.Close()
 
+	// A misspelt name must not be reported as an app without ready pods.
 	if _, err := client.Of(cl, api.Apps).Get(ctx, c.Cluster.Namespace(), app); err != nil {
 		return "", err
 	}

@@ -146,6 +146,7 @@ func (c copier) runTar(
 	err = c.receive(ctx, cl, frames, pod, subresourceExec, out, output.EscapeControls(c.Err))
 	if code, ok := errors.AsType[cli.ExitCode](err); ok {
 		err = fmt.Errorf("tar in the container failed with exit code %d", code)
+		// As in a shell: the program cannot be executed, or was not found.
 		if code == 126 || code == 127 {
 			err = errors.New("the container has no program tar, which cp needs")
 		}

@@ -42,6 +42,7 @@ func (l *logPrinter) awaitRunToFollow(ctx context.Context, job *api.Job) (*api.J
 		})
 
 		switch {
+		// Right after an apply, the newest run may still be that of the previous spec.
 		case i >= 0 && status.ObservedGeneration >= current.Meta.Generation:
 			run = status.Runs[i]
 			return true

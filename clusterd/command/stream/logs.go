@@ -503,6 +503,7 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 			return nil
 		}
 
+		// Only a stream that has worked is resumed. An error of the first request is reported at once.
 		if !params.Has("follow") || !hasConnected || l.ended.Load() {
 			return err
 		}

@@ -193,6 +193,7 @@ func (u *unpacker) makeParents(name string) error {
 func makeDirectory(root *os.Root, name string, mode fs.FileMode) error {
 	info, err := root.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
+		// A directory that is read-only in the container must still take its files.
 		return root.Mkdir(name, mode.Perm()|0o700)
 	}
 
@@ -258,6 +259,7 @@ func (u *unpacker) createHardLink(name, entry string) error {
 		return nil
 	}
 
+	// For a link to itself, the removal below would delete the only copy.
 	if existing, err := u.root.Lstat(name); err == nil && os.SameFile(info, existing) {
 		return nil
 	}
@@ -324,6 +326,7 @@ func (u *unpacker) createLinks() error {
 // through a link that was there before the copy.
 func (u *unpacker) removeEscapingLinks() {
 	for _, link := range u.links {
+		// The link was not created, or a later entry has replaced it.
 		if to, err := u.root.Readlink(link.name); err != nil || to != filepath.FromSlash(link.to) {
 			continue
 		}

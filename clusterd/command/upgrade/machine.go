@@ -109,6 +109,7 @@ func (t *task) advance(ctx context.Context) (string, error) {
 	}
 
 	isSame := status.Request.Action == t.request.Action && status.Request.Version == t.request.Version
+	// An interrupted run, or another person, has made this request under another ID.
 	if isSame && status.IsBusy() {
 		t.followedID = status.Request.ID
 	}
@@ -118,6 +119,7 @@ func (t *task) advance(ctx context.Context) (string, error) {
 		return t.judge(status)
 	case t.request.Action == api.MaintenanceInstall && hasVersion(status, t.request.Version):
 		return "", nil
+	// The machine had the request, and no longer knows it. It may have carried it out, so do not send it again.
 	case t.isAccepted && !isSame:
 		return "", errResultLost
 	}
@@ -144,6 +146,7 @@ func (t *task) judge(status api.MaintenanceStatus) (string, error) {
 func (t *task) submit(ctx context.Context) (string, error) {
 	var status api.MaintenanceStatus
 
+	// Set before the call, because the request may arrive although its response is lost.
 	t.mayHaveSent = true
 	err := t.client.Call(ctx, http.MethodPost, t.machine.getMaintenancePath(), nil, t.request, &status)
 

@@ -102,6 +102,7 @@ func findLastUpgraded(s state, next string) (last string) {
 		}
 	}
 
+	// Nodes are upgraded in the order of their names. But this one may have the version without any upgrade.
 	if s.Maintenance[nodeNamed(last).String()].Request.Version != s.Version {
 		return ""
 	}
@@ -127,6 +128,7 @@ func (p *plan) addStep(s state, next step) {
 	case !hasAnswered:
 		next.note = "does not answer"
 
+		// It has reported the new version and is silent now, so that version may have broken it.
 		if next.from == s.Version {
 			next.stage = stageUnfinished
 		}

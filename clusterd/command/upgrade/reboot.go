@@ -213,6 +213,7 @@ func (r *reboot) prepare(ctx context.Context, node *api.Node) error {
 		return fmt.Errorf("the machine is also a server, so it has to wait for %s", waitingFor)
 	}
 
+	// A request that changes nothing shows whether the machine's root helper works (decision 99).
 	return r.Await(ctx, r.newTask(r.node, api.MaintenanceRequest{Action: api.MaintenanceCheck}).advance)
 }
 
@@ -287,6 +288,7 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
+	// It has rebooted already, so this run only resumes.
 	case node.Status.BootID != r.bootID:
 		return "", nil
 	case node.Spec.Drain == nil:
@@ -314,6 +316,7 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 		), nil
 	}
 
+	// Again, because a server may have failed during the drain.
 	return r.checkOtherServers(ctx, node)
 }
 
@@ -342,6 +345,7 @@ func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool 
 		}
 	}
 
+	// Without a pinned pod, the drain will end by itself, so wait for that.
 	return hasPinned
 }
 
@@ -485,6 +489,7 @@ func (r *reboot) cleanUp(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cli.CallTimeout)
 	defer cancel()
 
+	// If the machine may have the request, the drain stays: pods would return to a node that is about to go down.
 	if r.hasDrained && !r.task.mayHaveSent && r.updateNode(ctx, r.endDrain) == nil {
 		fmt.Fprintf(r.Err, "%s was not rebooted, and its drain is cancelled.\n", r.node)
 		return

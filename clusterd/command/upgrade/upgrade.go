@@ -188,6 +188,7 @@ func (u *upgrade) fetchStatuses(ctx context.Context, machines []machine) (map[st
 			defer cancel()
 
 			status, err := u.fetchStatus(ctx, m)
+			// The plan lists the machine as one that does not answer.
 			if cli.IsTransient(err) {
 				return nil
 			}
@@ -323,6 +324,7 @@ func (u *upgrade) upgradeNode(ctx context.Context, m machine) error {
 			return err
 		}
 
+		// Containers keep running during an upgrade, but a failed one can take the node down.
 		return u.checkQuorums(ctx, m.name)
 	})
 	if err != nil {

@@ -168,6 +168,7 @@ func replaceImages(declared json.RawMessage, images map[string]string) (json.Raw
 		containers[name]["image"] = images[name]
 	}
 
+	// The spec is stored verbatim (decision 1), and encoding it again would reorder its keys.
 	if !isChanged {
 		return declared, nil
 	}

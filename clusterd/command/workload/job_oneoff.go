@@ -181,6 +181,9 @@ func (c commands) awaitStart(ctx context.Context, cl *client.Client, pod *api.Po
 
 	check := func(p *api.Pod) follow.Outcome {
 		main := p.Status.Containers[api.MainContainer]
+
+		// A short detached command may end before it is seen running. An attached one starts only when this client
+		// connects (decision 118), so its pod has ended too early.
 		hasRun := p.Status.Phase.HasEnded() && !p.Status.StartedAt.IsZero() && !p.Spec.OneOff.IsAttached()
 
 		switch {
@@ -196,6 +199,7 @@ func (c commands) awaitStart(ctx context.Context, cl *client.Client, pod *api.Po
 	}
 
 	for {
+		// Only the wait for a node is limited. A pod that has one may take long to pull its image.
 		limited, cancel := context.WithTimeout(ctx, roomTimeout)
 		last, outcome, err := follow.Until(limited, newFollower(c.Env, cl), api.Pods, pod, check)
 

@@ -155,6 +155,7 @@ func (a *appCommand) abort(ctx context.Context) error {
 		return err
 	}
 
+	// The rollout may have ended, or been superseded, since the app was read. The intent then has no effect.
 	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
 	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
 

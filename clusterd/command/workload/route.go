@@ -134,6 +134,7 @@ func (c commands) reissue(ctx context.Context, cl *client.Client, route *api.Rou
 	}
 
 	now := api.Now()
+	// Retry also ends the backoff after a failed order.
 	if err := putRouteIntent(ctx, cl, route, api.RouteIntent{Retry: now, Reissue: now}); err != nil {
 		return err
 	}

@@ -120,6 +120,7 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 		},
 	}
 
+	// The default stays out of the spec, and so out of the printed configuration.
 	if o.replicas != 1 {
 		app.Spec.Replicas = &o.replicas
 	}

@@ -100,6 +100,7 @@ func writeValues(
 		}
 	}
 
+	// The API returns no values. The hash names the version whose other values the server keeps.
 	values.Hash = previous.Spec.Hash
 	values.Generate = previous.Spec.Generate
 	written, err = secrets.Replace(ctx, &api.Secret{Meta: previous.Meta, Spec: values}, previous.Meta.Generation)
@@ -150,6 +151,7 @@ func (a *appCommand) followVersion(ctx context.Context, follower *follow.Followe
 		return err
 	}
 
+	// No rollout starts for a version that lacks a needed key, so there is none to wait for.
 	for _, use := range a.app.Effective.FollowedUses(of) {
 		if isCurrent && !version.Satisfies(use) {
 			fmt.Fprintf(a.Err, "%s: does not get this version, because %s needs key %s, which is missing or not text\n",

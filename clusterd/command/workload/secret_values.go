@@ -119,6 +119,7 @@ func (c commands) readInputValue(ctx context.Context, key string) ([]byte, error
 		return nil, err
 	}
 
+	// Programs such as echo add a line break. In binary data, the last byte belongs to the value.
 	if line, hasBreak := bytes.CutSuffix(value, []byte("\n")); hasBreak && isText(value) {
 		value = bytes.TrimSuffix(line, []byte("\r"))
 	}

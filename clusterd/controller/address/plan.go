@@ -186,7 +186,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	isHolder := n.Meta.Name == r.status.Node
 	health := n.Status.Health
 
-	// The kernel forwards to services without nodeagent, but routes need its edge process. They get no grace then.
+	// The kernel alone serves the address of a service. That of routes needs the edge, so it gets no grace here.
 	hasLostEdge := r.network != nil && health.Reason == api.ReasonNodeagentStopped
 	isInGrace := isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
 	isReady := health.Verdict == api.VerdictReady || isInGrace

@@ -92,7 +92,8 @@ func computePlan(s state, now time.Time) (p plan) {
 		switch {
 		case isPresent:
 			alert = observeProblem(alert, found, now)
-		// The report cannot tell yet whether the object has recovered, so "Resolved" could be false.
+
+		// The object's pods are starting, or the problem of a node covers it. "Resolved" would be false.
 		case alert.Sent && s.report.Undecided[object]:
 			alert.ClearedAt = time.Time{}
 			alert.ChangedAt = time.Time{}
