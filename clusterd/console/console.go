@@ -193,6 +193,7 @@ func isScript(name string) bool { return path.Ext(name) == ".js" || path.Ext(nam
 func (c *Console) serveFile(w http.ResponseWriter, r *http.Request) {
 	f, ok := c.files[r.URL.Path]
 	if !ok {
+		// A missing script or style is an error. Any other path is the address of a page.
 		if isScript(r.URL.Path) || path.Ext(r.URL.Path) == ".css" {
 			http.NotFound(w, r)
 			return

@@ -151,6 +151,7 @@ func (k kindFollower) follow(ctx context.Context) error {
 		return err
 	}
 
+	// The new watches are pending before the refused one ends, or tabs would be told too early that they have all.
 	for _, namespace := range k.namespaces {
 		k.feed.setPending(watchName(k.plural, namespace))
 	}

@@ -46,6 +46,7 @@ func (f *feed) readCluster() (cluster explain.Cluster, isComplete bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	// Objects that are not listed yet would look missing, and cause false problems.
 	for name := range f.pending {
 		if name != problemRows {
 			return cluster, false

@@ -77,6 +77,7 @@ func (s *session) serveLogin(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	// Before the code is redeemed, so that another user of this machine cannot use it up.
 	if isForeignUser(r.RemoteAddr, r.Host) {
 		respondError(w, api.Errorf(api.Denied, "clusterd ui runs as another user: run it yourself"))
 		return

@@ -126,6 +126,7 @@ func summarizeJob(j *api.Job) any {
 	}
 
 	if len(j.Status.Runs) > 0 {
+		// Each tab gets the summaries of all jobs, so the large fields are left out.
 		last := j.Status.Runs[0]
 		last.Pods = nil
 		last.FailedPods = nil

@@ -101,6 +101,7 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 				return err
 			}
 
+			// last stays as it is, so that the remaining rows follow without a pause.
 			if more {
 				t.wake.Notify()
 				continue

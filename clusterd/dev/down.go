@@ -86,6 +86,7 @@ func (c *Cluster) downWithRetries() (total Removed, err error) {
 
 // down removes all parts of the cluster. It continues after errors.
 func (c *Cluster) down() (total Removed, err error) {
+	// A missing or damaged plan must not prevent the cleanup. findMembers also looks at the network namespaces.
 	p, err := c.Plan()
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		c.cfg.Printf("%s", err)

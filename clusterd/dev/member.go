@@ -72,6 +72,7 @@ func (c *Cluster) killServer(server Member) error {
 }
 
 func (c *Cluster) powerOff(node Member) error {
+	// The link goes first. Otherwise the kernel would tell the peers of each killed process, unlike in a power failure.
 	if err := setLink(c.hub(), node, linkDown); err != nil {
 		return err
 	}
@@ -204,6 +205,7 @@ func (c *Cluster) removeMember(m Member) (r Removed, err error) {
 		return r, err
 	}
 
+	// Before the run directory is removed, which has the only record of these files.
 	if err := removeSharedFiles(c.containerdStateDir(m), shimSocketDir, cniResultDir); err != nil {
 		return r, err
 	}

@@ -97,6 +97,7 @@ func (ns netNamespace) getInode() (uint64, error) {
 
 // remove unmounts the namespace. The kernel removes it when its last process has ended.
 func (ns netNamespace) remove() error {
+	// Mounts can be stacked on one file, and each call removes one.
 	for ns.exists() {
 		if err := unix.Unmount(ns.path, unix.MNT_DETACH); err != nil {
 			return fmt.Errorf("unmount network namespace %s: %w", ns.path, err)

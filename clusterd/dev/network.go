@@ -58,6 +58,7 @@ func createHub(hub netNamespace, p Plan) error {
 	}
 	defer root.Close()
 
+	// A half configured link is removed, because the check above would take it for a working one.
 	if err := p.createVeth(hubLinks, Member{Name: "root", Addr: p.Gateway()}, root, p.rootLink()); err != nil {
 		return fmt.Errorf("link this machine to the hub: %w", errors.Join(err, removeLink(hubLinks, "root")))
 	}

@@ -76,6 +76,7 @@ func (s *Simulated) lock(ctx context.Context) (*os.File, error) {
 			return file, err
 		}
 
+		// With that file, the holder is a running cluster, so waiting is pointless.
 		if hasFile(s.processFile()) || wait.Sleep(ctx, pollInterval) != nil {
 			break
 		}

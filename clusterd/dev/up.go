@@ -324,6 +324,7 @@ func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 			return nil
 		}
 
+		// The timeout must not replace the error that tells why the server does not answer.
 		if ctx.Err() == nil || lastErr == nil {
 			lastErr = err
 		}

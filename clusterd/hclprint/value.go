@@ -370,6 +370,7 @@ func formatHeredoc(s string, depth int) string {
 		return b.String() + end + marker
 	}
 
+	// A heredoc always ends with a line break, which this text does not have.
 	return "chomp(" + b.String() + "\n" + end + marker + "\n)"
 }
 

@@ -33,6 +33,7 @@ func (b *binder) bindContainer(c *api.Container) {
 		}
 	}
 
+	// The node expands $(NAME) at the start, so a text can have a secret without the spec showing it.
 	toReference := func(name string) string { return "$(" + name + ")" }
 	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = b.replaceSecrets(c, c.Env[name], toReference)
@@ -166,6 +167,8 @@ func (b *binder) bindExec(c *api.Container, words []string) []string {
 	return []string{words[0], "-c", script.String() + words[2][end:]}
 }
 
+// formatShellVariable returns a reference that expands to one word, where quote is open. Single quotes expand nothing,
+// so it leaves them for the reference.
 func formatShellVariable(name string, quote byte) string {
 	switch quote {
 	case '"':

@@ -109,6 +109,7 @@ func followMovedMount(c *api.Container, target string, m api.Mount, moved map[st
 		case m.Secret == "" || m.Secret == secret:
 			m.Secret = secret
 			m.Mode = mode
+		// What the container has at that path has hidden the key before, too.
 		case !isFile && !isMount:
 			Put(&c.Files, path.Join(target, key), api.File{Secret: to, Mode: mode})
 		}

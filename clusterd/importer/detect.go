@@ -225,6 +225,7 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 			offset = found.end
 		case canRescan:
 			offset += match[3]
+		// The budget is used up. Hide the whole value, rather than print a secret that may be in it.
 		case secretName.MatchString(strings.ToLower(content)):
 			spans = append(spans, found)
 			offset += match[1]

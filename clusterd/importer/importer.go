@@ -158,6 +158,7 @@ func (r *Result) Check(o api.Any) api.Errors {
 		return nil
 	}
 
+	// Messages quote the invalid value. One that changes with the sample is caused by the sample, not by the input.
 	others := r.checkSample(o, "anothervalue")
 
 	return slices.DeleteFunc(violations, func(f api.FieldError) bool { return !slices.Contains(others, f) })

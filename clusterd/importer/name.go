@@ -16,6 +16,7 @@ var (
 // ToName returns the valid name that is closest to a text: my_app becomes my-app.
 func ToName(text string) string {
 	name := strings.Trim(notInName.ReplaceAllString(strings.ToLower(text), "-"), "-")
+	// A name must start with a letter.
 	if name == "" || name[0] < 'a' {
 		name = strings.TrimSuffix("x-"+name, "-")
 	}
@@ -29,6 +30,7 @@ func ToKey(text string) string {
 
 	key := notInKey.ReplaceAllString(text, "_")
 
+	// The end of a long path is kept, because it has the name of the file.
 	return key[max(0, len(key)-maxKey):]
 }
 

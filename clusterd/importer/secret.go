@@ -52,6 +52,7 @@ func (r *Result) hideValue(at Position, owner, name, text string) string {
 	}
 
 	for _, v := range r.listVariables(text) {
+		// A default such as true or off is a switch, and stays readable.
 		if v.Default == nil || *v.Default == "" || !switchValue.MatchString(*v.Default) {
 			r.makeSecret(v)
 		}
@@ -145,6 +146,7 @@ var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
 
 // protectSecrets moves all secrets into variables, which only objects of the kind Secret use.
 func (r *Result) protectSecrets() {
+	// Environments come first: equal secrets share one variable, which is named after the first use.
 	for _, o := range r.module.Objects {
 		eachContainer(o, func(c *api.Container) { r.hideEnvironment(o, c) })
 	}
@@ -161,6 +163,7 @@ func (r *Result) protectSecrets() {
 		eachContainer(o, func(c *api.Container) { r.hideCommandsAndFiles(o, c) })
 	}
 
+	// All secrets are known now, so their copies can be found where no name or pattern gives them away.
 	values := r.listDistinctSecrets()
 	for _, v := range r.variables {
 		if text := api.Deref(v.Default); r.hideRepetitions(text, values) != text {
@@ -216,6 +219,7 @@ func (r *Result) hideEnvironment(o api.Any, c *api.Container) {
 func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 	owner := o.Ref().Name
 
+	// An option at the end of the command can have its secret in the first argument.
 	words := slices.Concat(c.Command, c.Args)
 	r.hideWords(r.locate(o, "args"), owner, words)
 	copy(c.Command, words)

@@ -33,6 +33,8 @@ var (
 // default, if its name, its default or one of its uses looks like a secret.
 func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 	value := api.Deref(v.Default)
+
+	// The hash of a commit looks as random as a key.
 	isCommit := commitName.MatchString(v.Name) && hexWord.MatchString(value)
 
 	isSecret := v.IsSecret || IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit)

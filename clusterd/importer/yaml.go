@@ -155,6 +155,7 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 	}
 
 	isKnownTag := strings.HasPrefix(n.Tag, "!!") || n.Tag == "!reset" || n.Tag == "!override"
+	// YAML takes an unquoted value such as !abc for a tag, and the value would silently be empty.
 	if !isKnownTag {
 		n.Fail("has an unknown tag: put a text that starts with ! in quotes")
 	}

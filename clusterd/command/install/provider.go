@@ -43,6 +43,7 @@ func installProvider(s source) (string, error) {
 		return "", err
 	}
 
+	// Terraform installs a script that runs the program above. Its hash never changes, so lock files stay valid.
 	plugins := filepath.Join(home, ".terraform.d", "plugins")
 
 	for _, path := range packaging.ListProviderPaths(plugins) {

@@ -186,7 +186,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	isHolder := n.Meta.Name == r.status.Node
 	health := n.Status.Health
 
-	// The kernel alone serves the address of a service. That of routes needs the edge, so it gets no grace here.
+	// Without nodeagent, an edge gets no changes and is not restarted (decision 52), so routes get no grace.
 	hasLostEdge := r.network != nil && health.Reason == api.ReasonNodeagentStopped
 	isInGrace := isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
 	isReady := health.Verdict == api.VerdictReady || isInGrace

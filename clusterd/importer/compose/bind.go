@@ -39,6 +39,7 @@ func (s *service) showsDataDir(m mount) bool {
 	name := s.findInProject(m.node, m.source)
 
 	info, err := fs.Stat(s.Dir, name)
+	// There is nothing to look at, so the names decide. Docker would create a missing source as a directory.
 	if name == "" || errors.Is(err, fs.ErrNotExist) {
 		looksLikeFile := fileName.MatchString(path.Base(m.source)) && fileName.MatchString(path.Base(m.target))
 		return !looksLikeFile && !m.isReadOnly
@@ -200,6 +201,7 @@ func (s *service) mountDirectory(m mount, files *content) {
 	}
 
 	for _, relative := range paths {
+		// A mount has one mode for all its files, so an executable needs an entry of its own.
 		if file := files.byPath[relative]; !isKeyed || file.Mode == executableMode {
 			s.setFile(m.node, path.Join(m.target, relative), file)
 		}

@@ -228,10 +228,12 @@ func (c *converter) reportDefaults() {
 func (c *converter) reportRest() {
 	c.root.Get("version").Use() // Compose ignores it, too
 
+	// Opening a section gives each of its unused entries a finding, instead of one for the whole section.
 	for _, section := range []string{"volumes", "configs", "secrets"} {
 		c.root.Get(section).Entries()
 	}
 
+	// The namespace takes the place of the project's name.
 	if c.Namespace != "" {
 		c.root.Get("name").Use()
 	}
@@ -247,6 +249,7 @@ func (c *converter) reserve(at importer.Position, bytes int) (isAllowed bool) {
 	wasAllowed := c.bytes <= maxAddedBytes
 	c.bytes += bytes + overhead
 
+	// Only the first excess is reported.
 	if wasAllowed && c.bytes > maxAddedBytes {
 		c.result.Fail(at, "files and variables add more than %d MiB to the project: use fewer or smaller ones",
 			maxAddedBytes>>20)

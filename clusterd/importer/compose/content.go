@@ -63,6 +63,7 @@ func (c *converter) listFiles(root string) (files []projectFile, err error) {
 			return fmt.Errorf("it cannot be read (%w)", removePath(err))
 		case entries > maxEntries:
 			return errTooLarge
+		// These files only keep a directory in git. It must count as empty, to become a volume.
 		case entry.IsDir(), entry.Name() == ".gitkeep", entry.Name() == ".gitignore", entry.Name() == ".keep":
 			return nil
 		}

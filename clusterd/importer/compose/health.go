@@ -22,6 +22,7 @@ const (
 func (s *service) readHealth() {
 	n := s.node.Get("healthcheck")
 	if !n.IsSet() {
+		// Another service waits for service_healthy, which then means the HEALTHCHECK of the image.
 		if s.needsHealth {
 			s.useImageCheck(s.node, api.Health{})
 		}
@@ -88,6 +89,7 @@ func (s *service) extendDeadline(n *node, check api.Check, startPeriod api.Durat
 		composeRetries  = 3
 	)
 
+	// The limits keep the product from overflowing.
 	retries := min(cmp.Or(api.Deref(check.Threshold), composeRetries), 1000)
 	interval := min(cmp.Or(check.Interval.D(), composeInterval), time.Hour)
 	patience := min(startPeriod.D()+time.Duration(retries)*interval, time.Hour)

@@ -66,7 +66,7 @@ func (c *converter) loadFile(file File, dir string, isWhole bool) (root *node) {
 			continue
 		}
 
-		// Each alias has a copy of such an extension.
+		// An x- key with an anchor is a template. Each alias has a copy of it, so it needs no finding of its own.
 		document.Children = slices.DeleteFunc(document.Children, func(n *node) bool {
 			return isExtension(n) && hasAnchor(n)
 		})
@@ -333,6 +333,7 @@ func (c *converter) listToMapping(n *node) {
 			entry.Key = n.Key + "." + name
 		}
 
+		// The last item of a name wins.
 		if first := entries[name]; first != nil {
 			*first = *entry
 		} else {

@@ -35,6 +35,7 @@ func (s *service) parseMounts() {
 	}
 
 	for _, n := range s.node.Get("tmpfs").Items() {
+		// The target is "." if its variable has no value, which readFixed has reported.
 		if m := s.parseTmpfs(n); m.target != "." {
 			mounts[m.target] = m
 		}
@@ -317,6 +318,7 @@ func (s *service) mountVolume(m mount, v *volume) {
 
 	v.writers[s] = true
 
+	// A volume has one writer by default, so the second pod would wait forever.
 	if len(v.writers) > 1 || api.Deref(s.spec.Replicas) > 1 {
 		v.Spec.Writers = api.WritersNode
 	}

@@ -224,6 +224,7 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 
 	switch {
 	case s.isRouted(*p):
+	// A node port is open on all addresses. It must not expose a port that Docker kept private.
 	case isOnAllAddresses && !s.isIsolated() && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):
 		p.nodePort = published
 	default:

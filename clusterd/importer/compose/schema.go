@@ -56,6 +56,7 @@ func findByPath(n *node, text string) (_ *node, rest string) {
 		after, hasName := strings.CutPrefix(text, "."+name)
 
 		isWhole := strings.HasPrefix(after, ".") || strings.HasPrefix(after, " ")
+		// A name can have dots, so the longest match wins.
 		if hasName && isWhole && len(after) < len(rest) {
 			found = child
 			rest = after

@@ -49,6 +49,8 @@ func (s *service) ref() api.Ref {
 
 // apply makes the change for a key, unless the API would reject it. Then it reports the key.
 func (s *service) apply(n *node, change func(*api.AppSpec)) (isApplied bool) {
+	// The change is tried on a minimal app, so that any violation is its own. That has only the fields on which the
+	// validity of others depends.
 	probe := api.Apps.Make()
 	probe.Meta.Name = "probe"
 	probe.Spec.Image = "probe"
@@ -134,6 +136,7 @@ func (s *service) readCommand() {
 	s.spec.Command = s.readWords(entrypoint)
 	s.spec.Args = s.readWords(command)
 
+	// An empty entrypoint removes that of the image. Here only a command does that.
 	if entrypoint.IsSet() && len(s.spec.Command) == 0 {
 		s.spec.Command = s.spec.Args
 		s.spec.Args = nil
@@ -225,6 +228,7 @@ func (s *service) readEnvironment() {
 		case !variableName.MatchString(n.Name):
 			n.Report("left out: names of variables have only letters, digits, _, . and -; write NAME=value")
 			continue
+		// The value is from .env, by its name or as an env_file. It gets the same Terraform variable as ${NAME}.
 		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
 			value = s.declare(shared, n.Name, &shared.Value)
 		case !n.IsSet():
@@ -354,6 +358,7 @@ func (s *service) chooseUpdate() {
 		ensure(&s.spec.Update).Strategy = api.StrategyRecreate
 	}
 
+	// The app may exit until another service answers, which must not fail the first apply.
 	if len(s.services) > 1 {
 		ensure(&s.spec.Update).InitialGracePeriod = importer.InitialGracePeriod
 	}

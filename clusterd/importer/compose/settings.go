@@ -93,6 +93,7 @@ func (s *service) readResources() {
 		s.apply(cpus, func(spec *api.AppSpec) {
 			ensure(&spec.Limits).CPU = cpu
 
+			// The default reservation would exceed this limit.
 			if spec.CPU == "" && cpu.Milli() < api.DefaultCPU.Milli() {
 				spec.CPU = cpu
 			}
@@ -118,6 +119,7 @@ func (s *service) readMemory(reservation, limit *node) {
 			}
 		})
 	} else if s.spec.Memory != "" {
+		// Here a declared reservation is also the limit by default. In Compose it limits nothing.
 		ensure(&s.spec.Limits).Memory = api.UnlimitedMemory
 	}
 }

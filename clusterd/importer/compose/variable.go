@@ -212,6 +212,7 @@ func findClosingBrace(text string) int {
 // substitute returns what stands for a variable, with an operator such as :- and its argument.
 func (c *converter) substitute(n *node, name, operator, argument string, depth int) string {
 	set := c.env[name]
+	// As in a shell, an operator with a colon treats an empty variable as unset.
 	if set != nil && set.Value == "" && strings.HasPrefix(operator, ":") {
 		set = nil
 	}
@@ -237,6 +238,7 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 		return c.declare(n, name, &fallback)
 	}
 
+	// A default in Terraform cannot refer to other variables. That of a secret must not be printed either.
 	if importer.IsSecretName(name) {
 		return c.declare(n, name, nil)
 	}

@@ -144,6 +144,7 @@ func (in *ingress) checkClass() {
 
 // translateOption applies an annotation. It reports one whose value is not valid here, and then returns false.
 func (c *converter) translateOption(in *ingress, name string, option *node) bool {
+	// Work on a copy, so that an invalid value leaves nothing behind.
 	changed := *in
 	changed.settings = api.Clone(in.settings)
 	value := strings.TrimSpace(option.Text())
@@ -181,6 +182,8 @@ var translations = map[string]func(in *ingress, value string) bool{
 	},
 	"limit-rps": func(in *ingress, value string) bool {
 		in.settings.RateLimit = value + "/s"
+
+		// A route has one rate limit, so this one is reported if both are set.
 		return in.option("limit-rpm") == nil
 	},
 	"limit-rpm": func(in *ingress, value string) bool {
@@ -220,6 +223,7 @@ func isRaisedTimeout(_ *ingress, value string) bool {
 }
 
 func translateAllowList(in *ingress, value string) bool {
+	// The annotation has two names. A second list, or an empty one, counts as unknown, which closes the route.
 	isFirst := in.settings.Allow == nil
 	in.settings.Allow = splitList(value)
 
@@ -228,6 +232,7 @@ func translateAllowList(in *ingress, value string) bool {
 
 func translateBodySize(in *ingress, value string) bool {
 	size := strings.NewReplacer("k", "Ki", "m", "Mi", "g", "Gi").Replace(strings.ToLower(value))
+	// In nginx, 0 means no limit.
 	if value != "0" {
 		in.settings.Body = &api.RouteBody{Max: api.Memory(size)}
 	}

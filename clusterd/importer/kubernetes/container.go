@@ -68,6 +68,7 @@ func (c *converter) convertResources(n *node, container *api.Container) {
 	container.Memory = cmp.Or(readSize(requests.Get("memory"), minMemory), limits.Memory)
 
 	switch {
+	// Here a declared reservation is also the limit by default. In Kubernetes it limits nothing.
 	case limits.Memory == "" && container.Memory != "":
 		limits.Memory = api.UnlimitedMemory
 	case limits.Memory.Bytes() == container.Memory.Bytes():
@@ -95,6 +96,7 @@ func convertPorts(w *workload, n *node) (ports map[string]api.Port) {
 			continue
 		}
 
+		// With hostNetwork, Kubernetes requires that hostPort equals containerPort, so nothing is lost.
 		if w.pod.Get("spec", "hostNetwork").Bool() {
 			item.Get("hostPort").Use()
 		}

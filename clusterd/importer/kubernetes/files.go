@@ -65,6 +65,7 @@ func chooseSecretMode(mode string, container *api.Container) string {
 	switch {
 	case user == "" || user == "0":
 		return cmp.Or(mode, "0444") // a program that starts as root may read its files as another user
+	// An odd digit has an execute bit.
 	case strings.ContainsAny(mode, "1357"):
 		return "0500"
 	}
@@ -175,6 +176,7 @@ func (s content) listItems(w *workload, reference *node, subPath string) (items 
 	switch {
 	case len(items) > 0:
 		return items
+	// The keys are unknown, but subPath names the only one that is needed.
 	case s.object == nil && subPath != "":
 		return []item{{key: subPath, path: subPath, at: reference}}
 	}

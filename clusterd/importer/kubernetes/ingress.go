@@ -103,6 +103,7 @@ func (c *converter) addIngress(sites []*site, in *ingress) []*site {
 
 	hosts := spec.Get("rules").Items()
 	if len(hosts) == 0 {
+		// With only a default backend, the loop below runs once, as for a rule without a host.
 		hosts = []*node{nil}
 	} else if fallback.IsSet() {
 		c.result.Report(fallback.Position, "serves only the hosts of this Ingress: add a route for any other host")
@@ -111,6 +112,7 @@ func (c *converter) addIngress(sites []*site, in *ingress) []*site {
 	for _, n := range hosts {
 		var rules []rule
 		for _, item := range n.Get("http", "paths").Items() {
+			// Without one of its paths, another rule would serve those requests, so the route then refuses all clients.
 			if r := c.convertPath(in, item); r != nil {
 				rules = append(rules, *r)
 			} else {

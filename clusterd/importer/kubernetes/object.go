@@ -248,6 +248,7 @@ func (c *converter) chooseName(o *object) {
 		o.ref.Kind = api.Jobs.Name
 	}
 
+	// The objects in a namespace find its name through MapName, and must get the same one.
 	if o.kind == kindNamespace {
 		o.ref.Name = c.result.MapName(o.ref)
 	} else {
@@ -301,6 +302,7 @@ func (c *converter) convertNamespace(o *object) {
 		}
 	}
 
+	// Every cluster has the default namespace already.
 	if o.name != defaultNamespace {
 		c.add(o, api.Namespaces.Make())
 	}

@@ -62,6 +62,7 @@ func (c *converter) orderWorkloads() {
 		}
 	}
 
+	// Apps that need each other would form a cycle in Terraform, so their services do not wait for them.
 	isMutual := func(u use) bool { return importer.CanReach(u.server, u.client, needs.listNext) }
 
 	isEarly := map[api.Ref]bool{}
@@ -174,6 +175,7 @@ func (c *converter) orderHooks(waits graph) {
 				continue
 			}
 
+			// The first path would make this edge a cycle, and the second makes it redundant.
 			if !importer.CanReach(earlier, w, waits.listNext) && !importer.CanReach(w, earlier, waits.listNext) {
 				waits[w] = append(waits[w], earlier)
 				c.result.DependOn(w.ref, earlier.ref)

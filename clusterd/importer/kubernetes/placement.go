@@ -28,6 +28,7 @@ func (c *converter) convertPlacement(w *workload, spec *node) *api.Placement {
 
 	for _, toleration := range spec.Get("tolerations").Items() {
 		switch key := toleration.Get("key").Text(); {
+		// Kubernetes sets these taints itself, such as not-ready. No node has them here.
 		case strings.HasPrefix(key, "node.kubernetes.io/"):
 			c.skip(toleration)
 		case key == "":
@@ -58,6 +59,7 @@ func addNodeLabel(labels *map[string]string, at *node, key, value string) {
 	key = mapNodeLabel(key)
 
 	switch other, exists := (*labels)[key]; {
+	// All nodes run Linux.
 	case isLinux:
 		at.Use()
 	case exists && other != value:

@@ -89,6 +89,7 @@ func (c *converter) convertInit(w *workload, names map[string]bool) {
 		}
 
 		step := api.Init(c.convertContainer(w, container, false))
+		// The image of the main container is the default.
 		if step.Image == w.template.Image {
 			step.Image = ""
 		}

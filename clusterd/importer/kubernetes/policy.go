@@ -55,6 +55,7 @@ func (c *converter) convertNetworkPolicy(o *object) {
 
 	types := spec.Get("policyTypes").Items()
 	hasType := func(d direction) bool {
+		// The default of Kubernetes: always Ingress, and Egress only with rules for it.
 		if len(types) == 0 {
 			return d == incoming || len(spec.Get(d.rules).Items()) > 0
 		}
@@ -135,6 +136,8 @@ func listPolicyPorts(w *workload, ports *node, d direction) (suffixes []string) 
 	for _, item := range ports.Items() {
 		port := item.Get("port")
 		protocol := readChoice(item.Get("protocol"), "TCP", "UDP", "SCTP")
+
+		// A named port of an egress rule belongs to the destination's pods, so w cannot resolve it.
 		isOfPeer := d == outgoing && strings.Trim(port.Text(), "0123456789") != ""
 
 		switch {

@@ -64,6 +64,7 @@ func (p *probe) canReplace(live *probe) bool {
 		return false
 	}
 
+	// A single check restarts the container after three times its threshold.
 	return p.timeout >= live.timeout && 3*p.threshold*p.period >= live.threshold*live.period
 }
 

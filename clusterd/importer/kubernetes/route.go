@@ -18,6 +18,7 @@ var allClients = []string{"0.0.0.0/0", "::/0"}
 func (c *converter) buildRoute(s *site) api.RouteSpec {
 	var spec api.RouteSpec
 
+	// A request that a protected rule no longer matches, such as /Admin, could reach an open rule of another Ingress.
 	ignoresCase := slices.ContainsFunc(s.rules, func(r rule) bool { return r.ingress.ignoresCase() })
 
 	for _, r := range s.rules {

@@ -104,6 +104,7 @@ func (c *converter) convertBudget(o *object) {
 	update := api.Deref(app.Update)
 
 	most := replicas
+	// Without a surge, a rollout stops a pod first. It could never begin if all had to stay available.
 	if api.Clone(*app).WithDefaults().Update.Surge.IsNone() {
 		most = max(0, replicas-1)
 	}

@@ -31,12 +31,14 @@ func (c *converter) convertService(o *object) {
 	service.Spec.App = w.ref.Name
 	c.add(o, service)
 
+	// Clients still use the name that the Service had in Kubernetes.
 	if o.ref.Name != o.name && api.CheckAlias(o.name) == nil {
 		service.Spec.Aliases = []string{o.name}
 	}
 
 	checkUnreadyAddresses(o, w)
 
+	// A headless Service becomes one without ports, unless a route needs them.
 	if address := spec.Get("clusterIP"); address.Text() != "None" {
 		c.skip(address)
 	} else if !c.isBackend(o) {
@@ -83,6 +85,7 @@ func (c *converter) selectApp(o *object, spec *node) *workload {
 		return nil
 	}
 
+	// Of several apps, prefer one that declares a target port.
 	hasTarget := func(w *workload) bool {
 		return slices.ContainsFunc(spec.Get("ports").Items(), func(port *node) bool {
 			return slices.Contains(slices.Collect(maps.Values(w.ports)), w.findPort(findTarget(port)))

@@ -145,6 +145,7 @@ func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount 
 	m.ReadOnly = omitZero(mount.Get("readOnly").Bool())
 
 	switch {
+	// Only the volume templates of a StatefulSet have metadata.
 	case volume.Peek("metadata") != nil:
 		m.Volume = c.findName(kindClaim, w.namespace, name+"-"+w.name)
 		m.Size = c.readClaim(volume)
@@ -157,6 +158,7 @@ func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount 
 			mount.Use()
 			return nil
 		}
+	// A volume with only a name is an emptyDir in Kubernetes.
 	case volume.Peek("emptyDir") != nil || volume.Get("ephemeral").IsSet() || len(volume.Children) == 1:
 		convertScratch(volume, &m)
 

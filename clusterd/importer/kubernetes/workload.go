@@ -135,6 +135,7 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 
 	app.Update = convertUpdate(spec, app)
 
+	// The app may exit until another workload answers, which must not fail the first apply.
 	if len(c.workloads) > 1 {
 		update := api.Deref(app.Update)
 		update.InitialGracePeriod = importer.InitialGracePeriod
@@ -147,6 +148,7 @@ func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
 
 	update := api.Update{HealthyFor: formatSeconds(readBounded(spec.Get("minReadySeconds"), 0, 0, day))}
 
+	// Kubernetes adds its default to stored objects, so that value is no choice of the user.
 	if deadline := readBounded(spec.Get("progressDeadlineSeconds"), 0, 1, day); deadline != defaultDeadline {
 		update.Deadline = formatSeconds(deadline)
 	}
@@ -178,6 +180,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 	case canSurge && forbidsSurge:
 		update.Surge = "0"
 	case canSurge:
+		// The default of Kubernetes gives way to ours.
 		if surge != "25%" {
 			update.MaxParallel = surge
 		}
@@ -238,6 +241,7 @@ func (c *converter) convertSchedule(spec *node, job *api.JobSpec) {
 	job.TimeZone = spec.Get("timeZone").Text()
 	job.CatchUp = formatSeconds(readBounded(spec.Get("startingDeadlineSeconds"), 0, 1, 7*day))
 
+	// The default is Allow in Kubernetes, and forbid here.
 	if policy := readChoice(spec.Get("concurrencyPolicy"), "Allow", "Forbid", "Replace"); policy != "Forbid" {
 		job.Concurrency = cmp.Or(strings.ToLower(policy), api.ConcurrencyAllow)
 	}
