@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// grantHosts allows the routes of a namespace to claim hosts.
+// grantHosts allows the routes of a namespace to use hosts.
 func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
 	t.Helper()
 	c.changeAllow(t, namespace, func(p *api.Allow) { p.Hosts = hosts })
@@ -135,7 +135,7 @@ output "url" {
 
 	const plain = "http = terraform_data.unknown.output"
 	w.write("main.tf", route("plain", `"other.test"`, ""))
-	checkWords(t, w.run(0, "plan"), "may not claim other.test, only *.team.test: add it to allow.hosts")
+	checkWords(t, w.run(0, "plan"), "may not use other.test, only *.team.test: add it to allow.hosts")
 
 	w.write("main.tf", route("plain", `"a.team.test", "b.team.test"`, plain)+route("old", `"c.team.test"`, ""))
 	checkWords(t, w.run(0, "apply", "-auto-approve"),

@@ -99,7 +99,7 @@ func TestPreviewsGrantNoPrivileges(t *testing.T) {
 			{"POST /v1/namespaces/rev-1/replacements", `{"claim":"","fingerprint":"a"}`, 204, ""},
 			{"PUT /v1/namespaces/rev-1/status", `{}`, 403, ""},
 			{"PUT /v1/namespaces/rev-1/apps/web", `{"spec":{"image":"a:1","cpu":"2"}}`, 409, "quota"},
-			{"PUT /v1/namespaces/rev-1/routes/web", `{"spec":{"hosts":["rev-2.rev.test"],"service":"a"}}`, 422, "claim"},
+			{"PUT /v1/namespaces/rev-1/routes/web", `{"spec":{"hosts":["rev-2.rev.test"],"service":"a"}}`, 422, "may not use"},
 			{"PUT /v1/namespaces/rev-1/routes/web", `{"spec":{"hosts":["rev-1.rev.test"],"service":"a"}}`, 201, ""},
 			{"PUT /v1/namespaces/rev-2", previewOfRev, 201, ""},
 			{"PUT /v1/namespaces/rev-3", previewOfRev, 409, "2 of 2 previews"},

@@ -18,8 +18,8 @@ import (
 
 func formatRoute(host string) string { return `{"spec":{"service":"web","hosts":["` + host + `"]}}` }
 
-// TestHostClaims creates routes one after the other, and checks which hosts they get.
-func TestHostClaims(t *testing.T) {
+// TestHostReservations creates routes one after the other, and checks which hosts they get.
+func TestHostReservations(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		for name, hosts := range map[string]string{
 			"none": ``,
@@ -121,8 +121,8 @@ func TestPlansOfDNSChallenges(t *testing.T) {
 	})
 }
 
-// TestConcurrentHostClaims plans two claims of one host on the same state, as two servers would.
-func TestConcurrentHostClaims(t *testing.T) {
+// TestConcurrentHostReservations plans two routes with one host on the same state, as two servers would.
+func TestConcurrentHostReservations(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		snap := must(s.cache.Latest(t.Context()))(t)
 		for i, name := range []string{"a", "b"} {

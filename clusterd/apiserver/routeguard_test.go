@@ -138,7 +138,7 @@ func TestPlanWarnsOfVerifyWithoutTLS(t *testing.T) {
 	})
 }
 
-func TestDelegatedRoutesClaimNoHost(t *testing.T) {
+func TestDelegatedRoutesReserveNoHost(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const owner = "/v1/namespaces/default/routes/shop"
 		const delegate = "/v1/namespaces/billing/routes/shop"

@@ -121,14 +121,14 @@ const (
 	withFirst      = "app: db-0 primary: db-0 -db-1 -db-2 standby: -db-0 db-1 db-2"
 )
 
-func TestServicesFollowTheNewestClaim(t *testing.T) {
+func TestServicesFollowTheNewestReport(t *testing.T) {
 	runDatabase(t, func(db database) {
 		db.requireRolesAfter(time.Second, withoutPrimary)
 
 		db.setPrimary("db-0", true)
 		db.requireRolesAfter(1500*time.Millisecond, withFirst)
 
-		// The former primary has not noticed, and its agent repeats the claim after a restart.
+		// The former primary has not noticed, and its agent repeats the report after a restart.
 		const withBoth = "app: db-1 primary: -db-0 db-1 -db-2 standby: -db-1 db-2"
 
 		db.setPrimary("db-1", true)
@@ -161,7 +161,7 @@ func TestThePrimaryKeepsItsRoleWithoutEvidence(t *testing.T) {
 		node.start()
 		db.requireRolesAfter(5*time.Second, withFirst)
 
-		// The next run of its container has to claim the role again.
+		// The next run of its container has to report the role again.
 		node.Runtime.Crash(plan.RunID(pod.Meta.UID, api.MainContainer, 0), 1)
 		db.requireRolesAfter(10*time.Second, withoutPrimary)
 	})

@@ -375,10 +375,10 @@ func (s *quorumSim) causeQuorumAccident(step int) {
 		{"update", func() { update(quorumSpec(image)) }},
 		{"update to more than fits", func() { update(strings.Replace(quorumSpec(image), "1500m", "64", 1)) }},
 		{"update the app with a host directory", func() { s.applyApp("wiki", hostSpec(image, "")) }},
-		{"claim the room", func() {
+		{"take the room", func() {
 			s.applyApp("hog", `{"image":"good:1","replicas":4,"cpu":"7","placement":{"priority":80}}`)
 		}},
-		{"claim the volumes", func() {
+		{"take the volumes", func() {
 			s.applyJob("thief", `{"image":"good:1","mounts":{"/data":{"volume":"data-2"}}}`)
 			_, _ = s.tryApplyApp("cache", quorumSpec(image)) // checkOwner has the verdict
 		}},

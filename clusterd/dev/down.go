@@ -42,7 +42,7 @@ func (c *Cluster) Down(_ context.Context, purge bool) error {
 		return err
 	}
 
-	userns.MachineClaims.Clean()
+	userns.MachineAllocator.Clean()
 
 	for _, dir := range []string{runRoot, filepath.Dir(runRoot), Root, filepath.Dir(Root)} {
 		_ = os.Remove(dir) // fails unless it is empty

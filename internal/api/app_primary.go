@@ -18,26 +18,26 @@ const (
 // SelectsRole reports whether the service selects its pods by health.primary.
 func (s ServiceSpec) SelectsRole() bool { return s.Pods == PodsPrimary || s.Pods == PodsStandby }
 
-// PrimaryClaim is the report of a node that a pod passes health.primary.
-type PrimaryClaim struct {
+// PrimaryReport is the report of a node that a pod passes health.primary.
+type PrimaryReport struct {
 	Since    time.Time `json:"since" doc:"Since when the check passes, by the clock of the node."`
-	Revision int64     `json:"revision,omitempty" doc:"Revision of the store when a server first saw the claim. It orders the claims of an app, whatever the clocks of the nodes say."`
+	Revision int64     `json:"revision,omitempty" doc:"Revision of the store when a server first saw the report. It orders the reports of an app, whatever the clocks of the nodes say."`
 }
 
 // ChecksPrimary reports whether the pods have health.primary.
 func (t PodTemplate) ChecksPrimary() bool { return Deref(t.Health).Primary != nil }
 
-// findNewestClaim returns the pod with the newest claim among those of one app, or nil. An older claim is outdated,
+// findNewestReport returns the pod with the newest report among those of one app, or nil. An older report is outdated,
 // because its pod is paused or cut off.
-func findNewestClaim(pods []*Pod) *Pod {
-	claiming := slices.DeleteFunc(slices.Clone(pods), func(p *Pod) bool {
+func findNewestReport(pods []*Pod) *Pod {
+	reporting := slices.DeleteFunc(slices.Clone(pods), func(p *Pod) bool {
 		return p.Status.Primary == nil || p.Status.Phase.HasEnded()
 	})
-	if len(claiming) == 0 {
+	if len(reporting) == 0 {
 		return nil
 	}
 
-	return slices.MaxFunc(claiming, func(a, b *Pod) int {
+	return slices.MaxFunc(reporting, func(a, b *Pod) int {
 		return cmp.Or(
 			cmp.Compare(a.Status.Primary.Revision, b.Status.Primary.Revision),
 			a.Status.Primary.Since.Compare(b.Status.Primary.Since),
@@ -46,18 +46,18 @@ func findNewestClaim(pods []*Pod) *Pod {
 	})
 }
 
-// FindPrimary returns the pod with the newest claim among those of one app. It returns nil if there is none, or if its
+// FindPrimary returns the pod with the newest report among those of one app. It returns nil if there is none, or if its
 // node is dead.
 func FindPrimary(pods []*Pod) *Pod {
-	if newest := findNewestClaim(pods); newest != nil && newest.Status.Reason != ReasonUnreachable {
+	if newest := findNewestReport(pods); newest != nil && newest.Status.Reason != ReasonUnreachable {
 		return newest
 	}
 
 	return nil
 }
 
-// DropOutdatedClaims removes all claims but the newest of each app from pods, so that a list shows one primary.
-func DropOutdatedClaims(pods []*Pod) {
+// DropOutdatedPrimaries removes all reports but the newest of each app from pods, so that a list shows one primary.
+func DropOutdatedPrimaries(pods []*Pod) {
 	byApp := map[[2]string][]*Pod{}
 
 	for _, pod := range pods {
@@ -66,7 +66,7 @@ func DropOutdatedClaims(pods []*Pod) {
 	}
 
 	for _, members := range byApp {
-		newest := findNewestClaim(members)
+		newest := findNewestReport(members)
 
 		for _, pod := range members {
 			if pod != newest {
@@ -90,7 +90,7 @@ func (s ServiceSpec) SelectPods(pods []*Pod) (selected []*Pod, excluded []string
 		return pods, nil
 	}
 
-	newest := findNewestClaim(pods)
+	newest := findNewestReport(pods)
 	primary := FindPrimary(pods)
 
 	for _, pod := range pods {

@@ -38,18 +38,18 @@ func TestRolesAreRejectedWhereTheyHaveNoEffect(t *testing.T) {
 }
 
 func TestOnlyEvidenceExcludesAPodFromARole(t *testing.T) {
-	// A pod is a letter: s is a standby, o has an old claim, N the newest, D the newest on a dead node, u no check.
+	// A pod is a letter: s is a standby, o has an old report, N the newest, D the newest on a dead node, u no check.
 	newPod := func(letter rune) *Pod {
 		pod := &Pod{Status: PodStatus{IP: string(letter)}}
 		pod.Spec.Health = &Health{Primary: &Check{}}
 
 		switch letter {
 		case 'o':
-			pod.Status.Primary = &PrimaryClaim{Revision: 5, Since: time.Unix(99, 0)} // its clock is ahead
+			pod.Status.Primary = &PrimaryReport{Revision: 5, Since: time.Unix(99, 0)} // its clock is ahead
 		case 'N':
-			pod.Status.Primary = &PrimaryClaim{Revision: 9}
+			pod.Status.Primary = &PrimaryReport{Revision: 9}
 		case 'D':
-			pod.Status.Primary = &PrimaryClaim{Revision: 9}
+			pod.Status.Primary = &PrimaryReport{Revision: 9}
 			pod.Status.Reason = ReasonUnreachable
 		case 'u':
 			pod.Spec.Health = nil

@@ -172,7 +172,7 @@ type PodStatus struct {
 	Phase          Phase                      `json:"phase,omitempty" doc:"Phase of the pod's lifecycle." enum:"pending,starting,running,stopping,succeeded,failed,lost"`
 	Ready          bool                       `json:"ready" doc:"The main container is healthy and the pod is not stopping. Services send requests to it."`
 	ReadyAt        time.Time                  `json:"ready_at,omitzero" doc:"Since when the pod has been ready."`
-	Primary        *PrimaryClaim              `json:"primary,omitempty" doc:"Set while the pod passes health.primary. Of several pods of an app, only the newest claim counts."`
+	Primary        *PrimaryReport             `json:"primary,omitempty" doc:"Set while the pod passes health.primary. Of several pods of an app, only the newest report counts."`
 	IP             string                     `json:"ip,omitempty" doc:"IP address of the pod."`
 	Reason         Reason                     `json:"reason,omitempty" doc:"Why the pod is not ready, such as unschedulable, pulling or crash_loop."`
 	Message        string                     `json:"message,omitempty" doc:"The reason for people."`

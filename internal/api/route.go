@@ -57,7 +57,7 @@ type RouteSpec struct {
 
 	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up, and body is merged."`
 
-	DelegatedBy string   `json:"delegated_by,omitempty" doc:"Namespace of the route that has the hosts, and delegates some of their paths to this namespace. This route then claims no host, and has no certificate. Defaults to the namespace of such a route, if there is one."`
+	DelegatedBy string   `json:"delegated_by,omitempty" doc:"Namespace of the route that has the hosts, and delegates some of their paths to this namespace. This route then reserves no host, and has no certificate. Defaults to the namespace of such a route, if there is one."`
 	Requires    []string `json:"requires,omitempty" readOnly:"true" doc:"Only in effective: the protections of the route. An edge whose version does not know one of them refuses all requests."`
 }
 
@@ -232,7 +232,7 @@ func IsRouteObserved(r *Route) bool {
 const (
 	ReasonServiceMissing     Reason = "service_missing"     // a service of the route does not exist
 	ReasonNoEdge             Reason = "no_edge"             // no node serves routes
-	ReasonHostRevoked        Reason = "host_revoked"        // the namespace may no longer claim a host
+	ReasonHostRevoked        Reason = "host_revoked"        // the namespace may no longer use a host
 	ReasonAccessDenied       Reason = "access_denied"       // access.from refuses the clients of a route or service
 	ReasonRedirectLoop       Reason = "redirect_loop"       // a rule matches the target of its own redirect
 	ReasonIssuing            Reason = "issuing"             // an ACME order is in progress

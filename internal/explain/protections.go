@@ -160,7 +160,7 @@ func (g Protections) checkDelegator(r *api.Route) (problems []RouteProblem) {
 		own := r.Meta.Namespace
 		message := fmt.Sprintf("no route of namespace %s delegates a path of these hosts to namespace %s", by, own)
 		fix := fmt.Sprintf("Its team must add a rule with delegate = %q. ", own) +
-			"To claim the hosts instead, replace this route by one without delegated_by."
+			"To own the hosts instead, replace this route by one without delegated_by."
 
 		return []RouteProblem{newRouteProblem("hosts", newCause(r.Ref(), api.ReasonNotDelegated, message, fix))}
 	}

@@ -20,7 +20,7 @@ type RouteState struct {
 	Edges       api.RouteEdges
 	Nodes       []*api.Node
 	Network     api.Network
-	Revoked     error // why the namespace could not claim the hosts again, or nil
+	Revoked     error // why the namespace could not use the hosts again, or nil
 	Now         time.Time
 }
 
@@ -92,7 +92,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	if s.Revoked != nil {
 		const fix = "The route keeps serving. " +
-			"Changes are refused until you remove the host, or the namespace may claim it again."
+			"Changes are refused until you remove the host, or the namespace may use it again."
 
 		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}

@@ -31,7 +31,7 @@ const pingGroups = "net.ipv4.ping_group_range"
 func enterWithUsers(dir string, sharesIDs bool) (ids userns.Range, err error) {
 	ids = userns.SharedRange
 	if !sharesIDs {
-		if ids, err = userns.MachineClaims.Claim(dir); err != nil {
+		if ids, err = userns.MachineAllocator.Allocate(dir); err != nil {
 			return 0, err
 		}
 	}

@@ -74,7 +74,7 @@ func TestUserNamespaceLastsAsLongAsItsSandbox(t *testing.T) {
 
 	must(t, n.Teardown(t.Context(), "a"))
 
-	if _, err := os.Stat(fmt.Sprint(userns.MachineClaims, "/", first.IDs)); err == nil {
+	if _, err := os.Stat(fmt.Sprint(userns.MachineAllocator, "/", first.IDs)); err == nil {
 		t.Error("the range is still reserved after the end of its pod")
 	}
 }

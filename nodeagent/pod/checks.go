@@ -109,7 +109,7 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 		return
 	}
 
-	// A slow primary keeps its role until another member claims it.
+	// A slow primary keeps its role until another member reports it.
 	hasTimedOut := errors.Is(result, errNoAnswer) || errors.Is(result, errCommandTimeout)
 	if s.Arg == plan.CheckPrimary && hasTimedOut {
 		return

@@ -211,7 +211,7 @@ func (m *Manager) setPod(p api.Pod, asOf int64) {
 	}
 
 	w := newWorker(&m.cfg, m.startSlots, p, record)
-	w.predecessors = m.findPredecessors(w.claims)
+	w.predecessors = m.findPredecessors(w.dataKeys)
 	w.setPod(p, asOf)
 	m.addWorker(w)
 }

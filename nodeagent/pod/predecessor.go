@@ -26,37 +26,37 @@ type predecessor struct {
 	removed   <-chan struct{} // closed when the pod has left nothing on the node
 }
 
-// hostClaim starts the claim of a host directory.
-const hostClaim = "host "
+// hostKeyPrefix starts the key of a host directory.
+const hostKeyPrefix = "host "
 
-// listClaims returns keys for the ordinal, the host directories and the volumes of a pod.
-func listClaims(p *api.Pod) (claims []string) {
+// listDataKeys returns keys for the ordinal, the host directories and the volumes of a pod.
+func listDataKeys(p *api.Pod) (keys []string) {
 	if p.Spec.Ordinal != nil {
-		claims = append(claims, fmt.Sprintf("ordinal %s/%s/%d", p.Meta.Namespace, p.Spec.App, *p.Spec.Ordinal))
+		keys = append(keys, fmt.Sprintf("ordinal %s/%s/%d", p.Meta.Namespace, p.Spec.App, *p.Spec.Ordinal))
 	}
 
 	p.Spec.EachMount(func(_, _ string, m api.Mount) {
 		if isCollector := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isCollector {
-			claims = append(claims, hostClaim+m.Host)
+			keys = append(keys, hostKeyPrefix+m.Host)
 		}
 	})
 
 	for _, use := range p.Spec.Uses() {
-		claims = append(claims, fmt.Sprintf("volume %s/%s", p.Meta.Namespace, use.Name))
+		keys = append(keys, fmt.Sprintf("volume %s/%s", p.Meta.Namespace, use.Name))
 	}
 
-	return claims
+	return keys
 }
 
-// findPredecessors returns the forgotten pods with one of the claims, and all pods with one of the host directories.
-func (m *Manager) findPredecessors(claims []string) (found []predecessor) {
+// findPredecessors returns the forgotten pods with one of the keys, and all pods with one of the host directories.
+func (m *Manager) findPredecessors(keys []string) (found []predecessor) {
 	for _, w := range m.pods {
 		isForgotten := w.isWithdrawn && !w.deleted
-		isClaimed := func(claim string) bool {
-			return slices.Contains(claims, claim) && (isForgotten || strings.HasPrefix(claim, hostClaim))
+		isShared := func(key string) bool {
+			return slices.Contains(keys, key) && (isForgotten || strings.HasPrefix(key, hostKeyPrefix))
 		}
 
-		if slices.ContainsFunc(w.claims, isClaimed) {
+		if slices.ContainsFunc(w.dataKeys, isShared) {
 			found = append(found, predecessor{name: w.name, isLeaving: &w.isLeaving, removed: w.removed})
 		}
 	}

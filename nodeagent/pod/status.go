@@ -228,7 +228,7 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored 
 // encodeStatus returns the part of a status that the agent decides, for comparisons.
 func encodeStatus(st api.PodStatus) []byte {
 	if st.Primary != nil {
-		st.Primary = &api.PrimaryClaim{Since: st.Primary.Since}
+		st.Primary = &api.PrimaryReport{Since: st.Primary.Since}
 	}
 
 	b, err := json.Marshal(st)

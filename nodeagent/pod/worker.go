@@ -59,7 +59,7 @@ type worker struct {
 
 	// These fields do not change after the start, so Manager reads them, too.
 	name         string
-	claims       []string // see listClaims
+	dataKeys     []string // see listDataKeys
 	predecessors []predecessor
 	removed      chan struct{} // closed by Manager
 
@@ -124,7 +124,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		startSlots: startSlots,
 		pod:        p,
 		name:       p.Meta.Name,
-		claims:     listClaims(&p),
+		dataKeys:   listDataKeys(&p),
 		removed:    make(chan struct{}),
 		record:     record,
 		log:        cfg.Log.With("ref", p.Ref().String(), "uid", p.Meta.UID),

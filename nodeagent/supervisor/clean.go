@@ -59,7 +59,7 @@ func (s *Supervisor) Clean(ctx context.Context) error {
 		return fmt.Errorf("release the external addresses: %w", err)
 	}
 
-	defer userns.MachineClaims.Clean() // the claims of the pods end with the run directory
+	defer userns.MachineAllocator.Clean() // the ranges of the pods are freed with the run directory
 
 	// Each of these is tried, even if another one fails.
 	return errors.Join(

@@ -51,7 +51,7 @@ func NewObjectTable(kind api.AnyKind, objects []json.RawMessage, opts TableOptio
 	}
 
 	// A former primary that is paused or cut off still reports that role. Show only the newest (decision 103).
-	api.DropOutdatedClaims(pods)
+	api.DropOutdatedPrimaries(pods)
 
 	for _, o := range decoded {
 		var row []string

@@ -80,7 +80,7 @@ func (s *simulation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if node := r.URL.Query().Get("node"); s.primaryOn != "" && node == s.primaryOn {
-		lists["/v1/pods"] = []*api.Pod{{Status: api.PodStatus{Primary: &api.PrimaryClaim{}}}}
+		lists["/v1/pods"] = []*api.Pod{{Status: api.PodStatus{Primary: &api.PrimaryReport{}}}}
 	}
 
 	var response any

@@ -27,7 +27,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// team is the namespace of the routes. It may claim *.test, except for *.bank.test.
+// team is the namespace of the routes. It may use *.test, except for *.bank.test.
 const team = "team"
 
 // testCluster is the real API with a store in memory, the controllers of routes, an ACME authority and a name

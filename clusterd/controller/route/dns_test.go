@@ -180,8 +180,8 @@ func TestDNSFailuresHaveReasons(t *testing.T) {
 		reason api.Reason
 		text   string
 	}{
-		"thief":  {nil, api.ReasonDNSNotDelegated, "which namespace team may not claim"},
-		"shadow": {nil, api.ReasonDNSNotDelegated, "which namespace team may not claim"},
+		"thief":  {nil, api.ReasonDNSNotDelegated, "which namespace team may not use"},
+		"shadow": {nil, api.ReasonDNSNotDelegated, "which namespace team may not use"},
 		"away":   {nil, api.ReasonDNSNotDelegated, "away.example, which is in no zone"},
 		"loop":   {nil, api.ReasonDNSNotDelegated, "form a loop"},
 		"no-cname": {

@@ -345,9 +345,9 @@ func (s *service) addRoutes() {
 
 		s.result.Add(s.node.Position, route)
 
-		// Only the namespace default may claim hosts from the start.
+		// Only the namespace default may use hosts from the start.
 		if s.Namespace != "" && s.Namespace != "default" && !s.CreatesNamespace {
-			s.result.Report(s.node.Position, "the apply fails until namespace %s may claim the host %s: "+
+			s.result.Report(s.node.Position, "the apply fails until namespace %s may use the host %s: "+
 				"add it to allow.hosts there", s.Namespace, wanted.Host)
 		}
 	}

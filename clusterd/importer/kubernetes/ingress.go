@@ -85,7 +85,7 @@ func (c *converter) allowHost(s *site) {
 
 	namespace, isDeclared := declared.counterpart.(*api.Namespace)
 	if !isDeclared {
-		c.result.Report(s.first.position(), "the apply fails until namespace %s may claim the host: "+
+		c.result.Report(s.first.position(), "the apply fails until namespace %s may use the host: "+
 			"add it to allow.hosts there", s.first.namespace)
 
 		return

@@ -27,28 +27,28 @@ const (
 	numRanges        = 1023
 )
 
-// SharedRange is for all pods with a file system that stores the IDs of the machine. It is never claimed, and can
+// SharedRange is for all pods with a file system that stores the IDs of the machine. It is never allocated, and can
 // never change, because the files have it.
 const SharedRange = firstRange - Size
 
-// Claims is a directory with a symbolic link for each claimed range, to the directory of its holder.
-// A claim ends when that directory is removed, so a crash cannot leak one.
-type Claims string
+// Allocator is a directory with a symbolic link for each allocated range, to the directory of its holder.
+// An allocation ends when that directory is removed, so a crash cannot leak one.
+type Allocator string
 
-// MachineClaims has the claims of all nodes of the machine.
-const MachineClaims Claims = "/run/clusterd/users"
+// MachineAllocator has the allocations of all nodes of the machine.
+const MachineAllocator Allocator = "/run/clusterd/users"
 
-// Claim returns a range for the existing directory holder. No other holder gets it while the directory exists.
-func (c Claims) Claim(holder string) (Range, error) {
-	if err := os.MkdirAll(filepath.Dir(string(c)), 0o755); err != nil {
+// Allocate returns a range for the existing directory holder. No other holder gets it while the directory exists.
+func (a Allocator) Allocate(holder string) (Range, error) {
+	if err := os.MkdirAll(filepath.Dir(string(a)), 0o755); err != nil {
 		return 0, err
 	}
 
-	if err := os.MkdirAll(string(c), 0o700); err != nil {
+	if err := os.MkdirAll(string(a), 0o700); err != nil {
 		return 0, err
 	}
 
-	unlock, err := c.lock()
+	unlock, err := a.lock()
 	if err != nil {
 		return 0, err
 	}
@@ -59,7 +59,7 @@ func (c Claims) Claim(holder string) (Range, error) {
 
 	for i := range uint32(numRanges) {
 		ids := firstRange + Range((start+i)%numRanges*Size)
-		link := filepath.Join(string(c), strconv.Itoa(int(ids)))
+		link := filepath.Join(string(a), strconv.Itoa(int(ids)))
 
 		if target, _ := os.Readlink(link); target == holder {
 			return ids, nil
@@ -73,23 +73,23 @@ func (c Claims) Claim(holder string) (Range, error) {
 	return 0, fmt.Errorf("all %d ranges of user IDs of the machine are in use", numRanges)
 }
 
-// Clean removes the claims that have ended, and the directory if no others remain.
-func (c Claims) Clean() {
-	unlock, err := c.lock()
+// Clean removes the allocations that have ended, and the directory if no others remain.
+func (a Allocator) Clean() {
+	unlock, err := a.lock()
 	if err != nil {
 		return // the directory does not exist
 	}
 	defer unlock()
 
-	entries, _ := os.ReadDir(string(c))
+	entries, _ := os.ReadDir(string(a))
 	for _, entry := range entries {
-		removeIfEnded(filepath.Join(string(c), entry.Name()))
+		removeIfEnded(filepath.Join(string(a), entry.Name()))
 	}
 
-	_ = os.Remove(string(c))
+	_ = os.Remove(string(a))
 }
 
-// removeIfEnded removes a claim whose holder is gone, and reports whether its range is free.
+// removeIfEnded removes an allocation whose holder is gone, and reports whether its range is free.
 func removeIfEnded(link string) bool {
 	if _, err := os.Stat(link); !errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -100,8 +100,8 @@ func removeIfEnded(link string) bool {
 	return err == nil || errors.Is(err, fs.ErrNotExist)
 }
 
-func (c Claims) lock() (unlock func(), err error) {
-	dir, err := os.Open(string(c))
+func (a Allocator) lock() (unlock func(), err error) {
+	dir, err := os.Open(string(a))
 	if err != nil {
 		return nil, err
 	}

@@ -4,7 +4,7 @@
 // translate the owners of files.
 //
 // Invariants:
-//   - No range is claimed twice on a machine, even if it runs several nodes.
+//   - No range is allocated twice on a machine, even if it runs several nodes.
 //   - No process remains for a namespace. It is pinned as a file.
 package userns
 

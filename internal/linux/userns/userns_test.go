@@ -27,19 +27,19 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestNoRangeIsClaimedTwice(t *testing.T) {
+func TestNoRangeIsAllocatedTwice(t *testing.T) {
 	root := t.TempDir()
-	claims := Claims(filepath.Join(root, "claims"))
+	allocator := Allocator(filepath.Join(root, "allocations"))
 
-	claim := func(name string) (Range, error) {
+	allocate := func(name string) (Range, error) {
 		must(t, os.MkdirAll(filepath.Join(root, name), 0o700))
-		return claims.Claim(filepath.Join(root, name))
+		return allocator.Allocate(filepath.Join(root, name))
 	}
 
 	holders := map[Range]string{}
 
 	for i := range numRanges {
-		ids, err := claim(strconv.Itoa(i))
+		ids, err := allocate(strconv.Itoa(i))
 		must(t, err)
 
 		if holders[ids] != "" || ids%Size != 0 || ids < 1<<30 || ids+Size >= 1<<31 {
@@ -49,25 +49,25 @@ func TestNoRangeIsClaimedTwice(t *testing.T) {
 		holders[ids] = strconv.Itoa(i)
 	}
 
-	if ids, err := claim("7"); err != nil || holders[ids] != "7" {
-		t.Errorf("a second claim got the range %d (error: %v), want the same one", ids, err)
+	if ids, err := allocate("7"); err != nil || holders[ids] != "7" {
+		t.Errorf("a second allocation got the range %d (error: %v), want the same one", ids, err)
 	}
 
-	if ids, err := claim("late"); err == nil {
+	if ids, err := allocate("late"); err == nil {
 		t.Errorf("got the range %d although all are in use", ids)
 	}
 
 	must(t, os.Remove(filepath.Join(root, "7")))
 
-	if ids, err := claim("late"); err != nil || holders[ids] != "7" {
+	if ids, err := allocate("late"); err != nil || holders[ids] != "7" {
 		t.Errorf("got the range %d (error: %v), want that of the removed holder", ids, err)
 	}
 
 	must(t, os.Remove(filepath.Join(root, "8")))
-	claims.Clean()
+	allocator.Clean()
 
-	if left, _ := os.ReadDir(string(claims)); len(left) != numRanges-1 {
-		t.Errorf("%d claims are left after Clean, want %d", len(left), numRanges-1)
+	if left, _ := os.ReadDir(string(allocator)); len(left) != numRanges-1 {
+		t.Errorf("%d allocations are left after Clean, want %d", len(left), numRanges-1)
 	}
 }
 

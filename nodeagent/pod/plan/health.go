@@ -146,7 +146,7 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 	}
 }
 
-// addPrimaryResult claims the role with the first success, and gives it up at the threshold of failures.
+// addPrimaryResult takes the role with the first success, and gives it up at the threshold of failures.
 func (c *ContainerRecord) addPrimaryResult(check *api.Check, err error, at time.Time) {
 	switch {
 	case err == nil:
@@ -159,7 +159,7 @@ func (c *ContainerRecord) addPrimaryResult(check *api.Check, err error, at time.
 	}
 }
 
-// PrimaryRecord is the claim of the current run to be the primary. It is zero in a standby, so failed checks
+// PrimaryRecord says since when the current run is the primary. It is zero in a standby, so failed checks
 // write no checkpoint.
 type PrimaryRecord struct {
 	Since    time.Time `json:"since,omitzero"`

@@ -180,7 +180,7 @@ func TestChecksAfterAWake(t *testing.T) {
 	}
 }
 
-func TestPrimaryClaim(t *testing.T) {
+func TestPrimaryReport(t *testing.T) {
 	h := &api.Health{Primary: &api.Check{Threshold: new(3)}}
 
 	// Each letter is a check that passes or fails, a second after the previous one.
@@ -203,7 +203,7 @@ func TestPrimaryClaim(t *testing.T) {
 			}
 
 			if !c.Primary.Since.Equal(want) || c.Ready.Failures+c.Live.Failures > 0 {
-				t.Errorf("got %+v, want a claim since %s, and no effect on health", c, want)
+				t.Errorf("got %+v, want a report since %s, and no effect on health", c, want)
 			}
 		})
 	}

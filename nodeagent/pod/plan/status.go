@@ -59,21 +59,21 @@ func (p *planner) updateStatus() {
 	}
 
 	p.setReady(ready)
-	p.updatePrimaryClaim()
+	p.updatePrimaryReport()
 
 	if main := st.Containers[api.MainContainer]; main.State == api.ContainerRunning && st.StartedAt.IsZero() {
 		st.StartedAt = main.StartedAt
 	}
 }
 
-// updatePrimaryClaim reports the claim of the main container while that runs.
-func (p *planner) updatePrimaryClaim() {
+// updatePrimaryReport reports that the main container is the primary, while it runs.
+func (p *planner) updatePrimaryReport() {
 	st := &p.record.Status
 	st.Primary = nil
 
 	since := p.container(api.MainContainer).Primary.Since
 	if !since.IsZero() && st.Containers[api.MainContainer].State == api.ContainerRunning {
-		st.Primary = &api.PrimaryClaim{Since: since}
+		st.Primary = &api.PrimaryReport{Since: since}
 	}
 }
 

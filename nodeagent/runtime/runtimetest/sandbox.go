@@ -61,7 +61,7 @@ func NewSandbox(tb testing.TB, parent, pod string, spec SandboxSpec) runtime.San
 }
 
 func pinWithUsers(dir string) (firstID uint32, err error) {
-	ids, err := userns.MachineClaims.Claim(dir)
+	ids, err := userns.MachineAllocator.Allocate(dir)
 	if err != nil {
 		return 0, err
 	}

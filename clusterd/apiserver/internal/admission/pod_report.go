@@ -25,7 +25,7 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 		status.ReadyAt = correctReadyAt(status.ReadyAt, &pod.Status, t.Now)
 	}
 
-	status.Primary = admitPrimaryClaim(status.Primary, pod, t.Base().Revision)
+	status.Primary = admitPrimaryReport(status.Primary, pod, t.Base().Revision)
 
 	if status.IP == "" || status.IP == pod.Status.IP {
 		return nil
@@ -42,9 +42,9 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 	return err
 }
 
-// admitPrimaryClaim returns the claim to store. Only a new one gets the current revision of the store, so that a node
-// cannot renew an outdated claim by repeating it.
-func admitPrimaryClaim(reported *api.PrimaryClaim, pod *api.Pod, revision int64) *api.PrimaryClaim {
+// admitPrimaryReport returns the report to store. Only a new one gets the current revision of the store, so that a node
+// cannot renew an outdated report by repeating it.
+func admitPrimaryReport(reported *api.PrimaryReport, pod *api.Pod, revision int64) *api.PrimaryReport {
 	switch stored := pod.Status.Primary; {
 	case reported == nil || !pod.Spec.ChecksPrimary():
 		return nil
@@ -52,7 +52,7 @@ func admitPrimaryClaim(reported *api.PrimaryClaim, pod *api.Pod, revision int64)
 		return stored
 	}
 
-	return &api.PrimaryClaim{Since: reported.Since, Revision: revision}
+	return &api.PrimaryReport{Since: reported.Since, Revision: revision}
 }
 
 // correctReadyAt returns since when a pod counts as ready. Rollouts compare that with the clock of a server, so

@@ -37,7 +37,7 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 		return err
 	}
 
-	return hosts.Claim(t.Txn, grants, old, route)
+	return hosts.Reserve(t.Txn, grants, old, route)
 }
 
 // TrustResolver returns the users and certificate authorities of a route, and their problems.

@@ -12,8 +12,8 @@ import (
 // dnsRecordPrefix is the prefix of the records of DNS-01 challenges that may be in DNS.
 const dnsRecordPrefix = keyring.SealedPrefix + ".dns-records/"
 
-// CanClaim reports whether a new route of a namespace could have a host, as far as allow.hosts decides it.
-func (v *Vault) CanClaim(ctx context.Context, namespace, host string) (bool, error) {
+// CanUseHost reports whether a new route of a namespace could have a host, as far as allow.hosts decides it.
+func (v *Vault) CanUseHost(ctx context.Context, namespace, host string) (bool, error) {
 	snap, err := v.Cache.Latest(ctx)
 	if err != nil {
 		return false, err

@@ -59,13 +59,13 @@ func (a *Attempt) Close(ctx context.Context) {
 // Prepare finds the name and the zone for the record of a host in acme.dns, and checks all that it can without
 // a change. A mistake then costs no order.
 func (a *Attempt) Prepare(ctx context.Context, host string) error {
-	canClaim, err := a.solver.store.CanClaim(ctx, a.namespace, host)
+	canUse, err := a.solver.store.CanUseHost(ctx, a.namespace, host)
 	if err != nil {
 		return err
 	}
 
-	if !canClaim {
-		return newError(api.ReasonHostRevoked, "namespace %s may no longer claim %s, so it gets no certificate for it",
+	if !canUse {
+		return newError(api.ReasonHostRevoked, "namespace %s may no longer use %s, so it gets no certificate for it",
 			a.namespace, host)
 	}
 
@@ -145,9 +145,9 @@ func (a *Attempt) checkTarget(ctx context.Context, start, name, domain string) e
 		return nil
 	}
 
-	canClaim, err := a.solver.store.CanClaim(ctx, a.namespace, strings.TrimPrefix(name, challengeLabel))
-	if err == nil && !canClaim {
-		return newError(api.ReasonDNSNotDelegated, "%s is a CNAME to %s, which namespace %s may not claim",
+	canUse, err := a.solver.store.CanUseHost(ctx, a.namespace, strings.TrimPrefix(name, challengeLabel))
+	if err == nil && !canUse {
+		return newError(api.ReasonDNSNotDelegated, "%s is a CNAME to %s, which namespace %s may not use",
 			start, name, a.namespace)
 	}
 

@@ -7,7 +7,7 @@
 // Invariants:
 //   - A record is stored before it is published, and stays stored until it is removed from DNS. So any later
 //     leader can remove it, whatever has happened to its route and to the network.
-//   - A namespace gets records only for hosts that it may claim. A CNAME leads only to such a name, or into a
+//   - A namespace gets records only for hosts that it may use. A CNAME leads only to such a name, or into a
 //     zone that the platform team has named for challenges.
 //   - Errors contain no credentials.
 package dns01
@@ -29,7 +29,7 @@ import (
 type Store interface {
 	// ReadSecret returns nil if the secret does not exist.
 	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
-	CanClaim(ctx context.Context, namespace, host string) (bool, error)
+	CanUseHost(ctx context.Context, namespace, host string) (bool, error)
 	WriteDNSRecord(ctx context.Context, record routecert.DNSRecord) error
 	RemoveDNSRecord(ctx context.Context, record routecert.DNSRecord) error
 	ListDNSRecords(ctx context.Context) ([]routecert.DNSRecord, error)

@@ -25,10 +25,10 @@ func ReadStagedGrants(t *state.Txn, namespace string, hosts ...string) (Grants, 
 	return newGrants(t.Peek, namespace, overlapping)
 }
 
-// CheckRoute refuses the hosts of a route that its namespace may not claim.
+// CheckRoute refuses the hosts of a route that its namespace may not use.
 func (g Grants) CheckRoute(route *api.Route) error {
 	if route.Effective.DelegatedBy != "" {
-		return nil // it claims none
+		return nil // it reserves none
 	}
 
 	namespace := route.Meta.Namespace
@@ -74,9 +74,9 @@ func CheckIssuer(t *state.Txn, route *api.Route) error {
 
 func hostPath(i int) string { return fmt.Sprintf("spec.hosts[%d]", i) }
 
-// Claim checks that no other route is in the way of the hosts that route does not hold yet. old is
+// Reserve checks that no other route is in the way of the hosts that route does not hold yet. old is
 // its previous version, or nil.
-func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) error {
+func Reserve(t *state.Txn, grants Grants, old *state.Object, route *api.Route) error {
 	previous, err := state.View[*api.Route](old)
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func Claim(t *state.Txn, grants Grants, old *state.Object, route *api.Route) err
 
 		holder := slices.IndexFunc(routes, func(other *api.Route) bool {
 			return areRivals(other, route) && slices.ContainsFunc(other.Spec.Hosts, func(taken string) bool {
-				return grants.hasConflict(claim{route.Meta.Namespace, host}, claim{other.Meta.Namespace, taken})
+				return grants.hasConflict(reservation{route.Meta.Namespace, host}, reservation{other.Meta.Namespace, taken})
 			})
 		})
 		if holder >= 0 {

@@ -1,4 +1,4 @@
-// Package hosts decides which route may claim a host.
+// Package hosts decides which route may use a host.
 //
 // Invariants:
 //   - No two routes have the same host, unless one only serves paths that are delegated to it.
@@ -18,7 +18,7 @@ import (
 // Grants has allow.hosts by namespace.
 type Grants map[string][]string
 
-// ReadGrants returns the grants that decide whether a namespace may claim some hosts, and any host that they match.
+// ReadGrants returns the grants that decide whether a namespace may use some hosts, and any host that they match.
 func ReadGrants(snap *state.Snapshot, namespace string, hosts ...string) (Grants, error) {
 	overlapping, err := state.Search(snap, api.Namespaces, state.Overlapping(hosts...)...)
 	if err != nil {
@@ -48,18 +48,18 @@ func newGrants(get func(key string) *state.Object, own string, others []*api.Nam
 	return g, nil
 }
 
-// Check returns an error if the routes of a namespace may not claim a host, which may be a wildcard.
+// Check returns an error if the routes of a namespace may not use a host, which may be a wildcard.
 func (g Grants) Check(namespace, host string) error {
 	// Without allow.hosts, the default namespace may use all hosts that no other namespace was granted.
 	isImplicit := namespace == api.DefaultNamespace && len(g[namespace]) == 0
 	own := rankMatch(g[namespace], host)
 	if own == 0 && !isImplicit {
 		if granted := g[namespace]; len(granted) > 0 {
-			return fmt.Errorf("namespace %s may not claim %s, only %s: add it to allow.hosts of the namespace",
+			return fmt.Errorf("namespace %s may not use %s, only %s: add it to allow.hosts of the namespace",
 				namespace, host, strings.Join(granted, ", "))
 		}
 
-		return fmt.Errorf("namespace %s may not claim %s: set allow = { hosts = [%[2]q] } on the namespace",
+		return fmt.Errorf("namespace %s may not use %s: set allow = { hosts = [%[2]q] } on the namespace",
 			namespace, host)
 	}
 
@@ -91,14 +91,14 @@ func rankMatch(patterns []string, host string) (rank int) {
 	return rank
 }
 
-// claim is a host of a route in a namespace.
-type claim struct{ namespace, host string }
+// reservation is a host of a route in a namespace.
+type reservation struct{ namespace, host string }
 
-// hasConflict reports whether two routes cannot have these claims together. Edges prefer the more
+// hasConflict reports whether two routes cannot have these reservations together. Edges prefer the more
 // specific host. So a wildcard conflicts with the hosts of other namespaces below it, except for
 // those that are not meant for its own namespace.
-func (g Grants) hasConflict(a, b claim) bool {
-	losesTo := func(wide, narrow claim) bool {
+func (g Grants) hasConflict(a, b reservation) bool {
+	losesTo := func(wide, narrow reservation) bool {
 		return api.MatchesHost(wide.host, narrow.host) && g.Check(wide.namespace, narrow.host) == nil
 	}
 
