@@ -30,10 +30,6 @@ const (
 func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fence int64) error {
 	for wait.Sleep(ctx, problemInterval) == nil {
 		snap := cache.Current()
-		if snap == nil {
-			continue
-		}
-
 		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
 		for _, kind := range explain.ProblemKinds {
 			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)

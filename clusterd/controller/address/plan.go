@@ -187,8 +187,8 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	health := n.Status.Health
 
 	// Without nodeagent, an edge gets no changes and is not restarted (decision 52), so routes get no grace.
-	hasLostEdge := r.network != nil && health.Reason == api.ReasonNodeagentStopped
-	isInGrace := isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
+	isEdgeUnmanaged := r.network != nil && health.Reason == api.ReasonNodeagentStopped
+	isInGrace := isHolder && !isEdgeUnmanaged && graceLeft(n, p.now) > 0
 	isReady := health.Verdict == api.VerdictReady || isInGrace
 	hasReadyPod, hasPod := r.podNodes[n.Meta.Name]
 

@@ -20,7 +20,7 @@ func (c *controller) measureUsage(
 	snap *reconcile.Snapshot, ns *api.Namespace,
 ) (used api.Used, requeueAfter time.Duration) {
 	left := usageInterval - time.Since(c.summedAt[ns.Meta.Name])
-	if left > 0 && left <= usageInterval {
+	if left > 0 {
 		return ns.Status.Used, left
 	}
 
