@@ -83,6 +83,7 @@ func planScale(
 ) (replicas int, next []estimate) {
 	replicas = min(max(desired, s.MinAwake()), s.Max)
 
+	// One estimate from before the window stays, because it shows that the window is covered.
 	longest := max(s.UpWindow.D(), s.DownWindow.D())
 	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool {
 		return now.Sub(e.at) > longest+scaleInterval
@@ -208,7 +209,7 @@ func countRequired(target *int, used, requested int64, known, ready int) int {
 		return ready
 	}
 
-	required := int(math.Ceil(float64(known)*ratio - 1e-9))
+	required := int(math.Ceil(float64(known)*ratio - 1e-9)) // a rounding error must not add a pod
 	if ratio > 1 {
 		required += ready - known // assume that the other pods are at the target
 	}
@@ -216,42 +217,37 @@ func countRequired(target *int, used, requested int64, known, ready int) int {
 	return required
 }
 
-// dropUnplacedReplicas lowers the desired number of pods to those that have had room, so that a rollout does not fail
+// limitToPlaced lowers the wanted number of pods to those that have had room, so that a rollout does not fail
 // for pods that only the autoscaler wants. It never goes below scale.min, and never gives up a replica that has had a
-// node: a revision that needs more room than the previous one must fail, not shrink the app.
-func (p *Plan) dropUnplacedReplicas(app *api.App, s workload.State) {
+// node: a revision that needs more room than the previous one must fail, not shrink the app. placed is for ro.Placed.
+func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s workload.State) (desired, placed int) {
 	scale := app.Effective.Scale
-	st := &p.Status
-	ro := &st.Rollout
-
 	if scale == nil || ro.Phase != api.RolloutInProgress {
-		return
+		return wanted, ro.Placed
 	}
 
 	running := newPodSets(s.Pods, "").running()
-	ro.Placed = min(max(ro.Placed, p.countPlaced(running)), st.Desired)
+	bound := workload.Filter(running, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
+
+	_, owners := splitLenders(bound, bound) // two pods that share a reservation have room for one replica
+	placed = len(owners)
+
+	// The ordinals below those of the pods count too, so that no pod which was there before is given up. Later in the
+	// rollout, a new ordinal may just have taken the room of a smaller one.
+	if isStarting {
+		for _, pod := range bound {
+			placed = max(placed, api.Deref(pod.Spec.Ordinal)+1)
+		}
+	}
+
+	placed = min(max(ro.Placed, placed), wanted)
 
 	exceedsQuota := api.Deref(app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
 
 	if lacksRoom && ro.HeldSince.IsZero() { // a canary that is held waits for no pod
-		st.Desired = max(ro.Placed, scale.MinAwake())
-	}
-}
-
-// countPlaced returns how many pods have a node. At the start of a rollout it includes the ordinals below theirs, so
-// that no pod which was there before is given up. Later, a new ordinal may just have taken the room of a smaller one.
-func (p *Plan) countPlaced(pods []*api.Pod) int {
-	placed := workload.Filter(pods, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
-
-	n := len(placed) - countLoans(placed) // two pods that share a reservation have room for one replica
-	if !p.StartsRollout {
-		return n
+		return max(placed, scale.MinAwake()), placed
 	}
 
-	for _, pod := range placed {
-		n = max(n, api.Deref(pod.Spec.Ordinal)+1)
-	}
-
-	return n
+	return wanted, placed
 }

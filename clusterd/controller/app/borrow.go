@@ -18,13 +18,12 @@ func (p *planner) mayBorrow(rev revision) bool {
 		return false
 	}
 
+	// An old pod can stop first. None does for a canary.
 	if p.countCanary() == 0 && (p.update.Surge.IsNone() || p.Status.Ready > p.minAvailable) {
 		return false
 	}
 
-	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name }
-
-	return slices.ContainsFunc(p.pods.outdated, isOther) || slices.ContainsFunc(p.pods.current, isOther)
+	return slices.ContainsFunc(p.pods.outdated, func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name })
 }
 
 // recreateToBorrow stops the pods without a node that were created while a ready pod could still stop for them, if
@@ -41,31 +40,14 @@ func (p *planner) recreateToBorrow(g podGroup) {
 	}
 }
 
-// countLoans returns how many of the pods borrow from one of the others.
-func countLoans(pods []*api.Pod) int {
-	isLender := findLenders(pods)
-	return len(workload.Filter(pods, func(pod *api.Pod) bool { return isLender[pod.Meta.UID] }))
-}
-
-// findLenders returns the UIDs of the pods from which the given ones have borrowed.
-func findLenders(borrowers []*api.Pod) map[string]bool {
+// splitLenders separates the pods from which one of the borrowers borrows from the others.
+func splitLenders(pods, borrowers []*api.Pod) (lenders, others []*api.Pod) {
 	isLender := map[string]bool{}
 	for _, pod := range borrowers {
-		if pod.Spec.Lender != "" {
-			isLender[pod.Spec.Lender] = true
-		}
+		isLender[pod.Spec.Lender] = pod.Spec.Lender != ""
 	}
 
-	return isLender
-}
-
-// sortLendersFirst moves the pods to the front from which one of the borrowers borrows, so that loans end soon.
-func sortLendersFirst(pods, borrowers []*api.Pod) []*api.Pod {
-	isLender := findLenders(borrowers)
-	lenders := workload.Filter(pods, func(pod *api.Pod) bool { return isLender[pod.Meta.UID] })
-	others := workload.Filter(pods, func(pod *api.Pod) bool { return !isLender[pod.Meta.UID] })
-
-	return append(lenders, others...)
+	return splitPods(pods, func(pod *api.Pod) bool { return isLender[pod.Meta.UID] })
 }
 
 // mentionLoan returns the cause with the lender, if its pod was killed for memory while it borrowed.

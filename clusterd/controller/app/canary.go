@@ -7,6 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A canary is a few pods of the new revision that run in addition to the stable ones. When they are healthy, the
+// rollout is held until they are promoted or the rollout is aborted.
+
 // countCanary returns how many canary pods run beside the pods of the last healthy revision. It is 0
 // if the app has no canary, or the canary was promoted.
 func (p *planner) countCanary() int {
@@ -27,27 +30,24 @@ func (p *planner) promoteCanary() {
 		return
 	}
 
-	ro := &p.Status.Rollout
-	if ro.Number > 0 && p.Status.Intent.Promote == ro.Number {
-		p.markPromoted("by a user")
-		return
+	ro := p.rollout
+	why := "by a user"
+
+	// A request names its rollout, so that it cannot promote the next one too.
+	if p.Status.Intent.Promote != ro.Number {
+		delay := p.update.AutoPromote.D()
+		if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() || p.awaitsRequests {
+			return
+		}
+
+		if left := delay - p.now.Sub(ro.HeldSince); left > 0 {
+			p.requeue(left)
+			return
+		}
+
+		why = "healthy for " + delay.String()
 	}
 
-	delay := p.update.AutoPromote.D()
-	if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() || p.awaitsRequests {
-		return
-	}
-
-	if left := delay - p.now.Sub(ro.HeldSince); left > 0 {
-		p.requeue(left)
-		return
-	}
-
-	p.markPromoted("healthy for " + delay.String())
-}
-
-func (p *planner) markPromoted(why string) {
-	ro := &p.Status.Rollout
 	ro.Promoted = true
 	ro.HeldSince = time.Time{}
 	ro.ProgressAt = p.now
@@ -58,13 +58,13 @@ func (p *planner) markPromoted(why string) {
 // replaceFatalStablePod stops one pod of the last healthy revision that cannot run, while the canary is held. That
 // may last for days. The failure must not count against the rollout, so the age of the pod serves as the backoff.
 func (p *planner) replaceFatalStablePod() {
-	if p.Status.Rollout.HeldSince.IsZero() {
+	if p.rollout.HeldSince.IsZero() {
 		return
 	}
 
 	for i, pod := range p.pods.outdated {
 		hasExited := api.Deref(pod.Status.Fatal).ExitCode != nil // its node restarts the container, or ends the pod
-		if pod.Spec.Revision != p.healthy.name || !cannotRun(pod) || hasExited {
+		if !p.isStable(pod) || !cannotRun(pod) || hasExited {
 			continue
 		}
 
@@ -83,9 +83,10 @@ func (p *planner) replaceFatalStablePod() {
 // holdCanary holds the rollout while all canary pods are healthy. The deadline does not count
 // meanwhile.
 func (p *planner) holdCanary() {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 	switch isHealthy := p.isCanaryHealthy(); {
-	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests: // an apply ends with the hold
+	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests:
+		// terraform apply succeeds with the hold, so that must not begin while the requests are suspicious.
 		ro.HeldSince = p.now
 		p.requeue(p.update.AutoPromote.D())
 		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())

@@ -26,13 +26,6 @@ type contentRestore struct {
 
 func (r contentRestore) String() string { return fmt.Sprintf("< %s %s -> %s", r.of, r.from, r.to) }
 
-// isTargetOversized reports whether nodes would refuse the pods of the rollout, for which no running pod must stop.
-// A rollback is not affected: it uses earlier versions than the declared ones.
-func (p *planner) isTargetOversized() bool {
-	return api.Deref(p.Status.Missing).Reason == api.ReasonFilesTooLarge &&
-		maps.Equal(p.target.contents, p.state.ResolveContents(p.target.template).Contents)
-}
-
 // findMissingContent returns which config or secret the target revision lacks, or nil.
 func (p *planner) findMissingContent() *api.Cause {
 	if p.target.isComplete() {
@@ -43,7 +36,7 @@ func (p *planner) findMissingContent() *api.Cause {
 		return missing
 	}
 
-	// The next rollout uses it.
+	// It exists by now, but a rollout keeps the versions with which it has started. The next one uses it.
 	return &api.Cause{
 		Reason:  api.ReasonDeadline,
 		Message: "a config or secret was created after the rollout had started",
@@ -57,7 +50,7 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 	declared := p.state.ResolveContents(p.target.template)
 	for _, of := range slices.Sorted(maps.Keys(failed.Contents)) {
 		if p.state.Refused[api.ContentRef(p.app.Meta.Namespace, of)] != nil {
-			continue
+			continue // the API would refuse the whole rollback again
 		}
 
 		from := failed.Contents[of]
@@ -66,6 +59,7 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 			continue
 		}
 
+		// A restore would also roll back the other users, for which the version works.
 		isHealthyElsewhere := p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from)
 		if isHealthyElsewhere || !p.canCauseFailure(of, failed.Cause) {
 			keepsChange = true
@@ -89,19 +83,6 @@ func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
 	}
 
 	return true
-}
-
-// contentsAfterRestore returns the versions that pods with the template use after the restores of the
-// plan.
-func (p *planner) contentsAfterRestore(t api.PodTemplate) map[string]string {
-	contents := maps.Clone(p.state.ResolveContents(t).Contents)
-	for _, r := range p.restores {
-		if contents[r.of] == r.from {
-			contents[r.of] = r.to
-		}
-	}
-
-	return contents
 }
 
 // restoreContents returns the writes that declare earlier versions of configs and secrets again. The

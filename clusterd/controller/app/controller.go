@@ -162,6 +162,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		state.Scaled = c.autoscaler.countReplicas(app, state)
 	}
 
+	// Only applying a plan shows what the API refuses and what fits the nodes. The next plan works around that, so that
+	// one refused pod does not block the status and all other changes.
 	for replans := 0; ; replans++ {
 		p := ComputePlan(app, state)
 
@@ -188,7 +190,11 @@ func recordObstacle(state *workload.State, p Plan, err error) bool {
 
 	hasNewRefusal := state.Refused.AddFrom(err)
 
-	if surge, isSmaller := p.shrinkSurge(p.countWithinQuota(state.Refused)); isSmaller {
+	// The quota has room for the pods before the first one that it refuses.
+	room := slices.IndexFunc(p.Create, func(pod *api.Pod) bool {
+		return api.Deref(state.Refused[batch.RefOf(api.Pods, pod)]).Reason == api.ReasonQuota
+	})
+	if surge, isSmaller := p.shrinkSurge(room); room >= 0 && isSmaller {
 		state.MaxSurge = surge
 	}
 
@@ -222,6 +228,7 @@ func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, of, version stri
 	return slices.ContainsFunc(workload.AppsByContent.List(snap, app.Meta.Namespace, of), func(other *api.App) bool {
 		healthy := other.Status.LastHealthy()
 
+		// A rollout without pods completes with any version, so it proves nothing.
 		return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
 			healthy.Contents[of] == version
 	})

@@ -14,6 +14,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Demand is the number of open requests that the edges count for an app. Apps scale and fall asleep by it.
+
 // demandInterval is the time between two questions to the edges.
 const demandInterval = 5 * time.Second
 
@@ -86,7 +88,13 @@ func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requ
 
 	m.answeredAt = time.Now()
 	m.latest.Store(next)
-	m.plans.Enqueue(listMaySleep(r.Snapshot)...)
+
+	// The other apps use the measurement when the autoscaler enqueues them.
+	for _, app := range appsWithDemand.List(r.Snapshot, "") {
+		if app.Effective.CanSleep() {
+			m.plans.Enqueue(batch.RefOf(api.Apps, app))
+		}
+	}
 
 	return demandInterval, nil
 }
@@ -103,17 +111,6 @@ func (m *demandMonitor) sources() []reconcile.Source {
 			return refs
 		}),
 	}
-}
-
-// listMaySleep returns the apps that a measurement can put to sleep.
-func listMaySleep(snap *reconcile.Snapshot) (refs []api.Ref) {
-	for _, app := range appsWithDemand.List(snap, "") {
-		if app.Effective.CanSleep() {
-			refs = append(refs, batch.RefOf(api.Apps, app))
-		}
-	}
-
-	return refs
 }
 
 // listAppOf returns the app of a service if it follows the demand. The service may be nil.
@@ -164,7 +161,7 @@ func (m *measurement) sum(services []*api.Service) *workload.Demand {
 		}
 
 		sum.UsedAt = workload.SelectLatest(sum.UsedAt, m.at.Add(-time.Duration(d.IdleSeconds)*time.Second))
-		sum.Average += float64(d.Average) / 1000
+		sum.Average += float64(d.Average) / 1000 // edges report thousandths
 		sum.HasPods = sum.HasPods || d.HasPods
 	}
 

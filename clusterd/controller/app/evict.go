@@ -2,6 +2,7 @@ package app
 
 import (
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -10,10 +11,10 @@ import (
 // evictions has the running pods that have to leave their nodes.
 type evictions map[*api.Pod]workload.Eviction
 
-// planEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
-// eviction. It requeues the app for those of which that is not known yet.
-func (p *Plan) planEvictions(app *api.App, s workload.State, pods []*api.Pod) evictions {
-	found := evictions{}
+// findEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
+// eviction (decision 103). recheck is the time after which that is known of the next one.
+func findEvictions(app *api.App, pods []*api.Pod, s workload.State) (found evictions, recheck time.Duration) {
+	found = evictions{}
 	for _, pod := range pods {
 		e, isEvicted := s.EvictionOf(pod)
 		if !isEvicted || s.StaysForMove(pod) {
@@ -25,13 +26,13 @@ func (p *Plan) planEvictions(app *api.App, s workload.State, pods []*api.Pod) ev
 		}
 
 		if left := workload.UntilPeersKnown(pod, s.Nodes[pod.Spec.Node], s.Now); left > 0 {
-			p.requeue(left)
+			recheck = workload.Earlier(recheck, left)
 			continue
 		}
 
 		isNeeded := false
 		if pod.Spec.Ordinal != nil {
-			staying, _ := found.split(pods)
+			staying, _ := found.split(pods) // two evicted members must not each count on the other
 			isNeeded = api.DescribeQuorumRisk(app, pod, staying, s.Nodes) != ""
 		}
 
@@ -39,25 +40,17 @@ func (p *Plan) planEvictions(app *api.App, s workload.State, pods []*api.Pod) ev
 		case !isNeeded:
 			found[pod] = e
 		case api.IsDrainForced(s.Nodes[pod.Spec.Node]):
-			e.Deadline = s.Now
+			e.Deadline = s.Now // only an overdue pod stops regardless of the quorum
 			found[pod] = e
 		}
 	}
 
-	return found
+	return found, recheck
 }
 
 // split separates pods that may stay on their nodes from evicted ones.
 func (e evictions) split(pods []*api.Pod) (stay, evicted []*api.Pod) {
-	for _, pod := range pods {
-		if _, isEvicted := e[pod]; isEvicted {
-			evicted = append(evicted, pod)
-		} else {
-			stay = append(stay, pod)
-		}
-	}
-
-	return stay, evicted
+	return splitPods(pods, func(pod *api.Pod) bool { return e[pod].Reason == "" })
 }
 
 // whyReplaced returns why another pod replaces this one: it is evicted, or has an old revision.
@@ -74,7 +67,7 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 // host directory.
 func (e evictions) mustStopFirst() bool {
 	for pod, eviction := range e {
-		// The pods of a disk have the run lease.
+		// A CSI volume that only one node can attach counts as local. Its pods have on_isolation set.
 		hasOnlyClusterVolumes := len(pod.Spec.VolumeDrivers) == len(pod.Spec.Uses()) && pod.Spec.OnIsolation == ""
 		writesLocalVolume := pod.Spec.Writes() != "" && !hasOnlyClusterVolumes
 
@@ -86,14 +79,8 @@ func (e evictions) mustStopFirst() bool {
 	return false
 }
 
-// stopOverduePods stops evicted pods whose deadline has passed, even if their replacements are not
-// ready.
-func (p *planner) stopOverduePods() {
-	p.pods.current = p.stopOverdue(p.pods.current)
-	p.pods.outdated = p.stopOverdue(p.pods.outdated)
-}
-
-// stopOverdue stops those of the pods whose eviction is overdue, and returns the others.
+// stopOverdue stops those of the pods whose eviction is overdue, even if their replacements are not ready. It returns
+// the others.
 func (p *planner) stopOverdue(pods []*api.Pod) (others []*api.Pod) {
 	for _, pod := range pods {
 		eviction := p.evictions[pod]

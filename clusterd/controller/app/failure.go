@@ -33,7 +33,7 @@ func (p *planner) findFailure() *api.Cause {
 	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool {
 		return pod.Status.Fatal != nil && p.isRolloutFailure(pod)
 	})
-	if n := p.Status.Rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
+	if n := p.rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
 		pod := fatal[0]
 
 		c := *pod.Status.Fatal
@@ -46,6 +46,7 @@ func (p *planner) findFailure() *api.Cause {
 		return &c
 	}
 
+	// Without a fatal cause, a failure may be chance. Pods that end together count once, as in removeEndedPods.
 	failed := workload.Filter(p.pods.ended, func(pod *api.Pod) bool { return p.isFailure(pod) && !p.isTolerated(pod) })
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
@@ -55,12 +56,16 @@ func (p *planner) findFailure() *api.Cause {
 		return explain.PodCause(pod, api.ReasonCrashLoop, message)
 	}
 
-	return p.mode.findFailure(budget)
+	if api.Deref(p.app.Effective.PerNode) {
+		return p.findNodeCrash(budget)
+	}
+
+	return nil
 }
 
 // startInitialGrace starts initial_grace_period at the first crash loop, so that a slow pull does not use it up.
 func (p *planner) startInitialGrace() {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 	if p.initialGrace == 0 || !ro.CrashedAt.IsZero() {
 		return
 	}
@@ -75,17 +80,6 @@ func (p *planner) startInitialGrace() {
 	}
 }
 
-// renewDeadline starts the deadline of the rollout again if it has passed while the control plane was away. No
-// rollout can make progress then.
-func (p *planner) renewDeadline() {
-	ro := &p.Status.Rollout
-
-	hasPassed := p.now.Sub(ro.ProgressAt) >= p.update.Deadline.D()+p.healthyFor
-	if hasPassed && p.state.CatchUpLeft(ro.ProgressAt) > 0 {
-		ro.ProgressAt = p.now
-	}
-}
-
 // findStall returns a cause if the rollout cannot make progress, or has made none before its deadline.
 // recheck is the time after which the result may change.
 func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
@@ -96,10 +90,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	if isIdle && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
 		pod := unhealthy[0]
 
-		since := pod.Meta.CreatedAt
-		if since.Before(p.Status.Rollout.ProgressAt) {
-			since = p.Status.Rollout.ProgressAt
-		}
+		since := workload.SelectLatest(pod.Meta.CreatedAt, p.rollout.ProgressAt) // progress may have made room
 
 		recheck = schedulingTimeout - p.now.Sub(since)
 		if recheck <= 0 {
@@ -107,8 +98,9 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 		}
 	}
 
+	// A pod is progress only after healthy_for, which may be longer than the deadline.
 	deadline := p.update.Deadline.D()
-	if left := deadline + p.healthyFor - p.now.Sub(p.Status.Rollout.ProgressAt); left > 0 {
+	if left := deadline + p.healthyFor - p.now.Sub(p.rollout.ProgressAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 
@@ -119,6 +111,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 		return explain.DeadlineCause(unhealthy[0], stall), recheck
 	}
 
+	// The stored status has the refusal. This plan has none before its pods are tried again.
 	if refusal := p.app.Status.Refused; refusal != nil {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall + "; " + batch.DescribeRefusal(refusal)}, recheck
 	}

@@ -7,8 +7,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A pod that writes to a host directory would find it empty on another node. So the rollout records the host node
+// of each ordinal, or one for all replicas, and later pods run only there.
+
 // inheritHostNodes returns the nodes of host directories for the rollout after previous. Only a change of the spec
-// leaves a node, because its plan has warned about that.
+// leaves a node, because its Terraform plan has warned about that.
 func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api.Node) []string {
 	names := slices.Clone(previous.HostNodes)
 	for i, name := range names {
@@ -20,16 +23,17 @@ func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api
 	return names
 }
 
-// recordHostNodes adds to a rollout the nodes on which pods have got their first host directories.
-func recordHostNodes(ro *api.Rollout, app *api.App, s workload.State) {
+// findHostNodes returns the host nodes of a rollout, and those on which pods have got their first host directories.
+func findHostNodes(ro api.Rollout, app *api.App, s workload.State) []string {
 	if !app.Effective.StaysWithHost() {
-		return
+		return ro.HostNodes
 	}
 
 	for _, pod := range s.Pods {
 		node := pod.Spec.Node
 		ordinal := api.Deref(pod.Spec.Ordinal)
 
+		// No node is recorded for two ordinals, because they would share its directory.
 		isKnown := ro.HostNode(ordinal) != "" || slices.Contains(ro.HostNodes, node)
 		if isKnown || pod.Spec.WritesHost() == "" || !app.Effective.KeepsHostNode(s.Nodes[node]) {
 			continue
@@ -40,6 +44,8 @@ func recordHostNodes(ro *api.Rollout, app *api.App, s workload.State) {
 		names[ordinal] = node
 		ro.HostNodes = names
 	}
+
+	return ro.HostNodes
 }
 
 // findHostNode returns the only node on which a pod of the revision may run, or "".

@@ -3,17 +3,37 @@ package app
 import (
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A node is isolated while it reaches no server. A stateful pod there either stops when its run lease ends, so that
+// another node can take over its ordinal, or keeps running and is not replaced. See decisions 37 and 61.
+
 // chooseIsolation returns on_isolation of a new pod with the template. With auto, a pod depends on the run lease
 // only if a replacement could run on another node.
-func (p *stateful) chooseIsolation(t api.PodTemplate) string {
-	if declared := p.app.Effective.Stateful.OnIsolation; declared != api.AutoIsolated {
+func chooseIsolation(app *api.App, t api.PodTemplate, s workload.State) string {
+	if declared := app.Effective.Stateful.OnIsolation; declared != api.AutoIsolated {
 		return declared
 	}
 
-	if p.hasLocalData(t) || p.countCandidates(t.Placement) == 1 {
+	if hasLocalData(t, s) {
+		return api.KeepIsolated
+	}
+
+	want := api.Deref(t.Placement)
+	needs := app.Effective.Needs(s.Policy)
+
+	// The health and the cordons of nodes do not count, because these pass.
+	candidates := 0
+	for _, n := range s.Nodes {
+		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
+		if isSelected && !n.Status.Lacks.HasAny(needs) {
+			candidates++
+		}
+	}
+
+	if candidates == 1 {
 		return api.KeepIsolated
 	}
 
@@ -22,33 +42,17 @@ func (p *stateful) chooseIsolation(t api.PodTemplate) string {
 
 // hasLocalData reports whether a pod writes to a host directory, or has a volume that is on one node or does not
 // exist yet.
-func (p *stateful) hasLocalData(t api.PodTemplate) bool {
+func hasLocalData(t api.PodTemplate, s workload.State) bool {
 	return t.WritesHost() != "" || slices.ContainsFunc(t.Uses(), func(use api.VolumeUse) bool {
-		return api.Deref(p.state.Volumes[use.Name]).Effective.Driver == nil
+		return api.Deref(s.Volumes[use.Name]).Effective.Driver == nil
 	})
-}
-
-// countCandidates returns the number of nodes whose labels, taints and capabilities fit. Their health and cordons
-// do not count, because these pass.
-func (p *stateful) countCandidates(placement *api.Placement) (count int) {
-	want := api.Deref(placement)
-	needs := p.app.Effective.Needs(p.state.Policy)
-
-	for _, n := range p.state.Nodes {
-		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
-		if isSelected && !n.Status.Lacks.HasAny(needs) {
-			count++
-		}
-	}
-
-	return count
 }
 
 // hasDeclaredIsolation reports whether a pod reacts to an isolated node as its app declares. Nodes that join or
 // leave do not change that, because they must not restart pods.
-func (p *stateful) hasDeclaredIsolation(pod *api.Pod) bool {
-	isAuto := p.app.Effective.Stateful.OnIsolation == api.AutoIsolated
-	dependsOnNodes := isAuto && !p.hasLocalData(pod.Spec.PodTemplate)
+func hasDeclaredIsolation(app *api.App, pod *api.Pod, s workload.State) bool {
+	isAuto := app.Effective.Stateful.OnIsolation == api.AutoIsolated
+	dependsOnNodes := isAuto && !hasLocalData(pod.Spec.PodTemplate, s)
 
-	return dependsOnNodes || pod.Spec.OnIsolation == p.chooseIsolation(pod.Spec.PodTemplate)
+	return dependsOnNodes || pod.Spec.OnIsolation == chooseIsolation(app, pod.Spec.PodTemplate, s)
 }

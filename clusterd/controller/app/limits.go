@@ -12,6 +12,8 @@ import (
 // program that exits at once fails the rollout also in the last wave.
 const settleTime = time.Second
 
+// A pod is healthy when it has been ready for healthy_for. The first healthy pod proves its revision.
+
 // limits has the numbers that a plan must respect. They do not change while it is computed.
 type limits struct {
 	healthLimits
@@ -88,11 +90,12 @@ func chooseHealthLimits(app *api.App, r revisions, pods podSets) healthLimits {
 	})
 
 	switch {
-	case r.hasFailedRollback():
+	case r.hasFailedRollback(): // its pods may be ready only between two crashes
 		return healthLimits{healthyFor: recoveryTime, stableFor: recoveryTime}
-	case r.isResize:
+	case r.isResize: // an earlier rollout has proved the revision
 		return healthLimits{}
 	case r.isFirst && !replacesReady && app.Effective.Health != nil && !declaresHealthyFor(app):
+		// No serving pod is at stake, and the check shows that the program has started, so the first apply ends early.
 		return healthLimits{healthyFor: healthyFor, stableFor: api.FirstHealthyFor}
 	}
 
@@ -112,7 +115,7 @@ func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
 		}
 
 		if _, isInit := pod.Spec.Init[name]; isInit && c.Last.Code == 0 {
-			continue
+			continue // it is meant to exit
 		}
 
 		required = l.healthyFor

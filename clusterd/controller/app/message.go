@@ -15,9 +15,9 @@ import (
 
 // describeStatus returns what the app waits for, for programs and for people. The reason is "" if all
 // pods are ready.
-func (p *planner) describeStatus(silentEdge string) (reason api.Reason, message string) {
+func (p *planner) describeStatus() (reason api.Reason, message string) {
 	st := p.Status
-	ro := p.Status.Rollout
+	ro := p.rollout
 	hasJustRolledBack := ro.IsRollback() && ro.StartedAt.Equal(p.now)
 	hasFailed := ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused
 
@@ -31,9 +31,11 @@ func (p *planner) describeStatus(silentEdge string) (reason api.Reason, message 
 	case st.Refused != nil:
 		return st.Refused.Reason, batch.DescribeRefusal(st.Refused)
 	case st.IsSleeping():
-		return api.ReasonSleeping, p.describeSleep()
-	case st.Ready >= p.desired && len(p.evictions) == 0 && silentEdge != "":
-		return "", "stays awake, because the edge of node " + silentEdge + " does not answer"
+		return api.ReasonSleeping, fmt.Sprintf(
+			"sleeping since %s, after %s without a request; the next request through a route wakes it",
+			st.Sleep.Since.Format(time.RFC3339), p.app.Effective.Scale.Idle)
+	case st.Ready >= p.desired && len(p.evictions) == 0 && p.goal.silentEdge != "":
+		return "", "stays awake, because the edge of node " + p.goal.silentEdge + " does not answer"
 	case st.Ready >= p.desired:
 		return p.describeEvictions()
 	}
@@ -54,7 +56,7 @@ func (p *planner) describeStatus(silentEdge string) (reason api.Reason, message 
 // describeQuotaWait returns the end of a message if pods of the last healthy revision lack quota, or "".
 func (p *planner) describeQuotaWait() string {
 	refusal := p.Status.Refused
-	if api.Deref(refusal).Reason != api.ReasonQuota || api.Deref(p.Status.Rollout.Cause).Reason == api.ReasonQuota {
+	if api.Deref(refusal).Reason != api.ReasonQuota || api.Deref(p.rollout.Cause).Reason == api.ReasonQuota {
 		return ""
 	}
 
@@ -63,7 +65,7 @@ func (p *planner) describeQuotaWait() string {
 
 // describeRollout returns how far the rollout in progress is, and what it waits for.
 func (p *planner) describeRollout() (reason api.Reason, message string) {
-	ro := p.Status.Rollout
+	ro := p.rollout
 	switch missing := p.findMissingContent(); {
 	case !ro.HeldSince.IsZero():
 		return api.ReasonCanaryHeld, p.describeCanary() + p.describeQuotaWait()
@@ -105,7 +107,7 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 
 // describeWaveWait returns the end of a message if a wave waits for more than the start of its pods, or "".
 func (p *planner) describeWaveWait() string {
-	ro := p.Status.Rollout
+	ro := p.rollout
 	if ro.Wave == 0 {
 		return ""
 	}
@@ -142,7 +144,7 @@ func (p *planner) describeProgress(healthy int, revision string) string {
 // describeCanary returns since when the canary is healthy, and how to continue the rollout.
 func (p *planner) describeCanary() string {
 	app := fmt.Sprintf("app/%s -n %s", p.app.Meta.Name, p.app.Meta.Namespace)
-	since := p.Status.Rollout.HeldSince
+	since := p.rollout.HeldSince
 
 	next := "promote it with clusterd rollout promote " + app +
 		", or abort the rollout with clusterd rollout abort " + app

@@ -22,7 +22,11 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 
 	hasPod := map[string]bool{}
 	for _, pod := range s.Pods {
-		if !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded() && !awaitsCapability(pod, s) {
+		// A pod would wait forever for a node that has lost a capability since the pod was created.
+		target := s.Nodes[pod.Spec.Target]
+		isStuck := pod.Spec.Node == "" && target != nil && target.Status.Lacks.HasAny(pod.Spec.Needs())
+
+		if !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded() && !isStuck {
 			hasPod[nodeOf(pod)] = true
 		}
 	}
@@ -43,12 +47,6 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 	return names
 }
 
-// awaitsCapability reports whether a pod cannot get its node, which has lost a capability since the pod was created.
-func awaitsCapability(pod *api.Pod, s workload.State) bool {
-	target := s.Nodes[pod.Spec.Target]
-	return pod.Spec.Node == "" && target != nil && target.Status.Lacks.HasAny(pod.Spec.Needs())
-}
-
 // nodeOf returns the node that a pod runs on or is meant for. Pods that were created before the app
 // became per_node have no target.
 func nodeOf(pod *api.Pod) string { return cmp.Or(pod.Spec.Node, pod.Spec.Target) }
@@ -65,50 +63,41 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 }
 
 // perNode plans the pods of a per_node app.
-type perNode struct {
-	*planner
-	nodes []string // that need a pod
-}
+type perNode struct{ *planner }
 
-func (p *perNode) countDesired() int { return len(p.nodes) }
-
-// classifyPods takes two groups of pods out of the plan, so that rollouts neither stop them nor wait for them.
+// classifyPerNode takes two groups of pods out of the plan, so that rollouts neither stop them nor wait for them.
 //   - A dead node may only be cut off, and its pod cannot be replaced elsewhere.
 //   - A lingering pod leaves its node after other pods, which may need it: a log collector, for example.
-func (p *perNode) classifyPods(pods podSets) podSets {
+func classifyPerNode(pods podSets, g goal, s workload.State) podSets {
 	isIgnored := func(pod *api.Pod) bool {
-		return p.isOnDeadNode(pod) && isAllowed(p.app.Effective.Placement, p.state.Nodes[pod.Spec.Node], true)
+		return isOnDeadNode(pod, s) && isAllowed(g.app.Effective.Placement, s.Nodes[pod.Spec.Node], true)
 	}
-	pods.lingering = workload.Filter(slices.DeleteFunc(pods.running(), isIgnored), p.mustLinger)
+	pods.lingering = workload.Filter(pods.running(), func(pod *api.Pod) bool {
+		return !isIgnored(pod) && mustLinger(pod, g, s)
+	})
 
 	isLeftOut := func(pod *api.Pod) bool { return isIgnored(pod) || slices.Contains(pods.lingering, pod) }
 	pods.current = slices.DeleteFunc(pods.current, isLeftOut)
 	pods.outdated = slices.DeleteFunc(pods.outdated, isLeftOut)
 
-	// Nothing stops on a node that is gone, and its return causes another plan.
-	isReachable := func(pod *api.Pod) bool { return !p.state.Nodes[pod.Spec.Node].Status.Health.Gone() }
-	if slices.ContainsFunc(pods.lingering, isReachable) {
-		p.requeue(lingerInterval)
-	}
-
 	return pods
 }
 
-func (p *perNode) isOnDeadNode(pod *api.Pod) bool {
-	node := p.state.Nodes[pod.Spec.Node]
+func isOnDeadNode(pod *api.Pod, s workload.State) bool {
+	node := s.Nodes[pod.Spec.Node]
 	return node != nil && node.Status.Health.Verdict == api.VerdictDead
 }
 
-// findFailure returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
+// findNodeCrash returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
 // or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after another.
-func (p *perNode) findFailure(budget int) *api.Cause {
-	isUnproved := p.healthyFor > 0 && p.Status.Rollout.Healthy == 0
+func (p *planner) findNodeCrash(budget int) *api.Cause {
+	isUnproved := p.healthyFor > 0 && p.rollout.Healthy == 0
 	if !isUnproved || len(p.pods.outdated) == 0 {
 		return nil
 	}
 
 	lost := workload.Filter(p.pods.all, func(pod *api.Pod) bool {
-		return p.isOnDeadNode(pod) && pod.Spec.Revision == p.target.name && p.isNew(pod)
+		return isOnDeadNode(pod, p.state) && pod.Spec.Revision == p.target.name && p.isNew(pod)
 	})
 	if len(lost) <= budget {
 		return nil
@@ -127,27 +116,25 @@ func (p *perNode) findFailure(budget int) *api.Cause {
 
 // mustLinger reports whether a pod is evicted together with pods of other workloads that have not ended yet.
 // That includes their grace period after the deadline. A driver also waits for its volumes.
-func (p *perNode) mustLinger(pod *api.Pod) bool {
+func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
+	node := pod.Spec.Node
 	isLeaving := func(pod *api.Pod) bool {
-		eviction, _ := p.state.EvictionOf(pod)
+		eviction, _ := s.EvictionOf(pod)
 		return eviction.IsForced && !workload.HasEnded(pod)
 	}
 
-	mustStopFirst := api.Deref(p.app.Effective.Update).Strategy == api.StrategyRecreate &&
-		pod.Spec.Revision != p.Status.Rollout.Revision
-	if p.state.ListServed == nil || mustStopFirst || !isLeaving(pod) {
+	// Rollouts do not wait for a lingering pod, and recreate promises that two revisions never run at once.
+	mustStopFirst := api.Deref(g.app.Effective.Update).Strategy == api.StrategyRecreate &&
+		pod.Spec.Revision != g.app.Status.Rollout.Revision
+	if s.ListServed == nil || mustStopFirst || !isLeaving(pod) {
 		return false
 	}
 
-	isReplaced := slices.Contains(p.nodes, pod.Spec.Node) // a new revision tolerates the taint
+	isReplaced := slices.Contains(g.nodes, node) // a new revision tolerates the taint
+	hasVolumes := pod.Spec.Driver != nil && s.HasAttachment != nil && s.HasAttachment(node, pod.Spec.Driver.Name)
+	isNeeded := hasVolumes || slices.ContainsFunc(s.ListServed(node), isLeaving)
 
-	return !isReplaced && (slices.ContainsFunc(p.state.ListServed(pod.Spec.Node), isLeaving) || p.hasVolumes(pod))
-}
-
-// hasVolumes reports whether a pod is a driver that has yet to unmount or detach a volume of its node.
-func (p *perNode) hasVolumes(pod *api.Pod) bool {
-	driver := pod.Spec.Driver
-	return driver != nil && p.state.HasAttachment != nil && p.state.HasAttachment(pod.Spec.Node, driver.Name)
+	return isNeeded && !isReplaced
 }
 
 // updatePods plans the next step towards one pod of the target revision on each node. The old pod on
@@ -166,7 +153,7 @@ func (p *perNode) updatePods(parallel int) {
 	unhealthy := 0 // nodes without a healthy pod
 	available := 0 // ready pods
 	var outdated []*api.Pod
-	for _, node := range p.nodes {
+	for _, node := range p.goal.nodes {
 		pod := podOf[node]
 		switch {
 		case pod == nil:
@@ -190,7 +177,7 @@ func (p *perNode) updatePods(parallel int) {
 
 	for _, pod := range outdated {
 		switch {
-		case unhealthy >= parallel || backoff > 0:
+		case unhealthy >= parallel || backoff > 0: // during a backoff, the node would stay without a pod
 			return
 		case !pod.Status.Ready:
 			p.stopPod(pod, oldRevision, "old revision, not ready")
@@ -213,7 +200,7 @@ func (p *perNode) selectPods() map[string]*api.Pod {
 	for _, pod := range slices.Concat(workload.Ready(running), workload.Filter(running, isUnready)) {
 		node := nodeOf(pod)
 		switch {
-		case !slices.Contains(p.nodes, node):
+		case !slices.Contains(p.goal.nodes, node):
 			p.stopPod(pod, unwantedNode, "the app needs no pod on this node any more")
 		case podOf[node] != nil:
 			p.stopPod(pod, surplus, "more than one pod on its node")
@@ -230,7 +217,7 @@ func (p *perNode) stopUnneeded() { p.stopEvicted(p.pods.current) }
 // stopEvicted stops those of the pods whose nodes have to be emptied.
 func (p *perNode) stopEvicted(pods []*api.Pod) {
 	for _, pod := range pods {
-		if eviction := p.evictions[pod]; eviction.IsForced && !slices.Contains(p.nodes, nodeOf(pod)) {
+		if eviction := p.evictions[pod]; eviction.IsForced && !slices.Contains(p.goal.nodes, nodeOf(pod)) {
 			p.stopPod(pod, eviction.Reason, eviction.Message)
 		}
 	}
@@ -247,7 +234,7 @@ func (p *perNode) fillGaps(rev revision) {
 	}
 
 	backoff := p.backoff()
-	for _, node := range p.nodes {
+	for _, node := range p.goal.nodes {
 		switch {
 		case hasPod[node]:
 		case backoff > 0:

@@ -189,6 +189,7 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 		writes = append(writes, batch.PutStatus(api.Apps, &o))
 	}
 
+	// The rollout in the status above already has the generation that this write creates.
 	if p.Rollback != nil {
 		declared := client.Declared{
 			Kind: api.Apps.Name,
@@ -205,19 +206,16 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 // are not positive.
 func (p *Plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
+func newEvent(reason api.Reason, format string, args ...any) api.Event {
+	return api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: eventSource}
+}
+
 func (p *Plan) addEvent(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{
-		Reason:  reason,
-		Message: fmt.Sprintf(format, args...),
-		By:      eventSource,
-	})
+	p.events = append(p.events, newEvent(reason, format, args...))
 }
 
 func (p *Plan) addWarning(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{
-		Warning: true,
-		Reason:  reason,
-		Message: fmt.Sprintf(format, args...),
-		By:      eventSource,
-	})
+	event := newEvent(reason, format, args...)
+	event.Warning = true
+	p.events = append(p.events, event)
 }

@@ -11,18 +11,122 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// planner computes the plan of one app at one moment. Its steps add to Plan, and take the pods that they stop out of
-// the running ones. All other fields are set once.
+// ComputePlan returns the next step for an app: of its rollout while that is in progress, else to
+// replace failed and evicted pods. A nil app does not exist any more, and its pods are removed.
+func ComputePlan(app *api.App, s workload.State) Plan {
+	if app == nil || app.Meta.IsDeleting() {
+		return planDeletion(app, s)
+	}
+
+	// What should run, what does run, and what has to leave its node?
+	goal := chooseGoal(app, s)
+	pods := classifyPods(goal, s)
+	evicted, recheck := findEvictions(goal.app, pods.running(), s)
+
+	plan := planStatus(goal, pods, s)
+	plan.requeue(recheck)
+
+	// Which revision replaces which, and how fast?
+	revs := newRevisions(app, &plan.Status, s)
+	allowed := computeLimits(goal.app, revs, pods, evicted, s)
+
+	p := &planner{
+		Plan:      &plan,
+		revisions: revs,
+		limits:    allowed,
+		app:       app,
+		update:    api.Deref(app.Effective.Update),
+		state:     s,
+		now:       s.Now,
+		goal:      goal,
+		pods:      pods,
+		evictions: evicted,
+		names:     newPodNames(app.Meta.Name, s.Pods),
+	}
+
+	return p.planPods()
+}
+
+// goal is what an app should run now: which rollout, and how many pods.
+type goal struct {
+	app           *api.App // a copy, whose status has that rollout and number
+	nodes         []string // that need a pod of a per_node app
+	startsRollout bool
+	silentEdge    string // a node that keeps the idle app awake, because its edge does not answer
+	events        []api.Event
+}
+
+func chooseGoal(app *api.App, s workload.State) goal {
+	var nodes []string
+
+	wanted := api.Deref(app.Effective.Replicas)
+	if api.Deref(app.Effective.PerNode) {
+		nodes = selectNodes(app, s)
+		wanted = len(nodes)
+	} else if scale := app.Effective.Scale; scale != nil {
+		wanted = min(max(cmp.Or(s.Scaled, app.Status.Desired), scale.MinAwake()), scale.Max)
+	}
+
+	status, events := chooseRollout(app, wanted, s)
+	startsRollout := len(events) > 0
+	status.Rollout.HostNodes = findHostNodes(status.Rollout, app, s)
+
+	awake, placed := limitToPlaced(app, status.Rollout, startsRollout, wanted, s)
+	status.Rollout.Placed = placed
+
+	sleep := planSleep(app, status.Rollout, awake, s)
+	status.Sleep = sleep.state
+	status.Desired = sleep.desired
+
+	next := *app
+	next.Status = status
+
+	return goal{
+		app:           &next,
+		nodes:         nodes,
+		startsRollout: startsRollout,
+		silentEdge:    sleep.silentEdge,
+		events:        append(events, sleep.events...),
+	}
+}
+
+// planStatus returns a plan that only reports the goal and the pods.
+func planStatus(g goal, pods podSets, s workload.State) Plan {
+	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, events: g.events}
+	p.Status.Refused = nil // each plan tries again what the API has refused
+	p.Status.Unrouted = s.IsUnrouted
+	p.countPods(pods)
+	p.recordPrimary(pods)
+
+	if g.app.Effective.Stateful != nil {
+		p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.current, s.Now)
+		for _, pod := range pods.all {
+			p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
+		}
+	}
+
+	// The pods that a lingering pod waits for belong to other apps, so their end causes no plan of this one. Nothing
+	// stops on a node that is gone, and its return does cause one.
+	isReachable := func(pod *api.Pod) bool { return !s.Nodes[pod.Spec.Node].Status.Health.Gone() }
+	if slices.ContainsFunc(pods.lingering, isReachable) {
+		p.requeue(lingerInterval)
+	}
+
+	return p
+}
+
+// planner is the last stage of ComputePlan, and has the results of the others. Its steps change only Plan, names,
+// awaitsRequests, and pods, in which overdue and failed ones move to stopping.
 type planner struct {
-	Plan
+	*Plan
 	revisions
 	limits
 
-	app       *api.App
+	app       *api.App // as it is stored, with the status of the previous plan
 	update    api.Update
 	state     workload.State
 	now       time.Time
-	mode      mode
+	goal      goal
 	pods      podSets
 	evictions evictions
 	names     podNames
@@ -30,12 +134,50 @@ type planner struct {
 	awaitsRequests bool // the errors of the new pods are suspicious, so the rollout goes no further
 }
 
-// mode has the steps in which replicated, per-node and stateful apps differ.
+// planPods returns the plan with the pods to create, stop and remove.
+func (p *planner) planPods() Plan {
+	p.allowedSurge = p.surge
+	if p.state.MaxSurge > 0 {
+		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
+	}
+
+	// No limit holds these pods back, so the next steps must not count them as available.
+	p.pods.current = p.stopOverdue(p.pods.current)
+	p.pods.outdated = p.stopOverdue(p.pods.outdated)
+
+	if p.rollout.Phase == api.RolloutInProgress {
+		p.continueRollout()
+	} else {
+		p.maintainPods()
+	}
+
+	if p.rollout.Revision != p.target.name { // after a rollback, other pods count as updated
+		p.countPods(newPodSets(p.pods.all, p.rollout.Revision))
+	}
+
+	// Edges hold the requests of a woken app until a pod is ready. Its last node starts one fastest: it has the images.
+	if p.app.Effective.CanSleep() && p.Status.Ready == 0 && !p.Status.Sleep.WokeAt.IsZero() {
+		for _, pod := range p.Create {
+			pod.Spec.Wake = &api.PodWake{Node: p.Status.Sleep.Node}
+		}
+	}
+
+	p.Volumes = withVolumeProtection(p.Volumes, p.app, p.state)
+	p.Status.Reason, p.Status.Message = p.describeStatus()
+
+	if len(p.Create) > 0 {
+		p.addEvent(api.ReasonPodsCreated, "created %s", workload.Names(p.Create))
+	}
+
+	for _, stop := range p.Stop {
+		p.addEvent(api.ReasonStopping, "%s is stopped: %s", stop.Pod.Meta.Name, stop.Message)
+	}
+
+	return *p.Plan
+}
+
+// mode has the steps in which replicated, per-node and stateful apps differ. A plan takes at most one of them.
 type mode interface {
-	// countDesired returns how many pods the app needs, unless it sleeps.
-	countDesired() int
-	// classifyPods corrects the sets into which their phases and revisions have put the pods.
-	classifyPods(podSets) podSets
 	// updatePods plans the next step towards the desired pods of the target revision. At most parallel of them
 	// are not healthy at a time.
 	updatePods(parallel int)
@@ -43,16 +185,14 @@ type mode interface {
 	stopUnneeded()
 	// fillGaps keeps the app running with pods of a revision, while a rollout waits or after it has failed.
 	fillGaps(revision)
-	// findFailure returns a cause if more than budget pods have failed in a way that their status does not show.
-	findFailure(budget int) *api.Cause
 }
 
-func newMode(p *planner) mode {
+func (p *planner) chooseMode() mode {
 	switch spec := p.app.Effective; {
 	case api.Deref(spec.PerNode):
-		return &perNode{planner: p, nodes: selectNodes(p.app, p.state)}
+		return &perNode{p}
 	case spec.Stateful != nil:
-		return &stateful{planner: p, podOf: map[int]*api.Pod{}}
+		return &stateful{planner: p, isVolumePlanned: map[string]bool{}}
 	}
 
 	return &replicated{p}
@@ -68,6 +208,22 @@ type podSets struct {
 	ended    []*api.Pod
 	// lingering has the pods of a per_node app that wait until other pods have left their node.
 	lingering []*api.Pod
+	// byOrdinal has the newest pod of each ordinal of a stateful app, which may have ended.
+	byOrdinal map[int]*api.Pod
+}
+
+// classifyPods sorts the pods of an app by what they contribute to its goal.
+func classifyPods(g goal, s workload.State) podSets {
+	pods := newPodSets(s.Pods, g.app.Status.Rollout.Revision)
+
+	switch spec := g.app.Effective; {
+	case api.Deref(spec.PerNode):
+		return classifyPerNode(pods, g, s)
+	case spec.Stateful != nil:
+		return classifyMembers(pods, g.app, s)
+	}
+
+	return pods
 }
 
 func newPodSets(pods []*api.Pod, revision string) (s podSets) {
@@ -94,75 +250,6 @@ func isStopping(pod *api.Pod) bool { return pod.Meta.IsDeleting() && !workload.H
 // running returns the pods that neither stop nor have ended.
 func (s podSets) running() []*api.Pod { return slices.Concat(s.current, s.outdated) }
 
-// hasOther reports whether pods of other revisions run or stop.
-func (s podSets) hasOther(revision string) bool {
-	return len(s.outdated) > 0 ||
-		slices.ContainsFunc(s.stopping, func(pod *api.Pod) bool { return pod.Spec.Revision != revision })
-}
-
-// ComputePlan returns the next step for an app: of its rollout while that is in progress, else to
-// replace failed and evicted pods. A nil app does not exist any more, and its pods are removed.
-func ComputePlan(app *api.App, s workload.State) Plan {
-	if app == nil || app.Meta.IsDeleting() {
-		return planDeletion(app, s)
-	}
-
-	p := &planner{app: app, update: api.Deref(app.Effective.Update), state: s, now: s.Now}
-	p.Status = app.Status
-	p.Status.History = slices.Clone(p.Status.History)
-	p.Status.Refused = nil
-
-	p.mode = newMode(p)
-	p.Status.Desired = p.mode.countDesired()
-	p.startRollout(app, s)
-	recordHostNodes(&p.Status.Rollout, app, s)
-	p.dropUnplacedReplicas(app, s)
-	silentEdge := p.planSleep(app, s)
-
-	p.revisions = newRevisions(app, &p.Status)
-	p.target.isOversized = p.isTargetOversized()
-	p.pods = p.mode.classifyPods(newPodSets(s.Pods, p.target.name))
-	p.names = newPodNames(app.Meta.Name, s.Pods)
-
-	sized := *app
-	sized.Status.Desired = p.Status.Desired
-	p.evictions = p.planEvictions(&sized, s, p.pods.running())
-	p.limits = computeLimits(&sized, p.revisions, p.pods, p.evictions, s)
-
-	p.allowedSurge = p.surge
-	if s.MaxSurge > 0 {
-		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
-	}
-
-	p.countPods(p.pods)
-	p.recordPrimary(p.pods)
-	p.stopOverduePods()
-
-	if p.Status.Rollout.Phase == api.RolloutInProgress {
-		p.continueRollout()
-	} else {
-		p.maintainPods()
-	}
-
-	if p.Status.Rollout.Revision != p.target.name { // the rollout has just been rolled back
-		p.countPods(newPodSets(s.Pods, p.Status.Rollout.Revision))
-	}
-
-	p.markAwaitedPods()
-	p.updateVolumeProtection(app, s)
-	p.Status.Reason, p.Status.Message = p.describeStatus(silentEdge)
-
-	if len(p.Create) > 0 {
-		p.addEvent(api.ReasonPodsCreated, "created %s", workload.Names(p.Create))
-	}
-
-	for _, stop := range p.Stop {
-		p.addEvent(api.ReasonStopping, "%s is stopped: %s", stop.Pod.Meta.Name, stop.Message)
-	}
-
-	return p.Plan
-}
-
 // planDeletion stops the pods of a deleted app, and removes the app when none is left.
 func planDeletion(app *api.App, s workload.State) (p Plan) {
 	sets := newPodSets(s.Pods, "")
@@ -175,7 +262,7 @@ func planDeletion(app *api.App, s workload.State) (p Plan) {
 		return p
 	}
 
-	p.updateVolumeProtection(app, s)
+	p.Volumes = withVolumeProtection(nil, app, s)
 
 	p.Status = app.Status
 	p.countPods(sets)
@@ -190,15 +277,6 @@ func planDeletion(app *api.App, s workload.State) (p Plan) {
 	p.Status.Message = fmt.Sprintf("being deleted: waits for %s to end", workload.Names(s.Pods))
 
 	return p
-}
-
-// countReplicas returns how many pods an app with replicas or scale needs now, unless it sleeps.
-func countReplicas(app *api.App, s workload.State) int {
-	if scale := app.Effective.Scale; scale != nil {
-		return min(max(cmp.Or(s.Scaled, app.Status.Desired), scale.MinAwake()), scale.Max)
-	}
-
-	return api.Deref(app.Effective.Replicas)
 }
 
 // countPods sets the numbers of pods in the status.

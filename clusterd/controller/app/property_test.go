@@ -111,7 +111,8 @@ func (m *model) applyPlan() bool {
 	}
 
 	writes := p.Writes(m.app.Ref(), m.app)
-	hasEvictions := len(new(Plan).planEvictions(m.app, state, m.listRunning())) > 0
+	evicted, _ := findEvictions(m.app, m.listRunning(), state)
+	hasEvictions := len(evicted) > 0
 	m.checkSpread(p)
 	m.checkStopOrder(p)
 	m.checkPromotion(p)
@@ -567,7 +568,11 @@ func TestHealthyFor(t *testing.T) {
 			stable = min(stable, time.Duration(since)*time.Second)
 		}
 
-		p := &planner{now: plantest.Now, limits: limits{healthLimits: healthLimits{healthyFor: want, stableFor: want}}}
+		p := &planner{
+			Plan:   &Plan{},
+			now:    plantest.Now,
+			limits: limits{healthLimits: healthLimits{healthyFor: want, stableFor: want}},
+		}
 		if len(pod.Status.Containers) == 0 {
 			p.healthyFor = time.Hour // only matters after an exit
 		}

@@ -26,8 +26,12 @@ const (
 // rollout it creates pods of the last healthy revision. A first rollout that failed keeps its failed
 // pods for a while, because they show the cause, and then tries again.
 func (p *planner) maintainPods() {
-	if p.Status.Rollout.Phase == api.RolloutComplete {
-		expireFailures(&p.Status, p.now)
+	if p.rollout.Phase == api.RolloutComplete {
+		if p.now.Sub(p.Status.FailedAt) >= failureMemory {
+			p.Status.Failures = 0
+			p.Status.FailedAt = time.Time{}
+		}
+
 		p.replaceFatalPod()
 		p.removeEndedPods(p.pods.ended)
 		p.updatePods()
@@ -35,21 +39,32 @@ func (p *planner) maintainPods() {
 		return
 	}
 
-	rev := p.target
 	if p.healthy.name != "" {
-		rev = p.healthy
 		p.removeEndedPods(p.pods.ended)
-	} else {
-		p.removeOldFailures()
+		p.chooseMode().fillGaps(p.healthy)
+
+		return
 	}
 
-	p.mode.fillGaps(rev)
+	var removable []*api.Pod
+	for _, pod := range p.pods.ended {
+		showsCause := pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting()
+		if left := maxBackoff - p.now.Sub(pod.Status.EndedAt); left > 0 && showsCause {
+			p.requeue(left)
+		} else {
+			removable = append(removable, pod)
+		}
+	}
+
+	p.removeEndedPods(removable)
+	p.chooseMode().fillGaps(p.target)
 }
 
 // countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
 // failed rollback have recovered. It requeues the app for the time when the next one has.
 func (p *planner) countRolledBackSurplus() int {
-	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || len(p.Stop) > 0 || len(p.evictions) > 0 {
+	losesPods := len(p.Stop) > 0 || len(p.evictions) > 0 // the counts below would include pods that are leaving
+	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || losesPods {
 		return 0
 	}
 
@@ -65,27 +80,12 @@ func (p *planner) countRolledBackSurplus() int {
 	return min(serving, max(0, recovered+serving-p.desired))
 }
 
-// removeOldFailures removes ended pods, except those that failed within the last maxBackoff.
-func (p *planner) removeOldFailures() {
-	var removable []*api.Pod
-	for _, pod := range p.pods.ended {
-		left := maxBackoff - p.now.Sub(pod.Status.EndedAt)
-		if left > 0 && pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting() {
-			p.requeue(left)
-			continue
-		}
-
-		removable = append(removable, pod)
-	}
-
-	p.removeEndedPods(removable)
-}
-
 // removeEndedPods removes ended pods for good, and counts those that failed.
 func (p *planner) removeEndedPods(ended []*api.Pod) {
 	hasFailure := false
 	for _, pod := range ended {
-		if !p.isEpochStored(pod) {
+		// Until the stored status has the epoch of a stateful pod, only the pod keeps it from being used again.
+		if pod.Spec.Epoch > p.app.Status.Epoch {
 			continue
 		}
 
@@ -96,28 +96,25 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 
 		hasFailure = hasFailure || p.isFailure(pod)
 		if pod.Status.Fatal != nil && p.isRolloutFailure(pod) {
-			p.Status.Rollout.Failed++
+			p.rollout.Failed++
 		}
 
 		p.addWarning(api.ReasonPodReplaced, "%s is %s and is replaced: %s",
 			pod.Meta.Name, pod.Status.Phase, explain.PodMessage(pod))
 	}
 
+	// Pods that fail together count once, or a single accident would lead to the longest backoff.
 	if hasFailure {
 		recordFailure(&p.Status, p.now)
 	}
 }
-
-// isEpochStored reports whether the status has stored the epoch of a pod, so that the pod can be
-// removed. It is always true for pods of apps that are not stateful.
-func (p *planner) isEpochStored(pod *api.Pod) bool { return pod.Spec.Epoch <= p.app.Status.Epoch }
 
 // replaceFatalPod stops one running pod that cannot run as declared, since another node may have what
 // this one lacks. While a rollout is in progress the pod counts as a failure of it. Otherwise, a
 // container that has exited is first restarted up to restart.attempts times, after which its node ends
 // the pod.
 func (p *planner) replaceFatalPod() {
-	isRollingOut := p.Status.Rollout.Phase == api.RolloutInProgress
+	isRollingOut := p.rollout.Phase == api.RolloutInProgress
 	isReplaceable := func(pod *api.Pod) bool {
 		if !cannotRun(pod) || p.isTolerated(pod) {
 			return false
@@ -143,7 +140,7 @@ func (p *planner) replaceFatalPod() {
 	recordFailure(&p.Status, p.now)
 
 	if p.isRolloutFailure(pod) {
-		p.Status.Rollout.Failed++
+		p.rollout.Failed++
 	}
 }
 
@@ -161,14 +158,6 @@ func recordFailure(st *api.AppStatus, now time.Time) {
 	st.FailedAt = now
 }
 
-// expireFailures resets the backoff when the last failure is long ago.
-func expireFailures(st *api.AppStatus, now time.Time) {
-	if st.Failures > 0 && now.Sub(st.FailedAt) >= failureMemory {
-		st.Failures = 0
-		st.FailedAt = time.Time{}
-	}
-}
-
 // backoff returns how long the next pod must not be created because others have failed. It is zero or
 // negative if there is no need to wait.
 func (p *planner) backoff() time.Duration {
@@ -176,10 +165,8 @@ func (p *planner) backoff() time.Duration {
 		return 0
 	}
 
-	delay := maxBackoff
-	if n := p.Status.Failures - 2; n < 5 {
-		delay = min(minBackoff<<n, maxBackoff)
-	}
+	doublings := min(p.Status.Failures-2, 10) // many more would overflow
+	delay := min(minBackoff<<doublings, maxBackoff)
 
 	return delay - p.now.Sub(p.Status.FailedAt)
 }

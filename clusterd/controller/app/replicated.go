@@ -14,12 +14,6 @@ const schedulingGrace = 3 * time.Second
 // replicated plans the pods of an app that are interchangeable, and may run on any node.
 type replicated struct{ *planner }
 
-func (p *replicated) countDesired() int { return countReplicas(p.app, p.state) }
-
-func (*replicated) classifyPods(pods podSets) podSets { return pods }
-
-func (*replicated) findFailure(int) *api.Cause { return nil }
-
 func (p *replicated) stopUnneeded() {
 	current, _ := p.evictions.split(p.pods.current)
 	p.stopSurplusPods(p.target, current, p.desired)
@@ -31,11 +25,16 @@ func (p *replicated) updatePods(parallel int) {
 		return
 	}
 
+	// Pods that lend their reservation stop early, so that loans end soon. Those of the last healthy revision stop
+	// last: the pods of a superseded rollout may be ready, and about to crash.
 	current, evicted := p.evictions.split(p.pods.current)
+	lenders, others := splitLenders(p.sortOutdated(parallel), current)
+	stable, unproven := splitPods(append(lenders, others...), p.isStable)
+
 	p.updateGroup(podGroup{
 		revision:     p.target,
 		current:      current,
-		replaced:     append(evicted, p.sortProvenLast(sortLendersFirst(p.sortOutdated(parallel), current))...),
+		replaced:     slices.Concat(evicted, unproven, stable),
 		desired:      p.desired,
 		parallel:     parallel,
 		minAvailable: p.minAvailable,
@@ -46,7 +45,7 @@ func (p *replicated) updatePods(parallel int) {
 // revision.
 func (p *replicated) updateCanary(parallel int) {
 	current, evicted := p.evictions.split(p.pods.current)
-	overdue := len(p.Stop)
+	decided := len(p.Stop) // overdue and failed pods stop in any case
 	p.updateGroup(podGroup{
 		revision: p.target,
 		current:  current,
@@ -54,11 +53,10 @@ func (p *replicated) updateCanary(parallel int) {
 		desired:  p.countCanary(),
 		parallel: parallel,
 	})
-	p.Stop = append(p.Stop[:overdue], p.keepReadyPods(p.Stop[overdue:])...)
+	p.Stop = append(p.Stop[:decided], p.keepReadyPods(p.Stop[decided:])...)
 
-	isStable := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
-	stable, moved := p.evictions.split(workload.Filter(p.pods.outdated, isStable))
-	others := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return !isStable(pod) })
+	stable, others := splitPods(p.pods.outdated, p.isStable)
+	stable, moved := p.evictions.split(stable)
 
 	p.requeueUntilHealthy(stable)
 	p.updateGroup(podGroup{
@@ -107,6 +105,7 @@ type podGroup struct {
 func (p *replicated) updateGroup(g podGroup) {
 	g.current = p.stopSurplusPods(g.revision, g.current, g.desired)
 
+	// Missing pods replace nothing, so g.parallel does not delay them, and they get the free slots first.
 	unhealthy := len(g.current) - p.countHealthy(g.current)
 	missing := max(0, g.desired-len(g.current)-len(g.replaced))
 	parallel := max(0, g.parallel-unhealthy-missing) // replacements that may start
@@ -160,18 +159,11 @@ func (p *replicated) sortOutdated(parallel int) []*api.Pod {
 	return append(evicted, stay...)
 }
 
-// sortProvenLast moves the pods of the last healthy revision to the end. Those of a superseded rollout may be ready,
-// and about to crash.
-func (p *replicated) sortProvenLast(pods []*api.Pod) []*api.Pod {
-	isProven := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
-	return append(slices.DeleteFunc(slices.Clone(pods), isProven), workload.Filter(pods, isProven)...)
-}
-
 // mayRecover reports whether a replaced pod that is not ready is the app's best chance to serve again. It may only
 // have restarted, and its replacement may never become ready.
 func (p *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
 	_, isEvicted := p.evictions[pod]
-	isProven := pod.Spec.Revision == p.healthy.name && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
+	isProven := p.isStable(pod) && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
 	isInTheWay := p.Status.Refused != nil || slices.ContainsFunc(g.current, workload.IsUnschedulable)
 
 	return p.Status.Ready == 0 && isProven && !isEvicted && !isInTheWay
@@ -185,6 +177,7 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 	slices.SortStableFunc(unready, compareWorth)
 
 	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
+		// Such a pod can stay only if no replacement needs its slot.
 		if blocked <= 0 && p.surge > 0 && p.mayRecover(pod, g) {
 			continue
 		}
@@ -248,6 +241,7 @@ func (p *replicated) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Du
 		}
 	}
 
+	// A stopping pod is about to make room, so no second one stops for the same replacement.
 	return len(unhealthy) > 0 && len(p.pods.stopping) == 0, 0
 }
 
@@ -261,13 +255,16 @@ func (p *replicated) fillGaps(rev revision) {
 
 // fillReplicas creates missing pods of the revision, and replaces evicted ones.
 func (p *replicated) fillReplicas(rev revision) {
+	stay, evicted := p.evictions.split(p.pods.running())
+
+	// The autoscaler lowers the number without a rollout. The pods of a failed rollout stay as they are.
 	if p.app.Effective.Scale != nil {
-		p.scaleDown(rev)
+		own := workload.Filter(stay, func(pod *api.Pod) bool { return pod.Spec.Revision == rev.name })
+		p.stopSurplusPods(rev, own, p.desired)
 	}
 
-	stay, evicted := p.evictions.split(p.pods.running())
-	useful := workload.Filter(stay, rev.isUseful)
-	kept := len(p.pods.ended) - len(p.Finalize)
+	useful, failed := splitPods(stay, rev.isUseful)
+	kept := len(p.pods.ended) - len(p.Finalize) // they show why a first rollout failed, and delay its next attempt
 	missing := max(0, p.desired-len(useful)-kept)
 	n := min(missing, p.countFreeSlots())
 
@@ -280,8 +277,11 @@ func (p *replicated) fillReplicas(rev revision) {
 		p.createPod(rev, "")
 	}
 
-	if len(evicted) > 0 {
-		p.stopFailedPods(rev, stay, missing-n-len(p.pods.stopping))
+	// The pods of a failed rollout may use up the surge, and would block a drain until its deadline.
+	if blocked := missing - n - len(p.pods.stopping); blocked > 0 && len(evicted) > 0 {
+		for _, pod := range failed[:min(blocked, len(failed))] {
+			p.stopPod(pod, api.ReasonFailed, "failed, and makes room for a replacement")
+		}
 	}
 
 	if p.surge == 0 {
@@ -290,21 +290,4 @@ func (p *replicated) fillReplicas(rev revision) {
 	}
 
 	p.evictPods(rev, p.desired)
-}
-
-// scaleDown stops the pods of the revision that the autoscaler does not need any more. The pods of a failed
-// rollout stay as they are.
-func (p *replicated) scaleDown(rev revision) {
-	stay, _ := p.evictions.split(p.pods.running())
-	pods := workload.Filter(stay, func(pod *api.Pod) bool { return pod.Spec.Revision == rev.name })
-	p.stopSurplusPods(rev, pods, p.desired)
-}
-
-// stopFailedPods stops up to n pods of a failed rollout, to make room for the replacements of evicted
-// pods.
-func (p *replicated) stopFailedPods(rev revision, pods []*api.Pod, n int) {
-	failed := workload.Filter(pods, func(pod *api.Pod) bool { return !rev.isUseful(pod) })
-	for _, pod := range failed[:min(max(0, n), len(failed))] {
-		p.stopPod(pod, api.ReasonFailed, "failed, and makes room for a replacement")
-	}
 }

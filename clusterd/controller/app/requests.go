@@ -107,6 +107,8 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 	}
 
 	interval := chooseInterval(apps, len(snap.Nodes()), api.Now())
+
+	// Each change of a judged app calls this, and must not cause another question to all edges.
 	if left := interval - time.Since(m.askedAt); left > 0 {
 		return left, nil
 	}
@@ -128,7 +130,7 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		next := judgeRollout(snap, app, responses[app.Ref()])
 		next.Silent = silent
 
-		// An edge that has just fallen silent may be the one that has seen the errors.
+		// Worse is final. And an edge that has just fallen silent may be the one that has seen the errors.
 		if last.Level == verdict.Worse || (silent > last.Silent && next.Level <= last.Level) {
 			next = last
 		} else if next.Level == verdict.Worse {
@@ -192,7 +194,7 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 	health := app.Effective.Health
 	st := &app.Status
 	healthy := st.LastHealthy()
-	changed := cmp.Or(st.RolloutOfNumber(healthy.Number+1), &st.Rollout)
+	changed := cmp.Or(st.RolloutOfNumber(healthy.Number+1), &st.Rollout) // the first that replaced its pods
 
 	ro := verdict.Rollout{
 		Revision:    st.Rollout.Revision,
@@ -297,7 +299,7 @@ func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod strin
 // followRequests returns the cause if the requests show that the revision is worse. Otherwise it records since when
 // they are suspicious, and returns whether the rollout waits for more of them.
 func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 
 	v := p.state.Requests
 	if v.Rollout != ro.Number { // this plan has started another one
@@ -315,6 +317,7 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		p.requeue(catchUp)
 		return nil, true
 	case isSuspicious && ro.SuspectSince.IsZero() && v.Wait > 0:
+		// Each new pod may be slow to listen, so these waits do not count against maxSuspicions.
 		ro.SuspectSince = p.now
 	case isSuspicious && ro.SuspectSince.IsZero() && ro.Suspicions < maxSuspicions:
 		ro.SuspectSince = p.now

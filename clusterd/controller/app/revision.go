@@ -1,6 +1,7 @@
 package app
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -52,7 +53,7 @@ func (r revision) isUseful(pod *api.Pod) bool { return pod.Status.Ready || pod.S
 
 // revisions has what a rollout leads to, and what it replaces.
 type revisions struct {
-	rollout  *api.Rollout // in the status of the plan
+	rollout  *api.Rollout // points into the status of the plan, so it follows a promotion or a failure
 	target   revision
 	healthy  revision // of the last complete rollout; its name is "" if there is none
 	isFirst  bool     // no rollout has completed
@@ -61,7 +62,7 @@ type revisions struct {
 	initialGrace time.Duration // update.initial_grace_period, or 0 if a rollout has completed
 }
 
-func newRevisions(app *api.App, status *api.AppStatus) revisions {
+func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisions {
 	ro := &status.Rollout
 	last := status.LastHealthy()
 
@@ -72,6 +73,11 @@ func newRevisions(app *api.App, status *api.AppStatus) revisions {
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
 	}
+
+	// Nodes would refuse such pods, so no running pod must stop for them. A rollback is not affected: it uses earlier
+	// versions than the declared ones.
+	r.target.isOversized = api.Deref(status.Missing).Reason == api.ReasonFilesTooLarge &&
+		maps.Equal(ro.Contents, s.ResolveContents(r.target.template).Contents)
 
 	if r.isFirst {
 		r.initialGrace = api.Deref(app.Effective.Update).InitialGracePeriod.D()
@@ -131,6 +137,9 @@ func findCrash(pod *api.Pod) time.Time {
 
 	return api.Deref(pod.Status.Containers[fatal.Container].Last).At
 }
+
+// isStable reports whether a pod has the last healthy revision.
+func (r revisions) isStable(pod *api.Pod) bool { return pod.Spec.Revision == r.healthy.name }
 
 // isNew reports whether a pod was created by the current rollout.
 func (r revisions) isNew(pod *api.Pod) bool {

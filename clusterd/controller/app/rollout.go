@@ -29,11 +29,14 @@ import (
 // maxHistory is how many earlier rollouts the status keeps.
 const maxHistory = 10
 
-// startRollout starts a rollout if the generation, the versions of its configs and secrets, or the
-// requested restart have changed. The previous rollout is superseded if it is still in progress. A
-// change is rolled out only once, no matter how its rollout ends.
-func (p *Plan) startRollout(app *api.App, s workload.State) {
-	st := &p.Status
+// chooseRollout returns the status of an app with the rollout that is due, and an event only if that is a new one.
+//
+// A rollout starts if the generation, the versions of its configs and secrets, or the requested restart have changed.
+// It supersedes one that is still in progress. A change is rolled out only once, no matter how its rollout ends.
+func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStatus, started []api.Event) {
+	st = app.Status
+	st.History = slices.Clone(st.History) // snapshots share it
+
 	spec := app.Effective
 	generation := app.Meta.Generation
 	st.ObservedGeneration = generation
@@ -59,10 +62,10 @@ func (p *Plan) startRollout(app *api.App, s workload.State) {
 
 	previous := st.Rollout
 	if previous.Generation == generation && previous.ContentsHash == contentsHash {
-		return
+		return st, nil
 	}
 
-	archiveRollout(st, s.Now)
+	archiveRollout(&st, s.Now)
 
 	st.Rollout = api.Rollout{
 		Number:       previous.Number + 1,
@@ -90,27 +93,23 @@ func (p *Plan) startRollout(app *api.App, s workload.State) {
 		st.Rollout.Placed = previous.Placed // a pod may just have stopped to make room
 	}
 
-	st.Failures = 0
+	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
 	st.FailedAt = time.Time{}
-	p.StartsRollout = true
 
+	event := newEvent(api.ReasonRolloutStarted, "generation %d rolls out revision %s with image %s",
+		generation, st.Rollout.Revision, api.ShortImage(spec.Image))
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
-		p.addEvent(api.ReasonScaled, "generation %d needs %d pods of revision %s",
-			generation, st.Desired, st.Rollout.Revision)
-	} else {
-		p.addEvent(api.ReasonRolloutStarted, "generation %d rolls out revision %s with image %s",
-			generation, st.Rollout.Revision, api.ShortImage(spec.Image))
+		event = newEvent(api.ReasonScaled, "generation %d needs %d pods of revision %s",
+			generation, replicas, st.Rollout.Revision)
 	}
-}
 
-// isRestartAfter reports whether a restart was requested after a rollout had started.
-func isRestartAfter(restart time.Time, ro *api.Rollout) bool {
-	return !restart.Equal(ro.Restarted) && restart.After(ro.StartedAt)
+	return st, []api.Event{event}
 }
 
 // describeTrigger returns why an unchanged generation is rolled out again.
 func describeTrigger(previous, current *api.Rollout) string {
-	if isRestartAfter(current.Restarted, previous) {
+	// A rollback has the restart of the rollout that it repeats, so a different one need not be a new request.
+	if !current.Restarted.Equal(previous.Restarted) && current.Restarted.After(previous.StartedAt) {
 		return api.ReasonRestart
 	}
 
@@ -171,7 +170,7 @@ func isHistoryTooLarge(history []api.Rollout) bool {
 
 // continueRollout plans the next step of the rollout in progress, or ends the rollout.
 func (p *planner) continueRollout() {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 	p.startInitialGrace()
 	p.requeueUntilHealthy(p.pods.current)
 
@@ -181,13 +180,20 @@ func (p *planner) continueRollout() {
 		ro.ProgressAt = p.now
 	}
 
-	if ro.Number > 0 && p.Status.Intent.Abort == ro.Number {
+	// A request names its rollout, so that it cannot abort the rollback too.
+	if p.Status.Intent.Abort == ro.Number {
 		p.failRollout(&api.Cause{Reason: api.ReasonAborted, Message: "aborted by a user"})
 		return
 	}
 
 	if missing := p.findMissingContent(); missing != nil {
-		p.waitForContent(missing)
+		// The same terraform apply may be about to create it.
+		if left := workload.ContentGrace - p.now.Sub(ro.StartedAt); left > 0 {
+			p.requeue(left)
+		} else {
+			p.failRollout(missing)
+		}
+
 		return
 	}
 
@@ -208,6 +214,7 @@ func (p *planner) continueRollout() {
 		p.requeue(left)
 	}
 
+	// This comes before failed pods are replaced, which adds them to the status: they would count twice.
 	if c := p.findFailure(); c != nil {
 		p.failRollout(c)
 		return
@@ -217,6 +224,7 @@ func (p *planner) continueRollout() {
 	p.replaceFatalStablePod()
 	p.removeEndedPods(p.pods.ended)
 
+	// The end of an old pod is progress, or a long grace period would use up the deadline of its replacement.
 	isStoppedOutdated := func(pod *api.Pod) bool { return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision }
 	if slices.ContainsFunc(p.Finalize, isStoppedOutdated) {
 		ro.ProgressAt = p.now
@@ -224,6 +232,7 @@ func (p *planner) continueRollout() {
 
 	p.updatePods()
 
+	// Only the planned step shows a refusal or a stall. It is dropped then: no pod must stop for a failed rollout.
 	if c := p.Status.Refused; batch.IsPermanent(c) {
 		p.Create = nil
 		p.Volumes = nil
@@ -237,7 +246,10 @@ func (p *planner) continueRollout() {
 		return // the canary has no deadline, and the wait for requests has its own
 	}
 
-	p.renewDeadline()
+	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.
+	if p.now.Sub(ro.ProgressAt) >= p.update.Deadline.D()+p.healthyFor && p.state.CatchUpLeft(ro.ProgressAt) > 0 {
+		ro.ProgressAt = p.now
+	}
 
 	c, recheck := p.findStall()
 	p.requeue(recheck)
@@ -251,7 +263,7 @@ func (p *planner) continueRollout() {
 
 // completeRollout ends a rollout whose pods are all healthy.
 func (p *planner) completeRollout() {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 	ro.Phase = api.RolloutComplete
 	ro.Upgraded = nil
 	ro.SuspectSince = time.Time{}
@@ -262,16 +274,6 @@ func (p *planner) completeRollout() {
 		ro.Generation, p.desired, ro.Revision)
 
 	p.maintainPods()
-}
-
-// waitForContent fails the rollout if the missing config or secret was not created in time.
-func (p *planner) waitForContent(missing *api.Cause) {
-	if left := workload.ContentGrace - p.now.Sub(p.Status.Rollout.StartedAt); left > 0 {
-		p.requeue(left)
-		return
-	}
-
-	p.failRollout(missing)
 }
 
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
@@ -286,7 +288,7 @@ func (p *planner) failRollout(c *api.Cause) {
 		c = &withRefusal
 	}
 
-	ro := &p.Status.Rollout
+	ro := p.rollout
 	ro.Cause = c
 	ro.EndedAt = p.now
 	ro.HeldSince = time.Time{}
@@ -295,11 +297,12 @@ func (p *planner) failRollout(c *api.Cause) {
 	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
+	// The previous version may not be able to read the data of upgraded members (decision 103).
 	declared := api.Deref(p.app.Spec.Update).OnFailure
 	pausesByDefault := declared == "" && len(ro.Upgraded) > 0
 
 	switch {
-	case healthy == nil || ro.IsRollback() || changesNothing:
+	case healthy == nil || ro.IsRollback() || changesNothing: // there is nothing better to return to
 		ro.Phase = api.RolloutFailed
 		p.addWarning(api.ReasonRolloutFailed, "generation %d failed: %s", ro.Generation, c.Message)
 	case declared == api.OnFailurePause || pausesByDefault || refusal != nil:
@@ -319,11 +322,28 @@ func (p *planner) failRollout(c *api.Cause) {
 func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	st := &p.Status
 	failed := st.Rollout
-	rollback := newRollback(healthy, failed, p.now)
+
+	rollback := healthy
+	rollback.Number = failed.Number + 1
+	rollback.Generation = failed.Generation
+	rollback.RollbackOf = failed.Generation
+	rollback.Reason = api.RollbackReason(failed.Generation)
+	rollback.Origin = nil
+
+	rollback.Phase = api.RolloutInProgress
+	rollback.StartedAt = p.now
+	rollback.ProgressAt = p.now
+	rollback.EndedAt = time.Time{}
+	rollback.Healthy = 0
+	rollback.Wave = 0
+	rollback.Waves = 0
+	rollback.Placed = failed.Placed
+	rollback.Failed = 0
+	rollback.Promoted = false
 
 	template := p.target.template
 	if !keepsSpec {
-		rollback.Generation++
+		rollback.Generation++ // the write of the restored spec creates it
 		p.Rollback = healthy.Spec
 		p.RollbackTo = healthy.Number
 		template = p.healthy.template
@@ -332,7 +352,15 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	restores, keepsChange := p.findRestores(&failed, &healthy)
 	p.restores = restores
 
-	contents := p.contentsAfterRestore(template)
+	// The hash must be that of the versions which are declared after this plan. Otherwise the next plan would take the
+	// restores for a change, and supersede the rollback.
+	contents := maps.Clone(p.state.ResolveContents(template).Contents)
+	for _, r := range restores {
+		if contents[r.of] == r.from {
+			contents[r.of] = r.to
+		}
+	}
+
 	if keepsChange && !keepsSpec {
 		contents = healthy.Contents // so that the next plan rolls out the changed versions with the healthy spec
 	}
@@ -344,29 +372,6 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	st.ObservedGeneration = rollback.Generation
 	st.Failures = 0
 	st.FailedAt = time.Time{}
-}
-
-// newRollback returns a rollout that repeats a healthy one, in the generation of a failed one.
-func newRollback(healthy, failed api.Rollout, now time.Time) api.Rollout {
-	rollback := healthy
-	rollback.Number = failed.Number + 1
-	rollback.Generation = failed.Generation
-	rollback.RollbackOf = failed.Generation
-	rollback.Reason = api.RollbackReason(failed.Generation)
-	rollback.Origin = nil
-
-	rollback.Phase = api.RolloutInProgress
-	rollback.StartedAt = now
-	rollback.ProgressAt = now
-	rollback.EndedAt = time.Time{}
-	rollback.Healthy = 0
-	rollback.Wave = 0
-	rollback.Waves = 0
-	rollback.Placed = failed.Placed
-	rollback.Failed = 0
-	rollback.Promoted = false
-
-	return rollback
 }
 
 // isDeclared reports whether an earlier rollout had the declared spec, and the same image digests and defaults.

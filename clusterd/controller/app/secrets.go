@@ -11,7 +11,8 @@ import (
 )
 
 // Terraform writes a secret first, and then the job or database that makes its new password valid. An app that
-// followed the secret at once would be locked out. See decision 6.
+// followed the secret at once would be locked out. So it keeps the previous version until that workload, the
+// installer, has run with the new one. See decision 6. The parameter "of" names a secret, such as secret/db.
 
 var appsWithHeldSecrets = reconcile.NewSubset(api.Apps, func(a *api.App) bool { return len(a.Status.HeldSecrets) > 0 })
 
@@ -40,7 +41,7 @@ func observeContents(snap *reconcile.Snapshot, app *api.App) (source api.Content
 
 	for _, of := range slices.Sorted(maps.Keys(current)) {
 		if named, isUsed := used[of]; !isUsed || named != "" {
-			continue
+			continue // a version that the spec names changes only with the spec
 		}
 
 		secret, isSecret := snap.Find(api.ContentRef(app.Meta.Namespace, of)).(*api.Secret)

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -19,96 +18,65 @@ import (
 // The endpoints of a sleeping app are draining, so edges hold new requests and ask for a wake. All state is in the
 // status of the app, and in the edges.
 
-// planSleep lets an idle app fall asleep, or wakes it. The desired number of pods is that of the awake app before.
-// silentEdge is a node that keeps an idle app awake, because its edge does not answer.
-func (p *Plan) planSleep(app *api.App, s workload.State) (silentEdge string) {
-	st := &p.Status
-	st.Unrouted = s.IsUnrouted
-
-	switch {
-	case !app.Effective.CanSleep():
-		st.Sleep = api.Sleep{}
-	case !st.IsSleeping():
-		return p.fallAsleep(app, s)
-	case st.Rollout.Phase != api.RolloutComplete:
-		p.wake(s.Now, "a rollout must show that its pods start")
-	case st.Wake.Equal(st.Sleep.Since):
-		p.wake(s.Now, "a request has arrived")
-	case app.Status.Desired == 0:
-		st.Desired = 0
-	default:
-		p.confirmSleep(app, s)
-	}
-
-	return ""
+// sleepStep is whether an app sleeps after a plan.
+type sleepStep struct {
+	state      api.Sleep
+	desired    int    // pods
+	silentEdge string // a node that keeps the idle app awake, because its edge does not answer
+	events     []api.Event
 }
 
-// fallAsleep begins the sleep of an idle app. One whose rollout is not complete, or that has no ready pod, stays
-// awake: sleep would hide its problem.
-func (p *Plan) fallAsleep(app *api.App, s workload.State) (silentEdge string) {
-	ready := workload.Ready(newPodSets(s.Pods, "").running())
-	if p.Status.Rollout.Phase != api.RolloutComplete || len(ready) == 0 || !p.isIdle(app, s) {
-		return ""
+// planSleep lets an idle app fall asleep, or wakes it. awake is the number of pods that it needs unless it sleeps.
+func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepStep {
+	if !app.Effective.CanSleep() {
+		return sleepStep{desired: awake}
 	}
 
-	if unreachable := s.Demand.Unreachable; len(unreachable) > 0 {
-		return unreachable[0]
+	sleep := app.Status.Sleep
+	step := sleepStep{state: sleep, desired: awake}
+	demand := api.Deref(s.Demand)
+
+	// The idle time also starts again with each wake and rollout, so a node that only pretends to have requests cannot
+	// start pods more often than that.
+	usedAt := workload.SelectLatest(demand.UsedAt, sleep.WokeAt, ro.EndedAt)
+	isIdle := s.Demand != nil && demand.At.Sub(usedAt) >= app.Effective.Scale.Idle.D()
+
+	if !app.Status.IsSleeping() {
+		switch ready := workload.Ready(newPodSets(s.Pods, "").running()); {
+		case !isIdle:
+		case ro.Phase != api.RolloutComplete || len(ready) == 0: // sleep would hide its problem
+		case len(demand.Unreachable) > 0: // that edge may be serving requests
+			step.silentEdge = demand.Unreachable[0]
+		default:
+			step.state.Since = s.Now
+			step.state.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node
+			step.events = []api.Event{newEvent(api.ReasonSleeping, "no request for %s", app.Effective.Scale.Idle)}
+		}
+
+		return step
 	}
 
-	p.Status.Sleep.Since = s.Now
-	p.Status.Sleep.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node
-	p.addEvent(api.ReasonSleeping, "no request for %s", app.Effective.Scale.Idle)
-
-	return ""
-}
-
-// confirmSleep gives up the pods when all edges have reported that they do not use them any more.
-func (p *Plan) confirmSleep(app *api.App, s workload.State) {
-	demand := s.Demand
+	wake := func(why string) {
+		step.state.Since = time.Time{}
+		step.state.WokeAt = s.Now
+		step.events = []api.Event{newEvent(api.ReasonWoken, "%s", why)}
+	}
 
 	switch {
-	case demand == nil || !demand.At.After(p.Status.Sleep.Since): // waits for the next measurement
+	case ro.Phase != api.RolloutComplete:
+		wake("a rollout must show that its pods start")
+	case app.Status.Wake.Equal(sleep.Since): // a wake names its sleep, so that an old one cannot end the next
+		wake("a request has arrived")
+	case app.Status.Desired == 0: // it has given up its pods, so no measurement matters any more
+		step.desired = 0
+	case !demand.At.After(sleep.Since): // an earlier measurement misses the requests until the endpoints drained
 	case len(demand.Unreachable) > 0:
-		p.wake(s.Now, "the edge of node "+demand.Unreachable[0]+" does not answer")
-	case !p.isIdle(app, s):
-		p.wake(s.Now, "a request has arrived")
-	case !demand.HasPods:
-		p.Status.Desired = 0
-	}
-}
-
-// isIdle reports whether the edges that have answered have had no request for scale.idle. The time also starts
-// again with each wake and rollout, so a node that only claims requests cannot start pods more often than that.
-func (p *Plan) isIdle(app *api.App, s workload.State) bool {
-	demand := s.Demand
-	if demand == nil {
-		return false
+		wake("the edge of node " + demand.Unreachable[0] + " does not answer")
+	case !isIdle:
+		wake("a request has arrived")
+	case !demand.HasPods: // all edges would hold the next request
+		step.desired = 0
 	}
 
-	since := workload.SelectLatest(demand.UsedAt, p.Status.Sleep.WokeAt, p.Status.Rollout.EndedAt)
-
-	return demand.At.Sub(since) >= app.Effective.Scale.Idle.D()
-}
-
-func (p *Plan) wake(now time.Time, why string) {
-	p.Status.Sleep.Since = time.Time{}
-	p.Status.Sleep.WokeAt = now
-	p.addEvent(api.ReasonWoken, "%s", why)
-}
-
-// markAwaitedPods marks the new pods of an app that can sleep if edges hold its requests until one is ready.
-func (p *planner) markAwaitedPods() {
-	if !p.app.Effective.CanSleep() || p.Status.Ready > 0 || p.Status.Sleep.WokeAt.IsZero() {
-		return
-	}
-
-	for _, pod := range p.Create {
-		pod.Spec.Wake = &api.PodWake{Node: p.Status.Sleep.Node}
-	}
-}
-
-// describeSleep returns the message of a sleeping app.
-func (p *planner) describeSleep() string {
-	return fmt.Sprintf("sleeping since %s, after %s without a request; the next request through a route wakes it",
-		p.Status.Sleep.Since.Format(time.RFC3339), p.app.Effective.Scale.Idle)
+	return step
 }

@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// maxElectionTime is how long all members may be unready because a rollout has stopped their leader.
+const maxElectionTime = 30 * time.Second
+
 // stateful plans the pods of a stateful app. Each ordinal below replicas has at most one running pod.
 // The next pod of an ordinal is created only when the previous one has certainly ended, and has a
 // larger epoch.
@@ -21,53 +24,55 @@ import (
 // that the plan was computed from. An ended pod is removed only when the status has stored its epoch.
 type stateful struct {
 	*planner
-	podOf map[int]*api.Pod // the newest pod of each ordinal, which may have ended
 
 	isVolumePlanned map[string]bool // the names in Volumes
 }
 
-func (p *stateful) countDesired() int { return countReplicas(p.app, p.state) }
-
-// classifyPods finds the pod of each ordinal. Pods of ordinals that are not needed any more count as
+// classifyMembers finds the pod of each ordinal. Pods of ordinals that are not needed any more count as
 // outdated, and so do pods that would react differently to an isolated node.
-func (p *stateful) classifyPods(pods podSets) podSets {
+func classifyMembers(pods podSets, app *api.App, s workload.State) podSets {
+	pods.byOrdinal = map[int]*api.Pod{}
 	for _, pod := range slices.Concat(pods.ended, pods.stopping, pods.outdated, pods.current) {
-		p.podOf[ordinalOf(pod)] = pod
-		p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
+		pods.byOrdinal[ordinalOf(pod)] = pod // an ended pod must not hide its successor
 	}
 
-	isOutdated := func(pod *api.Pod) bool { return ordinalOf(pod) >= p.Status.Desired || !p.hasDeclaredIsolation(pod) }
-
-	pods.outdated = slices.Concat(pods.outdated, workload.Filter(pods.current, isOutdated))
-	pods.current = slices.DeleteFunc(pods.current, isOutdated)
-
-	p.recordUpgraded(pods.current)
+	outdated, current := splitPods(pods.current, func(pod *api.Pod) bool {
+		return ordinalOf(pod) >= app.Status.Desired || !hasDeclaredIsolation(app, pod, s)
+	})
+	pods.outdated = slices.Concat(pods.outdated, outdated)
+	pods.current = current
 
 	return pods
 }
 
-// recordUpgraded adds the ordinals to the rollout whose pods are ready with its change. Without a health check, a
-// program is ready even if it exits at once, so it must have run for a while.
-func (p *stateful) recordUpgraded(current []*api.Pod) {
-	ro := p.rollout
-	if ro.Phase == api.RolloutComplete || ro.IsRollback() || p.isFirst {
-		return
+// listUpgraded returns the ordinals that have been ready with a change since the last complete rollout. They may have
+// converted their data, so by default they never get the previous version again (decision 103).
+func listUpgraded(app *api.App, current []*api.Pod, now time.Time) []int {
+	ro := app.Status.Rollout
+	upgraded := slices.Clone(ro.Upgraded)
+
+	healthy := app.Status.LastHealthy()
+	if ro.Phase == api.RolloutComplete || ro.IsRollback() || healthy == nil {
+		return upgraded
 	}
 
 	for _, pod := range workload.Ready(current) {
-		isChanged := !p.isResize || p.isNew(pod)
-		hasStarted := pod.Spec.Health != nil || p.now.Sub(pod.Status.ReadyAt) >= p.update.HealthyFor.D()
+		isChanged := healthy.Revision != ro.Revision || !pod.Meta.CreatedAt.Before(ro.StartedAt)
 
-		if isChanged && hasStarted && !slices.Contains(ro.Upgraded, ordinalOf(pod)) {
-			ro.Upgraded = append(slices.Clone(ro.Upgraded), ordinalOf(pod))
+		// Without a health check, a program is ready even if it exits at once, so it must have run for a while.
+		hasStarted := pod.Spec.Health != nil ||
+			now.Sub(pod.Status.ReadyAt) >= api.Deref(app.Effective.Update).HealthyFor.D()
+
+		if isChanged && hasStarted && !slices.Contains(upgraded, ordinalOf(pod)) {
+			upgraded = append(upgraded, ordinalOf(pod))
 		}
 	}
+
+	return upgraded
 }
 
 // stopUnneeded has nothing to do, because such pods count as outdated.
 func (*stateful) stopUnneeded() {}
-
-func (*stateful) findFailure(int) *api.Cause { return nil }
 
 func (p *stateful) fillGaps(rev revision) {
 	p.fill(p.listVacant(), func(ordinal int) revision {
@@ -79,6 +84,8 @@ func (p *stateful) fillGaps(rev revision) {
 	})
 	p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 
+	// The autoscaler lowers the number without a rollout. stopSurplus would count a pod that was just evicted as ready,
+	// so it waits for the next plan then.
 	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
 		p.stopSurplus(p.minAvailable)
 	} else if n := p.countRolledBackSurplus(); n > 0 {
@@ -89,7 +96,7 @@ func (p *stateful) fillGaps(rev revision) {
 // findLastRevision returns the revision of the last pod of an ordinal, which may be that of an earlier paused rollout.
 // If that is unknown, it returns the target.
 func (p *stateful) findLastRevision(ordinal int) revision {
-	name := api.Deref(p.podOf[ordinal]).Spec.Revision
+	name := api.Deref(p.pods.byOrdinal[ordinal]).Spec.Revision
 
 	i := slices.IndexFunc(p.Status.History, func(ro api.Rollout) bool { return ro.Revision == name })
 	if i < 0 || name == p.target.name {
@@ -120,8 +127,12 @@ func (p *stateful) isOrdered() bool {
 
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal.
 func (p *stateful) updatePods(parallel int) {
+	// While an app becomes stateful, there is no quorum to keep. Its earlier pods have this ordinal, see ordinalOf.
+	isConverting := p.pods.byOrdinal[api.MaxReplicas] != nil
+	isUnreadyMember := func(pod *api.Pod) bool { return !p.isSurplus(pod) && !pod.Status.Ready && pod.Spec.Node != "" }
+
 	minReady := p.minAvailable
-	if slices.ContainsFunc(p.pods.running(), p.isUnreadyMember) {
+	if !isConverting && slices.ContainsFunc(p.pods.running(), isUnreadyMember) {
 		minReady = p.desired // a surplus member stands in for it
 	}
 
@@ -129,48 +140,29 @@ func (p *stateful) updatePods(parallel int) {
 	p.growVolumes()
 	p.fill(p.listDue(), func(int) revision { return p.target })
 
-	p.recordOutage()
+	// Only an outage lifts the limit of parallel. Ordered members start one by one, so they need no peer.
+	ro := p.rollout
+	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
+		ro.DownSince = time.Time{}
+		p.stopOutdated(parallel)
 
-	if p.needsRepair() {
+		return
+	}
+
+	// No member is ready, so all are replaced at once: one repaired member alone would find no peer. But if the outage
+	// began during the rollout, that may only have stopped their leader, and they first get time for an election.
+	ro.DownSince = cmp.Or(ro.DownSince, p.now)
+	electionLeft := min(maxElectionTime, p.update.Deadline.D()/2) - p.now.Sub(ro.DownSince)
+	p.requeue(electionLeft)
+
+	if p.StartsRollout || electionLeft <= 0 {
 		parallel = p.desired
 	}
 
 	p.stopOutdated(parallel)
 }
 
-// electionTime returns how long all members may be unready because a rollout has stopped their leader.
-func (p *stateful) electionTime() time.Duration { return min(30*time.Second, p.update.Deadline.D()/2) }
-
-// recordOutage records in the rollout since when no member is ready.
-func (p *stateful) recordOutage() {
-	ro := p.rollout
-	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
-		ro.DownSince = time.Time{}
-		return
-	}
-
-	ro.DownSince = cmp.Or(ro.DownSince, p.now)
-	p.requeue(p.electionTime() - p.now.Sub(ro.DownSince))
-}
-
-// needsRepair reports whether a rollout should replace all members at once, because none is ready: one repaired
-// member alone would find no peer.
-func (p *stateful) needsRepair() bool {
-	since := p.rollout.DownSince
-	if since.IsZero() {
-		return false
-	}
-
-	return p.StartsRollout || p.now.Sub(since) >= p.electionTime()
-}
-
 func (p *stateful) isSurplus(pod *api.Pod) bool { return ordinalOf(pod) >= p.desired }
-
-// isUnreadyMember reports whether a pod is a member that stays, and has a node but is not ready. While an app
-// becomes stateful, there is no quorum to keep.
-func (p *stateful) isUnreadyMember(pod *api.Pod) bool {
-	return !p.isSurplus(pod) && !pod.Status.Ready && pod.Spec.Node != "" && p.podOf[api.MaxReplicas] == nil
-}
 
 // stopSurplus stops pods of ordinals that are not needed any more, the last ordinal first. At most maxParallel stop at
 // a time, because members may need a quorum to leave. Ready pods keep running while fewer than minReady others are
@@ -204,7 +196,7 @@ func (p *stateful) countLeaving() int {
 
 // isVacant reports whether an ordinal has no pod after this plan.
 func (p *stateful) isVacant(ordinal int) bool {
-	pod := p.podOf[ordinal]
+	pod := p.pods.byOrdinal[ordinal]
 	return pod == nil || slices.Contains(p.Finalize, pod)
 }
 
@@ -223,7 +215,7 @@ func (p *stateful) listVacant() (vacant []int) {
 // until the new pods of smaller ones are ready. It does not wait for older pods, because one that is stuck must
 // not block the others.
 func (p *stateful) listDue() []int {
-	if p.Status.Rollout.Phase != api.RolloutInProgress || !p.isOrdered() {
+	if p.rollout.Phase != api.RolloutInProgress || !p.isOrdered() {
 		return p.listVacant()
 	}
 
@@ -232,7 +224,7 @@ func (p *stateful) listDue() []int {
 			return []int{n}
 		}
 
-		if pod := p.podOf[n]; p.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting() {
+		if pod := p.pods.byOrdinal[n]; p.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting() {
 			break
 		}
 	}
@@ -240,8 +232,10 @@ func (p *stateful) listDue() []int {
 	return nil
 }
 
-// fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots.
+// fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots. It also
+// creates their volumes.
 func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
+	// Surplus and stopping pods use slots too. One on a dead node does not, because it may never be seen to end.
 	existing := slices.Concat(p.pods.current, p.pods.outdated, p.pods.stopping)
 	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !mayRunOnDeadNode(pod, p.state.Nodes) })
 	slots := max(0, p.desired-len(alive))
@@ -256,20 +250,6 @@ func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
 		return
 	}
 
-	p.createPods(vacant, revisionOf)
-}
-
-// mayRunOnDeadNode reports whether a pod may still run on a dead node, where nothing can stop it. When the
-// node is back, the pod counts again, even if its status is still the old one.
-func mayRunOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
-	n := nodes[pod.Spec.Node]
-	isBack := n != nil && n.Status.Health.Verdict != api.VerdictDead && n.Status.Health.Verdict != api.VerdictLeft
-
-	return pod.Status.Reason == api.ReasonUnreachable && !isBack
-}
-
-// createPods plans pods for ordinals, all with the next epoch, and the volumes that they need.
-func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revision) {
 	ref := batch.RefOf(api.Apps, p.app)
 
 	// The revision of the app is larger than all epochs of an earlier app with the same name, which
@@ -277,18 +257,20 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 	epoch := max(p.Status.Epoch+1, p.app.Meta.Revision)
 	for _, n := range vacant {
 		rev := revisionOf(n)
-		name := formatEpochName(ref.Name, n, epoch)
-		if c := p.findRefusal(rev.template, n, name); c != nil {
+		template, sizes := rev.template.WithOrdinalVolumes(n)
+
+		// The name, such as db-0-17, is deterministic, so that a repeated creation does not result in a second pod.
+		name := api.Label(ref.Name, fmt.Sprintf("-%d-%d", n, epoch))
+		if c := p.findRefusal(name, sizes); c != nil {
 			p.waitForRefused(c)
 			continue
 		}
 
 		p.Status.Epoch = epoch
 
-		template, sizes := rev.template.WithOrdinalVolumes(n)
 		p.planVolumes(sizes)
 
-		if p.mustAvoidMembers(n) && !p.hasLocalData(template) {
+		if p.mustAvoidMembers(n) && !hasLocalData(template, p.state) {
 			template.Placement.OnePer = cmp.Or(template.Placement.OnePer, api.DomainNode)
 		}
 
@@ -303,16 +285,25 @@ func (p *stateful) createPods(vacant []int, revisionOf func(ordinal int) revisio
 				Epoch:       epoch,
 				HasPeers:    p.app.Effective.MostReplicas() > 1,
 				HostNode:    rev.findHostNode(n),
-				OnIsolation: p.chooseIsolation(template),
+				OnIsolation: chooseIsolation(p.app, template, p.state),
 			},
 		})
 	}
 }
 
+// mayRunOnDeadNode reports whether a pod may still run on a dead node, where nothing can stop it. When the
+// node is back, the pod counts again, even if its status is still the old one.
+func mayRunOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
+	n := nodes[pod.Spec.Node]
+	isBack := n != nil && n.Status.Health.Verdict != api.VerdictDead && n.Status.Health.Verdict != api.VerdictLeft
+
+	return pod.Status.Reason == api.ReasonUnreachable && !isBack
+}
+
 // mustAvoidMembers reports whether a drain has stopped the pod of an ordinal, and each member had a node of its own.
 // Its replacement then waits for such a node, because nothing would separate two members again.
 func (p *stateful) mustAvoidMembers(ordinal int) bool {
-	previous := p.podOf[ordinal]
+	previous := p.pods.byOrdinal[ordinal]
 	if previous == nil {
 		return false
 	}
@@ -325,11 +316,11 @@ func (p *stateful) mustAvoidMembers(ordinal int) bool {
 	}
 
 	nodes := map[string]bool{}
-	for _, pod := range p.podOf {
-		nodes[cmp.Or(pod.Spec.Node, pod.Meta.UID)] = true
+	for _, pod := range p.pods.byOrdinal {
+		nodes[cmp.Or(pod.Spec.Node, pod.Meta.UID)] = true // pods without a node share none
 	}
 
-	return isDrained && len(nodes) == len(p.podOf)
+	return isDrained && len(nodes) == len(p.pods.byOrdinal)
 }
 
 // stopOutdated stops outdated and evicted pods, so that new ones can take their ordinals. It starts
@@ -354,7 +345,7 @@ func (p *stateful) stopOutdated(parallel int) {
 		replaced = slices.DeleteFunc(replaced, func(pod *api.Pod) bool { return pod == primary })
 	}
 
-	for _, pod := range slices.Concat(workload.Filter(replaced, isUnready), workload.Ready(replaced)) {
+	for _, pod := range slices.Concat(splitPods(replaced, isUnready)) {
 		if parallel <= 0 {
 			return
 		}
@@ -378,9 +369,3 @@ func (p *stateful) stopOutdated(parallel int) {
 }
 
 func compareLastFirst(a, b *api.Pod) int { return ordinalOf(b) - ordinalOf(a) }
-
-// formatEpochName returns the name of one pod of an ordinal, such as db-0-17. The name is
-// deterministic, so that a repeated creation does not result in a second pod.
-func formatEpochName(app string, ordinal int, epoch int64) string {
-	return api.Label(app, fmt.Sprintf("-%d-%d", ordinal, epoch))
-}

@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
@@ -19,37 +20,46 @@ const (
 // updatePods plans the next step towards the desired pods of the target revision, according to the
 // kind of the app and its update strategy.
 func (p *planner) updatePods() {
-	if p.update.Strategy == api.StrategyRecreate && p.pods.hasOther(p.target.name) {
+	mode := p.chooseMode()
+
+	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != p.target.name }
+	hasOthers := len(p.pods.outdated) > 0 || slices.ContainsFunc(p.pods.stopping, isOther)
+
+	if p.update.Strategy == api.StrategyRecreate && hasOthers {
 		for _, pod := range p.pods.outdated {
 			p.stopPod(pod, oldRevision, "old revision")
 		}
 
-		p.mode.stopUnneeded()
+		mode.stopUnneeded()
 
 		return // new pods start when all others have ended
 	}
 
 	p.promoteCanary()
 
+	// Old pods keep running while the new ones are suspicious, so a rollback is quick (decision 111). A canary replaces
+	// none anyway.
 	if p.awaitsRequests && p.countCanary() == 0 {
-		p.mode.fillGaps(p.target)
+		mode.fillGaps(p.target)
 		return
 	}
 
 	if !p.hasWaves() {
-		p.mode.updatePods(p.maxParallel)
+		mode.updatePods(p.maxParallel)
 		return
 	}
 
 	due := p.findWave(p.countHealthy(p.pods.current))
 	p.rollout.Waves = due.last
-	p.rollout.Wave = min(max(p.rollout.Wave, due.number), due.last)
-	p.mode.updatePods(due.missing)
+	p.rollout.Wave = min(max(p.rollout.Wave, due.number), due.last) // a failed pod does not turn it back
+	mode.updatePods(due.missing)
 }
 
 // countFreeSlots returns how many pods may be created. All pods that use resources count against the
 // limit, and so do stopping ones.
 func (p *planner) countFreeSlots() int {
+	// A canary runs in addition, even without a surge. It may be held for days, so it must leave a slot for the
+	// replacements of evicted pods.
 	limit := p.desired + p.surge
 	if n := p.countCanary(); n > 0 && len(p.evictions) == 0 {
 		limit = p.desired + max(p.surge, n)
@@ -89,3 +99,16 @@ func rankProgress(pod *api.Pod) int {
 }
 
 func isUnready(pod *api.Pod) bool { return !pod.Status.Ready }
+
+// splitPods separates the pods that match from the others, and keeps their order.
+func splitPods(pods []*api.Pod, matches func(*api.Pod) bool) (matching, others []*api.Pod) {
+	for _, pod := range pods {
+		if matches(pod) {
+			matching = append(matching, pod)
+		} else {
+			others = append(others, pod)
+		}
+	}
+
+	return matching, others
+}

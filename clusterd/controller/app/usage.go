@@ -78,7 +78,7 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 	scaled.unread.Store(sample)
 	s.plans.Enqueue(r.Ref)
 
-	return max(scaleInterval-time.Since(scaled.askedAt), time.Millisecond), nil
+	return max(scaleInterval-time.Since(scaled.askedAt), time.Millisecond), nil // 0 would end the measurements
 }
 
 // fetchUsage returns the usage of an app's pods by UID. It is empty if the API fails.

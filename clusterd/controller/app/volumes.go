@@ -15,10 +15,6 @@ import (
 
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
 func (p *stateful) planVolumes(sizes map[string]api.Memory) {
-	if len(p.Volumes) == 0 { // also after the planner has dropped them
-		p.isVolumePlanned = map[string]bool{}
-	}
-
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		size := sizes[name]
 		existing := p.state.Volumes[name]
@@ -63,9 +59,9 @@ func chooseVolumeProtection(app *api.App) *bool {
 	return nil
 }
 
-// updateVolumeProtection plans to pass a change of deletion_protection on to the volumes that the app has
-// created, including those of ordinals that it no longer has. It also protects those that it has inherited.
-func (p *Plan) updateVolumeProtection(app *api.App, s workload.State) {
+// withVolumeProtection adds to the planned volumes those to which the app must pass on a change of deletion_protection:
+// all that it has created, also for ordinals that it no longer has. It also protects those that it has inherited.
+func withVolumeProtection(planned []*api.Volume, app *api.App, s workload.State) []*api.Volume {
 	wanted := chooseVolumeProtection(app)
 
 	var outdated []string
@@ -88,20 +84,22 @@ func (p *Plan) updateVolumeProtection(app *api.App, s workload.State) {
 	slices.Sort(outdated)
 
 	positions := map[string]int{}
-	for i, v := range p.Volumes {
+	for i, v := range planned {
 		positions[v.Meta.Name] = i
 	}
 
 	for _, name := range outdated {
 		i, isPlanned := positions[name]
 		if !isPlanned {
-			i = len(p.Volumes)
-			p.Volumes = append(p.Volumes, new(*s.Volumes[name]))
+			i = len(planned)
+			planned = append(planned, new(*s.Volumes[name]))
 		}
 
-		p.Volumes[i].Meta.Owner = new(api.Apps.Ref(app.Meta.Namespace, app.Meta.Name))
-		p.Volumes[i].Spec.DeletionProtection = wanted
+		planned[i].Meta.Owner = new(api.Apps.Ref(app.Meta.Namespace, app.Meta.Name))
+		planned[i].Spec.DeletionProtection = wanted
 	}
+
+	return planned
 }
 
 // isVolumeOfOrdinal reports whether one of the ordinals of an app has the volume for itself.
@@ -113,11 +111,11 @@ func isVolumeOfOrdinal(app *api.App, name string) bool {
 // growVolumes enlarges the volumes of ordinals that have a pod.
 func (p *stateful) growVolumes() {
 	if len(p.state.Volumes) == 0 {
-		return
+		return // saves a copy of the template for each ordinal
 	}
 
 	for n := range p.desired {
-		if p.podOf[n] != nil {
+		if p.pods.byOrdinal[n] != nil {
 			_, sizes := p.target.template.WithOrdinalVolumes(n)
 			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return p.state.Volumes[name] == nil })
 			p.planVolumes(sizes)
@@ -127,8 +125,7 @@ func (p *stateful) growVolumes() {
 
 // findRefusal returns why the API refuses the pod of an ordinal, or a volume that the pod needs and
 // that does not exist. It returns nil if the pod can be created.
-func (p *stateful) findRefusal(template api.PodTemplate, ordinal int, pod string) *api.Cause {
-	_, sizes := template.WithOrdinalVolumes(ordinal)
+func (p *stateful) findRefusal(pod string, sizes map[string]api.Memory) *api.Cause {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil && p.state.Volumes[name] == nil {
 			return c

@@ -3,7 +3,6 @@ package app
 import (
 	"fmt"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -13,7 +12,7 @@ import (
 // hasWaves reports whether the rollout replaces pods in waves now. A rollback has none, so that one pod that is not
 // ready does not keep the failed revision running.
 func (p *planner) hasWaves() bool {
-	ro := &p.Status.Rollout
+	ro := p.rollout
 
 	replacesPods := !p.isResize && (len(p.pods.outdated) > 0 || ro.Wave > 0)
 	isRolling := p.usesWaves && p.countCanary() == 0
@@ -55,15 +54,4 @@ func (p Plan) shrinkSurge(room int) (surge int, isSmaller bool) {
 	surge = max(extra+room, 1)
 
 	return surge, surge < min(extra+len(p.Create), p.allowedSurge)
-}
-
-// countWithinQuota returns how many pods the plan creates before the first one that the quota does not allow.
-func (p Plan) countWithinQuota(refused batch.Refusals) int {
-	for i, pod := range p.Create {
-		if api.Deref(refused[batch.RefOf(api.Pods, pod)]).Reason == api.ReasonQuota {
-			return i
-		}
-	}
-
-	return len(p.Create)
 }

@@ -31,12 +31,15 @@ type assessment struct {
 	startedAt    time.Time
 	now          time.Time
 	listening    time.Duration // how long this server has collected signals
-	disconnected time.Duration // how long the agent has been in its state
+	disconnected time.Duration // how long the agent has been disconnected, if it is
 }
 
 // Assess returns the health of a node, without the time of its last change, from its own signals alone.
 // recheck is the time after which the result may change without a new signal. startedAt is when this
 // server began to collect signals.
+//
+// Good signals count at once. A missing one must last, because a wrong verdict replaces healthy pods (decisions 35
+// and 61). Until then, the node keeps its previous health.
 func Assess(n *api.Node, s Signals, startedAt, now time.Time) (h api.NodeHealth, recheck time.Duration) {
 	a := assessment{
 		node:         n,
@@ -71,16 +74,20 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	case gossip == GossipAlive:
 		return api.NodeHealth{Verdict: api.VerdictReady}, 0
 	case a.listening < StartupGrace:
+		// This server may not have caught up with the gossip yet.
 		return a.previous, StartupGrace - a.listening
 	case gossip == GossipLeft:
+		// It counts as left only when its agent has disconnected too.
 		return api.NodeHealth{
 			Verdict: api.VerdictPartitioned,
 			Reason:  api.ReasonGossipSilent,
 			Message: "it has left the gossip, but its agent is still connected",
 		}, 0
 	case gossip == GossipUnknown && a.previous.Verdict == api.VerdictJoining && connected < StartupGrace:
+		// The agent of a new node may connect before the gossip has spread its name.
 		return a.previous, StartupGrace - connected
 	case gossip == GossipDead && a.previous.Verdict == api.VerdictReady && missing < PartitionDelay:
+		// On busy machines, gossip takes slow members for dead again and again.
 		return a.previous, PartitionDelay - missing
 	}
 
@@ -101,10 +108,13 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 	alive := a.now.Sub(a.signals.Gossip.Since)
 	switch {
 	case a.disconnected < AgentDownDelay || a.listening < StartupGrace:
+		// The agent may be restarting, or on its way to a new leader.
 		return a.previous, max(AgentDownDelay-a.disconnected, StartupGrace-a.listening)
-	case a.previous.Verdict == api.VerdictDead && alive < AgentDownDelay: // it is booting
+	case a.previous.Verdict == api.VerdictDead && alive < AgentDownDelay:
+		// The machine is booting: its supervisor joins the gossip before its agent connects.
 		return a.previous, AgentDownDelay - alive
 	case a.previous.Verdict == api.VerdictJoining:
+		// Its agent has yet to come up, so it has not gone down.
 		return a.previous, 0
 	}
 
@@ -121,30 +131,38 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	gossip := a.signals.Gossip.State
 	machine := a.signals.Machine
+
+	// If gossip reports a node that had left as dead, it was back for a moment and has failed since.
 	hasLeft := a.previous.Verdict == api.VerdictLeft && gossip != GossipDead
+	sawBothFail := gossip == GossipDead && a.signals.Since.After(a.startedAt) // gossip and the connection
 
 	switch {
 	case a.previous.Verdict == api.VerdictJoining || a.previous.Verdict == api.VerdictDead || hasLeft:
-		return a.previous, 0 // only a new signal can change it
+		// Only gossip or the agent ends these verdicts. A dead machine that merely answers probes again stays dead.
+		return a.previous, 0
 	case gossip == GossipLeft && a.disconnected < deadDelay:
+		// Its agent may only be reconnecting.
 		return a.previous, deadDelay - a.disconnected
 	case gossip == GossipLeft:
+		// The node has announced it, so this needs neither StartupGrace nor a probe.
 		return api.NodeHealth{Verdict: api.VerdictLeft, Message: "it left the cluster"}, 0
-	case a.listening < StartupGrace && gossip != GossipDead:
-		return a.previous, StartupGrace - a.listening
-	case a.listening < StartupGrace && !a.signals.Since.After(a.startedAt): // its agent may be about to connect
+	case a.listening < StartupGrace && !sawBothFail:
+		// A new leader would take all nodes for dead that have not reached it yet.
 		return a.previous, StartupGrace - a.listening
 	case a.disconnected < deadDelay:
 		return a.previous, deadDelay - a.disconnected
-	case machine.State == MachineUnknown: // the result of a probe is a new signal
+	case machine.State == MachineUnknown:
+		// A slow probe is no evidence. Its result is a new signal, so this needs no recheck.
 		return a.previous, 0
 	case machine.isRunning():
+		// Containers survive nodeagent (decision 43), so its pods may still serve, as during an upgrade.
 		return api.NodeHealth{
 			Verdict: api.VerdictAgentDown,
 			Reason:  api.ReasonNodeagentStopped,
 			Message: "the machine answers, but nodeagent does not run on it: start it, or see its log",
 		}, 0
 	case a.previous.Reason == api.ReasonNodeagentStopped && a.now.Sub(machine.Since) < powerOffDelay:
+		// Probes were the only signal left, so a single lost one must not make the node dead.
 		return a.previous, powerOffDelay - a.now.Sub(machine.Since)
 	}
 
@@ -172,7 +190,7 @@ func combineProblems(problems []api.NodeProblem) api.NodeHealth {
 func ShouldProbe(v api.Verdict, s Signals, startedAt, now time.Time) bool {
 	switch v {
 	case "", api.VerdictJoining, api.VerdictDead:
-		return false
+		return false // no result would change these
 	case api.VerdictLeft:
 		return !s.Connected && s.Gossip.State == GossipDead // it was back for a moment
 	}

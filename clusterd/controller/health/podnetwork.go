@@ -15,7 +15,7 @@ import (
 
 // CheckPodNetwork changes the health of nodes whose pods cannot be reached from other nodes. If
 // more than half of the nodes with pods were affected, the network is probably at fault, and moving the
-// pods would not help: the nodes then stay in service.
+// pods would not help: the nodes then stay in service (decision 35). healths has the order of nodes.
 func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(node string) bool) {
 	links := findBrokenLinks(nodes, healths)
 	if len(links) == 0 {
@@ -36,7 +36,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		}
 	}
 
-	isMassFailure := affected >= 2 && 2*affected > withPods
+	isMassFailure := affected >= 2 && 2*affected > withPods // one node is none, even if it has all pods
 	for _, i := range isolated {
 		var peers []string
 		for peer := range links[i] {
@@ -155,7 +155,8 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 }
 
 // compareLinks orders nodes by their broken links. Among equal ones, those that report a firewall come last,
-// then those that are already out of service, and then the younger ones.
+// then those that are already out of service, and then the younger ones. The last one is taken out of service:
+// a firewall is the likely cause, and a choice that changed would move pods back and forth.
 func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	isOut := func(i int) int {
 		if nodes[i].Status.Health.Reason == api.ReasonPodsUnreachable {

@@ -75,6 +75,7 @@ func CreatePods(pods []*api.Pod) (writes []Write) {
 		template.Spec.Node = ""
 		common := marshalObject(api.Pods, &template)
 
+		// A write cannot be split later, so it must fit in one transaction.
 		limit := min(len(pods), maxObjects, maxBytes/len(common))
 		n := 1
 		for n < limit && pods[n].Spec.Revision == first.Spec.Revision && pods[n].Spec.Target == first.Spec.Target {

@@ -57,11 +57,11 @@ func locateRefusals(writes []Write, err error) error {
 	}
 
 	refusals := Refusals{}
-	hasField := map[api.Ref]bool{}
+	hasField := map[api.Ref]bool{} // of several errors of an object, the first that names a field tells most
 	for _, f := range e.Fields {
 		i, field, ok := parseWritePath(f.Path)
 		if !ok || i >= len(writes) || !writes[i].hasSpec() {
-			continue
+			continue // a plan can do without a new object or spec, but not without a status or a deletion
 		}
 
 		ref := writes[i].Ref

@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A sticky request follows a cookie to its pod, so the edge has not chosen its revision at random. A refusal is a
+// connection that a pod has refused. Sets of clients and paths are bit masks of their hashes.
+
 // Level is how a revision compares with the others. A larger one is worse.
 type Level int
 
@@ -37,10 +40,12 @@ const (
 	// minPeriodRequests is how many requests to other revisions make a period. A period is longer than a second only
 	// with little traffic.
 	minPeriodRequests = 5
-	// minOverlap is the number of requests beside other revisions with which their earlier ones are not needed.
+	// minOverlap is how many requests the new revision must have served beside others until the past is ignored.
 	minOverlap = 20
 	// minRecent is the fewest last requests of other revisions that can show the start of an outage.
 	minRecent = 3
+	// minPastFactor is by how much an error rate must exceed that of the past, beside minExcess.
+	minPastFactor = 2
 	// minStickyClients is how many sticky clients must have failures until their requests count.
 	minStickyClients = 5
 
@@ -109,7 +114,9 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 		case ro.Revision:
 			own.add(item.Seconds, 0, ro.StartAge)
 			ownItem = item
-		case "": // without a ready pod. Earlier and later ones are the gaps of rollouts, not an outage
+		case "":
+			// These found no ready pod. They show an outage of the healthy revision only while that was the declared
+			// one. Earlier and later ones are the gaps of rollouts.
 			past.add(item.Seconds, ro.ChangedAge+1, ro.HealthyAge)
 		case ro.Healthy:
 			past.add(item.Seconds, 0, len(past))
@@ -134,6 +141,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 		others.includeSticky()
 	}
 
+	// The past is no random sample anyway.
 	past.includeSticky()
 
 	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
@@ -170,7 +178,8 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 	case hangsAlone:
 		c.Level, c.Basis = Suspicious, Hanging
 	case own.sum(proofSeconds).Refused > 0 && answers < proofRequests && recent.Refused == 0:
-		c.Level, c.Basis = Suspicious, Refusing // its start has used up healthy_for
+		// It has only just begun to listen. Its start has used up healthy_for, so it would pass without a request.
+		c.Level, c.Basis = Suspicious, Refusing
 	}
 
 	return c
@@ -292,6 +301,7 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		baseline = api.ResponseCount{}
 	}
 
+	// With enough requests, the test would also find a difference that is too small for a rollback.
 	if excess < minExcess*float64(c.New.Requests) {
 		return c
 	}
@@ -326,9 +336,9 @@ func compareWithPast(own, others *timeline) Comparison {
 	// several clients, if the site has them.
 	isSpread := countBits(c.New.FailedClients) >= min(minSpread, countBits(c.New.Clients))
 
-	if rate := errorRate(c.New); isSpread && rate > 2*worstRecent && rate >= worstRecent+minExcess {
+	if rate := errorRate(c.New); isSpread && rate > minPastFactor*worstRecent && rate >= worstRecent+minExcess {
 		var test ratioTest
-		test.add(c.New, c.Others, math.Inf(1))
+		test.add(c.New, c.Others, math.Inf(1)) // the only period must be able to decide
 		c.Level = test.decide(c.New.Failed)
 	}
 

@@ -24,6 +24,7 @@ func JudgeRoute(seconds []api.ResponseCount, wasFailing bool) (isFailing bool, s
 	newestFailure, oldestFailure := 0, 0
 
 	for _, s := range seconds {
+		// After a repair, the older failures would keep the route failing until they have left the window.
 		isRepaired := s.Age >= recoverySeconds && sum.Failed == 0 && sum.Requests >= routeRequests
 		if isRepaired || (s.Age >= api.RouteSeconds && sum.Requests >= routeRequests) {
 			break

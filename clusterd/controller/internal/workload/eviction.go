@@ -55,6 +55,8 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 		}, true
 	}
 
+	// Only apps replace a pod before it stops, and the pod of a per_node app is bound to its target. A stateful member
+	// would have to stop first, so a fault of the pod network does not move it.
 	canMove := pod.Spec.App != "" && pod.Spec.Target == ""
 	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.ReasonPodsUnreachable {
 		return Eviction{

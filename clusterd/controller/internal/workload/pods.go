@@ -90,7 +90,7 @@ func Names(pods []*api.Pod) string {
 const maxMemberPreconditions = 16
 
 // RequireMembers returns the preconditions that the ready members of stateful apps are unchanged, if others stop.
-// Otherwise a rollout and the move of a volume could each stop the one member that the app can spare.
+// Otherwise a rollout and the move of a volume could each stop the one member that the app can spare (decision 103).
 func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api.BatchPrecondition) {
 	apps := map[api.Ref]bool{}
 	isStopped := map[string]bool{} // by UID

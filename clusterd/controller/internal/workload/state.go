@@ -106,7 +106,7 @@ func NewState(r *reconcile.Request, pods []*api.Pod, now time.Time) State {
 		Policy:    api.Deref(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Effective.Allow).ForPods(),
 		Resolve:   NewContentSource(snap, namespace).Resolve,
 		Refused:   batch.Refusals{},
-		ResumedAt: now.Add(-time.Since(r.ResumedAt())), // also right after the clock was set
+		ResumedAt: now.Add(-time.Since(r.ResumedAt())), // by the monotonic clock, in case the time was set since
 		Now:       now,
 
 		PassiveSince: snap.PassiveSince(),
