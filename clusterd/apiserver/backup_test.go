@@ -7,6 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 const backedUpPath = "/v1/namespaces/default/volumes/data"
@@ -196,8 +197,8 @@ func TestVolumeWaitsWhileItsRepositoryMayHaveNewerData(t *testing.T) {
 	}{
 		"backups":               {nil, newer, "/restore", `"restore_from":{"backup_of":"data"`},
 		"backups beside from":   {from, newer, "/restore", `"restore_from":{"backup_of":"data"`},
-		"from is confirmed":     {from, newer, "/keep", `"accepts_empty":true`},
-		"unreadable repository": {from, `,"error":"down"`, "/keep", `"accepts_empty":true`},
+		"from is confirmed":     {from, newer, "/keep", `"state":"released"`},
+		"unreadable repository": {from, `,"error":"down"`, "/keep", `"state":"released"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
@@ -215,6 +216,67 @@ func TestVolumeWaitsWhileItsRepositoryMayHaveNewerData(t *testing.T) {
 				}
 
 				wantResponse(t, s, system, "POST", backedUpPath+tc.action, "", 200, tc.want)
+			})
+		})
+	}
+}
+
+// TestChoiceOfDataEndsAHold lets a node report the data and the backup that a user has just decided against.
+func TestChoiceOfDataEndsAHold(t *testing.T) {
+	for _, choices := range []string{
+		"adopt", "keep", "restore", "accept-empty", "restore adopt", "accept-empty adopt", "adopt restore?at=11111111",
+	} {
+		t.Run(choices, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+				agent := bindToFirstNode(t, c, api.VolumeSpec{
+					Size:               "1Gi",
+					Backup:             &testBackup,
+					From:               &api.VolumeFrom{BackupOf: "seed"},
+					DeletionProtection: new(false),
+				})
+				get := func() *api.Volume {
+					return must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t)
+				}
+				reportOtherData := func() *api.Cause {
+					v := get()
+					v.Status.Backup.ID = api.VolumeDataID(v)
+					v.Status.Backup.Check = api.BackupCheck{
+						Request:    v.Status.Hold.CheckID,
+						Generation: v.Meta.Generation,
+						EndedAt:    api.Now(),
+						Newer:      api.BackupInfo{ID: "11111111"},
+					}
+					wantResponse(t, s, agent, "PUT", backedUpPath+"/backup", string(state.Marshal(v)), 200, "")
+
+					twin := api.StoredVolume{ID: api.NewUID(), Namespace: "default", Name: "data"}
+					reportVolumes(t, s, "w1", api.NodeVolumes{Unknown: []api.StoredVolume{twin}})
+					node := must(client.Of(c, api.Nodes).Get(t.Context(), "", "w1"))(t)
+
+					return volumehold.Find(get(), []*api.Node{node})
+				}
+
+				if reportOtherData() == nil {
+					t.Fatal("got no hold before the choice, want one")
+				}
+
+				put(t, s, backedUpPath+"/status",
+					`{"status":{"phase":"lost","node":"w1","hold":{"state":"earlier_data"}}}`, 200)
+
+				for choice := range strings.FieldsSeq(choices) {
+					if choice == "adopt" {
+						choice += "?node=w1"
+					}
+
+					wantResponse(t, s, system, "POST", backedUpPath+"/"+choice, "", 200, "")
+
+					if get().Status.Node == "" { // accept-empty leaves the node to the next pod
+						agent = system
+					}
+
+					if hold := reportOtherData(); hold != nil {
+						t.Fatalf("after %s: got the hold %+v, want none", choice, hold)
+					}
+				}
 			})
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 func TestPassiveClusterGivesNodesNoAuthority(t *testing.T) {
@@ -99,7 +100,7 @@ func TestOlderDataIsCheckedAgainstBackups(t *testing.T) {
 			)(
 				t,
 			)
-			if got := api.NeedsBackupCheck(v, v.Status.Backup.Check); got != wantsCheck {
+			if got := volumehold.NeedsBackupCheck(v, v.Status.Backup.Check); got != wantsCheck {
 				t.Errorf("after %s, the volume needs a check: got %t, want %t", path, got, wantsCheck)
 			}
 

@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
@@ -106,7 +107,7 @@ func TestRestoreWaitsForChoiceOfData(t *testing.T) {
 					t.Fatal("a pod has the earlier data, although nobody has chosen it")
 				}
 
-				s.choose(files, "/keep", api.VolumeTwin{StoredVolume: api.StoredVolume{ID: files.Meta.UID}})
+				s.choose(files, "/keep", volumehold.Twin{StoredVolume: api.StoredVolume{ID: files.Meta.UID}})
 				time.Sleep(time.Minute)
 
 				if !isMounted() {
@@ -150,7 +151,7 @@ func TestRestoreHoldsEmptyVolumeWithBackups(t *testing.T) {
 			t.Fatalf("got the status %+v, want a lost volume without pods, and the way out", late.Status)
 		}
 
-		s.choose(late, "/accept-empty", api.VolumeTwin{})
+		s.choose(late, "/accept-empty", volumehold.Twin{})
 		time.Sleep(time.Minute)
 
 		if got := s.listRunning("late"); len(got) != 1 {
@@ -771,10 +772,10 @@ func (s *diskSim) followAdvice() {
 			continue
 		}
 
-		var choice api.VolumeTwin
+		var choice volumehold.Twin
 
 		action := "/accept-empty"
-		if twins := api.FindVolumeTwins(v, nodes); len(twins) > 0 {
+		if twins := volumehold.FindTwins(v, nodes); len(twins) > 0 {
 			action = "/adopt"
 			choice = twins[s.rng.IntN(len(twins))]
 		}
@@ -789,7 +790,7 @@ func (s *diskSim) followAdvice() {
 }
 
 // choose decides as a user which data a volume has.
-func (s *diskSim) choose(v *api.Volume, action string, choice api.VolumeTwin) {
+func (s *diskSim) choose(v *api.Volume, action string, choice volumehold.Twin) {
 	s.t.Logf("%s %s %s, because of %s", action, v.Meta.Name, choice.ID, v.Status.Reason)
 	s.update(func() {
 		s.expected[v.Meta.Name] = choice.ID

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 )
 
@@ -479,7 +480,7 @@ func (s *moveSim) chooseNewest(volumes []*api.Volume) {
 			continue
 		}
 
-		choice := api.VolumeTwin{StoredVolume: api.StoredVolume{ID: api.VolumeDataID(v)}}
+		choice := volumehold.Twin{StoredVolume: api.StoredVolume{ID: api.VolumeDataID(v)}}
 		best := int64(-1)
 
 		for _, node := range s.nodes {

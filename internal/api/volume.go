@@ -104,8 +104,9 @@ const (
 	VolumeLost    VolumePhase = "lost"    // it had data, which pods cannot use now
 )
 
-// VolumeStatus is written by the volume controller, except Node, DataID, AcceptsEmpty and Data. Node is
-// set in the transaction that assigns the first pod with the volume to a node.
+// VolumeStatus is written by the volume controller, except where a field names its writer. The API server sets Node
+// in the transaction that assigns the first pod with the volume to a node, and DataID and Hold when a user chooses
+// data.
 type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
@@ -118,13 +119,10 @@ type VolumeStatus struct {
 	Copy    VolumeCopy  `json:"copy,omitzero" doc:"Written only by the source node of the move."`
 	Consent MoveConsent `json:"consent,omitzero" doc:"Written when a user accepts the downtime of the move."`
 
-	DataID       string `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
-	AcceptsEmpty bool   `json:"accepts_empty,omitempty" doc:"A user has chosen the data with this ID, which may start empty, whatever other data nodes and backups have."`
-	Unconfirmed  Reason `json:"unconfirmed,omitempty" doc:"Why no pod starts on the data after a restore, which may have undone a user's choice of other data. nodes_unreported ends when all nodes have reported. data_ambiguous ends when a user chooses."`
+	DataID string     `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
+	Hold   VolumeHold `json:"hold,omitzero" doc:"Whether other data may be the right one, or a user has chosen. Use reason to see whether pods wait, and why."`
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
-
-	CheckRequest string `json:"check_request,omitempty" doc:"Set when the cluster is restored or activated, and when data is adopted. No pod starts until the node has looked for newer backups, and backup.check repeats the value."`
 
 	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`

@@ -46,33 +46,3 @@ func TestRestoreOnADeclaredNodeWaitsForNoPod(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
-
-func TestHoldForBackupsEndsWithItsCause(t *testing.T) {
-	for size, want := range map[Memory]Reason{"": ReasonDataUnclaimed, "1Gi": ReasonDataAmbiguous} {
-		v := &Volume{Effective: VolumeSpec{Backup: &Backup{To: "/backups"}}}
-		v.Status.Data.Size = size
-		v.Status.CheckRequest = "restored"
-		v.Status.Backup.Check = BackupCheck{Request: "restored", EndedAt: Now(), Error: "down"}
-
-		if hold := FindVolumeHold(v, nil); !Deref(hold).Reason.IsTemporaryHold() {
-			t.Errorf("size %q: got %+v while the store is down, want a temporary hold", size, hold)
-		}
-
-		v.Status.Backup.Check = BackupCheck{
-			Request: "restored",
-			EndedAt: Now(),
-			Newer:   BackupInfo{ID: "1"},
-			HasHeld: true,
-		}
-
-		v.Status.Reason = Deref(FindVolumeHold(v, nil)).Reason
-		if v.Status.Reason != want {
-			t.Errorf("size %q: got the hold %q, want %q", size, v.Status.Reason, want)
-		}
-
-		v.Status.Backup.Check.Newer = BackupInfo{}
-		if hold := FindVolumeHold(v, nil); hold != nil {
-			t.Errorf("size %q: got %+v after the check has passed, want no hold", size, hold)
-		}
-	}
-}

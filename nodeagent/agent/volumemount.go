@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -96,8 +97,8 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 			loss, api.VolumeCommand("accept-empty", v))
 	}
 
-	isUnchecked := k.checksBackups && api.NeedsBackupCheck(v, v.Status.Backup.Check)
-	if v.Status.Unconfirmed != "" || isUnchecked {
+	isUnchecked := k.checksBackups && volumehold.NeedsBackupCheck(v, v.Status.Backup.Check)
+	if volumehold.MayBeStale(v.Status.Hold) || isUnchecked {
 		return k.refuseUnconfirmed(v, st)
 	}
 
@@ -140,7 +141,7 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 		return errors.New(v.Status.Message)
 	}
 
-	if v.Status.Unconfirmed == "" {
+	if !volumehold.MayBeStale(v.Status.Hold) {
 		return errBackupsUnchecked
 	}
 

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // placementTimeout is how long the restore of all lost volumes waits for pods to give the volumes a node.
@@ -102,7 +103,7 @@ func findUnreported(nodes []*api.Node, volumes []*api.Volume) string {
 	}
 
 	for _, v := range volumes {
-		if v.Status.Reason == api.ReasonNodesUnreported || v.Status.Unconfirmed == api.ReasonNodesUnreported {
+		if v.Status.Reason == api.ReasonNodesUnreported || v.Status.Hold.State == api.HoldAwaitingNodes {
 			return cli.LeadingServer + " to update " + v.Ref().String()
 		}
 	}
@@ -113,7 +114,7 @@ func findUnreported(nodes []*api.Node, volumes []*api.Volume) string {
 // checkIsBeyondRecovery returns an error if a lost volume may get back data that is newer than its backups.
 func checkIsBeyondRecovery(v *api.Volume, nodes []*api.Node) error {
 	gone := []api.Reason{api.ReasonDataMissing, api.ReasonDataUnclaimed, api.ReasonNodeDeleted}
-	if !slices.Contains(gone, v.Status.Reason) || len(api.FindVolumeTwins(v, nodes)) > 0 {
+	if !slices.Contains(gone, v.Status.Reason) || len(volumehold.FindTwins(v, nodes)) > 0 {
 		return fmt.Errorf("%s may still have data: %s", v.Ref(), v.Status.Message)
 	}
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // state is the observed state of a volume with a driver.
@@ -110,6 +111,7 @@ func computePlan(s state) plan {
 		return p.plan
 	}
 
+	// A declared handle names data that exists already, so the driver creates nothing.
 	if p.driver.Handle == "" && p.declared.Handle != "" && len(p.wanted) > 0 {
 		p.driver.Handle = p.declared.Handle
 		p.driver.Context, p.driver.FSType = api.MergeParameters(nil, p.declared.Parameters)
@@ -183,7 +185,7 @@ func (p *planner) planCreation() {
 }
 
 func (p *planner) planAttachments() {
-	if p.status.Unconfirmed != "" {
+	if volumehold.MayBeStale(p.status.Hold) {
 		p.distrustAttachments()
 	}
 
@@ -248,7 +250,7 @@ func (p *planner) addCalls(action api.DriverAction, isDue func(api.Attachment) b
 // distrustAttachments handles a restore of the cluster. Since its snapshot, each attachment may have ended, and
 // any node may have got a disk.
 func (p *planner) distrustAttachments() {
-	p.status.Unconfirmed = ""
+	p.status.Hold = volumehold.Next(p.status.Hold, volumehold.NodesCleared, "")
 
 	for i, a := range p.driver.Attachments {
 		switch a.Phase {
@@ -263,6 +265,7 @@ func (p *planner) distrustAttachments() {
 		return
 	}
 
+	// Every other node must release the disk before it is attached again, or two could write to it.
 	for _, name := range slices.Sorted(maps.Keys(p.nodes)) {
 		if p.driver.FindAttachment(name) == nil {
 			p.addAttachment(name, api.Releasing)
@@ -294,6 +297,8 @@ func (p *planner) advance(a *api.Attachment) {
 		return
 	}
 
+	// The node cannot confirm the unmount. Go on only if it cannot write any more, or may share the volume
+	// (decision 96).
 	n := p.nodes[a.Node]
 	if n == nil || n.Status.ConfirmedOff() || p.driver.Fences || !p.volume.Effective.IsDisk() {
 		a.Phase = api.Detaching
@@ -317,7 +322,7 @@ func (p *planner) planGrowthOrDeletion() {
 		})
 	case len(p.users) > 0:
 		p.wait(api.ReasonDeleting, "waits until its pods have stopped")
-	case len(p.driver.Attachments) > 0:
+	case len(p.driver.Attachments) > 0: // planAttachments detaches them first
 	case p.declared.Handle != "": // the cluster has not created the data
 		p.finalizesVolume = true
 	default:

@@ -33,7 +33,7 @@ func TestPlanGolden(t *testing.T) {
 		}
 
 		if g.Restored {
-			v.Status.Unconfirmed = api.ReasonNodesUnreported
+			v.Status.Hold.State = api.HoldAwaitingNodes
 		}
 
 		s := state{volume: v, nodes: map[string]*api.Node{}, hasController: !g.NoController, isPassive: g.Passive}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 const (
@@ -175,7 +176,7 @@ func (p *planner) setAll(g group, move api.VolumeMove) {
 			p.set(v, v.Status.Node, move)
 		}
 
-		move.Reserves = api.Resources{}
+		move.Reserves = api.Resources{} // the first volume reserves for the pods of the whole group
 	}
 }
 
@@ -184,6 +185,7 @@ func (p *planner) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p
 func (p *planner) planGroup(g group) {
 	move := g.move()
 	declared := g.findDeclaredNode()
+	// An attempt is never resumed or redirected: if its volumes or target have changed, a new one starts (decision 94).
 	isOnCourse := g.isInOneAttempt() && cmp.Or(declared, move.To) == move.To
 
 	if !slices.ContainsFunc(g.volumes, p.mustLeave) {
@@ -261,7 +263,7 @@ func (p *planner) findObstacle(g group) string {
 		switch st := v.Status; {
 		case st.Move.IsCommitted():
 			return fmt.Sprintf("the previous move of volume %s has not ended", v.Meta.Name)
-		case st.Unconfirmed != "":
+		case volumehold.MayBeStale(st.Hold):
 			return fmt.Sprintf("the data of volume %s is not confirmed since the cluster was restored", v.Meta.Name)
 		case api.FindPendingRestore(v) != nil:
 			return fmt.Sprintf("volume %s is being restored: to start again on its declared node, run %s",
@@ -364,10 +366,8 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 
 	target, problem = p.findTargetAmong(g, isAllowed)
 	if len(members) > 0 {
-		problem += ", apart from those of other members (" + strings.Join(
-			slices.Sorted(maps.Values(members)),
-			", ",
-		) + ")"
+		names := slices.Sorted(maps.Values(members))
+		problem += ", apart from those of other members (" + strings.Join(names, ", ") + ")"
 	}
 
 	return target, problem + "; add a node, or drain with --volumes wait"
@@ -395,6 +395,8 @@ func (p *planner) stopWhenReady(g group) {
 		return
 	}
 
+	// The copy may have taken long, so check the target again before any pod stops. With two members of a stateful
+	// app on it, the loss of one node would take both.
 	if member := p.findMemberVolumes(g)[move.To]; member != "" && g.findDeclaredNode() == "" {
 		p.fail(g, "the target has got volume "+member+" of another member")
 		return
@@ -435,10 +437,8 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 		}
 	}
 
-	if phase := api.Deref(
-		source.Status.Drain,
-	).Phase; hasConsent || phase == api.DrainDeadline ||
-		phase == api.DrainBlocked {
+	phase := api.Deref(source.Status.Drain).Phase
+	if hasConsent || phase == api.DrainDeadline || phase == api.DrainBlocked {
 		return "", ""
 	}
 
@@ -450,7 +450,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 	}
 
 	for _, pod := range running {
-		if pod.Spec.App == "" {
+		if pod.Spec.App == "" { // such as that of a job, which would lose its work
 			return api.ReasonMoveAwaitsPods, "waits until pod " + pod.Meta.Name + " has ended" + wayOut
 		}
 
@@ -559,7 +559,7 @@ func (p *planner) finish(v *api.Volume) {
 	switch {
 	case report.Phase == api.CopyRemoved, isSourceGone && isInTheWay:
 		move = api.VolumeMove{}
-	case move.Step == api.MoveMismatch:
+	case move.Step == api.MoveMismatch: // stays until a user has chosen one of the two files
 	case report.Phase == api.CopyDiffers:
 		move.Step = api.MoveMismatch
 		move.Message = report.Message

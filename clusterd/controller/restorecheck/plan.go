@@ -110,7 +110,7 @@ func planStep(s state, now time.Time) plan {
 	case restore != nil && restore.Reason == api.ReasonRestoreFailed:
 		return p.fail(fmt.Sprintf("backup %s was not restored: %s",
 			p.status.Snapshot, s.Restored.Status.Backup.Restore.Message))
-	case restore != nil:
+	case restore != nil: // still in progress
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
 	case p.status.Snapshot != v.Status.RestoreTest.Snapshot: // the status must name it before the job starts

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // nodeInterval is how often a restore looks whether its node has joined.
@@ -66,11 +67,7 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 	st.UsedBy = listUsers(v, pods)
 	st.Reason = ""
 	st.Message = ""
-
-	st.Unconfirmed = api.FindUnconfirmedReason(v, nodes)
-	if v.Status.Unconfirmed != "" && node == nil {
-		st.Unconfirmed = api.ReasonDataAmbiguous // if the node joins again, pods may get there before its report
-	}
+	st.Hold = volumehold.Observe(v, node, nodes)
 
 	isDeleting := v.Meta.IsDeleting()
 	switch {
@@ -87,7 +84,7 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Reason = api.ReasonNodeDeleted
 		st.Message = fmt.Sprintf("node %s, which had the data, was deleted: "+
 			"let the machine join again with its disk; %sto start with an empty volume, run %s",
-			st.Node, api.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
+			st.Node, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
 		p.finalizesVolume = isDeleting
 	case node.Status.Health.Verdict == api.VerdictDead || node.Status.Health.Verdict == api.VerdictLeft:
 		st.Phase = api.VolumeLost
@@ -99,7 +96,7 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Message = fmt.Sprintf("node %s, which has the data, is %s: "+
 			"the volume is available again when the node is back; %s"+
 			"if it never comes back, start with an empty volume by %s, or run clusterd delete volume %s -n %s --force",
-			st.Node, node.Status.Health.Verdict, api.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
+			st.Node, node.Status.Health.Verdict, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
 			v.Meta.Name, v.Meta.Namespace)
 		p.finalizesVolume = isDeleting && st.Data.Removed
 	case isDeleting:
@@ -117,7 +114,7 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Message += describeKeptUser(st, pods)
 	}
 
-	// A hold for unclaimed data stays in the status while the node is away, because nothing else records it.
+	// The absence of its node hides other problems, except that a user must choose the first data of the volume.
 	isNodeAway := st.Phase == api.VolumeLost && v.Status.Reason != api.ReasonDataUnclaimed
 	if !isDeleting && !isNodeAway {
 		p.addProblem(v, nodes)
@@ -167,17 +164,18 @@ func describeKeptUser(st *api.VolumeStatus, pods []*api.Pod) string {
 
 // addProblem puts the worst problem of a volume's data into the status, with an event if it is new.
 func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
-	problem := api.FindVolumeHold(v, nodes)
+	problem := volumehold.Find(v, nodes)
 
 	switch {
 	case problem == nil && p.status.Phase != api.VolumeLost && api.FindPendingRestore(v) != nil:
 		problem = api.DescribeRestore(v)
-		if problem.Reason == api.ReasonRestoreFailed && len(api.FindVolumeTwins(v, nodes)) > 0 {
+		if problem.Reason == api.ReasonRestoreFailed && len(volumehold.FindTwins(v, nodes)) > 0 {
 			problem.Message += "; to go back to its previous data, run " + api.VolumeCommand("adopt", v)
 		}
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
 	case problem != nil && !problem.Reason.IsTemporaryHold():
+		// A lost volume has no protection against restore or adopt, so a late node or store must not make it one.
 		p.status.Phase = api.VolumeLost
 	}
 
@@ -202,7 +200,7 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 	data := v.Status.Data
 	sizeProblem := api.VolumeSizeProblem(v)
-	twins := api.FindVolumeTwins(v, nodes)
+	twins := volumehold.FindTwins(v, nodes)
 	backupProblem := api.FindBackupProblem(v)
 
 	switch {
@@ -279,8 +277,9 @@ func listAffected(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 		return refs
 	}
 
+	// After a restore of the cluster, these wait for the report of every node.
 	for _, v := range reconcile.List(snap, api.Volumes, "") {
-		if !v.Status.Data.HasExisted() || v.Status.Unconfirmed != "" {
+		if !v.Status.Data.HasExisted() || volumehold.MayBeStale(v.Status.Hold) {
 			refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 		}
 	}

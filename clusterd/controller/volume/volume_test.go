@@ -15,7 +15,8 @@ func TestPlanGolden(t *testing.T) {
 		Node     string
 		Data     api.VolumeData
 		Deleting bool
-		Reason   api.Reason      // of the previous status
+		Reason   api.Reason // of the previous status
+		Hold     api.HoldState
 		Other    api.NodeVolumes // of the node w9
 		Verdict  *api.Verdict    // of the node, or nil if the node was deleted
 		Pods     []struct {
@@ -30,6 +31,7 @@ func TestPlanGolden(t *testing.T) {
 			Effective: g.Volume.WithDefaults(),
 		}
 
+		v.Status.Hold.State = g.Hold
 		v.Status.Node = g.Node
 		v.Status.Data = g.Data
 		v.Status.Reason = g.Reason
@@ -97,7 +99,8 @@ func TestRestoreGetsOnlyANodeThatExists(t *testing.T) {
 
 func TestFailedRestoreNamesTheWayBack(t *testing.T) {
 	v := &api.Volume{Meta: api.Meta{Name: "data", Namespace: "default"}}
-	v.Status = api.VolumeStatus{Node: "w1", DataID: "new", AcceptsEmpty: true, RestoreFrom: &api.VolumeFrom{}}
+	v.Status = api.VolumeStatus{Node: "w1", DataID: "new", RestoreFrom: &api.VolumeFrom{}}
+	v.Status.Hold.State = api.HoldReleased
 	v.Status.Backup.Restore.Reason = api.ReasonRestoreFailed
 
 	node := &api.Node{Meta: api.Meta{Name: "w1"}}
@@ -109,17 +112,17 @@ func TestFailedRestoreNamesTheWayBack(t *testing.T) {
 }
 
 func TestDataIsConfirmedAfterRestore(t *testing.T) {
-	const unreported, ambiguous = api.ReasonNodesUnreported, api.ReasonDataAmbiguous
+	const unreported, ambiguous = api.HoldAwaitingNodes, api.HoldAmbiguous
 
 	twin := api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "x", Namespace: "default", Name: "data"}}}
 	ready := &api.Node{}
 	dead := &api.Node{Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictDead}}}
 
 	for name, test := range map[string]struct {
-		before api.Reason
+		before api.HoldState
 		node   *api.Node
 		other  api.NodeVolumes
-		want   api.Reason
+		want   api.HoldState
 	}{
 		"all nodes have reported":       {before: unreported, node: ready},
 		"a node has not reported":       {unreported, ready, api.NodeVolumes{Outdated: true}, unreported},
@@ -130,10 +133,11 @@ func TestDataIsConfirmedAfterRestore(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := &api.Volume{Meta: api.Meta{Name: "data", Namespace: "default"}}
-			v.Status = api.VolumeStatus{Node: "w1", Data: api.VolumeData{Size: "1Gi"}, Unconfirmed: test.before}
+			v.Status = api.VolumeStatus{Node: "w1", Data: api.VolumeData{Size: "1Gi"}}
+			v.Status.Hold.State = test.before
 			other := &api.Node{Meta: api.Meta{Name: "w9"}, Status: api.NodeStatus{Volumes: test.other}}
 
-			if got := computePlan(v, nil, test.node, []*api.Node{other}).status.Unconfirmed; got != test.want {
+			if got := computePlan(v, nil, test.node, []*api.Node{other}).status.Hold.State; got != test.want {
 				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})

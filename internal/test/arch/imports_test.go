@@ -42,8 +42,9 @@ var importRules = []struct{ why, from, except, imports string }{
 		imports: "clusterd/controller clusterd/scheduler",
 	},
 	{
-		why:     "plans are pure",
-		from:    "clusterd/importer clusterd/scheduler/internal internal/api internal/explain nodeagent/pod/plan",
+		why: "plans are pure",
+		from: "clusterd/importer clusterd/scheduler/internal internal/api internal/explain nodeagent/pod/plan " +
+			"internal/volumehold",
 		imports: "internal/client github.com/hashicorp/go-hclog",
 	},
 	{

@@ -25,7 +25,7 @@ func (w *worker) checkBackups(ctx context.Context, v *api.Volume) {
 	}
 
 	check := api.BackupCheck{
-		Request:    v.Status.CheckRequest,
+		Request:    v.Status.Hold.CheckID,
 		Generation: v.Meta.Generation,
 		EndedAt:    api.Now(),
 		Newer:      newer,
@@ -34,10 +34,7 @@ func (w *worker) checkBackups(ctx context.Context, v *api.Volume) {
 		check.Error = err.Error()
 	}
 
-	w.update(func(st *api.BackupStatus) {
-		check.HasHeld = st.Check.HasHeld || newer.ID != ""
-		st.Check = check
-	})
+	w.update(func(st *api.BackupStatus) { st.Check = check })
 }
 
 func (w *worker) fetchNewer(ctx context.Context, v *api.Volume) (api.BackupInfo, error) {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // task is what a node does for a volume.
@@ -53,9 +54,9 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	data := v.Status.Data
 
 	switch {
-	case v.Meta.IsDeleting() || v.Status.Unconfirmed != "" || data.Reason == api.ReasonDataMissing:
+	case v.Meta.IsDeleting() || volumehold.MayBeStale(v.Status.Hold) || data.Reason == api.ReasonDataMissing:
 		return taskNone, now
-	case api.NeedsBackupCheck(v, st.Check):
+	case volumehold.NeedsBackupCheck(v, st.Check):
 		return taskCheck, planCheck(v, st.Check, now)
 	case v.Status.IsHeld():
 		return taskNone, now
@@ -74,7 +75,7 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 
 func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 	switch {
-	case !last.IsAbout(v) || last.EndedAt.After(now):
+	case !volumehold.IsCheckCurrent(v, last) || last.EndedAt.After(now):
 		return now
 	case last.Error != "":
 		return last.EndedAt.Add(minRestoreDelay)

@@ -43,7 +43,7 @@ func TestPlanTask(t *testing.T) {
 		},
 		"no backups":        {func(v *api.Volume) { v.Effective.Backup = nil }, taskNone, now},
 		"data is missing":   {func(v *api.Volume) { v.Status.Data.Reason = api.ReasonDataMissing }, taskNone, now},
-		"data may be stale": {func(v *api.Volume) { v.Status.Unconfirmed = api.ReasonDataAmbiguous }, taskNone, now},
+		"data may be stale": {func(v *api.Volume) { v.Status.Hold.State = api.HoldAmbiguous }, taskNone, now},
 		"move copies": {
 			func(v *api.Volume) { v.Status.Move.Step = api.MoveCopying }, taskBackup, noon.Add(time.Hour),
 		},
@@ -58,7 +58,7 @@ func TestPlanTask(t *testing.T) {
 			taskRestore, noon.Add(time.Second + minRestoreDelay),
 		},
 		"no data yet":      {func(v *api.Volume) { v.Status.Data.Size = "" }, taskCheck, now},
-		"cluster restored": {func(v *api.Volume) { v.Status.CheckRequest = "x" }, taskCheck, now},
+		"cluster restored": {func(v *api.Volume) { v.Status.Hold.CheckID = "x" }, taskCheck, now},
 		"source changed":   {func(v *api.Volume) { awaitRestore(v); v.Meta.Generation++ }, taskCheck, now},
 		"check failed": {
 			func(v *api.Volume) { awaitRestore(v); v.Status.Backup.Check.Error = "down" },

@@ -50,7 +50,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
 	}
 
-	if err == nil && v.Status.CheckRequest != "" {
+	if err == nil && v.Status.Hold.CheckID != "" { // see volumehold.BackupChosenInDoubt
 		err = checkNotReplaced(snapshot, at, all)
 	}
 

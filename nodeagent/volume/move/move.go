@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -176,7 +177,7 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 	isOwn := status.Node == m.Node
 
 	switch {
-	case st.IsSealed && isOwn && !status.Move.HoldsPods() && status.Unconfirmed == "":
+	case st.IsSealed && isOwn && !status.Move.HoldsPods() && !volumehold.MayBeStale(status.Hold):
 		return m.Storage.Unseal(id)
 	case st.IsSealed:
 		return nil

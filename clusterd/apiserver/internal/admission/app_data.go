@@ -209,8 +209,8 @@ func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
 	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
 
 	for _, app := range apps {
-		claims := listVolumeClaims(app, 1)
-		if _, isClaimed := claims[v.Meta.Name]; isClaimed && len(claims) > 1 {
+		mounts := listWritableMounts(app, 1)
+		if _, isWritten := mounts[v.Meta.Name]; isWritten && len(mounts) > 1 {
 			p.warn(api.PlanWarning{
 				Reason:  api.WarnSplitBackup,
 				Path:    "spec.backup",

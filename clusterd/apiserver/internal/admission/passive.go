@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // SetPassiveSince makes a restored store passive, or active for the zero time: its snapshot may be of a passive
@@ -63,14 +64,9 @@ func RecheckBackups(t *Txn, ref api.Ref) error {
 		return nil
 	}
 
-	v.Status.CheckRequest = api.NewUID()
-	v.Status.AcceptsEmpty = false
+	_, err = putHold(t, old, volumehold.Next(v.Status.Hold, volumehold.ClusterActivated, api.NewUID()))
 
-	o := old.Copy()
-	o.Status = state.Marshal(v.Status)
-	t.Put(o)
-
-	return nil
+	return err
 }
 
 // RequestBackup makes the node of a volume back it up without the delay that follows a failure. During that delay,

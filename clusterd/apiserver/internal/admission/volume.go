@@ -263,6 +263,7 @@ func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
 
 // findVolumeUser returns the name of a selected pod that has a node and mounts the volume, or "".
 func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) {
+	// The snapshot lacks the writes of this transaction, which could otherwise bind two writers at once.
 	for _, pod := range t.Staged {
 		if pod == nil || pod.Kind != state.Pods || !canMountOn(v, state.BoundNode(pod)) {
 			continue

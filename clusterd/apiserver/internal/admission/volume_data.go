@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // maxVolumeMessage limits what a node says about a volume, in bytes.
@@ -26,7 +27,7 @@ func checkVolumeNotHeld(t *Txn, ref api.Ref, v *api.Volume) error {
 		return err
 	}
 
-	if hold := api.FindVolumeHold(v, nodes); hold != nil {
+	if hold := volumehold.Find(v, nodes); hold != nil {
 		return state.Conflict(api.Conflict, ref, "volume %s is unavailable: %s", v.Meta.Name, hold.Message)
 	}
 
@@ -62,12 +63,13 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 		}
 	}
 
+	// Only the first report says which backup the data came from, so that no later one can drop or forge that.
 	if previous.HasExisted() {
 		data.Restored = previous.Restored
 	}
 
 	data.Restored.ID = dataIDPattern.FindString(data.Restored.ID)
-	data.Size = cmp.Or(cleanSize(data.Size), previous.Size)
+	data.Size = cmp.Or(cleanSize(data.Size), previous.Size) // without a size, it could be created again, empty
 	data.Message = clip(data.Message, maxVolumeMessage)
 	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
 	data.SpacePercent = min(max(data.SpacePercent, 0), 100)
@@ -143,7 +145,7 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		}
 
 		stored.Size = cleanSize(stored.Size)
-		stored.Freed = isFreed[stored.ID]
+		stored.Freed = isFreed[stored.ID] // only a user gives up data, never a report
 		next.Unknown = append(next.Unknown, stored)
 	}
 
@@ -187,9 +189,9 @@ func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
-		Phase:        api.VolumePending,
-		DataID:       api.NewUID(),
-		AcceptsEmpty: true,
+		Phase:  api.VolumePending,
+		DataID: api.NewUID(),
+		Hold:   volumehold.Next(v.Status.Hold, volumehold.DataChosen, ""),
 	})
 }
 
@@ -202,7 +204,7 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	hasData := v.Status.Data.HasExisted() && v.Status.Data.Reason != api.ReasonDataMissing
-	knowsOfBackups := api.FindBackupHold(v) != nil // a check that has yet to run is not waived
+	knowsOfBackups := volumehold.FindBackupHold(v) != nil
 	hasHeldSource := api.FindPendingRestore(v) != nil && knowsOfBackups
 
 	if !hasData && !hasHeldSource {
@@ -210,16 +212,17 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 			"has no data to keep: clusterd get volumes -o wide says what it waits for")
 	}
 
-	if v.Status.Unconfirmed == "" && !knowsOfBackups {
+	if !volumehold.MayBeStale(v.Status.Hold) && !knowsOfBackups {
 		return old, nil
 	}
 
-	o := old.Copy()
-	if o.Status, err = setField(o.Status, knowsOfBackups || v.Status.AcceptsEmpty, "accepts_empty"); err != nil {
-		return nil, err
-	}
+	return putHold(t, old, volumehold.ChooseStoredData(v))
+}
 
-	if o.Status, err = setField(o.Status, "", "unconfirmed"); err != nil {
+// putHold writes a volume with another hold.
+func putHold(t *Txn, old *state.Object, hold api.VolumeHold) (o *state.Object, err error) {
+	o = old.Copy()
+	if o.Status, err = setField(o.Status, hold, "hold"); err != nil {
 		return nil, err
 	}
 
@@ -259,7 +262,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 			v.Meta.Name, v.Meta.Namespace)
 	}
 
-	// Any node can claim to have data, and would get the pods with their secrets.
+	// Any node can pretend to have data, and would get the pods with their secrets.
 	if !slices.Contains([]string{node, v.Status.Node, v.Effective.Node}, twin.Node) {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"would move to node %s, which reports data with its name: if you expect the data there, add --node %s",
@@ -278,11 +281,11 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		Phase:  api.VolumeBound,
 		Node:   twin.Node,
 		DataID: twin.ID,
+		Hold:   volumehold.ChooseStoredData(v),
 		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
 	}
 
-	if v.Effective.Backup.IsEnabled() { // its successor on another node may have left newer backups
-		status.CheckRequest = api.NewUID()
+	if v.Effective.Backup.IsEnabled() { // so that a check takes no known backup for a newer one
 		status.Backup = api.BackupStatus{ID: twin.ID, Kept: v.Status.Backup.Kept}
 	}
 
@@ -290,25 +293,25 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 }
 
 // chooseTwin returns the only unknown data with the name of a volume that matches node and id.
-func chooseTwin(t *Txn, v *api.Volume, node, id string) (api.VolumeTwin, error) {
+func chooseTwin(t *Txn, v *api.Volume, node, id string) (volumehold.Twin, error) {
 	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
 	if err != nil {
-		return api.VolumeTwin{}, err
+		return volumehold.Twin{}, err
 	}
 
-	twins := slices.DeleteFunc(api.FindVolumeTwins(v, nodes), func(twin api.VolumeTwin) bool {
+	twins := slices.DeleteFunc(volumehold.FindTwins(v, nodes), func(twin volumehold.Twin) bool {
 		return cmp.Or(node, twin.Node) != twin.Node || cmp.Or(id, twin.ID) != twin.ID
 	})
 
 	switch len(twins) {
 	case 0:
-		return api.VolumeTwin{}, state.Conflict(api.Conflict, v.Ref(),
+		return volumehold.Twin{}, state.Conflict(api.Conflict, v.Ref(),
 			"no node has such data with its name: clusterd get volumes lists the unknown volumes")
 	case 1:
 		return twins[0], nil
 	}
 
-	return api.VolumeTwin{}, state.Conflict(api.Conflict, v.Ref(),
+	return volumehold.Twin{}, state.Conflict(api.Conflict, v.Ref(),
 		"%d unknown volumes have its name: choose one, such as with --node %s --id %s; clusterd get volumes lists them",
 		len(twins), twins[0].Node, twins[0].ID)
 }
@@ -324,6 +327,7 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 		return nil, state.Conflict(api.Conflict, old.Ref(), "takes no other data, because it has driver %s", d.Name)
 	}
 
+	// The guard conflicts with a concurrent binding, whose pod would get the previous data and not be stopped.
 	t.WriteGuard(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
 	replaceVolumeUsers(t, v)
@@ -411,37 +415,30 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 		return nil, err
 	}
 
-	unconfirmed := v.Status.Unconfirmed
+	hasBackups := v.Effective.Backup.IsEnabled()
+	event := volumehold.ClusterRestored
 
 	switch {
-	case v.Effective.Driver != nil: // any node may have got it since
-		unconfirmed = api.ReasonNodesUnreported
-	case isReplaced, v.Effective.Backup.IsEnabled() && !v.Status.Data.HasExisted(): // it may have backups by now
-		unconfirmed = api.ReasonDataAmbiguous
-	case unconfirmed == "" && v.Status.Node != "": // without a node, all data with its name holds it anyway
-		unconfirmed = api.ReasonNodesUnreported
-	}
-
-	status, err := setField(o.Status, unconfirmed, "unconfirmed")
-	if err != nil {
-		return nil, err
+	case v.Effective.Driver != nil: // it has no node of its own, but any node may have attached it since
+	case isReplaced, hasBackups && !v.Status.Data.HasExisted():
+		event = volumehold.RestoredOutdated
+	case v.Status.Node == "":
+		event = volumehold.RestoredUnbound
 	}
 
 	// Newer data may be on no node any more, and only in the backups.
-	if v.Effective.Backup.IsEnabled() {
-		if status, err = setField(status, api.NewUID(), "check_request"); err != nil {
-			return nil, err
-		}
+	checkID := ""
+	if hasBackups {
+		checkID = api.NewUID()
 	}
 
-	// The real attempt may have failed since, so a copy that the snapshot knows as complete may be outdated.
-	if v.Status.Move.Step != "" {
-		if status, err = clearMove(status); err != nil {
-			return nil, err
-		}
+	status, err := setField(o.Status, volumehold.Next(v.Status.Hold, event, checkID), "hold")
+	if err != nil || v.Status.Move.Step == "" {
+		return status, err
 	}
 
-	return setField(status, false, "accepts_empty")
+	// The move may have failed since, so a copy that the snapshot knows as complete may be outdated.
+	return clearMove(status)
 }
 
 // changeStatusOfAll gives all objects of a kind the status that change returns. Nobody else may write meanwhile.
@@ -488,7 +485,9 @@ func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
 
 	// Only a user can end this hold. The next pods are unschedulable, so that an apply fails before its deadline.
 	check := status.Backup.Check
-	if check.Newer.ID != "" && check.IsAbout(v) && api.NeedsBackupCheck(v, check) && !v.Status.Data.HasExisted() {
+	hasNewer := check.Newer.ID != "" && volumehold.IsCheckCurrent(v, check)
+
+	if hasNewer && volumehold.NeedsBackupCheck(v, check) && !v.Status.Data.HasExisted() {
 		replaceVolumeUsers(t, v)
 	}
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // handleGuard is written with each volume that declares a handle, so that two cannot take the same one at once.
@@ -50,7 +51,7 @@ func isUnused(t *Txn, v *api.Volume) bool {
 	st := v.Status
 	mayBeLocal := st.Node != "" || st.DataID != "" || st.IsHeld()
 
-	if mayBeLocal || st.Unconfirmed != "" || st.Driver.Requested || st.Driver.Handle != "" {
+	if mayBeLocal || volumehold.MayBeStale(st.Hold) || st.Driver.Requested || st.Driver.Handle != "" {
 		return false
 	}
 

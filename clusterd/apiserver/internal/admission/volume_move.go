@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // checkMoveStatus checks a write of the status o of a volume that moves. The last round and the commit need that
@@ -52,9 +53,11 @@ func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
 	return err
 }
 
+// canCommit reports whether node may become the node of a volume: the source has sealed its file, so that no pod can
+// write to it after the last round (decision 94).
 func canCommit(st api.VolumeStatus, node string) bool {
 	isComplete := st.Move.Step == api.MoveSwitching && st.CurrentCopy().Phase == api.CopySealed
-	return isComplete && st.Move.To == node && st.Unconfirmed == ""
+	return isComplete && st.Move.To == node && !volumehold.MayBeStale(st.Hold)
 }
 
 // clearMove returns the status of a volume without all that belongs to a move.
@@ -111,16 +114,15 @@ func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
 			return err
 		}
 
-		if v == nil || v.Status.Node != node || api.VolumeDataID(v) != data.ID || v.Status.Unconfirmed == "" {
+		if v == nil || v.Status.Node != node || api.VolumeDataID(v) != data.ID {
 			continue
 		}
 
-		o := old.Copy()
-		if o.Status, err = setField(o.Status, api.ReasonDataAmbiguous, "unconfirmed"); err != nil {
-			return err
+		if hold := volumehold.Next(v.Status.Hold, volumehold.NewerDataSuspected, ""); hold != v.Status.Hold {
+			if _, err := putHold(t, old, hold); err != nil {
+				return err
+			}
 		}
-
-		t.Put(o)
 	}
 
 	return nil

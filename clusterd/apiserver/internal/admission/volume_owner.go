@@ -12,45 +12,45 @@ import (
 // The volume of an ordinal belongs to its app, whether or not a pod runs. Other apps can read it, and write to it if it
 // is shared. When the app is deleted, the next one that names the volume inherits it, so that apps can be renamed.
 
-// ownerGuard is the guard key of apps that write to volumes, so that two concurrent ones cannot claim the same.
+// ownerGuard is the guard key of apps that write to volumes, so that two concurrent ones cannot own the same.
 const ownerGuard = state.GuardPrefix + "volume-owners"
 
-// volumeClaim is a mount with which an app can write to a volume.
-type volumeClaim struct {
+// writableMount is a mount with which an app can write to a volume.
+type writableMount struct {
 	field       string
 	isOfOrdinal bool
 }
 
-// listVolumeClaims returns the claims of an app by volume, for a number of ordinals.
-func listVolumeClaims(app *api.App, ordinals int) map[string]volumeClaim {
-	claims := map[string]volumeClaim{}
+// listWritableMounts returns the writable mounts of an app by volume, for a number of ordinals.
+func listWritableMounts(app *api.App, ordinals int) map[string]writableMount {
+	mounts := map[string]writableMount{}
 
-	app.Effective.EachWrittenVolume(func(field, volume string) { claims[volume] = volumeClaim{field: field} })
+	app.Effective.EachWrittenVolume(func(field, volume string) { mounts[volume] = writableMount{field: field} })
 	app.Effective.EachMount(func(field, _ string, m api.Mount) {
 		// The limit bounds the work for a hostile spec.
-		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(claims) < 2*api.MaxReplicas; n++ {
-			claims[api.VolumeOfOrdinal(m.Volume, n)] = volumeClaim{field: field, isOfOrdinal: true}
+		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(mounts) < 2*api.MaxReplicas; n++ {
+			mounts[api.VolumeOfOrdinal(m.Volume, n)] = writableMount{field: field, isOfOrdinal: true}
 		}
 	})
 
-	return claims
+	return mounts
 }
 
 // checkVolumeOwners refuses an app that would share the volume of an ordinal with another app.
 func checkVolumeOwners(t *Txn, app *api.App) error {
-	claims := listVolumeClaims(app, app.Effective.MostReplicas())
-	if len(claims) == 0 {
+	mounts := listWritableMounts(app, app.Effective.MostReplicas())
+	if len(mounts) == 0 {
 		return nil
 	}
 
 	t.WriteGuard(ownerGuard)
 
-	rivals, err := findRivals(t, app, claims)
+	rivals, err := findRivals(t, app, mounts)
 	if err != nil {
 		return err
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(claims)) {
+	for _, name := range slices.Sorted(maps.Keys(mounts)) {
 		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(app.Meta.Namespace, name)))
 		if err != nil {
 			return err
@@ -61,7 +61,7 @@ func checkVolumeOwners(t *Txn, app *api.App) error {
 			continue
 		}
 
-		return state.InvalidField(app.Ref(), "spec."+claims[name].field+".volume",
+		return state.InvalidField(app.Ref(), "spec."+mounts[name].field+".volume",
 			"volume %s belongs to app %s: give each app its own name for volume", name, other,
 		).BlockedBy(api.BlockedInUse, api.Apps.Ref(app.Meta.Namespace, other))
 	}
@@ -69,14 +69,14 @@ func checkVolumeOwners(t *Txn, app *api.App) error {
 	return nil
 }
 
-// findRivals returns by volume another app that claims it too, if one of the two claims is that of an ordinal.
-func findRivals(t *Txn, app *api.App, claims map[string]volumeClaim) (map[string]string, error) {
+// findRivals returns by volume another app that writes to it too, if one of the two mounts is that of an ordinal.
+func findRivals(t *Txn, app *api.App, mounts map[string]writableMount) (map[string]string, error) {
 	others, err := listAppsWithVolumes(t, app.Meta.Namespace)
 	rivals := map[string]string{}
 
 	for _, other := range others {
-		for name, theirs := range listVolumeClaims(other, other.Effective.MostReplicas()) {
-			isOfOrdinal := theirs.isOfOrdinal || claims[name].isOfOrdinal
+		for name, theirs := range listWritableMounts(other, other.Effective.MostReplicas()) {
+			isOfOrdinal := theirs.isOfOrdinal || mounts[name].isOfOrdinal
 			if isOfOrdinal && other.Meta.Name != app.Meta.Name {
 				rivals[name] = other.Meta.Name
 			}
@@ -92,6 +92,7 @@ func findCreator(t *Txn, v *api.Volume) string {
 		return ""
 	}
 
+	// An app that is younger than the volume only has the name of its creator.
 	app := t.Peek(state.Apps.Key(v.Meta.Namespace, api.AppOfVolume(&v.Meta)))
 	if app == nil || app.Meta.IsDeleting() || app.Meta.CreatedAt.After(v.Meta.CreatedAt) {
 		return ""

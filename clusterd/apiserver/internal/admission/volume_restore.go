@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
@@ -19,8 +20,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 
 	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
 	from := api.FindPendingRestore(v)
-	hasNewer := api.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
-	isOutdated := from == nil || hasNewer || v.Status.Unconfirmed == api.ReasonDataAmbiguous
+	hasNewer := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
+	isOutdated := from == nil || hasNewer || v.Status.Hold.State == api.HoldAmbiguous
 
 	if isOutdated && v.Effective.Backup.IsEnabled() {
 		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
@@ -55,24 +56,24 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 	}
 
 	// The node must know if the volume itself may have been replaced since the snapshot of the cluster.
-	checkRequest := ""
-	if !v.Status.Data.HasExisted() || api.NeedsBackupCheck(v, v.Status.Backup.Check) {
-		checkRequest = v.Status.CheckRequest
+	event := volumehold.DataChosen
+	if !v.Status.Data.HasExisted() || volumehold.NeedsBackupCheck(v, v.Status.Backup.Check) {
+		event = volumehold.BackupChosenInDoubt
 	}
 
 	id := api.NewUID()
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
-		Phase:        api.VolumePending,
-		Node:         node,
-		DataID:       id,
-		AcceptsEmpty: true,
-		CheckRequest: checkRequest,
-		RestoreFrom:  from,
-		Backup:       api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
+		Phase:       api.VolumePending,
+		Node:        node,
+		DataID:      id,
+		Hold:        volumehold.Next(v.Status.Hold, event, ""),
+		RestoreFrom: from,
+		Backup:      api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
 	})
 }
 
+// authorizeRestoreNode refuses a node that the namespace may not use. A restore needs no pod, whose placement would.
 func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
 	c, err := newPolicyCheck(t, v.Meta.Namespace)
 	if err != nil {
@@ -98,7 +99,7 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 
 	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
 	isID := !isLatest && err != nil
-	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups
+	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups // a full list may omit older backups
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
 	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
 	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // workloadRules are the rules of a kind whose objects create pods. Such a kind also needs Rules.charge.
@@ -407,7 +408,7 @@ func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.P
 			v = &api.Volume{Meta: api.Meta{Namespace: namespace, Name: name}}
 		}
 
-		problem := api.FindVolumeHold(v, nodes)
+		problem := volumehold.Find(v, nodes)
 		if v.Status.Phase == api.VolumeLost {
 			problem = &api.Cause{Reason: v.Status.Reason, Message: v.Status.Message}
 		}

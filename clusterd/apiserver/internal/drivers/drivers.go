@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/nodes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 const (
@@ -74,7 +75,7 @@ func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 	}
 
 	attachment := api.Deref(v.Status.Driver.FindAttachment(r.By.Name))
-	if attachment.Phase != api.Attached || v.Status.Unconfirmed != "" {
+	if attachment.Phase != api.Attached || volumehold.MayBeStale(v.Status.Hold) {
 		if v.Status.HasDriverProblem() || v.Status.Reason == api.ReasonDriverPending {
 			return api.Errorf(api.Conflict, "%s", v.Status.Message)
 		}

@@ -1,0 +1,130 @@
+package volumehold
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Twin is data that has the name of a volume, but does not belong to it.
+type Twin struct {
+	api.StoredVolume
+	Node string
+}
+
+// FindTwins returns the unknown data with the name of a volume, in the order of nodes.
+func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
+	for _, n := range nodes {
+		for _, stored := range n.Status.Volumes.Unknown {
+			hasName := stored.Namespace == v.Meta.Namespace && stored.Name == v.Meta.Name
+			isOwn := stored.ID == api.VolumeDataID(v) && n.Meta.Name == v.Status.Node
+
+			if hasName && !isOwn && !stored.Freed {
+				twins = append(twins, Twin{StoredVolume: stored, Node: n.Meta.Name})
+			}
+		}
+	}
+
+	return twins
+}
+
+// Find returns why pods must wait for a volume, with the ways out. It returns nil if they may use
+// its data, or may start on an empty volume because it has never had any. The message follows the name
+// of the volume.
+func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
+	if v.Effective.Driver != nil {
+		return nil // its data is on no node
+	}
+
+	st := v.Status
+	isMissing := st.Data.Reason == api.ReasonDataMissing
+	isSettled := st.Data.HasExisted() || st.Hold.State == api.HoldReleased
+
+	if isSettled && !isMissing {
+		return cmp.Or(findRestoreHold(v, nodes), FindBackupHold(v))
+	}
+
+	startEmpty := SuggestRestore(v) + "to start with an empty volume, run " + api.VolumeCommand("accept-empty", v)
+	twins := FindTwins(v, nodes)
+
+	switch {
+	case isMissing:
+		message := fmt.Sprintf("node %s does not have its data any more (%s): bring the data back, "+
+			"such as by mounting the disk; ", st.Node, st.Data.Message)
+		if len(twins) > 0 {
+			message += fmt.Sprintf("to use the other data with its name on node %s, run %s; ",
+				twins[0].Node, api.VolumeCommand("adopt", v))
+		}
+
+		return &api.Cause{Reason: api.ReasonDataMissing, Message: message + startEmpty}
+	case len(twins) > 0:
+		message := fmt.Sprintf("node %s has the data of an earlier volume with this name: to use it, run %s; %s",
+			twins[0].Node, api.VolumeCommand("adopt", v), startEmpty)
+
+		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message}
+	case st.Hold.State == api.HoldAmbiguous && v.Effective.Backup.IsEnabled():
+		message := "the cluster was restored to a time when it had no data, but it may have backups by now: "
+		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message + startEmpty}
+	case st.Hold.State == api.HoldEarlierData, st.Hold.State == api.HoldAmbiguous:
+		message := fmt.Sprintf("a node had the data of an earlier volume with this name, and none has it now: "+
+			"bring the data back and run %s; %s", api.VolumeCommand("adopt", v), startEmpty)
+
+		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message}
+	}
+
+	return cmp.Or(findUnreportedNode(nodes, startEmpty), FindBackupHold(v))
+}
+
+// findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil.
+// A restore undoes the choices that are newer than its snapshot.
+func findRestoreHold(v *api.Volume, nodes []*api.Node) *api.Cause {
+	if !MayBeStale(v.Status.Hold) {
+		return nil
+	}
+
+	keep := fmt.Sprintf("to keep the data %s on node %s, run %s",
+		api.VolumeDataID(v), v.Status.Node, api.VolumeCommand("keep", v))
+
+	if twins := FindTwins(v, nodes); len(twins) > 0 {
+		message := fmt.Sprintf("the cluster was restored, and node %s has other data with its name, "+
+			"which may be newer: to use that, run %s --node %s --id %s; %s",
+			twins[0].Node, api.VolumeCommand("adopt", v), twins[0].Node, twins[0].ID, keep)
+
+		return &api.Cause{Reason: api.ReasonDataAmbiguous, Message: message}
+	}
+
+	if v.Status.Hold.State == api.HoldAmbiguous {
+		message := fmt.Sprintf("the cluster was restored, and there may be newer data that no node reports now: "+
+			"bring back its node or disk and run %s; %s", api.VolumeCommand("adopt", v), keep)
+
+		return &api.Cause{Reason: api.ReasonDataAmbiguous, Message: message}
+	}
+
+	return findUnreportedNode(nodes, keep)
+}
+
+// findUnreportedNode returns the hold for a node that has not reported since a restore, or nil. Its message
+// ends with wayOut.
+func findUnreportedNode(nodes []*api.Node, wayOut string) *api.Cause {
+	i := slices.IndexFunc(nodes, func(n *api.Node) bool { return n.Status.Volumes.Outdated })
+	if i < 0 {
+		return nil
+	}
+
+	message := fmt.Sprintf("node %s has not reported all its volumes since the cluster was restored, "+
+		"and may have the latest data: start or delete that node; %s", nodes[i].Meta.Name, wayOut)
+
+	return &api.Cause{Reason: api.ReasonNodesUnreported, Message: message}
+}
+
+// SuggestRestore returns how to replace the data of a volume by a backup, followed by a semicolon. It is "" for a
+// volume that knows of no backups.
+func SuggestRestore(v *api.Volume) string {
+	if v.Effective.Backup == nil && v.Effective.From == nil {
+		return ""
+	}
+
+	return "to restore a backup, run " + api.VolumeCommand("restore", v) + "; "
+}

@@ -1,0 +1,168 @@
+// Package volumehold decides whether pods must wait for a volume, because they could get an empty one or older data in
+// place of its own (decision 58), and advises users how to end the wait.
+//
+// What must be remembered is in status.hold, which only [Next] changes. A row of this table is an event, a column is
+// the state before it, and a dot means that the state stays. "earlier" is earlier_data, "nodes" is awaiting_nodes, and
+// "backups" is awaiting_backups.
+//
+//	                     none       earlier    nodes      ambiguous  backups    released
+//	ClusterRestored      nodes      ambiguous  .          .          nodes      nodes
+//	RestoredUnbound      .          .          .          .          .          none*
+//	RestoredOutdated     ambiguous  ambiguous  ambiguous  .          ambiguous  ambiguous
+//	ClusterActivated     backups    backups    .          .          .          backups
+//	EarlierDataFound     earlier    .          ambiguous  .          earlier    .
+//	OwnDataFound         .          none*      .          .          .          .
+//	NewerDataSuspected   .          .          ambiguous  .          .          .
+//	NodesCleared         .          .          none*      .          .          .
+//	BackupsCleared       .          .          .          .          none       .
+//	DataChosen           released   released   released   released   released   .
+//	BackupChosenInDoubt  released   released   released   released   released   .
+//	ChosenBeforeCheck    backups    backups    backups    backups    .          backups
+//
+//	* awaiting_backups, if the hold has a check ID
+//
+// The loss of a disk or a node never decides for the user: earlier_data and ambiguous outlast their cause.
+//
+// [Find] adds the causes that need no memory, because they end with the report that shows them: missing data, and the
+// backups and unreported nodes that hold a volume before its first data.
+package volumehold
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Event is something that can change the hold of a volume.
+type Event int
+
+const (
+	// ClusterRestored means that the store is back at a snapshot, which undoes all later choices of data.
+	ClusterRestored Event = iota
+	// RestoredUnbound is ClusterRestored for a volume without a node. Any data with its name holds it anyway.
+	RestoredUnbound
+	// RestoredOutdated is ClusterRestored for a volume that has got other data since, or may have its first backups.
+	RestoredOutdated
+	// ClusterActivated means that the volume got the latest backup while the cluster was passive. The original
+	// cluster may have made more since.
+	ClusterActivated
+
+	// EarlierDataFound means that the volume has never had data, and a node reports some with its name.
+	EarlierDataFound
+	// OwnDataFound means that the node of the volume has reported the data with its ID.
+	OwnDataFound
+	// NewerDataSuspected means that a node has other data with its name, or that its own data has left in a move or
+	// is on a deleted node.
+	NewerDataSuspected
+	// NodesCleared means that no node has other data with its name. For a CSI volume, it means that the attachments
+	// from the snapshot are no longer trusted.
+	NodesCleared
+	// BackupsCleared means that the required check has found no newer backup.
+	BackupsCleared
+
+	// DataChosen means that a user has run volume adopt, keep, restore or accept-empty.
+	DataChosen
+	// BackupChosenInDoubt is a volume restore before a check has passed. The check ID stays, so that the node refuses
+	// "latest" if a volume that the restored cluster does not know has newer backups.
+	BackupChosenInDoubt
+	// ChosenBeforeCheck is a volume adopt or keep while a required check of the backups has no result. The user cannot
+	// know of newer backups yet, and the next backup of the chosen data would hide them as the latest.
+	ChosenBeforeCheck
+
+	eventCount
+)
+
+// Next returns the hold after an event. checkID is a new ID if the event requires a check of the backups, or else "".
+func Next(hold api.VolumeHold, event Event, checkID string) api.VolumeHold {
+	hold.CheckID = cmp.Or(checkID, hold.CheckID)
+
+	// move changes the state if it is one of from.
+	move := func(to api.HoldState, from ...api.HoldState) {
+		if slices.Contains(from, hold.State) {
+			hold.State = to
+		}
+	}
+
+	cleared := api.HoldNone
+	if hold.CheckID != "" {
+		cleared = api.HoldAwaitingBackups
+	}
+
+	switch event {
+	case ClusterRestored:
+		move(api.HoldAwaitingNodes, api.HoldNone, api.HoldAwaitingBackups, api.HoldReleased)
+		move(api.HoldAmbiguous, api.HoldEarlierData)
+	case RestoredUnbound:
+		move(cleared, api.HoldReleased)
+	case RestoredOutdated:
+		hold.State = api.HoldAmbiguous
+	case ClusterActivated:
+		move(api.HoldAwaitingBackups, api.HoldNone, api.HoldEarlierData, api.HoldReleased)
+	case EarlierDataFound:
+		move(api.HoldEarlierData, api.HoldNone, api.HoldAwaitingBackups)
+		move(api.HoldAmbiguous, api.HoldAwaitingNodes)
+	case OwnDataFound:
+		move(cleared, api.HoldEarlierData)
+	case NewerDataSuspected:
+		move(api.HoldAmbiguous, api.HoldAwaitingNodes)
+	case NodesCleared:
+		move(cleared, api.HoldAwaitingNodes)
+	case BackupsCleared:
+		if hold.State == api.HoldAwaitingBackups {
+			return api.VolumeHold{}
+		}
+	case DataChosen:
+		return api.VolumeHold{State: api.HoldReleased}
+	case BackupChosenInDoubt:
+		hold.State = api.HoldReleased
+	case ChosenBeforeCheck:
+		hold.State = api.HoldAwaitingBackups
+	}
+
+	return hold
+}
+
+// Observe returns the hold of a local volume after the events that the reports of nodes show. node is that of the
+// volume, or nil if it has none or that was deleted.
+func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
+	hold := v.Status.Hold
+	hasTwin := len(FindTwins(v, nodes)) > 0
+
+	switch {
+	case hasTwin, node == nil: // if a deleted node joins again, pods may get there before its report
+		hold = Next(hold, NewerDataSuspected, "")
+	case findUnreportedNode(nodes, "") == nil:
+		hold = Next(hold, NodesCleared, "")
+	}
+
+	// While its node is away, the status names that as the problem, and no user is told of the twin.
+	isNodeAway := v.Status.Node != "" && (node == nil || !node.Status.Health.IsLive())
+
+	switch {
+	case v.Status.Data.HasExisted():
+		hold = Next(hold, OwnDataFound, "")
+		if hasPassed(v, v.Status.Backup.Check) {
+			hold = Next(hold, BackupsCleared, "")
+		}
+	case hasTwin && !isNodeAway:
+		hold = Next(hold, EarlierDataFound, "")
+	}
+
+	return hold
+}
+
+// ChooseStoredData returns the hold of a volume after a user has chosen data that is on a node, by adopt or keep.
+func ChooseStoredData(v *api.Volume) api.VolumeHold {
+	if check := v.Status.Backup.Check; NeedsBackupCheck(v, check) && !IsCheckCurrent(v, check) {
+		return Next(v.Status.Hold, ChosenBeforeCheck, api.NewUID())
+	}
+
+	return Next(v.Status.Hold, DataChosen, "")
+}
+
+// MayBeStale reports whether the cluster was restored, and another node may have the current data of the volume.
+// Nothing mounts, moves or backs up the volume then.
+func MayBeStale(hold api.VolumeHold) bool {
+	return hold.State == api.HoldAwaitingNodes || hold.State == api.HoldAmbiguous
+}
