@@ -134,7 +134,8 @@ func (r *kindResource[O]) followCreation(
 
 	mayBeHealthy := fail.outcome == follow.Unknown || fail.outcome == follow.Superseded
 	if mayBeHealthy && source != adopted {
-		fail.detail += "\n\n" + formatUntaintHint(r)
+		fail.detail += "\n\nTerraform will replace the object, because its creation ended with an error. " +
+			"If it is healthy, keep it with: terraform untaint " + r.getResourceType() + ".NAME"
 	}
 
 	fail.addTo(&resp.Diagnostics)
@@ -171,14 +172,6 @@ func (r *kindResource[O]) deleteFailed(
 	}
 
 	resp.State.RemoveResource(ctx)
-}
-
-// formatUntaintHint returns how to keep an object that may be healthy although its creation
-// ended with an error.
-func formatUntaintHint[O api.Any](r *kindResource[O]) string {
-	return "Terraform will replace the object, because its creation ended with an error. " +
-		"If it is healthy, keep it with: terraform untaint " +
-		r.getResourceType() + ".NAME"
 }
 
 // addWarning adds the warning about an object that apply has just written, if there is one.

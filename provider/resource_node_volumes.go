@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -62,12 +63,7 @@ func checkNoDataStays(ctx context.Context, c *cluster, n *api.Node) error {
 		return err
 	}
 
-	var staying []*api.Volume
-	for _, v := range volumes {
-		if !mayMoveWithDrain(v, n) {
-			staying = append(staying, v)
-		}
-	}
+	staying := slices.DeleteFunc(volumes, func(v *api.Volume) bool { return mayMoveWithDrain(v, n) })
 
 	data := describeNodeData(n, staying)
 	if data == "" {

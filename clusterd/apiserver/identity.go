@@ -22,7 +22,6 @@ type Identity = state.Identity
 // The roles of callers.
 const (
 	RoleSystem = state.RoleSystem
-	RoleServer = state.RoleServer
 	RoleNode   = state.RoleNode
 	RoleUser   = state.RoleUser
 )

@@ -375,7 +375,6 @@ func (s *Server) initHandlers() {
 		Planner:        s.cfg.Planner,
 		AskEdges:       s.nodes.AskEdges,
 		ResolveTrust:   s.Vault(0).ResolveTrust,
-		Log:            s.log,
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,
 		EffectsQueue:   flowcontrol.New(effectsLimits),

@@ -76,12 +76,9 @@ func (l layout) cgroupOf(member string) string {
 
 // isMember reports whether a server has created or joined the cluster.
 func (l layout) isMember(m Member) bool {
-	_, err := os.Stat(l.keysFile(m))
+	_, err := os.Stat(filepath.Join(l.dataDir(m), "keys.json")) // only members have the keys that servers share
 	return err == nil
 }
-
-// keysFile has the keys that the servers share. It exists once a server is a member.
-func (l layout) keysFile(m Member) string { return filepath.Join(l.dataDir(m), "keys.json") }
 
 // identityDir has the certificate of a node.
 func (l layout) identityDir(m Member) string { return filepath.Join(l.dataDir(m), "identity") }

@@ -75,13 +75,11 @@ func newPrinter(objects []api.Any) *printer {
 	for _, o := range objects {
 		ref := o.Ref()
 		qualified := toLabel(ref.Namespace + "_" + ref.Name)
-		p.addresses[ref] = p.chooseAddress(resourceType(ref.Kind), toLabel(ref.Name), qualified)
+		p.addresses[ref] = p.chooseAddress("clusterd_"+strings.ToLower(ref.Kind), toLabel(ref.Name), qualified)
 	}
 
 	return p
 }
-
-func resourceType(kind string) string { return "clusterd_" + strings.ToLower(kind) }
 
 // toLabel returns the name of an object as Terraform's names are usually written.
 func toLabel(name string) string { return strings.ReplaceAll(name, "-", "_") }

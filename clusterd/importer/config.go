@@ -79,9 +79,7 @@ func followMovedKeys(c *api.Container, moved map[string]string) {
 			continue
 		}
 
-		if file.Mode == "" {
-			file.Mode = "0444" // as it had from the config
-		}
+		file.Mode = cmp.Or(file.Mode, "0444") // as it had from the config
 
 		file.Secret = moved[file.Config]
 		file.Config = ""

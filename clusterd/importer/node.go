@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 )
@@ -215,10 +216,7 @@ func (r *Result) ReportUnused(root *Node, advise func(*Node) string) {
 			r.ReportUnused(child, advise)
 		}
 	default:
-		advice := advise(root)
-		if advice == "" {
-			advice = "it has no counterpart; check whether the application needs it"
-		}
+		advice := cmp.Or(advise(root), "it has no counterpart; check whether the application needs it")
 
 		root.Report("left out: %s", advice)
 	}

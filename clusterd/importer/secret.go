@@ -148,7 +148,11 @@ var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
 func (r *Result) protectSecrets() {
 	// Environments come first: equal secrets share one variable, which is named after the first use.
 	for _, o := range r.module.Objects {
-		eachContainer(o, func(c *api.Container) { r.hideEnvironment(o, c) })
+		eachContainer(o, func(c *api.Container) {
+			for _, name := range SortedKeys(c.Env) {
+				c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
+			}
+		})
 	}
 
 	for _, o := range r.module.Objects {
@@ -207,12 +211,6 @@ func (r *Result) hideData(secret *api.Secret) {
 				data[key] = r.hideValue(at, secret.Meta.Name, name, data[key])
 			}
 		}
-	}
-}
-
-func (r *Result) hideEnvironment(o api.Any, c *api.Container) {
-	for _, name := range SortedKeys(c.Env) {
-		c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
 	}
 }
 

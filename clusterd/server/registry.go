@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"sync"
 	"time"
@@ -165,11 +166,7 @@ func (r *registries) getOutage(host string, settings, now time.Time) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	for name, known := range r.outages {
-		if !now.Before(known.until) {
-			delete(r.outages, name)
-		}
-	}
+	maps.DeleteFunc(r.outages, func(_ string, o outage) bool { return !now.Before(o.until) })
 
 	if o := r.outages[host]; o.settings.Equal(settings) {
 		return o.why

@@ -11,6 +11,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -442,9 +443,7 @@ func (s *Server) Run(ctx context.Context) error {
 	stopAPI()
 	<-apiEnded
 
-	if err == nil {
-		err = apiErr
-	}
+	err = cmp.Or(err, apiErr)
 
 	err = errors.Join(recordRemoval(s.cfg.DataDir, s.cfg.Name, err), s.close())
 	s.log.Info("server stopped")

@@ -47,7 +47,7 @@ func (s *signals) Gossip() map[string]health.Gossip {
 	}
 
 	for _, member := range members {
-		if node, ok := getNodeName(member); ok {
+		if node, ok := strings.CutPrefix(member.Name, string(pki.Node)+":"); ok { // servers are members, too
 			out[node] = newGossipHealth(member)
 		}
 	}
@@ -57,11 +57,6 @@ func (s *signals) Gossip() map[string]health.Gossip {
 
 func newGossipHealth(member gossip.Member) health.Gossip {
 	return health.Gossip{State: health.GossipState(member.State), Since: member.Since}
-}
-
-// getNodeName returns the name of the node that a gossip member is. ok is false for servers.
-func getNodeName(member gossip.Member) (name string, ok bool) {
-	return strings.CutPrefix(member.Name, string(pki.Node)+":")
 }
 
 // Machines returns whether the machines of unreachable nodes answer on their gossip ports. A

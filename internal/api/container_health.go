@@ -294,6 +294,3 @@ func (c Check) PortOf(ports map[string]Port) (int, error) {
 
 	return 0, fmt.Errorf("must be set, because the container has %d ports and none is named http", len(ports))
 }
-
-// PortOf returns the port number of the health's own check.
-func (h Health) PortOf(ports map[string]Port) (int, error) { return h.check().PortOf(ports) }

@@ -75,10 +75,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	st := a.Status
 
 	// An app that scales itself, or runs on each node, declares no number.
-	wanted := api.Deref(a.Effective.Replicas)
-	if wanted == 0 {
-		wanted = st.Replicas
-	}
+	wanted := cmp.Or(api.Deref(a.Effective.Replicas), st.Replicas)
 
 	if a.Effective.CanSleep() { // the pod of its last sleep may still stop
 		wanted = st.Desired
@@ -434,7 +431,8 @@ func (x *explanation) add(ref api.Ref, c api.Cause, since time.Time) {
 
 	fix := fixOf(c, pod)
 	if slices.ContainsFunc(x.pods, func(p *api.Pod) bool { return isPinnedBy(c, p) }) {
-		fix = fixOfPinnedPods(c.Node)
+		fix = "Start node " + c.Node + " again: pods wait for it, and are not replaced. " +
+			"If the machine stays off: clusterd node confirm-off " + c.Node
 	}
 
 	x.Causes = append(x.Causes, api.ObjectCause{Ref: ref, Cause: c, Since: since, Fix: fix})

@@ -209,12 +209,6 @@ func isPinnedBy(c api.Cause, pod *api.Pod) bool {
 	return isGone && isWaiting && c.Pod == "" && c.Node == pod.Spec.Node && pod.Spec.OnIsolation != api.StopIsolated
 }
 
-// fixOfPinnedPods returns how to fix the loss of a node whose pods wait for it.
-func fixOfPinnedPods(node string) string {
-	return "Start node " + node + " again: pods wait for it, and are not replaced. " +
-		"If the machine stays off: clusterd node confirm-off " + node
-}
-
 // isNodeLoss reports whether a pod was lost together with its node.
 func isNodeLoss(r api.Reason) bool {
 	switch r {

@@ -118,17 +118,11 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 }
 
 // unreachable returns the peers that are reported as unreachable.
-func (p *peerProbe) unreachable() (names []string) {
+func (p *peerProbe) unreachable() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	for name := range p.lost {
-		names = append(names, name)
-	}
-
-	slices.Sort(names)
-
-	return names
+	return slices.Sorted(maps.Keys(p.lost))
 }
 
 // run probes until ctx ends.

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"encoding/hex"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
@@ -183,11 +184,7 @@ func (req *request) sanitizeHeaders() {
 	// This comes before the edge sets its own headers, or a client could remove those by naming them in Connection.
 	removeHopHeaders(header)
 
-	for name := range header {
-		if name == "Expect" || isReservedHeader(name) {
-			delete(header, name)
-		}
-	}
+	maps.DeleteFunc(header, func(name string, _ []string) bool { return name == "Expect" || isReservedHeader(name) })
 
 	if req.isUpgrade {
 		setUpgradeHeaders(header, upgrade)

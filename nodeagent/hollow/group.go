@@ -48,9 +48,6 @@ type Group struct {
 	Logs string
 }
 
-// maxParallelJoins limits how many nodes join at the same time.
-func maxParallelJoins() int { return 4 * runtime.NumCPU() }
-
 // Run joins all nodes and runs them until ctx ends. Nodes that have joined run while
 // others are joining. nodeLog is the logger of the nodes themselves.
 func (c *Group) Run(ctx context.Context, log, nodeLog hclog.Logger) error {
@@ -81,7 +78,7 @@ func (c *Group) Run(ctx context.Context, log, nodeLog hclog.Logger) error {
 	all.Go(func() error { return first.Run(ctx) })
 
 	joins, joinCtx := errgroup.WithContext(ctx)
-	joins.SetLimit(maxParallelJoins())
+	joins.SetLimit(4 * runtime.NumCPU())
 
 	for i := 2; i <= c.Nodes; i++ {
 		joins.Go(func() error {

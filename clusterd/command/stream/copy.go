@@ -262,11 +262,7 @@ func (c copier) download(ctx context.Context, source location, target string) er
 		name = base
 	}
 
-	if parent == "" {
-		parent = "."
-	}
-
-	root, err := os.OpenRoot(parent)
+	root, err := os.OpenRoot(cmp.Or(parent, "."))
 	if err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (c commands) newRolloutHistoryCommand() *cobra.Command {
 
 func (a *appCommand) printHistory(context.Context) error {
 	out := output.EscapeControls(a.Out)
-	rollouts := listRollouts(a.app)
+	rollouts := append([]api.Rollout{a.app.Status.Rollout}, a.app.Status.History...) // newest first
 
 	for i, rollout := range rollouts {
 		if rollout.Generation == 0 {
@@ -93,11 +93,6 @@ func (a *appCommand) printHistory(context.Context) error {
 	}
 
 	return nil
-}
-
-// listRollouts returns the current rollout of an app and the earlier ones, newest first.
-func listRollouts(app *api.App) []api.Rollout {
-	return append([]api.Rollout{app.Status.Rollout}, app.Status.History...)
 }
 
 // diffRollouts returns the differences of the specs and of the image digests.

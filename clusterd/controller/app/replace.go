@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -205,9 +206,7 @@ func (p *planner) createPod(rev revision, node string) {
 
 // waitForRefused reports in the status why the API refuses a pod or volume, and retries later.
 func (p *planner) waitForRefused(c *api.Cause) {
-	if p.Status.Refused == nil {
-		p.Status.Refused = c
-	}
+	p.Status.Refused = cmp.Or(p.Status.Refused, c)
 
 	p.requeue(batch.RefusalRetry)
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -61,9 +62,7 @@ func (p Plan) String() string {
 			continue
 		}
 
-		if previous.Verdict == "" {
-			previous.Verdict = "none"
-		}
+		previous.Verdict = cmp.Or(previous.Verdict, "none")
 
 		fmt.Fprintf(&b, "~ %s %s -> %s", v.Node.Meta.Name, previous.Verdict, v.Health.Verdict)
 

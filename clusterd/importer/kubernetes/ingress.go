@@ -220,7 +220,7 @@ func (r rule) hasSamePath(other rule) bool {
 
 // closeFor refuses all clients if an Ingress has a protection, which other rules could serve its requests without.
 func (s *site) closeFor(in *ingress) {
-	if in.isProtected() {
+	if in.settings.Auth != nil || in.settings.Allow != nil || in.settings.Deny != nil {
 		s.isClosed = true
 
 		in.root.Get("metadata", "name").ReportRisk(importer.RiskSecurity,
@@ -269,8 +269,6 @@ func (c *converter) convertPath(in *ingress, n *node) *rule {
 	return &r
 }
 
-func notFound() *api.RouteResponse { return &api.RouteResponse{Status: new(404)} }
-
 // readBackend returns the name and port of a service, in the current form or in that of v1beta1.
 func readBackend(backend *node) (name, port *node) {
 	if service := backend.Get("service"); service.IsSet() {
@@ -312,8 +310,10 @@ func (c *converter) convertBackend(in *ingress, backend *node, match api.RoutePa
 	if name.Text() == "" {
 		backend.Report("left out, so the rule answers 404: set its service")
 
+		notFound := &api.RouteResponse{Status: new(404)}
+
 		return rule{
-			RoutePath: api.RoutePath{Path: r.Path, Exact: r.Exact, Pattern: r.Pattern, Respond: notFound()},
+			RoutePath: api.RoutePath{Path: r.Path, Exact: r.Exact, Pattern: r.Pattern, Respond: notFound},
 			ingress:   in,
 		}
 	}

@@ -2,6 +2,7 @@ package series
 
 import (
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 )
@@ -24,7 +25,7 @@ func NewCounter() *Counter { return &Counter{since: time.Now(), targets: map[Tar
 
 // Add counts a request that has ended. Its duration in seconds counts only if isTimed is set.
 func (c *Counter) Add(target Target, status int, seconds float64, isTimed bool) {
-	bucket := findBucket(seconds)
+	bucket, _ := slices.BinarySearch(bounds[:buckets-1], seconds)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()

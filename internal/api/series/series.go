@@ -12,7 +12,6 @@ package series
 
 import (
 	"math"
-	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -138,11 +137,6 @@ var bounds = func() (all [buckets]float64) {
 
 	return all
 }()
-
-func findBucket(seconds float64) int {
-	i, _ := slices.BinarySearch(bounds[:buckets-1], seconds)
-	return i
-}
 
 // estimatePercentile returns the seconds that a share of the requests did not exceed, or 0 if there are none.
 func estimatePercentile(latency *[buckets]int64, share float64) float64 {

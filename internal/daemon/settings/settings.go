@@ -92,7 +92,8 @@ func load(path string, own map[string]*pflag.Flag, env func(string) (string, boo
 		at := fmt.Sprintf("%s:%d", path, a.NameRange.Start.Line)
 		f := own[a.Name]
 		if f == nil {
-			return fmt.Errorf("%s: unknown setting %s: must be %s", at, a.Name, listNames(own))
+			names := strings.Join(slices.Sorted(maps.Keys(own)), ", ")
+			return fmt.Errorf("%s: unknown setting %s: must be one of %s", at, a.Name, names)
 		}
 
 		v, err := evaluate(a.Expr)
@@ -142,9 +143,4 @@ func firstError(diags hcl.Diagnostics) error {
 	}
 
 	return nil
-}
-
-// listNames lists the settings that exist.
-func listNames(own map[string]*pflag.Flag) string {
-	return "one of " + strings.Join(slices.Sorted(maps.Keys(own)), ", ")
 }

@@ -7,6 +7,7 @@ package boltfile
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -121,9 +122,7 @@ func view(path string, read func(*bbolt.Tx) error) (err error) {
 
 		// Read all problems, or the goroutine of the check would outlive the transaction.
 		for problem := range tx.Check() {
-			if err == nil {
-				err = problem
-			}
+			err = cmp.Or(err, problem)
 		}
 
 		if err != nil {

@@ -116,14 +116,13 @@ type report struct {
 
 func (r *report) add(line []byte) {
 	var object struct {
-		Type           string `json:"message_type"`
-		TotalBytes     int64  `json:"total_bytes"`
-		BytesDone      int64  `json:"bytes_done"`
-		BytesRestored  int64  `json:"bytes_restored"`
-		FilesDone      int64  `json:"files_done"`
-		SnapshotID     string `json:"snapshot_id"`
-		BytesProcessed int64  `json:"total_bytes_processed"`
-		DataAdded      int64  `json:"data_added"`
+		Type          string `json:"message_type"`
+		TotalBytes    int64  `json:"total_bytes"`
+		BytesDone     int64  `json:"bytes_done"`
+		BytesRestored int64  `json:"bytes_restored"`
+		FilesDone     int64  `json:"files_done"`
+		SnapshotID    string `json:"snapshot_id"`
+		DataAdded     int64  `json:"data_added"`
 	}
 
 	// restic 0.14 may clear the terminal's line first.
@@ -148,7 +147,6 @@ func (r *report) add(line []byte) {
 	case "summary":
 		r.summary = Summary{
 			ID:         Snapshot{ID: object.SnapshotID}.ShortID(),
-			TotalBytes: object.BytesProcessed,
 			AddedBytes: object.DataAdded,
 		}
 	}

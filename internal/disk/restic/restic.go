@@ -106,8 +106,7 @@ type BackupOptions struct {
 // Summary is the result of a backup.
 type Summary struct {
 	ID         string // the first eight digits of the snapshot's ID
-	TotalBytes int64  // size of all files
-	AddedBytes int64  // of those, what was new to the repository, before compression
+	AddedBytes int64  // what was new to the repository, before compression
 }
 
 // Retention says which snapshots to keep: the Last ones, and the newest of each of so many hours, days, weeks,

@@ -157,7 +157,9 @@ func (p *planner) ensureImage(name, ref string) {
 		}
 	}
 
-	if image.Pulling || p.isPullPlanned(ref) {
+	// The plan may already pull the image for another container.
+	isPlanned := slices.ContainsFunc(p.plan.Steps, func(s Step) bool { return s.Action == PullImage && s.Arg == ref })
+	if image.Pulling || isPlanned {
 		return
 	}
 
@@ -186,11 +188,6 @@ func (s *state) nextPullAt(ref string) time.Time {
 	}
 
 	return next
-}
-
-// isPullPlanned reports whether the plan already pulls the image for another container.
-func (p *planner) isPullPlanned(ref string) bool {
-	return slices.ContainsFunc(p.plan.Steps, func(s Step) bool { return s.Action == PullImage && s.Arg == ref })
 }
 
 // describeFailure returns why an image cannot be pulled, and what the user can do.

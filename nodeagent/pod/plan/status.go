@@ -15,9 +15,7 @@ import (
 // updateStatus computes the status that users and controllers read.
 func (p *planner) updateStatus() {
 	st := &p.record.Status
-	if st.Phase == "" {
-		st.Phase = api.PhasePending
-	}
+	st.Phase = cmp.Or(st.Phase, api.PhasePending)
 
 	if p.observed.IP != "" {
 		st.IP = p.observed.IP

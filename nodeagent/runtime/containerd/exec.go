@@ -154,13 +154,8 @@ func (c *execCommand) connectStreams(pipeDir string) []cio.Opt {
 		streams.Stdin = &endReader{Reader: streams.Stdin, ended: c.stdinEnded}
 	}
 
-	if streams.Stdout == nil {
-		streams.Stdout = io.Discard
-	}
-
-	if streams.Stderr == nil {
-		streams.Stderr = io.Discard
-	}
+	streams.Stdout = cmp.Or(streams.Stdout, io.Discard)
+	streams.Stderr = cmp.Or(streams.Stderr, io.Discard)
 
 	return []cio.Opt{cio.WithStreams(streams.Stdin, streams.Stdout, streams.Stderr), cio.WithFIFODir(pipeDir)}
 }

@@ -45,11 +45,6 @@ func (r *Runtime) copyImage(ctx context.Context, reference, imageDigest string) 
 	return name, r.pull(ctx, name, func() (*offer, error) { return offerImage(ctx, r.config.Store, reference) })
 }
 
-// copyPauseImage makes the runtime have the image for sandboxes. Its own pull would have no password.
-func (r *Runtime) copyPauseImage(ctx context.Context) error {
-	return r.pull(ctx, pauseImage(r.config.Registry), r.config.offerPause)
-}
-
 func (r *Runtime) hasImage(ctx context.Context, name string) (bool, error) {
 	reply, err := r.images.ImageStatus(ctx, &criapi.ImageStatusRequest{Image: newImageSpec(name)})
 	if err != nil {

@@ -95,7 +95,8 @@ func (r *Runtime) ensureSandbox(
 func (r *Runtime) runSandbox(
 	ctx context.Context, c runtime.Container, config *criapi.PodSandboxConfig, isSystemd bool,
 ) (string, error) {
-	if err := r.copyPauseImage(ctx); err != nil {
+	// Give the runtime the image for sandboxes. Its own pull would have no password.
+	if err := r.pull(ctx, pauseImage(r.config.Registry), r.config.offerPause); err != nil {
 		return "", err
 	}
 

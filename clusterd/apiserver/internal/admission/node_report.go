@@ -131,17 +131,13 @@ func (r addressRules) admitMainAddresses(status *api.NodeStatus) {
 
 	// Other machines send to the next two addresses, so a node must not point them at a third party.
 	gossip, err := netip.ParseAddrPort(status.Gossip)
-	if host := gossip.Addr().String(); err != nil || !slices.Contains(listMainAddresses(status), host) {
+	if host := gossip.Addr().String(); err != nil || (host != status.Address && host != status.PublicAddress) {
 		status.Gossip = ""
 	}
 
 	if !r.subnet.Contains(parseAddress(status.ProbeAddress)) {
 		status.ProbeAddress = ""
 	}
-}
-
-func listMainAddresses(status *api.NodeStatus) []string {
-	return []string{status.Address, status.PublicAddress}
 }
 
 // admitNetworks checks what decides which external addresses a node gets, and those that it holds.

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -206,10 +207,7 @@ func completeValues(
 
 // generateValue returns a random value of a secret.
 func generateValue(g api.Generate) string {
-	chars := api.Charsets[g.Charset]
-	if chars == "" {
-		chars = api.Charsets["alnum"]
-	}
+	chars := cmp.Or(api.Charsets[g.Charset], api.Charsets["alnum"])
 
 	length := 32
 	if g.Length != nil {

@@ -30,7 +30,10 @@ func checkAppWriters(t *Txn, app *api.App) error {
 		var errs api.Errors
 		for _, need := range needs {
 			if v == nil || !need.IsMetBy(v.Effective) {
-				errs.Addf("spec."+need.Field, "%s", describeWritersNeed(need, name))
+				errs.Addf("spec."+need.Field,
+					"lets several pods write to volume %s at the same time, which needs writers = %q there. "+
+						"Otherwise run one pod at a time, mount the volume with read_only = true, "+
+						"or give each pod its own volume with stateful = {} and size", name, need.Writers)
 			}
 		}
 
@@ -45,12 +48,6 @@ func checkAppWriters(t *Txn, app *api.App) error {
 	}
 
 	return nil
-}
-
-func describeWritersNeed(need api.WritersNeed, volume string) string {
-	return fmt.Sprintf("lets several pods write to volume %s at the same time, which needs writers = %q there. "+
-		"Otherwise run one pod at a time, mount the volume with read_only = true, "+
-		"or give each pod its own volume with stateful = {} and size", volume, need.Writers)
 }
 
 // listWrittenVolumes returns the volumes to which all pods of an app can write.

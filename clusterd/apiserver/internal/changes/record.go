@@ -9,6 +9,7 @@ package changes
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -104,10 +105,7 @@ func limitFields(changes []change) {
 // describeChange returns what a writer does to an object. Before and after the write, the object is
 // nil if it does not exist. The verb is empty if the change is not recorded.
 func describeChange(by state.Role, old, next *state.Object) (c change) {
-	o := next
-	if o == nil {
-		o = old
-	}
+	o := cmp.Or(next, old)
 
 	// The arguments are left out, because they may have a password.
 	if old == nil && o != nil && o.Kind == state.Pods {

@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -331,9 +332,7 @@ func (b *batchErrors) add(i int, err error) {
 		return
 	}
 
-	if b.code == 0 {
-		b.code = e.Code
-	}
+	b.code = cmp.Or(b.code, e.Code)
 
 	b.fields = append(b.fields, e.Fields...)
 }

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
@@ -33,7 +31,6 @@ type Handler struct {
 	ResolveTrust admission.TrustResolver
 	Effects      *effects.Finder
 	EffectsQueue *flowcontrol.Queue
-	Log          hclog.Logger
 
 	// AskEdges returns which nodes serve the current revision of a route.
 	AskEdges func(

@@ -4,6 +4,7 @@ package strictjson
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
@@ -311,11 +312,7 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 			continue
 		}
 
-		if name == "" {
-			name = f.Name
-		}
-
-		fields[name] = f.Type
+		fields[cmp.Or(name, f.Name)] = f.Type
 	}
 
 	fieldsByType.Store(t, fields)

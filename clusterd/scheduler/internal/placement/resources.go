@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -37,9 +38,7 @@ var resourceKinds = [numResources]struct {
 // capacityOf returns what the pods of a node may use.
 func capacityOf(n *api.Node) resources {
 	a := n.Status.Allocatable
-	if a.Pods == 0 {
-		a.Pods = defaultPods
-	}
+	a.Pods = cmp.Or(a.Pods, defaultPods)
 
 	return resources{resourceCPU: a.CPU.Milli(), resourceMemory: a.Memory.Bytes(), resourcePods: int64(a.Pods)}
 }
@@ -66,9 +65,6 @@ func (r *resources) add(n int64, other *resources) {
 		r[k] += n * other[k]
 	}
 }
-
-// hasMore reports whether there is more of any resource than in the other amounts.
-func (r *resources) hasMore(other *resources) bool { return !other.covers(r) }
 
 // size combines all amounts into one number, to compare pods: a core counts like 1000 MiB.
 func (r *resources) size() int64 { return r[resourceCPU] + r[resourceMemory]>>20 }

@@ -220,7 +220,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	capacity := capacityOf(o)
 	closed := describeClosed(o)
 
-	if capacity.hasMore(&n.capacity) {
+	if !n.capacity.covers(&capacity) { // the node has more of some resource than before
 		changes |= RoomFreed
 	}
 
