@@ -124,7 +124,8 @@ func (s AppSpec) Validate() error {
 		errs.Add("stateful", s.Stateful.validate())
 		errs.Add(countField, s.checkOrdinalVolumes(pods))
 	} else {
-		errs.Add("", s.validateSharedVolumes())
+		errs.Add("", s.refuseVolumeSizes(
+			"only stateful apps create volumes: remove size and name an existing volume, or set stateful = {}"))
 	}
 
 	if s.Update != nil {
@@ -147,15 +148,15 @@ func (s AppSpec) checkOrdinalVolumes(pods int) error {
 	return nil
 }
 
-// validateSharedVolumes checks the volumes of an app that is not stateful, whose pods all mount the same ones.
-func (s AppSpec) validateSharedVolumes() error {
+// refuseVolumeSizes reports each mount with a size. Only stateful apps create volumes from it.
+func (t PodTemplate) refuseVolumeSizes(message string) error {
 	var errs Errors
-	for _, target := range sortedKeys(s.Mounts) {
-		if s.Mounts[target].Size != "" {
-			errs.Addf(FieldPath("mounts", target)+".size",
-				"only stateful apps create volumes: remove size and name an existing volume, or set stateful = {}")
+
+	t.EachMount(func(field, _ string, m Mount) {
+		if m.Size != "" {
+			errs.Addf(field+".size", "%s", message)
 		}
-	}
+	})
 
 	return errs.Err()
 }

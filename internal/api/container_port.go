@@ -21,6 +21,15 @@ func (p Port) Protocol() string {
 	return protocol
 }
 
+// withProtocol returns p in the form in which ports can be compared: "80" becomes "80/tcp".
+func (p Port) withProtocol() Port {
+	if strings.Contains(string(p), "/") {
+		return p
+	}
+
+	return p + "/tcp"
+}
+
 // Parse returns the number and protocol of p.
 func (p Port) Parse() (number int, protocol string, err error) {
 	num, proto, ok := strings.Cut(string(p), "/")

@@ -71,11 +71,12 @@ func (s Security) validate() error {
 
 	for field, caps := range map[string][]string{"add": s.Add, "drop": s.Drop} {
 		for i, c := range caps {
-			if !capabilityRE.MatchString(strings.TrimPrefix(c, "CAP_")) {
+			name := strings.TrimPrefix(c, "CAP_")
+			if !capabilityRE.MatchString(name) {
 				errs.Addf(index(field, i), "%q is not a capability: use a name such as NET_ADMIN", c)
 			}
 
-			if c == "ALL" && field == "add" {
+			if name == "ALL" && field == "add" {
 				errs.Addf(index(field, i), "ALL is not accepted here: list the capabilities, or set privileged = true")
 			}
 		}

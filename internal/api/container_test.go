@@ -27,6 +27,13 @@ func TestContainerValidation(t *testing.T) {
 		{`"health": {"from_image": true, "tcp": true}`, "health.from_image: cannot be combined"},
 		{`"health": {"from_image": true, "interval": "1ms"}`, "health.interval: must be between"},
 		{`"health": {"from_image": false}`, "health.http: set a check"},
+
+		{`"security": {"drop": ["CAP_ALL"]}`, ""},
+		{`"security": {"add": ["ALL"]}`, "security.add[0]: ALL is not accepted"},
+		{`"security": {"add": ["CAP_ALL"]}`, "security.add[0]: ALL is not accepted"},
+
+		{`"sidecars": {"a": {"image": "a", "ports": {"b": "80/udp"}}}`, ""},
+		{`"sidecars": {"a": {"image": "a", "ports": {"b": "80/tcp"}}}`, "sidecars.a.ports.b: port 80/tcp is already"},
 	} {
 		t.Run(cmp.Or(tc.want, "valid"), func(t *testing.T) {
 			var spec AppSpec
@@ -86,5 +93,23 @@ func TestCheckIntervals(t *testing.T) {
 				t.Errorf("the primary check has the interval %q, want 1s", health.Primary.Interval)
 			}
 		})
+	}
+}
+
+func TestOnlyStatefulAppsCreateVolumes(t *testing.T) {
+	const mounts = `"mounts": {"/data": {"volume": "data", "size": "1Gi"}}`
+
+	for container, attrs := range map[string]string{
+		"":            mounts,
+		"init.a.":     `"init": {"a": {` + mounts + `}}`,
+		"sidecars.a.": `"sidecars": {"a": {"image": "a", ` + mounts + `}}`,
+	} {
+		for _, spec := range []interface{ Validate() error }{&AppSpec{}, &JobSpec{}} {
+			if err := json.Unmarshal([]byte(`{"image": "a", `+attrs+`}`), spec); err != nil {
+				t.Fatal(err)
+			}
+
+			checkErrorPrefix(t, spec.Validate(), container+`mounts["/data"].size: `)
+		}
 	}
 }

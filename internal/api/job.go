@@ -100,13 +100,7 @@ func (s JobSpec) Validate() error {
 		errs.Addf("driver", "is only for apps, because volumes need their driver at any time")
 	}
 
-	for _, at := range sortedKeys(s.Mounts) {
-		if s.Mounts[at].Size != "" {
-			errs.Addf(FieldPath("mounts", at)+".size",
-				"is only for stateful apps: remove it and name an existing volume")
-		}
-	}
-
+	errs.Add("", s.refuseVolumeSizes("is only for stateful apps: remove it and name an existing volume"))
 	errs.Add("completions", checkRange(s.Completions, 1, MaxCompletions))
 	errs.Add("parallelism", checkRange(s.Parallelism, 1, MaxCompletions))
 	errs.Add("retries", checkRange(s.Retries, 0, MaxRetries))

@@ -184,7 +184,7 @@ func (t PodTemplate) validateInit() error {
 func (t PodTemplate) validateSidecars() error {
 	usedBy := map[Port]string{} // field paths by port
 	for _, name := range sortedKeys(t.Ports) {
-		usedBy[t.Ports[name]] = "ports." + name
+		usedBy[t.Ports[name].withProtocol()] = "ports." + name
 	}
 
 	var errs Errors
@@ -200,12 +200,12 @@ func (t PodTemplate) validateSidecars() error {
 		errs.Add(at, c.validate())
 
 		for _, port := range sortedKeys(c.Ports) {
-			if other, dup := usedBy[c.Ports[port]]; dup {
+			if other, dup := usedBy[c.Ports[port].withProtocol()]; dup {
 				errs.Addf(FieldPath(at+".ports", port),
 					"port %s is already used by %s: containers of a pod share one network", c.Ports[port], other)
 			}
 
-			usedBy[c.Ports[port]] = at + ".ports." + port
+			usedBy[c.Ports[port].withProtocol()] = at + ".ports." + port
 		}
 	}
 
@@ -312,8 +312,8 @@ func (t PodTemplate) NodePorts() (ports []Port) {
 
 	for _, c := range t.Containers() {
 		for _, p := range c.Ports {
-			if n, protocol, err := p.Parse(); err == nil {
-				ports = append(ports, Port(fmt.Sprintf("%d/%s", n, protocol)))
+			if p.Number() != 0 {
+				ports = append(ports, p.withProtocol())
 			}
 		}
 	}

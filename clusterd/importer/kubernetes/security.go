@@ -77,7 +77,7 @@ func convertUser(user, group *node) string {
 
 func readCapabilities(n *node) (names []string) {
 	for _, name := range n.Texts() {
-		names = append(names, strings.ToUpper(name))
+		names = append(names, strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
 	}
 
 	return names
