@@ -74,7 +74,7 @@ func (t *staleTransport) askOthers(req *http.Request) *http.Response {
 
 	for _, at := range t.servers.listOthers() {
 		other := req.Clone(context.WithValue(req.Context(), baseKey{}, at.base))
-		other.Host = getHostPort(at.base)
+		other.Host = getHostPort(at.getURL())
 		other.URL.Host = cmp.Or(at.address, other.Host)
 
 		resp, err := t.next.RoundTrip(other)

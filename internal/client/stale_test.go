@@ -55,3 +55,22 @@ func TestStaleReadsPreferAMajority(t *testing.T) {
 		})
 	}
 }
+
+// TestStaleReadsKeepSSHServersApart checks the host names, by which http.Transport shares connections.
+func TestStaleReadsKeepSSHServersApart(t *testing.T) {
+	hosts := map[string]bool{}
+
+	c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		hosts[r.URL.Hostname()] = true
+
+		w.Header().Set(api.HeaderStale, "{}")
+	}))
+	if err := c.SetAddresses([]string{"ssh://bastion/s1", "ssh://bastion/s2", "ssh://bastion/s3"}); err != nil {
+		t.Fatal(err)
+	}
+
+	err := c.WithStaleReads(func(*api.Stale) {}).Call(t.Context(), http.MethodGet, "/v1/me", nil, nil, nil)
+	if err != nil || len(hosts) != 3 {
+		t.Errorf("got the hosts %v (%v), want one for each of 3 servers", hosts, err)
+	}
+}
