@@ -221,7 +221,8 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 		return fmt.Errorf("gossip: %w", err)
 	}
 
-	for _, k := range g.ring.GetKeys() {
+	// RemoveKey shifts the array that GetKeys returns, so a loop over that would skip keys.
+	for _, k := range slices.Clone(g.ring.GetKeys()) {
 		if !slices.ContainsFunc(keys, func(kept []byte) bool { return bytes.Equal(k, kept) }) {
 			if err := g.ring.RemoveKey(k); err != nil {
 				return fmt.Errorf("gossip: %w", err)

@@ -221,3 +221,18 @@ func TestStreamWithoutTheKeyEndsAfterTheChallenge(t *testing.T) {
 		}
 	}
 }
+
+func TestSetKeysRemovesAllOtherKeys(t *testing.T) {
+	var keys [][]byte
+	for i := range byte(4) {
+		keys = append(keys, bytes.Repeat([]byte{i}, 32))
+	}
+
+	g := start(t, "a", keys[0])
+
+	for _, want := range [][][]byte{keys, keys[3:]} {
+		if err := g.SetKeys(want); err != nil || len(g.ring.GetKeys()) != len(want) {
+			t.Errorf("got %d keys (%v), want %d", len(g.ring.GetKeys()), err, len(want))
+		}
+	}
+}
