@@ -200,12 +200,14 @@ func describeMoves(n *api.Node, volumes []*api.Volume) (lines []string) {
 	return lines
 }
 
-// describeLastCopies returns a line for each needed image that only drained nodes have, n among them. It returns none
-// if no other node can take a copy, so the drain of the only node ends with its pods.
+// describeLastCopies returns a line for each needed image that only drained or unreachable nodes have, n among them.
+// It returns none if no other node can take a copy, so the drain of the only node ends with its pods.
 func describeLastCopies(n *api.Node, images []*api.Image, nodes map[string]*api.Node) (lines []string) {
 	keepsImages := func(name string) bool {
 		other := nodes[name]
-		return other != nil && other.Effective.Drain == nil && other.Status.Arch == n.Status.Arch
+
+		return other != nil && !other.Status.Health.Gone() && other.Effective.Drain == nil &&
+			other.Status.Arch == n.Status.Arch
 	}
 	canTakeCopy := func(name string) bool { return keepsImages(name) && nodes[name].Status.Health.Schedulable() }
 

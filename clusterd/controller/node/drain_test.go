@@ -204,8 +204,11 @@ func TestDrainWaitsForTheLastCopyOfAnImage(t *testing.T) {
 		elapsed   time.Duration
 		want      string
 	}{
-		"last copy":          {api.ImageStatus{Use: api.ImageInHistory, Nodes: []string{"w1"}}, nil, 0, api.DrainRunning},
-		"copied":             {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1", "w2"}}, nil, 0, api.DrainDone},
+		"last copy": {api.ImageStatus{Use: api.ImageInHistory, Nodes: []string{"w1"}}, nil, 0, api.DrainRunning},
+		"copied":    {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1", "w2"}}, nil, 0, api.DrainDone},
+		"copy is unreachable": {
+			api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1", "down"}}, nil, 0, api.DrainRunning,
+		},
 		"unused":             {api.ImageStatus{Nodes: []string{"w1"}}, nil, 0, api.DrainDone},
 		"no node for a copy": {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1"}}, drain, 0, api.DrainDone},
 		"after the deadline": {api.ImageStatus{Use: api.ImageInUse, Nodes: []string{"w1"}}, nil, time.Hour, api.DrainDone},
@@ -213,7 +216,8 @@ func TestDrainWaitsForTheLastCopyOfAnImage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newNode("w1", drain)
 			n.Status.Drain = &api.DrainStatus{StartedAt: plantest.Now.Add(-test.elapsed)}
-			nodes := map[string]*api.Node{"w1": n, "w2": newNode("w2", test.otherNode)}
+			nodes := map[string]*api.Node{"w1": n, "w2": newNode("w2", test.otherNode), "down": newNode("down", nil)}
+			nodes["down"].Status.Health.Verdict = api.VerdictAgentDown
 
 			got := computeDrainPlan(n, nil, nil, []*api.Image{{Status: test.image}}, nil, nodes, plantest.Now).status
 			if got.Phase != test.want {
