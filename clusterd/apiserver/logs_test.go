@@ -40,6 +40,10 @@ func TestLogsOfDeletedPods(t *testing.T) {
 	for node, logs := range kept {
 		mux := http.NewServeMux()
 		mux.HandleFunc("GET /v1/logs", func(w http.ResponseWriter, r *http.Request) {
+			if got := c.userQueue.Stats().InUse; got != 0 {
+				t.Errorf("%d slots of flow control are in use while a node is asked, want 0", got)
+			}
+
 			out := api.PodLogs{}
 			for _, l := range logs {
 				q := r.URL.Query()

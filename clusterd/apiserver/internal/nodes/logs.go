@@ -187,6 +187,8 @@ func (m *Manager) listLogs(
 		return true
 	})
 
+	r.ReleaseSlots()
+
 	ask := func(node string) (found api.PodLogs, err error) {
 		err = m.readFromAgent(r.Context(), node, "/v1/logs?"+filter.Encode(), &found)
 		return found, err
