@@ -93,6 +93,7 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 		capacity.add(total.CPU.Milli(), total.Memory.Bytes(), int64(total.Pods))
 	}
 
+	// One-off pods do not count, because an open console must not change a plan.
 	pods := slices.DeleteFunc(listAll(ctx, c, api.Pods, "", nil, diags), func(p *api.Pod) bool {
 		return !ready[p.Spec.Node] || p.Status.Phase.HasEnded() || p.Spec.OneOff != nil
 	})

@@ -125,10 +125,6 @@ func awaitMoved(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 		advice:   "To continue waiting, apply again, or increase timeouts.update.",
 	}
 
-	if hasMoved(v) {
-		return nil
-	}
-
 	v, f := awaitUnlessStalled(ctx, r, v, move, hasMoved, isMoveStalled, moveStallTimeout)
 
 	switch {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -60,4 +62,38 @@ func TestOneOffPodsAreAdmitted(t *testing.T) {
 			run(newBearer(t, s, verb), "apps/web", "", 403, "")
 		}
 	})
+}
+
+// TestOneOffPodsAreLeftOut adds a pod that has a port and fills the node w2. It changes the scrape targets and the
+// effects of deleting w1, unless it is a one-off pod.
+func TestOneOffPodsAreLeftOut(t *testing.T) {
+	for _, oneOff := range []*api.OneOff{nil, {Of: api.Apps.Ref("shop", "web"), Detached: true}} {
+		bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+			s.Effects().Simulator = scheduler.Simulator{}
+			makeShop(t, s, c)
+			makeNode(t, c, "w2", "2", "4Gi")
+			put(t, s, "/v1/nodes/w2/health", `{"status":{"health":{"verdict":"ready"}}}`, 200)
+
+			admin := bearer{t, s, must(createToken(s, "all", []api.Rule{rule("*", "*", "*"), rule("", "*", "*")}))(t)}
+			read := func() []string {
+				return []string{
+					admin.want("GET /v1/prometheus/targets", "", 200, ""),
+					admin.want("POST /v1/effects", `{"changes":[`+proposeChange("Node /w1", "")+`]}`, 200, ""),
+				}
+			}
+			before := read()
+
+			pod := &api.Pod{Meta: api.Meta{Namespace: "shop", Name: "a"}, Spec: api.PodSpec{Node: "w2", OneOff: oneOff}}
+			pod.Spec.Container = api.Container{Image: "a:1", Memory: "4000Mi", Ports: map[string]api.Port{"http": "80"}}
+			pod = must(client.Of(c, api.Pods).Create(t.Context(), pod))(t)
+			pod.Status = api.PodStatus{Phase: api.PhaseRunning, IP: "10.244.1.2", Ready: true}
+			must(client.Of(c, api.Pods).PutStatus(t.Context(), pod))(t)
+
+			for i, after := range read() {
+				if wantSame := oneOff != nil; (after == before[i]) != wantSame {
+					t.Errorf("got %s after %s, want the same: %t", after, before[i], wantSame)
+				}
+			}
+		})
+	}
 }

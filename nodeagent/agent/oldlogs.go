@@ -69,6 +69,7 @@ func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 			continue
 		}
 
+		// Logs are read by the name of their directory, so one that was copied or renamed is not listed.
 		if dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(owner.Namespace, owner.Pod), owner.UID) {
 			out.Items = append(out.Items, owner)
 		}

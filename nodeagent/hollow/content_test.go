@@ -92,6 +92,28 @@ func TestBeforeCopyShowsNoSecret(t *testing.T) {
 	})
 }
 
+func TestBeforeCopySkipsOneOffPods(t *testing.T) {
+	run(t, func(c *cluster) {
+		volume := must(client.Of(c.client, api.Volumes).Create(c.Context(), &api.Volume{
+			Meta: api.Meta{Namespace: "default", Name: "data"},
+			Spec: api.VolumeSpec{Size: "1Gi", BeforeCopy: []string{"/toolbox", "exit=3"}},
+		}))
+		c.create("console", func(s *api.PodSpec) {
+			s.Mounts = map[string]api.Mount{"/data": {Volume: "data"}}
+			s.OneOff = &api.OneOff{Of: api.Apps.Ref("default", "web"), Detached: true}
+		})
+		c.after(5 * time.Second)
+
+		if st := c.get("console").Status; !st.Ready {
+			t.Fatalf("status is %+v, want ready", st)
+		}
+
+		if err := c.agent.RunBeforeCopy(c.Context(), volume); err != nil {
+			t.Errorf("got %v, want that the command does not run", err)
+		}
+	})
+}
+
 // A pod starts with versions that have no keys, and with empty values as variables and files.
 func TestEmptyContents(t *testing.T) {
 	run(t, func(c *cluster) {

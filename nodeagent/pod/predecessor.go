@@ -36,7 +36,8 @@ func listClaims(p *api.Pod) (claims []string) {
 	}
 
 	p.Spec.EachMount(func(_, _ string, m api.Mount) {
-		if isCollector := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isCollector {
+		// The directories of a per_node app, such as a log collector, belong to the node and are not its own data.
+		if isPerNode := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isPerNode {
 			claims = append(claims, hostClaim+m.Host)
 		}
 	})
