@@ -108,7 +108,7 @@ func (a Allocator) lock() (unlock func(), err error) {
 
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
 		dir.Close()
-		return nil, fmt.Errorf("lock %s: %w", c, err)
+		return nil, fmt.Errorf("lock %s: %w", a, err)
 	}
 
 	return func() { dir.Close() }, nil
