@@ -373,9 +373,9 @@ func (t PodTemplate) MountMode(source string) (mode uint32) {
 	return mode
 }
 
-// OwnsMount reports whether the user of a container becomes the owner of storage that has no declared
-// owner. This is the user of the first container that can write to it, of the main container, the
-// sidecars and the init containers. So the owner does not depend on which container starts first.
+// OwnsMount reports whether the user of a container becomes the owner of storage that has no declared owner. The owner
+// is the user of the first container that can write to it, in this order: main container, sidecars, init containers. So
+// the owner does not depend on which container starts first.
 func (t PodTemplate) OwnsMount(container, source string) bool {
 	all := t.All()
 	owner := ""
@@ -406,6 +406,7 @@ func haveSameUser(a, b Container) bool {
 		return false
 	}
 
+	// Only uid:gid, such as 999:999, means the same in every image.
 	isNumeric := strings.Trim(user, "0123456789") == ":"
 
 	return isNumeric || a.Image == b.Image

@@ -79,6 +79,7 @@ func VolumeCommand(verb string, v *Volume) string {
 }
 
 // VolumeNames returns the sorted names of the volumes that the given number of pods mount.
+// A mount with a size has one volume per ordinal, so 0 replicas give only the volumes that all pods have in common.
 func (t PodTemplate) VolumeNames(replicas int) []string {
 	names := map[string]bool{}
 	t.EachMount(func(_, _ string, m Mount) {

@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// A move copies the file of a local volume from a source node to a target in rounds, each with the changes since the
+// previous one. The pods stop only for the last round. The commit then makes the target the volume's node.
+
 // MoveStep is how far the move of a volume has come. Within one attempt it only goes forward:
 //
 //	waiting → copying → stopping → switching ═commit═► verifying → mismatch
@@ -115,7 +118,7 @@ func (s VolumeStatus) HasConsent() bool {
 	return !s.Consent.StartedAt.IsZero() && s.Consent.StartedAt.Equal(s.Move.StartedAt)
 }
 
-// IsMovable reports whether a volume is on the disk of a node, and is meant to stay.
+// IsMovable reports whether a volume is on the disk of a node, and is not being deleted.
 func IsMovable(v *Volume) bool { return v.Status.Node != "" && !v.Meta.IsDeleting() }
 
 // IsMisplaced reports whether a volume declares another node than the one that has its data.
@@ -123,7 +126,8 @@ func IsMisplaced(v *Volume) bool {
 	return IsMovable(v) && v.Effective.Node != "" && v.Effective.Node != v.Status.Node
 }
 
-// MustLeave reports whether a volume has to move off its node n.
+// MustLeave reports whether a volume has to move off its node n. A drain moves only volumes that have data and declare
+// no node.
 func MustLeave(v *Volume, n *Node) bool {
 	isDrained := Deref(n.Effective.Drain).Volumes == DrainMovesVolumes
 	isFree := IsMovable(v) && v.Effective.Node == "" && v.Status.Data.HasExisted()

@@ -7,6 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A check is a node's search of a volume's repository for backups that are newer than the data which pods would get. It
+// passes if there are none. A new Hold.CheckID requests another check, which reports that ID as its Request.
+
 // IsCheckCurrent reports whether a check applies to the current state of a volume. Until a volume has data, a change
 // may give it another repository or source.
 func IsCheckCurrent(v *api.Volume, c api.BackupCheck) bool {
@@ -15,7 +18,8 @@ func IsCheckCurrent(v *api.Volume, c api.BackupCheck) bool {
 }
 
 // NeedsBackupCheck reports whether the repository of a volume may have newer data than pods would get. That is so
-// before its first data, and after a restore of the cluster, until last has passed or a user has chosen.
+// before its first data, and after a restore of the cluster. It ends when last, the latest check, has passed, or when a
+// user has chosen the data, which releases the hold.
 func NeedsBackupCheck(v *api.Volume, last api.BackupCheck) bool {
 	st := v.Status
 	isInDoubt := !st.Data.HasExisted() || st.Hold.CheckID != ""

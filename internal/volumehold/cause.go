@@ -14,7 +14,8 @@ type Twin struct {
 	Node string
 }
 
-// FindTwins returns the unknown data with the name of a volume, in the order of nodes.
+// FindTwins returns the twins of a volume, in the order of nodes. Nodes list them as unknown: data on their disks that
+// belongs to no volume. Data that a user has freed for deletion is left out.
 func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Unknown {
@@ -40,12 +41,15 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 
 	st := v.Status
 	isMissing := st.Data.Reason == api.ReasonDataMissing
+
+	// It is settled which data belongs to the volume once it has had some, or a user has chosen (HoldReleased).
 	isSettled := st.Data.HasExisted() || st.Hold.State == api.HoldReleased
 
 	if isSettled && !isMissing {
 		return cmp.Or(findRestoreHold(v, nodes), FindBackupHold(v))
 	}
 
+	// From here on, the data is missing or has never existed, so pods would get an empty volume.
 	startEmpty := SuggestRestore(v) + "to start with an empty volume, run " + api.VolumeCommand("accept-empty", v)
 	twins := FindTwins(v, nodes)
 
@@ -77,8 +81,8 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 	return cmp.Or(findUnreportedNode(nodes, startEmpty), FindBackupHold(v))
 }
 
-// findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil.
-// A restore undoes the choices that are newer than its snapshot.
+// findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil. A restore of
+// the cluster undoes the choices that are newer than its snapshot.
 func findRestoreHold(v *api.Volume, nodes []*api.Node) *api.Cause {
 	if !MayBeStale(v.Status.Hold) {
 		return nil

@@ -21,6 +21,10 @@
 //
 //	* awaiting_backups, if the hold has a check ID
 //
+// In earlier_data and ambiguous, a user must choose the data, and in released a user has. The awaiting states end when
+// nodes or backups turn out to have no newer data. A check ID asks the node of the volume to search its backups for
+// newer data. The node repeats the ID in its result, so that no earlier search counts.
+//
 // The loss of a disk or a node never decides for the user: earlier_data and ambiguous outlast their cause.
 //
 // [Find] adds the causes that need no memory, because they end with the report that shows them: missing data, and the
@@ -44,8 +48,8 @@ const (
 	RestoredUnbound
 	// RestoredOutdated is ClusterRestored for a volume that has got other data since, or may have its first backups.
 	RestoredOutdated
-	// ClusterActivated means that the volume got the latest backup while the cluster was passive. The original
-	// cluster may have made more since.
+	// ClusterActivated means that a user has activated a restored cluster, and the volume got the latest backup before
+	// that. The original cluster may have kept running, and made more backups since.
 	ClusterActivated
 
 	// EarlierDataFound means that the volume has never had data, and a node reports some with its name.
@@ -84,6 +88,7 @@ func Next(hold api.VolumeHold, event Event, checkID string) api.VolumeHold {
 		}
 	}
 
+	// cleared is the state once the doubt about nodes has ended. A required check of the backups still has to pass.
 	cleared := api.HoldNone
 	if hold.CheckID != "" {
 		cleared = api.HoldAwaitingBackups
@@ -127,7 +132,7 @@ func Next(hold api.VolumeHold, event Event, checkID string) api.VolumeHold {
 // volume, or nil if it has none or that was deleted.
 func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 	hold := v.Status.Hold
-	hasTwin := len(FindTwins(v, nodes)) > 0
+	hasTwin := len(FindTwins(v, nodes)) > 0 // a twin is other data with the name of the volume
 
 	switch {
 	case hasTwin, node == nil: // if a deleted node joins again, pods may get there before its report
@@ -136,7 +141,8 @@ func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 		hold = Next(hold, NodesCleared, "")
 	}
 
-	// While its node is away, the status names that as the problem, and no user is told of the twin.
+	// A twin is not recorded while the node of the volume is away: the status then names that node as the problem, and
+	// tells no user of the twin.
 	isNodeAway := v.Status.Node != "" && (node == nil || !node.Status.Health.IsLive())
 
 	switch {

@@ -13,6 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// A node stores data under an ID, which changes when a user gives the volume other data. The label beside the data
+// names its volume. It is marked as new until a server knows of the data, and as unconfirmed while newer data may exist
+// elsewhere. Only data whose label has neither mark is mounted without an answer from a server.
+
 // Mount prepares the mounts of a pod. It fails unless each volume has the data that the pod is bound to.
 func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
 	uses := p.Spec.Uses()
@@ -21,6 +25,7 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 	}
 
 	for _, use := range uses {
+		// A CSI volume has no data on the node's disk.
 		if p.Spec.VolumeDrivers[use.Name] != "" {
 			continue
 		}
@@ -58,6 +63,8 @@ func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label v
 func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Label) error {
 	defer k.locks.Lock(id)()
 
+	// A move may have left a received file here, or a sealed one, which its source has set aside. Settle makes the file
+	// usable if the volume belongs to this node.
 	if err := k.moves.Settle(ctx, id); err != nil {
 		return fmt.Errorf("was moving, and only a server knows which node has it now: %w", err)
 	}

@@ -39,7 +39,8 @@ func (c commands) getVolume(ctx context.Context, cl *client.Client, args []strin
 	return client.Of(cl, api.Volumes).Get(ctx, c.Cluster.Namespace(), name)
 }
 
-// requestOfVolume changes the intent of the volume that args name, and returns the volume.
+// requestOfVolume changes the intent of the volume that args name, and returns the volume. A new ID in the intent
+// requests a backup or a restore test. The run that serves the request reports that ID as its Request.
 func (c commands) requestOfVolume(
 	ctx context.Context, cl *client.Client, args []string, change func(*api.Volume) error,
 ) (*api.Volume, error) {
@@ -72,8 +73,8 @@ func checkCanBackUp(v *api.Volume) error {
 	return nil
 }
 
-// followVolume calls check with each state of a volume, until that has a result. Meanwhile it prints the progress
-// that check returns.
+// followVolume calls check with each state of a volume, and prints the progress that it returns. An empty progress ends
+// the wait, and the error of check is then the result.
 func (c commands) followVolume(
 	ctx context.Context, cl *client.Client, v *api.Volume, check func(*api.Volume) (progress string, err error),
 ) (last *api.Volume, result error) {
@@ -330,7 +331,7 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 	return cmd
 }
 
-// startRestore returns the volume that is restored.
+// startRestore returns the volume that is restored. to names a new volume, or is "" for a restore in place.
 func (c commands) startRestore(
 	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
 ) (*api.Volume, error) {

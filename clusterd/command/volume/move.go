@@ -44,6 +44,7 @@ func (c commands) moveVolume(ctx context.Context, cl *client.Client, args []stri
 		return err
 	}
 
+	// Without a step, no move has begun. A misplaced volume declares another node than it is on, so its move is due.
 	if v.Status.Move.Step == "" && !api.IsMisplaced(v) {
 		return fmt.Errorf("%s does not move: change its node in Terraform, or drain its node", v.Ref())
 	}
@@ -60,12 +61,13 @@ func (c commands) followMove(ctx context.Context, volumes *client.Kind[*api.Volu
 		printed string
 	)
 
+	// The callback gets each new version of the volume, and returns true to stop following.
 	err := client.Follow(ctx, volumes, v, c.NewBackoff(), func(current *api.Volume) bool {
 		switch {
 		case current == nil || current.Meta.UID != v.Meta.UID:
 			result = fmt.Errorf("%s was deleted during its move", v.Ref())
 			return true
-		case current.Status.Move.Step == api.MoveMismatch:
+		case current.Status.Move.Step == api.MoveMismatch: // the copy differs from its source
 			result = fmt.Errorf("%s %s", v.Ref(), api.DescribeMove(current))
 			return true
 		case current.Status.Move.Step == "" && api.IsMisplaced(current):
@@ -83,6 +85,7 @@ func (c commands) followMove(ctx context.Context, volumes *client.Kind[*api.Volu
 			printed = progress
 		}
 
+		// The consent to the downtime names the move by its start, so that it cannot apply to a later move.
 		if now && !current.Status.HasConsent() {
 			consented := *current
 			consented.Status.Consent.StartedAt = current.Status.Move.StartedAt

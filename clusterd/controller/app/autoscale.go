@@ -28,7 +28,7 @@ type load struct {
 	ready []podUsage
 	// hasStarting is true if more pods are about to become ready. Pods that fit no node or cannot run are not.
 	hasStarting bool
-	demand      *workload.Demand // nil if it is unknown
+	demand      *workload.Demand // the requests that edges (ingress proxies) have reported; nil if unknown
 }
 
 // computeLoad returns the load of an app. used has the usage of pods by UID.
@@ -37,9 +37,9 @@ func computeLoad(app *api.App, pods []*api.Pod, used map[string]*api.PodUsage, n
 	healthy := app.Status.LastHealthy()
 	hasCanary := update.Canary != nil && healthy != nil && !app.Status.Rollout.Promoted
 
-	sets := newPodSets(pods, "")
+	sets := newPodSets(pods, "") // no target revision, because pods of all revisions count
 	running := sets.running()
-	l.hasStarting = len(sets.stopping) > 0 && len(running) < app.Status.Desired // they wait for the slots
+	l.hasStarting = len(sets.stopping) > 0 && len(running) < app.Status.Desired // successors start when these end
 
 	for _, pod := range running {
 		if !pod.Status.Ready {
@@ -217,9 +217,12 @@ func countRequired(target *int, used, requested int64, known, ready int) int {
 	return required
 }
 
-// limitToPlaced lowers the wanted number of pods to those that have had room, so that a rollout does not fail
-// for pods that only the autoscaler wants. It never goes below scale.min, and never gives up a replica that has had a
-// node: a revision that needs more room than the previous one must fail, not shrink the app. placed is for ro.Placed.
+// limitToPlaced lowers the wanted number of pods to those that have had room, so that a rollout does not fail for pods
+// that only the autoscaler wants. It never goes below scale.min, and never gives up a replica that has had a node: a
+// revision that needs more room than the previous one must fail, not shrink the app.
+//
+// isStarting is true if this plan starts the rollout. placed is the next value of ro.Placed: the most replicas that
+// have had a node at the same time.
 func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s workload.State) (desired, placed int) {
 	scale := app.Effective.Scale
 	if scale == nil || ro.Phase != api.RolloutInProgress {
@@ -232,8 +235,8 @@ func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s 
 	_, owners := splitLenders(bound, bound) // two pods that share a reservation have room for one replica
 	placed = len(owners)
 
-	// The ordinals below those of the pods count too, so that no pod which was there before is given up. Later in the
-	// rollout, a new ordinal may just have taken the room of a smaller one.
+	// A stateful app shrinks from its last ordinal, so all up to the last one with a node count as placed. That holds
+	// only at the start: later, a new ordinal may just have taken the room of a smaller one.
 	if isStarting {
 		for _, pod := range bound {
 			placed = max(placed, api.Deref(pod.Spec.Ordinal)+1)
@@ -245,7 +248,7 @@ func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s 
 	exceedsQuota := api.Deref(app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
 
-	if lacksRoom && ro.HeldSince.IsZero() { // a canary that is held waits for no pod
+	if lacksRoom && ro.HeldSince.IsZero() { // a canary that awaits its promotion waits for no pod
 		return max(placed, scale.MinAwake()), placed
 	}
 

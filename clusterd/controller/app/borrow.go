@@ -7,18 +7,21 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// On full nodes, an old pod stops first while min_available allows that, because the new pod then really has its
-// memory. Otherwise the new pod borrows the reservation of an old one, which the scheduler chooses. See decision 17.
+// A rollout on full nodes needs room for its new pods. An old pod stops first while min_available allows that, because
+// the new pod then really has its memory. Otherwise the new pod borrows: it runs beside an old pod, the lender, and
+// shares its reserved CPU and memory. The scheduler chooses the lender, and this loan lasts until one of the two pods
+// ends. See decision 17.
 
 // mayBorrow reports whether a new pod of a revision has to run beside the pods of other revisions, even if no node
 // has room for it.
 func (p *planner) mayBorrow(rev revision) bool {
-	// A pod of the last healthy revision replaces no canary, and would be killed before it.
+	// Only pods of the rollout in progress borrow. A borrower is killed first if memory runs out, so a pod of the last
+	// healthy revision that borrowed from a canary would be killed before the canary.
 	if rev.name != p.target.name || p.rollout.Phase != api.RolloutInProgress {
 		return false
 	}
 
-	// An old pod can stop first. None does for a canary.
+	// No loan is needed if an old pod can stop first. A canary runs in addition, so no pod stops for it.
 	if p.countCanary() == 0 && (p.update.Surge.IsNone() || p.Status.Ready > p.minAvailable) {
 		return false
 	}
@@ -26,8 +29,8 @@ func (p *planner) mayBorrow(rev revision) bool {
 	return slices.ContainsFunc(p.pods.outdated, func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name })
 }
 
-// recreateToBorrow stops the pods without a node that were created while a ready pod could still stop for them, if
-// none can any more. Their successors may borrow.
+// recreateToBorrow stops the unschedulable pods that may not borrow, if their successors may. A pod gets MayBorrow at
+// its creation, and these were created while a ready pod could still stop to make room.
 func (p *planner) recreateToBorrow(g podGroup) {
 	if !p.mayBorrow(g.revision) {
 		return
@@ -40,7 +43,7 @@ func (p *planner) recreateToBorrow(g podGroup) {
 	}
 }
 
-// splitLenders separates the pods from which one of the borrowers borrows from the others.
+// splitLenders splits pods into those that lend to one of the borrowers, and the others.
 func splitLenders(pods, borrowers []*api.Pod) (lenders, others []*api.Pod) {
 	isLender := map[string]bool{}
 	for _, pod := range borrowers {

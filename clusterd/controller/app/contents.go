@@ -55,6 +55,9 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 
 		from := failed.Contents[of]
 		to := healthy.Contents[of]
+
+		// A restore needs a different version to return to. The failed version must also still be the declared one, and
+		// the pods must follow that instead of naming a version.
 		if to == "" || to == from || declared.Contents[of] != from || declared.Undeclared[of] {
 			continue
 		}

@@ -234,7 +234,8 @@ func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, of, version stri
 	})
 }
 
-// listServed returns the pods on a node that belong to no per_node app.
+// listServed returns the pods on a node that belong to no per_node app. The pods of per_node apps, such as a log
+// collector, serve them, and leave a drained node after them.
 func listServed(snap *reconcile.Snapshot, node string) []*api.Pod {
 	return workload.Filter(reconcile.By(snap, api.Pods, "node", "", node), func(pod *api.Pod) bool {
 		app := reconcile.Get(snap, api.Apps, pod.Meta.Namespace, pod.Spec.App)
@@ -249,8 +250,8 @@ func hasAttachment(snap *reconcile.Snapshot, node, driver string) bool {
 	})
 }
 
-// requireNodes returns the preconditions that the nodes are unchanged for which a plan may create or stop more pods
-// than otherwise: drained and tainted nodes, and dead ones that may still run a pod.
+// requireNodes returns the preconditions that the nodes on which a plan relies are unchanged: drained and tainted
+// nodes, and dead ones that may still run a pod. Their state lets the plan create or stop more pods than usual.
 func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.BatchPrecondition {
 	if len(p.Create)+len(p.Stop) == 0 {
 		return nil
@@ -278,7 +279,8 @@ func (c *controller) apply(
 	ctx context.Context, r *reconcile.Request, app *api.App, p Plan, preconditions []api.BatchPrecondition,
 ) error {
 	if p.StartsRollout {
-		// Snapshots lack the spec as the user wrote it. If this one is newer, the transaction fails.
+		// Snapshots lack the spec as the user wrote it. If the app has changed since the snapshot, this reads a newer
+		// spec, but the transaction then fails.
 		declared, err := client.Of(r.Client, api.Apps).GetDeclared(ctx, r.Ref.Namespace, r.Ref.Name)
 		if err != nil {
 			return fmt.Errorf("read the declared spec of %s: %w", r.Ref, err)

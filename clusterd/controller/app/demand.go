@@ -16,12 +16,12 @@ import (
 
 // Demand is the number of open requests that the edges count for an app. Apps scale and fall asleep by it.
 
-// demandInterval is the time between two questions to the edges.
+// demandInterval is the time between two questions to the edges, the reverse proxies on nodes that serve routes.
 const demandInterval = 5 * time.Second
 
 var appsWithDemand = reconcile.NewSubset(api.Apps, needsDemand)
 
-// routesByWoken finds routes by the references of the services that they wake.
+// routesByWoken finds routes by the services whose sleeping apps their requests wake.
 var routesByWoken = reconcile.NewIndex(api.Routes, func(r *api.Route) (services []string) {
 	for _, ref := range api.ListWokenServices(r) {
 		services = append(services, ref.String())
@@ -50,7 +50,8 @@ type measurement struct {
 // waits for a wake instead.
 func needsDemand(app *api.App) bool { return app.Effective.FollowsDemand() && app.Status.Desired > 0 }
 
-// newLoop returns the loop that measures while an app needs it.
+// newLoop returns the loop that measures while an app needs it. One measurement covers all apps, so the only key of the
+// loop is a reference without a name.
 func (m *demandMonitor) newLoop() reconcile.Loop {
 	start := reconcile.On(api.Apps, func(_ *reconcile.Snapshot, app *api.App) []api.Ref {
 		return reconcile.If(needsDemand(app), api.Apps.Ref("", ""))

@@ -11,8 +11,9 @@ import (
 // evictions has the running pods that have to leave their nodes.
 type evictions map[*api.Pod]workload.Eviction
 
-// findEvictions leaves out the members that a stateful app cannot spare, so no later step can stop them for an
-// eviction (decision 103). recheck is the time after which that is known of the next one.
+// findEvictions returns the pods that have to leave their nodes. It omits those that a stateful app needs for its
+// quorum, so no later step can stop them for an eviction (decision 103). Early in a drain, it is not yet known whether
+// the app's other pods are alive. recheck is the time until that is known for the next pod, or 0.
 func findEvictions(app *api.App, pods []*api.Pod, s workload.State) (found evictions, recheck time.Duration) {
 	found = evictions{}
 	for _, pod := range pods {
@@ -62,9 +63,9 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 	return oldRevision, "old revision"
 }
 
-// mustStopFirst reports whether an evicted pod has to stop before its replacement can start: only one
-// pod at a time may write to a volume, or only pods of one node. The replacement would also get the same
-// host directory.
+// mustStopFirst reports whether an evicted pod has to stop before its replacement can start. That is so if it is forced
+// off its node and writes to a volume that only one pod or one node may write to. It is also so if it writes to a host
+// directory, because the replacement would get the same one.
 func (e evictions) mustStopFirst() bool {
 	for pod, eviction := range e {
 		// A CSI volume that only one node can attach counts as local. Its pods have on_isolation set.

@@ -30,6 +30,7 @@ const (
 func (p *planner) findFailure() *api.Cause {
 	budget := api.Deref(p.update.FailureBudget)
 
+	// rollout.Failed has the fatal pods that were replaced earlier. These are not counted there yet.
 	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool {
 		return pod.Status.Fatal != nil && p.isRolloutFailure(pod)
 	})
@@ -46,7 +47,8 @@ func (p *planner) findFailure() *api.Cause {
 		return &c
 	}
 
-	// Without a fatal cause, a failure may be chance. Pods that end together count once, as in removeEndedPods.
+	// Without a fatal cause, a failure may be chance, so it takes several. All pods that have just ended add only one
+	// to the count, as in removeEndedPods, because a single accident may have ended them all.
 	failed := workload.Filter(p.pods.ended, func(pod *api.Pod) bool { return p.isFailure(pod) && !p.isTolerated(pod) })
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
@@ -111,7 +113,8 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 		return explain.DeadlineCause(unhealthy[0], stall), recheck
 	}
 
-	// The stored status has the refusal. This plan has none before its pods are tried again.
+	// The API may have refused to create pods. Only the stored status shows that, because this plan has not tried to
+	// create them yet.
 	if refusal := p.app.Status.Refused; refusal != nil {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall + "; " + batch.DescribeRefusal(refusal)}, recheck
 	}
@@ -127,7 +130,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	})
 	first := pods[0]
 
-	// The pod has its grace period for pending requests, and again after the signal.
+	// A regular stop can take two grace periods: one for pending requests, and one after the stop signal.
 	gracePeriod := api.Deref(first.Spec.Stop).GracePeriod.D()
 	if left := deadline + 2*gracePeriod - p.now.Sub(*first.Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)

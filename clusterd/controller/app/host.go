@@ -10,8 +10,9 @@ import (
 // A pod that writes to a host directory would find it empty on another node. So the rollout records the host node
 // of each ordinal, or one for all replicas, and later pods run only there.
 
-// inheritHostNodes returns the nodes of host directories for the rollout after previous. Only a change of the spec
-// leaves a node, because its Terraform plan has warned about that.
+// inheritHostNodes returns the host nodes for the rollout after previous, with "" where a new one may be chosen. A node
+// that was deleted, or that placement excludes, is given up only with a change of the spec, because the Terraform plan
+// of that change has warned that the data stays behind.
 func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api.Node) []string {
 	names := slices.Clone(previous.HostNodes)
 	for i, name := range names {
@@ -23,7 +24,8 @@ func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api
 	return names
 }
 
-// findHostNodes returns the host nodes of a rollout, and those on which pods have got their first host directories.
+// findHostNodes returns the host nodes of a rollout by ordinal. An ordinal that has none yet gets the node of its pod.
+// Replicas without ordinals share index 0.
 func findHostNodes(ro api.Rollout, app *api.App, s workload.State) []string {
 	if !app.Effective.StaysWithHost() {
 		return ro.HostNodes

@@ -7,8 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A node is isolated while it reaches no server. A stateful pod there either stops when its run lease ends, so that
-// another node can take over its ordinal, or keeps running and is not replaced. See decisions 37 and 61.
+// A node is isolated while it reaches no server, so it cannot renew its run lease: its time-limited permission to run
+// stateful pods. Such a pod either stops when the lease ends, so that another node can take over its ordinal, or keeps
+// running and is not replaced. See decisions 37 and 61.
 
 // chooseIsolation returns on_isolation of a new pod with the template. With auto, a pod depends on the run lease
 // only if a replacement could run on another node.
@@ -24,7 +25,7 @@ func chooseIsolation(app *api.App, t api.PodTemplate, s workload.State) string {
 	want := api.Deref(t.Placement)
 	needs := app.Effective.Needs(s.Policy)
 
-	// The health and the cordons of nodes do not count, because these pass.
+	// Count the nodes that could run the pod. Bad health and cordons are ignored, because they are temporary.
 	candidates := 0
 	for _, n := range s.Nodes {
 		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""

@@ -18,12 +18,12 @@ const settleTime = time.Second
 type limits struct {
 	healthLimits
 
-	desired      int // pods
-	surge        int // pods that may exist in addition
-	canary       int // pods of the target revision before a promotion
-	maxParallel  int // pods that may be replaced at a time
-	minAvailable int // ready pods that updates and evictions must keep
-	usesWaves    bool
+	desired      int  // pods
+	surge        int  // pods that may exist in addition
+	canary       int  // pods of the target revision before a promotion
+	maxParallel  int  // pods that may be replaced at a time
+	minAvailable int  // ready pods that updates and evictions must keep
+	usesWaves    bool // pods are replaced in batches, each after the previous one is healthy
 }
 
 // healthLimits has how long pods must be ready.
@@ -64,14 +64,15 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 
 	needsAllPods := desired == 1 || l.minAvailable >= desired
 	if needsAllPods && len(evicted) > 0 && !evicted.mustStopFirst() {
-		l.surge = max(l.surge, 1) // otherwise they could never be replaced
+		l.surge = max(l.surge, 1) // otherwise the evicted pods could never be replaced
 	}
 
-	// After an outage of the control plane, a pod that seems to have been ready all the time may have crashed.
+	// The shortcut below is not taken for a declared healthy_for, a resize or a canary. Nor is it just after an outage
+	// of the control plane (CatchUpLeft), when a pod that seems to have been ready all the time may have crashed.
 	isCanary := l.canary > 0 && r.awaitsPromotion()
 	provesEachPod := declaresHealthyFor(app) || r.isResize || isCanary || s.CatchUpLeft(r.rollout.StartedAt) > 0
 
-	// Once one pod has proved the revision, the others are healthy as soon as they are ready.
+	// Once one pod has proved the revision, the others are healthy as soon as they are ready: stableFor becomes 0.
 	isProved := r.rollout.Healthy > 0 || slices.ContainsFunc(pods.current, func(pod *api.Pod) bool {
 		return r.isServing(pod) && l.untilHealthy(pod, s.Now) <= 0
 	})

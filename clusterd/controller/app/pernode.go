@@ -88,8 +88,9 @@ func isOnDeadNode(pod *api.Pod, s workload.State) bool {
 	return node != nil && node.Status.Health.Verdict == api.VerdictDead
 }
 
-// findNodeCrash returns a cause if more nodes than the budget have died with a pod of a revision that is not proved,
-// or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after another.
+// findNodeCrash returns a cause if more than budget nodes have died with a new pod before any pod of the rollout was
+// healthy, or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after
+// another.
 func (p *planner) findNodeCrash(budget int) *api.Cause {
 	isUnproved := p.healthyFor > 0 && p.rollout.Healthy == 0
 	if !isUnproved || len(p.pods.outdated) == 0 {
@@ -114,8 +115,9 @@ func (p *planner) findNodeCrash(budget int) *api.Cause {
 	}
 }
 
-// mustLinger reports whether a pod is evicted together with pods of other workloads that have not ended yet.
-// That includes their grace period after the deadline. A driver also waits for its volumes.
+// mustLinger reports whether an evicted pod must stay, because evicted pods of other workloads on its node have not
+// ended yet. It stays even beyond the eviction's deadline, for their grace period. The pod of a CSI driver also stays
+// while the node may have one of the driver's volumes.
 func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
 	node := pod.Spec.Node
 	isLeaving := func(pod *api.Pod) bool {

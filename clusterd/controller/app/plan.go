@@ -74,7 +74,7 @@ func (p Plan) String() string {
 			fmt.Fprintf(&b, " on %s", pod.Spec.Target)
 		}
 
-		if pod.Spec.MayBorrow {
+		if pod.Spec.MayBorrow { // it may share the reserved resources of an old pod
 			b.WriteString(" (may borrow)")
 		}
 

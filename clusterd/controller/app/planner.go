@@ -71,6 +71,7 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	startsRollout := len(events) > 0
 	status.Rollout.HostNodes = findHostNodes(status.Rollout, app, s)
 
+	// During a rollout, replicas that only the autoscaler wants are dropped if they find no room.
 	awake, placed := limitToPlaced(app, status.Rollout, startsRollout, wanted, s)
 	status.Rollout.Placed = placed
 
@@ -105,8 +106,9 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 		}
 	}
 
-	// The pods that a lingering pod waits for belong to other apps, so their end causes no plan of this one. Nothing
-	// stops on a node that is gone, and its return does cause one.
+	// A lingering pod of a per_node app waits until pods of other apps have left its node. Their end does not enqueue
+	// this app, so it polls. A node that is gone needs no polling: nothing stops there, and its return enqueues the
+	// app.
 	isReachable := func(pod *api.Pod) bool { return !s.Nodes[pod.Spec.Node].Status.Health.Gone() }
 	if slices.ContainsFunc(pods.lingering, isReachable) {
 		p.requeue(lingerInterval)
@@ -141,7 +143,7 @@ func (p *planner) planPods() Plan {
 		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
 	}
 
-	// No limit holds these pods back, so the next steps must not count them as available.
+	// Pods past their eviction deadline stop regardless of limits, so the next steps must not count them as available.
 	p.pods.current = p.stopOverdue(p.pods.current)
 	p.pods.outdated = p.stopOverdue(p.pods.outdated)
 
@@ -155,7 +157,8 @@ func (p *planner) planPods() Plan {
 		p.countPods(newPodSets(p.pods.all, p.rollout.Revision))
 	}
 
-	// Edges hold the requests of a woken app until a pod is ready. Its last node starts one fastest: it has the images.
+	// When an app wakes from zero pods, the proxies hold its requests until a pod is ready. The node on which it ran
+	// last starts one fastest, because it has the images.
 	if p.app.Effective.CanSleep() && p.Status.Ready == 0 && !p.Status.Sleep.WokeAt.IsZero() {
 		for _, pod := range p.Create {
 			pod.Spec.Wake = &api.PodWake{Node: p.Status.Sleep.Node}

@@ -39,6 +39,7 @@ func (p *planner) maintainPods() {
 		return
 	}
 
+	// The rollout has failed. healthy has a name only if an earlier rollout has completed.
 	if p.healthy.name != "" {
 		p.removeEndedPods(p.pods.ended)
 		p.chooseMode().fillGaps(p.healthy)
@@ -61,7 +62,7 @@ func (p *planner) maintainPods() {
 }
 
 // countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
-// failed rollback have recovered. It requeues the app for the time when the next one has.
+// failed rollback have recovered. It requeues the app for the time when the next pod counts as healthy.
 func (p *planner) countRolledBackSurplus() int {
 	losesPods := len(p.Stop) > 0 || len(p.evictions) > 0 // the counts below would include pods that are leaving
 	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || losesPods {
@@ -84,7 +85,8 @@ func (p *planner) countRolledBackSurplus() int {
 func (p *planner) removeEndedPods(ended []*api.Pod) {
 	hasFailure := false
 	for _, pod := range ended {
-		// Until the stored status has the epoch of a stateful pod, only the pod keeps it from being used again.
+		// Each new stateful pod needs a larger epoch than all before it. Until the stored status has this pod's epoch,
+		// the pod is the only record of it, and must stay.
 		if pod.Spec.Epoch > p.app.Status.Epoch {
 			continue
 		}

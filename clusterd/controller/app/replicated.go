@@ -8,6 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Pods are current if they have the target revision, and otherwise outdated. Stable ones have the last healthy
+// revision. A pod is healthy once it has been ready for long enough. A slot is room for one pod within the desired
+// number plus the surge. On full nodes, a new pod may borrow the reserved resources of an old one, its lender.
+
 // schedulingGrace is how long a new pod may wait for a node before a ready pod stops to make room.
 const schedulingGrace = 3 * time.Second
 
@@ -169,15 +173,15 @@ func (p *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
 	return p.Status.Ready == 0 && isProven && !isEvicted && !isInTheWay
 }
 
-// stopReplaced stops pods that are replaced. Pods that are not ready go first: as many as there are
-// extra pods in the group, or blocked replacements that have no room yet. Then ready pods that are not
-// needed any more follow, or that have to make room.
+// stopReplaced stops pods that are replaced. blocked is the number of replacements that are due but could not be
+// created, and extra is the number of pods in the group beyond the desired ones. Unready pods stop first, up to the
+// larger of the two. Ready pods follow if they are not needed any more, or have to make room.
 func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 	unready := workload.Filter(g.replaced, isUnready)
 	slices.SortStableFunc(unready, compareWorth)
 
 	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
-		// Such a pod can stay only if no replacement needs its slot.
+		// A pod that may recover stays, unless a replacement needs its slot.
 		if blocked <= 0 && p.surge > 0 && p.mayRecover(pod, g) {
 			continue
 		}
@@ -195,7 +199,8 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 		early = blocked
 	}
 
-	// Without a surge there are additional pods only if the desired number has fallen.
+	// Pods beyond the desired number may fit no node, and ready ones must then make room. Without a surge, there are
+	// such pods only if the desired number has fallen.
 	if p.surge > 0 || len(g.current)+len(serving) > g.desired {
 		lacksRoom, recheck := p.checkRoom(g.current)
 		p.requeue(recheck)
@@ -245,6 +250,7 @@ func (p *replicated) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Du
 	return len(unhealthy) > 0 && len(p.pods.stopping) == 0, 0
 }
 
+// fillGaps keeps the app running with pods of rev, while a rollout waits or after it has failed.
 func (p *replicated) fillGaps(rev revision) {
 	p.fillReplicas(rev)
 
@@ -263,8 +269,10 @@ func (p *replicated) fillReplicas(rev revision) {
 		p.stopSurplusPods(rev, own, p.desired)
 	}
 
+	// Ended pods that this plan keeps are not replaced: they show why a first rollout failed, and delay its next
+	// attempt.
 	useful, failed := splitPods(stay, rev.isUseful)
-	kept := len(p.pods.ended) - len(p.Finalize) // they show why a first rollout failed, and delay its next attempt
+	kept := len(p.pods.ended) - len(p.Finalize)
 	missing := max(0, p.desired-len(useful)-kept)
 	n := min(missing, p.countFreeSlots())
 

@@ -55,7 +55,9 @@ func isJudged(app *api.App) bool {
 		api.Deref(app.Effective.Update).ChecksRequests()
 }
 
-// requestMonitor judges all rollouts at once. It has a loop of its own, so that a slow edge delays no plan.
+// requestMonitor judges all rollouts at once, by the counts of the edges: the reverse proxies that serve routes. It has
+// a loop of its own, so that a slow edge delays no plan. The verdict Worse fails a rollout, and Suspicious makes it
+// wait for more requests.
 type requestMonitor struct {
 	plans *reconcile.Trigger
 
@@ -130,7 +132,8 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		next := judgeRollout(snap, app, responses[app.Ref()])
 		next.Silent = silent
 
-		// Worse is final. And an edge that has just fallen silent may be the one that has seen the errors.
+		// Worse is final. A verdict also does not improve while fewer edges answer than before, because a silent edge
+		// may be the one that has seen the errors.
 		if last.Level == verdict.Worse || (silent > last.Silent && next.Level <= last.Level) {
 			next = last
 		} else if next.Level == verdict.Worse {
@@ -306,7 +309,8 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		v = workload.RequestVerdict{}
 	}
 
-	// A new leader has no verdict yet. The new pods may have failed all requests while there was none.
+	// A new leader has no verdict yet, and waits up to catchUp for one. The new pods may have failed all requests while
+	// the cluster had no leader.
 	catchUp := p.state.CatchUpLeft(ro.StartedAt)
 	isSuspicious := v.Level == verdict.Suspicious || (v.IsPending && !ro.SuspectSince.IsZero())
 

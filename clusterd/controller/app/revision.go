@@ -15,9 +15,9 @@ type revision struct {
 	name     string
 	contents map[string]string // versions of the configs and secrets
 
-	lacksContent  bool
-	isOversized   bool // its files exceed the budget of a pod
-	staysWithHost bool
+	lacksContent  bool         // a config or secret that it uses does not exist
+	isOversized   bool         // its files exceed the budget of a pod
+	staysWithHost bool         // its pods must return to the nodes of their host directories
 	rollout       *api.Rollout // has the nodes of the host directories
 }
 
@@ -74,8 +74,8 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 		isResize: last != nil && last.Revision == ro.Revision,
 	}
 
-	// Nodes would refuse such pods, so no running pod must stop for them. A rollback is not affected: it uses earlier
-	// versions than the declared ones.
+	// Nodes would refuse pods whose files are too large, so no running pod must stop for them. status.Missing is about
+	// the declared versions of configs and secrets, so it does not apply to a rollback that uses earlier ones.
 	r.target.isOversized = api.Deref(status.Missing).Reason == api.ReasonFilesTooLarge &&
 		maps.Equal(ro.Contents, s.ResolveContents(r.target.template).Contents)
 

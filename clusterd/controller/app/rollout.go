@@ -54,8 +54,9 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	restart := st.Intent.Restart
 	contentsHash := api.HashContents(resolved.Contents, restart)
 
+	// A rollback expects that the write of the restored spec creates the next generation, see startRollback.
 	if st.Rollout.Generation > generation && len(st.History) > 0 {
-		// The restored spec was equal to the declared one, so the API created no generation for it.
+		// That spec was equal to the declared one, so the API created none. The rollback is dropped.
 		st.Rollout = st.History[0]
 		st.History = st.History[1:]
 	}
@@ -214,7 +215,7 @@ func (p *planner) continueRollout() {
 		p.requeue(left)
 	}
 
-	// This comes before failed pods are replaced, which adds them to the status: they would count twice.
+	// This must come before failed pods are replaced. That adds them to ro.Failed, so they would count twice.
 	if c := p.findFailure(); c != nil {
 		p.failRollout(c)
 		return
@@ -232,7 +233,8 @@ func (p *planner) continueRollout() {
 
 	p.updatePods()
 
-	// Only the planned step shows a refusal or a stall. It is dropped then: no pod must stop for a failed rollout.
+	// A refusal or a stall shows only after updatePods has planned a step. Both drop that step, because no pod may stop
+	// for a failed rollout.
 	if c := p.Status.Refused; batch.IsPermanent(c) {
 		p.Create = nil
 		p.Volumes = nil
@@ -279,6 +281,7 @@ func (p *planner) completeRollout() {
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
 // app pauses failed rollouts, or the API refuses the rollback.
 func (p *planner) failRollout(c *api.Cause) {
+	// A pod that has borrowed the memory reservation of another may have been killed for that reason.
 	c = mentionLoan(c, p.pods.all)
 
 	refusal := p.state.Refused[batch.RefOf(api.Apps, p.app)]
@@ -297,7 +300,8 @@ func (p *planner) failRollout(c *api.Cause) {
 	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
-	// The previous version may not be able to read the data of upgraded members (decision 103).
+	// Stateful pods that have been ready with the change may have upgraded their data, which the previous version may
+	// not be able to read (decision 103).
 	declared := api.Deref(p.app.Spec.Update).OnFailure
 	pausesByDefault := declared == "" && len(ro.Upgraded) > 0
 
@@ -349,6 +353,8 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 		template = p.healthy.template
 	}
 
+	// restores has the configs and secrets that are reverted too. keepsChange is true if another one keeps its new
+	// version, because it has not caused the failure.
 	restores, keepsChange := p.findRestores(&failed, &healthy)
 	p.restores = restores
 

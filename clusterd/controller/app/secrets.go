@@ -37,6 +37,8 @@ func observeContents(snap *reconcile.Snapshot, app *api.App) (source api.Content
 
 	source = workload.NewContentSource(snap, app.Meta.Namespace)
 	source.Used = app.Status.ListRolloutContents()
+
+	// Kept overrides the declared version of each secret that is held back.
 	source.Kept = map[string]string{}
 
 	for _, of := range slices.Sorted(maps.Keys(current)) {
@@ -54,7 +56,8 @@ func observeContents(snap *reconcile.Snapshot, app *api.App) (source api.Content
 			continue
 		}
 
-		// This may be the database, and the job a migration that cannot log in. Each would wait for the other.
+		// A stateful app does not wait for a failed job. The app may be the database, and the job a migration that
+		// cannot log in until the database has the new password. Each would wait for the other.
 		if awaited.progress == jobFailed && app.Effective.Stateful != nil {
 			continue
 		}
@@ -71,14 +74,14 @@ func observeContents(snap *reconcile.Snapshot, app *api.App) (source api.Content
 	return source, held
 }
 
-// installer is a workload that gets the versions of a secret first: a stateful app or a job without a schedule, if it
-// names a version.
+// installer is a workload that gets the versions of a secret first: a stateful app or a job without a schedule, if its
+// spec names a version of the secret instead of following the current one.
 type installer struct {
 	name     string // such as job/db-setup
 	progress installProgress
 }
 
-// installProgress is how far an installer is with one version.
+// installProgress is how far an installer is with one version. A larger value is further.
 type installProgress int
 
 const (
@@ -88,8 +91,9 @@ const (
 	installed
 )
 
-// findAwaited returns an installer that has yet to run with a key of the app, or the zero value. Each key counts by
-// itself, because a job that uploads assets with one key does not make the password in another one valid.
+// findAwaited returns an installer that has yet to run with a version of the secret, for one of the keys that the app
+// uses, or the zero value. Each key counts by itself, because a job that uploads assets with one key does not make the
+// password in another one valid.
 func findAwaited(snap *reconcile.Snapshot, app *api.App, of, version string) installer {
 	content := api.Deref(reconcile.Get(snap, api.Contents, app.Meta.Namespace, api.ContentName(of, version))).Spec
 

@@ -15,8 +15,9 @@ import (
 //	  ▲                     │                                                                       │
 //	  └─────────────────────┴──────────────── a request, or a rollout ◄─────────────────────────────┘
 //
-// The endpoints of a sleeping app are draining, so edges hold new requests and ask for a wake. All state is in the
-// status of the app, and in the edges.
+// Edges are the ingress proxies on the nodes, and the demand is what they have reported about requests. The endpoints
+// of a sleeping app are draining, so edges hold new requests and ask for a wake. All state is in the status of the app,
+// and in the edges.
 
 // sleepStep is whether an app sleeps after a plan.
 type sleepStep struct {
@@ -65,11 +66,11 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	switch {
 	case ro.Phase != api.RolloutComplete:
 		wake("a rollout must show that its pods start")
-	case app.Status.Wake.Equal(sleep.Since): // a wake names its sleep, so that an old one cannot end the next
+	case app.Status.Wake.Equal(sleep.Since): // Wake repeats Since, so a late one cannot end the next sleep
 		wake("a request has arrived")
 	case app.Status.Desired == 0: // it has given up its pods, so no measurement matters any more
 		step.desired = 0
-	case !demand.At.After(sleep.Since): // an earlier measurement misses the requests until the endpoints drained
+	case !demand.At.After(sleep.Since): // wait: requests may have arrived between this measurement and the sleep
 	case len(demand.Unreachable) > 0:
 		wake("the edge of node " + demand.Unreachable[0] + " does not answer")
 	case !isIdle:

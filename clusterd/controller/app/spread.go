@@ -7,7 +7,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// spread counts pods by node, and by the value of the node label over which they are spread.
+// spread counts pods by node, and by the value of the node label over which they are spread. The nodes with the same
+// value are a domain, such as a zone.
 type spread map[string]*nodeCount // by node
 
 type nodeCount struct {
@@ -66,14 +67,15 @@ func (c *nodeCount) add(pods int) {
 	*c.inDomain += pods
 }
 
-// isMoreCrowded reports whether the domain of a node has more pods than that of another, or else the node itself.
+// isMoreCrowded reports whether the domain of a node has more pods than that of another. In a tie, the pods on the
+// nodes themselves decide.
 func (c *nodeCount) isMoreCrowded(other *nodeCount) bool {
 	return cmp.Or(*c.inDomain-*other.inDomain, c.pods-other.pods) > 0
 }
 
-// sortBySurplus moves the n pods to the front that should stop when there are too many: those with the least
-// worth, and among equal ones those in the domains and on the nodes with most pods, so that the others stay spread.
-// s must have counted the pods.
+// sortBySurplus moves the n pods to the front that should stop when there are too many: those that are furthest from
+// ready, and among equal ones those in the domains and on the nodes with most pods, so that the others stay spread. s
+// must have counted the pods, and no longer counts those n afterwards.
 func sortBySurplus(pods []*api.Pod, n int, s spread) {
 	slices.SortStableFunc(pods, compareWorth)
 

@@ -14,9 +14,9 @@ import (
 // maxElectionTime is how long all members may be unready because a rollout has stopped their leader.
 const maxElectionTime = 30 * time.Second
 
-// stateful plans the pods of a stateful app. Each ordinal below replicas has at most one running pod.
-// The next pod of an ordinal is created only when the previous one has certainly ended, and has a
-// larger epoch.
+// stateful plans the pods of a stateful app, which are called members. Each ordinal below replicas has at most one
+// running pod; pods of larger ordinals are surplus. The next pod of an ordinal is created only when the previous one
+// has certainly ended, and has a larger epoch, which is a fencing token.
 //
 // Epochs only increase, for these reasons: The status of the app stores the largest epoch. The first
 // one is a revision of the store, so a new app with the name of a deleted one continues above its
@@ -71,9 +71,10 @@ func listUpgraded(app *api.App, current []*api.Pod, now time.Time) []int {
 	return upgraded
 }
 
-// stopUnneeded has nothing to do, because such pods count as outdated.
+// stopUnneeded has nothing to do, because classifyMembers counts surplus pods as outdated.
 func (*stateful) stopUnneeded() {}
 
+// fillGaps keeps the app running with pods of rev, while a rollout waits or after it has failed.
 func (p *stateful) fillGaps(rev revision) {
 	p.fill(p.listVacant(), func(ordinal int) revision {
 		if slices.Contains(p.rollout.Upgraded, ordinal) {
@@ -133,14 +134,15 @@ func (p *stateful) updatePods(parallel int) {
 
 	minReady := p.minAvailable
 	if !isConverting && slices.ContainsFunc(p.pods.running(), isUnreadyMember) {
-		minReady = p.desired // a surplus member stands in for it
+		minReady = p.desired // a surplus member stays to stand in for the unready one
 	}
 
 	p.stopSurplus(minReady)
 	p.growVolumes()
 	p.fill(p.listDue(), func(int) revision { return p.target })
 
-	// Only an outage lifts the limit of parallel. Ordered members start one by one, so they need no peer.
+	// The limit of parallel holds unless a rollout has pods to replace while no member is ready. For an ordered app it
+	// holds even then: its members start one by one, so they need no peer to become ready.
 	ro := p.rollout
 	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
 		ro.DownSince = time.Time{}
@@ -235,7 +237,8 @@ func (p *stateful) listDue() []int {
 // fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots. It also
 // creates their volumes.
 func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
-	// Surplus and stopping pods use slots too. One on a dead node does not, because it may never be seen to end.
+	// The app has one slot per desired pod, and surplus and stopping pods use slots too. A pod on a dead node does not,
+	// because it may never be seen to end.
 	existing := slices.Concat(p.pods.current, p.pods.outdated, p.pods.stopping)
 	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !mayRunOnDeadNode(pod, p.state.Nodes) })
 	slots := max(0, p.desired-len(alive))
@@ -252,8 +255,8 @@ func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
 
 	ref := batch.RefOf(api.Apps, p.app)
 
-	// The revision of the app is larger than all epochs of an earlier app with the same name, which
-	// used at most one per revision.
+	// Meta.Revision is a revision of the store, not of pods. It is larger than all epochs of an earlier app with the
+	// same name, which used at most one epoch per write to the store.
 	epoch := max(p.Status.Epoch+1, p.app.Meta.Revision)
 	for _, n := range vacant {
 		rev := revisionOf(n)
@@ -308,9 +311,10 @@ func (p *stateful) mustAvoidMembers(ordinal int) bool {
 		return false
 	}
 
+	// A previous pod without a node was itself still waiting for one, so the drain of any node counts for it.
 	isDrained := false
 	for name, n := range p.state.Nodes {
-		if n.Effective.Drain != nil && cmp.Or(previous.Spec.Node, name) == name { // without a node, it still waited
+		if n.Effective.Drain != nil && cmp.Or(previous.Spec.Node, name) == name {
 			isDrained = true
 		}
 	}

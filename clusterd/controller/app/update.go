@@ -37,8 +37,8 @@ func (p *planner) updatePods() {
 
 	p.promoteCanary()
 
-	// Old pods keep running while the new ones are suspicious, so a rollback is quick (decision 111). A canary replaces
-	// none anyway.
+	// While it is open whether the new pods fail more requests, old pods keep running, so that a rollback is quick
+	// (decision 111). A canary may go on, because it replaces no pod.
 	if p.awaitsRequests && p.countCanary() == 0 {
 		mode.fillGaps(p.target)
 		return
@@ -49,6 +49,7 @@ func (p *planner) updatePods() {
 		return
 	}
 
+	// A wave is a batch of new pods that must all be healthy before the next batch starts.
 	due := p.findWave(p.countHealthy(p.pods.current))
 	p.rollout.Waves = due.last
 	p.rollout.Wave = min(max(p.rollout.Wave, due.number), due.last) // a failed pod does not turn it back
@@ -58,8 +59,8 @@ func (p *planner) updatePods() {
 // countFreeSlots returns how many pods may be created. All pods that use resources count against the
 // limit, and so do stopping ones.
 func (p *planner) countFreeSlots() int {
-	// A canary runs in addition, even without a surge. It may be held for days, so it must leave a slot for the
-	// replacements of evicted pods.
+	// A canary runs in addition, even without a surge. It may wait for its promotion for days, so it must leave a slot
+	// for the replacements of evicted pods.
 	limit := p.desired + p.surge
 	if n := p.countCanary(); n > 0 && len(p.evictions) == 0 {
 		limit = p.desired + max(p.surge, n)

@@ -20,6 +20,7 @@ type autoscaler struct {
 	apps  sync.Map // a *scaledApp by api.Ref
 }
 
+// scaledApp is what the autoscaler remembers about one app.
 type scaledApp struct {
 	uid       string
 	askedAt   time.Time                   // only the autoscaler's loop uses it
@@ -47,6 +48,7 @@ func (s *autoscaler) newLoop() reconcile.Loop {
 	return reconcile.Loop{Name: "usage", Watch: []reconcile.Source{start}, Reconcile: s.measure}
 }
 
+// measure takes a sample of an app once per scaleInterval, and triggers the plan that reads it in countReplicas.
 func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
 	app := reconcile.Get(r.Snapshot, api.Apps, r.Ref.Namespace, r.Ref.Name)
 	if app == nil || app.Effective.Scale == nil {
@@ -71,6 +73,7 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 	sample := &usageSample{at: api.Now()}
 	scaled.askedAt = time.Now()
 
+	// An app that scales only by requests needs a sample too, because countReplicas estimates only when there is one.
 	if app.Effective.Scale.UsesResources() {
 		sample.used = fetchUsage(ctx, r)
 	}
@@ -85,7 +88,8 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 func fetchUsage(ctx context.Context, r *reconcile.Request) map[string]*api.PodUsage {
 	var answer api.UsageAnswer
 
-	// Apps need no common limit, because the API server sends each node one request at a time.
+	// Await limits concurrent calls by the name that it gets, which here differs for each app. No limit across apps is
+	// needed, because the API server sends each node one request at a time.
 	err := r.Await(ctx, "nodes of "+r.Ref.String(), func(ctx context.Context) error {
 		query := url.Values{"namespace": {r.Ref.Namespace}, "app": {r.Ref.Name}}
 		return r.Client.Call(ctx, http.MethodGet, "/v1/usage", query, nil, &answer)

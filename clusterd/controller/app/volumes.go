@@ -49,8 +49,8 @@ func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 	}
 }
 
-// chooseVolumeProtection returns deletion_protection for the volumes of an app's ordinals. Only a declared false
-// lifts it: the default of apps is no decision about data.
+// chooseVolumeProtection returns deletion_protection for the volumes of an app's ordinals. nil leaves them protected.
+// Only an explicit false in the app lifts the protection, because a default is no decision to give up data.
 func chooseVolumeProtection(app *api.App) *bool {
 	if declared := app.Spec.DeletionProtection; declared != nil && !*declared {
 		return new(false)
@@ -74,7 +74,8 @@ func withVolumeProtection(planned []*api.Volume, app *api.App, s workload.State)
 			continue
 		}
 
-		// An app with a new name finds the volumes of the previous one, whose false was no decision about its data.
+		// A renamed app inherits the volumes of its predecessor. They are protected again, because deletion_protection
+		// = false in the predecessor was no decision about the data of this app.
 		isInherited := wanted == nil && isVolumeOfOrdinal(app, name)
 		if owner == app.Meta.Name || isInherited {
 			outdated = append(outdated, name)
@@ -104,7 +105,7 @@ func withVolumeProtection(planned []*api.Volume, app *api.App, s workload.State)
 
 // isVolumeOfOrdinal reports whether one of the ordinals of an app has the volume for itself.
 func isVolumeOfOrdinal(app *api.App, name string) bool {
-	isShared := slices.Contains(app.Effective.VolumeNames(0), name)
+	isShared := slices.Contains(app.Effective.VolumeNames(0), name) // 0 replicas leave out the volumes of ordinals
 	return !isShared && slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), name)
 }
 

@@ -26,7 +26,8 @@ type wave struct {
 	missing      int // its pods that are not healthy yet
 }
 
-// findWave returns the wave that is due when a number of pods is healthy.
+// findWave returns the wave that is due when a number of pods is healthy. The first wave has the one pod that proves
+// the revision: 7 pods with max_parallel = 3 make waves of 1, 3 and 3.
 func (l limits) findWave(healthy int) wave {
 	size := l.maxParallel
 	first := 1
@@ -47,8 +48,9 @@ func (e noRoomError) Error() string {
 	return fmt.Sprintf("nodes have room for a surge of only %d pods", e.surge)
 }
 
-// shrinkSurge returns the surge with which the plan would create only as many pods as there is room for, and
-// whether that is less than it uses. One additional pod always remains: it waits for room, or old pods stop for it.
+// shrinkSurge returns the surge with which the plan would create only room pods, and whether that is less than the plan
+// uses. The surge is the number of pods beyond the desired ones. It stays at least 1: that pod waits for room, or old
+// pods stop for it.
 func (p Plan) shrinkSurge(room int) (surge int, isSmaller bool) {
 	extra := p.Status.Replicas - p.Status.Desired
 	surge = max(extra+room, 1)

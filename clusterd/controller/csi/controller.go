@@ -1,5 +1,8 @@
 // Package csi creates, attaches, grows and deletes the volumes of CSI drivers, and writes their status.
 //
+// A disk is a volume that only one node at a time may use. A restored cluster is passive until a user activates it. A
+// pod that is called controller runs the CSI controller plugin of a driver.
+//
 // Invariants:
 //   - The users of a volume are its pods that have not ended. Nothing else is stored about them.
 //   - A call is made only while the stored status names it, so another leader repeats or undoes it.
@@ -136,7 +139,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (time.
 	return c.callWithBackoff(ctx, r, v, p.calls, controllers)
 }
 
-// callWithBackoff makes calls unless they have just failed. After each failure, another controller gets them.
+// callWithBackoff makes calls unless they have just failed. After each failure, the next pod of controllers gets them.
 func (c *controller) callWithBackoff(
 	ctx context.Context, r *reconcile.Request, v *api.Volume, calls []call, controllers []*api.Pod,
 ) (time.Duration, error) {
@@ -171,6 +174,8 @@ func (c *controller) callWithBackoff(
 }
 
 // callUntilSuccess makes one call after another, and stores the first result, or else the first error.
+// It stops at the first result, because storing that starts a new plan. hasSucceeded is also true if the plan is
+// outdated or ctx has ended, which need no backoff either.
 func (c *controller) callUntilSuccess(
 	ctx context.Context, r *reconcile.Request, v *api.Volume, calls []call, controller *api.Pod,
 ) (hasSucceeded bool, err error) {
@@ -188,7 +193,7 @@ func (c *controller) callUntilSuccess(
 			return true, nil // the change starts the next plan
 		case err == nil && next.action == api.DriverDelete, hasNeverExisted && v.Meta.IsDeleting():
 			return true, batch.Remove(ctx, r)
-		case err == nil && !result.IsPostponed:
+		case err == nil && !result.IsPostponed: // postponed: the node has no mount to grow yet
 			status.Driver = recordResult(v, next, result)
 			return true, putStatus(ctx, r, v, status)
 		case err != nil && status.Driver.Error == "":
@@ -254,6 +259,7 @@ func putStatus(ctx context.Context, r *reconcile.Request, v *api.Volume, status 
 	next := *v
 	next.Status = status
 
+	// The status may give up an attachment because its node is deleted or off. Such a node must not have returned.
 	away := batch.RequireNodesStayAway(r.Snapshot, v.Status.Driver.Nodes()...)
 	if err := batch.Apply(ctx, r, []batch.Write{batch.PutStatus(api.Volumes, &next)}, away...); err != nil {
 		return fmt.Errorf("write the status of %s: %w", r.Ref, err)

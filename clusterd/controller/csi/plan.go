@@ -12,13 +12,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// An attachment records that a node may have the volume. It goes through these phases, and is then removed: attaching,
+// attached (the node may mount it), releasing (the node has yet to confirm the unmount), and detaching.
+//
+// A disk is a volume that only one node at a time may use; other volumes are shared. The handle is the ID of the volume
+// in the driver, and is "" until the volume exists there.
+
 // state is the observed state of a volume with a driver.
 type state struct {
 	volume        *api.Volume
 	users         []*api.Pod // that have a node and have not ended
 	nodes         map[string]*api.Node
 	hasController bool // a pod of the driver's controller is ready
-	isPassive     bool // the volume may be in use by the original of this cluster
+	isPassive     bool // the cluster was restored and not yet activated, so its original may still use the volume
 }
 
 // call is a call of the driver. node is that of the attachment, if it is about one.
@@ -193,7 +199,7 @@ func (p *planner) planAttachments() {
 		p.advance(&p.driver.Attachments[i])
 	}
 
-	// A node that has not had the driver since the restore has nothing to detach.
+	// distrustAttachments also adds nodes without the driver. They have no ID in it, and nothing to detach.
 	p.driver.Attachments = slices.DeleteFunc(p.driver.Attachments, func(a api.Attachment) bool {
 		return a.Phase == api.Detaching && a.NodeID == ""
 	})
@@ -233,7 +239,7 @@ func (p *planner) addAttachment(name string, phase api.AttachmentPhase) {
 	p.driver.Attachments = append(p.driver.Attachments, api.Attachment{
 		Node:     name,
 		NodeID:   p.getNodeID(name),
-		Epoch:    p.volume.Meta.Revision,
+		Epoch:    p.volume.Meta.Revision, // differs from that of all earlier attachments to the node
 		Phase:    phase,
 		MustGrow: p.driver.Grown,
 	})
@@ -278,8 +284,9 @@ func (p *planner) isGone(name string) bool {
 	return p.nodes[name] == nil || node.MayBeIsolated(p.nodes[name].Status.Health)
 }
 
-// advance moves an attachment without users to the next phase, as far as that needs no call. The pods of a disk
-// on a node that is gone end only with its run lease. But its kernel may still write what they have left.
+// advance moves an attachment without users to the next phase, as far as that needs no call. On a node that is gone,
+// the pods of a disk count as ended only when the node's lease to run them has expired. Even then the disk is not free,
+// because the kernel may still flush their writes.
 func (p *planner) advance(a *api.Attachment) {
 	a.NodeID = cmp.Or(a.NodeID, p.getNodeID(a.Node))
 
@@ -288,7 +295,8 @@ func (p *planner) advance(a *api.Attachment) {
 		a.Phase = api.Releasing
 	}
 
-	// The next pod may have mounted the volume just before the release was stored. Its node would refuse that forever.
+	// The next pod may have mounted the volume just before the release was stored. Its node would then refuse the
+	// release forever, so the volume is attached again.
 	if a.Phase == api.Releasing && p.mayAttach() && p.hasRunningUser(a.Node) {
 		a.Phase = api.Attaching
 	}
@@ -369,7 +377,7 @@ func recordResult(v *api.Volume, c call, result api.DriverResult) api.DriverStat
 		st.Topology = result.Topology
 		st.FSType = result.FSType
 
-		if 0 < result.Size && result.Size < st.Size.Bytes() { // it then grows, or the status says why not
+		if 0 < result.Size && result.Size < st.Size.Bytes() { // smaller than requested: the next plan grows it
 			st.Size = api.Memory(fmt.Sprint(max(1, result.Size>>20), "Mi"))
 		}
 	case api.DriverAttach:
@@ -383,7 +391,7 @@ func recordResult(v *api.Volume, c call, result api.DriverResult) api.DriverStat
 	case api.DriverGrow:
 		st.Size = v.Effective.Size
 
-		if !result.NodesMustGrow { // a driver for both disks and shares may refuse that call for a share
+		if !result.NodesMustGrow { // a driver may refuse DriverGrowMount for a shared volume
 			break
 		}
 

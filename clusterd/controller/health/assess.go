@@ -8,6 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A node has three signals. nodeagent runs as two processes: its supervisor takes part in the gossip, and its agent
+// connects to this server. The third signal is a TCP probe, which the kernel of the machine answers without either.
+
 const (
 	// StartupGrace is how long a leader collects signals before missing ones count, when it is new or was stalled.
 	StartupGrace = 10 * time.Second

@@ -36,7 +36,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		}
 	}
 
-	isMassFailure := affected >= 2 && 2*affected > withPods // one node is none, even if it has all pods
+	isMassFailure := affected >= 2 && 2*affected > withPods // a single node is no mass failure, even with all pods
 	for _, i := range isolated {
 		var peers []string
 		for peer := range links[i] {
@@ -48,7 +48,9 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		h := &healths[i]
 		keepsPods := isMassFailure && hasPods(nodes[i].Meta.Name)
 
-		if h.Verdict == api.VerdictNotReady { // its own message names the firewall and the way out
+		// A node that is not ready here has reported a firewall, and keeps the message that names it. It only needs
+		// ReasonPodsUnreachable, which moves its pods and takes them out of their services.
+		if h.Verdict == api.VerdictNotReady {
 			if !keepsPods {
 				h.Reason = api.ReasonPodsUnreachable
 			}
@@ -92,9 +94,9 @@ func findFirewallProblem(n *api.Node) (_ api.NodeProblem, ok bool) {
 	return api.NodeProblem{}, false
 }
 
-// findBrokenLinks returns the pairs of nodes of which one reports the other as unreachable. Each
-// pair is in the map twice, by the indexes of the nodes. Nodes count if they are ready, or report a
-// firewall: that alone leaves their pods in their services.
+// findBrokenLinks returns the pairs of nodes of which one reports the other as unreachable. Each pair is in the map
+// twice, by the indexes of the nodes. Ready nodes count, and so do those that are not ready and report a firewall,
+// because their pods still get requests.
 func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[int]bool {
 	index := map[string]int{}
 	for i, n := range nodes {
@@ -154,9 +156,9 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	}
 }
 
-// compareLinks orders nodes by their broken links. Among equal ones, those that report a firewall come last,
-// then those that are already out of service, and then the younger ones. The last one is taken out of service:
-// a firewall is the likely cause, and a choice that changed would move pods back and forth.
+// compareLinks orders nodes so that the greatest is the one to take out of service: that with most broken links. A tie
+// goes to a node that reports a firewall, which is the likely cause. Next it goes to one that is already out of
+// service, so that pods do not move back and forth, and finally to the younger one.
 func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 	isOut := func(i int) int {
 		if nodes[i].Status.Health.Reason == api.ReasonPodsUnreachable {

@@ -46,6 +46,7 @@ func NewLoop(scheduler Scheduler) reconcile.Loop {
 	}
 }
 
+// allVolumesOf returns the queue key for the namespace of an object: a reference to volumes without a name.
 func allVolumesOf(m *api.Meta) []api.Ref { return []api.Ref{api.Volumes.Ref(m.Namespace, "")} }
 
 func listByVolume(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
@@ -123,6 +124,8 @@ func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 		unchanged = append(unchanged, r.Snapshot.RequireUnchanged(write.Ref))
 	}
 
+	// The other ready pods of a stateful app must be unchanged too. Otherwise a rollout and this move could each stop
+	// the one pod that the app can spare.
 	writes = append(writes, workload.DeletePods(nil, p.stop)...)
 	unchanged = append(unchanged, workload.RequireMembers(r.Snapshot, p.stop)...)
 

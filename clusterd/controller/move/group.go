@@ -24,6 +24,7 @@ type user struct {
 
 // listUsers returns who mounts volumes, now or later. An app that sleeps could never wake if its volumes moved to
 // different nodes.
+// VolumeNames(0) leaves out the volumes that a template creates for each ordinal.
 func (s state) listUsers() (users []user) {
 	for _, pod := range s.pods {
 		if names := pod.Spec.VolumeNames(0); len(names) > 0 && !pod.Status.Phase.HasEnded() {
@@ -38,7 +39,7 @@ func (s state) listUsers() (users []user) {
 		shared := pod.Spec.VolumeNames(0)
 		users = append(users, user{pod: pod, volumes: shared, isAbsent: true})
 
-		// Ordinals beyond the replicas keep their volumes. There are no more of them than volumes.
+		// Ordinals beyond the replicas keep their volumes, so the number of volumes bounds the loop instead.
 		for ordinal := 0; app.Effective.Stateful != nil && ordinal < len(s.volumes); ordinal++ {
 			names := slices.Concat(shared, pod.Spec.OrdinalVolumes(ordinal))
 			users = append(users, user{pod: pod, volumes: names, isAbsent: true})
@@ -54,7 +55,8 @@ func (s state) listUsers() (users []user) {
 	return users
 }
 
-// findGroup returns the group of a volume. Volumes of one attempt stay together, whatever happens to their pods.
+// findGroup returns the group of a volume: all that are tied to it by a common user, directly or through other volumes.
+// Volumes of one attempt to move, which share Move.ID, stay together whatever happens to their pods.
 func (s state) findGroup(first *api.Volume, users []user) group {
 	g := group{volumes: []*api.Volume{first}}
 
@@ -86,7 +88,8 @@ func (s state) findGroup(first *api.Volume, users []user) group {
 	return g
 }
 
-// findMemberVolumes returns by node a volume of another ordinal of the group's app that is there, or moves there.
+// findMemberVolumes returns where the other ordinals (members) of the group's stateful app have their data. It maps
+// each node to the name of one such volume that is there, or moves there.
 func (s state) findMemberVolumes(g group) map[string]string {
 	isMember := map[string]bool{}
 
@@ -121,7 +124,8 @@ func (s state) findMemberVolumes(g group) map[string]string {
 	return byNode
 }
 
-// addUser adds a user if it mounts a volume of the group. Pods that exist must come first.
+// addUser adds a user if it mounts a volume of the group. Pods that exist must be added first, because an absent user
+// counts only if its app or job has no pod in the group.
 func (g *group) addUser(u user) {
 	isMounted := func(v *api.Volume) bool { return slices.Contains(u.volumes, v.Meta.Name) }
 	hasSameOwner := func(pod *api.Pod) bool {

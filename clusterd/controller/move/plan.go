@@ -13,6 +13,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// Volumes that share a pod move as one group, from a source node to a target. An attempt has these steps (decision 94):
+//   - copying: the source copies in rounds while the pods run.
+//   - stopping: the pods stop.
+//   - switching: the source sends the last round, and seals its file, so that no pod can mount it.
+//   - verifying: the commit has given the volumes to the target. The source compares its file, and removes it.
+//
+// Without an attempt, a move is waiting. The members of a stateful app are its ordinals.
+
 const (
 	// eventSource is api.Event.By of the events that this package records.
 	eventSource = "move"
@@ -217,7 +225,8 @@ func (p *planner) planGroup(g group) {
 	}
 }
 
-// newWaiting returns the move of a group without an attempt. It keeps the target, which keeps what it has received.
+// newWaiting returns the move of a group without an attempt. The move still names the previous target, so that this
+// node keeps the data that it has received.
 func (p *planner) newWaiting(g group, reason api.Reason, message string) api.VolumeMove {
 	previous := g.move()
 
@@ -233,7 +242,8 @@ func (p *planner) newWaiting(g group, reason api.Reason, message string) api.Vol
 	}
 }
 
-// describeConflict returns that the volumes of a group declare different nodes, or "".
+// describeConflict returns a message if a volume cannot follow its group, because it declares another target or its
+// current node. Otherwise it returns "".
 func describeConflict(g group, declared string) string {
 	for _, v := range g.volumes {
 		if node := v.Effective.Node; node != "" && (node != declared || node == v.Status.Node) {
@@ -307,7 +317,7 @@ func (p *planner) fail(g group, failure string) {
 	p.setAll(g, move)
 }
 
-// start starts an attempt if a node fits.
+// start starts an attempt if a node fits. declared is the node that the volumes declare, or "" for any.
 func (p *planner) start(g group, declared string) {
 	previous := g.move()
 	isSameTarget := cmp.Or(declared, previous.To) == previous.To
@@ -348,6 +358,7 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 		return p.findTargetAmong(g, func(node string) bool { return node == declared })
 	}
 
+	// Nodes with the volume of another member are avoided, so that the loss of one node does not take two members.
 	members := p.findMemberVolumes(g)
 	delete(members, source)
 
@@ -418,6 +429,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 	source := p.nodes[g.move().From]
 	hasConsent := slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return v.Status.HasConsent() })
 
+	// Consent (volume move --now) also overrides the quorum, except on a drained node: only a forced drain does there.
 	isForced := hasConsent
 	force := api.VolumeCommand("move", g.volumes[0]) + " --now"
 
@@ -546,8 +558,9 @@ func (p *planner) commit(g group) {
 	}
 }
 
-// finish ends a committed move when the source has removed its file. It does not wait for a source that is gone if
-// that would hold up something else. The file is an unknown volume then.
+// finish ends a committed move when the source has removed its file. It does not wait for a deleted source, nor for one
+// that is not running if the volume has to be deleted or moved again. The file then stays there as an unknown volume.
+// While the move waits, its message completes the sentence "node X removes its file".
 func (p *planner) finish(v *api.Volume) {
 	move := v.Status.Move
 	report := v.Status.CurrentCopy()

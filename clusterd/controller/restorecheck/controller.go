@@ -14,7 +14,9 @@ import (
 // cleanUpInterval is how often the deletion of a temporary volume is tried while the pod of its check stops.
 const cleanUpInterval = time.Second
 
-// NewLoop returns the controller of restore tests. It reconciles volumes, and temporary objects under their name.
+// NewLoop returns the controller of restore tests. Every request is a reference to a volume. That of a tested volume
+// advances its test. The temporary volume and the job of a test have the same name, and a request with that name
+// deletes both after the test.
 func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "restore-test",
@@ -35,6 +37,8 @@ func NewLoop() reconcile.Loop {
 	}
 }
 
+// isTemporary reports whether a test has created a volume or job. An object with a claim is managed by a Terraform
+// resource, and no longer belongs to the test.
 func isTemporary(m *api.Meta) bool {
 	return m.Owner != nil && m.Owner.Kind == api.Volumes.Name && m.Claim == ""
 }
@@ -75,6 +79,8 @@ func isLeftOver(snap *reconcile.Snapshot, m *api.Meta) bool {
 	return owner == nil || owner.Meta.IsDeleting() || owner.Status.RestoreTest.Running != m.Name
 }
 
+// remove deletes a temporary object. A conflict is no error: the API refuses to delete the volume while the pod of the
+// check uses it, and the caller tries again.
 func remove(ctx context.Context, r *reconcile.Request, ref api.Ref, uid string) error {
 	err := batch.Apply(ctx, r, []batch.Write{batch.Delete(ref, uid)})
 	if batch.IsGone(err) || api.Is(err, api.Conflict) {

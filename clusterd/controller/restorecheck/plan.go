@@ -32,7 +32,7 @@ type state struct {
 	Tolerate []string    // taints that the namespace allows
 }
 
-// plan has at most one change.
+// plan has the next status of a test, and at most one of putVolume and createJob.
 type plan struct {
 	status       api.RestoreTestStatus
 	putVolume    *api.Volume
@@ -52,6 +52,8 @@ func computePlan(s state, now time.Time) plan {
 func planStart(v *api.Volume, now time.Time) plan {
 	p := plan{status: v.Status.RestoreTest}
 	lastGood := v.Status.Backup.LastGood
+
+	// A user requests a test by writing a new ID to the intent. The status has the ID that was handled last.
 	isRequested := v.Status.Intent.RestoreTest != p.status.Request
 
 	if !isRequested {
@@ -86,6 +88,7 @@ func planStep(s state, now time.Time) plan {
 	p := plan{status: v.Status.RestoreTest}
 	p.requeueAfter = p.status.StartedAt.Add(maxDuration).Sub(now)
 
+	// restore has the progress or the failure of the restore, and is nil once the temporary volume has its data.
 	var restore *api.Cause
 	if s.Restored != nil {
 		restore = api.DescribeRestore(s.Restored)

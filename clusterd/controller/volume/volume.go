@@ -15,6 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// A volume is held while its pods must wait, because they could get an empty volume or older data in place of its own.
+// A twin is data on a node that has the volume's name, but does not belong to it. See package volumehold.
+
 // nodeInterval is how often a restore looks whether its node has joined.
 const nodeInterval = 2 * time.Second
 
@@ -129,14 +132,14 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Message = api.DescribeMove(v)
 	}
 
-	// Without the volume, the source of its move would keep its file.
+	// A deleted volume stays until its move is verified. Otherwise the source node would never remove its file.
 	p.finalizesVolume = p.finalizesVolume && st.Move.Step != api.MoveVerifying
 
 	return p
 }
 
-// bindForRestore gives a volume its declared node, because a restore needs no pod. A wrong name must stay correctable,
-// and a volume cannot move off a node that does not exist.
+// bindForRestore gives a volume its declared node, if any, because a restore need not wait for a pod. It waits until
+// that node exists: a volume cannot move off a node that does not, so a wrong name could not be corrected.
 func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
 	if declared == "" || slices.ContainsFunc(nodes, func(n *api.Node) bool { return n.Meta.Name == declared }) {
 		p.status.Node = declared
@@ -175,7 +178,8 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
 	case problem != nil && !problem.Reason.IsTemporaryHold():
-		// A lost volume has no protection against restore or adopt, so a late node or store must not make it one.
+		// A temporary hold only waits for a node or the backup store to answer. It must not make the volume lost,
+		// because a lost volume has no protection against restore or adopt.
 		p.status.Phase = api.VolumeLost
 	}
 

@@ -24,6 +24,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// Terms (decision 92):
+//   - The image is the file with a volume's filesystem. Backups read its shadow, a copy as of one point in time.
+//   - A snapshot is one backup in a restic repository, and a pack is a file in which restic stores data.
+//   - A scrub compares the whole image with the shadow. If it fails, the backups since the last scrub are suspect.
+//   - The check task searches the repository for backups that are newer than the data which pods would get.
+//   - A volume is held while its pods must wait, because they could get the wrong data.
+
 // task is what a node does for a volume.
 type task string
 
@@ -74,6 +81,7 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	return taskNone, now
 }
 
+// planCheck returns when the next search for newer backups is due.
 func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 	switch {
 	case !volumehold.IsCheckCurrent(v, last) || last.EndedAt.After(now):
@@ -127,6 +135,8 @@ func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {
 
 	hasFailed := last.Reason == api.ReasonBackupFailed
 	hasNewTarget := st.Repository != backup.RepositoryOf(v.Meta.Namespace, v.Meta.Name)
+
+	// A new spec may have repaired the failure, or names another repository, so it does not wait for the schedule.
 	isCorrected := last.Generation != v.Meta.Generation && (hasFailed || hasNewTarget)
 
 	if isUnfinished(last, now) || isCorrected || last.Request != v.Status.Intent.Backup {
@@ -196,7 +206,8 @@ func checkClock(newest, now time.Time) error {
 		"remove those from the future with restic forget, and back up again", newest.Format(time.RFC3339))
 }
 
-// checkNewest returns an error if the snapshot for latest is older than one that the volume is known to have had.
+// checkNewest returns an error if at is "latest", and the chosen snapshot is older than one that the volume is known to
+// have had. kept is the list from the volume's status, newest first.
 func checkNewest(chosen restic.Snapshot, at string, kept []api.BackupInfo) error {
 	kept = slices.DeleteFunc(slices.Clone(kept), func(b api.BackupInfo) bool { return b.Unrelated })
 	if cmp.Or(at, api.AtLatest) != api.AtLatest || len(kept) == 0 || !kept[0].Time.After(chosen.Time) {
@@ -208,8 +219,8 @@ func checkNewest(chosen restic.Snapshot, at string, kept []api.BackupInfo) error
 		kept[0].ID, kept[0].Time.Format(time.RFC3339), chosen.ShortID(), chosen.Time.UTC().Format(time.RFC3339))
 }
 
-// checkNotReplaced returns an error if another volume has newer snapshots than the one for latest. After a restore of
-// the cluster, that volume may be the successor of this one.
+// checkNotReplaced returns an error if at is "latest", and another volume has newer snapshots than the chosen one.
+// After a restore of the cluster, that volume may be the successor of this one.
 func checkNotReplaced(chosen restic.Snapshot, at string, all []restic.Snapshot) error {
 	if cmp.Or(at, api.AtLatest) != api.AtLatest || chosen.ID == all[len(all)-1].ID {
 		return nil
@@ -244,7 +255,8 @@ func chooseSnapshot(all []restic.Snapshot, at, uid string) (restic.Snapshot, err
 		return all[i], nil
 	}
 
-	// The name finds the repository, so that may also have the backups of earlier volumes (decision 92).
+	// The repository is named after the volume, so it may also have backups of earlier volumes with that name (decision
+	// 92).
 	hasOwn := slices.ContainsFunc(all, func(s restic.Snapshot) bool { return volumeOf(s) == uid })
 	candidates := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool {
 		isTooNew := isTime && s.Time.After(limit)
@@ -271,7 +283,7 @@ func chooseSnapshot(all []restic.Snapshot, at, uid string) (restic.Snapshot, err
 	return newest, nil
 }
 
-// listChoices returns the end of an error: the newest snapshot of each data.
+// listChoices returns the end of an error message: the newest snapshot of each data ID.
 func listChoices(all []restic.Snapshot) string {
 	const maxChoices = 5
 

@@ -25,6 +25,8 @@ import (
 var restoreCapabilities = []int{unix.CAP_CHOWN, unix.CAP_FOWNER, unix.CAP_FSETID, unix.CAP_MKNOD, unix.CAP_SETFCAP}
 
 // hasData reports whether the node has had data of the volume that pods may have used. A restore never replaces that.
+// The label is stored beside the data. IsNew marks data that no pod has used, and a label without data shows that the
+// node once had some.
 func (w *worker) hasData() bool {
 	st, err := w.cfg.Store.Inspect(w.id)
 	return err == nil && !st.Label.IsNew && (st.Exists || st.Label.Name != "")
@@ -50,6 +52,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
 	}
 
+	// With a check ID, the cluster itself was restored, and may not know of a later volume with newer backups.
 	if err == nil && v.Status.Hold.CheckID != "" { // see volumehold.BackupChosenInDoubt
 		err = checkNotReplaced(snapshot, at, all)
 	}
@@ -64,6 +67,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 	label := volume.Label{Namespace: a.ref.Namespace, Name: a.ref.Name}
 	size := v.Effective.Size
 
+	// RestoreFrom means that a user replaces earlier data, which may still take up the space.
 	if v.Status.RestoreFrom != nil {
 		a.awaitRoom(ctx, size.Bytes())
 	}
@@ -134,6 +138,7 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 		}
 	})
 
+	// The snapshot of an empty volume has only a placeholder, which must not be restored.
 	if snapshot.Tag(tagEmpty) == "" {
 		defer repo.showFiles(sandbox.Mount{Source: dir, IsWritable: true}, restoreCapabilities)()
 
@@ -142,6 +147,7 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 		}
 	}
 
+	// The tags have the owner and the mode of the volume's root directory.
 	var uid, gid, mode uint32
 
 	tags := snapshot.Tag(tagOwner) + " " + snapshot.Tag(tagMode)

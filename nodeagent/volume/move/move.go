@@ -23,6 +23,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// The source seals its file by renaming it, so that no pod can mount it. The controller then commits the move, which
+// makes the target the volume's node, and Arrive makes the received file mountable there (decision 94). A task is the
+// source's side of a move, and a session is the target's.
+
 // Storage is the node's disk. See volume.Store.
 type Storage interface {
 	Inspect(id string) (volume.State, error)
@@ -171,6 +175,7 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 		return err
 	}
 
+	// The status stays empty, and so names no node, if the volume is gone, cannot be read here, or has other data.
 	var status api.VolumeStatus
 	if err == nil && api.VolumeDataID(v) == id {
 		status = v.Status

@@ -34,7 +34,8 @@ func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
 	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
 }
 
-// dataMount is a mount of storage that outlasts pods. Ordinal 0 stands for all ordinals.
+// dataMount is a mount of storage that outlasts pods. A mount with a Size gives each ordinal of a stateful app its own
+// volume. The volume of ordinal 0 then stands for all of them.
 type dataMount struct {
 	api.Mount
 	field  string
@@ -91,6 +92,7 @@ func subtractMounts(mounts, others []dataMount) []dataMount {
 func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
 	added := subtractMounts(after, before)
 
+	// The fields of all mount points that are in use after the write, also by scratch space, configs and secrets.
 	isMounted := map[string]bool{}
 	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
 
@@ -201,8 +203,8 @@ func (p *Plan) warnSplitBackups(snap *state.Snapshot, app *api.App, mounts []dat
 	return nil
 }
 
-// warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. That app
-// has no change, and so no plan.
+// warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. The app
+// itself does not change, so warnSplitBackups does not run for it.
 func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
 	if previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
 		return nil
@@ -242,6 +244,7 @@ func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
 		})
 	}
 
+	// HostNodes has the node of each ordinal's host directories, or "" for an ordinal that has none yet.
 	if len(app.Status.Rollout.HostNodes) == 0 {
 		return p.warnAnyHost(snap, spec.PodTemplate, spec.MostReplicas())
 	}

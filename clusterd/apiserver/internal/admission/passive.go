@@ -15,8 +15,8 @@ import (
 // A restored cluster is passive until a user activates it: it changes nothing outside of itself, because the original
 // may still run (decision 24). The status of the default namespace stores that.
 
-// SetPassiveSince makes a restored store passive, or active for the zero time: its snapshot may be of a passive
-// cluster. It runs before nodes and controllers can read, and can be repeated.
+// SetPassiveSince makes a restored cluster passive. The zero time makes it active, which also needs a write, because
+// the snapshot may be of a passive cluster. It runs before nodes and controllers can read, and can be repeated.
 func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error {
 	markCluster := func(o *state.Object) (json.RawMessage, error) {
 		if o.Meta.Name != api.DefaultNamespace {
@@ -26,7 +26,8 @@ func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error 
 		return withPassiveSince(o.Status, since)
 	}
 
-	// The address controller does the same, but a node may read its assignments first.
+	// With External.Passive, a node takes an external address only while no other machine answers for it. The address
+	// controller also sets the flag, but a node may read its addresses before that.
 	markAddress := func(o *state.Object) (json.RawMessage, error) {
 		if len(o.Status) == 0 {
 			return o.Status, nil
@@ -49,8 +50,9 @@ func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error 
 	)
 }
 
-// RecheckBackups makes the node of a volume look for newer backups, if it has restored the latest one for a passive
-// cluster. The original may have made more since, which the first backup after the activation would hide.
+// RecheckBackups makes the node of a volume look for newer backups, if the volume was restored from the latest one
+// while the cluster was passive. The original cluster may have made more since, and the first backup after the
+// activation would hide them. The volume gets a hold, which makes pods wait for the result.
 func RecheckBackups(t *Txn, ref api.Ref) error {
 	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
 	if old == nil || !t.Snapshot().IsPassive() {
@@ -72,8 +74,8 @@ func RecheckBackups(t *Txn, ref api.Ref) error {
 	return err
 }
 
-// RequestBackup makes the node of a volume back it up without the delay that follows a failure. During that delay,
-// the volume would still advise to activate the cluster.
+// RequestBackup makes the node of a volume back it up without the delay that follows a failure. Otherwise the volume
+// would keep the error of its last attempt, which advises to activate the cluster, after the activation.
 func RequestBackup(t *Txn, ref api.Ref) error {
 	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
 	if old == nil {

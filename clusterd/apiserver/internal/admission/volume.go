@@ -86,9 +86,9 @@ func planVolume(_ context.Context, run *dryRun, p *Plan) error {
 	return p.warnLongFreeze(run.base, v.Effective.Backup, cmp.Or(v.Effective.Node, v.Status.Node))
 }
 
-// volumeGuard returns the guard key of a volume. Each bind of a pod with the volume writes it,
-// and the deletion of the volume reads it. So two pods cannot become writers at the same time,
-// and a volume cannot be deleted while a pod is bound to it.
+// volumeGuard returns the guard key of a volume, which exists only to make concurrent transactions conflict. Binding a
+// pod with the volume to a node writes it, and the deletion of the volume reads it. So two pods cannot become writers
+// at the same time, and a volume cannot be deleted while a pod is bound to it.
 func volumeGuard(namespace, name string) string {
 	return state.GuardPrefix + "volume/" + namespace + "/" + name
 }
@@ -202,7 +202,8 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 	return setVolumeIDs(o, pod, ids)
 }
 
-// setVolumeIDs stores in the spec of a pod which data it gets, whatever its author has declared.
+// setVolumeIDs stores in the spec of a pod which data it gets, whatever its author has declared. A volume keeps its
+// name but gets another data ID when a user replaces its data, such as by a restore.
 func setVolumeIDs(o *state.Object, pod *api.Pod, ids map[string]string) (err error) {
 	if maps.Equal(ids, pod.Spec.VolumeIDs) {
 		return nil

@@ -17,6 +17,8 @@ import (
 // maxInheritingVolumes keeps a change of a namespace's backup within one transaction.
 const maxInheritingVolumes = 400
 
+// backupGuard returns a key without content. A change of the namespace's backup reads it, and so conflicts with the
+// concurrent write of a volume.
 func backupGuard(namespace string) string { return state.GuardPrefix + "backup/" + namespace }
 
 // admitBackup gives a volume the backup of its namespace, and checks what it declares about backups.
@@ -68,8 +70,9 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 	return t.postponeBlocked(c.err(v.Ref()))
 }
 
-// checkRestoreNode keeps a restore off the nodes whose taints the namespace may not tolerate. It needs no pod, so the
-// scheduler does not. The node of the original is always allowed: it may be the only one that has the repository.
+// checkRestoreNode keeps a restore off the nodes whose taints the namespace may not tolerate. A restore has no pod, so
+// the scheduler does not check that. The node of the volume that was backed up is always allowed: it may be the only
+// one that has the repository.
 func (c *policyCheck) checkRestoreNode(t *Txn, from *api.VolumeFrom, name string) error {
 	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", name)))
 	if err != nil || node == nil {
@@ -124,8 +127,9 @@ func AllowsRepository(allow api.Allow, repository string) bool {
 	return !api.IsDirectoryRepository(repository) || isWithin(repository, allow.HostPaths)
 }
 
-// AllowsSecret reports whether the volumes of a namespace may open a repository with a secret. One of another
-// namespace must be that of granted, the namespace's backup, and opens only <to>/<namespace>/<name>.
+// AllowsSecret reports whether the volumes of a namespace may open a repository with a secret. granted is the backup
+// that the namespace declares. A secret of another namespace must be the one in granted, and opens only the
+// repositories <to>/<namespace>/<name>.
 func AllowsSecret(namespace string, granted *api.Backup, secret, repository string) bool {
 	if api.ResolveSecret(namespace, secret).Namespace == namespace {
 		return true
@@ -140,8 +144,9 @@ func AllowsSecret(namespace string, granted *api.Backup, secret, repository stri
 	return isBelow && api.CheckName(strings.TrimSuffix(name, "/")) == nil
 }
 
-// passOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. Their shadows may
-// exceed the quota, as after it was lowered.
+// passOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. A volume with backups
+// counts twice towards the quota, for the copy that they read. The namespace may exceed its quota by that, as it may
+// after the quota was lowered.
 func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 	name := ns.Meta.Name
 
@@ -245,8 +250,9 @@ func (p *Plan) warnFewerBackups(was, next *api.Backup) {
 	}
 }
 
-// warnReadableKeys adds a warning if the namespace of a team gets a store whose keys the team can read. It cannot wait
-// for a second namespace with that store, because one apply may create both. was may be nil.
+// warnReadableKeys adds a warning if the namespace of a team gets an S3 store whose keys the team can read. It warns
+// even if no other namespace uses that store yet, because one apply may create both. A secret in the form
+// namespace/name is a deliberate choice, and gets no warning. was may be nil.
 func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 	next := ns.Spec.Backup
 	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {

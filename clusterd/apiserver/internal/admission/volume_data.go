@@ -15,6 +15,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// The data of a volume has an ID of its own, at first the UID of the volume, which only a user changes (decision 58).
+// Data on a node that belongs to no volume is an unknown volume. If it has the name of a volume, it is a twin of that
+// volume. A volume is held while its pods must wait, because they could get empty or outdated data.
+//
+// Two things can be restored: the cluster from a snapshot of its store, and a volume from a backup (a pending restore).
+
 // maxVolumeMessage limits what a node says about a volume, in bytes.
 const maxVolumeMessage = 1 << 10
 
@@ -53,7 +59,7 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 	switch {
 	case cmp.Or(data.ID, v.Meta.UID) != api.VolumeDataID(v):
 		return nil, state.Conflict(api.Precondition, old.Ref(), "has got other data since it was read")
-	case data.New && previous.HasExisted() && !previous.New:
+	case data.New && previous.HasExisted() && !previous.New: // the first report may be repeated
 		return nil, state.Conflict(api.Conflict, old.Ref(), "has had data, so it is not created again")
 	case data.New && data.Restored.ID == "" && api.FindPendingRestore(v) != nil:
 		return nil, state.Conflict(api.Conflict, old.Ref(), "waits for a restore, so it is not created empty")
@@ -119,6 +125,8 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		isFreed[stored.ID] = stored.Freed
 	}
 
+	// Outdated means that the node has not reported all its data since a restore of the cluster. Sealed data was the
+	// source of a move, so another node may have a newer copy.
 	if node.Status.Volumes.Outdated {
 		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Unknown); err != nil {
 			return nil, err
@@ -149,7 +157,8 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		next.Unknown = append(next.Unknown, stored)
 	}
 
-	// Only a restore starts this state, so that no node can hold up all new volumes by itself.
+	// A truncated list may hide a twin, so the node stays outdated. But a report never makes it outdated, so that no
+	// node can hold up all new volumes by itself.
 	next.Outdated = node.Status.Volumes.Outdated && next.More > 0
 
 	return state.Marshal(api.NodeStatus{Volumes: next}), nil
@@ -195,8 +204,8 @@ func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
 	})
 }
 
-// KeepVolumeData confirms the data that a volume has after a restore, or gets by from, whatever other data nodes and
-// backups have.
+// KeepVolumeData confirms the data that a volume has after a restore of the cluster, or the backup that its spec.from
+// names, whatever other data nodes and backups have.
 func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
@@ -262,7 +271,8 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 			v.Meta.Name, v.Meta.Namespace)
 	}
 
-	// Any node can pretend to have data, and would get the pods with their secrets.
+	// Any node can pretend to have data, and would get the pods with their secrets. So the volume must be on that node
+	// already, or the user must have named it.
 	if !slices.Contains([]string{node, v.Status.Node, v.Effective.Node}, twin.Node) {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"would move to node %s, which reports data with its name: if you expect the data there, add --node %s",
@@ -285,7 +295,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
 	}
 
-	if v.Effective.Backup.IsEnabled() { // so that a check takes no known backup for a newer one
+	if v.Effective.Backup.IsEnabled() { // without Kept, known backups would count as newer data
 		status.Backup = api.BackupStatus{ID: twin.ID, Kept: v.Status.Backup.Kept}
 	}
 
@@ -461,7 +471,7 @@ func changeStatusOfAll(
 				return err
 			}
 
-			o.Meta.Revision = 0
+			o.Meta.Revision = 0 // so that Encode leaves it out of the stored value
 			if o.Status, err = change(o); err != nil {
 				return fmt.Errorf("decode status of %s: %w", o.Ref(), err)
 			}
@@ -483,7 +493,8 @@ func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
 		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
 	}
 
-	// Only a user can end this hold. The next pods are unschedulable, so that an apply fails before its deadline.
+	// A volume without data has turned out to have newer backups, and only a user can end that hold. Its waiting pods
+	// are replaced: their successors are unschedulable, which fails an apply before its deadline.
 	check := status.Backup.Check
 	hasNewer := check.Newer.ID != "" && volumehold.IsCheckCurrent(v, check)
 

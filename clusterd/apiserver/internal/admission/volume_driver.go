@@ -11,7 +11,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
-// handleGuard is written with each volume that declares a handle, so that two cannot take the same one at once.
+// A driver is a CSI driver, and a handle is the ID of a volume in it. A disk is a CSI volume that only one node at a
+// time may use: any without writers = "cluster".
+
+// handleGuard is a key that is written with each volume that declares a handle. Concurrent transactions conflict on it,
+// so two volumes cannot take the same handle at once.
 const handleGuard = state.GuardPrefix + "handles"
 
 // admitDriver checks what a volume declares about its driver.
@@ -56,9 +60,10 @@ func isUnused(t *Txn, v *api.Volume) bool {
 	}
 
 	if v.Effective.Driver == nil {
-		return true // its first pod writes the volume itself
+		return true // binding its first pod would have set Status.Node
 	}
 
+	// Binding a pod to a node does not change a CSI volume. Reading the guard key makes a concurrent bind conflict.
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
 	return findVolumeUser(t, v, anyUser) == ""
@@ -122,8 +127,8 @@ func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
 	return c.err(v.Ref())
 }
 
-// checkHandleIsFree refuses a second volume for the same data, unless both are shared. Each would count only its own
-// writers.
+// checkHandleIsFree refuses a second volume for the same data if either is a disk. The limit on writers is enforced per
+// volume, so two nodes could then write to the disk.
 func checkHandleIsFree(t *Txn, v *api.Volume) error {
 	t.WriteGuard(handleGuard)
 
@@ -187,9 +192,9 @@ func checkDriverBinding(t *Txn, o *state.Object, pod *api.Pod, v *api.Volume) er
 	return nil
 }
 
-// bindDrivers stores the drivers of a pod's volumes in its spec. A pod with a disk gets the run lease, because it
-// must have ended before its replacement mounts the disk on another node. If a local volume keeps it on its node,
-// it outlives the servers like others with such a volume.
+// bindDrivers stores the drivers of a pod's volumes in its spec, and the default of on_isolation for a pod with a disk.
+// That is "stop": a node that loses the servers stops the pod, before a replacement mounts the disk elsewhere. It is
+// "keep" if the pod also has a local volume, because no other node can run it then.
 func bindDrivers(o *state.Object, pod *api.Pod, volumes []*api.Volume) error {
 	drivers := map[string]string{}
 	hasDisk := false
@@ -230,7 +235,8 @@ func setDrivers(o *state.Object, pod *api.Pod, drivers map[string]string, onIsol
 	return err
 }
 
-// admitNodeDrivers removes the drivers of which a node has no pod. It would get the secrets of their volumes.
+// admitNodeDrivers removes from a node's report the drivers of which it has no pod. Otherwise a node could claim any
+// driver, and get the secrets of its volumes.
 func admitNodeDrivers(t *Txn, node string, status *api.NodeStatus) {
 	if len(status.Drivers) == 0 {
 		return

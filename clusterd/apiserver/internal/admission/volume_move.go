@@ -8,9 +8,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// A move copies the file of a volume from a source node to a target in rounds. The last round, the step "switching",
+// runs without pods. The source seals its file, so that it cannot be mounted, and the commit then makes the target the
+// volume's node. The source keeps the file until it has verified the copy (decision 94).
+
 // checkMoveStatus checks a write of the status o of a volume that moves. The last round and the commit need that
 // no pod has the volume. The commit also needs the source's report that the copy is complete.
 func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
+	// The node and the step change only in a write of the main status, not in one of a part such as "copy".
 	if part != "" {
 		return nil
 	}
@@ -82,8 +87,8 @@ func admitVolumeCopy(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
 	return nil
 }
 
-// listMovedIDs adds the IDs of the files that a node keeps until their moves are verified. The file of a volume that
-// is lost on its new node stays an unknown volume, so that a user can go back to it.
+// listMovedIDs adds to ids the files that a source node keeps until their moves are verified, so that they do not count
+// as unknown volumes. It omits a volume that is lost on its new node, so that a user can go back to the file.
 func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
 	t.Snapshot().EachWhere(state.Volumes, "source", node, func(o *state.Object) bool {
 		var v *api.Volume
@@ -99,8 +104,9 @@ func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
 	return err
 }
 
-// holdSealedVolumes makes the volumes ambiguous whose data a node has sealed, in its first report after a restore.
-// The cluster has forgotten how their moves have ended, and may not even know the targets.
+// holdSealedVolumes handles the first report of a node after a restore of the cluster. It marks the volumes whose data
+// the node has sealed as ambiguous, so their pods wait until a user chooses the data. The cluster has forgotten how
+// their moves have ended, and may not even know the targets.
 func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
 	for _, data := range stored {
 		if !data.Sealed || api.CheckName(data.Namespace) != nil || api.CheckName(data.Name) != nil {

@@ -12,7 +12,8 @@ import (
 // The volume of an ordinal belongs to its app, whether or not a pod runs. Other apps can read it, and write to it if it
 // is shared. When the app is deleted, the next one that names the volume inherits it, so that apps can be renamed.
 
-// ownerGuard is the guard key of apps that write to volumes, so that two concurrent ones cannot own the same.
+// ownerGuard is a key in the store that each admission of an app with writable volumes writes. Of two concurrent ones,
+// one therefore conflicts and is checked again, so they cannot both come to own a volume.
 const ownerGuard = state.GuardPrefix + "volume-owners"
 
 // writableMount is a mount with which an app can write to a volume.
@@ -27,7 +28,7 @@ func listWritableMounts(app *api.App, ordinals int) map[string]writableMount {
 
 	app.Effective.EachWrittenVolume(func(field, volume string) { mounts[volume] = writableMount{field: field} })
 	app.Effective.EachMount(func(field, _ string, m api.Mount) {
-		// The limit bounds the work for a hostile spec.
+		// Only a mount with a size has a volume per ordinal. The limit bounds the work for a hostile spec.
 		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(mounts) < 2*api.MaxReplicas; n++ {
 			mounts[api.VolumeOfOrdinal(m.Volume, n)] = writableMount{field: field, isOfOrdinal: true}
 		}

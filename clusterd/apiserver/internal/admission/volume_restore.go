@@ -11,14 +11,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
-// RestoreVolume lets a volume get new data from one of its backups. The previous data becomes an unknown volume.
+// RestoreVolume lets a volume get new data from one of its backups. The previous data stays on its node, which reports
+// it as an unknown volume.
 func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
 	}
 
-	// A restore that was pending in a snapshot may have ended since, and the volume then has newer backups.
+	// A pending restore keeps its source, unless the cluster itself was restored to an earlier time. The volume's
+	// restore may have ended after that time, and its own backups are then newer than that source.
 	from := api.FindPendingRestore(v)
 	hasNewer := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
 	isOutdated := from == nil || hasNewer || v.Status.Hold.State == api.HoldAmbiguous
@@ -55,7 +57,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		}
 	}
 
-	// The node must know if the volume itself may have been replaced since the snapshot of the cluster.
+	// A restored cluster may not know that another volume with this name has replaced this one. With
+	// BackupChosenInDoubt, the node refuses "latest" if such a volume has newer backups.
 	event := volumehold.DataChosen
 	if !v.Status.Data.HasExisted() || volumehold.NeedsBackupCheck(v, v.Status.Backup.Check) {
 		event = volumehold.BackupChosenInDoubt
@@ -73,7 +76,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 	})
 }
 
-// authorizeRestoreNode refuses a node that the namespace may not use. A restore needs no pod, whose placement would.
+// authorizeRestoreNode refuses a node that the namespace may not use. A restore has no pod, so the checks of a pod's
+// placement do not cover it.
 func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
 	c, err := newPolicyCheck(t, v.Meta.Namespace)
 	if err != nil {
@@ -87,8 +91,8 @@ func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node stri
 	return c.err(v.Ref())
 }
 
-// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore
-// that is known to fail.
+// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore that
+// is known to fail. at is "" or "latest", a time, or the ID of a backup.
 func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
 	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
 		return nil
@@ -140,7 +144,8 @@ func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
 		needed -= estimateReclaimed(v)
 	}
 
-	// A node without any space may be below its reserve, which the reclaimed space would fill first.
+	// A node that reports next to no space may have used up part of the disk reserve of its daemons. Reclaimed space
+	// would refill that first, so such a node is refused even if nothing more seems to be needed.
 	const noSpace = 1 << 20
 
 	if free == "" || free.Bytes() >= max(needed, noSpace+1) {
@@ -151,8 +156,8 @@ func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
 		"room for that: free space there, or choose another node with --node", v.Effective.Size, node)
 }
 
-// estimateReclaimed returns the bytes that a node gets back when the data of a volume is replaced: the shadow, and the
-// free space within the data.
+// estimateReclaimed returns the bytes that a node gets back when the data of a volume is replaced: the copy that
+// backups read, and the free space within the previous data.
 func estimateReclaimed(v *api.Volume) (bytes int64) {
 	size := v.Effective.Size.Bytes()
 	used := api.VolumeUsedBytes(v)

@@ -95,6 +95,7 @@ func checkFewerWriters(t *Txn, old *state.Object, v *api.Volume) error {
 		return err
 	}
 
+	// Each binding of a pod with the volume writes this key, so a concurrent new writer conflicts with this change.
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
 	user, why, err := findExtraWriter(t, previous)
@@ -120,7 +121,7 @@ func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error
 		switch needs := app.Effective.ListWritersNeeds(); {
 		case len(needs) > 0:
 			return app.Ref(), fmt.Sprintf("app %s needs several writers for its %s", app.Meta.Name, needs[0].Field), nil
-		case api.DesiredAwake(app) == 0:
+		case api.DesiredAwake(app) == 0: // it runs no pods
 		case first != "":
 			return app.Ref(), fmt.Sprintf("apps %s and %s write to it", first, app.Meta.Name), nil
 		default:
@@ -128,6 +129,7 @@ func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error
 		}
 	}
 
+	// The declared apps need only one writer, but several pods may still be writing.
 	findWriterExcept := func(name string) string {
 		return findVolumeUser(t, v, func(p *state.Object, use api.VolumeUse) bool {
 			return !use.ReadOnly && p.Meta.Name != name

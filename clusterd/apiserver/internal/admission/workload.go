@@ -13,6 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
+// A workload is an app or a job. A plan is the dry run of a write, and has two phases: observeWorkload reads what the
+// pods depend on within the transaction, and planWorkload then turns that into warnings and a placement forecast.
+
 // workloadRules are the rules of a kind whose objects create pods. Such a kind also needs Rules.charge.
 type workloadRules struct {
 	// podIndex is the index of pods by their owner of this kind.
@@ -428,6 +431,7 @@ func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.P
 
 // listSharedVolumes returns the usable volumes that keep all pods of an app or job on one node.
 func listSharedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (shared []*api.Volume, err error) {
+	// Asking for 0 replicas leaves out the volumes of which each ordinal has its own.
 	for _, name := range template.VolumeNames(0) {
 		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
 		if err != nil {

@@ -70,10 +70,13 @@ func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 		return api.Errorf(api.Denied, "%s may not mount %s: only nodes with a pod of it may", r.By.Identity, r.Ref())
 	}
 
-	if snap.IsPassive() { // the node may only have the name of the one to which the volume is attached
+	// A restored cluster is passive until a user activates it, because the original may still run. The volume may then
+	// be attached to a node of the original that has the same name as the caller.
+	if snap.IsPassive() {
 		return api.Errorf(api.Conflict, "%s", api.DescribePassive("mounts no CSI volumes"))
 	}
 
+	// After a restore of the cluster, the stored attachment may have ended long ago, which MayBeStale covers.
 	attachment := api.Deref(v.Status.Driver.FindAttachment(r.By.Name))
 	if attachment.Phase != api.Attached || volumehold.MayBeStale(v.Status.Hold) {
 		if v.Status.HasDriverProblem() || v.Status.Reason == api.ReasonDriverPending {
@@ -130,7 +133,7 @@ func describeVolume(v *api.Volume, node string) api.DriverVolume {
 	}
 }
 
-// findNodeDriver returns the newest pod that mounts the volumes of a volume's driver on a node, or nil.
+// findNodeDriver returns the newest pod on a node that is the CSI node plugin of a volume's driver, or nil.
 func findNodeDriver(snap *state.Snapshot, v *api.Volume, node string) (newest *api.Pod) {
 	snap.EachWhere(state.Pods, "driver", v.Effective.Driver.Name, func(o *state.Object) bool {
 		if state.BoundNode(o) != node {
@@ -150,7 +153,8 @@ func findNodeDriver(snap *state.Snapshot, v *api.Volume, node string) (newest *a
 	return newest
 }
 
-// readSecret returns the current values of a volume's secret, or else of that of the driver's pod, which may be nil.
+// readSecret returns the current values of the secret that a volume names. If it names none, the secret of the driver's
+// pod is used. driver may be nil.
 func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod) (map[string]string, error) {
 	namespace := v.Meta.Namespace
 	name := v.Effective.Driver.Secret
@@ -172,7 +176,8 @@ func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod
 	return texts, err
 }
 
-// CallDriver implements csi.Drivers of the controllers.
+// CallDriver implements csi.Drivers. node is that of the attachment, or "" if the action is about none. The call goes
+// to controller, a pod of the CSI controller plugin, or to node if controller is nil.
 func (b *Broker) CallDriver(
 	ctx context.Context, v *api.Volume, action api.DriverAction, node string, controller *api.Pod,
 ) (result api.DriverResult, err error) {
@@ -251,6 +256,7 @@ func (b *Broker) send(ctx context.Context, node string, call api.DriverCall) (re
 	problem := struct{ Detail string }{Detail: http.StatusText(resp.StatusCode)}
 	_ = answer.Decode(&problem) // the status is the fallback
 
+	// Invalid tells the caller that the call has certainly failed. With any other code, it may have had its effect.
 	code := api.Unready
 	if resp.StatusCode == int(api.Invalid) {
 		code = api.Invalid

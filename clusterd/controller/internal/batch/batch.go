@@ -155,8 +155,9 @@ func RequireNodesStayAway(snap *reconcile.Snapshot, names ...string) (preconditi
 	return preconditions
 }
 
-// splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes. A write to an object of
-// the preconditions can make later parts fail, so it stays with all writes after it if they fit in one part.
+// splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes. Every part checks the
+// preconditions, so a write to one of their objects can make later parts fail. The first such write and all after it,
+// the tail, therefore stay together if they fit in one part.
 func splitWrites(writes []Write, preconditions []api.BatchPrecondition) iter.Seq[[]Write] {
 	tail := slices.IndexFunc(writes, func(w Write) bool {
 		return slices.ContainsFunc(preconditions, func(p api.BatchPrecondition) bool { return p.Ref == w.Ref })

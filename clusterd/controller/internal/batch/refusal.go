@@ -109,8 +109,9 @@ func classifyRefusal(code api.Code, ref api.Ref, field string) api.Reason {
 	return ""
 }
 
-// IsRefusal reports whether the API refused a batch because of what it contains, and not
-// because of a concurrent write or an outage. Nothing of it was written.
+// IsRefusal reports whether the API refused a batch because of what it contains, and not because of a failed
+// precondition or an outage. Nothing of it was written. Every api.Conflict counts, although some come from a concurrent
+// write: only classifyRefusal tells those apart.
 func IsRefusal(err error) bool {
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok {
@@ -137,7 +138,7 @@ func isQuotaField(ref api.Ref, field string) bool {
 // hasSpec reports whether the write creates an object or replaces its spec.
 func (w Write) hasSpec() bool { return w.Op.Create != nil || w.Op.Put != nil }
 
-// IsPermanent reports whether retrying a refused write is useless. A nil cause is not.
+// IsPermanent reports whether retrying a refused write is useless. It returns false for a nil cause.
 func IsPermanent(c *api.Cause) bool { return c != nil && c.Reason == api.ReasonRefused }
 
 // DescribeRefusal returns the status message of an app or a job whose pods the API refuses.

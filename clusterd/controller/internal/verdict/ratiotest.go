@@ -17,7 +17,7 @@ const maxSample = 200
 // Unlike a p-value it may be read at any time: for equal revisions, the chance that the ratio ever reaches n is at
 // most 1/n (Ville's inequality). The zero value has no evidence.
 type ratioTest struct {
-	logRatios [len(oddsRatios)]float64
+	logRatios [len(oddsRatios)]float64 // logarithm of the likelihood ratio so far, for each of oddsRatios
 }
 
 // add adds one period, whose likelihood ratio counts as at most maxRatio.
@@ -64,7 +64,7 @@ func (t *ratioTest) decide(failed int) Level {
 	switch {
 	case ratio >= conclusiveRatio && failed >= minFailed:
 		return Worse
-	case ratio > 1.01: // periods without information leave 1, and rounding errors
+	case ratio > 1.01: // without evidence the ratio is 1, apart from rounding errors
 		return Suspicious
 	}
 

@@ -11,6 +11,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Edges, the ingress proxies on the nodes, count requests by revision and second. Compare sorts them into three
+// timelines: "own" for the new revision, "others" for all other revisions, and "past" for the last healthy one. It
+// judges both unanswered requests and the error rate, and the worse result counts. Error rates are compared in periods:
+// runs of seconds in which the others had enough requests to be a baseline.
+//
 // A sticky request follows a cookie to its pod, so the edge has not chosen its revision at random. A refusal is a
 // connection that a pod has refused. Sets of clients and paths are bit masks of their hashes.
 
@@ -30,8 +35,8 @@ const (
 	minExcess       = 0.05
 	conclusiveRatio = 10_000
 
-	// maxRetryRate is the error rate from which a retry fails. It has no baseline, so this is higher than minExcess
-	// to leave room for the errors that the app always has.
+	// maxRetryRate is the error rate from which a retried rollout fails (see Rollout.IsRetry). A retry has no baseline,
+	// so this is higher than minExcess to leave room for the errors that the app always has.
 	maxRetryRate = 0.1
 
 	// maxPeriodRatio is the most evidence of one period. If an outage begins within the second in which a new pod
@@ -61,7 +66,7 @@ const (
 	recentSeconds = 10
 )
 
-// Rollout is what the verdict needs to know about one. Ages are in seconds, like api.ResponseCount.Age.
+// Rollout is what the verdict needs to know about a rollout. Ages are seconds before now, like api.ResponseCount.Age.
 type Rollout struct {
 	Revision string
 	// StartAge is the age of its start. Earlier requests to its revision belong to an earlier attempt.
@@ -115,8 +120,8 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 			own.add(item.Seconds, 0, ro.StartAge)
 			ownItem = item
 		case "":
-			// These found no ready pod. They show an outage of the healthy revision only while that was the declared
-			// one. Earlier and later ones are the gaps of rollouts.
+			// Requests without a revision found no ready pod. They show an outage of the healthy revision only while
+			// that was the declared one. Earlier and later ones fell into the downtime of rollouts.
 			past.add(item.Seconds, ro.ChangedAge+1, ro.HealthyAge)
 		case ro.Healthy:
 			past.add(item.Seconds, 0, len(past))
@@ -141,7 +146,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 		others.includeSticky()
 	}
 
-	// The past is no random sample anyway.
+	// The comparison with the past is no random sample anyway, so its sticky requests always count.
 	past.includeSticky()
 
 	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
@@ -178,7 +183,8 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 	case hangsAlone:
 		c.Level, c.Basis = Suspicious, Hanging
 	case own.sum(proofSeconds).Refused > 0 && answers < proofRequests && recent.Refused == 0:
-		// It has only just begun to listen. Its start has used up healthy_for, so it would pass without a request.
+		// A new pod has only just begun to listen. Its start has used up healthy_for, so the rollout would otherwise go
+		// on before the pod has served requests.
 		c.Level, c.Basis = Suspicious, Refusing
 	}
 
@@ -282,6 +288,7 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		mine, baseline api.ResponseCount
 	)
 
+	// Cut the seconds into periods, oldest first. The last one ends with the newest request to the others.
 	for age := len(own) - 1; age >= newest; age-- {
 		mine = mine.Plus(own[age])
 		baseline = baseline.Plus(others[age])

@@ -18,8 +18,9 @@ const (
 	recoverySeconds = 10
 )
 
-// JudgeRoute returns whether most requests of a route fail, and the requests on which that rests. seconds are sorted
-// by age. A route that was failing remains so down to a quarter, so that an error rate near half does not flap.
+// JudgeRoute returns whether most requests of a route fail, and the requests on which that rests. seconds has the
+// counts per second, newest first. A route that was failing remains so while more than a quarter of its requests fail,
+// so that an error rate near half does not flap.
 func JudgeRoute(seconds []api.ResponseCount, wasFailing bool) (isFailing bool, sum api.ResponseCount) {
 	newestFailure, oldestFailure := 0, 0
 

@@ -55,8 +55,9 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 		}, true
 	}
 
-	// Only apps replace a pod before it stops, and the pod of a per_node app is bound to its target. A stateful member
-	// would have to stop first, so a fault of the pod network does not move it.
+	// The remaining evictions are optional. They apply only to apps, which replace a pod before it stops, and not to
+	// per_node apps, whose pods can run only on their Target node. A stateful pod, which has an ordinal, would have to
+	// stop first, so a fault of the pod network does not move it.
 	canMove := pod.Spec.App != "" && pod.Spec.Target == ""
 	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.ReasonPodsUnreachable {
 		return Eviction{
@@ -87,8 +88,9 @@ func findDrainStart(n *api.Node) time.Time {
 // DetectionTime is how long a pod may count as ready after its node has lost power.
 const DetectionTime = 10 * time.Second
 
-// UntilPeersKnown returns how long the drain of a node must still wait before it stops a member of a stateful app, so
-// that all failures from before the drain are known. It is not positive if it need not wait. The node may be nil.
+// UntilPeersKnown returns how long the drain of a node must still wait before it stops a pod of a stateful app. Until
+// then, another pod of the app that failed before the drain may still count as ready. The result is zero or negative if
+// there is no need to wait. The node may be nil.
 func UntilPeersKnown(pod *api.Pod, n *api.Node, now time.Time) time.Duration {
 	if !pod.Spec.HasPeers || n == nil || n.Effective.Drain == nil || api.IsDrainForced(n) {
 		return 0

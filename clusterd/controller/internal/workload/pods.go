@@ -89,8 +89,9 @@ func Names(pods []*api.Pod) string {
 // maxMemberPreconditions limits the members that one transaction checks, because the store limits its keys.
 const maxMemberPreconditions = 16
 
-// RequireMembers returns the preconditions that the ready members of stateful apps are unchanged, if others stop.
-// Otherwise a rollout and the move of a volume could each stop the one member that the app can spare (decision 103).
+// RequireMembers returns preconditions for stops of members, the pods of stateful apps: the other ready members of
+// their apps must be unchanged. Without that, a rollout and the move of a volume could each stop a member, although the
+// app can spare only one (decision 103).
 func RequireMembers(snap *reconcile.Snapshot, stops []Stop) (preconditions []api.BatchPrecondition) {
 	apps := map[api.Ref]bool{}
 	isStopped := map[string]bool{} // by UID

@@ -46,14 +46,14 @@ type State struct {
 	MaxSurge int
 	// RoomFreedAt is when the last stopping pod of the app has ended, or zero if that is not known.
 	RoomFreedAt time.Time
-	// PassiveSince is when a passive cluster was restored, and zero in an active one.
+	// PassiveSince is when the cluster was restored from a snapshot, until a user activates it. Otherwise it is zero.
 	PassiveSince time.Time
 	// ResumedAt is when this server began to lead, or when its last stall has ended.
 	ResumedAt time.Time
 	Now       time.Time
 }
 
-// Demand is what all edges have reported about the requests of an app.
+// Demand is what all edges, the ingress proxies on the nodes, have reported about the requests of an app.
 type Demand struct {
 	At          time.Time // when they were asked
 	UsedAt      time.Time // when a request was last open; zero if no edge serves the app

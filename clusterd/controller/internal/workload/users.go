@@ -50,7 +50,7 @@ func ListPodContents(pod *api.Pod) []string { return slices.Collect(maps.Keys(po
 // ListContents returns the configs and secrets that a template uses, each once.
 func ListContents(t api.PodTemplate) []string { return slices.Sorted(maps.Keys(t.UsedContents())) }
 
-// ListVolumeContents returns the secrets for the backups and the restore of a volume, each once.
+// ListVolumeContents returns the secrets for the backups, the restore and the CSI driver of a volume.
 func ListVolumeContents(v *api.Volume) (contents []string) {
 	for _, name := range slices.Compact(v.Effective.SecretNames(v.Meta.Namespace)) {
 		contents = append(contents, "secret/"+name)
