@@ -36,7 +36,8 @@ func listDataKeys(p *api.Pod) (keys []string) {
 	}
 
 	p.Spec.EachMount(func(_, _ string, m api.Mount) {
-		if isCollector := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isCollector {
+		// The directories of a per_node app, such as a log collector, belong to the node and are not its own data.
+		if isPerNode := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isPerNode {
 			keys = append(keys, hostKeyPrefix+m.Host)
 		}
 	})
